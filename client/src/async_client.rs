@@ -499,7 +499,7 @@ fn parse_reply<T: serde::de::DeserializeOwned>(method: &str, reply: Value) -> Re
     serde_json::from_value(reply).map_err(|error| malformed_reply(method, &error.to_string()))
 }
 
-fn malformed_reply(method: &str, reason: &str) -> Error {
+pub(crate) fn malformed_reply(method: &str, reason: &str) -> Error {
     Error::Answer {
         address: "the cluster".to_owned(),
         method: method.to_owned(),

@@ -214,6 +214,20 @@ impl Client {
         self.block_on(self.inner.history(filter))
     }
 
+    /// See [`crate::Client::history_export`].
+    pub fn history_export(&self, filter: &Map<String, Value>) -> Result<crate::ExportPage, Error> {
+        self.block_on(self.inner.history_export(filter))
+    }
+
+    /// See [`crate::Client::history_counts`].
+    pub fn history_counts(
+        &self,
+        keys: &[&str],
+        filter: &Map<String, Value>,
+    ) -> Result<crate::HistoryCounts, Error> {
+        self.block_on(self.inner.history_counts(keys, filter))
+    }
+
     /// See [`crate::Client::history_pages`].
     pub fn history_pages(&self, filter: Map<String, Value>) -> Pages {
         Pages { pages: self.inner.history_pages(filter), runtime: self.runtime.clone() }

@@ -10,7 +10,7 @@ use tiebeam_proto::outcome::UNFINISHED;
 
 /// Duration of one long poll. It is short enough to detect a lost master.
 const POLL: Duration = Duration::from_secs(20);
-const MISSING_PATH: &str = "there is nothing at ";
+pub(crate) const MISSING_PATH: &str = "there is nothing at ";
 
 impl Client {
     /// Fetches the configuration value at `path`, with the secrets below `app` in plain text.

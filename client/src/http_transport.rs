@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// Size limit of a response. A full configuration is up to 4 MiB, and a page of records a few times
 /// that.
-const RESPONSE_BYTES_MAX: usize = 64 << 20;
+pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// The `User-Agent` header, which the daemon records.
 pub(crate) const USER_AGENT: &str = concat!("tiebeam/", env!("CARGO_PKG_VERSION"));
 

@@ -8,18 +8,24 @@
 //! If a job's file is gone, the hash in its line cannot be recomputed. `proof.jsonl` holds a second
 //! hash chain over record digests ([`tiebeam_proto::proof`]), in which every link can still be
 //! recomputed. Neither chain reveals a truncated end, or a chain that was rebuilt from some record
-//! on. To detect such changes, compare the chain heads with copies stored elsewhere.
+//! on. A signed checkpoint that was kept elsewhere reveals both.
 //!
-//! This module needs only the standard library and `tiebeam-proto`, so that copies of job files can
-//! be checked without a cluster. `tiebeam verify` calls it.
+//! [`verify_bundle`] does the same for a support bundle. `tiebeam verify` calls this module.
 
 mod hash_chain_segments;
+mod signed_history_checkpoints;
+
+pub use signed_history_checkpoints::{SignedFolderReport, read_checkpoints};
+pub use tiebeam_history::bundle::{BundleHeader, BundleProblem, BundleReport, verify_bundle};
+pub use tiebeam_history::checkpoint_verification::SignedTo;
+pub use tiebeam_proto::checkpoint::{Checkpoint, SignedCheckpoint};
 
 use hash_chain_segments::{HashChainSegmentCollector, HistoryHashChainVerification};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
+use tiebeam_history::checkpoint_verification::SignedCheckpointVerifier;
 use tiebeam_proto::canonical;
 use tiebeam_proto::chain::{self, ChainLine, Hash, LINES_NAME};
 use tiebeam_proto::jobfile;
@@ -131,6 +137,7 @@ struct JobFileFolderVerifier {
     proof_start: Option<(u64, Hash)>,
     chain: HashChainSegmentCollector,
     second: HashChainSegmentCollector,
+    checkpoints: SignedCheckpointVerifier,
     problems: Vec<FolderProblem>,
 }
 
@@ -139,6 +146,23 @@ struct JobFileFolderVerifier {
 /// # Errors
 /// A file or directory cannot be read.
 pub fn verify_folder(folder: &Path) -> io::Result<FolderReport> {
+    verify_signed_folder(folder, &[]).map(|report| report.folder)
+}
+
+/// Checks a folder, and reports up to which record signed checkpoints cover it. `known` are
+/// checkpoints that were kept outside the cluster.
+///
+/// # Errors
+/// A file or directory cannot be read.
+pub fn verify_signed_folder(
+    folder: &Path,
+    known: &[SignedCheckpoint],
+) -> io::Result<SignedFolderReport> {
+    let mut check = JobFileFolderVerifier::default();
+    // Read the signed checkpoints before the hash chain files. A running daemon may add to both
+    // during this check, and a checkpoint that was read later could cover records that this check
+    // has not seen.
+    let newest_signed = check.load_checkpoints(folder, known)?;
     // `bounds.json` gives the range of records whose job files must exist, and a running daemon may
     // change it during this check. The daemon writes a file before it raises the upper bound
     // `files_to`, and raises the lower bounds before it deletes a file. So read `files_to` before
@@ -147,7 +171,6 @@ pub fn verify_folder(folder: &Path) -> io::Result<FolderReport> {
     let mut paths = Vec::new();
     collect_files(folder, DEPTH_MAX, &mut paths)?;
     paths.sort();
-    let mut check = JobFileFolderVerifier::default();
     let named = |path: &Path, name: &str| path.file_name().is_some_and(|own| own == name);
     for path in paths.iter().filter(|path| path.extension().is_some_and(|e| e == "yaml")) {
         check.check_job_file(path)?;
@@ -167,7 +190,8 @@ pub fn verify_folder(folder: &Path) -> io::Result<FolderReport> {
     }
     check.check_digest_chain_continuity();
     check.report_files_not_in_chain();
-    Ok(check.into_report())
+    let signed_to = check.check_checkpoints(folder, newest_signed);
+    Ok(SignedFolderReport { folder: check.into_report(), signed_to })
 }
 
 /// Reads `bounds.json`, which says which job files must exist. Returns the defaults if the file
@@ -331,6 +355,7 @@ impl JobFileFolderVerifier {
                 return;
             }
             let hashes = (previous, proof::link(&previous, &digest));
+            self.checkpoints.add_link(index, &hashes.1);
             if let Some(what) = self.second.append_link((path, number), index, hashes) {
                 self.add_problem(Some(index), path, number, what);
             }

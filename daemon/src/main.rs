@@ -12,8 +12,9 @@ use tiebeam_proto::report;
 use tiebeamd::local::secret_wrapper::Secret;
 use tiebeamd::local::self_restart;
 use tiebeamd::program::daemon_run_error::DaemonRunError;
+use tiebeamd::program::dev::DevClusterOptions;
 use tiebeamd::program::init::ClusterInitOptions;
-use tiebeamd::program::join::enroll::{self, JoinOptions};
+use tiebeamd::program::join::join_command::{self, JoinOptions};
 use tiebeamd::program::new_node_args::NodeSetupCliArgs;
 use tiebeamd::program::{dev, init, offline_commands, run};
 
@@ -82,6 +83,8 @@ enum DaemonSubcommand {
     },
     /// Verify log, snapshots, history and chain of a stopped node
     Check(offline_commands::DataDirCheckArguments),
+    /// Print the history of a stopped node as a support bundle
+    Export(offline_commands::HistoryExportArguments),
     /// Back up the state and history of a running or stopped node to one file
     Backup(offline_commands::NodeBackupArgs),
     /// Create a new one-node cluster from a backup; other nodes join it afterwards
@@ -156,21 +159,12 @@ fn main() -> ExitCode {
             daemon_exit_code(run::run_daemon(&data, &settings))
         }
         DaemonSubcommand::Dev { nodes, data, listen, exec, console, demo, database, quiet } => {
-            match dev::run_dev_cluster(&dev::DevClusterOptions {
-                nodes,
-                data,
-                listen,
-                exec,
-                console,
-                demo,
-                database,
-                quiet,
-            }) {
-                Ok(code) => code,
-                Err(error) => report_failure(&error),
-            }
+            let options =
+                DevClusterOptions { nodes, data, listen, exec, console, demo, database, quiet };
+            dev::run_dev_cluster(&options).unwrap_or_else(|error| report_failure(&error))
         }
         DaemonSubcommand::Check(args) => offline_commands::check_main(&args),
+        DaemonSubcommand::Export(args) => offline_commands::export_main(&args),
         DaemonSubcommand::Backup(args) => offline_commands::backup_main(args),
         DaemonSubcommand::Restore(args) => offline_commands::restore_main(args),
         DaemonSubcommand::Recover(args) => offline_commands::recover_main(args),
@@ -245,7 +239,7 @@ fn run_join(args: JoinArguments) -> ExitCode {
     let options =
         JoinOptions { data, node_id, name, listen, advertise, master: args.master, token };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    match runtime.map(|runtime| runtime.block_on(enroll::join_cluster(&options))) {
+    match runtime.map(|runtime| runtime.block_on(join_command::join_cluster(&options))) {
         Ok(Ok(joined)) => {
             println!("node {} is a member of cluster {}", joined.node_id, joined.cluster);
             print_start_instructions(&options.data);

@@ -8,6 +8,7 @@
 
 pub mod canonical;
 pub mod chain;
+pub mod checkpoint;
 pub mod error;
 pub mod jobfile;
 pub mod json;

@@ -33,20 +33,26 @@ const SEAL: &str = "erasable";
 /// The digest of a record: the SHA-256 of its JSON, after each erasable command output has been
 /// replaced by its hash. `canonical` is the record's RFC 8785 JSON.
 pub fn digest(canonical: &[u8]) -> Hash {
-    let form = if may_contain_salt(canonical) { encode_for_hashing(canonical) } else { None };
-    Sha256::digest(form.as_deref().unwrap_or(canonical)).into()
+    Sha256::digest(erased_form(canonical).as_deref().unwrap_or(canonical)).into()
 }
 
-/// Whether the record may contain a salt. This cheap check avoids parsing the many records without
-/// one.
+/// The record without its commands' outputs, which has the same digest. Returns `None` for a record
+/// that has no erasable part.
+pub fn erased_form(canonical: &[u8]) -> Option<Vec<u8>> {
+    if may_contain_salt(canonical) { encode_for_hashing(canonical) } else { None }
+}
+
+/// Whether the record may contain a `salt` field, which marks a command or result whose output can
+/// be erased. This substring search avoids parsing the many records without one.
 fn may_contain_salt(canonical: &[u8]) -> bool {
     const KEY: &[u8] = br#""salt":"#;
     static FINDER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(KEY));
     FINDER.find(canonical).is_some()
 }
 
-/// The form of a record that is hashed: its JSON with each group of erasable fields replaced by the
-/// group's digest.
+/// The bytes from which a record's digest is computed. They are the record's JSON, with the output
+/// fields (`ERASABLE`) of each command and result that has a `salt` replaced by the hash of those
+/// fields.
 fn encode_for_hashing(canonical: &[u8]) -> Option<Vec<u8>> {
     let mut record: Value = serde_json::from_slice(canonical).ok()?;
     let fields = record.as_object_mut()?;
@@ -75,8 +81,8 @@ pub fn is_erased(record: &Value) -> bool {
             .any(|part| part.get(SEAL).is_some())
 }
 
-/// Replaces a command's erasable fields with their digest. An erased command is already in that
-/// form and keeps its digest.
+/// Replaces a command's output fields (`ERASABLE`) with their hash. Does nothing if the command has
+/// no `salt` field, or if its output was already replaced.
 fn replace_erasable_with_digest(command: &mut Value) {
     let is_sealed = |fields: &Map<String, Value>| fields.contains_key(SEAL);
     let fields = command.as_object_mut().filter(|fields| fields.contains_key("salt"));

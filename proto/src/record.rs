@@ -241,6 +241,14 @@ fn deserialize_null_as_some<'de, D: Deserializer<'de>>(
     Value::deserialize(input).map(Some)
 }
 
+/// Whether a value is the placeholder for a secret in a record: either `{"secret": "withheld"}`, or
+/// `{"secret": "sha256:…"}` with a salted hash of the secret (a commitment).
+pub fn is_hidden_secret(value: &Value) -> bool {
+    let only_member = value.as_object().filter(|members| members.len() == 1);
+    let text = only_member.and_then(|members| members.get("secret")?.as_str());
+    text.is_some_and(|text| text == "withheld" || text.starts_with("sha256:"))
+}
+
 /// The operation of one line in a diff.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -291,8 +299,9 @@ pub struct JobRecord {
     /// The members that had applied the change when it was committed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<NodesApplied>,
-    /// The nonce from which, together with the cluster key, this record's salts are derived. Absent
-    /// if the record has no cryptographic commitments to secrets.
+    /// The nonce for the salted hashes (commitments) that replace secrets in this record. Their
+    /// salts are derived from this nonce and the cluster key. Absent if the record has no such
+    /// hashes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nonce: Option<String>,
     /// The outcome; absent while the job runs.
@@ -428,8 +437,9 @@ pub struct FullTree<C = Value> {
     pub config: C,
     /// The configuration's revision.
     pub revision: u64,
-    /// The hash of the config revision. The hash covers secrets in their encrypted form, so it
-    /// cannot be recomputed from `config` if the configuration has secrets.
+    /// The hash of the configuration at this revision. It is computed over the encrypted secrets,
+    /// whereas `config` has salted hashes in their place. It therefore cannot be recomputed from
+    /// `config` if the configuration has secrets.
     pub root: String,
 }
 

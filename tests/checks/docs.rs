@@ -15,7 +15,7 @@ const OPERATING: &str = "daemon/docs/operating.md";
 const API: &str = "daemon/docs/api.md";
 const MONITORING: &str = "daemon/docs/monitoring.md";
 /// The checked documents, relative to the repository root.
-const DOCUMENTS: [&str; 26] = [
+const DOCUMENTS: [&str; 27] = [
     "daemon/docs/services.md",
     "daemon/docs/files.md",
     "daemon/docs/tutorial.md",
@@ -36,6 +36,7 @@ const DOCUMENTS: [&str; 26] = [
     OPERATING,
     MONITORING,
     "daemon/docs/evidence.md",
+    "daemon/docs/forensics.md",
     "daemon/docs/security.md",
     "daemon/docs/troubleshooting.md",
     "daemon/docs/performance.md",
@@ -44,7 +45,7 @@ const DOCUMENTS: [&str; 26] = [
     "tests/README.md",
 ];
 /// The top-level directories. A code span that starts with one of them is treated as a path.
-const FOLDERS: [&str; 6] = ["client", "daemon", "etc", "inventory", "proto", "tests"];
+const FOLDERS: [&str; 7] = ["client", "daemon", "etc", "history", "inventory", "proto", "tests"];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")

@@ -24,8 +24,9 @@ const FILE_LINES_MAX: usize = 500;
 const COLUMNS_MAX: usize = 100;
 
 /// The workspace crates that each crate may import. A crate without a row fails the check.
-const IMPORTS: [(&str, &[&str]); 18] = [
+const IMPORTS: [(&str, &[&str]); 19] = [
     ("tiebeam-proto", &[]),
+    ("tiebeam-history", &["tiebeam-proto"]),
     ("tiebeam-inventory", &["tiebeam-proto"]),
     ("tiebeam-schema", &[]),
     ("tiebeam-core", &["tiebeam-proto", "tiebeam-schema"]),
@@ -33,19 +34,29 @@ const IMPORTS: [(&str, &[&str]); 18] = [
     ("tiebeam-executor", &["tiebeam-proto", "tiebeam-core"]),
     ("tiebeam-devices", &["tiebeam-proto", "tiebeam-core", "tiebeam-inventory"]),
     ("tiebeam-databases", &["tiebeam-core"]),
-    ("tiebeam-jobs", &["tiebeam-proto", "tiebeam-core", "tiebeam-devices", "tiebeam-databases"]),
+    (
+        "tiebeam-jobs",
+        &[
+            "tiebeam-proto",
+            "tiebeam-history",
+            "tiebeam-core",
+            "tiebeam-devices",
+            "tiebeam-databases",
+        ],
+    ),
     (
         "tiebeamd-postgres",
         &["tiebeam-proto", "tiebeam-core", "tiebeam-databases", "tiebeamd-store"],
     ),
     ("tiebeamd-probe", &["tiebeam-proto", "tiebeam-devices"]),
     ("tiebeamd-front", &["tiebeam-proto"]),
-    ("tiebeamd-store", &["tiebeam-proto"]),
+    ("tiebeamd-store", &["tiebeam-proto", "tiebeam-history"]),
     ("tiebeamd-host", &["tiebeam-proto", "tiebeam-executor", "tiebeamd-store"]),
     (
         "tiebeamd",
         &[
             "tiebeam-proto",
+            "tiebeam-history",
             "tiebeam-core",
             "tiebeam-replica",
             "tiebeam-executor",
@@ -59,7 +70,7 @@ const IMPORTS: [(&str, &[&str]); 18] = [
             "tiebeamd-postgres",
         ],
     ),
-    ("tiebeam", &["tiebeam-proto", "tiebeam-inventory"]),
+    ("tiebeam", &["tiebeam-proto", "tiebeam-history", "tiebeam-inventory"]),
     (TEST_KIT, &[]),
     (
         "tiebeam-tests",

@@ -88,6 +88,8 @@ fn two_verifiers_agree_on_200_random_changes() {
     let mut cluster = KillOnDropCluster(TestCluster::start(2, &options()));
     generate_history(&mut cluster);
     let intact = stop_when_written(&mut cluster.nodes[0], &["no room", "\naddenda:"]);
+    // The second verifier checks chains only. Signatures have their own, in `tests/system`.
+    let intact = intact.without_checkpoints();
     let node = &cluster.nodes[0];
     let head = verify(&node.data.join("jobs"))["computed_head"].clone();
     let cases: Vec<_> = CHANGES.iter().cycle().take(200).collect();

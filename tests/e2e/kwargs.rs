@@ -182,9 +182,6 @@ fn job_reason_is_recorded_verbatim() {
 #[test]
 fn unimplemented_features_are_rejected_by_name() {
     let node = TestNode::start(Options::default());
-    let text = node.call(&node.admin(), "job_history", json!([{"text": "x"}]));
-    let text = text.expect_err("later");
-    assert_eq!(text["data"]["hint"], "not in this version", "{text}");
     let listed = node.call(&node.admin(), "job_list", json!([])).expect("a list");
     for job in ["token_issue"] {
         assert!(!listed.as_array().expect("names").contains(&json!(job)), "{job} is not listed");

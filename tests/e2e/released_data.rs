@@ -26,7 +26,7 @@ use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::failover::consistency;
 use tiebeam_tests::program::tiebeamd_command;
 use tiebeam_tests::{Options, TestNode, run};
-use tiebeamd::local::node_identity::Identity;
+use tiebeamd::local::node_identity::NodeIdentity;
 use tiebeamd::program::offline_state::OfflineRaftStorage;
 
 /// Number of log entries between two compared State digests.
@@ -39,7 +39,7 @@ const PROJECTIONS: [&str; 5] = ["index", "jobs", "config", "tiebeam.sock", "rese
 /// Returns the State digest at every tenth available log index and at the last one.
 fn state_digests(data: &Path) -> Value {
     let stored = OfflineRaftStorage::read(data).expect("snapshots and log");
-    let own = Identity::read(data).expect("an identity").raft_id();
+    let own = NodeIdentity::read(data).expect("an identity").raft_id();
     let last = stored.replay_committed(own).expect("a State").state.applied;
     let indices = (1..last).step_by(DIGEST_INTERVAL).chain([last]);
     let at = |index| {

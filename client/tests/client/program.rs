@@ -373,7 +373,7 @@ fn verify_distinguishes_intact_edited_and_pruned_history() {
         let (out, err, status) = run(command);
         assert!(out.starts_with("records 1 to 3: 3 in the chain, 2 job files hold, 0 pruned\n"));
         assert!(out.ends_with("verified\n"), "{out}");
-        assert_eq!((err.as_str(), status), ("", 0));
+        assert_eq!((err.as_str(), status), ("not signed: no checkpoint covers these records\n", 0));
     }
     let file = top.join("2026/11/20/11.1.yaml");
     let text = std::fs::read_to_string(&file).unwrap();

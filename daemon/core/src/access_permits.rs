@@ -7,7 +7,7 @@
 //! cannot both spend a permit's last use.
 
 use crate::credential_expiry::ClusterAndWallTime;
-use crate::device_action::PermitsCoveringJob;
+use crate::device_action_state::PermitsCoveringJob;
 use crate::replicated_state::State;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -18,7 +18,7 @@ pub const ISSUERS: &[&str] = &["root", "exaadm"];
 
 /// A right to perform specific actions on specific devices.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Permit {
+pub struct AccessPermit {
     /// The permit's holder: a user name, or `group:` followed by a group name.
     pub to: String,
     /// The allowed jobs, each with an optional verb, such as `device_power/cycle`.
@@ -51,7 +51,7 @@ pub struct IssuedAccessPermits {
     /// them.
     pub last: u64,
     /// The permits by number.
-    pub issued: OrdMap<u64, Permit>,
+    pub issued: OrdMap<u64, AccessPermit>,
 }
 
 impl IssuedAccessPermits {
@@ -60,25 +60,30 @@ impl IssuedAccessPermits {
     }
 
     /// Stores a new permit.
-    pub(crate) fn issue(&mut self, id: u64, permit: &Permit, clock_us: u64) -> Result<(), String> {
+    pub(crate) fn issue(
+        &mut self,
+        id: u64,
+        permit: &AccessPermit,
+        clock_us: u64,
+    ) -> Result<(), String> {
         if id <= self.last {
             return Err("another permit was issued at the same moment; call again".to_owned());
         }
         let expires_us = permit.expires_us.map(|lasts| clock_us.saturating_add(lasts));
-        self.issued.insert(id, Permit { expires_us, ..permit.clone() });
+        self.issued.insert(id, AccessPermit { expires_us, ..permit.clone() });
         self.last = id;
         Ok(())
     }
 
     /// Subtracts one from the remaining uses of the permit `id`, if its uses are limited.
     pub(crate) fn consume_use(&mut self, id: u64) {
-        if let Some(Permit { uses: Some(left), .. }) = self.issued.get_mut(&id) {
+        if let Some(AccessPermit { uses: Some(left), .. }) = self.issued.get_mut(&id) {
             *left = left.saturating_sub(1);
         }
     }
 }
 
-impl Permit {
+impl AccessPermit {
     /// Whether the permit is neither expired nor used up.
     pub fn is_valid(&self, now: ClusterAndWallTime) -> bool {
         self.uses != Some(0)
@@ -102,8 +107,8 @@ impl State {
         &'a self,
         user: &str,
         now: ClusterAndWallTime,
-    ) -> impl Iterator<Item = (&'a u64, &'a Permit)> {
-        let is_held = move |permit: &Permit| match permit.holder_config_path() {
+    ) -> impl Iterator<Item = (&'a u64, &'a AccessPermit)> {
+        let is_held = move |permit: &AccessPermit| match permit.holder_config_path() {
             ["groups", group] => self.is_in_any_group(user, &[group]),
             [_, name] => name == user,
         };

@@ -17,7 +17,7 @@ pub enum RaftApplyEffect {
     /// Publish a new revision. Several revisions may be coalesced.
     Revision(u64),
     /// Send the event to the subscribers.
-    Event(Event),
+    Event(ClusterEvent),
     /// Wake the job scheduler and the command agent, because [`crate::State::due_jobs`] may return
     /// new work.
     Due,
@@ -25,7 +25,7 @@ pub enum RaftApplyEffect {
 
 /// An event for subscribers. Every node derives the same events from the log.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Event {
+pub struct ClusterEvent {
     /// The log index of the entry that caused the event, and the event's number within that entry.
     pub cursor: (u64, u32),
     pub body: ClusterEventBody,
@@ -106,7 +106,7 @@ impl ClusterEventBody {
     }
 }
 
-impl Event {
+impl ClusterEvent {
     /// The event as a subscriber gets it.
     pub fn to_json(&self) -> Value {
         let mut value = json!(self.body);

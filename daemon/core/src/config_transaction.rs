@@ -172,6 +172,7 @@ impl ConfigTransaction {
             dry_run: None,
             member: if ok { self.member } else { None },
             open: Vec::new(),
+            salt: None,
             derived: if ok { self.derived } else { Vec::new() },
         }
     }

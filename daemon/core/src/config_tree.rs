@@ -14,6 +14,7 @@
 //! change in a wide map re-hashes one bucket and not every child.
 
 mod error;
+mod json_merge_patch;
 mod redacted;
 mod snapshot_format;
 
@@ -21,13 +22,14 @@ use crate::config_path::{ConfigPath, can_round_trip_json};
 pub use error::ConfigTreeError;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
+pub use json_merge_patch::merge_patch;
 pub(crate) use redacted::RedactingConfigSerializer;
 use redacted::redact;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::borrow::Cow;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tiebeam_proto::{canonical, limits::CONFIG_LIMITS};
 
 /// A map with at most this many children gets its digest in one pass. A larger map is split into
@@ -63,36 +65,52 @@ pub struct ConfigLeaf {
 }
 
 /// An inner node of the configuration tree.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 pub struct ConfigMapNode {
     children: ConfigMapChildren,
     /// The revision of the last change at or below this map.
     pub revision: u64,
-    hash: Hash,
+    hash: OnceLock<Hash>,
     bytes: usize,
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug)]
 enum ConfigMapChildren {
     Narrow(OrdMap<ConfigMapKey, Arc<ConfigTreeNode>>),
-    Wide { buckets: OrdMap<u8, ConfigMapHashBucket>, count: usize },
+    Wide { buckets: OrdMap<u8, Arc<ConfigMapHashBucket>>, count: usize },
 }
 
-#[derive(Clone, Debug, Default)]
+#[derive(Debug)]
 struct ConfigMapHashBucket {
     children: OrdMap<ConfigMapKey, Arc<ConfigTreeNode>>,
-    hash: Hash,
+    hash: OnceLock<Hash>,
+}
+
+impl ConfigMapHashBucket {
+    fn new(children: OrdMap<ConfigMapKey, Arc<ConfigTreeNode>>) -> Arc<ConfigMapHashBucket> {
+        Arc::new(ConfigMapHashBucket { children, hash: OnceLock::new() })
+    }
+
+    fn hash(&self) -> Hash {
+        *self.hash.get_or_init(|| hash_children(b"bucket\0", &self.children))
+    }
 }
 
 impl PartialEq for ConfigMapHashBucket {
     fn eq(&self, other: &ConfigMapHashBucket) -> bool {
-        self.hash == other.hash
+        let mut pairs = self.children.iter().zip(&other.children);
+        self.children.len() == other.children.len()
+            && pairs.all(|(own, other)| own.0 == other.0 && own.1.has_same_content(other.1))
     }
 }
 
+// With `Eq` implemented, the standard library compares two `Arc`s of this type by pointer first,
+// and skips comparing the contents if the pointers are equal.
+impl Eq for ConfigMapHashBucket {}
+
 impl PartialEq for ConfigTreeNode {
     fn eq(&self, other: &ConfigTreeNode) -> bool {
-        self.hash() == other.hash() && self.revision() == other.revision()
+        self.revision() == other.revision() && self.has_same_content(other)
     }
 }
 
@@ -103,9 +121,16 @@ impl ConfigTreeNode {
     /// The hash of the content.
     pub fn hash(&self) -> Hash {
         match self {
-            ConfigTreeNode::Map(map) => map.hash,
+            ConfigTreeNode::Map(map) => *map.hash.get_or_init(|| map.children.hash()),
             ConfigTreeNode::Leaf(leaf) => leaf.hash,
         }
+    }
+
+    /// Whether two nodes have the same content. Their hashes are computed only if they are
+    /// different objects of the same size.
+    pub fn has_same_content(&self, other: &ConfigTreeNode) -> bool {
+        std::ptr::eq(self, other)
+            || self.size_bytes() == other.size_bytes() && self.hash() == other.hash()
     }
 
     /// The revision of the last change at or below this node.
@@ -265,8 +290,7 @@ impl ConfigMapNode {
         } else {
             ConfigMapChildren::Narrow(children)
         };
-        let hash = children.hash();
-        ConfigMapNode { children, revision, hash, bytes }
+        ConfigMapNode { children, revision, hash: OnceLock::new(), bytes }
     }
 
     /// This map with `name` set to `child` or removed.
@@ -279,8 +303,7 @@ impl ConfigMapNode {
         let old = self.get(name).map_or(0, |node| name.len() + 4 + node.size_bytes());
         let new = child.as_ref().map_or(0, |node| name.len() + 4 + node.size_bytes());
         let children = self.children.with_child(name, child);
-        let hash = children.hash();
-        ConfigMapNode { children, revision, hash, bytes: self.bytes - old + new }
+        ConfigMapNode { children, revision, hash: OnceLock::new(), bytes: self.bytes - old + new }
     }
 }
 
@@ -308,13 +331,7 @@ impl ConfigMapChildren {
                 if children.is_empty() {
                     buckets.remove(&key);
                 } else {
-                    buckets.insert(
-                        key,
-                        ConfigMapHashBucket {
-                            hash: hash_children(b"bucket\0", &children),
-                            children,
-                        },
-                    );
+                    buckets.insert(key, ConfigMapHashBucket::new(children));
                 }
                 if count <= NARROW_MAX {
                     merge_buckets(&buckets)
@@ -332,7 +349,7 @@ impl ConfigMapChildren {
                 let mut hasher = Sha256::new_with_prefix(b"wide\0");
                 for (key, bucket) in buckets {
                     hasher.update([*key]);
-                    hasher.update(bucket.hash);
+                    hasher.update(bucket.hash());
                 }
                 hasher.finalize().into()
             }
@@ -381,14 +398,12 @@ fn split_into_buckets(children: OrdMap<ConfigMapKey, Arc<ConfigTreeNode>>) -> Co
     }
     let buckets = parts
         .into_iter()
-        .map(|(key, children)| {
-            (key, ConfigMapHashBucket { hash: hash_children(b"bucket\0", &children), children })
-        })
+        .map(|(key, children)| (key, ConfigMapHashBucket::new(children)))
         .collect();
     ConfigMapChildren::Wide { buckets, count }
 }
 
-fn merge_buckets(buckets: &OrdMap<u8, ConfigMapHashBucket>) -> ConfigMapChildren {
+fn merge_buckets(buckets: &OrdMap<u8, Arc<ConfigMapHashBucket>>) -> ConfigMapChildren {
     ConfigMapChildren::Narrow(
         buckets
             .values()
@@ -571,7 +586,7 @@ fn build_node(
 
 fn reuse_if_equal(node: ConfigTreeNode, old: Option<&Arc<ConfigTreeNode>>) -> Arc<ConfigTreeNode> {
     match old {
-        Some(old) if old.hash() == node.hash() => old.clone(),
+        Some(old) if old.has_same_content(&node) => old.clone(),
         _ => Arc::new(node),
     }
 }
@@ -601,27 +616,10 @@ fn replace_subtree(
     Ok(Arc::new(ConfigTreeNode::Map(map.with_child(first, below, revision))))
 }
 
-/// `patch` merged into `target` as RFC 7396 says: maps merge, `null` removes, the rest replaces.
-pub fn merge_patch(target: Option<Value>, patch: &Value) -> Value {
-    let Value::Object(patch) = patch else { return patch.clone() };
-    let mut object = match target {
-        Some(Value::Object(object)) => object,
-        _ => Map::new(),
-    };
-    for (name, value) in patch {
-        if value.is_null() {
-            object.remove(name);
-        } else {
-            let merged = merge_patch(object.remove(name), value);
-            object.insert(name.clone(), merged);
-        }
-    }
-    Value::Object(object)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::Map;
 
     fn p(text: &str) -> ConfigPath {
         ConfigPath::parse(text).unwrap()
@@ -693,12 +691,5 @@ mod tests {
             tree.set(&p("app/c"), &json!({"$sealed": 1}), 2),
             Err(ConfigTreeError::Reserved(_))
         ));
-    }
-
-    #[test]
-    fn a_merge_patch_is_rfc_7396() {
-        let target = json!({"a": {"b": 1, "c": 2}, "d": 3});
-        let patch = json!({"a": {"b": null, "e": 5}, "d": [1]});
-        assert_eq!(merge_patch(Some(target), &patch), json!({"a": {"c": 2, "e": 5}, "d": [1]}));
     }
 }

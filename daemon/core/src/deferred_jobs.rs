@@ -9,8 +9,9 @@ use tiebeam_proto::time::Time;
 /// The default length, in seconds, of the window after `not_before` in which a job may start.
 pub const START_WINDOW_S: u64 = 3600;
 /// The longest time that a job waits in the queue: one year.
-pub const QUEUE_WAIT_MAX_US: u64 = 365 * crate::device_action::DAY_US;
-/// The limit of one user's deferred jobs. They stay in State, whose memory all users share.
+pub const QUEUE_WAIT_MAX_US: u64 = 365 * crate::device_action_state::DAY_US;
+/// The maximum number of deferred jobs per user. The limit exists because deferred jobs stay in the
+/// replicated state, which every node keeps in memory.
 pub const DEFERRED_MAX: usize = 1000;
 
 /// The time window in which a job may start, and the time that it may then run.

@@ -58,10 +58,15 @@ pub const API_TOKENS: u32 = 16;
 pub const TEMPLATES: u32 = 17;
 /// From this feature level on, a feed's filter can leave out child jobs.
 pub const FEED_PARTS: u32 = 18;
+/// From this feature level on, the voters sign checkpoints of the job history, and notification
+/// feeds can send access records such as logins. Also, the result of a job that ran no commands can
+/// be hashed with a salt. A history export can then replace that result with its hash, from which
+/// the result cannot be guessed.
+pub const CHECKPOINTS: u32 = 19;
 
 /// A simulated future feature level, one above the newest real level. Only the build for upgrade
 /// tests supports this level.
-pub const NEXT: u32 = FEED_PARTS + 1;
+pub const NEXT: u32 = CHECKPOINTS + 1;
 
 /// The newest feature level that this version supports. The cargo feature `next-level` simulates
 /// the next version for upgrade tests. It is not an environment variable, because the shipped

@@ -5,8 +5,8 @@
 use crate::apply_effects::{ApplyResult, RaftApplyEffect};
 use crate::initial_state::InitialClusterParams;
 use crate::raft_proposal::{
-    Body, CommandEnded, JobSubmission, NodeCommandIntentProposal, Proposal, RaftProposalHeader,
-    RequiredJobRights,
+    Body, CommandEndedProposal, JobSubmission, NodeCommandIntentProposal, Proposal,
+    RaftProposalHeader, RequiredJobRights,
 };
 use crate::replicated_state::State;
 use std::sync::Arc;
@@ -71,7 +71,7 @@ pub fn command_ended_entry(result: &str) -> Body {
         result: result.into(),
         ..CommandRecord::default()
     };
-    Body::CommandEnded(Box::new(CommandEnded {
+    Body::CommandEnded(Box::new(CommandEndedProposal {
         job: 1,
         key: "run-n11".into(),
         record,
@@ -82,7 +82,7 @@ pub fn command_ended_entry(result: &str) -> Body {
 /// The intent entry of job 1 for the command `run-n<node>` on this node.
 pub fn command_intent_entry(node: u32) -> Body {
     Body::Intent(NodeCommandIntentProposal {
-        terms: crate::device_action::DeviceCommandExecutionFlags::default(),
+        terms: crate::device_action_state::DeviceCommandExecutionFlags::default(),
         job: 1,
         key: format!("run-n{node}"),
         node,

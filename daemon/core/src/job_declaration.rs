@@ -3,7 +3,7 @@
 //! A declaration is static, and the raft state machine never reads it. Values that depend on it are
 //! computed at submission and stored in the log entry.
 
-use crate::device_action::PermitsCoveringJob;
+use crate::device_action_state::PermitsCoveringJob;
 use crate::path_lock::JobPathLock;
 use crate::replicated_state::State;
 use crate::saved_plan_targets::JobTargets;

@@ -1,6 +1,6 @@
 //! A running or waiting job: its partial record and its state in the pipeline.
 
-use crate::device_action::DeviceCommandExecutionFlags;
+use crate::device_action_state::DeviceCommandExecutionFlags;
 use crate::job_submission_options::JobChangeControlOptions;
 use crate::path_lock::JobPathLock;
 use crate::raft_proposal::{JobSubmission, RequiredJobRights};

@@ -171,6 +171,21 @@ impl State {
         RaftId::new(node, next).0
     }
 
+    /// The names of the members, by node id.
+    pub fn node_names(&self) -> tiebeam_proto::timeline::Names {
+        let nodes = self.config.get_by_segments(&["nodes"]).and_then(|nodes| nodes.as_map());
+        let nodes = nodes.into_iter().flat_map(|nodes| nodes.iter());
+        nodes
+            .filter_map(|(id, node)| Some((id.parse().ok()?, node.string_field("name")?.into())))
+            .collect()
+    }
+
+    /// When a member joined, by the wall clock.
+    pub fn node_joined_at(&self, node: u32) -> Option<tiebeam_proto::time::Time> {
+        let entry = self.config.get_by_segments(&["nodes", &node.to_string()])?;
+        tiebeam_proto::time::Time::parse(entry.string_field("added")?)
+    }
+
     /// Members that vote.
     pub fn voters(&self) -> impl Iterator<Item = (u32, &Member)> {
         self.members.iter().filter(|(_, member)| member.voter).map(|(node, m)| (*node, m))

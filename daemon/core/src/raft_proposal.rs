@@ -9,11 +9,11 @@
 //! Bodies are encoded as JSON, because the values are already JSON, fields can be added with
 //! defaults, and entries stay readable.
 
-use crate::access_permits::Permit;
-use crate::clock_and_edit_notices::NodeClockOrConfigEditNotice;
+use crate::access_permits::AccessPermit;
 use crate::config_tree::Hash;
-use crate::device_action::{DeviceCommandExecutionFlags, PermitsCoveringJob};
+use crate::device_action_state::{DeviceCommandExecutionFlags, PermitsCoveringJob};
 use crate::membership::{AutomaticMemberStatusChange, JoinToken, MemberChange};
+use crate::node_anomaly_notices::NodeClockOrConfigEditNotice;
 use crate::node_audit_events::NodeAuditEventBatch;
 use crate::path_lock::JobPathLock;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -100,8 +100,9 @@ pub struct JobSubmission {
     pub mode: Mode,
     /// The job's parameters, as shown in its history record.
     pub parameters: Arc<Map<String, Value>>,
-    /// The seed for the salts of the hashes that replace secrets in the record. The job id cannot
-    /// be the seed, because apply assigns the id later.
+    /// A random value that makes the salts of this job unique. The job's record stores each secret
+    /// as a salted hash, which is computed before the job is proposed. The job id cannot be used
+    /// for the salts, because it is assigned only when the log entry is applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nonce: Option<String>,
     /// The job's parameters, encrypted. Set only for jobs that are queued before they run
@@ -189,7 +190,7 @@ pub enum PlannedStateWrite {
     Permit {
         /// The permit's number.
         id: u64,
-        permit: Box<Permit>,
+        permit: Box<AccessPermit>,
     },
     /// Revokes a permit.
     PermitRevoke {
@@ -268,6 +269,11 @@ pub struct JobFunctionResult {
     /// is indeterminate for another reason.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub open: Vec<String>,
+    /// A random salt, set if the job's result may quote the command output of other jobs. A history
+    /// export can withhold such a result by replacing it with its hash. The salt prevents a reader
+    /// from finding the result by hashing guesses, so only a salted result can be withheld.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub salt: Option<String>,
 }
 
 impl JobFunctionResult {
@@ -289,6 +295,7 @@ impl JobFunctionResult {
             derived: Vec::new(),
             member: None,
             open: Vec::new(),
+            salt: None,
         }
     }
 }
@@ -324,7 +331,7 @@ pub struct NodeCommandIntentProposal {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct CommandEnded {
+pub struct CommandEndedProposal {
     /// The job's sequence number.
     pub job: u64,
     /// The command's key.
@@ -403,8 +410,8 @@ bodies! {
     /// A command is about to be started.
     Intent(NodeCommandIntentProposal) = 4,
     /// A command ended.
-    CommandEnded(Box<CommandEnded>) = 5,
-    /// A job with `JobExecutionMode::Long` finished.
+    CommandEnded(Box<CommandEndedProposal>) = 5,
+    /// A job that was queued before it ran (`JobExecutionMode::Long`) has finished.
     Finish(Box<FinishJobProposal>) = 6,
     /// The master has finished waiting for the members to apply these jobs' changes.
     Committed(MarkJobsCommittedProposal) = 7,
@@ -447,6 +454,8 @@ bodies! {
     RewindSchedules(crate::schedules::RewindSchedulesProposal) = 25,
     /// An API token was used.
     TokenUsed(crate::api_tokens::ApiTokenUsedProposal) = 26,
+    /// A majority of the voters has signed a checkpoint of the history.
+    Checkpoint(Box<tiebeam_proto::checkpoint::SignedCheckpoint>) = 27,
 }
 
 /// Expires a device request whose result was never reported.

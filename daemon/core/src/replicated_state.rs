@@ -212,7 +212,7 @@ pub struct State {
     /// The wall clocks that are suspected to be wrong, and those that were accepted despite their
     /// offset, by node.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
-    pub clocks: OrdMap<u32, crate::clock_and_edit_notices::NodeClockSkewStatus>,
+    pub clocks: OrdMap<u32, crate::node_anomaly_notices::NodeClockSkewStatus>,
     /// For each node, the position of the last applied observation (login or event) from that node.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub told: OrdMap<u32, crate::node_audit_events::AuditSpoolCursor>,
@@ -230,7 +230,7 @@ pub struct State {
     pub rollouts: OrdMap<String, crate::templates::LastTemplateRollout>,
     /// The most recent actions on each device.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
-    pub acts: OrdMap<Arc<str>, Vec<crate::device_action::PastDeviceAction>>,
+    pub acts: OrdMap<Arc<str>, Vec<crate::device_action_state::PastDeviceAction>>,
     /// Password hashes by user.
     pub credentials: OrdMap<Arc<str>, UserPasswordCredential>,
     /// For each user account, the next job sequence number at the time when the account was
@@ -264,6 +264,9 @@ pub struct State {
     pub schedule_cursors: crate::schedules::CronScheduleCursors,
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub files: bucket_files::BucketFiles,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_checkpoint:
+        Option<Arc<crate::signed_history_checkpoints::LastSignedHistoryCheckpoint>>,
     /// The jobs whose stage is `scheduled` or `executed`.
     pub running: OrdSet<u64>,
     /// Jobs that changed the configuration and still wait for the other nodes to apply the change

@@ -18,7 +18,7 @@ use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, RpcError, canonical};
 
 /// A plan can be applied for 24 hours.
-pub const LIFETIME_US: u64 = crate::device_action::DAY_US;
+pub const LIFETIME_US: u64 = crate::device_action_state::DAY_US;
 /// A user has this many plans at most. The oldest one is dropped first.
 pub const PLANS_PER_USER_MAX: usize = 1_000;
 

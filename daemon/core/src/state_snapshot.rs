@@ -8,7 +8,7 @@ use crate::replicated_state::{FEATURE_LEVEL, FORMAT, State};
 const MAGIC: &str = "tiebeam state ";
 
 #[derive(Debug, thiserror::Error)]
-pub enum SnapshotError {
+pub enum StateSnapshotDecodeError {
     /// The header is missing.
     #[error("the snapshot does not begin with its header")]
     Header,
@@ -26,10 +26,10 @@ pub enum SnapshotError {
     Body(#[source] serde_json::Error),
 }
 
-impl SnapshotError {
+impl StateSnapshotDecodeError {
     /// Whether the snapshot needs a newer version, as opposed to being corrupt.
     pub fn needs_newer_version(&self) -> bool {
-        matches!(self, SnapshotError::Format(_) | SnapshotError::Level(_))
+        matches!(self, StateSnapshotDecodeError::Format(_) | StateSnapshotDecodeError::Level(_))
     }
 }
 
@@ -41,18 +41,20 @@ pub fn encode(state: &State) -> Vec<u8> {
 }
 
 /// Deserializes the replicated state from a snapshot.
-pub fn decode(bytes: &[u8]) -> Result<State, SnapshotError> {
-    let line_end = bytes.iter().position(|byte| *byte == b'\n').ok_or(SnapshotError::Header)?;
-    let header = std::str::from_utf8(&bytes[..line_end]).map_err(|_| SnapshotError::Header)?;
+pub fn decode(bytes: &[u8]) -> Result<State, StateSnapshotDecodeError> {
+    let line_end =
+        bytes.iter().position(|byte| *byte == b'\n').ok_or(StateSnapshotDecodeError::Header)?;
+    let header =
+        std::str::from_utf8(&bytes[..line_end]).map_err(|_| StateSnapshotDecodeError::Header)?;
     let format = header.strip_prefix(MAGIC).and_then(|text| text.parse().ok());
-    let format: u32 = format.ok_or(SnapshotError::Header)?;
+    let format: u32 = format.ok_or(StateSnapshotDecodeError::Header)?;
     if format == 0 || format > FORMAT {
-        return Err(SnapshotError::Format(format));
+        return Err(StateSnapshotDecodeError::Format(format));
     }
     let state: State =
-        serde_json::from_slice(&bytes[line_end + 1..]).map_err(SnapshotError::Body)?;
+        serde_json::from_slice(&bytes[line_end + 1..]).map_err(StateSnapshotDecodeError::Body)?;
     match state.feature_level {
-        level if level > FEATURE_LEVEL => Err(SnapshotError::Level(level)),
+        level if level > FEATURE_LEVEL => Err(StateSnapshotDecodeError::Level(level)),
         _ => Ok(state),
     }
 }

@@ -23,7 +23,7 @@ pub(crate) const LOCK_PREFIX: &str = "rollouts/";
 
 /// The entry `templates/NAME`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Template {
+pub struct ConfigFileTemplateSet {
     /// Selectors of nodes.
     pub nodes: Vec<String>,
     /// The configuration paths whose values the template's files may use.
@@ -94,7 +94,7 @@ impl NodeConfigFileTemplate {
     }
 }
 
-impl Template {
+impl ConfigFileTemplateSet {
     pub fn input_config_paths(&self) -> impl Iterator<Item = ConfigPath> {
         self.reads.iter().map(|path| ConfigPath::from_unchecked(path))
     }
@@ -109,11 +109,14 @@ pub fn rollout_lock(template: &str) -> JobPathLock {
     JobPathLock::write(format!("{LOCK_PREFIX}{template}"))
 }
 
-pub fn find_template(config: &ConfigTree, name: &str) -> Option<Template> {
-    Template::deserialize(config.get_by_segments(&[SECTION, name])?.to_redacted_value()).ok()
+pub fn find_template(config: &ConfigTree, name: &str) -> Option<ConfigFileTemplateSet> {
+    ConfigFileTemplateSet::deserialize(
+        config.get_by_segments(&[SECTION, name])?.to_redacted_value(),
+    )
+    .ok()
 }
 
-pub fn all_templates(config: &ConfigTree) -> Vec<(String, Template)> {
+pub fn all_templates(config: &ConfigTree) -> Vec<(String, ConfigFileTemplateSet)> {
     let section = config.get_by_segments(&[SECTION]).and_then(|section| section.as_map());
     let names = section.into_iter().flat_map(|section| section.iter()).map(|(name, _)| name);
     names.filter_map(|name| Some((name.to_string(), find_template(config, name)?))).collect()
@@ -121,7 +124,7 @@ pub fn all_templates(config: &ConfigTree) -> Vec<(String, Template)> {
 
 /// The names of the templates whose input paths overlap these configuration changes.
 pub fn templates_affected_by(config: &ConfigTree, changes: &[Change]) -> Vec<String> {
-    let is_reader = |template: &Template| {
+    let is_reader = |template: &ConfigFileTemplateSet| {
         changes
             .iter()
             .any(|change| template.depends_on_path(&ConfigPath::from_unchecked(&change.path)))

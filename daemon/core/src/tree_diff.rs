@@ -30,7 +30,7 @@ fn collect_changes(
     };
     match (old, new) {
         (None, None) => {}
-        (Some(old), Some(new)) if old.hash() == new.hash() => {}
+        (Some(old), Some(new)) if Arc::ptr_eq(old, new) => {}
         (None, Some(new)) => out.push(line(ChangeOp::Add, None, Some(new))),
         (Some(old), None) => out.push(line(ChangeOp::Remove, Some(old), None)),
         (Some(old), Some(new)) => match (&**old, &**new) {
@@ -39,6 +39,7 @@ fn collect_changes(
                     collect_changes(&at.child(&name), old.as_ref(), new.as_ref(), out);
                 }
             }
+            _ if old.has_same_content(new) => {}
             _ => out.push(line(ChangeOp::Replace, Some(old), Some(new))),
         },
     }

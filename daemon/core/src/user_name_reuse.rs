@@ -110,7 +110,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access_permits::Permit;
+    use crate::access_permits::AccessPermit;
     use crate::feature_level;
     use crate::fixture::{apply_next_entry, config_set_submission, single_node_state};
     use crate::initial_state::user_config_entry;
@@ -133,7 +133,8 @@ mod tests {
     /// job.
     fn with_kim(feature_level: u32) -> State {
         let mut state = State { feature_level, ..single_node_state() };
-        let permit = Permit { to: "kim".into(), by: "admin".into(), ..Permit::default() };
+        let permit =
+            AccessPermit { to: "kim".into(), by: "admin".into(), ..AccessPermit::default() };
         let token = JoinToken { issuer: "kim".into(), expires_us: 1 << 40, ..JoinToken::default() };
         write(
             &mut state,

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::device_action::PAST_ACTS_MAX;
+use tiebeam_core::device_action_state::PAST_ACTS_MAX;
 use tiebeam_proto::RpcError;
 
 /// Fields that describe a single machine, and so are not allowed in a profile.

@@ -5,7 +5,7 @@ use crate::device_status_report::DeviceStatusRowFilter;
 use crate::registry::DeviceRegistry;
 use serde::Deserialize;
 use serde_json::{Map, Value};
-use tiebeam_core::device_action::{DAY_US, PastDeviceAction};
+use tiebeam_core::device_action_state::{DAY_US, PastDeviceAction};
 use tiebeam_proto::{Outcome, RpcError};
 
 /// An entry of the section `advice`.

@@ -12,7 +12,7 @@ use crate::job_function_driver;
 use std::collections::BTreeSet;
 use tiebeam_core::State;
 use tiebeam_core::live_job::JobNodeCommand;
-use tiebeam_core::raft_proposal::CommandEnded;
+use tiebeam_core::raft_proposal::CommandEndedProposal;
 
 /// Delay before a report is repeated while there is no master, in microseconds.
 pub const REPORT_RETRY_US: u64 = 500_000;
@@ -136,7 +136,7 @@ pub enum CommandAgentAction {
     Stop,
     /// Report the command's result to the cluster. The result is
     /// [`CommandAgentActionResult::Reported`].
-    Report(Box<CommandEnded>),
+    Report(Box<CommandEndedProposal>),
     /// Sleep for this many microseconds. The result is [`CommandAgentActionResult::Done`].
     Sleep(u64),
     /// Stop tracking the command.
@@ -221,7 +221,7 @@ impl<F: FaultInjector> NodeCommandStateMachine<F> {
                 }
                 let (job, key) = self.command_id.clone();
                 let record = end.to_record(&key, self.node);
-                CommandAgentAction::Report(Box::new(CommandEnded {
+                CommandAgentAction::Report(Box::new(CommandEndedProposal {
                     job,
                     key,
                     record,

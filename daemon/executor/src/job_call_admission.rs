@@ -41,7 +41,8 @@ pub struct AdmittedJobCall<F = NoFaults> {
     pub kwargs: JobCallOptions,
     pub user: String,
     pub request: Arc<RequestFacts>,
-    /// The seed for the salts of the hashes that replace secrets in the job's record.
+    /// A random value from which salts are derived. The job's record stores a salted hash in place
+    /// of each secret.
     pub nonce: String,
     /// The time of admission.
     pub submitted: Time,
@@ -70,8 +71,9 @@ pub struct JobCallContext {
 pub struct RedactedJobParams {
     /// The parameter values by name, with secrets withheld or hashed.
     pub parameters: Map<String, Value>,
-    /// Whether any parameter was replaced by a salted hash, in which case the record must store the
-    /// nonce.
+    /// Whether any secret parameter was replaced by a salted hash. The salt is derived from the job
+    /// call's random nonce. The job's history record must then store that nonce, so that the hash
+    /// can be verified later.
     pub has_commitment: bool,
 }
 

@@ -438,6 +438,7 @@ mod tests {
             let plan = JobFunctionResult {
                 output,
                 open: open.clone(),
+                salt: None,
                 ..JobFunctionResult::unsuccessful(7, outcome, "")
             };
             let short = replace_oversized_job_result(plan);

@@ -106,7 +106,7 @@ pub struct JobSchedulerOutput {
 
 /// The job scheduler. It is idle unless this node is the master.
 #[derive(Clone, Debug, Default)]
-pub struct Scheduler<F = NoFaults> {
+pub struct JobScheduler<F = NoFaults> {
     faults: F,
     /// Jobs whose function runs in this process.
     running: BTreeSet<u64>,
@@ -117,9 +117,9 @@ pub struct Scheduler<F = NoFaults> {
     next_check_us: u64,
 }
 
-impl<F: FaultInjector> Scheduler<F> {
-    pub fn new(faults: F) -> Scheduler<F> {
-        Scheduler {
+impl<F: FaultInjector> JobScheduler<F> {
+    pub fn new(faults: F) -> JobScheduler<F> {
+        JobScheduler {
             faults,
             running: BTreeSet::new(),
             first_seen_us: BTreeMap::new(),

@@ -309,6 +309,7 @@ async fn handle_rpc(
     mut body: Incoming,
     endpoint: HttpEndpointKind,
 ) -> HttpResponse {
+    use RequestBodyReadError::{AwaitsContinue, Broken, TimedOut, TooLarge};
     if let Some(encoding) = request_body::content_encoding(&parts.headers) {
         let refusal = http_response::unsupported_encoding(encoding);
         return discard_body_and_respond(&parts, body, refusal).await;
@@ -325,19 +326,11 @@ async fn handle_rpc(
     let read = request_body::read_body(&mut body, &mut parts, max, &shared.admission).await;
     let (message, bytes) = match (read, &claim) {
         (Ok(charged), _) => (parse_rpc_body(&charged, endpoint, connection), charged.bytes.len()),
-        // The client waits for `100 Continue` and has not sent its body. Respond with 417 instead
-        // of 401, because the body may be a login call, which needs no credentials in the headers.
-        (Err(RequestBodyReadError::AwaitsContinue), _) => {
-            return http_response::expectation_failed();
-        }
-        (
-            Err(
-                RequestBodyReadError::TooLarge
-                | RequestBodyReadError::TimedOut
-                | RequestBodyReadError::Broken(_),
-            ),
-            HttpCredentialParseResult::None,
-        ) => {
+        // The client waits for `100 Continue` and has not sent its body. Respond with 417, so that
+        // it retries without waiting. A 401 could be wrong even if the headers have no credentials,
+        // because the unsent body may be a login call.
+        (Err(AwaitsContinue), _) => return http_response::expectation_failed(),
+        (Err(TooLarge | TimedOut | Broken(_)), HttpCredentialParseResult::None) => {
             return discard_body_and_respond(&parts, body, basic_challenge_response(&parts)).await;
         }
         (Err(error), _) => return body_error_response(&parts, body, &error, max).await,

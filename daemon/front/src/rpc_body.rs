@@ -86,7 +86,7 @@ impl AnyProtocolRpcRequest {
     /// because some codes map to an HTTP status.
     pub async fn run(self, context: Arc<RpcDispatchContext>) -> (HttpResponse, Option<ErrorCode>) {
         match self {
-            AnyProtocolRpcRequest::Xml(message) => xmlrpc::run(message, &context).await,
+            AnyProtocolRpcRequest::Xml(message) => xmlrpc::handle_call(message, &context).await,
             AnyProtocolRpcRequest::Rest(message) => message.run(&context).await,
             AnyProtocolRpcRequest::Json(message) => {
                 let context = &context;

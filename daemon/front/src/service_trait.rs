@@ -251,9 +251,11 @@ pub type SubscriberEventStream = BoxStream<'static, Value>;
 /// The operations that the daemon provides to its API server: logins, RPC methods and node status.
 ///
 /// Futures may be dropped at any await point when the client disconnects. The implementation must
-/// therefore propose or spawn any work that must not be lost. A panic in [`DaemonApiService::call`]
-/// is logged and answered with -32603, and the connection stays open.
-pub trait DaemonApiService: Send + Sync + 'static {
+/// therefore propose to raft, or spawn as a task, any work that must not be lost. A panic in
+/// [`DaemonApiService::call`] is logged and answered with -32603, and the connection stays open.
+pub trait DaemonApiService:
+    CallerAuthenticator + NodeHealthReporter + RpcMethodDirectory + Send + Sync + 'static
+{
     /// This node's id. History records use it in the peer address `unix:<node>:<uid>:<pid>`.
     fn node_id(&self) -> u32;
     /// The location of the master, as this node knows it. Called once per request; must not block.
@@ -275,35 +277,6 @@ pub trait DaemonApiService: Send + Sync + 'static {
     fn can_answer_without_master(&self, _method: &str, _params: &Params) -> bool {
         false
     }
-    /// Whether the call changes nothing, so that its response may be dropped and the call retried.
-    fn is_read_only(&self, _method: &str, _params: &Params) -> bool {
-        false
-    }
-    /// All RPC methods except `system.*`, `rpc.discover` and the `subscribe` of `/ws`. Called once.
-    fn method_names(&self) -> Vec<&'static str>;
-    /// Whether a method runs on any node or only on the master.
-    fn method_placement(&self, method: &str) -> RpcMethodPlacement;
-    /// The text of `system.methodHelp`; `None` if there is no such method.
-    fn method_help(&self, method: &str) -> Option<String>;
-    /// The method's signatures, for `system.methodSignature`. Each signature lists XML-RPC type
-    /// names: first the result's type, then the arguments' types.
-    fn method_signatures(&self, method: &str) -> Option<Vec<Vec<&'static str>>>;
-    /// The OpenRPC document of `rpc.discover`.
-    fn openrpc_document(&self) -> Value;
-    /// Whether a job of this name exists. `/rest` accepts job names as JSON-RPC methods.
-    fn job_name_exists(&self, name: &str) -> bool;
-
-    /// Verifies credentials. The implementation throttles failures and caches successes.
-    fn login(
-        &self,
-        credentials: RequestCredentials,
-        source: LoginSourceAddress,
-    ) -> BoxFuture<'static, Result<Arc<AuthenticatedCaller>, LoginError>>;
-    /// Whether a login is still valid. Checked for each call on `/ws`.
-    fn login_status(&self, caller: &AuthenticatedCaller) -> WebSocketLoginValidity;
-    /// Resolves when the login is revoked, and otherwise stays pending. Used for `/ws` sessions.
-    /// Calls that wait over HTTP check for revocation themselves.
-    fn wait_until_revoked(&self, caller: Arc<AuthenticatedCaller>) -> BoxFuture<'static, ()>;
 
     /// Runs a method.
     ///
@@ -349,27 +322,29 @@ pub trait DaemonApiService: Send + Sync + 'static {
             Err(BucketEndpointErrorResponse::unavailable("this node serves no files"))
         })
     }
-
-    /// The master of the newest term this node knows.
-    fn master(&self) -> Option<MasterHostAndName>;
-    /// Whether this node is the master and a quorum confirmed that within one election timeout.
-    fn confirm_leadership_with_quorum(&self) -> BoxFuture<'static, bool>;
-    /// Whether this node's instance of the database takes writes.
-    fn is_database_primary(&self, _name: &str) -> bool {
-        false
+    /// Returns a command's output for a browser download. `code` identifies and authorizes the
+    /// download, and was issued by the RPC method `console_code`.
+    fn download_command_output(
+        &self,
+        _code: String,
+    ) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+        Box::pin(async { Err("this node has no console".to_owned()) })
     }
+}
 
-    /// `/health/live`: whether the node is alive, and a JSON object with details.
-    fn liveness(&self) -> (bool, Value);
-    /// `/health/ready`: whether the node is ready to serve, and a JSON object with details.
-    fn readiness(&self) -> (bool, Value);
-    /// This node's applied log index. Responses to calls that any node can serve carry it in the
-    /// `Tiebeam-Applied` header.
-    fn applied_index(&self) -> u64;
-    /// Whether a caller may read `/metrics`.
-    fn may_read_metrics(&self, caller: &AuthenticatedCaller) -> bool;
-    /// The metrics in Prometheus text format.
-    fn metrics_text(&self) -> String;
+/// Checks the credentials, origin and host of a request, and opens console sessions.
+pub trait CallerAuthenticator {
+    /// Verifies credentials. The implementation throttles failures and caches successes.
+    fn login(
+        &self,
+        credentials: RequestCredentials,
+        source: LoginSourceAddress,
+    ) -> BoxFuture<'static, Result<Arc<AuthenticatedCaller>, LoginError>>;
+    /// Whether a login is still valid. Checked for each call on `/ws`.
+    fn login_status(&self, caller: &AuthenticatedCaller) -> WebSocketLoginValidity;
+    /// Resolves when the login is revoked, and otherwise stays pending. Used for `/ws` sessions.
+    /// Calls that wait over HTTP check for revocation themselves.
+    fn wait_until_revoked(&self, caller: Arc<AuthenticatedCaller>) -> BoxFuture<'static, ()>;
 
     /// Whether a browser's `Origin` is in `rpc.origins`.
     fn origin_allowed(&self, origin: &str) -> bool;
@@ -392,14 +367,52 @@ pub trait DaemonApiService: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<(Zeroizing<String>, Value), LoginError>> {
         Box::pin(async { Err(LoginError::Wrong) })
     }
-    /// Returns a command's output for a browser download. `code` identifies and authorizes the
-    /// download, and was issued by the RPC method `console_code`.
-    fn download_command_output(
-        &self,
-        _code: String,
-    ) -> BoxFuture<'static, Result<Vec<u8>, String>> {
-        Box::pin(async { Err("this node has no console".to_owned()) })
+}
+
+/// Answers the HTTP routes for health checks, load balancers and metrics.
+pub trait NodeHealthReporter {
+    /// The master of the newest term this node knows.
+    fn master(&self) -> Option<MasterHostAndName>;
+    /// Whether this node is the master and a quorum confirmed that within one election timeout.
+    fn confirm_leadership_with_quorum(&self) -> BoxFuture<'static, bool>;
+    /// Whether this node's instance of the database takes writes.
+    fn is_database_primary(&self, _name: &str) -> bool {
+        false
     }
+
+    /// `/health/live`: whether the node is alive, and a JSON object with details.
+    fn liveness(&self) -> (bool, Value);
+    /// `/health/ready`: whether the node is ready to serve, and a JSON object with details.
+    fn readiness(&self) -> (bool, Value);
+    /// This node's applied log index. Responses to calls that any node can serve carry it in the
+    /// `Tiebeam-Applied` header.
+    fn applied_index(&self) -> u64;
+    /// Whether a caller may read `/metrics`.
+    fn may_read_metrics(&self, caller: &AuthenticatedCaller) -> bool;
+    /// The metrics in Prometheus text format.
+    fn metrics_text(&self) -> String;
+}
+
+/// Describes the RPC methods and jobs, so that the server can route and document calls.
+pub trait RpcMethodDirectory {
+    /// Whether the call changes nothing. The server may replace the response to such a call with an
+    /// error if the user is over the memory limit, because the client can safely retry it.
+    fn is_read_only(&self, _method: &str, _params: &Params) -> bool {
+        false
+    }
+    /// All RPC methods except `system.*`, `rpc.discover` and the `subscribe` of `/ws`. Called once.
+    fn method_names(&self) -> Vec<&'static str>;
+    /// Whether a method runs on any node or only on the master.
+    fn method_placement(&self, method: &str) -> RpcMethodPlacement;
+    /// The text of `system.methodHelp`; `None` if there is no such method.
+    fn method_help(&self, method: &str) -> Option<String>;
+    /// The method's signatures, for `system.methodSignature`. Each signature lists XML-RPC type
+    /// names: first the result's type, then the arguments' types.
+    fn method_signatures(&self, method: &str) -> Option<Vec<Vec<&'static str>>>;
+    /// The OpenRPC document of `rpc.discover`.
+    fn openrpc_document(&self) -> Value;
+    /// Whether a job of this name exists. `/rest` accepts job names as JSON-RPC methods.
+    fn job_name_exists(&self, name: &str) -> bool;
 }
 
 pub enum WebConsoleLoginCredential {

@@ -20,7 +20,7 @@ pub fn parse(body: &[u8]) -> ParsedXmlRpcCall {
 
 /// Runs the call. Faults are sent with HTTP 200. Returns the response and the call's error code, if
 /// any.
-pub async fn run(
+pub async fn handle_call(
     message: ParsedXmlRpcCall,
     context: &RpcDispatchContext,
 ) -> (HttpResponse, Option<ErrorCode>) {

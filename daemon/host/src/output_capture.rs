@@ -34,7 +34,7 @@ const PIECE_BYTES: usize = 4 << 10;
 const PREFIX_HASH_BITS: u32 = 18;
 
 /// Replaces secrets in a byte stream, including secrets that span several chunks.
-pub(crate) struct Redactor {
+pub(crate) struct SecretStreamRedactor {
     /// Sorted, so that secrets with a common prefix are adjacent.
     secrets: Vec<Zeroizing<Vec<u8>>>,
     /// For each secret, the index of the longest other secret that is a prefix of it.
@@ -48,13 +48,13 @@ pub(crate) struct Redactor {
     replaced: usize,
 }
 
-impl Redactor {
+impl SecretStreamRedactor {
     /// Creates a redactor that treats `values` and `input` as secrets. Each secret is replaced
     /// where it appears in full. A line of a secret is also replaced on its own if it is a single
     /// word of at least 8 bytes, such as a password or a line of a key. Other lines are not
     /// redacted, because they may be a script or a filter's input. Overlapping secrets are replaced
     /// together.
-    pub fn new(values: Vec<String>, input: &[u8]) -> Redactor {
+    pub fn new(values: Vec<String>, input: &[u8]) -> SecretStreamRedactor {
         let values: Vec<_> =
             values.into_iter().map(|value| Zeroizing::new(value.into_bytes())).collect();
         let texts = values.iter().map(|value| value.as_slice()).chain([input]);
@@ -79,7 +79,13 @@ impl Redactor {
             prefix_filter[prefix_filter_slot(*four)] = true;
         }
         let longest_prefix = longest_prefix_secret_indexes(&secrets);
-        Redactor { secrets, longest_prefix, prefix_filter, held: Zeroizing::default(), replaced: 0 }
+        SecretStreamRedactor {
+            secrets,
+            longest_prefix,
+            prefix_filter,
+            held: Zeroizing::default(),
+            replaced: 0,
+        }
     }
 
     /// Redacts the next chunk and returns the bytes that are safe to emit. A possible start of a
@@ -172,7 +178,7 @@ fn split_secret(secret: &[u8]) -> std::slice::Chunks<'_, u8> {
 pub(crate) struct CommandOutputFileWriter {
     file: File,
     end_path: PathBuf,
-    redactor: Redactor,
+    redactor: SecretStreamRedactor,
     digest: Sha256,
     /// The configured maximum size of the output file. `limit` is the effective maximum, which is
     /// lowered when the disk is full.
@@ -198,7 +204,7 @@ impl CommandOutputFileWriter {
         path: &Path,
         end_path: PathBuf,
         limit: u64,
-        redactor: Redactor,
+        redactor: SecretStreamRedactor,
     ) -> io::Result<CommandOutputFileWriter> {
         let file =
             OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
@@ -369,10 +375,10 @@ mod tests {
 
     fn redact_secrets(secrets: &[&str], text: &str, size: usize) -> String {
         let secrets = secrets.iter().map(ToString::to_string).collect();
-        redact_in_chunks(Redactor::new(secrets, b""), text, size)
+        redact_in_chunks(SecretStreamRedactor::new(secrets, b""), text, size)
     }
 
-    fn redact_in_chunks(mut redactor: Redactor, text: &str, size: usize) -> String {
+    fn redact_in_chunks(mut redactor: SecretStreamRedactor, text: &str, size: usize) -> String {
         let mut out = Vec::new();
         for piece in text.as_bytes().chunks(size) {
             out.extend(redactor.redact(piece));
@@ -408,7 +414,7 @@ mod tests {
             });
             let others = text.char_indices().filter(|(at, _)| !is_in_one(*at));
             let others: String = others.map(|(_, letter)| letter).collect();
-            let out = redact_in_chunks(Redactor::new(secrets, b""), &text, size);
+            let out = redact_in_chunks(SecretStreamRedactor::new(secrets, b""), &text, size);
             prop_assert_eq!(out.replace("[secret]", ""), others);
         }
     }
@@ -416,7 +422,7 @@ mod tests {
     #[test]
     fn an_input_that_is_printed_is_withheld() {
         let printed = |input: &str, text: &str, size| {
-            redact_in_chunks(Redactor::new(Vec::new(), input.as_bytes()), text, size)
+            redact_in_chunks(SecretStreamRedactor::new(Vec::new(), input.as_bytes()), text, size)
         };
         for size in [1, 7, 100] {
             let one = printed("my pass phrase\n", "got 'my pass phrase', my pass", size);
@@ -439,7 +445,7 @@ mod tests {
     #[test]
     fn an_input_of_any_size_is_withheld_and_little_is_held_back() {
         let input: String = (0..90_000).map(|number| format!("row {number}\n")).collect();
-        let mut redactor = Redactor::new(Vec::new(), input.as_bytes());
+        let mut redactor = SecretStreamRedactor::new(Vec::new(), input.as_bytes());
         let mut out = Vec::new();
         for piece in input.as_bytes().chunks(1000) {
             out.extend(redactor.redact(piece));
@@ -459,7 +465,7 @@ mod tests {
         std::fs::create_dir_all(&folder).unwrap();
         let path = folder.join("output");
         let end = folder.join("output.end");
-        let redactor = Redactor::new(Vec::new(), b"");
+        let redactor = SecretStreamRedactor::new(Vec::new(), b"");
         let limit = 2 * EXCERPT_BYTES as u64;
         let mut capture =
             CommandOutputFileWriter::create(&path, end.clone(), limit, redactor).unwrap();
@@ -484,7 +490,7 @@ mod tests {
         let end = folder.join("output.end");
         for (limit, shown) in [(0, "\n[13 bytes not shown]\n"), (5, "custo\n[8 bytes not shown]\n")]
         {
-            let redactor = Redactor::new(Vec::new(), b"");
+            let redactor = SecretStreamRedactor::new(Vec::new(), b"");
             let mut capture =
                 CommandOutputFileWriter::create(&path, end.clone(), limit, redactor).unwrap();
             capture.write(b"customer list");
@@ -505,7 +511,7 @@ mod tests {
         let path = folder.join("output");
         let end = folder.join("output.end");
         let shown = |limit: u64, text: &str| {
-            let redactor = Redactor::new(Vec::new(), b"");
+            let redactor = SecretStreamRedactor::new(Vec::new(), b"");
             let mut capture =
                 CommandOutputFileWriter::create(&path, end.clone(), limit, redactor).unwrap();
             capture.write(text.as_bytes());

@@ -3,7 +3,7 @@
 
 use crate::command_journal::CommandJournalDir;
 use crate::command_spec::CommandProcessLaunchSpec;
-use crate::output_capture::Redactor;
+use crate::output_capture::SecretStreamRedactor;
 use crate::plugin_resource_limits::{MEASURE_INTERVAL, describe_exceeded_limit};
 use crate::plugin_result_validation::parse_result;
 use crate::plugin_run_folder::PluginRunFolder;
@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 pub(crate) struct PluginResourceLimitMonitor {
     sandbox: PluginSandboxSpec,
     folder: PluginRunFolder,
-    redactor: Redactor,
+    redactor: SecretStreamRedactor,
     pub measure_at: Instant,
     exceeded: Option<String>,
 }
@@ -33,7 +33,7 @@ impl PluginResourceLimitMonitor {
         Ok(Some(PluginResourceLimitMonitor {
             folder: PluginRunFolder::create(sandbox, &launch.account)?,
             sandbox: sandbox.clone(),
-            redactor: Redactor::new(secrets.to_vec(), &[]),
+            redactor: SecretStreamRedactor::new(secrets.to_vec(), &[]),
             measure_at: Instant::now() + MEASURE_INTERVAL,
             exceeded: None,
         }))

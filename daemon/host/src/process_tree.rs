@@ -67,8 +67,8 @@ impl ProcessTree {
 
     /// The pids of the tree's running processes.
     pub fn running_pids(&self) -> Vec<i32> {
-        let mut members =
-            if self.reaper == 0 { Vec::new() } else { running_descendants(self.reaper) };
+        let has_none = self.reaper == 0 || !has_children();
+        let mut members = if has_none { Vec::new() } else { running_descendants(self.reaper) };
         if let Some(cgroup) = &self.cgroup {
             collect_cgroup_pids(cgroup, &mut members);
         }
@@ -140,6 +140,15 @@ impl ProcessTree {
             remove_cgroup(cgroup);
         }
     }
+}
+
+/// Whether this process has a child. This process is a subreaper, so orphaned descendants become
+/// its children. Having no child therefore means having no descendant, and the caller can skip
+/// scanning `/proc` for them.
+fn has_children() -> bool {
+    let without_reaping =
+        WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT | WaitPidFlag::__WALL;
+    nix::sys::wait::waitid(nix::sys::wait::Id::All, without_reaping) != Err(Errno::ECHILD)
 }
 
 /// Reaps every exited child of this process, including orphans that were reparented to it.

@@ -12,7 +12,7 @@ use super::command_spec::{
     CommandExitDetails, CommandOutcomeKind, CommandProcessLaunchSpec, CommandSupervisorRequest,
     read_shim_frame, write_shim_frame,
 };
-use super::output_capture::{CommandOutputFileWriter, Redactor};
+use super::output_capture::{CommandOutputFileWriter, SecretStreamRedactor};
 use super::plugin_run_monitor::PluginResourceLimitMonitor;
 use super::process_tree::{ChildProcessExitStatus, ProcessTree, reap_exited_children};
 use super::procfs::ProcessIdentity;
@@ -251,7 +251,7 @@ impl<'a> CommandSupervisor<'a> {
         let end = dir.output_tail_path();
         let secret_input: &[u8] = if request.stdin_is_secret { input } else { &[] };
         let sandbox = PluginResourceLimitMonitor::begin(&request.launch, &request.secrets)?;
-        let redactor = Redactor::new(request.secrets, secret_input);
+        let redactor = SecretStreamRedactor::new(request.secrets, secret_input);
         let capture =
             CommandOutputFileWriter::create(&output, end, request.output_bytes_max, redactor)?;
         let started = Instant::now();

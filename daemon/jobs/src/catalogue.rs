@@ -100,6 +100,7 @@ pub static JOBS: &[&Job] = &[
     &crate::users::group_delete::JOB,
     &crate::users::group_info::JOB,
     &crate::users::group_list::JOB,
+    &crate::history::history_checkpoint::JOB,
     &crate::history::history_verify::JOB,
     &crate::jobs::job_retention::JOB,
     #[cfg(feature = "next-level")]

@@ -3,8 +3,8 @@
 
 use crate::Run;
 use serde_json::Value;
-use tiebeam_core::access_permits::Permit;
-use tiebeam_core::device_action::PermitsCoveringJob;
+use tiebeam_core::access_permits::AccessPermit;
+use tiebeam_core::device_action_state::PermitsCoveringJob;
 use tiebeam_core::job_declaration::{JobCaller, Params};
 use tiebeam_core::{ConfigPath, State};
 
@@ -24,7 +24,7 @@ pub(crate) const JOBS: [&str; 8] = [
 /// caller's permits cover.
 const JOBS_WITHOUT_PATH: [&str; 2] = ["config_diff", "config_undo"];
 
-fn paths_of_permit(permit: &Permit) -> impl Iterator<Item = ConfigPath> {
+fn paths_of_permit(permit: &AccessPermit) -> impl Iterator<Item = ConfigPath> {
     permit.paths.iter().map(|path| ConfigPath::from_unchecked(path))
 }
 
@@ -32,7 +32,7 @@ fn caller_permits_for_job<'a>(
     job: &'a str,
     state: &'a State,
     caller: JobCaller<'a>,
-) -> impl Iterator<Item = (&'a u64, &'a Permit)> {
+) -> impl Iterator<Item = (&'a u64, &'a AccessPermit)> {
     let valid = state.valid_user_permits(caller.user, caller.now);
     valid.filter(move |(_, permit)| permit.may.iter().any(|may| may == job))
 }
@@ -45,7 +45,7 @@ pub(crate) fn covering_permits(
     params: &Params,
 ) -> PermitsCoveringJob {
     let path = params.get("path").and_then(Value::as_str).unwrap_or_default();
-    let covers = |permit: &Permit| {
+    let covers = |permit: &AccessPermit| {
         let has_path =
             paths_of_permit(permit).any(|own| own.covers(&ConfigPath::from_unchecked(path)));
         (has_path || JOBS_WITHOUT_PATH.contains(&job))
@@ -73,7 +73,7 @@ pub(crate) fn permitted_paths(run: &Run, job: &str) -> Option<Vec<ConfigPath>> {
 pub(crate) fn may_reveal_secret(run: &Run, at: &ConfigPath) -> bool {
     let state = run.state();
     let reveals =
-        |permit: &Permit| permit.reveal && paths_of_permit(permit).any(|own| own.covers(at));
+        |permit: &AccessPermit| permit.reveal && paths_of_permit(permit).any(|own| own.covers(at));
     state.may_issue_permits(run.caller())
         || caller_permits_for_job("config_get", &state, run.caller_and_time())
             .any(|(_, permit)| reveals(permit))

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use tiebeam_core::bucket_files::FileDigestAndSize;
 use tiebeam_core::credential_expiry::ClusterAndWallTime;
 use tiebeam_core::database_failover::DatabaseFailoverStepProposal;
-use tiebeam_core::device_action::DeviceCommandExecutionFlags;
+use tiebeam_core::device_action_state::DeviceCommandExecutionFlags;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
@@ -26,6 +26,7 @@ use tiebeam_databases::database_node_requests::DatabaseNodeRequest;
 use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
 use tiebeam_devices::probe_action_request::PreparedDeviceRequest;
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
+use tiebeam_proto::checkpoint::SignedCheckpoint;
 use tiebeam_proto::plugin::{PluginManifest, PluginResultFile};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
@@ -281,28 +282,13 @@ pub trait JobEnvironment: Send + Sync {
     fn databases(&self) -> &dyn DatabaseAccessForJobs;
     /// Access to the bytes of the buckets' files.
     fn files(&self) -> &dyn ReplicatedFileAccessForJobs;
-    /// Runs a command on a node. The command's intent, start and result are each stored durably. If
-    /// a result is already stored, returns that result immediately. Jobs call `Run::run_command`
-    /// instead, which tracks the requested keys.
-    fn run_command(
-        &self,
-        request: JobOsCommandRequest,
-    ) -> BoxFuture<'static, Result<CommandRecord, JobError>>;
-    /// Returns the structured result that the program of the finished command `key` wrote, such as
-    /// a plug-in's output and config patch. The result is empty if the program wrote none.
-    fn command_program_result(
-        &self,
-        key: &str,
-    ) -> BoxFuture<'static, Result<PluginResultFile, JobError>>;
+    fn commands(&self) -> &dyn CommandAccessForJobs;
     /// The running job's own entry in the latest replicated state. Returns `None` for a short job,
     /// which is submitted and finished in a single raft log entry.
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>>;
     /// Tries once to take another lock. Check [`JobEnvironment::own_job`] to see whether it
     /// succeeded.
     fn try_acquire_lock(&self, lock: JobPathLock) -> BoxFuture<'static, Result<(), JobError>>;
-    /// Returns the key of a command that an earlier execution of the job function started, but that
-    /// the current execution has not requested. `asked` holds the requested keys.
-    fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String>;
     /// The value that an earlier execution of this job stored under `key`, on this or a previous
     /// master.
     fn recorded_value(&self, key: &str) -> Option<Value>;
@@ -327,6 +313,26 @@ pub trait JobEnvironment: Send + Sync {
     fn latest_state(&self) -> Arc<State>;
     /// Reports the job's progress, as a best effort.
     fn report_progress(&self, percent: u8, text: &str);
+}
+
+/// Runs a job's operating system commands on nodes, and reads their results.
+pub trait CommandAccessForJobs: Send + Sync {
+    /// Runs a command on a node. The command's intent, start and result are each stored durably. If
+    /// a result is already stored, returns that result immediately. Jobs call `Run::run_command`
+    /// instead, which tracks the requested keys.
+    fn run_command(
+        &self,
+        request: JobOsCommandRequest,
+    ) -> BoxFuture<'static, Result<CommandRecord, JobError>>;
+    /// Returns the structured result that the program of the finished command `key` wrote, such as
+    /// a plug-in's output and config patch. The result is empty if the program wrote none.
+    fn command_program_result(
+        &self,
+        key: &str,
+    ) -> BoxFuture<'static, Result<PluginResultFile, JobError>>;
+    /// Returns the key of a command that an earlier execution of the job function started, but that
+    /// the current execution has not requested. `asked` holds the requested keys.
+    fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String>;
 }
 
 /// Wall clock and cluster time.
@@ -400,6 +406,9 @@ pub trait HistoryAccessForJobs: Send + Sync {
     fn config_at_revision(&self, revision: u64) -> Result<ConfigTree, JobError>;
     /// Verifies the entire stored history against the hash chain.
     fn verify_history(&self) -> BoxFuture<'static, Result<Value, JobError>>;
+    /// Makes a majority of the raft voters sign the newest hash of the job history's hash chain,
+    /// and records the signatures as a checkpoint.
+    fn make_checkpoint(&self) -> BoxFuture<'static, Result<SignedCheckpoint, JobError>>;
     /// The record of a job, live or archived.
     fn job_record(&self, job: &str) -> Option<Arc<JobRecord>>;
     /// The last progress text of a running job.

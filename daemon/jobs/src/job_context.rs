@@ -356,7 +356,7 @@ impl Run {
         request: JobOsCommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
         self.lock_requested_command_keys().insert(request.key.clone());
-        self.shared.environment.run_command(request)
+        self.shared.environment.commands().run_command(request)
     }
 
     /// Returns the value that an earlier execution of this job stored under `key`. If there is
@@ -384,6 +384,7 @@ impl Run {
         match self
             .shared
             .environment
+            .commands()
             .find_command_missed_by_replay(&self.lock_requested_command_keys())
         {
             None => Ok(()),

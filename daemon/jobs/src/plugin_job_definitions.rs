@@ -12,7 +12,7 @@ use std::sync::{Mutex, PoisonError};
 use tiebeam_core::file_digest::FileDigest;
 use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType};
 use tiebeam_core::plugins::{self, InstalledPlugin, InstalledPluginJob, PluginVersionRef};
-use tiebeam_core::templates::Template;
+use tiebeam_core::templates::ConfigFileTemplateSet;
 use tiebeam_core::{ConfigTree, feature_level};
 use tiebeam_proto::Kind;
 use tiebeam_proto::plugin::{PluginJob, PluginJobAccessMode, PluginParam, PluginParamType};
@@ -115,7 +115,7 @@ pub(crate) fn warn_if_plugin_feeds_template<'a>(
     run: &Run,
     plugin: &str,
     jobs: impl Iterator<Item = (&'a String, &'a PluginJob)>,
-    (name, template): (&str, &Template),
+    (name, template): (&str, &ConfigFileTemplateSet),
 ) {
     if !template.depends_on_path(&tiebeam_core::config_path::path(&["app", plugin])) {
         return;

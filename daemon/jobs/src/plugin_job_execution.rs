@@ -93,7 +93,7 @@ async fn run_on_node(
     let ended = run.run_command(JobOsCommandRequest { key: key.clone(), node, ..request }).await;
     let mut end = JobResultOnNode::from_result(&ended);
     let Ok(record) = ended else { return (end, None) };
-    let mut written = match run.environment().command_program_result(&key).await {
+    let mut written = match run.environment().commands().command_program_result(&key).await {
         Ok(written) => written,
         Err(why) => return (end.into_failure(why.to_string()), None),
     };

@@ -40,9 +40,9 @@ pub(crate) fn remove_timelines_above(data: &Path, timeline: u32) -> Result<(), S
     Ok(())
 }
 
-/// Removes the history files of timelines that are newer than every local WAL segment. PostgreSQL
-/// would choose the newest one as its recovery target, and refuse to start if its data is not in
-/// that timeline's history.
+/// Removes the history files of timelines that are newer than every local WAL segment. At startup,
+/// PostgreSQL follows the newest timeline for which it finds a history file. It refuses to start if
+/// that timeline branched off before the server's last checkpoint.
 pub(crate) fn remove_orphan_timeline_history(data: &Path) -> Result<(), String> {
     let segments = list_timeline_files(data).into_iter().filter(|file| !file.is_history);
     match segments.map(|file| file.timeline).max() {

@@ -90,12 +90,6 @@ pub trait Disk: Send {
     }
 }
 
-/// A monotonic clock. The replica never uses wall-clock time.
-pub trait Clock: Send {
-    /// Microseconds since some fixed moment of this process.
-    fn now_us(&self) -> u64;
-}
-
 /// A source of random numbers: the operating system's in production, a seed in a simulation.
 pub trait Rng: Send {
     /// The next number, all 64 bits random.

@@ -106,5 +106,5 @@ pub use log_types::{
 };
 pub use raft_node::{
     OutgoingRaftMessage, RaftHaltReason, RaftLeadershipState, RaftNode, RaftNodeInput,
-    RaftNodeOutput, RaftNodeSettings, RaftRequestRefusalReason, Role,
+    RaftNodeOutput, RaftNodeSettings, RaftRequestRefusalReason, RaftRole,
 };

@@ -16,7 +16,7 @@ pub const LEARNERS_MAX: usize = 64;
 
 /// The members of the group, by raft id.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Membership {
+pub struct RaftMembership {
     /// Members that vote.
     pub voters: BTreeSet<u64>,
     /// Members that receive the log but do not vote.
@@ -56,10 +56,10 @@ pub enum RaftMemberChangeError {
     Unreadable,
 }
 
-impl Membership {
+impl RaftMembership {
     /// A group of voters.
     pub fn from_voters(voters: impl IntoIterator<Item = u64>) -> Self {
-        Membership { voters: voters.into_iter().collect(), learners: BTreeSet::new() }
+        RaftMembership { voters: voters.into_iter().collect(), learners: BTreeSet::new() }
     }
 
     /// Whether `id` is a voter or a learner.
@@ -76,7 +76,7 @@ impl Membership {
     pub fn with_change(
         &self,
         change: RaftMemberChange,
-    ) -> Result<Membership, RaftMemberChangeError> {
+    ) -> Result<RaftMembership, RaftMemberChangeError> {
         let mut next = self.clone();
         match change {
             RaftMemberChange::AddVoter(0)
@@ -118,8 +118,8 @@ impl Membership {
         ConfState::from((voters, learners))
     }
 
-    pub(crate) fn from_conf_state(state: &ConfState) -> Membership {
-        Membership {
+    pub(crate) fn from_conf_state(state: &ConfState) -> RaftMembership {
+        RaftMembership {
             voters: state.get_voters().iter().copied().collect(),
             learners: state.get_learners().iter().copied().collect(),
         }
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn changes_respect_the_limits_and_round_trip() {
-        let one = Membership::from_voters([11]);
+        let one = RaftMembership::from_voters([11]);
         assert_eq!(
             one.with_change(RaftMemberChange::Remove(11)),
             Err(RaftMemberChangeError::NoVoters)
@@ -192,7 +192,7 @@ mod tests {
             one.with_change(RaftMemberChange::AddVoter(0)),
             Err(RaftMemberChangeError::InvalidId)
         );
-        let seven = Membership::from_voters(1..=7);
+        let seven = RaftMembership::from_voters(1..=7);
         assert_eq!(
             seven.with_change(RaftMemberChange::AddVoter(8)),
             Err(RaftMemberChangeError::TooManyVoters)

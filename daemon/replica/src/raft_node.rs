@@ -35,13 +35,13 @@ mod tests;
 mod vote_priority;
 
 use crate::log_types::{HardState, RaftLogEntry, RaftLogPosition, RaftLogWriteBatch};
-use crate::membership::Membership;
+use crate::membership::RaftMembership;
 use crate::recovery::RaftNodeStartState;
 use crate::slog_bridge::new_raft_logger;
 use bytes::Bytes;
 pub use input_output::{
     OutgoingRaftMessage, RaftHaltReason, RaftLeadershipState, RaftNodeInput, RaftNodeOutput,
-    RaftNodeStatus, RaftPeerProgress, RaftRequestRefusalReason, Role,
+    RaftNodeStatus, RaftPeerProgress, RaftRequestRefusalReason, RaftRole,
 };
 use memory_storage::InMemoryRaftStorage;
 use protobuf::Message as _;
@@ -66,7 +66,7 @@ struct UnpersistedRaftBatch {
 pub struct RaftNode {
     settings: RaftNodeSettings,
     raw: RawNode<InMemoryRaftStorage>,
-    membership: Membership,
+    membership: RaftMembership,
     unpersisted: VecDeque<UnpersistedRaftBatch>,
     /// The batch that persists this node's newest term. `None` once that term is durable.
     new_term_batch: Option<u64>,
@@ -145,7 +145,11 @@ impl RaftNode {
                 2 * settings.heartbeat_tick as u64,
                 5 * election,
             ),
-            role: RaftLeadershipState { role: Role::Follower, term: raw.raft.term, leader: None },
+            role: RaftLeadershipState {
+                role: RaftRole::Follower,
+                term: raw.raft.term,
+                leader: None,
+            },
             settings,
             raw,
             membership,
@@ -276,6 +280,25 @@ impl RaftNode {
 
     fn leader(&self) -> Option<u64> {
         Some(self.raw.raft.leader_id).filter(|id| *id != raft::INVALID_ID)
+    }
+
+    /// The number of ticks, at least 1, until this node's next timer is due if no message arrives.
+    /// The caller may sleep for that long and then deliver the elapsed ticks together. It must
+    /// deliver them before any other input.
+    pub fn ticks_until_next_timer(&self) -> usize {
+        let raft = &self.raw.raft;
+        let heartbeat = self.settings.heartbeat_tick;
+        if self.commit_unwritten.is_some() || raft.leader_id == raft::INVALID_ID {
+            return 1;
+        }
+        if self.is_leader() {
+            return heartbeat.saturating_sub(raft.heartbeat_elapsed()).max(1);
+        }
+        // Limit a follower's sleep to one tick more than the heartbeat interval. With that extra
+        // tick, the leader's next heartbeat normally arrives first, which saves a separate wakeup
+        // for the timer.
+        let until_election = self.settings.election_tick.saturating_sub(raft.election_elapsed);
+        until_election.clamp(1, heartbeat + 1)
     }
 
     fn tick(&mut self) {
@@ -474,6 +497,11 @@ impl RaftNode {
                 message_validation::find_conflict_with_committed(&message, &self.raw.raft.raft_log)
         {
             return self.halt(RaftHaltReason::LogsDiffer { index });
+        }
+        // A follower that rejects an append also ignores the commit index in it. If that append had
+        // only overtaken an earlier one, raft sends no other, so the index must be sent again.
+        if kind == MessageType::MsgAppendResponse && message.reject {
+            self.sent_commits.remove(&from);
         }
         if let Err(error) = self.step_with_priority_exemptions(message) {
             // Raft returns an error for a response from a removed member, and for a read request

@@ -6,7 +6,7 @@
 
 use crate::io_traits::{Disk, Rng};
 use crate::log_types::{HardState, RaftLogEntry, RaftLogPosition, RaftLogWriteBatch};
-use crate::membership::Membership;
+use crate::membership::RaftMembership;
 use crate::raft_log::{
     self, RaftLogCorruption, RaftLogError, RaftLogFinding, RaftLogOpenResult, RaftLogSettings,
     RaftLogWriter, RecoveredRaftLog,
@@ -117,7 +117,7 @@ pub fn bootstrap<D: Disk + Clone>(
 
 /// The snapshot metadata of a new single-node cluster, as `init` creates it.
 pub fn initial_snapshot_meta(raft_id: u64) -> SnapshotMeta {
-    SnapshotMeta { position: FIRST_POSITION, membership: Membership::from_voters([raft_id]) }
+    SnapshotMeta { position: FIRST_POSITION, membership: RaftMembership::from_voters([raft_id]) }
 }
 
 /// Recovers a data folder.

@@ -16,7 +16,7 @@
 
 use crate::io_traits::{Disk, DiskError, OpenFileHandle, RaftFileOpenMode};
 use crate::log_types::RaftLogPosition;
-use crate::membership::Membership;
+use crate::membership::RaftMembership;
 use crate::raft_log::{RaftLogFinding, RaftLogFindingKind};
 use std::collections::BTreeSet;
 
@@ -35,7 +35,7 @@ pub struct SnapshotMeta {
     /// Index and term of the last applied entry.
     pub position: RaftLogPosition,
     /// The members at that index.
-    pub membership: Membership,
+    pub membership: RaftMembership,
 }
 
 /// A snapshot in memory.
@@ -412,7 +412,7 @@ fn decode_header(head: &[u8]) -> Option<(SnapshotMeta, u64)> {
     let ids = |from: usize, count: usize| -> Option<BTreeSet<u64>> {
         (from..from + count).map(|nth| long(HEAD_FIXED + 8 * nth)).collect()
     };
-    let membership = Membership { voters: ids(0, voters)?, learners: ids(voters, learners)? };
+    let membership = RaftMembership { voters: ids(0, voters)?, learners: ids(voters, learners)? };
     let position = RaftLogPosition { index: long(16)?, term: long(24)? };
     Some((SnapshotMeta { position, membership }, long(32)?))
 }
@@ -423,7 +423,7 @@ mod tests {
     use crate::io_traits::memory_disk::{MemDisk, SimulatedCrashMode};
 
     fn meta(index: u64) -> SnapshotMeta {
-        let membership = Membership {
+        let membership = RaftMembership {
             voters: BTreeSet::from([65_537, 131_073]),
             learners: BTreeSet::from([196_609]),
         };

@@ -8,7 +8,7 @@
 use crate::io_traits::memory_disk::{MemDisk, SeededRng};
 use crate::io_traits::{Disk, DiskError};
 use crate::log_types::{RaftLogEntry, RaftLogEntryKind, RaftLogPosition, RaftLogWriteBatch};
-use crate::membership::{Membership, decode_member_change};
+use crate::membership::{RaftMembership, decode_member_change};
 use crate::raft_log::{RaftLogError, RaftLogSettings, RaftLogWriter};
 use crate::raft_node::{
     RaftNode, RaftNodeError, RaftNodeInput, RaftNodeOutput, RaftNodeSettings, RaftNodeStatus,
@@ -99,7 +99,7 @@ pub struct RaftTestDriver<A> {
     log: RaftLogWriter<MemDisk>,
     state: A,
     applied: RaftLogPosition,
-    membership: Membership,
+    membership: RaftMembership,
     snapshot_index: u64,
     /// The term and the ticket of each pending proposal, by log index.
     waiting: BTreeMap<u64, (u64, u64)>,
@@ -369,7 +369,7 @@ mod tests {
     use crate::io_traits::CRASH_POINTS;
     use crate::io_traits::Rng;
     use crate::io_traits::memory_disk::SimulatedCrashMode;
-    use crate::raft_node::{RaftHaltReason, Role};
+    use crate::raft_node::{RaftHaltReason, RaftRole};
 
     /// A state machine that records the applied numbers in order.
     #[derive(Debug, Clone, Default, PartialEq)]
@@ -421,7 +421,7 @@ mod tests {
     fn a_single_node_answers_at_once_and_reads_what_it_acknowledged() {
         let disk = MemDisk::new();
         let mut drive = start_driver(&disk);
-        assert_eq!(drive.status().role.role, Role::Leader, "no election timeout for one voter");
+        assert_eq!(drive.status().role.role, RaftRole::Leader, "no election timeout for one voter");
         let answers = drive.propose(9, payload(42)).unwrap();
         let reply = Bytes::from_static(b"1");
         assert_eq!(answers, [(9, RaftTestDriverResponse::Applied { index: 3, reply })]);

@@ -5,6 +5,7 @@ use super::health::{NodeHealthProblem, collect_health_problems};
 use super::leadership_events::{LeadershipTracker, clock_step_event};
 use super::observed_event_sender;
 use crate::engine::Engine;
+use crate::local::poll_timer::next_poll;
 use crate::local::previous_daemon_exit;
 use crate::local::wall_clock::wall_now;
 use std::collections::BTreeMap;
@@ -62,9 +63,9 @@ pub async fn run_event_detection(engine: Arc<Engine>) {
         }
         let is_about_to_lead = leadership.is_becoming_master();
         tokio::select! {
-            () = tokio::time::sleep(if is_about_to_lead { POLL_SOON } else { POLL_INTERVAL }) => {}
-            // Wake on a role change, because this node could gain and lose leadership between two
-            // polls.
+            () = next_poll(if is_about_to_lead { POLL_SOON } else { POLL_INTERVAL }) => {}
+            // Wake as soon as the raft role changes. Polling alone would miss an election if this
+            // node gained and lost leadership between two polls.
             _ = role.changed() => {}
             () = engine.stop.cancelled() => return,
         }

@@ -290,7 +290,7 @@ fn back_up_manual_edit(engine: &Arc<Engine>, folder: &Path, revision: u64) {
     let name = name.map(|name| name.to_string_lossy().into_owned());
     let paths =
         super::cluster_yaml_edit_diff::edited_config_paths(folder, &backup).unwrap_or_default();
-    crate::background::clock_and_edit_notices::report_manual_edit(engine, revision, name, paths);
+    crate::background::node_anomaly_notices::report_manual_edit(engine, revision, name, paths);
     match renamed {
         Ok(()) => tracing::warn!(
             kept = %backup.display(), revision,

@@ -5,7 +5,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::Path as FilePath;
 use tiebeam_core::ConfigPath;
-use tiebeam_core::clock_and_edit_notices::{NAME_BYTES_MAX, PATHS_MAX};
+use tiebeam_core::node_anomaly_notices::{NAME_BYTES_MAX, PATHS_MAX};
 use tiebeam_proto::yaml;
 
 /// Maximum size of an edited file that is read. The largest allowed configuration takes about half

@@ -3,6 +3,7 @@
 //! snapshot, so that the log can be compacted, and transfers leadership to another node.
 
 use crate::engine::Engine;
+use crate::local::poll_timer::next_poll;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -27,7 +28,7 @@ pub async fn monitor_disk_space(engine: Arc<Engine>) {
             engine.proposer.transfer_leadership(None);
         }
         tokio::select! {
-            () = tokio::time::sleep(MEASURE_EVERY) => {}
+            () = next_poll(MEASURE_EVERY) => {}
             () = engine.stop.cancelled() => return,
         }
     }

@@ -9,6 +9,7 @@
 //! durable.
 
 use crate::engine::Engine;
+use crate::local::poll_timer::next_poll;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::ApplyResult;
@@ -39,7 +40,7 @@ pub async fn run_history_retention(engine: Arc<Engine>) {
             propose_pruning_read_jobs(&engine).await;
         }
         tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = next_poll(POLL_INTERVAL) => {}
             () = engine.stop.cancelled() => return,
         }
     }

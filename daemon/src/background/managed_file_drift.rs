@@ -39,7 +39,7 @@ fn scan(engine: &Engine) -> BTreeMap<String, Vec<String>> {
 }
 
 pub async fn run_drift_scan(engine: Arc<Engine>) {
-    while engine.sleep_unless_stopped(SCAN_INTERVAL).await {
+    while engine.wait_for_next_poll(SCAN_INTERVAL).await {
         if !engine.cluster.is_caught_up() {
             continue;
         }

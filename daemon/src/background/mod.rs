@@ -2,17 +2,18 @@
 //! of outputs and files, events, feeds and health.
 
 pub mod certificates;
-pub mod clock_and_edit_notices;
 pub mod cluster_event_detection;
 pub mod cluster_yaml;
 mod cluster_yaml_edit_diff;
 pub mod disk_space_monitor;
 pub mod file_replication;
 pub mod health;
+pub mod history_checkpoints;
 pub mod history_retention;
 mod leadership_events;
 pub mod managed_file_drift;
 pub mod membership;
+pub mod node_anomaly_notices;
 pub mod notification_feeds;
 pub mod observed_event_sender;
 pub mod output_replication;

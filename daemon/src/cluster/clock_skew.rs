@@ -221,7 +221,7 @@ fn find_suspect_clocks(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tiebeam_core::clock_and_edit_notices::NodeClockSkewStatus;
+    use tiebeam_core::node_anomaly_notices::NodeClockSkewStatus;
     use tiebeam_core::replicated_state::Member;
 
     fn texts(found: Vec<NodeWithSuspectClock>) -> Vec<String> {

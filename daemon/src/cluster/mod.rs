@@ -21,7 +21,7 @@ pub mod pending_snapshot_offer;
 pub mod stop_notice;
 
 use crate::cluster::clock_skew::ClockSkewMonitor;
-use crate::cluster::peer::{PeerDialTarget, PeerMembershipSource, Peers};
+use crate::cluster::peer::{PeerConnectionManager, PeerDialTarget, PeerMembershipSource};
 use crate::state::applied_state_publisher::AppliedStatePublisher;
 use crate::state::raft_role::RaftLeadershipView;
 use crate::state::raft_thread::RaftPeerSender;
@@ -70,7 +70,7 @@ pub struct ClusterHandle {
     /// Member addresses from this node's settings. They override those in the configuration.
     addresses: BTreeMap<u32, String>,
     role: watch::Receiver<RaftLeadershipView>,
-    peers: OnceLock<Arc<Peers>>,
+    peers: OnceLock<Arc<PeerConnectionManager>>,
     reports: Mutex<BTreeMap<u64, MemberProgressReport>>,
     commits: ClusterWideApplyWaiters,
     /// The number of calls that wait for the members to apply their proposals.
@@ -216,13 +216,13 @@ impl ClusterHandle {
     }
 
     /// Installs the peer connections once they have been started.
-    pub fn set_peers(&self, peers: Arc<Peers>) {
+    pub fn set_peers(&self, peers: Arc<PeerConnectionManager>) {
         // The `set` cannot fail, because this function is called only once, at startup.
         let _ = self.peers.set(peers);
     }
 
     /// The peer connections, or `None` before they are installed.
-    pub fn peers(&self) -> Option<&Arc<Peers>> {
+    pub fn peers(&self) -> Option<&Arc<PeerConnectionManager>> {
         self.peers.get()
     }
 

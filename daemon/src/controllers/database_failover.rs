@@ -34,7 +34,7 @@ const POLL_PAUSE: Duration = Duration::from_millis(10);
 /// Runs the failover loop whenever this node is the master and there are databases, until the node
 /// stops.
 pub async fn run_database_failover(engine: Arc<Engine>) {
-    while engine.sleep_unless_stopped(IDLE_TICK).await {
+    while engine.wait_for_next_poll(IDLE_TICK).await {
         if engine.is_master() && !engine.applied.state().databases.is_empty() {
             engine.stop.run_until_cancelled(run_failover_for_term(&engine)).await;
             engine.database_statuses.clear_node_statuses();

@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Periodically probes all devices while this node is the master. Runs until the node stops.
 pub async fn run_device_probe(engine: Arc<Engine>) {
     let mut last_start: Option<Instant> = None;
-    while engine.sleep_unless_stopped(POLL_INTERVAL).await {
+    while engine.wait_for_next_poll(POLL_INTERVAL).await {
         let every_s = integer_setting(&engine.applied.state().config, "devices", "probe_every_s");
         if every_s == 0 || !engine.is_master() {
             engine.device_states.store(None);

@@ -14,6 +14,7 @@ mod template_rollout;
 mod unconfirmed_change_revert;
 
 use crate::engine::Engine;
+use crate::local::poll_timer::next_poll;
 use controller_job_runner::ControllerJobRequest;
 use cron::CronController;
 use device_return_to_service::DeviceReservedByJob;
@@ -78,11 +79,11 @@ pub async fn run_controllers(engine: Arc<Engine>) {
     let mut tasks: BTreeMap<ControllerJobTrigger, AbortOnDropHandle<()>> = BTreeMap::new();
     let mut cron = CronController::default();
     let mut templates = AutoRolloutTemplateCache::default();
-    let pause = |cron: &CronController| {
-        let until_due = cron.time_until_due(engine.proposer.wall_now());
-        until_due.map_or(POLL_INTERVAL, |until_due| until_due.min(POLL_INTERVAL))
+    let next_turn = |cron: &CronController| match cron.time_until_due(engine.proposer.wall_now()) {
+        Some(until_due) if until_due < POLL_INTERVAL => tokio::time::sleep(until_due),
+        _ => next_poll(POLL_INTERVAL),
     };
-    while engine.sleep_unless_stopped(pause(&cron)).await {
+    while engine.stop.run_until_cancelled(next_turn(&cron)).await.is_some() {
         let state = engine.applied.state();
         if !engine.is_master() {
             tasks.clear();

@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tiebeam_core::ConfigPath;
-use tiebeam_core::apply_effects::{ClusterEventBody, Event};
+use tiebeam_core::apply_effects::{ClusterEvent, ClusterEventBody};
 use tiebeam_proto::{ErrorCode, RpcError};
 
 /// Longest time that a call waits for events, in seconds.
@@ -131,7 +131,7 @@ impl SubscriptionFilter {
     }
 
     /// Whether `user`'s filter selects this event.
-    pub fn matches_event(&self, user: &str, event: &Event) -> bool {
+    pub fn matches_event(&self, user: &str, event: &ClusterEvent) -> bool {
         let (kind, job) = match &event.body {
             ClusterEventBody::Stage { job, .. } => ("stage", job),
             ClusterEventBody::Command { job, .. } => ("command", job),

@@ -8,13 +8,16 @@
 pub mod account_job_ownership;
 pub mod background_task_errors;
 pub mod bucket_sync_queue;
+pub mod checkpoint_signer;
 pub mod cluster_yaml_revision;
 pub mod config_read_permission;
 pub mod config_secrets;
 pub mod database_statuses;
 pub mod event_subscriptions;
+pub mod history_scan_permits;
 pub mod login_validity;
 pub mod one_time_browser_codes;
+pub mod paged_history_search;
 pub mod per_user_hourly_quota;
 pub mod postgres_child_process;
 pub mod probe_process;
@@ -23,6 +26,7 @@ pub mod propose_to_master;
 pub mod proposed_job_locks;
 pub mod record_lookup;
 pub mod replicated_user_directory;
+pub mod support_bundle_header;
 pub mod timeline_history_scan;
 pub mod unrecorded_read_results;
 pub mod waiting_call_limits;
@@ -34,9 +38,9 @@ use crate::engine::unrecorded_read_results::ReadJobResultCache;
 use crate::engine::waiting_call_limits::JobWaiterLimiter;
 use crate::local::disk_space::DiskSpaceMonitor;
 use crate::local::keys::NodeKeys;
-use crate::local::node_identity::Identity;
+use crate::local::node_identity::NodeIdentity;
 use crate::local::observation_spool::AuditEventSpool;
-use crate::local::settings::Settings;
+use crate::local::settings::NodeSettings;
 use crate::state::applied_state_publisher::AppliedStatePublisher;
 use crate::state::metrics::NodeMetrics;
 use crate::state::proposer::Proposer;
@@ -55,9 +59,9 @@ use tokio_util::sync::CancellationToken;
 pub struct Engine {
     /// The data folder.
     pub data: PathBuf,
-    pub identity: Identity,
+    pub identity: NodeIdentity,
     /// The node's own settings.
-    pub settings: ArcSwap<Settings>,
+    pub settings: ArcSwap<NodeSettings>,
     /// The node's keys.
     pub keys: Arc<NodeKeys>,
     /// The replicated State as of the last applied entry.
@@ -75,6 +79,7 @@ pub struct Engine {
     /// The handle of the thread that writes the history.
     pub history_thread: HistoryWriterHandle,
     pub job_files: Arc<tiebeamd_store::job_yaml::JobYamlWriterMetrics>,
+    pub checkpoints: checkpoint_signer::HistoryCheckpointSigningState,
     /// Runs processes on this node.
     pub host: LocalCommandRunner,
     /// The child process that polls devices.
@@ -130,7 +135,13 @@ impl Engine {
         self.stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some()
     }
 
-    /// The current time for checking the expiry of permits and tokens.
+    /// Sleeps until the next poll, at most for `interval`. Returns false if the node stops first.
+    pub async fn wait_for_next_poll(&self, interval: std::time::Duration) -> bool {
+        self.stop.run_until_cancelled(crate::local::poll_timer::next_poll(interval)).await.is_some()
+    }
+
+    /// The current time for checking the expiry of tokens and of permits (temporary rights to act
+    /// on devices).
     pub fn now_for_expiry(&self) -> tiebeam_core::credential_expiry::ClusterAndWallTime {
         self.cluster.now_for_expiry()
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use tiebeam_core::State;
-use tiebeam_core::device_action::device_action_lock;
+use tiebeam_core::device_action_state::device_action_lock;
 use tiebeam_devices::device_hold::DeviceHold;
 
 /// The last probed state of each device, by device name.

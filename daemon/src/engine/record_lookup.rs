@@ -4,6 +4,7 @@
 use super::Engine;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_proto::outcome::UNFINISHED;
 use tiebeam_proto::record::{Archived, JobRecord, TreeRecord};
@@ -94,6 +95,22 @@ pub(super) fn unarchived_revision_records(state: &State) -> Vec<Arc<JobRecord>> 
     let mut records: Vec<_> = jobs.map(|job| job.record.clone()).collect();
     records.sort_by_key(|record| std::cmp::Reverse(record.result.result_revision));
     records
+}
+
+/// The longest time to wait for finished config changes to reach the history. A change enters the
+/// history when the master records its commit time in a later log entry. The master writes such
+/// entries every 20 ms.
+const STAMPS_WAIT: Duration = Duration::from_millis(500);
+
+/// Waits until the changes made before this call are in the history, so that callers can read their
+/// own writes.
+pub async fn wait_until_changes_archived(engine: &Engine, at_call: &State) {
+    let until = tokio::time::Instant::now() + STAMPS_WAIT;
+    let waits =
+        |newest: &State| at_call.uncommitted.iter().any(|job| newest.jobs.contains_key(job));
+    while waits(&engine.applied.state()) && tokio::time::Instant::now() < until {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
 }
 
 /// Returns at most `limit` records of jobs that created a config revision lower than `below`,

@@ -283,9 +283,9 @@ impl JobHistoryReader for HistoryScanner<'_> {
     fn scan_records(
         &self,
         query: &TimelineScanFilter,
+        owner: Option<&JobVisibilityScope>,
         visit: RecordVisitor<'_>,
     ) -> Result<HistoryScanCoverage, JobError> {
-        let owner = query.owner.as_ref();
         for (index, record) in self.unarchived_config_changes(owner) {
             let fits =
                 query.events.is_empty() && query.name.is_none_or(|name| *name == *record.name);

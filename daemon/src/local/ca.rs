@@ -6,7 +6,7 @@
 //! `dev`. Peers always use these certificates. Clients are served the node certificate until
 //! `cert_update` installs a different certificate.
 
-use crate::local::node_identity::{Identity, is_node_name};
+use crate::local::node_identity::{NodeIdentity, is_node_name};
 use crate::local::secret_wrapper::Secret;
 use crate::local::{cert_parsing, keys};
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -120,7 +120,7 @@ impl CertificateAuthority {
     pub fn issue_node_certificate(
         &self,
         public_key: &str,
-        node: &Identity,
+        node: &NodeIdentity,
         hosts: &[String],
         now: Time,
     ) -> Result<String, CaError> {
@@ -198,6 +198,22 @@ pub fn derive_public_key(key: &Secret<String>) -> Result<String, CaError> {
 pub fn public_key_hash(key: &Secret<String>) -> Result<String, CaError> {
     let pair = parse_key_pair(key, "private key")?;
     Ok(keys::cluster_key::prefixed_sha256_hex(&[&pair.subject_public_key_info()]))
+}
+
+/// The public key of a private key, as a SubjectPublicKeyInfo in DER.
+///
+/// # Errors
+/// `key` is not a private key.
+pub fn public_key_der(key: &Secret<String>) -> Result<Vec<u8>, CaError> {
+    Ok(parse_key_pair(key, "private key")?.subject_public_key_info())
+}
+
+/// Signs a message by ECDSA with SHA-256, and returns the signature in DER.
+///
+/// # Errors
+/// `key` is not a private key.
+pub fn sign_message(key: &Secret<String>, message: &[u8]) -> Result<Vec<u8>, CaError> {
+    rcgen::SigningKey::sign(&parse_key_pair(key, "private key")?, message).map_err(CaError::Sign)
 }
 
 /// Creates a certificate signing request (PEM) for this key.
@@ -362,8 +378,8 @@ pub(crate) mod tests {
         }
     }
 
-    fn node_identity() -> Identity {
-        Identity {
+    fn node_identity() -> NodeIdentity {
+        NodeIdentity {
             format: 1,
             cluster_id: CLUSTER.to_owned(),
             node_id: 11,

@@ -3,7 +3,7 @@
 //! Client input is never logged verbatim, and errors are logged without parameters. Control
 //! characters cannot forge a line, because both formats escape them.
 
-use crate::local::settings::{LogFormat, Settings};
+use crate::local::settings::{LogFormat, NodeSettings};
 use std::collections::VecDeque;
 use std::io::Write;
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -81,7 +81,7 @@ type ReloadLogFilterFn = Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Se
 static FILTER: OnceLock<ReloadLogFilterFn> = OnceLock::new();
 
 /// Starts logging according to the settings. `RUST_LOG` overrides the level.
-pub fn init_logging(settings: &Settings) {
+pub fn init_logging(settings: &NodeSettings) {
     let lines = fmt().with_writer(|| RecentLogTeeWriter(std::io::stderr())).with_ansi(false);
     let filter = build_env_filter(settings);
     let started = match settings.log.format {
@@ -104,14 +104,14 @@ pub fn init_logging(settings: &Settings) {
 }
 
 /// Applies the log level of reloaded settings. `RUST_LOG` still overrides it.
-pub fn reload_level(settings: &Settings) {
+pub fn reload_level(settings: &NodeSettings) {
     let Some(reload) = FILTER.get() else { return };
     if let Err(error) = reload(build_env_filter(settings)) {
         tracing::warn!(%error, "the log's level stays as it is");
     }
 }
 
-fn build_env_filter(settings: &Settings) -> EnvFilter {
+fn build_env_filter(settings: &NodeSettings) -> EnvFilter {
     let level = settings.log.level.name();
     EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(level))
 }

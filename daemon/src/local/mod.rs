@@ -13,6 +13,7 @@ pub mod node_identity;
 pub mod observation_spool;
 pub mod plugin_archive;
 pub mod plugin_folder;
+pub mod poll_timer;
 pub mod previous_daemon_exit;
 pub mod raft_disk;
 pub mod secret_wrapper;

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::feature_level;
 use tiebeam_core::live_job::{JobNodeCommand, parse_job_id};
-use tiebeam_core::raft_proposal::{Body, CommandEnded};
+use tiebeam_core::raft_proposal::{Body, CommandEndedProposal};
 use tiebeam_executor::command_agent::{
     CommandAgentAction, CommandAgentActionResult, NodeCommandStateMachine, TrackedNodeCommands,
 };
@@ -141,10 +141,14 @@ async fn perform_agent_action(
     }
 }
 
-/// Adds the clock offset, the encrypted program result and the output hash's salt to a finished
-/// command's report, and proposes the report through the master. Returns whether the report reached
-/// the raft log.
-async fn report_command_result(engine: &Engine, job: &str, mut ended: Box<CommandEnded>) -> bool {
+/// Completes the report of a finished command, and proposes it through the master. The added fields
+/// are this node's clock offset from the master, the program's structured result in encrypted form,
+/// and a random salt for hashing the output. Returns whether the report reached the raft log.
+async fn report_command_result(
+    engine: &Engine,
+    job: &str,
+    mut ended: Box<CommandEndedProposal>,
+) -> bool {
     let ran = ended.record.started.is_some();
     ended.record.clock_offset_us = ran.then(|| clock_offset_from_master(engine)).flatten();
     let key = ended.key.clone();
@@ -164,10 +168,10 @@ async fn report_command_result(engine: &Engine, job: &str, mut ended: Box<Comman
     is_logged
 }
 
-/// Generates a random salt for the hash of a command's output, so that an output that was later
-/// erased cannot be guessed from its hash. Returns `None` while the cluster's feature level is
-/// below `RECORDED`, because records have no salt at those levels.
-fn generate_output_hash_salt(engine: &Engine) -> Option<String> {
+/// Generates a random salt for the hash of a command's output. The hash stays in the history if the
+/// output is erased later, and the salt keeps the output from being guessed from the hash. Returns
+/// `None` until all members run a version whose records have a salt (feature level `RECORDED`).
+pub(super) fn generate_output_hash_salt(engine: &Engine) -> Option<String> {
     let is_supported = engine.applied.state().feature_level >= feature_level::RECORDED;
     let random = is_supported.then(random_bytes::<16>)?.ok()?;
     Some(tiebeam_proto::canonical::hex(&random))

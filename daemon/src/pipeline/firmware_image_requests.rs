@@ -1,6 +1,6 @@
 //! Handles a job's requests to a node's store of firmware images.
 
-use crate::background::file_replication::{images, with_file_store};
+use crate::background::file_replication::{firmware_images, with_file_store};
 use crate::cluster::peer_rpc::{self, RESPONSE_TIMEOUT};
 use crate::engine::{Engine, probe_process};
 use serde_json::{Value, json};
@@ -65,7 +65,7 @@ pub async fn handle_image_request(
             import_images(engine, *import).await.map(|loaded| json!(loaded))
         }
         FirmwareImageStoreRequest::Keep(file) => {
-            images::fetch_image_if_missing(engine, &file).await.and(Ok(json!(serves)))
+            firmware_images::fetch_image_if_missing(engine, &file).await.and(Ok(json!(serves)))
         }
         FirmwareImageStoreRequest::Locate(bmc) => {
             image_server_address_for_bmc(engine, &bmc).await.map(|address| json!(address))
@@ -141,7 +141,7 @@ async fn import_images(
 ) -> io::Result<FirmwareImportResult> {
     super::probe_dispatch::decrypt_credentials(engine, &mut request.logins).await;
     request.folder.clone_from(&engine.settings.load().images.folder);
-    let inbox = images::new_staging_dir(engine).await?;
+    let inbox = firmware_images::new_staging_dir(engine).await?;
     let mut child = probe_process::spawn_probe(
         engine.host.daemon_binary_path(),
         tiebeamd_probe::LOAD,

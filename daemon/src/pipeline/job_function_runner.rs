@@ -43,5 +43,12 @@ pub async fn run_job_function(
         let locks: Vec<String> = locks.iter().map(ToString::to_string).collect();
         preview["locks"] = serde_json::json!(locks);
     }
+    // Command output is hashed with a random salt, so that it cannot be guessed from its hash after
+    // it has been erased from the history. Results that quote such output need a salt too. A job
+    // that acts on nodes or devices may quote the output of its child jobs, and the job
+    // `what_happened` quotes the output of failed jobs.
+    if job.declaration.kind == tiebeam_proto::Kind::Act || job.declaration.name == "what_happened" {
+        plan.salt = super::command_agent::generate_output_hash_salt(engine);
+    }
     plan
 }

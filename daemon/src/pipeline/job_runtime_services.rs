@@ -8,13 +8,14 @@ use super::propose_job_entries::{memoize_job_value, propose_job_entry};
 use crate::background::health;
 use crate::cluster::master_succession;
 use crate::engine::Engine;
+use crate::engine::history_scan_permits::{FULL_SCAN, SCANS, run_blocking_with_permit};
 use crate::engine::{record_lookup, timeline_history_scan};
 use crate::pipeline::wait_for_job_stop_or_key::wait_for_job_stop;
 use crate::state::job_progress::JobProgressUpdate;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::apply::cluster_recovery::GAP;
 use tiebeam_core::apply::history_truncation::TREE_EVERY;
@@ -33,36 +34,24 @@ use tiebeam_jobs::environment_traits::{
     WrittenSupportArchive,
 };
 use tiebeam_jobs::environment_traits::{
-    ClusterAccessForJobs, CryptoOperationsForJobs, DatabaseAccessForJobs, DeviceAccessForJobs,
-    HistoryAccessForJobs, JobClock, ReplicatedFileAccessForJobs,
+    ClusterAccessForJobs, CommandAccessForJobs, CryptoOperationsForJobs, DatabaseAccessForJobs,
+    DeviceAccessForJobs, HistoryAccessForJobs, JobClock, ReplicatedFileAccessForJobs,
 };
 use tiebeam_jobs::reader::HistoryReadFn;
 use tiebeam_proto::canonical;
+use tiebeam_proto::checkpoint::SignedCheckpoint;
 use tiebeam_proto::plugin::PluginResultFile;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::rollout::TemplateRolloutStep;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
-use tokio::sync::{Semaphore, watch};
-use tokio::task::JoinError;
+use tokio::sync::watch;
 
 /// The maximum number of changes that are undone to rebuild an old configuration from a later full
 /// copy. The history stores a full copy every `TREE_EVERY` revisions. If the next copy has not
 /// reached the history yet, the rebuild starts from the current configuration, which is further
 /// away. The limit is therefore twice `TREE_EVERY`.
 const UNDO_STEPS_MAX: u64 = 2 * TREE_EVERY;
-
-/// Allows one scan of the whole history at a time. Such a scan occupies a thread of the blocking
-/// pool for minutes, and logins need the same small pool.
-static FULL_SCAN: Semaphore = Semaphore::const_new(1);
-
-/// Limits concurrent history scans by the jobs `what_happened` and `config_log`. The limit is half
-/// the cores, clamped to the range 2 to 4. The minimum of 2 keeps one long scan from blocking all
-/// others.
-static SCANS: LazyLock<Semaphore> = LazyLock::new(|| {
-    let cores = std::thread::available_parallelism().map_or(2, usize::from);
-    Semaphore::new((cores / 2).clamp(2, 4))
-});
 
 #[derive(Clone, Debug)]
 pub struct JobExecutionIdentity {
@@ -136,6 +125,10 @@ impl DaemonJobEnvironment {
 }
 
 impl JobEnvironment for DaemonJobEnvironment {
+    fn commands(&self) -> &dyn CommandAccessForJobs {
+        self
+    }
+
     fn clock(&self) -> &dyn JobClock {
         self
     }
@@ -164,31 +157,6 @@ impl JobEnvironment for DaemonJobEnvironment {
         self
     }
 
-    fn run_command(
-        &self,
-        request: JobOsCommandRequest,
-    ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
-        let engine = self.engine.clone();
-        // Two kinds of command are allowed even in a dry run, because they change nothing: a
-        // plug-in whose sandbox has no writable folder, and the diff step of a template rollout.
-        let is_confined = request.plugin.as_ref().is_some_and(|run| run.writes.is_empty());
-        let is_diff =
-            request.template.as_ref().is_some_and(|it| it.step == TemplateRolloutStep::Diff);
-        let live = self.facts.live.clone().filter(|_| is_confined || is_diff);
-        let live = live.map_or_else(|| self.require_side_effects_allowed(), Ok);
-        Box::pin(
-            async move { node_command_dispatch::run_node_command(&engine, live?, request).await },
-        )
-    }
-
-    fn command_program_result(
-        &self,
-        key: &str,
-    ) -> BoxFuture<'static, Result<PluginResultFile, JobError>> {
-        let sealed = self.own_job().and_then(|job| job.command_by_key(key)?.sealed_result.clone());
-        Box::pin(node_command_dispatch::decrypt_program_result(self.engine.clone(), sealed))
-    }
-
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> {
         self.engine.applied.state().jobs.get(&self.facts.live.as_ref()?.sequence).cloned()
     }
@@ -201,11 +169,6 @@ impl JobEnvironment for DaemonJobEnvironment {
             propose_job_entry(&engine, job, Body::Acquire(AcquireJobLockProposal { job, lock }))
                 .await
         })
-    }
-
-    fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String> {
-        let live = self.facts.live.as_ref()?;
-        find_unrequested_logged_command(&self.engine.applied.state(), live.sequence, asked)
     }
 
     fn recorded_value(&self, key: &str) -> Option<Value> {
@@ -249,6 +212,38 @@ impl JobEnvironment for DaemonJobEnvironment {
             percent,
             text: text.to_owned(),
         });
+    }
+}
+
+impl CommandAccessForJobs for DaemonJobEnvironment {
+    fn run_command(
+        &self,
+        request: JobOsCommandRequest,
+    ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
+        let engine = self.engine.clone();
+        // Two kinds of command are allowed even in a dry run, because they change nothing: a
+        // plug-in whose sandbox has no writable folder, and the diff step of a template rollout.
+        let is_confined = request.plugin.as_ref().is_some_and(|run| run.writes.is_empty());
+        let is_diff =
+            request.template.as_ref().is_some_and(|it| it.step == TemplateRolloutStep::Diff);
+        let live = self.facts.live.clone().filter(|_| is_confined || is_diff);
+        let live = live.map_or_else(|| self.require_side_effects_allowed(), Ok);
+        Box::pin(
+            async move { node_command_dispatch::run_node_command(&engine, live?, request).await },
+        )
+    }
+
+    fn command_program_result(
+        &self,
+        key: &str,
+    ) -> BoxFuture<'static, Result<PluginResultFile, JobError>> {
+        let sealed = self.own_job().and_then(|job| job.command_by_key(key)?.sealed_result.clone());
+        Box::pin(node_command_dispatch::decrypt_program_result(self.engine.clone(), sealed))
+    }
+
+    fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String> {
+        let live = self.facts.live.as_ref()?;
+        find_unrequested_logged_command(&self.engine.applied.state(), live.sequence, asked)
     }
 }
 
@@ -364,6 +359,14 @@ impl HistoryAccessForJobs for DaemonJobEnvironment {
             let verified =
                 run_blocking_with_permit(&FULL_SCAN, move || health::verify_history(&engine)).await;
             verified.unwrap_or_else(|_| Err(JobError::failed("the verification was stopped")))
+        })
+    }
+
+    fn make_checkpoint(&self) -> BoxFuture<'static, Result<SignedCheckpoint, JobError>> {
+        let engine = self.engine.clone();
+        Box::pin(async move {
+            let made = crate::background::history_checkpoints::make_checkpoint(&engine).await;
+            made.map_err(|error| JobError::failed(error.to_string()))
         })
     }
 
@@ -547,21 +550,6 @@ impl DaemonJobEnvironment {
         }
         Ok((state.config.clone(), state.revision))
     }
-}
-
-/// Runs long blocking work while holding a semaphore permit. The blocking task owns the permit,
-/// because the task keeps running even if the caller stops waiting.
-async fn run_blocking_with_permit<T: Send + 'static>(
-    permits: &'static Semaphore,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, JoinError> {
-    let permit = permits.acquire().await;
-    let work = move || {
-        let done = work();
-        drop(permit);
-        done
-    };
-    tokio::task::spawn_blocking(work).await
 }
 
 /// Returns the config revision before `revision`. `record` is the job that created `revision`. The

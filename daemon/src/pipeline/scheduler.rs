@@ -2,6 +2,7 @@
 //! nothing itself.
 
 use super::job_function_runner;
+use crate::background::history_checkpoints;
 use crate::engine::Engine;
 use crate::local::keys::ClusterKeyRingHandle;
 use crate::pipeline::job_runtime_services::{JobExecutionIdentity, RunningJobHandle};
@@ -19,7 +20,7 @@ use tiebeam_executor::job_function_driver::{
     self, JobDriverAction, JobFunctionDriver, MonotonicAndClusterTime, STOP_GRACE_US,
 };
 use tiebeam_executor::scheduler::{
-    JobSchedulerAction, JobSchedulerInput, JobSchedulerOutput, NextSchedulerWakeup, Scheduler,
+    JobScheduler, JobSchedulerAction, JobSchedulerInput, JobSchedulerOutput, NextSchedulerWakeup,
 };
 use tiebeam_proto::{Outcome, time::Time};
 use tokio::sync::watch;
@@ -30,9 +31,9 @@ use tokio::sync::watch;
 const FINAL_GRACE: Duration = Duration::from_millis(250);
 
 /// The scheduler, shared with the tasks that run jobs.
-type SharedScheduler = Arc<Mutex<Scheduler>>;
+type SharedScheduler = Arc<Mutex<JobScheduler>>;
 
-fn lock(scheduler: &SharedScheduler) -> MutexGuard<'_, Scheduler> {
+fn lock(scheduler: &SharedScheduler) -> MutexGuard<'_, JobScheduler> {
     scheduler.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -221,7 +222,7 @@ async fn decrypt_params(keys: &ClusterKeyRingHandle, job: &Job) -> Option<Params
 /// necessary. Returns true if the result could not be applied and the job's function must run again
 /// to compute a new one.
 async fn propose_finish(
-    engine: &Engine,
+    engine: &Arc<Engine>,
     run: &mut JobFunctionDriver,
     mut plan: JobFunctionResult,
     finished: Time,
@@ -234,7 +235,7 @@ async fn propose_finish(
         let member = finish.plan.member.clone();
         let body = Body::Finish(Box::new(finish));
         let answer = match &member {
-            Some(change) => engine.proposer.propose_conf_change(change, body).await,
+            Some(change) => history_checkpoints::propose_member_change(engine, change, body).await,
             None => engine.proposer.propose(body).await,
         };
         if matches!(answer, Err(ProposeError::TooLong)) {

@@ -8,7 +8,7 @@ use crate::engine::config_secrets::decrypt_secrets_in_place;
 use nix::unistd::{Gid, Group, Uid, User};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
-use tiebeam_core::templates::{NodeConfigFileTemplate, Template, find_template};
+use tiebeam_core::templates::{ConfigFileTemplateSet, NodeConfigFileTemplate, find_template};
 use tiebeam_core::{ConfigTree, State};
 use tiebeam_jobs::environment_traits::TemplateRolloutStepRequest;
 use tiebeamd_host::managed_files::{
@@ -87,7 +87,7 @@ fn build_service_command(
 /// encrypted form. Every other secret is replaced by its hash.
 fn collect_template_values(
     config: &ConfigTree,
-    template: &Template,
+    template: &ConfigFileTemplateSet,
     node: u32,
     keeps_sealed: bool,
 ) -> Value {

@@ -2,13 +2,16 @@
 //! loop can exit unnoticed.
 
 use crate::background::certificates::{renewal, served_certificate};
-use crate::background::file_replication::{bucket_scan, bucket_sync, garbage_collection, images};
+use crate::background::file_replication::{
+    bucket_scan, bucket_sync, firmware_images, garbage_collection,
+};
 use crate::background::health::database_problems;
 use crate::background::membership::{history_backfill, membership_loop, snapshot_install};
 use crate::background::postgres_agent_supervisor;
 use crate::background::{
-    cluster_event_detection, cluster_yaml, disk_space_monitor, history_retention,
-    managed_file_drift, notification_feeds, observed_event_sender, output_replication,
+    cluster_event_detection, cluster_yaml, disk_space_monitor, history_checkpoints,
+    history_retention, managed_file_drift, notification_feeds, observed_event_sender,
+    output_replication,
 };
 use crate::controllers::{self, database_failover};
 use crate::engine::Engine;
@@ -59,7 +62,7 @@ pub fn spawn_background_loops(
         ("history-backfill", history_backfill::run_backfill(engine.clone()).boxed()),
         ("snapshot-download", snapshots.boxed()),
         ("output-repair", output_replication::blob_repair::run_blob_repair(engine.clone()).boxed()),
-        ("image-repair", images::run_image_replication(engine.clone()).boxed()),
+        ("image-repair", firmware_images::run_image_replication(engine.clone()).boxed()),
         ("bucket-sync", bucket_sync::run_bucket_sync(engine.clone()).boxed()),
         ("bucket-scan", bucket_scan::run_bucket_scan(engine.clone()).boxed()),
         ("drift-scan", managed_file_drift::run_drift_scan(engine.clone()).boxed()),
@@ -74,6 +77,7 @@ pub fn spawn_background_loops(
         ("events", cluster_event_detection::run_event_detection(engine.clone()).boxed()),
         ("disk-space", disk_space_monitor::monitor_disk_space(engine.clone()).boxed()),
         ("retention", history_retention::run_history_retention(engine.clone()).boxed()),
+        ("checkpoints", history_checkpoints::run_checkpoint_loop(engine.clone()).boxed()),
         ("feeds", notification_feeds::run_feeds(engine.clone()).boxed()),
         ("database-agents", postgres_agent_supervisor::run_database_agents(engine.clone()).boxed()),
         ("database-failover", database_failover::run_database_failover(engine.clone()).boxed()),

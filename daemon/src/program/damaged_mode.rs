@@ -7,9 +7,10 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tiebeamd_front::service_trait::{
-    AuthMethod, AuthenticatedCaller, DaemonApiService, LoginError, LoginSourceAddress,
-    MasterHostAndName, MasterLocation, RequestCredentials, RpcCallContext, RpcMethodPlacement,
-    SubscriberEventStream, WebSocketLoginValidity,
+    AuthMethod, AuthenticatedCaller, CallerAuthenticator, DaemonApiService, LoginError,
+    LoginSourceAddress, MasterHostAndName, MasterLocation, NodeHealthReporter, RequestCredentials,
+    RpcCallContext, RpcMethodDirectory, RpcMethodPlacement, SubscriberEventStream,
+    WebSocketLoginValidity,
 };
 
 /// The only RPC method that a damaged node serves. The method reports the corruption.
@@ -54,30 +55,31 @@ impl DaemonApiService for DamagedNodeService {
         MasterLocation::NoMaster
     }
 
-    fn method_names(&self) -> Vec<&'static str> {
-        vec![STATUS_METHOD]
+    fn call(
+        &self,
+        _call: RpcCallContext,
+        method: String,
+        _params: Params,
+    ) -> BoxFuture<'static, Result<Value, RpcError>> {
+        let answer = if method == STATUS_METHOD {
+            Ok(self.damage_report())
+        } else {
+            Err(self.damaged_node_error())
+        };
+        Box::pin(async { answer })
     }
 
-    fn method_placement(&self, method: &str) -> RpcMethodPlacement {
-        if method == STATUS_METHOD { RpcMethodPlacement::Here } else { RpcMethodPlacement::Master }
+    fn subscribe(
+        &self,
+        _caller: Arc<AuthenticatedCaller>,
+        _filter: Value,
+    ) -> BoxFuture<'static, Result<SubscriberEventStream, RpcError>> {
+        let refusal = self.damaged_node_error();
+        Box::pin(async { Err(refusal) })
     }
+}
 
-    fn method_help(&self, method: &str) -> Option<String> {
-        (method == STATUS_METHOD).then(|| "node_damage(): what this node found".to_owned())
-    }
-
-    fn method_signatures(&self, method: &str) -> Option<Vec<Vec<&'static str>>> {
-        (method == STATUS_METHOD).then(|| vec![vec!["struct"]])
-    }
-
-    fn openrpc_document(&self) -> Value {
-        json!({"openrpc": "1.2.6", "methods": []})
-    }
-
-    fn job_name_exists(&self, _name: &str) -> bool {
-        false
-    }
-
+impl CallerAuthenticator for DamagedNodeService {
     /// Accepts only root over the unix socket. Passwords are stored in State, which cannot be
     /// trusted on a damaged node.
     fn login(
@@ -106,29 +108,16 @@ impl DaemonApiService for DamagedNodeService {
         Box::pin(std::future::pending())
     }
 
-    fn call(
-        &self,
-        _call: RpcCallContext,
-        method: String,
-        _params: Params,
-    ) -> BoxFuture<'static, Result<Value, RpcError>> {
-        let answer = if method == STATUS_METHOD {
-            Ok(self.damage_report())
-        } else {
-            Err(self.damaged_node_error())
-        };
-        Box::pin(async { answer })
+    fn origin_allowed(&self, _origin: &str) -> bool {
+        false
     }
 
-    fn subscribe(
-        &self,
-        _caller: Arc<AuthenticatedCaller>,
-        _filter: Value,
-    ) -> BoxFuture<'static, Result<SubscriberEventStream, RpcError>> {
-        let refusal = self.damaged_node_error();
-        Box::pin(async { Err(refusal) })
+    fn host_allowed(&self, _host: &str) -> bool {
+        true
     }
+}
 
+impl NodeHealthReporter for DamagedNodeService {
     fn master(&self) -> Option<MasterHostAndName> {
         None
     }
@@ -158,12 +147,30 @@ impl DaemonApiService for DamagedNodeService {
          # TYPE tiebeam_damaged gauge\ntiebeam_damaged 1\n# EOF\n"
             .to_owned()
     }
+}
 
-    fn origin_allowed(&self, _origin: &str) -> bool {
-        false
+impl RpcMethodDirectory for DamagedNodeService {
+    fn method_names(&self) -> Vec<&'static str> {
+        vec![STATUS_METHOD]
     }
 
-    fn host_allowed(&self, _host: &str) -> bool {
-        true
+    fn method_placement(&self, method: &str) -> RpcMethodPlacement {
+        if method == STATUS_METHOD { RpcMethodPlacement::Here } else { RpcMethodPlacement::Master }
+    }
+
+    fn method_help(&self, method: &str) -> Option<String> {
+        (method == STATUS_METHOD).then(|| "node_damage(): what this node found".to_owned())
+    }
+
+    fn method_signatures(&self, method: &str) -> Option<Vec<Vec<&'static str>>> {
+        (method == STATUS_METHOD).then(|| vec![vec!["struct"]])
+    }
+
+    fn openrpc_document(&self) -> Value {
+        json!({"openrpc": "1.2.6", "methods": []})
+    }
+
+    fn job_name_exists(&self, _name: &str) -> bool {
+        false
     }
 }

@@ -13,7 +13,7 @@ mod simulator;
 
 use crate::local::ca;
 use crate::local::keys;
-use crate::local::node_identity::{self, Identity};
+use crate::local::node_identity::{self, NodeIdentity};
 use admin_client::{DevAdminCallError, DevClusterAdminClient};
 use demo::DevDemoEnvironment;
 use nix::sys::signal::Signal;
@@ -366,13 +366,13 @@ impl DevCluster {
 
     fn start_node(&mut self, id: u32, options: &DevClusterOptions) -> Result<(), DevClusterError> {
         let data = self.data_folder(id);
-        Identity::read(&data).map_err(DevClusterError::Identity)?;
+        NodeIdentity::read(&data).map_err(DevClusterError::Identity)?;
         database::configure_node_disk(&self.folder.path, id, &data)?;
         settings_sections::add_files_section(&self.folder.path, id, &data)?;
         if let Some(demo) = &self.demo {
             demo.enable_image_server(id, &data)?;
         }
-        let settings = crate::local::settings::Settings::load(&data, std::iter::empty(), &[]);
+        let settings = crate::local::settings::NodeSettings::load(&data, std::iter::empty(), &[]);
         let address = match settings {
             Ok(settings) => settings.advertised_address(),
             Err(_) => node_address(options, id)?.to_string(),

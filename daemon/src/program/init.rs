@@ -6,10 +6,10 @@ use crate::local::disk_space::DiskSpaceMonitor;
 use crate::local::hardening;
 use crate::local::keys::cluster_key::random_bytes;
 use crate::local::keys::{KeyManagementError, NodeKeys};
-use crate::local::node_identity::{self, Identity, NodeIdentityFileError};
+use crate::local::node_identity::{self, NodeIdentity, NodeIdentityFileError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::local::secret_wrapper::Secret;
-use crate::local::settings::{self, Settings};
+use crate::local::settings::{self, NodeSettings};
 use crate::local::wall_clock::wall_now;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -98,14 +98,14 @@ pub async fn init_cluster(
     let hash = passwords.hash(Arc::new(password)).await.map_err(ClusterInitError::Password)?;
     require_empty_dir(&options.data)?;
     durable_file::ensure_dir(&options.data, 0o700).map_err(ClusterInitError::Write)?;
-    let settings = Settings {
+    let settings = NodeSettings {
         listen: options.listen,
         advertise: options.advertise.clone(),
-        ..Settings::default()
+        ..NodeSettings::default()
     };
     let keys = NodeKeys::create(&options.data).map_err(ClusterInitError::Keys)?;
     let cluster_id = hex(&random_bytes::<8>().map_err(ClusterInitError::Keys)?);
-    let identity = Identity {
+    let identity = NodeIdentity {
         format: node_identity::FORMAT,
         cluster_id: cluster_id.clone(),
         node_id: options.node_id,
@@ -200,8 +200,8 @@ fn read_or_generate_password(
 fn create_certificates(
     options: &ClusterInitOptions,
     keys: &NodeKeys,
-    identity: &Identity,
-    settings: &Settings,
+    identity: &NodeIdentity,
+    settings: &NodeSettings,
 ) -> Result<(), ClusterInitError> {
     let now = wall_now();
     let failed = ClusterInitError::Certificates;
@@ -218,7 +218,7 @@ fn create_certificates(
 
 fn write_initial_snapshot(
     data: &Path,
-    identity: &Identity,
+    identity: &NodeIdentity,
     state: &State,
 ) -> Result<(), ClusterInitError> {
     let meta = recovery::initial_snapshot_meta(identity.raft_id());

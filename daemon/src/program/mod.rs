@@ -1,5 +1,5 @@
-//! The subcommands of `tiebeamd`: `run`, `dev`, `init`, `join`, `check`, `backup`, `restore` and
-//! `recover`.
+//! The subcommands of `tiebeamd`: `run`, `dev`, `init`, `join`, `check`, `export`, `backup`,
+//! `restore` and `recover`.
 //!
 //! `startup` assembles a running node, `damaged_mode` is the service of a node with corrupt files,
 //! and `offline_state` reads the State of a stopped node. `offline_commands` has the arguments and
@@ -8,9 +8,9 @@
 mod background_tasks;
 pub mod backup;
 mod bucketfs_listener;
-pub mod check;
 pub mod daemon_run_error;
 pub mod damaged_mode;
+pub mod data_dir_check;
 pub mod dev;
 pub mod init;
 pub mod join;
@@ -21,3 +21,4 @@ pub mod recover;
 pub mod restore;
 pub mod run;
 pub mod startup;
+pub mod support_bundle_export;

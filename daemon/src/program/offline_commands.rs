@@ -1,10 +1,10 @@
-//! The command line of `check`, `recover`, `backup` and `restore`, which need no daemon.
+//! The command line of `check`, `export`, `recover`, `backup` and `restore`, which need no daemon.
 //!
 //! This module defines only their arguments and output. `main` calls it.
 
 use crate::local::hardening;
 use crate::program::backup::{self, ClusterBackupOptions};
-use crate::program::check;
+use crate::program::data_dir_check;
 use crate::program::new_node_args::NodeSetupCliArgs;
 use crate::program::recover::skip_entry::{self, SkipRaftEntryOptions, SkipRaftEntryOutcome};
 use crate::program::recover::{self, RecoverOnlyVoterOptions};
@@ -26,6 +26,17 @@ pub struct DataDirCheckArguments {
     /// The log index (default: the newest that this node can prove to be committed)
     #[arg(long, value_name = "INDEX", requires = "digest")]
     at: Option<u64>,
+}
+
+/// Print the history of a stopped node as a support bundle
+#[derive(clap::Args)]
+pub struct HistoryExportArguments {
+    /// The data directory
+    #[arg(long, value_name = "DIR")]
+    data: PathBuf,
+    /// Leave out what commands printed; parameters and values stay
+    #[arg(long)]
+    no_output: bool,
 }
 
 /// Recover a cluster that cannot recover by itself; the node must be stopped
@@ -99,14 +110,21 @@ fn absolute_path(path: &Path) -> Result<PathBuf, Error> {
     Ok(std::path::absolute(path)?)
 }
 
+/// Runs `tiebeamd export` and returns its exit status.
+pub fn export_main(args: &HistoryExportArguments) -> ExitCode {
+    let out = std::io::BufWriter::new(std::io::stdout().lock());
+    let exported = super::support_bundle_export::export_bundle(&args.data, !args.no_output, out);
+    report_error_as_exit_code(exported.map_err(Error::from))
+}
+
 /// Runs `tiebeamd check` and returns its exit status.
 pub fn check_main(args: &DataDirCheckArguments) -> ExitCode {
     if args.digest {
         return report_error_as_exit_code(
-            check::print_state_hashes(&args.data, args.at).map_err(Error::from),
+            data_dir_check::print_state_hashes(&args.data, args.at).map_err(Error::from),
         );
     }
-    match check::check_data_dir(&args.data) {
+    match data_dir_check::check_data_dir(&args.data) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => report_error_as_exit_code(Err(error.into())),

@@ -42,7 +42,7 @@ pub enum OfflineStateLoadError {
         /// The snapshot's index.
         index: u64,
         #[source]
-        source: tiebeam_core::state_snapshot::SnapshotError,
+        source: tiebeam_core::state_snapshot::StateSnapshotDecodeError,
     },
     /// The index is older than the retained snapshots and log.
     #[error(
@@ -175,7 +175,7 @@ impl OfflineRaftStorage {
     /// # Errors
     /// The snapshot does not decode to a State.
     pub fn cluster_name(&self) -> Result<String, OfflineStateLoadError> {
-        self.decode_snapshot(&self.newest).map(|replayed| replayed.state.cluster.name)
+        decode_snapshot(&self.newest).map(|replayed| replayed.state.cluster.name)
     }
 
     /// Index of the last entry.
@@ -238,7 +238,10 @@ impl OfflineRaftStorage {
         self.replay_to(self.last_index())
     }
 
-    fn replay_to(&self, index: u64) -> Result<OfflineLogReplayResult, OfflineStateLoadError> {
+    pub(super) fn replay_to(
+        &self,
+        index: u64,
+    ) -> Result<OfflineLogReplayResult, OfflineStateLoadError> {
         let mut replayed = self.load_snapshot_at_or_before(index)?;
         let oldest = replayed.state.applied;
         let floor = self.log.floor.index;
@@ -266,7 +269,7 @@ impl OfflineRaftStorage {
         let newest = self.newest.meta.position.index;
         let mut oldest = newest;
         if oldest <= index {
-            return self.decode_snapshot(&self.newest);
+            return decode_snapshot(&self.newest);
         }
         for at in self.snapshots.iter().rev().copied().filter(|at| *at < newest) {
             let found =
@@ -277,26 +280,33 @@ impl OfflineRaftStorage {
                 };
             oldest = at;
             if at <= index {
-                return self.decode_snapshot(&found);
+                return decode_snapshot(&found);
             }
         }
         Err(OfflineStateLoadError::TooOld { wanted: index, oldest, floor })
-    }
-
-    fn decode_snapshot(
-        &self,
-        snapshot: &Snapshot,
-    ) -> Result<OfflineLogReplayResult, OfflineStateLoadError> {
-        let index = snapshot.meta.position.index;
-        let state = tiebeam_core::state_snapshot::decode(&snapshot.body)
-            .map_err(|source| OfflineStateLoadError::State { index, source })?;
-        Ok(OfflineLogReplayResult { from: state.chain, state, records: Vec::new() })
     }
 
     fn entries_after(&self, index: u64) -> &[RaftLogEntry] {
         let after = self.log.entries.partition_point(|entry| entry.index <= index);
         self.log.entries.get(after..).unwrap_or_default()
     }
+}
+
+fn decode_snapshot(snapshot: &Snapshot) -> Result<OfflineLogReplayResult, OfflineStateLoadError> {
+    let index = snapshot.meta.position.index;
+    let state = tiebeam_core::state_snapshot::decode(&snapshot.body)
+        .map_err(|source| OfflineStateLoadError::State { index, source })?;
+    Ok(OfflineLogReplayResult { from: state.chain, state, records: Vec::new() })
+}
+
+/// The State of the newest intact snapshot, without a look at the log.
+///
+/// # Errors
+/// There is no such snapshot.
+pub fn newest_snapshot_state(data: &Path) -> Result<OfflineLogReplayResult, OfflineStateLoadError> {
+    let loaded = snapshot::load_newest_intact(&mut FilesystemRaftDisk::new(data), SNAPSHOT_FOLDER)
+        .map_err(OfflineStateLoadError::Snapshots)?;
+    decode_snapshot(&loaded.snapshot.ok_or(OfflineStateLoadError::NoSnapshot { floor: 0 })?)
 }
 
 /// Whether the log contains this index with this term.

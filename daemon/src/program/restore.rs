@@ -10,9 +10,9 @@
 use crate::local::ca::{self, CaError};
 use crate::local::disk_space::DiskSpaceMonitor;
 use crate::local::keys::{ClusterKeyRingHandle, KeyManagementError, NodeKeys};
-use crate::local::node_identity::{self, Identity, NodeIdentityFileError};
+use crate::local::node_identity::{self, NodeIdentity, NodeIdentityFileError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
-use crate::local::settings::{self, Settings};
+use crate::local::settings::{self, NodeSettings};
 use crate::local::wall_clock::wall_now;
 use crate::program::backup::archive_format::{self, BackupFileError, VerifiedBackup};
 use crate::program::backup::key_encryption::{self, BackupKeyEncryptionError, DecryptedBackupKeys};
@@ -31,11 +31,11 @@ use tiebeam_core::State;
 use tiebeam_core::apply::cluster_recovery::{ClusterRecoveryKind, ClusterRecoveryParams};
 use tiebeam_core::config_tree::ConfigTreeError;
 use tiebeam_core::membership::RaftId;
-use tiebeam_core::state_snapshot::SnapshotError as StateError;
+use tiebeam_core::state_snapshot::StateSnapshotDecodeError as StateError;
 use tiebeam_proto::chain::{self, Head};
 use tiebeam_proto::record::Archived;
 use tiebeam_replica::RaftLogPosition;
-use tiebeam_replica::membership::Membership;
+use tiebeam_replica::membership::RaftMembership;
 use tiebeam_replica::raft_log::RaftLogSettings;
 use tiebeam_replica::recovery::{self, RaftRecoveryError};
 use tiebeam_replica::snapshot::SnapshotMeta;
@@ -178,17 +178,17 @@ pub fn restore_from_backup(
     }
     let data = &options.data;
     durable_file::ensure_dir(data, 0o700).map_err(ClusterBackupRestoreError::Write)?;
-    let identity = Identity {
+    let identity = NodeIdentity {
         format: node_identity::FORMAT,
         cluster_id: state.cluster.id.clone(),
         node_id: options.node_id,
         incarnation: u32::from(RaftId(raft_id).incarnation()),
         name: options.name.clone(),
     };
-    let settings = Settings {
+    let settings = NodeSettings {
         listen: options.listen,
         advertise: options.advertise.clone(),
-        ..Settings::default()
+        ..NodeSettings::default()
     };
     let (keys, new_ca) =
         write_keys_and_certificates(data, &backup, opened, (&identity, &settings))?;
@@ -199,7 +199,8 @@ pub fn restore_from_backup(
         state.reset_to_single_node_cluster(&new).map_err(ClusterBackupRestoreError::Config)?;
     append_and_verify_history(data, from, records.into_iter().chain(new_records), &state)?;
     let position = RaftLogPosition { index: state.applied, term: state.term };
-    let meta = SnapshotMeta { position, membership: Membership::from_voters([identity.raft_id()]) };
+    let meta =
+        SnapshotMeta { position, membership: RaftMembership::from_voters([identity.raft_id()]) };
     let body = tiebeam_core::state_snapshot::encode(&state);
     let disk = FilesystemRaftDisk::new(data);
     let rng = Box::new(SystemRng);
@@ -296,7 +297,7 @@ fn write_keys_and_certificates(
     data: &Path,
     backup: &VerifiedBackup,
     opened: Option<DecryptedBackupKeys>,
-    node: (&Identity, &Settings),
+    node: (&NodeIdentity, &NodeSettings),
 ) -> Result<(NodeKeys, bool), ClusterBackupRestoreError> {
     let (cluster, ca_key) = match opened {
         Some(opened) => (opened.cluster, opened.ca_key),
@@ -354,7 +355,7 @@ fn build_restore_params(
     options: &ClusterRestoreOptions,
     backup: &VerifiedBackup,
     state: &State,
-    (keys, settings): (&NodeKeys, &Settings),
+    (keys, settings): (&NodeKeys, &NodeSettings),
 ) -> Result<ClusterRecoveryParams, ClusterBackupRestoreError> {
     let manifest = &backup.manifest;
     let made = manifest.made.to_rfc3339();

@@ -13,9 +13,9 @@ use crate::cluster::master_succession;
 use crate::engine::Engine;
 use crate::local::hardening;
 use crate::local::keys::NodeKeys;
-use crate::local::node_identity::Identity;
+use crate::local::node_identity::NodeIdentity;
 use crate::local::previous_daemon_exit;
-use crate::local::settings::Settings;
+use crate::local::settings::NodeSettings;
 use crate::local::wall_clock::wall_now;
 use crate::pipeline::leadership_transfer;
 use crate::program::background_tasks;
@@ -65,12 +65,12 @@ fn run_node(data: &Path, flags: &[(String, String)]) -> Result<(), DaemonRunErro
     tiebeamd_host::open_file_limit::raise_limit();
     let data = std::path::absolute(data).map_err(DaemonRunError::Runtime)?;
     let identity =
-        Identity::read(&data).map_err(|error| DaemonRunError::Identity(data.clone(), error))?;
+        NodeIdentity::read(&data).map_err(|error| DaemonRunError::Identity(data.clone(), error))?;
     let _lock = hardening::lock_data_dir(&data).map_err(DaemonRunError::Hygiene)?;
     let flags: Vec<(&str, String)> =
         flags.iter().map(|(key, value)| (key.as_str(), value.clone())).collect();
     let settings =
-        Settings::load(&data, std::env::vars_os(), &flags).map_err(DaemonRunError::Settings)?;
+        NodeSettings::load(&data, std::env::vars_os(), &flags).map_err(DaemonRunError::Settings)?;
     crate::local::logging::init_logging(&settings);
     let workers = std::thread::available_parallelism().map_or(2, |n| n.get().min(8));
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -88,8 +88,8 @@ fn run_node(data: &Path, flags: &[(String, String)]) -> Result<(), DaemonRunErro
 
 async fn serve_until_shutdown(
     data: PathBuf,
-    identity: Identity,
-    settings: Settings,
+    identity: NodeIdentity,
+    settings: NodeSettings,
     flags: Vec<(&str, String)>,
 ) -> Result<(), DaemonRunError> {
     let node = match assemble_node(data.clone(), identity.clone(), settings.clone()) {
@@ -323,8 +323,8 @@ async fn ensure_raft_log_is_complete(engine: &Arc<Engine>) -> Result<(), DaemonR
 /// the node is stopped.
 async fn serve_in_damaged_mode(
     data: &Path,
-    identity: &Identity,
-    settings: Settings,
+    identity: &NodeIdentity,
+    settings: NodeSettings,
     error: &DaemonRunError,
 ) -> Result<(), DaemonRunError> {
     let found = report::chain(error);
@@ -354,7 +354,7 @@ async fn serve_in_damaged_mode(
 
 async fn start_listeners(
     data: &Path,
-    settings: &Settings,
+    settings: &NodeSettings,
     tls: &Arc<ClientListenerTlsConfig>,
     front: &ApiServer,
 ) -> Result<Vec<ApiListenerHandle>, DaemonRunError> {
@@ -429,7 +429,7 @@ async fn reload_settings(
     bucketfs: &BucketFsHttpListener,
     front: &ApiServer,
 ) {
-    let new = match Settings::load(&engine.data, std::env::vars_os(), flags) {
+    let new = match NodeSettings::load(&engine.data, std::env::vars_os(), flags) {
         Ok(new) => new,
         Err(error) => {
             tracing::error!(error = %report::chain(&error), "settings not read again");

@@ -5,7 +5,7 @@ use crate::auth::Authenticator;
 use crate::background::certificates::served_certificate;
 use crate::background::membership::membership_loop;
 use crate::background::output_replication::replicate;
-use crate::cluster::peer::{Peers, ReloadablePeerTlsConfig};
+use crate::cluster::peer::{PeerConnectionManager, ReloadablePeerTlsConfig};
 use crate::cluster::{ClusterHandle, ClusterRaftSender};
 use crate::engine::Engine;
 use crate::engine::probe_process::DeviceProbeProcessHandle;
@@ -13,15 +13,16 @@ use crate::engine::replicated_user_directory::ReplicatedUserDirectory;
 use crate::engine::unrecorded_read_results::ReadJobResultCache;
 use crate::local::ca;
 use crate::local::keys::NodeKeys;
-use crate::local::node_identity::Identity;
+use crate::local::node_identity::NodeIdentity;
 use crate::local::observation_spool::AuditEventSpool;
-use crate::local::settings::Settings;
+use crate::local::settings::NodeSettings;
 use crate::program::background_tasks;
 use crate::program::daemon_run_error::DaemonRunError;
 use crate::service::peer_handler::PeerRequestHandler;
 use crate::state::applied_state_publisher::AppliedStatePublisher;
 use crate::state::metrics::NodeMetrics;
 use crate::state::proposer::{ClusterClockDeltaTracker, Proposer};
+use crate::state::raft_inbox::RaftInbox;
 use crate::state::raft_role::RaftLeadershipView;
 use crate::state::raft_thread::RaftThreadMessage;
 use crate::state::replica_threads::{LoadedRaftReplica, RaftReplicaDependencies, ReplicaThreads};
@@ -72,8 +73,8 @@ pub struct RunningNodeComponents {
 /// See [`DaemonRunError`].
 pub fn assemble_node(
     data: PathBuf,
-    identity: Identity,
-    settings: Settings,
+    identity: NodeIdentity,
+    settings: NodeSettings,
 ) -> Result<RunningNodeComponents, DaemonRunError> {
     let startup = DaemonStartupBuilder { data, identity, settings };
     let (stored, host, commands) = startup.open_storage()?;
@@ -87,8 +88,8 @@ pub fn assemble_node(
 
 struct DaemonStartupBuilder {
     data: PathBuf,
-    identity: Identity,
-    settings: Settings,
+    identity: NodeIdentity,
+    settings: NodeSettings,
 }
 
 /// The peer connections, and the channels between them and raft.
@@ -130,10 +131,11 @@ impl DaemonStartupBuilder {
             election_timeout(&self.settings),
             self.settings.peer.addresses_by_node().unwrap_or_default(),
         ));
-        let peer_handler = Arc::new(PeerRequestHandler::new(cluster.clone(), queue.0.clone()));
+        let inbox = Arc::new(RaftInbox::new(queue.0.clone()));
+        let peer_handler = Arc::new(PeerRequestHandler::new(cluster.clone(), inbox.clone()));
         let end = CancellationToken::new();
         let tls = Arc::new(load_peer_tls(&self.data, &stored.keys)?);
-        cluster.set_peers(Peers::start(
+        cluster.set_peers(PeerConnectionManager::start(
             tls.clone(),
             cluster.clone(),
             peer_handler.clone(),
@@ -147,6 +149,7 @@ impl DaemonStartupBuilder {
             outbox: Arc::new(ClusterRaftSender(cluster.clone())),
             queue,
             role,
+            inbox,
         };
         Ok((PeerNetworkComponents { cluster, peer_handler, tls, end }, parts))
     }
@@ -164,7 +167,7 @@ impl DaemonStartupBuilder {
             .map_err(DaemonRunError::Certificates)?;
         let observations = Arc::new(AuditEventSpool::open(&data));
         let auth = new_authenticator(&identity, &keys, &applied, &members, &observations)?;
-        let jobs_waiting = Arc::new(AtomicU64::new(0));
+        let jobs_waiting = parts.metrics.jobs_waiting.clone();
         let job_files = spawn_job_file_writer(&data, &history, &jobs_waiting)?;
         let metrics = parts.metrics.clone();
         let raft = parts.queue.0.clone();
@@ -200,6 +203,7 @@ impl DaemonStartupBuilder {
             subscriptions: Default::default(),
             wait_limits: Default::default(),
             first_jobs: Default::default(),
+            checkpoints: Default::default(),
             read_parameters: Default::default(),
             logouts: Default::default(),
             published: Default::default(),
@@ -225,7 +229,7 @@ struct OpenedNodeStorage {
 }
 
 impl OpenedNodeStorage {
-    fn open(data: &Path, identity: &Identity) -> Result<OpenedNodeStorage, DaemonRunError> {
+    fn open(data: &Path, identity: &NodeIdentity) -> Result<OpenedNodeStorage, DaemonRunError> {
         let keys = Arc::new(NodeKeys::load(data).map_err(DaemonRunError::Keys)?);
         let recovered = LoadedRaftReplica::load(data, identity).map_err(DaemonRunError::Replica)?;
         let alone = recovered.is_only_voter();
@@ -249,7 +253,7 @@ impl OpenedNodeStorage {
 
 fn open_command_runner(
     data: &Path,
-    settings: &Settings,
+    settings: &NodeSettings,
 ) -> Result<(LocalCommandRunner, Vec<RecoveredCommand>), DaemonRunError> {
     let program = std::env::current_exe().map_err(DaemonRunError::Runtime)?;
     let (host, found) = LocalCommandRunner::open(data, program, exec_policy(settings))
@@ -312,7 +316,7 @@ fn spawn_job_file_writer(
 }
 
 /// The shortest time without a leader after which a member asks for an election.
-fn election_timeout(settings: &Settings) -> Duration {
+fn election_timeout(settings: &NodeSettings) -> Duration {
     let raft = &settings.raft;
     Duration::from_millis(u64::from(raft.tick_ms) * u64::from(raft.election_ticks))
 }
@@ -343,7 +347,7 @@ fn log_history_opened(history: &RunningHistoryStore) {
 }
 
 /// The policy for running commands, from the `exec` settings.
-pub fn exec_policy(settings: &Settings) -> NodeCommandPolicy {
+pub fn exec_policy(settings: &NodeSettings) -> NodeCommandPolicy {
     NodeCommandPolicy {
         enabled: settings.exec.enabled,
         allow: settings.exec.allow.iter().map(PathBuf::from).collect(),
@@ -353,7 +357,7 @@ pub fn exec_policy(settings: &Settings) -> NodeCommandPolicy {
 }
 
 fn new_authenticator(
-    identity: &Identity,
+    identity: &NodeIdentity,
     keys: &Arc<NodeKeys>,
     applied: &Arc<AppliedStatePublisher>,
     members: &PeerNetworkComponents,

@@ -23,9 +23,10 @@ use tiebeamd_front::bucket_request_types::{
     IncomingFileBucketHttpRequest,
 };
 use tiebeamd_front::service_trait::{
-    API_V1_PROTOCOL, AuthenticatedCaller, DaemonApiService, LoginError, LoginSourceAddress,
-    MasterHostAndName, MasterLocation, NodeJoinHttpRequest, RequestCredentials, RpcCallContext,
-    RpcMethodPlacement, SubscriberEventStream, WebConsoleLoginCredential, WebSocketLoginValidity,
+    API_V1_PROTOCOL, AuthenticatedCaller, CallerAuthenticator, DaemonApiService, LoginError,
+    LoginSourceAddress, MasterHostAndName, MasterLocation, NodeHealthReporter, NodeJoinHttpRequest,
+    RequestCredentials, RpcCallContext, RpcMethodDirectory, RpcMethodPlacement,
+    SubscriberEventStream, WebConsoleLoginCredential, WebSocketLoginValidity,
 };
 use zeroize::Zeroizing;
 
@@ -126,64 +127,6 @@ impl DaemonApiService for ClientRpcService {
             && self.master_location() == MasterLocation::NoMaster
     }
 
-    fn is_read_only(&self, method: &str, params: &Params) -> bool {
-        if method != "job_exec" {
-            return matches!(
-                method,
-                "job_info" | "job_result" | "job_output" | "job_history" | "job_file"
-            );
-        }
-        let job = super::rpc_methods::requested_job_name(params).and_then(|name| {
-            tiebeam_jobs::find_available_job(&self.engine().applied.state(), name)
-        });
-        job.is_some_and(|job| job.declaration.kind == tiebeam_proto::Kind::Read)
-    }
-
-    fn method_names(&self) -> Vec<&'static str> {
-        rpc_methods::METHODS.iter().map(|method| method.name).collect()
-    }
-
-    fn method_placement(&self, method: &str) -> RpcMethodPlacement {
-        rpc_methods::find_method(method).map_or(RpcMethodPlacement::Unknown, |method| method.class)
-    }
-
-    fn method_help(&self, method: &str) -> Option<String> {
-        rpc_methods::find_method(method).map(|method| method.help.to_owned())
-    }
-
-    fn method_signatures(&self, method: &str) -> Option<Vec<Vec<&'static str>>> {
-        rpc_methods::find_method(method)
-            .map(|m| m.signatures.iter().map(|form| form.to_vec()).collect())
-    }
-
-    fn openrpc_document(&self) -> Value {
-        rpc_methods::openrpc_document::build_openrpc_document(&self.engine().applied.state())
-    }
-
-    fn job_name_exists(&self, name: &str) -> bool {
-        // Also accept the names that are reserved for jobs that this version does not provide. A
-        // call to such a name then gets the specific error for reserved names.
-        tiebeam_jobs::find_available_job(&self.engine().applied.state(), name).is_some()
-            || tiebeam_jobs::future_job_names::is_reserved_job_name(name)
-    }
-
-    fn login(
-        &self,
-        credentials: RequestCredentials,
-        source: LoginSourceAddress,
-    ) -> BoxFuture<'static, Result<Arc<AuthenticatedCaller>, LoginError>> {
-        Box::pin(log_in(self.0.clone(), credentials, source))
-    }
-
-    fn login_status(&self, caller: &AuthenticatedCaller) -> WebSocketLoginValidity {
-        login_validity::login_status(self.engine(), caller)
-    }
-
-    fn wait_until_revoked(&self, caller: Arc<AuthenticatedCaller>) -> BoxFuture<'static, ()> {
-        let engine = self.0.clone();
-        Box::pin(async move { login_validity::wait_until_login_revoked(&engine, &caller).await })
-    }
-
     fn call(
         &self,
         call: RpcCallContext,
@@ -231,6 +174,81 @@ impl DaemonApiService for ClientRpcService {
         Box::pin(super::buckets::handle_request(self.0.clone(), request, body))
     }
 
+    fn download_command_output(&self, code: String) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+        Box::pin(super::console_sessions::download_command_output(self.0.clone(), code))
+    }
+}
+
+impl CallerAuthenticator for ClientRpcService {
+    fn login(
+        &self,
+        credentials: RequestCredentials,
+        source: LoginSourceAddress,
+    ) -> BoxFuture<'static, Result<Arc<AuthenticatedCaller>, LoginError>> {
+        Box::pin(log_in(self.0.clone(), credentials, source))
+    }
+
+    fn login_status(&self, caller: &AuthenticatedCaller) -> WebSocketLoginValidity {
+        login_validity::login_status(self.engine(), caller)
+    }
+
+    fn wait_until_revoked(&self, caller: Arc<AuthenticatedCaller>) -> BoxFuture<'static, ()> {
+        let engine = self.0.clone();
+        Box::pin(async move { login_validity::wait_until_login_revoked(&engine, &caller).await })
+    }
+
+    /// The cookie name includes the cluster id, because browsers share cookies between all ports of
+    /// a host.
+    fn console_cookie_name(&self) -> Option<String> {
+        self.0
+            .settings
+            .load()
+            .console
+            .enabled
+            .then(|| format!("__Host-tiebeam-{}", self.0.applied.state().cluster.id))
+    }
+
+    fn open_console_session(
+        &self,
+        proof: WebConsoleLoginCredential,
+        key: Zeroizing<String>,
+        source: LoginSourceAddress,
+    ) -> BoxFuture<'static, Result<(Zeroizing<String>, Value), LoginError>> {
+        Box::pin(super::console_sessions::open_session(self.0.clone(), proof, key, source))
+    }
+
+    fn origin_allowed(&self, origin: &str) -> bool {
+        let public = || WebConsolePublicUrl::from_config(&self.engine().applied.state().config);
+        self.engine().settings.load().rpc.origins.iter().any(|allowed| allowed == origin)
+            || public().is_some_and(|public| public.origin == origin)
+    }
+
+    fn host_allowed(&self, host: &str) -> bool {
+        let settings = self.engine().settings.load();
+        if settings.rpc.hosts.iter().any(|allowed| allowed.eq_ignore_ascii_case(host)) {
+            return true;
+        }
+        // Search the `nodes` section of the configuration for the host name without copying the
+        // section, because the host check runs for every HTTP request.
+        let state = self.engine().applied.state();
+        let nodes = state.config.get_by_segments(&["nodes"]).and_then(|nodes| nodes.as_map());
+        let mut nodes = nodes.into_iter().flat_map(|nodes| nodes.iter());
+        let is_member = nodes.any(|(_, node)| {
+            let address =
+                node.string_field("address").and_then(crate::local::settings::split_host_port);
+            node.string_field("name").is_some_and(|name| name.eq_ignore_ascii_case(host))
+                || address.is_some_and(|(address, _)| address.eq_ignore_ascii_case(host))
+        });
+        let metrics = settings.metrics.listen.map(|address| address.ip().to_string());
+        is_member
+            || metrics.is_some_and(|own| own == host || host.eq_ignore_ascii_case("localhost"))
+            || settings.certificate_hosts().iter().any(|own| own.eq_ignore_ascii_case(host))
+            || WebConsolePublicUrl::from_config(&state.config)
+                .is_some_and(|public| public.host == host)
+    }
+}
+
+impl NodeHealthReporter for ClientRpcService {
     fn master(&self) -> Option<MasterHostAndName> {
         let engine = self.engine();
         let leader = engine.cluster.online_leader()?;
@@ -297,58 +315,53 @@ impl DaemonApiService for ClientRpcService {
     fn metrics_text(&self) -> String {
         crate::background::health::prometheus_metrics::render_metrics(self.engine())
     }
+}
 
-    /// The cookie name includes the cluster id, because browsers share cookies between all ports of
-    /// a host.
-    fn console_cookie_name(&self) -> Option<String> {
-        self.0
-            .settings
-            .load()
-            .console
-            .enabled
-            .then(|| format!("__Host-tiebeam-{}", self.0.applied.state().cluster.id))
-    }
-
-    fn open_console_session(
-        &self,
-        proof: WebConsoleLoginCredential,
-        key: Zeroizing<String>,
-        source: LoginSourceAddress,
-    ) -> BoxFuture<'static, Result<(Zeroizing<String>, Value), LoginError>> {
-        Box::pin(super::console_sessions::open_session(self.0.clone(), proof, key, source))
-    }
-
-    fn download_command_output(&self, code: String) -> BoxFuture<'static, Result<Vec<u8>, String>> {
-        Box::pin(super::console_sessions::download_command_output(self.0.clone(), code))
-    }
-
-    fn origin_allowed(&self, origin: &str) -> bool {
-        let public = || WebConsolePublicUrl::from_config(&self.engine().applied.state().config);
-        self.engine().settings.load().rpc.origins.iter().any(|allowed| allowed == origin)
-            || public().is_some_and(|public| public.origin == origin)
-    }
-
-    fn host_allowed(&self, host: &str) -> bool {
-        let settings = self.engine().settings.load();
-        if settings.rpc.hosts.iter().any(|allowed| allowed.eq_ignore_ascii_case(host)) {
-            return true;
+impl RpcMethodDirectory for ClientRpcService {
+    fn is_read_only(&self, method: &str, params: &Params) -> bool {
+        if method != "job_exec" {
+            return matches!(
+                method,
+                "job_info"
+                    | "job_result"
+                    | "job_output"
+                    | "job_history"
+                    | "job_file"
+                    | "history_export"
+            );
         }
-        // This check runs for every request, so the node entries are read in place instead of being
-        // copied.
-        let state = self.engine().applied.state();
-        let nodes = state.config.get_by_segments(&["nodes"]).and_then(|nodes| nodes.as_map());
-        let mut nodes = nodes.into_iter().flat_map(|nodes| nodes.iter());
-        let is_member = nodes.any(|(_, node)| {
-            let address =
-                node.string_field("address").and_then(crate::local::settings::split_host_port);
-            node.string_field("name").is_some_and(|name| name.eq_ignore_ascii_case(host))
-                || address.is_some_and(|(address, _)| address.eq_ignore_ascii_case(host))
+        let job = super::rpc_methods::requested_job_name(params).and_then(|name| {
+            tiebeam_jobs::find_available_job(&self.engine().applied.state(), name)
         });
-        let metrics = settings.metrics.listen.map(|address| address.ip().to_string());
-        is_member
-            || metrics.is_some_and(|own| own == host || host.eq_ignore_ascii_case("localhost"))
-            || settings.certificate_hosts().iter().any(|own| own.eq_ignore_ascii_case(host))
-            || WebConsolePublicUrl::from_config(&state.config)
-                .is_some_and(|public| public.host == host)
+        job.is_some_and(|job| job.declaration.kind == tiebeam_proto::Kind::Read)
+    }
+
+    fn method_names(&self) -> Vec<&'static str> {
+        rpc_methods::METHODS.iter().map(|method| method.name).collect()
+    }
+
+    fn method_placement(&self, method: &str) -> RpcMethodPlacement {
+        rpc_methods::find_method(method).map_or(RpcMethodPlacement::Unknown, |method| method.class)
+    }
+
+    fn method_help(&self, method: &str) -> Option<String> {
+        rpc_methods::find_method(method).map(|method| method.help.to_owned())
+    }
+
+    fn method_signatures(&self, method: &str) -> Option<Vec<Vec<&'static str>>> {
+        rpc_methods::find_method(method)
+            .map(|m| m.signatures.iter().map(|form| form.to_vec()).collect())
+    }
+
+    fn openrpc_document(&self) -> Value {
+        rpc_methods::openrpc_document::build_openrpc_document(&self.engine().applied.state())
+    }
+
+    fn job_name_exists(&self, name: &str) -> bool {
+        // Some job names are reserved for jobs that this version does not provide. Report those
+        // names as existing too, so that a call to one of them gets an error that says that the
+        // name is reserved.
+        tiebeam_jobs::find_available_job(&self.engine().applied.state(), name).is_some()
+            || tiebeam_jobs::future_job_names::is_reserved_job_name(name)
     }
 }

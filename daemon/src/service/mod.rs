@@ -2,8 +2,8 @@
 //!
 //! `client_service` implements the API server's `DaemonApiService` trait, and `rpc_methods` is the
 //! table of RPC methods. `peer_handler` serves the other nodes, `forward_to_master` passes a call
-//! to the master, `joining` admits a new node, and `masterless_reads` runs the
-//! `what_happened` job while there is no master.
+//! to the master, `joining` admits a new node, and `masterless_reads` answers `what_happened` and
+//! `history_export` while there is no master.
 
 mod buckets;
 pub mod client_service;

@@ -13,9 +13,11 @@ use crate::cluster::{
     FRAME_STOP_REASON, MemberProgressReport, open_snapshot_files,
 };
 use crate::engine::Engine;
+use crate::engine::checkpoint_signer::{own_public_key, sign_checkpoint};
 use crate::service::forward_to_master::ForwardedCall;
 use crate::service::forward_to_master::encode_response;
 use crate::state::metrics::LastRetryFailureTime;
+use crate::state::raft_inbox::RaftInbox;
 use crate::state::raft_thread::RaftThreadMessage;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -26,7 +28,6 @@ use hyper::body::Incoming;
 use serde_json::Value;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock, Weak};
 use tiebeam_core::raft_proposal::{Body, Proposal};
 use tiebeam_proto::time::Time;
@@ -47,13 +48,13 @@ pub type PeerResponse = Response<BoxBody<Bytes, io::Error>>;
 /// Handles the frames and HTTP requests that arrive on peer connections.
 pub struct PeerRequestHandler {
     cluster: Arc<ClusterHandle>,
-    raft: Sender<RaftThreadMessage>,
+    raft: Arc<RaftInbox>,
     engine: OnceLock<Weak<Engine>>,
 }
 
 impl PeerRequestHandler {
     /// Creates a handler without an engine. Requests get a 503 until the engine is attached.
-    pub fn new(cluster: Arc<ClusterHandle>, raft: Sender<RaftThreadMessage>) -> PeerRequestHandler {
+    pub fn new(cluster: Arc<ClusterHandle>, raft: Arc<RaftInbox>) -> PeerRequestHandler {
         PeerRequestHandler { cluster, raft, engine: OnceLock::new() }
     }
 
@@ -70,7 +71,7 @@ impl PeerMessageHandler for PeerRequestHandler {
         match kind {
             FRAME_RAFT => {
                 // The send fails only during shutdown.
-                let _ = self.raft.send(RaftThreadMessage::Message { from, bytes: frame });
+                self.raft.step_or_send(RaftThreadMessage::Message { from, bytes: frame });
             }
             FRAME_REPORT => match MemberProgressReport::decode(&frame) {
                 Some(report) => self.cluster.store_member_report(from, report),
@@ -81,7 +82,7 @@ impl PeerMessageHandler for PeerRequestHandler {
                 // it only from the current leader, because a former leader's report may be stale.
                 Some(_) if !self.cluster.is_following(from) => {}
                 Some(DurableHistoryRangesReport(held)) => {
-                    drop(self.raft.send(RaftThreadMessage::DurableRanges(held)))
+                    self.raft.send(RaftThreadMessage::DurableRanges(held));
                 }
                 None => {
                     tracing::warn!(from, "a leader's report on the nodes' histories cannot be read")
@@ -96,7 +97,7 @@ impl PeerMessageHandler for PeerRequestHandler {
     }
 
     fn on_unreachable(&self, peer: u64) {
-        let _ = self.raft.send(RaftThreadMessage::Unreachable(peer));
+        self.raft.send(RaftThreadMessage::Unreachable(peer));
     }
 
     fn on_request(
@@ -182,6 +183,10 @@ async fn route_peer_request(
         (&Method::GET, ["time-left", job, key]) => {
             serve_device_request_time_left(&engine, job, key).await
         }
+        (&Method::GET, ["public-key"]) => {
+            plain_response(StatusCode::OK, own_public_key(&engine).unwrap_or_default())
+        }
+        (&Method::POST, ["sign-checkpoint"]) => handle_signature_request(engine, from, &body).await,
         (&Method::GET, ["ca-key"]) => serve_ca_key(&engine, from),
         (&Method::GET, ["cluster-key", number]) => serve_cluster_key(&engine, from, number),
         (&Method::POST, ["certificate"]) => issue_certificate(&engine, from, &body),
@@ -196,6 +201,15 @@ async fn handle_volume_query(engine: &Engine, from: PeerId, body: &[u8]) -> Peer
     };
     let answer =
         crate::pipeline::database_job_services::run_local_volume_query(engine, request).await;
+    plain_response(StatusCode::OK, serde_json::json!(answer).to_string())
+}
+
+async fn handle_signature_request(engine: Arc<Engine>, from: PeerId, body: &[u8]) -> PeerResponse {
+    let request = serde_json::from_slice(body).ok();
+    let Some(request) = request.filter(|_| engine.cluster.is_following(from.raft_id)) else {
+        return error_response(StatusCode::FORBIDDEN, "only the master may send this request");
+    };
+    let answer = sign_checkpoint(engine, request).await;
     plain_response(StatusCode::OK, serde_json::json!(answer).to_string())
 }
 

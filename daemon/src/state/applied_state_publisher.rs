@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Instant;
 use tiebeam_core::State;
-use tiebeam_core::apply_effects::Event;
+use tiebeam_core::apply_effects::ClusterEvent;
 use tiebeam_proto::limits::EVENTS_MAX;
 use tokio::sync::{oneshot, watch};
 
@@ -43,7 +43,7 @@ type CommandWaiters = BTreeMap<(u64, String), Vec<oneshot::Sender<()>>>;
 /// The newest events.
 #[derive(Default)]
 struct ClusterEventBuffer {
-    list: VecDeque<Event>,
+    list: VecDeque<ClusterEvent>,
     /// Events up to this cursor were dropped, or were never produced on this node.
     dropped_to: (u64, u32),
 }
@@ -54,7 +54,7 @@ pub struct ClusterEventPage {
     /// Set if events between the requested cursor and the first event of this page were dropped.
     pub gap: Option<((u64, u32), (u64, u32))>,
     /// The events, oldest first.
-    pub events: Vec<Event>,
+    pub events: Vec<ClusterEvent>,
 }
 
 /// The configuration sections that the daemon itself depends on.
@@ -298,7 +298,7 @@ impl AppliedStatePublisher {
     }
 
     /// Appends events, and retains only the newest [`EVENTS_MAX`].
-    pub fn push_events(&self, new: Vec<Event>) {
+    pub fn push_events(&self, new: Vec<ClusterEvent>) {
         let Some(newest) = new.last().map(|event| event.cursor) else { return };
         let mut events = lock(&self.events);
         events.list.extend(new);
@@ -348,14 +348,14 @@ mod tests {
     use tiebeam_proto::Stage;
     use tiebeam_testkit::eventually_async;
 
-    fn event(index: u64, number: u32) -> Event {
+    fn event(index: u64, number: u32) -> ClusterEvent {
         let what = ClusterEventBody::Config {
             scope: "".into(),
             revision: index,
             job: Arc::from("11.1"),
             user: Arc::from("admin"),
         };
-        Event { cursor: (index, number), body: what }
+        ClusterEvent { cursor: (index, number), body: what }
     }
 
     /// A job that made a revision and is not committed.

@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
-use tiebeam_core::apply_effects::{ApplyResult, ClusterEventBody, Event, RaftApplyEffect};
+use tiebeam_core::apply_effects::{ApplyResult, ClusterEvent, ClusterEventBody, RaftApplyEffect};
 use tiebeam_core::membership::MemberRole;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::raft_proposal::Proposal;
@@ -51,7 +51,7 @@ pub struct RaftEntryApplier {
 #[derive(Default)]
 struct AppliedBatchEffects {
     responses: Vec<(oneshot::Sender<ProposalResult>, ProposalResult)>,
-    events: Vec<Event>,
+    events: Vec<ClusterEvent>,
     ended_jobs: Vec<u64>,
     ended_commands: Vec<(u64, String)>,
     due: bool,
@@ -221,12 +221,12 @@ impl RaftEntryApplier {
     /// Returns a new-master event if `entry` is the empty entry that begins a term. The entry does
     /// not name its leader, and this node knows only the leader of the current term. An entry of an
     /// earlier term therefore produces no event.
-    fn new_master_event(&self, entry: &RaftLogEntry) -> Option<Event> {
+    fn new_master_event(&self, entry: &RaftLogEntry) -> Option<ClusterEvent> {
         let role = *self.role.borrow();
         let is_first = entry.kind == RaftLogEntryKind::Empty && entry.term > self.state.term;
         let leader = role.leader.filter(|_| is_first && role.term == entry.term)?;
         let node = RaftId(leader).node();
-        Some(Event {
+        Some(ClusterEvent {
             cursor: (entry.index, 0),
             body: ClusterEventBody::Master { node, term: entry.term },
         })
@@ -296,7 +296,7 @@ fn decode_role_change(entry: &RaftLogEntry) -> Option<(u64, MemberRole)> {
 }
 
 /// Collects the job or command that the event reports as ended, so that its waiters are woken.
-fn collect_ended_job_or_command(event: &Event, batch_out: &mut AppliedBatchEffects) {
+fn collect_ended_job_or_command(event: &ClusterEvent, batch_out: &mut AppliedBatchEffects) {
     match &event.body {
         ClusterEventBody::Stage { job, stage, .. } if *stage >= Stage::Finished => {
             batch_out.ended_jobs.extend(live_job::parse_job_id(job).map(|(_, sequence)| sequence));

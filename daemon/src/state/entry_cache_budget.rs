@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 use tiebeam_replica::RaftLogEntry;
-use tiebeam_replica::membership::Membership;
+use tiebeam_replica::membership::RaftMembership;
 
 /// The number of applied entries retained in a one-node cluster, where no peer needs them.
 const RETAINED_ALONE: u64 = 512;
@@ -20,7 +20,7 @@ const BYTES_MAX: u64 = 16 << 20;
 const SNAPSHOT_FACTOR: u64 = 8;
 
 /// Whether this node is the only member. Learners count, because they need entries too.
-pub fn is_sole_member(members: &Membership, own: u64) -> bool {
+pub fn is_sole_member(members: &RaftMembership, own: u64) -> bool {
     members.is_only_voter(own) && members.learners.is_empty()
 }
 
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn a_node_with_a_learner_is_not_alone() {
-        let alone = Membership::from_voters([1]);
+        let alone = RaftMembership::from_voters([1]);
         assert!(is_sole_member(&alone, 1) && !is_sole_member(&alone, 2));
         let joined = alone.with_change(RaftMemberChange::AddLearner(2)).expect("it can be added");
         assert!(!is_sole_member(&joined, 1));

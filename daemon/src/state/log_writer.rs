@@ -2,12 +2,13 @@
 //! sync, and reports its progress to the raft thread. After a failed write, this node acknowledges
 //! no further entries.
 
+use super::raft_inbox::RaftInbox;
 use super::raft_thread::RaftThreadMessage;
 use crate::local::raft_disk::FilesystemRaftDisk;
 use crate::state::metrics::NodeMetrics;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 use tiebeam_proto::report;
 use tiebeam_replica::RaftLogWriteBatch;
@@ -32,7 +33,7 @@ const MERGED_MAX: usize = 8_192;
 pub fn run_writer_loop(
     mut log: RaftLogWriter<FilesystemRaftDisk>,
     queue: &Receiver<RaftLogWriterMessage>,
-    raft: &Sender<RaftThreadMessage>,
+    raft: &RaftInbox,
     metrics: &Arc<NodeMetrics>,
 ) {
     let mut more_to_prepare = true;
@@ -113,18 +114,18 @@ fn prepare_spare_segment(log: &mut RaftLogWriter<FilesystemRaftDisk>) -> bool {
 fn handle_message(
     log: &mut RaftLogWriter<FilesystemRaftDisk>,
     work: RaftLogWriterMessage,
-    raft: &Sender<RaftThreadMessage>,
+    raft: &RaftInbox,
 ) -> bool {
     match work {
         RaftLogWriterMessage::Append(group) => match log.append(&group) {
-            Ok(()) => raft.send(RaftThreadMessage::Persisted(group.number)).is_ok(),
+            Ok(()) => raft.step_or_send(RaftThreadMessage::Persisted(group.number)),
             Err(error) => {
                 let why = report::chain(&error);
                 tracing::error!(why, "the log cannot be written: nothing is acknowledged");
                 // Tell the other members why this node fails before sending `PersistFailed`,
                 // because that message makes the raft thread halt this node.
                 super::broadcast_fatal_cause(format!("its log cannot be written: {why}"));
-                let _ = raft.send(RaftThreadMessage::PersistFailed);
+                raft.send(RaftThreadMessage::PersistFailed);
                 false
             }
         },

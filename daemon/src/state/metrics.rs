@@ -30,6 +30,11 @@ pub struct NodeMetrics {
     pub replans: Counter,
     /// Manual edits of the generated file `config/cluster.yaml`.
     pub hand_edits: Counter,
+    /// The number of this node's raft proposals that await their result, plus one while this node
+    /// is applying log entries. The number serves as a measure of load. The leader sizes its
+    /// proposal batches from it, and the thread that writes YAML copies of job records defers its
+    /// work while it is above zero.
+    pub jobs_waiting: std::sync::Arc<AtomicU64>,
     /// Syncs of the raft log, counted by the log writer.
     pub log_syncs: AtomicU64,
     /// Batches written to the raft log.

@@ -15,8 +15,9 @@ pub struct ProposalQueue(Mutex<ProposalQueueState>);
 struct ProposalQueueState {
     list: Vec<PendingProposal>,
     bytes: usize,
-    /// Whether the raft thread waits for the next proposal.
-    is_awaited: bool,
+    /// The queue length at which `push` reports that the next batch can be replicated. `None` while
+    /// a batch is being replicated, and after `push` has reported once.
+    awaited: Option<usize>,
     /// Whether the raft thread has exited.
     is_closed: bool,
 }
@@ -43,16 +44,18 @@ impl ProposalQueue {
         }
         waiting.bytes = bytes;
         waiting.list.push(proposed);
-        std::mem::take(&mut waiting.is_awaited)
+        let queued = waiting.list.len();
+        waiting.awaited.take_if(|awaited| queued >= *awaited).is_some()
     }
 
-    /// Moves all queued proposals into `list`, which must be empty. If `round_is_over` is false,
-    /// earlier proposals are still being replicated and nothing is moved. The raft thread wakes up
-    /// when that replication ends, and takes the proposals then.
-    pub fn drain_into(&self, round_is_over: bool, list: &mut Vec<PendingProposal>) {
+    /// Moves all queued proposals into `list`, which must be empty, if there are at least `wanted`.
+    /// With `None` nothing is moved. The caller passes `None` while earlier proposals are still
+    /// being replicated, so that new ones collect into one batch.
+    pub fn drain_into(&self, wanted: Option<usize>, list: &mut Vec<PendingProposal>) {
         let mut waiting = self.lock();
-        waiting.is_awaited = round_is_over && waiting.list.is_empty();
-        if round_is_over {
+        let queued = waiting.list.len();
+        waiting.awaited = wanted.filter(|wanted| queued < *wanted);
+        if wanted.is_some_and(|wanted| queued >= wanted) {
             waiting.bytes = 0;
             std::mem::swap(&mut waiting.list, list);
         }
@@ -87,15 +90,15 @@ mod tests {
     fn the_raft_thread_is_woken_once_and_not_while_a_round_is_under_way() {
         let queue = ProposalQueue::default();
         let mut list = Vec::new();
-        queue.drain_into(true, &mut list);
+        queue.drain_into(Some(1), &mut list);
         assert!(queue.push(proposed(1).0));
         assert!(!queue.push(proposed(1).0), "it is woken already");
-        queue.drain_into(false, &mut list);
+        queue.drain_into(None, &mut list);
         assert!(list.is_empty() && !queue.push(proposed(1).0));
-        queue.drain_into(true, &mut list);
+        queue.drain_into(Some(1), &mut list);
         assert_eq!(list.len(), 3);
         list.clear();
-        queue.drain_into(true, &mut list);
+        queue.drain_into(Some(1), &mut list);
         assert!(list.is_empty() && queue.push(proposed(1).0));
     }
 

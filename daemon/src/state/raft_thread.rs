@@ -8,24 +8,27 @@
 //! follower could not vote meanwhile, and two running voters out of three could be unable to elect
 //! a master.
 
+mod event_loop;
 mod snapshot_offers;
 #[cfg(test)]
 mod tests;
 
 use super::entry_cache_budget::{RaftEntryCacheBudget, is_sole_member};
 use super::log_writer::RaftLogWriterMessage;
+use super::proposal_batch_size::ProposalBatchSizer;
 use super::proposal_queue::ProposalQueue;
 use super::{ApplyThreadMessage, CommittedEntryBatch, ProposalWaiter, exit_fatally};
 use crate::state::metrics::NodeMetrics;
 use crate::state::proposer::{LocalRaftRequest, PendingProposal, ProposalResult, ProposeError};
 use crate::state::raft_role::RaftLeadershipView;
 use bytes::Bytes;
+use event_loop::RaftTimers;
 use protobuf::Message as _;
 use raft::eraftpb::{self, MessageType};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender};
+use std::sync::mpsc::{Sender, SyncSender};
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
 use tiebeam_core::apply_effects::ApplyResult;
@@ -33,14 +36,12 @@ use tiebeam_replica::RaftLogPosition;
 use tiebeam_replica::compaction::{
     DurableJobHistoryRange, RaftLogCompactionPlanner, SnapshotCompactionPoint,
 };
-use tiebeam_replica::membership::Membership;
+use tiebeam_replica::membership::RaftMembership;
 use tiebeam_replica::raft_node::{
     self as replica, OutgoingRaftMessage, RaftNode, RaftNodeInput, RaftNodeOutput,
 };
 use tokio::sync::{oneshot, watch};
 
-/// The maximum number of messages drained into one batch.
-const DRAINED_MAX: usize = 4_096;
 /// Delay before a new commit index is sent in a separate message, unless an append of new entries
 /// carries the index first.
 const COMMIT_SEND_DELAY: Duration = Duration::from_millis(3);
@@ -70,7 +71,7 @@ pub enum RaftThreadMessage {
         /// The snapshot's log position.
         position: RaftLogPosition,
         /// The membership at that position.
-        membership: Membership,
+        membership: RaftMembership,
         /// The index of the newest history record that the snapshot covers.
         record: u64,
     },
@@ -102,6 +103,9 @@ pub enum RaftThreadMessage {
     Status(oneshot::Sender<replica::RaftNodeStatus>),
     /// There are proposals in [`ProposalQueue`].
     ProposalsQueued,
+    /// Wakes the raft thread, because another thread that handled a raft message has left outputs
+    /// to dispatch, or has set an earlier deadline.
+    Wake,
 }
 
 /// The raft thread's interface to the peers.
@@ -146,16 +150,6 @@ impl PendingSnapshotOffer {
     }
 }
 
-/// The result of draining the queue.
-enum RaftQueueDrainResult {
-    /// The queue is empty.
-    Emptied,
-    /// The batch limit was reached, so messages may remain.
-    LimitReached,
-    /// The thread is to stop.
-    Stop,
-}
-
 /// The raft thread's initial values and shared state.
 pub struct RaftThreadStartupState {
     /// The interval between raft ticks.
@@ -194,6 +188,10 @@ pub struct RaftThread {
     /// node.
     applied: Arc<AtomicU64>,
     reported_applied: u64,
+    /// The newest entry that was handed to the apply thread.
+    handed_to_apply: u64,
+    rounds: ProposalBatchSizer,
+    timers: RaftTimers,
     /// The deadline for sending the commit index to the members, unless an append of new entries
     /// carries the index first.
     commit_send_at: Option<Instant>,
@@ -237,6 +235,9 @@ impl RaftThread {
             taken: Vec::new(),
             applied: options.applied,
             reported_applied: 0,
+            handed_to_apply: 0,
+            rounds: ProposalBatchSizer::default(),
+            timers: RaftTimers::new(options.tick),
             commit_send_at: None,
             entry_cache: RaftEntryCacheBudget::new(options.snapshot.index, options.alone),
             compaction: RaftLogCompactionPlanner::new(own, options.floor, options.snapshot),
@@ -248,79 +249,16 @@ impl RaftThread {
         }
     }
 
-    /// Runs the event loop until a stop request arrives or the queue closes.
-    pub fn run_event_loop(mut self, inbox: &Receiver<RaftThreadMessage>, tick: Duration) {
-        let mut next_tick = Instant::now();
-        loop {
-            let now = Instant::now();
-            let next = self.commit_send_at.map_or(next_tick, |at| at.min(next_tick));
-            let mut wait = next.saturating_duration_since(now);
-            if now >= next_tick {
-                self.node.receive_input(RaftNodeInput::Tick);
-                self.retry_snapshot_offers(now);
-                next_tick = now + tick;
-                // Do not block on the queue, so that the tick's heartbeats and vote requests are
-                // sent at once.
-                wait = Duration::ZERO;
-            }
-            // Read the applied index before draining, so that the queue already holds every
-            // `ConfApplied` up to that index.
-            let applied = self.applied.load(Ordering::Acquire);
-            let drained = match inbox.recv_timeout(wait) {
-                Ok(first) => self.drain_inbox(first, inbox),
-                Err(RecvTimeoutError::Timeout) => RaftQueueDrainResult::Emptied,
-                Err(RecvTimeoutError::Disconnected) => RaftQueueDrainResult::Stop,
-            };
-            match drained {
-                RaftQueueDrainResult::Stop => return self.proposals.close(),
-                RaftQueueDrainResult::Emptied if applied > self.reported_applied => {
-                    self.on_applied(applied)
-                }
-                RaftQueueDrainResult::Emptied | RaftQueueDrainResult::LimitReached => {}
-            }
-            self.process_ready();
-        }
-    }
-
-    /// Handles all queued messages, up to `DRAINED_MAX`, so that they share one write batch.
-    fn drain_inbox(
-        &mut self,
-        first: RaftThreadMessage,
-        inbox: &Receiver<RaftThreadMessage>,
-    ) -> RaftQueueDrainResult {
-        let mut next = first;
-        for _ in 0..DRAINED_MAX {
-            if matches!(next, RaftThreadMessage::Request(LocalRaftRequest::Stop)) {
-                return RaftQueueDrainResult::Stop;
-            }
-            self.handle_message(next);
-            match inbox.try_recv() {
-                Ok(work) => next = work,
-                Err(_) => return RaftQueueDrainResult::Emptied,
-            }
-        }
-        self.handle_message(next);
-        RaftQueueDrainResult::LimitReached
-    }
-
-    /// Dispatches the raft node's outputs until it produces no more.
-    fn process_ready(&mut self) {
-        loop {
-            self.propose_queued();
-            let outputs = self.node.ready();
-            let is_idle = outputs.is_empty();
-            for output in outputs {
-                self.handle_output(output);
-            }
-            if is_idle && !self.send_commit_index(Instant::now()) {
-                return;
-            }
-        }
-    }
-
     fn propose_queued(&mut self) {
         let mut taken = std::mem::take(&mut self.taken);
-        self.proposals.drain_into(self.node.is_ready_for_proposal_batch(), &mut taken);
+        let wanted = self.node.is_ready_for_proposal_batch().then(|| {
+            let open = self.metrics.jobs_waiting.load(Ordering::Relaxed);
+            self.rounds.proposals_wanted(open as usize, Instant::now())
+        });
+        self.proposals.drain_into(wanted, &mut taken);
+        if !taken.is_empty() {
+            self.rounds.on_round_started();
+        }
         for proposed in taken.drain(..) {
             let input = self.register_proposal(proposed);
             self.node.receive_input(input);
@@ -348,7 +286,7 @@ impl RaftThread {
 
     fn handle_message(&mut self, work: RaftThreadMessage) {
         let input = match work {
-            RaftThreadMessage::ProposalsQueued => return,
+            RaftThreadMessage::ProposalsQueued | RaftThreadMessage::Wake => return,
             RaftThreadMessage::Request(LocalRaftRequest::Propose(proposed)) => {
                 self.proposals.push(*proposed);
                 return;
@@ -476,7 +414,7 @@ impl RaftThread {
         &mut self,
         replica::RaftLeadershipState { role, term, leader, .. }: replica::RaftLeadershipState,
     ) {
-        let leads = role == replica::Role::Leader;
+        let leads = role == replica::RaftRole::Leader;
         let was_handed = self.transfer_term == Some(term);
         self.role.send_replace(RaftLeadershipView {
             leads,
@@ -515,6 +453,7 @@ impl RaftThread {
             RaftNodeOutput::Refused { ticket, reason } => self.reject_request(ticket, reason),
             RaftNodeOutput::Committed(entries) => {
                 let last = entries.last().map_or(0, |entry| entry.index);
+                self.handed_to_apply = self.handed_to_apply.max(last);
                 self.entry_cache.track_committed_entries(&entries);
                 let later = self.waiters.split_off(&(last + 1, 0));
                 let waiters = std::mem::replace(&mut self.waiters, later);

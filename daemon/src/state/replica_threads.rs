@@ -3,12 +3,13 @@
 use super::apply_thread::RaftEntryApplier;
 use super::entry_cache_budget::is_sole_member;
 use super::proposal_queue::ProposalQueue;
+use super::raft_inbox::RaftInbox;
 use super::raft_thread::{RaftPeerSender, RaftThread, RaftThreadMessage, RaftThreadStartupState};
 use super::snapshotter::Snapshotter;
 use super::{exit_on_panic, log_writer};
-use crate::local::node_identity::Identity;
+use crate::local::node_identity::NodeIdentity;
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
-use crate::local::settings::Settings;
+use crate::local::settings::NodeSettings;
 use crate::state::applied_state_publisher::AppliedStatePublisher;
 use crate::state::metrics::NodeMetrics;
 use crate::state::proposer::{ClusterClockDeltaTracker, LocalRaftRequest, RaftRequestSink};
@@ -23,7 +24,7 @@ use tiebeam_core::State;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::raft_proposal::Proposal;
 use tiebeam_core::replicated_state::FEATURE_LEVEL;
-use tiebeam_core::state_snapshot::SnapshotError as StateError;
+use tiebeam_core::state_snapshot::StateSnapshotDecodeError as StateError;
 use tiebeam_replica::compaction::SnapshotCompactionPoint;
 use tiebeam_replica::io_traits::Rng;
 use tiebeam_replica::raft_log::{RaftLogSettings, RaftLogWriter};
@@ -80,6 +81,8 @@ pub struct RaftReplicaDependencies {
     pub queue: (Sender<RaftThreadMessage>, Receiver<RaftThreadMessage>),
     /// Publishes this node's raft role.
     pub role: watch::Sender<RaftLeadershipView>,
+    /// Sends to `queue`.
+    pub inbox: Arc<RaftInbox>,
 }
 
 impl LoadedRaftReplica {
@@ -89,7 +92,7 @@ impl LoadedRaftReplica {
     /// The files are corrupt, or an I/O error occurs.
     pub fn load(
         data: &Path,
-        identity: &Identity,
+        identity: &NodeIdentity,
     ) -> Result<LoadedRaftReplica, RaftReplicaStartError> {
         let disk = FilesystemRaftDisk::new(data);
         let recovered =
@@ -141,7 +144,7 @@ impl LoadedRaftReplica {
     /// The raft node or a thread cannot be created.
     pub fn spawn_threads(
         self,
-        settings: &Settings,
+        settings: &NodeSettings,
         wiring: RaftReplicaDependencies,
     ) -> Result<ReplicaThreads, RaftReplicaStartError> {
         let raft = &settings.raft;
@@ -179,14 +182,16 @@ impl LoadedRaftReplica {
         };
         let log_metrics = applier.metrics.clone();
         let log = self.log;
-        let writer_to_raft = to_raft.clone();
+        let inbox = wiring.inbox;
+        let writer_to_raft = inbox.clone();
+        let of_thread = inbox.clone();
         let apply_to_raft = to_raft.clone();
         let tick = Duration::from_millis(u64::from(raft.tick_ms));
         let metrics = log_metrics.clone();
         let proposals = Arc::<ProposalQueue>::default();
         let applied = Arc::<AtomicU64>::default();
         let by_apply = applied.clone();
-        let inbox = proposals.clone();
+        let queued = proposals.clone();
         let options =
             RaftThreadStartupState { tick, floor, snapshot, alone, metrics, proposals, applied };
         let outbox = wiring.outbox;
@@ -199,11 +204,11 @@ impl LoadedRaftReplica {
                 applier.run_apply_loop(&for_apply, &apply_to_raft, &by_apply)
             })?,
             spawn_critical_thread("raft", move || {
-                RaftThread::new(node, to_log, to_apply, role, outbox, options)
-                    .run_event_loop(&from_all, tick);
+                let raft = RaftThread::new(node, to_log, to_apply, role, outbox, options);
+                of_thread.run_event_loop(raft, &from_all);
             })?,
         ];
-        Ok(ReplicaThreads { to_raft, proposals: inbox, role: role_receiver, threads })
+        Ok(ReplicaThreads { to_raft, inbox, proposals: queued, role: role_receiver, threads })
     }
 }
 
@@ -235,20 +240,21 @@ pub(super) fn spawn_critical_thread(
 /// Handles to the running raft, log writer and apply threads.
 pub struct ReplicaThreads {
     to_raft: Sender<RaftThreadMessage>,
+    inbox: Arc<RaftInbox>,
     proposals: Arc<ProposalQueue>,
     role: watch::Receiver<RaftLeadershipView>,
     threads: Vec<JoinHandle<()>>,
 }
 
-struct RaftRequestSender(Sender<RaftThreadMessage>, Arc<ProposalQueue>);
+struct RaftRequestSender(Arc<RaftInbox>, Arc<ProposalQueue>);
 
 impl RaftRequestSink for RaftRequestSender {
     fn enqueue(&self, request: LocalRaftRequest) -> bool {
         match request {
             LocalRaftRequest::Propose(proposed) => {
-                !self.1.push(*proposed) || self.0.send(RaftThreadMessage::ProposalsQueued).is_ok()
+                !self.1.push(*proposed) || self.0.step_or_send(RaftThreadMessage::ProposalsQueued)
             }
-            other => self.0.send(RaftThreadMessage::Request(other)).is_ok(),
+            other => self.0.send(RaftThreadMessage::Request(other)),
         }
     }
 }
@@ -256,7 +262,7 @@ impl RaftRequestSink for RaftRequestSender {
 impl ReplicaThreads {
     /// A handle for sending requests to the raft thread.
     pub fn request_sender(&self) -> impl RaftRequestSink + use<> {
-        RaftRequestSender(self.to_raft.clone(), self.proposals.clone())
+        RaftRequestSender(self.inbox.clone(), self.proposals.clone())
     }
 
     /// Subscribes to this node's raft role.

@@ -20,7 +20,7 @@ use tiebeam_core::State;
 use tiebeam_core::replicated_state::HistoryChainEnds;
 use tiebeam_proto::report;
 use tiebeam_replica::RaftLogPosition;
-use tiebeam_replica::membership::Membership;
+use tiebeam_replica::membership::RaftMembership;
 use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
 use tiebeam_replica::snapshot::{self, SNAPSHOTS_KEPT, SnapshotError, SnapshotMeta, snapshot_path};
 use tiebeamd_store::history::HistoryWriterHandle;
@@ -217,7 +217,7 @@ pub fn snapshot_meta(state: &State) -> SnapshotMeta {
     let ids = |votes: bool| {
         state.members.values().filter(move |one| one.voter == votes).map(|one| one.raft_id)
     };
-    let membership = Membership { voters: ids(true).collect(), learners: ids(false).collect() };
+    let membership = RaftMembership { voters: ids(true).collect(), learners: ids(false).collect() };
     SnapshotMeta {
         position: RaftLogPosition { index: state.applied, term: state.term },
         membership,

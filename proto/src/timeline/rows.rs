@@ -107,7 +107,7 @@ fn describe_master_changes(
     (all.len() > 1).then(|| format!(" (masters: {})", all.join(", then ")))
 }
 
-/// The row of one record. Returns `None` for a successful read job and for a dry run.
+/// The row of one record. Returns `None` for a successful read job, a dry run and a checkpoint.
 pub fn row(placed: &Placed, names: &Names) -> Option<Row> {
     let seen = &placed.seen;
     let new = |kind, who: String, what: &str, text: String| Row {
@@ -123,6 +123,9 @@ pub fn row(placed: &Placed, names: &Names) -> Option<Row> {
         log: placed.log,
         record: placed.index,
     };
+    if seen.is(crate::checkpoint::EVENT) {
+        return None;
+    }
     if let Some(event) = &seen.event {
         let who = seen.node.map_or_else(|| "cluster".to_owned(), |node| name_of(names, node));
         return Some(new(
@@ -268,14 +271,9 @@ pub fn shown(value: &Value) -> String {
 
 /// Formats a value as one line, without truncation.
 pub(super) fn format_value(value: &Value) -> String {
-    let is_commitment = |text: &str| text == "withheld" || text.starts_with("sha256:");
     match value {
         Value::String(text) => text.replace(['\n', '\t'], " "),
-        Value::Object(map)
-            if map.len() == 1 && value["secret"].as_str().is_some_and(is_commitment) =>
-        {
-            "a secret".to_owned()
-        }
+        _ if crate::record::is_hidden_secret(value) => "a secret".to_owned(),
         other => other.to_string(),
     }
 }

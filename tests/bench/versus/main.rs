@@ -24,6 +24,7 @@ mod gap;
 mod grpc;
 mod late;
 mod nodes;
+mod other_builds;
 mod process;
 #[path = "../window.rs"]
 mod window;
@@ -32,6 +33,9 @@ use clap::Parser;
 use std::path::PathBuf;
 use std::time::Duration;
 use window::{Errors, Measurement, WARM_UP};
+
+/// The time between the start and the idle measurement.
+const SETTLE: Duration = Duration::from_secs(12);
 
 /// What to measure.
 #[derive(Parser)]
@@ -63,6 +67,9 @@ struct Arguments {
     /// Leave etcd out
     #[arg(long)]
     alone: bool,
+    /// Compare with other builds of tiebeamd, and not with etcd
+    #[arg(long, value_delimiter = ',', value_name = "PROGRAM")]
+    against: Vec<PathBuf>,
     /// Take a follower away for so many jobs and print what its return costs
     #[arg(long, default_value_t = 0)]
     away: u64,
@@ -85,22 +92,37 @@ async fn main() {
     let folder = arguments.data.clone().unwrap_or_else(|| {
         std::env::temp_dir().join(format!("tiebeam-versus-{}", std::process::id()))
     });
+    let cpu_info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let model = cpu_info.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
+    println!("processor: {}", model.map_or("unknown", |(_, name)| name));
+    if arguments.against.is_empty() {
+        compare_with_etcd(&arguments, &folder).await;
+    } else {
+        other_builds::compare(&arguments, &folder).await;
+    }
+    if arguments.data.is_none() {
+        let _ = std::fs::remove_dir_all(&folder);
+    }
+}
+
+async fn compare_with_etcd(arguments: &Arguments, folder: &std::path::Path) {
     let mut etcd_program = None;
     if !arguments.alone {
         let program = etcd::EtcdProgram::find(arguments.etcd.clone());
         program.print_version();
         etcd_program = Some(program);
     }
-    std::fs::create_dir_all(&folder).expect("the folder can be made");
-    let mut ours = nodes::BenchCluster::start(&folder).await;
+    let mut ours = nodes::BenchCluster::start(folder).await;
     ours.fill_config(arguments.lines).await;
     let mut theirs = match etcd_program {
-        Some(program) => Some(etcd::Etcd::start(program, &folder).await),
+        Some(program) => Some(etcd::Etcd::start(program, folder).await),
         None => None,
     };
+    // A node that has just started still fills its log and syncs its files.
+    tokio::time::sleep(SETTLE).await;
     println!("idle RSS of our nodes, MB: {:?}", ours.rss_mb());
     println!("idle CPU of our nodes over 10 s, percent: {:?}", ours.idle_cpu().await);
-    run_workloads(&arguments, &folder, &ours, theirs.as_ref()).await;
+    run_workloads(arguments, folder, &ours, theirs.as_ref()).await;
     println!("RSS at the end, MB: ours {:?}", ours.rss_mb());
     if arguments.away > 0 {
         late::run(&mut ours, arguments.away).await;
@@ -111,10 +133,6 @@ async fn main() {
             ours.wait_for_job_files().await;
             gap::print("etcd", gap::measure(theirs, arguments.kills).await);
         }
-    }
-    drop((ours, theirs));
-    if arguments.data.is_none() {
-        let _ = std::fs::remove_dir_all(&folder);
     }
 }
 

@@ -18,23 +18,30 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct BenchCluster {
     program: PathBuf,
     folder: PathBuf,
+    /// The third byte of the nodes' addresses.
+    subnet: u8,
     processes: Vec<Process>,
     connectors: Vec<Connector>,
 }
 
-fn address(nth: usize) -> SocketAddr {
-    SocketAddr::from(([127, 0, 78, 11 + nth as u8], 20003))
-}
+/// The third byte of the addresses of the first cluster.
+pub const SUBNET: u8 = 78;
 
 impl BenchCluster {
     /// Initializes and starts three nodes of the `tiebeamd` beside this program.
     pub async fn start(folder: &Path) -> BenchCluster {
         let program = std::env::current_exe().expect("a path").with_file_name("tiebeamd");
+        BenchCluster::start_program(program, folder, SUBNET).await
+    }
+
+    pub async fn start_program(program: PathBuf, folder: &Path, subnet: u8) -> BenchCluster {
+        std::fs::create_dir_all(folder).expect("the folder can be made");
         let password = folder.join("password");
         std::fs::write(&password, PASSWORD).expect("the folder is writable");
         let mut nodes = BenchCluster {
             program,
             folder: folder.to_owned(),
+            subnet,
             processes: Vec::new(),
             connectors: Vec::new(),
         };
@@ -46,12 +53,16 @@ impl BenchCluster {
             let token = made["result_output"]["token"].as_str().expect("a token").to_owned();
             let file = folder.join("token");
             std::fs::write(&file, token).expect("the folder is writable");
-            let master = address(0).to_string();
+            let master = nodes.address(0).to_string();
             nodes.init_node(nth, &["join", "--master", &master, "--token-file"], &file);
             nodes.start_node(nth).await;
         }
         nodes.wait_for_voters().await;
         nodes
+    }
+
+    fn address(&self, nth: usize) -> SocketAddr {
+        SocketAddr::from(([127, 0, self.subnet, 11 + nth as u8], 20003))
     }
 
     fn data(&self, nth: usize) -> PathBuf {
@@ -64,7 +75,7 @@ impl BenchCluster {
             .args(first)
             .arg(last)
             .args(["--node-id", &id, "--name", &format!("n{id}")])
-            .args(["--listen", &address(nth).to_string(), "--data"])
+            .args(["--listen", &self.address(nth).to_string(), "--data"])
             .arg(self.data(nth))
             .output()
             .expect("tiebeamd is beside this program");
@@ -73,7 +84,7 @@ impl BenchCluster {
 
     async fn start_node(&mut self, nth: usize) {
         self.processes.push(self.spawn(nth));
-        self.connectors.push(Connector::new(address(nth), &self.data(nth), PASSWORD));
+        self.connectors.push(Connector::new(self.address(nth), &self.data(nth), PASSWORD));
         let begin = Instant::now();
         while self.connectors[nth].try_connect().await.is_err() {
             assert!(begin.elapsed() < STARTUP_TIMEOUT, "node {nth} does not listen");

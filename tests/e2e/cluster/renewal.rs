@@ -7,7 +7,7 @@ use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::{Options, TestNode};
 use tiebeamd::local::ca::{self, CertificateAuthority};
 use tiebeamd::local::cert_parsing::{CertSummary, summaries_from_pem};
-use tiebeamd::local::node_identity::Identity;
+use tiebeamd::local::node_identity::NodeIdentity;
 use tiebeamd::local::secret_wrapper::Secret;
 use tiebeamd::local::wall_clock::wall_now as now;
 
@@ -26,7 +26,7 @@ fn backdate(cluster: &TestCluster, at: usize, days: i64) -> CertSummary {
     };
     let authority = read_to_string(&node.ca_file).expect("the authority's certificate");
     let authority = CertificateAuthority::new(&authority, &secret(&cluster.nodes[0], "ca.key"));
-    let identity = Identity::read(&node.data).expect("an identity");
+    let identity = NodeIdentity::read(&node.data).expect("an identity");
     let key = ca::derive_public_key(&secret(node, "node.key")).expect("a key");
     let hosts = [node.address.ip().to_string()];
     let issued = tiebeam_proto::time::Time(now().0 - days * DAY_US);

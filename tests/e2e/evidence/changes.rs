@@ -146,16 +146,20 @@ pub const CHANGES: [Change; 28] = [
     }),
     ("an output is erased", true, |folder, seed| {
         folder.edit(&seed.one_of(&folder.files_with(" salt: ")), |file| {
-            erase(&mut file.record["commands"][0], ["output", "output_sha256", "salt"]);
-            erase(&mut file.record["result"], ["result_desc", "result_output", "salt"]);
-            assert!(!file.record.to_string().contains(r#""output""#), "a copy is left");
+            let members = ["result_desc", "result_output", "result_warnings", "salt"];
+            erase(&mut file.record["result"], &members);
+            // A command without output has no salt, and nothing to erase.
+            if file.record.pointer("/commands/0/salt").is_some() {
+                erase(&mut file.record["commands"][0], &["output", "output_sha256", "salt"]);
+                assert!(!file.record.to_string().contains(r#""output""#), "a copy is left");
+            }
         });
     }),
 ];
 
-fn erase(part: &mut Value, names: [&str; 3]) {
+fn erase(part: &mut Value, names: &[&str]) {
     let part = part.as_object_mut().expect("a map");
-    let gone: Map<_, _> = names.into_iter().filter_map(|name| part.remove_entry(name)).collect();
+    let gone: Map<_, _> = names.iter().filter_map(|name| part.remove_entry(*name)).collect();
     let seal = chain::to_text(&canonical::digest(&Value::Object(gone)));
     part.insert("erasable".to_owned(), json!(seal));
 }
@@ -181,6 +185,11 @@ fn corrupt(value: &mut Value, seed: &mut IncidentRng) {
 pub struct JobsDirCopy(BTreeMap<PathBuf, String>);
 
 impl JobsDirCopy {
+    pub fn without_checkpoints(mut self) -> JobsDirCopy {
+        self.0.retain(|path, _| !path.ends_with("checkpoints.jsonl"));
+        self
+    }
+
     /// Reads a `jobs` directory, skipping files that are deleted meanwhile.
     pub fn read(jobs: &Path) -> JobsDirCopy {
         let mut files = BTreeMap::new();

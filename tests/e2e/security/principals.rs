@@ -18,7 +18,7 @@ use tiebeam_tests::tls::Certificate;
 use tiebeam_tests::{Login, Options, TestNode, Wire, need};
 use tiebeamd::local::ca::{self, CertificateAuthority};
 use tiebeamd::local::keys::{self, NodeKeys};
-use tiebeamd::local::node_identity::Identity;
+use tiebeamd::local::node_identity::NodeIdentity;
 
 /// The uid of `nobody`, an operating system user that is not a cluster user.
 const NOBODY_UID: u32 = 65534;
@@ -275,7 +275,7 @@ pub(super) fn user_certificate(node: &TestNode, user: &str) -> (String, String) 
     let authority = std::fs::read_to_string(&node.ca_file).expect("the authority");
     let authority =
         CertificateAuthority::new(&authority, keys.ca_key.as_ref().expect("a voter has it"));
-    let identity = Identity::read(&node.data).expect("the node's identity");
+    let identity = NodeIdentity::read(&node.data).expect("the node's identity");
     let key = rcgen::KeyPair::generate().expect("a key");
     let public = key.public_key_pem();
     let now = Time(now_us());

@@ -68,10 +68,11 @@ impl AccessResult {
 /// `admin`.
 type MethodRow = (&'static str, MethodAccess, fn(&str) -> Value);
 
-const METHODS: [MethodRow; 28] = [
+const METHODS: [MethodRow; 29] = [
     ("console_code", MethodAccess::LoggedIn, |_| json!([])),
     ("console_value", MethodAccess::LoggedIn, |_| json!(["80"])),
     ("events", MethodAccess::LoggedIn, |_| json!(["s0", 0])),
+    ("history_export", MethodAccess::LoggedIn, |_| json!([{"last": 1}])),
     ("job_cancel", MethodAccess::CancelsJob, |job| json!([job])),
     ("job_desc", MethodAccess::LoggedIn, |_| json!(["node_list"])),
     ("job_exec", MethodAccess::LoggedIn, |_| json!(["node_list"])),
@@ -112,7 +113,7 @@ enum JobAccess {
     OrSelf(&'static str),
 }
 
-const JOBS: [(&str, JobAccess); 161] = [
+const JOBS: [(&str, JobAccess); 162] = [
     ("bucket_add", JobAccess::OrGroups(&["exabfsadm"])),
     ("bucket_delete", JobAccess::OrGroups(&["exabfsadm"])),
     ("bucket_modify", JobAccess::OrGroups(&["exabfsadm"])),
@@ -204,6 +205,7 @@ const JOBS: [(&str, JobAccess); 161] = [
     ("group_delete", JobAccess::Administrators),
     ("group_info", JobAccess::Administrators),
     ("group_list", JobAccess::Administrators),
+    ("history_checkpoint", JobAccess::OrGroups(&["auditor"])),
     ("history_verify", JobAccess::Administrators),
     ("job_retention", JobAccess::Administrators),
     ("lock_list", JobAccess::Administrators),

@@ -101,7 +101,8 @@ fn an_auditor_reads_everything_and_changes_nothing() {
     }
     for job in tiebeam_jobs::JOBS {
         let declared = &job.declaration;
-        if declared.everyone {
+        // A checkpoint changes no record, and an auditor needs one for a bundle.
+        if declared.everyone || declared.name == "history_checkpoint" {
             continue;
         }
         let mut params = declared.example_values()[0].clone();

@@ -5,7 +5,7 @@ use super::clock::SECOND;
 use super::machine::Phase::{self, Booting, Hung, Off, Unpowered, Up};
 use super::site::{ActFault, Sim, SimulatedSite};
 use tiebeam_core::live_job::JobNodeCommand;
-use tiebeam_core::raft_proposal::{Body, CommandEnded};
+use tiebeam_core::raft_proposal::{Body, CommandEndedProposal};
 use tiebeam_devices::probe_action_request::{
     BmcPowerAction, DeviceActionRequest, INCOMPLETE, NOT_SENT, PreparedDeviceRequest,
     SlurmDrainRequest,
@@ -70,7 +70,8 @@ impl Request {
             ..CommandRecord::default()
         };
         sim.site().trace(format!("job {job}: {key} is reported with {status:?}"));
-        let ended = CommandEnded { job: *job, key: key.clone(), record, sealed_result: None };
+        let ended =
+            CommandEndedProposal { job: *job, key: key.clone(), record, sealed_result: None };
         sim.site().apply(Body::CommandEnded(Box::new(ended)));
     }
 

@@ -26,7 +26,8 @@ use tiebeam_executor::node_command_next_step::{
 use tiebeam_jobs::environment_traits::stub;
 use tiebeam_jobs::environment_traits::{ChildJobRequest, SealedSecret};
 use tiebeam_jobs::environment_traits::{
-    ClusterAccessForJobs, CryptoOperationsForJobs, DeviceAccessForJobs, JobClock,
+    ClusterAccessForJobs, CommandAccessForJobs, CryptoOperationsForJobs, DeviceAccessForJobs,
+    JobClock,
 };
 use tiebeam_jobs::{JobEnvironment, JobError, JobOsCommandRequest};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
@@ -175,6 +176,10 @@ impl SimulatedJobEnvironment {
 }
 
 impl stub::StubJobEnvironment for SimulatedJobEnvironment {
+    fn commands(&self) -> &dyn CommandAccessForJobs {
+        self
+    }
+
     fn clock(&self) -> &dyn JobClock {
         self
     }
@@ -199,10 +204,6 @@ impl stub::StubJobEnvironment for SimulatedJobEnvironment {
         self.sim.site().state.jobs.get(&self.job).cloned()
     }
 
-    fn run_command(&self, request: JobOsCommandRequest) -> Later<Result<CommandRecord, JobError>> {
-        Box::pin(self.clone().run_command(request))
-    }
-
     fn run_child(&self, part: ChildJobRequest) -> Later<Result<Arc<JobRecord>, JobError>> {
         Box::pin(self.clone().run_child_job(part))
     }
@@ -210,14 +211,6 @@ impl stub::StubJobEnvironment for SimulatedJobEnvironment {
     fn try_acquire_lock(&self, lock: JobPathLock) -> Later<Result<(), JobError>> {
         Box::pin(
             self.clone().propose(Body::Acquire(AcquireJobLockProposal { job: self.job, lock })),
-        )
-    }
-
-    fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String> {
-        node_command_next_step::find_unrequested_logged_command(
-            &JobEnvironment::latest_state(self),
-            self.job,
-            asked,
         )
     }
 
@@ -235,6 +228,20 @@ impl stub::StubJobEnvironment for SimulatedJobEnvironment {
             }
             Ok(JobEnvironment::recorded_value(&world, &key).unwrap())
         })
+    }
+}
+
+impl stub::StubCommands for SimulatedJobEnvironment {
+    fn run_command(&self, request: JobOsCommandRequest) -> Later<Result<CommandRecord, JobError>> {
+        Box::pin(self.clone().run_command(request))
+    }
+
+    fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String> {
+        node_command_next_step::find_unrequested_logged_command(
+            &JobEnvironment::latest_state(self),
+            self.job,
+            asked,
+        )
     }
 }
 

@@ -11,7 +11,7 @@ use super::simulation::{Event, Simulation};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::raft_proposal::{Body, CommandEnded};
+use tiebeam_core::raft_proposal::{Body, CommandEndedProposal};
 pub(super) use tiebeam_executor::command_agent::CommandId;
 use tiebeam_executor::command_agent::{
     CommandAgentAction, CommandAgentActionResult, NodeCommandStateMachine, TrackedNodeCommands,
@@ -376,7 +376,7 @@ impl Simulation {
         &mut self,
         at: usize,
         name: &CommandId,
-        ended: CommandEnded,
+        ended: CommandEndedProposal,
         applied_state: &State,
     ) -> Result<Option<CommandAgentActionResult>, Halt> {
         if is_in_log(applied_state, name) {
@@ -394,7 +394,7 @@ impl Simulation {
         Ok(None)
     }
 
-    fn send_end(&mut self, at: usize, ended: CommandEnded) {
+    fn send_end(&mut self, at: usize, ended: CommandEndedProposal) {
         let Some(process) = &self.machines[at].process else { return };
         if process.is_master() {
             self.propose(at, TicketOwner::Agent, Body::CommandEnded(Box::new(ended)));

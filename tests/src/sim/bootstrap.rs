@@ -3,7 +3,7 @@
 use tiebeam_core::{State, state_snapshot as state_bytes};
 use tiebeam_replica::RaftLogPosition;
 use tiebeam_replica::io_traits::memory_disk::{MemDisk, SeededRng};
-use tiebeam_replica::membership::Membership;
+use tiebeam_replica::membership::RaftMembership;
 use tiebeam_replica::raft_log::RaftLogSettings;
 use tiebeam_replica::recovery::bootstrap;
 use tiebeam_replica::snapshot::SnapshotMeta;
@@ -22,7 +22,7 @@ pub(super) fn init(
     disk: &MemDisk,
     seed: u64,
     state: &State,
-    membership: Membership,
+    membership: RaftMembership,
 ) -> Result<(), String> {
     let body = state_bytes::encode(state);
     let mark = RaftLogPosition { index: state.applied, term: state.term };

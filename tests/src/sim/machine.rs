@@ -19,9 +19,9 @@ use tiebeam_proto::time::Time;
 use tiebeam_replica::compaction::DurableJobHistoryRange;
 use tiebeam_replica::io_traits::Rng;
 use tiebeam_replica::io_traits::memory_disk::{MemDisk, SimulatedCrashMode};
-use tiebeam_replica::membership::Membership;
+use tiebeam_replica::membership::RaftMembership;
 use tiebeam_replica::raft_node::RaftHaltReason as Stopped;
-use tiebeam_replica::{OutgoingRaftMessage, RaftLeadershipState, RaftNodeInput, Role};
+use tiebeam_replica::{OutgoingRaftMessage, RaftLeadershipState, RaftNodeInput, RaftRole};
 
 /// Time between two syncs of the history, at least, in microseconds.
 const SYNC_EVERY_US: u64 = 10_000;
@@ -221,7 +221,7 @@ impl Simulation {
 
     fn role_changed(&mut self, at: usize, role: RaftLeadershipState) {
         self.trace_node(at, || format!("is {:?} in term {}", role.role, role.term));
-        if role.role == Role::Leader {
+        if role.role == RaftRole::Leader {
             self.counts.elections += 1;
             let node = self.machines[at].identity.node;
             let Some(process) = &self.machines[at].process else { return };
@@ -536,7 +536,7 @@ impl Simulation {
         &mut self,
         at: usize,
         state: Box<State>,
-        membership: Membership,
+        membership: RaftMembership,
     ) -> Result<(), Halt> {
         self.machines[at].saving = false;
         let process = self.machines[at].process.as_mut();

@@ -5,7 +5,7 @@
 
 use super::manifest::{Chunk, ChunkRequest, Manifest, Range, RangeRequest};
 use std::collections::BTreeMap;
-use tiebeam_core::raft_proposal::CommandEnded;
+use tiebeam_core::raft_proposal::CommandEndedProposal;
 use tiebeam_replica::compaction::DurableJobHistoryRange;
 use tiebeam_replica::io_traits::memory_disk::SeededRng;
 
@@ -29,7 +29,7 @@ pub(super) enum Frame {
     /// The sender's progress.
     Report(Report),
     /// A command of the sender ended; for the master.
-    CommandEnded(Box<CommandEnded>),
+    CommandEnded(Box<CommandEndedProposal>),
 }
 
 /// The progress report that a member sends to all others.

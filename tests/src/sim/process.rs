@@ -30,13 +30,13 @@ use tiebeam_replica::compaction::{
 };
 use tiebeam_replica::io_traits::memory_disk::{MemDisk, SeededRng};
 use tiebeam_replica::io_traits::{Disk, DiskError};
-use tiebeam_replica::membership::{Membership, RaftMemberChange};
+use tiebeam_replica::membership::{RaftMemberChange, RaftMembership};
 use tiebeam_replica::raft_log::{RaftLogError, RaftLogWriter};
 use tiebeam_replica::recovery::{SNAPSHOT_FOLDER, recover_data_folder};
 use tiebeam_replica::snapshot::{self, SnapshotMeta};
 use tiebeam_replica::{
     RaftLeadershipState, RaftLogEntry, RaftLogEntryKind, RaftLogPosition, RaftLogWriteBatch,
-    RaftNode, RaftNodeInput, RaftNodeOutput, RaftNodeSettings, Role,
+    RaftNode, RaftNodeInput, RaftNodeOutput, RaftNodeSettings, RaftRole,
 };
 
 /// Entries between snapshots. Small, so that every process run takes several.
@@ -53,7 +53,7 @@ enum WriterTask {
 /// A task for the apply step.
 enum Batch {
     Entries(Vec<RaftLogEntry>),
-    Install(Box<State>, Membership),
+    Install(Box<State>, RaftMembership),
 }
 
 /// A running node.
@@ -66,7 +66,7 @@ pub(super) struct Process {
     /// The published State, visible to readers and planners.
     pub(super) applied_state: Arc<State>,
     pub(super) archive: Archive,
-    membership: Membership,
+    membership: RaftMembership,
     /// Proposals queued until the replica accepts more.
     gathered: Vec<RaftNodeInput>,
     writing: VecDeque<WriterTask>,
@@ -174,7 +174,7 @@ impl Process {
     }
 
     /// The members as far as entries are applied.
-    pub(super) fn membership(&self) -> &Membership {
+    pub(super) fn membership(&self) -> &RaftMembership {
         &self.membership
     }
 
@@ -185,7 +185,10 @@ impl Process {
 
     /// The leadership status that raft last reported.
     pub(super) fn leadership(&self) -> LocalLeadershipStatus {
-        LocalLeadershipStatus { is_leader: self.role.role == Role::Leader, term: self.role.term }
+        LocalLeadershipStatus {
+            is_leader: self.role.role == RaftRole::Leader,
+            term: self.role.term,
+        }
     }
 
     /// Node id of the leader that it knows of.
@@ -206,7 +209,7 @@ impl Process {
         }
         let complete = !self.archive.has_gap();
         self.receive(RaftNodeInput::Electable(complete));
-        if !complete && self.role.role == Role::Leader {
+        if !complete && self.role.role == RaftRole::Leader {
             self.receive(RaftNodeInput::Transfer { to: None });
         }
     }
@@ -336,7 +339,7 @@ impl Process {
     fn prepare_install(
         &mut self,
         mark: RaftLogPosition,
-        membership: Membership,
+        membership: RaftMembership,
         manifest: &[u8],
         round: &mut RoundOutput,
     ) {
@@ -510,7 +513,7 @@ impl Process {
     }
 
     /// The State to take a snapshot of: a pointer copy.
-    pub(super) fn state_to_save(&mut self) -> (Box<State>, Membership) {
+    pub(super) fn state_to_save(&mut self) -> (Box<State>, RaftMembership) {
         self.since_snapshot = 0;
         (Box::new(self.state.clone()), self.membership.clone())
     }
@@ -519,7 +522,7 @@ impl Process {
     /// which may drop a log prefix.
     pub(super) fn snapshot(
         &mut self,
-        (mut state, membership): (Box<State>, Membership),
+        (mut state, membership): (Box<State>, RaftMembership),
     ) -> Result<(), Halt> {
         self.crash_point("snapshot.begin")?;
         self.sync_history()?;

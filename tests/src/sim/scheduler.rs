@@ -25,7 +25,7 @@ use tiebeam_executor::node_command_next_step::{
     self, CommandGiveUpReason, CommandProposalRetryDecision,
 };
 use tiebeam_executor::scheduler::{
-    JobSchedulerAction, JobSchedulerInput, NextSchedulerWakeup, POLL_INTERVAL_US, Scheduler,
+    JobScheduler, JobSchedulerAction, JobSchedulerInput, NextSchedulerWakeup, POLL_INTERVAL_US,
 };
 use tiebeam_jobs::JobOsCommandRequest;
 use tiebeam_proto::{Outcome, canonical, time::Time};
@@ -33,7 +33,7 @@ use tiebeam_proto::{Outcome, canonical, time::Time};
 /// A node's scheduler and its pending actions.
 #[derive(Default)]
 pub(super) struct SchedulerDriver {
-    scheduler: Option<Scheduler<InjectedFaults>>,
+    scheduler: Option<JobScheduler<InjectedFaults>>,
     acts: VecDeque<JobSchedulerAction>,
     /// A proposal of the scheduler is in flight.
     busy: bool,
@@ -87,7 +87,7 @@ impl Simulation {
         let input = JobSchedulerInput { own, leadership, state: &applied_state, now_us, clock_us };
         let conducting = &mut self.machines[at].pipeline.conducting;
         conducting.due = false;
-        let scheduler = conducting.scheduler.get_or_insert_with(|| Scheduler::new(planted));
+        let scheduler = conducting.scheduler.get_or_insert_with(|| JobScheduler::new(planted));
         let round = scheduler.next_actions(input, &heard);
         conducting.acts = round.actions.into();
         if let NextSchedulerWakeup::After(us) = round.wakeup {
@@ -402,7 +402,7 @@ impl Simulation {
     pub(super) fn command_reported(
         &mut self,
         at: usize,
-        ended: tiebeam_core::raft_proposal::CommandEnded,
+        ended: tiebeam_core::raft_proposal::CommandEndedProposal,
     ) {
         if self.machines[at].process.as_ref().is_some_and(Process::is_master) {
             self.propose(at, TicketOwner::Agent, Body::CommandEnded(Box::new(ended)));

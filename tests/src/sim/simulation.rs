@@ -26,7 +26,7 @@ use tiebeam_proto::time::Time;
 use tiebeam_replica::RaftNodeInput;
 use tiebeam_replica::io_traits::Rng;
 use tiebeam_replica::io_traits::memory_disk::{MemDisk, SeededRng, SimulatedCrashMode};
-use tiebeam_replica::membership::Membership;
+use tiebeam_replica::membership::RaftMembership;
 
 /// 2026-11-20, the wall clock at the beginning.
 pub(super) const WALL_BEGIN_US: i64 = 1_795_132_800_000_000;
@@ -88,7 +88,7 @@ pub(super) enum Event {
     /// The history is synced.
     SyncHistory,
     /// A snapshot is written.
-    Snapshot(Box<State>, Membership),
+    Snapshot(Box<State>, RaftMembership),
     /// A call goes on.
     Call(u64),
     /// A ticket times out.
@@ -201,7 +201,7 @@ impl Simulation {
             let is_member = genesis.members.contains_key(&node);
             if is_member {
                 let voters = genesis.members.values().map(|member| member.raft_id);
-                let voters = Membership::from_voters(voters);
+                let voters = RaftMembership::from_voters(voters);
                 process::init(&disk, rng.next_u64(), &genesis, voters)?;
             }
             let identity = Identity {

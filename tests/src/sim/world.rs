@@ -18,7 +18,8 @@ use tiebeam_executor::node_command_next_step::{
 };
 use tiebeam_jobs::environment_traits::stub;
 use tiebeam_jobs::environment_traits::{
-    ClusterAccessForJobs, CryptoOperationsForJobs, HistoryAccessForJobs, JobClock,
+    ClusterAccessForJobs, CommandAccessForJobs, CryptoOperationsForJobs, HistoryAccessForJobs,
+    JobClock,
 };
 use tiebeam_jobs::environment_traits::{
     DerivedSecretHashAndNonce, JobOsCommandRequest, SealedSecret,
@@ -160,6 +161,10 @@ impl SimWorld {
 }
 
 impl stub::StubJobEnvironment for SimWorld {
+    fn commands(&self) -> &dyn CommandAccessForJobs {
+        self
+    }
+
     fn clock(&self) -> &dyn JobClock {
         self
     }
@@ -176,6 +181,16 @@ impl stub::StubJobEnvironment for SimWorld {
         self
     }
 
+    fn latest_state(&self) -> Arc<State> {
+        self.newest.clone()
+    }
+
+    fn recorded_value(&self, key: &str) -> Option<Value> {
+        node_command_next_step::recorded_value(&self.newest, self.live.as_ref()?.job.sequence, key)
+    }
+}
+
+impl stub::StubCommands for SimWorld {
     fn run_command(
         &self,
         mut request: JobOsCommandRequest,
@@ -219,20 +234,12 @@ impl stub::StubJobEnvironment for SimWorld {
         }
     }
 
-    fn latest_state(&self) -> Arc<State> {
-        self.newest.clone()
-    }
-
     fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String> {
         node_command_next_step::find_unrequested_logged_command(
             &self.newest,
             self.live.as_ref()?.job.sequence,
             asked,
         )
-    }
-
-    fn recorded_value(&self, key: &str) -> Option<Value> {
-        node_command_next_step::recorded_value(&self.newest, self.live.as_ref()?.job.sequence, key)
     }
 }
 

@@ -417,3 +417,25 @@ def test_keys_renew_a_session_and_its_end_keeps_what_was_typed(impatient, profil
     log_in(other)
     expect(page.locator("dialog")).to_be_hidden()
     expect(page.get_by_label("path", exact=True)).to_have_value("app/late")
+
+
+def test_jobs_are_searched_and_counted(page, cluster):
+    values = {
+        "app/search/disk": "No SPACE left",
+        "app/search/other": "fine",
+        "app/search/third": "fine",
+    }
+    jobs = {
+        path: cluster.client.exec("config_set", {"path": path, "value": value}).job_id
+        for path, value in values.items()
+    }
+    found = page.locator("tbody td:first-child")
+    visit(page, "jobs?text=no+space")
+    expect(found).to_have_text([jobs["app/search/disk"]])
+    expect(page.locator("tbody")).to_contain_text("No SPACE left")
+    visit(page, "jobs?where=path%3Dapp%2Fsearch%2Fother")
+    expect(found).to_have_text([jobs["app/search/other"]])
+    visit(page, "jobs?path=app/search&count=name,outcome")
+    expect(page.locator("tbody td")).to_have_text(["config_set", "ok", "3"])
+    visit(page, "jobs?where=path")
+    expect(page.locator(".notice")).to_contain_text("where")

@@ -208,6 +208,8 @@ class Calls:
         until: str | None = None,
         revision: int | None = None,
         text: str | None = None,
+        where: Mapping[str, str | float | bool] | None = None,
+        path: str | None = None,
         limit: int | None = None,
         page_size: int = PAGE,
     ) -> Flow[JobRecord]:
@@ -222,7 +224,9 @@ class Calls:
             since: Only jobs that ended at this RFC 3339 time or later.
             until: Only jobs that ended at this RFC 3339 time or before.
             revision: Only the job that made this revision.
-            text: Only records that contain this text.
+            text: Only records that contain this text. Each gets `match`, which says where.
+            where: Only jobs whose parameters have these values.
+            path: Only jobs that changed the configuration at or below this path.
             limit: Ends the iteration after this many records.
             page_size: Records asked for at a time.
         """
@@ -236,6 +240,8 @@ class Calls:
             until=until,
             revision=revision,
             text=text,
+            where=None if where is None else dict(where),
+            path=path,
         )
         return Flow(self._history(page_size, limit, filters))
 

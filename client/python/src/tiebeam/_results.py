@@ -71,6 +71,8 @@ class JobRecord(TypedDict, total=False):
     change: list[dict[str, Any]]
     nodes: dict[str, Any]
     chain: dict[str, Any]
+    match: dict[str, str]
+    """Where a search by `text` found it: `field` and `excerpt`."""
 
 
 @dataclass(frozen=True)

@@ -7,6 +7,7 @@ use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::job_status;
 use crate::cli::output::output_settings::{OutputSettings, colour_for_status};
 use crate::cli::session::CliSession;
+use crate::cli::session::support_bundle_reader::SupportBundleInputArgs;
 use serde_json::Value;
 use std::fmt::Write as _;
 use tiebeam_proto::Stage;
@@ -25,12 +26,23 @@ pub struct ShowJobCommand {
     #[arg(value_name = "ID")]
     job: Option<String>,
     /// List child jobs even when the output is piped
-    #[arg(long)]
+    #[arg(long, conflicts_with = "from")]
     parts: bool,
+    #[command(flatten)]
+    bundle: SupportBundleInputArgs,
 }
 
 impl RunnableSubcommand for ShowJobCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+        if let Some(bundle) = self.bundle.open(session)? {
+            let hint = "`tiebeam history --from` lists its jobs";
+            let job = self.job.ok_or_else(|| CliError::usage_with_hint("name a job", hint))?;
+            let message = format!("the bundle has no job {job}");
+            let record = bundle.job_record(&job)?;
+            let record = record.ok_or(CliError::Failed { message, hint: Some(hint.to_owned()) })?;
+            session.print(&render_job_record(&record, &session.screen))?;
+            return Ok(CliExitStatus::Ok);
+        }
         let job = session.job_id_or_newest(self.job)?;
         let info = session.client()?.info(&job)?;
         session.print(&render_job_record(&info, &session.screen))?;

@@ -8,7 +8,10 @@ use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::output_settings::print_stderr;
 use crate::cli::output::output_settings::{OutputSettings, TextColour};
 use crate::cli::session::CliSession;
+use crate::cli::session::support_bundle_reader::SupportBundleInputArgs;
+use crate::cli::session::support_bundle_timeline::{self, WhatHappenedQuery};
 use serde_json::{Value, json};
+use tiebeam_proto::time::Time;
 
 /// Show what happened: a summary first, then every event in order
 ///
@@ -35,6 +38,8 @@ pub struct WhatHappenedCommand {
     /// The maximum number of rows; the newest are shown
     #[arg(long, short = 'n', value_name = "NUMBER", default_value_t = 200)]
     limit: u64,
+    #[command(flatten)]
+    bundle: SupportBundleInputArgs,
 }
 
 impl RunnableSubcommand for WhatHappenedCommand {
@@ -42,10 +47,23 @@ impl RunnableSubcommand for WhatHappenedCommand {
         let time = |text: &Option<String>| {
             text.as_deref().map(crate::cli::args::time_parsing::parse_time).transpose()
         };
+        let since = time(&self.since)?;
+        let until = time(&self.until)?;
+        if let Some(bundle) = self.bundle.open(session)? {
+            let question = WhatHappenedQuery {
+                about: self.about.as_deref(),
+                since: since.as_deref().and_then(Time::parse),
+                until: until.as_deref().and_then(Time::parse),
+                limit: self.limit.min(u64::from(u32::MAX)) as usize,
+            };
+            let report = support_bundle_timeline::what_happened(&bundle, &question)?;
+            session.print(&render_timeline_report(&report, &session.screen))?;
+            return Ok(CliExitStatus::Ok);
+        }
         let given = [
             ("about", json!(self.about)),
-            ("since", json!(time(&self.since)?)),
-            ("until", json!(time(&self.until)?)),
+            ("since", json!(since)),
+            ("until", json!(until)),
             ("limit", json!(self.limit)),
         ];
         let given = given.into_iter().filter(|(_, value)| !value.is_null());
@@ -119,7 +137,7 @@ fn timeline_row(row: &Value, screen: &OutputSettings) -> Vec<(String, TextColour
 fn localize_times(text: &str, screen: &OutputSettings) -> String {
     let word = |word: &str| {
         let time = word.trim_end_matches(['.', ',', ':', ';', ')']);
-        match tiebeam_proto::time::Time::parse(time) {
+        match Time::parse(time) {
             Some(_) => format!("{}{}", screen.format_time(time), &word[time.len()..]),
             None => word.to_owned(),
         }

@@ -24,6 +24,15 @@ pub enum CliError {
         /// A suggestion for fixing the error.
         hint: Option<String>,
     },
+    /// The command failed for a reason that the client found itself. For example, a support bundle
+    /// does not verify or lacks the requested job, or an export is incomplete.
+    #[error("{message}")]
+    Failed {
+        /// What failed.
+        message: String,
+        /// A suggestion for fixing the error.
+        hint: Option<String>,
+    },
     /// A local file cannot be read or written.
     #[error("cannot {what} {}", path.display())]
     File {
@@ -62,6 +71,7 @@ impl CliError {
         match self {
             CliError::Call(error) => CliExitStatus::from_error(error),
             CliError::Usage { .. } | CliError::File { .. } => CliExitStatus::Usage,
+            CliError::Failed { .. } => CliExitStatus::JobFailed,
             CliError::Terminal { .. } => CliExitStatus::JobFailed,
         }
     }
@@ -76,6 +86,7 @@ impl CliError {
         match self {
             CliError::Call(error) => error.name(),
             CliError::Usage { .. } => "usage",
+            CliError::Failed { .. } => "failed",
             CliError::File { .. } => "unreadable_file",
             CliError::Terminal { .. } => "terminal",
         }
@@ -84,7 +95,7 @@ impl CliError {
     fn hint(&self) -> Option<&str> {
         match self {
             CliError::Call(error) => error.hint(),
-            CliError::Usage { hint, .. } => hint.as_deref(),
+            CliError::Usage { hint, .. } | CliError::Failed { hint, .. } => hint.as_deref(),
             _ => None,
         }
     }

@@ -50,7 +50,7 @@ fn cell_text(value: &Value) -> String {
 
 /// Formats a CSV cell (RFC 4180). A string that a spreadsheet would run as a formula is prefixed
 /// with `'`.
-fn csv_cell(value: &Value) -> String {
+pub fn csv_cell(value: &Value) -> String {
     let mut text = cell_text(value);
     let is_formula =
         text.starts_with(['\t', '\r']) || text.trim_start().starts_with(['=', '+', '-', '@']);

@@ -171,3 +171,27 @@ mod tests {
         assert_eq!(ProgressBarLayout::for_width(3, true).text, 0);
     }
 }
+
+/// A line on an interactive standard error that says how far a scan of the history has come.
+#[derive(Debug)]
+pub struct ScanProgress(ProgressBar);
+
+impl ScanProgress {
+    /// Shows nothing until the first call of [`ScanProgress::show`].
+    #[allow(clippy::new_without_default, reason = "it looks at the terminal")]
+    pub fn new() -> ScanProgress {
+        let is_shown = is_stderr_interactive();
+        ScanProgress(if is_shown { ProgressBar::new_spinner() } else { ProgressBar::hidden() })
+    }
+
+    /// Replaces the line's text.
+    pub fn show(&self, text: String) {
+        self.0.set_message(text);
+    }
+}
+
+impl Drop for ScanProgress {
+    fn drop(&mut self) {
+        self.0.finish_and_clear();
+    }
+}

@@ -3,6 +3,8 @@
 
 pub mod connection_target;
 pub mod node_address_cache;
+pub mod support_bundle_reader;
+pub mod support_bundle_timeline;
 
 use super::args::global_options::GlobalCliOptions;
 use super::output::cli_error::CliError;

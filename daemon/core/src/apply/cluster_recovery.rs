@@ -10,7 +10,7 @@
 //! revisions can still be reconstructed from diffs.
 
 use super::ApplyContext;
-use crate::access_permits::Permit;
+use crate::access_permits::AccessPermit;
 use crate::apply_effects::{ApplyResult, RaftApplyEffect};
 use crate::config_path::{ConfigPath, path};
 use crate::config_tree::{ConfigTree, ConfigTreeError, ConfigTreeNode, Hash, sealed_secret_digest};
@@ -338,9 +338,10 @@ impl State {
             self.credentials = self.credentials.clone().into_iter().map(used).collect();
             self.derived = imbl::OrdMap::new();
         }
-        // Drop the permits (delegated rights) that have an expiry or a use limit. Cluster time
-        // stood still during the outage, and the recovered State may not include every use.
-        let is_unlimited = |(_, one): &(u64, Permit)| one.expires_us.or(one.uses).is_none();
+        // Drop the permits (delegated rights) that have an expiry or a use limit, because they
+        // could grant more than was intended. The clock by which they expire stood still while the
+        // cluster was down, and some of their uses may have been in lost log entries.
+        let is_unlimited = |(_, one): &(u64, AccessPermit)| one.expires_us.or(one.uses).is_none();
         self.permits.issued =
             self.permits.issued.clone().into_iter().filter(is_unlimited).collect();
         // Clear the members' reported feature levels, their clock offsets and the status of the

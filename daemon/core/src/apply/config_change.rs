@@ -4,13 +4,13 @@
 use crate::access_permits::IssuedAccessPermits;
 use crate::api_tokens::{ApiToken, ApiTokens};
 use crate::bucket_files::{self, BucketFileChange};
-use crate::clock_and_edit_notices::NodeClockSkewStatus;
 use crate::config_path::ConfigPath;
 use crate::config_tree::ConfigTree;
 use crate::config_validation::{self, ConfigViolation};
 use crate::feature_level;
 use crate::live_job::parse_job_id;
 use crate::membership::JoinToken;
+use crate::node_anomaly_notices::NodeClockSkewStatus;
 use crate::raft_proposal::{ConfigReadSetEntry, PlannedStateWrite};
 use crate::replicated_state::{State, UserPasswordCredential};
 use crate::tree_diff;

@@ -4,7 +4,7 @@
 
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
-use crate::device_action::{ADVICE_KEY, EXPIRED, PAST_ACTS_MAX, PastDeviceAction};
+use crate::device_action_state::{ADVICE_KEY, EXPIRED, PAST_ACTS_MAX, PastDeviceAction};
 use crate::live_job::Job;
 use crate::raft_proposal::{AcquireJobLockProposal, ExpireDeviceRequestProposal};
 use crate::replicated_state::{AccessDenied, MatchedAccessRule, State};
@@ -113,8 +113,8 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access_permits::Permit;
-    use crate::device_action::{
+    use crate::access_permits::AccessPermit;
+    use crate::device_action_state::{
         self, ActionOnDevice, DeviceCommandExecutionFlags, PermitsCoveringJob,
     };
     use crate::fixture::{self, apply_next_entry, archived_records, command_ended_entry};
@@ -127,7 +127,8 @@ mod tests {
     fn state_with_permit(uses: u64) -> State {
         let mut state = fixture::single_node_state();
         let to = fixture::config_set_submission(&state).user.to_string();
-        let permit = Permit { to, by: "root".into(), uses: Some(uses), ..Permit::default() };
+        let permit =
+            AccessPermit { to, by: "root".into(), uses: Some(uses), ..AccessPermit::default() };
         state.permits.issue(1, &permit, 0).unwrap();
         state
     }
@@ -139,7 +140,7 @@ mod tests {
         let needs = Arc::new(RequiredJobRights { scope, ..RequiredJobRights::default() });
         let call = JobSubmission {
             needs,
-            locks: [device_action::device_action_lock(device)].into(),
+            locks: [device_action_state::device_action_lock(device)].into(),
             ..fixture::config_set_submission(state)
         };
         apply_next_entry(state, Body::Submit(Box::new(call)));
@@ -191,7 +192,7 @@ mod tests {
         let job = start_act(state, "n1", true);
         try_send_intent(state, job, 11);
         for (waited_us, result) in
-            [(crate::device_action::EXPIRY_MARGIN_US - 9, "open"), (9, EXPIRED)]
+            [(crate::device_action_state::EXPIRY_MARGIN_US - 9, "open"), (9, EXPIRED)]
         {
             state.clock_us += waited_us;
             apply_next_entry(

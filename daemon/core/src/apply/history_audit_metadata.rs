@@ -125,8 +125,8 @@ fn event_record(body: &ClusterEventBody) -> Option<EventRecord> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock_and_edit_notices::NodeClockOrConfigEditNotice;
     use crate::fixture::{self, config_set_submission};
+    use crate::node_anomaly_notices::NodeClockOrConfigEditNotice;
     use crate::raft_proposal::{Body, JobSubmission, TruncateHistoryProposal};
     use serde_json::{Value, json};
     use std::sync::Arc;

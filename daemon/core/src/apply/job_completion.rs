@@ -117,7 +117,7 @@ impl State {
                 .record
                 .commands
                 .iter()
-                .filter(|one| one.result == crate::device_action::EXPIRED);
+                .filter(|one| one.result == crate::device_action_state::EXPIRED);
             commands.extend(expired.map(|command| (command.name.clone(), command.node)));
         } else {
             locks = self.locks_to_keep_in_doubt(&job.locks, &distinct_nodes_of_commands(&commands));

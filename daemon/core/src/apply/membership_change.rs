@@ -140,7 +140,7 @@ mod tests {
     };
     use crate::path_lock::JobPathLock;
     use crate::raft_proposal::{
-        CommandEnded, FinishJobProposal, JobFunctionResult, RaftProposalHeader,
+        CommandEndedProposal, FinishJobProposal, JobFunctionResult, RaftProposalHeader,
         StartWaitingJobProposal,
     };
     use tiebeam_proto::time::Time;
@@ -204,7 +204,7 @@ mod tests {
             result: "refused".into(),
             ..Default::default()
         };
-        let ended = crate::raft_proposal::CommandEnded {
+        let ended = crate::raft_proposal::CommandEndedProposal {
             job: 1,
             key: "run-n12".into(),
             record,
@@ -237,7 +237,8 @@ mod tests {
                 result: result.into(),
                 ..Default::default()
             };
-            let ended = CommandEnded { job: 1, key: "run-n12".into(), record, sealed_result: None };
+            let ended =
+                CommandEndedProposal { job: 1, key: "run-n12".into(), record, sealed_result: None };
             Body::CommandEnded(Box::new(ended))
         };
         apply_next_entry(&mut state, ended("indeterminate"));

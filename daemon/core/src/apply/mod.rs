@@ -5,7 +5,6 @@
 //! would diverge. There is one file per kind of entry.
 
 mod authentication_entries;
-mod clock_and_edit_notices;
 pub mod cluster_recovery;
 mod config_change;
 mod database_failover_step;
@@ -16,13 +15,15 @@ pub mod history_truncation;
 mod job_completion;
 mod job_queue;
 mod membership_change;
+mod node_anomaly_notices;
 mod node_audit_events;
 mod node_command;
 mod plan_and_confirm_checks;
 pub mod read_job_retention;
+mod signed_history_checkpoint;
 mod single_entry_job;
 
-use crate::apply_effects::{ApplyResult, ClusterEventBody, Event, RaftApplyEffect};
+use crate::apply_effects::{ApplyResult, ClusterEvent, ClusterEventBody, RaftApplyEffect};
 use crate::live_job::Job;
 use crate::raft_proposal::{Body, Proposal, RaftProposalHeader};
 use crate::replicated_state::State;
@@ -45,8 +46,10 @@ pub(crate) struct ApplyContext {
 
 impl ApplyContext {
     fn emit_event(&mut self, what: ClusterEventBody) {
-        self.effects
-            .push(RaftApplyEffect::Event(Event { cursor: (self.index, self.events), body: what }));
+        self.effects.push(RaftApplyEffect::Event(ClusterEvent {
+            cursor: (self.index, self.events),
+            body: what,
+        }));
         self.events += 1;
     }
 
@@ -164,6 +167,7 @@ impl State {
             Body::Enqueue(enqueue) => self.apply_enqueue_deferred(entry, enqueue),
             Body::Fed(fed) => self.apply_advance_feed_cursor(fed),
             Body::Database(step) => self.apply_database_failover_step(entry, step),
+            Body::Checkpoint(signed) => self.apply_checkpoint(entry, signed),
             Body::TokenUsed(used) => {
                 self.set_api_token_last_used(&used.id);
                 ApplyResult::Done
@@ -204,9 +208,10 @@ impl State {
         mut record: Arc<JobRecord>,
     ) -> Arc<JobRecord> {
         assert!(record.outcome.is_some(), "only a job that ended is archived");
-        // Copy the first command's hash salt to the job's result. The result may quote command
-        // output, so it must be erasable from the history together with that output. Commands have
-        // a salt from feature level 3 on.
+        // Make the job's result erasable, because it may quote command output, which can be erased
+        // from the history. Only a field with a salt can be erased: such a field is hashed
+        // separately, so removing it does not change the record's digest. The result reuses the
+        // salt of the first command that has one. Commands have a salt from feature level 3 on.
         if let Some(salt) = record.commands.iter().find_map(|command| command.salt.clone()) {
             Arc::make_mut(&mut record).result.salt = Some(salt);
         }

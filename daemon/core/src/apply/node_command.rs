@@ -6,7 +6,9 @@ use super::ApplyContext;
 use super::job_completion::distinct_nodes_of_commands;
 use crate::apply_effects::ApplyResult;
 use crate::live_job::{Job, JobNodeCommand};
-use crate::raft_proposal::{CommandEnded, MemoizedJobValueProposal, NodeCommandIntentProposal};
+use crate::raft_proposal::{
+    CommandEndedProposal, MemoizedJobValueProposal, NodeCommandIntentProposal,
+};
 use crate::replicated_state::State;
 use std::sync::Arc;
 use tiebeam_proto::outcome::Move;
@@ -94,7 +96,7 @@ impl State {
     pub(super) fn apply_command_ended(
         &mut self,
         entry: &mut ApplyContext,
-        ended: &CommandEnded,
+        ended: &CommandEndedProposal,
     ) -> ApplyResult {
         if self.doubts.contains_key(&ended.job) {
             return self.apply_late_command_result(entry, ended);
@@ -125,7 +127,7 @@ impl State {
     fn apply_late_command_result(
         &mut self,
         entry: &mut ApplyContext,
-        ended: &CommandEnded,
+        ended: &CommandEndedProposal,
     ) -> ApplyResult {
         if !ended.record.is_definite() {
             return ApplyResult::Done;

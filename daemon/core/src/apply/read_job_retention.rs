@@ -1,10 +1,14 @@
 //! Limits the history records of read-only jobs by age and by number.
 //!
-//! To propose pruning, the master needs the record index that was the newest a given number of days
-//! or reads ago. State therefore stores a checkpoint once an hour, and after every sixteenth of
-//! `reads_keep_count`. The checkpoints are replicated, so they survive a change of master.
-//! Retention is never below the settings, and exceeds them by at most the distance between two
-//! checkpoints. Apply prunes at the index that the log entry carries, without reading the settings.
+//! The master prunes by record index, so it must translate an age or a number of read-only jobs
+//! into an index. The replicated state stores retention checkpoints for this purpose. Each holds a
+//! record index, the cluster time and the number of read-only jobs so far. One is added every hour,
+//! and whenever a sixteenth of the setting `reads_keep_count` has been archived. The checkpoints
+//! are replicated, so they survive a change of master.
+//!
+//! Pruning stops at a checkpoint. The history therefore keeps at least as much as the settings
+//! require, and at most one checkpoint interval more. The state machine prunes at the index in the
+//! log entry, without reading the settings.
 
 use crate::general_settings::integer_setting;
 use crate::raft_proposal::TruncateHistoryProposal;

@@ -189,6 +189,9 @@ impl State {
         result.result_output = plan.output.clone();
         result.result_warnings = plan.warnings.clone();
         result.result_revision = revision;
+        if self.feature_level >= crate::feature_level::CHECKPOINTS {
+            result.salt = plan.salt.clone();
+        }
         if !plan.derived.is_empty() {
             let until = self.clock_us.saturating_add(DERIVED_US);
             self.derived.insert(job.sequence, (until, plan.derived.clone()));

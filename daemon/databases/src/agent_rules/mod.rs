@@ -72,7 +72,8 @@ pub struct PostgresAgentDurableState {
 #[derive(Clone, Debug, Default)]
 pub struct PostgresAgentStateMachine {
     pub metadata: PostgresAgentDurableState,
-    /// Whether the driver should check that the primary is ready.
+    /// Whether the caller should check that the primary has left recovery and written a checkpoint
+    /// on its new timeline.
     pub needs_primary_check: bool,
     in_epoch: PostgresAgentEpochState,
     report: Option<WalPosition>,

@@ -96,9 +96,10 @@ impl PostgresAgentStateMachine {
         if !poll.has_loaded_settings {
             return None;
         }
-        // In PostgreSQL, the checkpointer process activates synchronous replication after a reload.
-        // A finished checkpoint therefore proves that commits wait for a standby. The first
-        // checkpoint also makes the primary ready for `pg_rewind`.
+        // Request a checkpoint to learn when a new `synchronous_standby_names` is in force. In
+        // PostgreSQL, commits begin to wait for standbys only once the checkpointer process has
+        // reloaded that setting, and a finished checkpoint shows that it has. Standbys also need
+        // one checkpoint after the promotion before they can run `pg_rewind` against this primary.
         let generation = state.generation;
         let needs_checkpoint = state.quorum.is_empty() && !state.synchronous.is_empty();
         match seen.checkpoint {

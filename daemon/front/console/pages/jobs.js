@@ -1,9 +1,10 @@
 // The job list: running jobs first, then finished ones. Reads and previews are hidden unless the
-// filter names a job. Child jobs are folded unless it names a job or a device.
+// filter names a job. Child jobs are folded unless it names a job or a device, or searches.
 
 import { call } from "../api.js";
 import { html } from "../lib/lit-html.js";
 import { choices } from "../view/field.js";
+import { COUNT_KEYS, countTable, loadCounts } from "../view/job-counts.js";
 import {
   HistoryPager,
   OpenedJobs,
@@ -14,12 +15,24 @@ import {
 import { card, filterForm } from "../view/widgets.js";
 
 const OUTCOMES = ["ok", "failed", "indeterminate", "timeout", "declined", "conflict", "cancelled"];
+/** A search or a count may read the whole history, so it is seldom repeated. */
+const SEARCH_REFRESH_MS = 300_000;
+
+/** Parses `NAME=VALUE`. The node refuses any other text, and names the form. @param {string} [text] */
+function parseWhere(text) {
+  const [, name, value] = text?.match(/^([^=]+)=(.*)$/) ?? [];
+  return name ? { [name.trim()]: value } : text;
+}
 
 /** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */
 export function jobs({ query, refresh }) {
-  const { name, user, outcome, device } = query;
-  const hidden = name ? {} : { ...TOP_LEVEL_JOBS, parts: Boolean(device), bookkeeping: false };
-  const pages = new HistoryPager({ name, user, outcome, device, ...hidden }, refresh);
+  const { name, user, outcome, device, text, path, count } = query;
+  const where = parseWhere(query.where);
+  const isSearch = Boolean(text || where || path);
+  const parts = isSearch || Boolean(device);
+  const hidden = name ? {} : { ...TOP_LEVEL_JOBS, parts, bookkeeping: false };
+  const filter = { name, user, outcome, device, text, where, path, ...hidden };
+  const pages = new HistoryPager(filter, refresh);
   const opened = new OpenedJobs(refresh);
   /** The job names, users and devices to pick from. @type {string[][] | undefined} */
   let lists;
@@ -34,12 +47,22 @@ export function jobs({ query, refresh }) {
           user: { suggestions: lists?.[1] ?? [] },
           outcome: { options: OUTCOMES },
           device: { suggestions: lists?.[2] ?? [] },
+          text: "no space",
+          where: "username=eve",
+          path: "app/web",
+          count: { options: COUNT_KEYS },
         })}${content}`,
     async load() {
       lists ??= await Promise.all([call("job_list"), choices("username"), choices("device")]);
+      if (count) {
+        const keys = count.split(",");
+        content = card("", countTable(keys, await loadCounts(filter, keys)));
+        return SEARCH_REFRESH_MS;
+      }
       await pages.load();
       const records = await withProgress(await opened.withChildren(pages.records));
       content = card("", [jobTable(records, "No matching jobs.", opened), pages.older()]);
+      if (isSearch) return SEARCH_REFRESH_MS;
       return records.some((job) => !job.outcome) ? 1500 : 20_000;
     },
   };

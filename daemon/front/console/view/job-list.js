@@ -115,6 +115,7 @@ const name = (job) =>
     <div class="dim">
       ${progress(job.progress) ?? (job.depth || job.whole ? null : escapeInvisible(job.reason ?? ""))}
     </div>
+    ${job.match ? html`<div class="dim">${job.match.field}: ${escapeInvisible(job.match.excerpt)}</div>` : null}
     ${job.error ? html`<div class="error">${escapeInvisible(job.error)}</div>` : null}`;
 
 /** @param {any} job */

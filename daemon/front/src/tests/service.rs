@@ -2,9 +2,10 @@
 //! user, and a few methods that expose the behaviour of `Front`.
 
 use crate::service_trait::{
-    AuthMethod, AuthenticatedCaller, DaemonApiService, LoginError, LoginSourceAddress,
-    MasterHostAndName, MasterLocation, RequestCredentials, RpcCallContext, RpcMethodPlacement,
-    SubscriberEventStream, WebSocketLoginValidity,
+    AuthMethod, AuthenticatedCaller, CallerAuthenticator, DaemonApiService, LoginError,
+    LoginSourceAddress, MasterHostAndName, MasterLocation, NodeHealthReporter, RequestCredentials,
+    RpcCallContext, RpcMethodDirectory, RpcMethodPlacement, SubscriberEventStream,
+    WebSocketLoginValidity,
 };
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
@@ -85,85 +86,6 @@ impl DaemonApiService for ServiceDoubleHandle {
         self.0.routing.lock().unwrap().clone()
     }
 
-    fn method_names(&self) -> Vec<&'static str> {
-        vec![
-            "job_list",
-            "job_start",
-            "job_exec",
-            "job_result",
-            "job_wait",
-            "echo",
-            "panic",
-            "meet",
-            "lost",
-            "user_login",
-        ]
-    }
-
-    fn method_placement(&self, method: &str) -> RpcMethodPlacement {
-        match method {
-            "job_list" => RpcMethodPlacement::Here,
-            other if self.method_names().contains(&other) => RpcMethodPlacement::Master,
-            _ => RpcMethodPlacement::Unknown,
-        }
-    }
-
-    fn method_help(&self, method: &str) -> Option<String> {
-        self.method_names().contains(&method).then(|| format!("about {method}"))
-    }
-
-    fn method_signatures(&self, method: &str) -> Option<Vec<Vec<&'static str>>> {
-        self.method_names().contains(&method).then(|| vec![vec!["array"]])
-    }
-
-    fn openrpc_document(&self) -> Value {
-        json!({"openrpc": "1.3.2"})
-    }
-
-    fn job_name_exists(&self, name: &str) -> bool {
-        name == "node_list"
-    }
-
-    fn login(
-        &self,
-        credentials: RequestCredentials,
-        _source: LoginSourceAddress,
-    ) -> BoxFuture<'static, Result<Arc<AuthenticatedCaller>, LoginError>> {
-        self.0.logins.fetch_add(1, Ordering::Relaxed);
-        let verified = match credentials {
-            RequestCredentials::Basic { user, password }
-                if user == "admin" && password.as_str() == PASSWORD =>
-            {
-                Ok(caller(&user, AuthMethod::Basic))
-            }
-            RequestCredentials::Bearer(token) if token.as_str() == "tb1.good" => {
-                Ok(caller("bob", AuthMethod::Bearer { token_id: "1".to_owned() }))
-            }
-            RequestCredentials::Certificate(certificate)
-                if certificate.uris.iter().any(|uri| uri.ends_with("/user/carol")) =>
-            {
-                let subject = certificate.subject.clone();
-                Ok(caller("carol", AuthMethod::Certificate { subject }))
-            }
-            RequestCredentials::Bearer(token) if token.as_str() == "tb1.busy" => {
-                Err(LoginError::NoMaster)
-            }
-            RequestCredentials::Unix { uid, pid } => {
-                Ok(caller("root", AuthMethod::Unix { uid, pid }))
-            }
-            _ => Err(LoginError::Wrong),
-        };
-        async move { verified }.boxed()
-    }
-
-    fn login_status(&self, _caller: &AuthenticatedCaller) -> WebSocketLoginValidity {
-        *self.0.status.lock().unwrap()
-    }
-
-    fn wait_until_revoked(&self, _caller: Arc<AuthenticatedCaller>) -> BoxFuture<'static, ()> {
-        self.0.revoked.clone().cancelled_owned().boxed()
-    }
-
     fn call(
         &self,
         call: RpcCallContext,
@@ -224,7 +146,59 @@ impl DaemonApiService for ServiceDoubleHandle {
         }
         .boxed()
     }
+}
 
+impl CallerAuthenticator for ServiceDoubleHandle {
+    fn login(
+        &self,
+        credentials: RequestCredentials,
+        _source: LoginSourceAddress,
+    ) -> BoxFuture<'static, Result<Arc<AuthenticatedCaller>, LoginError>> {
+        self.0.logins.fetch_add(1, Ordering::Relaxed);
+        let verified = match credentials {
+            RequestCredentials::Basic { user, password }
+                if user == "admin" && password.as_str() == PASSWORD =>
+            {
+                Ok(caller(&user, AuthMethod::Basic))
+            }
+            RequestCredentials::Bearer(token) if token.as_str() == "tb1.good" => {
+                Ok(caller("bob", AuthMethod::Bearer { token_id: "1".to_owned() }))
+            }
+            RequestCredentials::Certificate(certificate)
+                if certificate.uris.iter().any(|uri| uri.ends_with("/user/carol")) =>
+            {
+                let subject = certificate.subject.clone();
+                Ok(caller("carol", AuthMethod::Certificate { subject }))
+            }
+            RequestCredentials::Bearer(token) if token.as_str() == "tb1.busy" => {
+                Err(LoginError::NoMaster)
+            }
+            RequestCredentials::Unix { uid, pid } => {
+                Ok(caller("root", AuthMethod::Unix { uid, pid }))
+            }
+            _ => Err(LoginError::Wrong),
+        };
+        async move { verified }.boxed()
+    }
+
+    fn login_status(&self, _caller: &AuthenticatedCaller) -> WebSocketLoginValidity {
+        *self.0.status.lock().unwrap()
+    }
+
+    fn wait_until_revoked(&self, _caller: Arc<AuthenticatedCaller>) -> BoxFuture<'static, ()> {
+        self.0.revoked.clone().cancelled_owned().boxed()
+    }
+
+    fn origin_allowed(&self, origin: &str) -> bool {
+        origin == "https://console.example"
+    }
+
+    fn host_allowed(&self, host: &str) -> bool {
+        host == "127.0.0.1" || host == "n11"
+    }
+}
+
+impl NodeHealthReporter for ServiceDoubleHandle {
     fn master(&self) -> Option<MasterHostAndName> {
         match self.master_location() {
             MasterLocation::NoMaster => None,
@@ -256,12 +230,45 @@ impl DaemonApiService for ServiceDoubleHandle {
     fn metrics_text(&self) -> String {
         "# TYPE jobs counter\njobs_total 1\n".to_owned()
     }
+}
 
-    fn origin_allowed(&self, origin: &str) -> bool {
-        origin == "https://console.example"
+impl RpcMethodDirectory for ServiceDoubleHandle {
+    fn method_names(&self) -> Vec<&'static str> {
+        vec![
+            "job_list",
+            "job_start",
+            "job_exec",
+            "job_result",
+            "job_wait",
+            "echo",
+            "panic",
+            "meet",
+            "lost",
+            "user_login",
+        ]
     }
 
-    fn host_allowed(&self, host: &str) -> bool {
-        host == "127.0.0.1" || host == "n11"
+    fn method_placement(&self, method: &str) -> RpcMethodPlacement {
+        match method {
+            "job_list" => RpcMethodPlacement::Here,
+            other if self.method_names().contains(&other) => RpcMethodPlacement::Master,
+            _ => RpcMethodPlacement::Unknown,
+        }
+    }
+
+    fn method_help(&self, method: &str) -> Option<String> {
+        self.method_names().contains(&method).then(|| format!("about {method}"))
+    }
+
+    fn method_signatures(&self, method: &str) -> Option<Vec<Vec<&'static str>>> {
+        self.method_names().contains(&method).then(|| vec![vec!["array"]])
+    }
+
+    fn openrpc_document(&self) -> Value {
+        json!({"openrpc": "1.3.2"})
+    }
+
+    fn job_name_exists(&self, name: &str) -> bool {
+        name == "node_list"
     }
 }

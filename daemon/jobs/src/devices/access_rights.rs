@@ -4,8 +4,8 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::access_permits::Permit;
-use tiebeam_core::device_action::PermitsCoveringJob;
+use tiebeam_core::access_permits::AccessPermit;
+use tiebeam_core::device_action_state::PermitsCoveringJob;
 use tiebeam_core::job_declaration::{JobCaller, Params};
 use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::registry::DeviceRegistry;
@@ -18,14 +18,14 @@ type PermittedDeviceNames = Arc<BTreeSet<String>>;
 
 /// The valid permits of one caller, each with its id and the devices that it currently selects.
 pub(crate) struct CallerDevicePermits<'a> {
-    permits: Vec<(u64, &'a Permit, PermittedDeviceNames)>,
+    permits: Vec<(u64, &'a AccessPermit, PermittedDeviceNames)>,
     sees_all: bool,
 }
 
 fn device_permits<'a>(
     state: &'a State,
     caller: JobCaller<'_>,
-) -> impl Iterator<Item = (&'a u64, &'a Permit)> {
+) -> impl Iterator<Item = (&'a u64, &'a AccessPermit)> {
     state.valid_user_permits(caller.user, caller.now).filter(|(_, permit)| permit.paths.is_empty())
 }
 
@@ -42,7 +42,7 @@ impl<'a> CallerDevicePermits<'a> {
             selector
         });
         let mut chosen: BTreeMap<&[String], PermittedDeviceNames> = BTreeMap::new();
-        let mut named = |permit: &'a Permit| {
+        let mut named = |permit: &'a AccessPermit| {
             let choose =
                 || Arc::new(selector.select_device_names(&permit.devices).unwrap_or_default());
             chosen.entry(&permit.devices).or_insert_with(choose).clone()
@@ -69,7 +69,7 @@ impl<'a> CallerDevicePermits<'a> {
     /// The ids of the caller's permits that allow `job` with the action `verb` on all of these
     /// devices.
     pub fn covering_permits(&self, (job, verb): (&str, &str), devices: &[&String]) -> Vec<u64> {
-        let covers = |permit: &Permit, named: &BTreeSet<String>| {
+        let covers = |permit: &AccessPermit, named: &BTreeSet<String>| {
             permit.may.iter().any(|may| may == job || may.split_once('/') == Some((job, verb)))
                 && devices.iter().all(|device| named.contains(*device))
                 && permit.uses.is_none_or(|uses| uses >= devices.len() as u64)

@@ -5,7 +5,7 @@ use super::shared_params::{self, DEVICES};
 use crate::Job;
 use serde_json::Value;
 use tiebeam_core::config_tree::merge_patch;
-use tiebeam_core::device_action::PAST_ACTS_MAX;
+use tiebeam_core::device_action_state::PAST_ACTS_MAX;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::registry::{DeviceRegistry, stringify_scalars};

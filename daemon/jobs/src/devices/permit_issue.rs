@@ -5,7 +5,7 @@ use super::permit_list::permit_to_json;
 use super::shared_params::{self, DEVICES};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::access_permits::Permit;
+use tiebeam_core::access_permits::AccessPermit;
 use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
@@ -74,7 +74,11 @@ const MAY_HELP: &str = "for devices: device_status, device_reboot, device_power[
 
 /// Validates the parameters of a permit that covers config paths instead of devices, and adds
 /// `paths` and `reveal` to `permit`.
-fn parse_path_permit(state: &State, params: &Params, permit: Permit) -> Result<Permit, RpcError> {
+fn parse_path_permit(
+    state: &State,
+    params: &Params,
+    permit: AccessPermit,
+) -> Result<AccessPermit, RpcError> {
     if state.feature_level < feature_level::API_TOKENS {
         return Err(RpcError::not_in_this_version("paths"));
     }
@@ -96,12 +100,16 @@ fn parse_path_permit(state: &State, params: &Params, permit: Permit) -> Result<P
     let given = shared_params::string_list_param(params, "paths");
     let paths = given.iter().map(parse).collect::<Option<Vec<_>>>().filter(|all| !all.is_empty());
     let paths = paths.ok_or_else(|| RpcError::invalid("paths", "give paths such as app/web"))?;
-    Ok(Permit { devices: Vec::new(), paths, reveal, ..permit })
+    Ok(AccessPermit { devices: Vec::new(), paths, reveal, ..permit })
 }
 
-fn parse_permit(state: &State, caller: JobCaller<'_>, params: &Params) -> Result<Permit, RpcError> {
+fn parse_permit(
+    state: &State,
+    caller: JobCaller<'_>,
+    params: &Params,
+) -> Result<AccessPermit, RpcError> {
     let number = |name: &str| params.get(name).and_then(Value::as_u64);
-    let permit = Permit {
+    let permit = AccessPermit {
         to: shared_params::str_param(params, "to").to_owned(),
         may: device_selector::split_selectors(&shared_params::string_list_param(params, "may"))
             .map(str::to_owned)
@@ -110,7 +118,7 @@ fn parse_permit(state: &State, caller: JobCaller<'_>, params: &Params) -> Result
         by: caller.user.to_owned(),
         expires_us: number("ttl_s").map(|seconds| seconds * 1_000_000),
         uses: number("uses"),
-        ..Permit::default()
+        ..AccessPermit::default()
     };
     if state.config.get_by_segments(&permit.holder_config_path()).is_none() {
         return Err(RpcError::invalid("to", "name a user, or group:g; see user_list, group_list"));
@@ -140,7 +148,7 @@ fn parse_permit(state: &State, caller: JobCaller<'_>, params: &Params) -> Result
 }
 
 /// The memory that a permit's lists occupy in the replicated state, in bytes.
-fn permit_memory_bytes(permit: &Permit) -> usize {
+fn permit_memory_bytes(permit: &AccessPermit) -> usize {
     permit
         .devices
         .iter()

@@ -2,7 +2,7 @@
 
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::access_permits::Permit;
+use tiebeam_core::access_permits::AccessPermit;
 use tiebeam_core::feature_level;
 use tiebeam_core::job_declaration::{JobCaller, JobDeclaration};
 
@@ -24,7 +24,10 @@ pub(crate) static JOB: Job = Job {
 
 /// Formats a permit for a job's result.
 pub(super) fn permit_to_json(
-    (id, Permit { to, may, devices, paths, reveal, by, until, uses, .. }): (&u64, &Permit),
+    (id, AccessPermit { to, may, devices, paths, reveal, by, until, uses, .. }): (
+        &u64,
+        &AccessPermit,
+    ),
 ) -> Value {
     let mut permit = json!({
         "permit": id, "to": to, "may": may, "devices": devices,

@@ -9,7 +9,7 @@ use crate::Run;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::State;
-use tiebeam_core::device_action::PastDeviceAction;
+use tiebeam_core::device_action_state::PastDeviceAction;
 use tiebeam_core::job_call_validation::check_params;
 use tiebeam_core::job_declaration::{JobCaller, Params};
 use tiebeam_core::user_name_reuse::JobVisibilityScope;

@@ -18,6 +18,7 @@ impl StubHistory for DefaultJobEnvironmentStub {}
 impl StubCluster for DefaultJobEnvironmentStub {}
 impl StubDevices for DefaultJobEnvironmentStub {}
 impl StubDatabases for DefaultJobEnvironmentStub {}
+impl StubCommands for DefaultJobEnvironmentStub {}
 impl StubFiles for DefaultJobEnvironmentStub {}
 
 fn not_provided_error(method: &str) -> JobError {
@@ -59,17 +60,11 @@ stub! {
     fn devices(&self) -> &dyn DeviceAccessForJobs { &DefaultJobEnvironmentStub }
     fn databases(&self) -> &dyn DatabaseAccessForJobs { &DefaultJobEnvironmentStub }
     fn files(&self) -> &dyn ReplicatedFileAccessForJobs { &DefaultJobEnvironmentStub }
-    fn run_command(&self, request: JobOsCommandRequest) -> StubFuture<Result<CommandRecord, JobError>> {
-        Box::pin(async { Err(not_provided_error("run_command")) })
-    }
-    fn command_program_result(&self, key: &str) -> StubFuture<Result<PluginResultFile, JobError>> {
-        Box::pin(async { Ok(PluginResultFile::default()) })
-    }
+    fn commands(&self) -> &dyn CommandAccessForJobs { &DefaultJobEnvironmentStub }
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> { None }
     fn try_acquire_lock(&self, lock: JobPathLock) -> StubFuture<Result<(), JobError>> {
         Box::pin(async { Err(not_provided_error("try_acquire_lock")) })
     }
-    fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String> { None }
     fn recorded_value(&self, key: &str) -> Option<Value> { None }
     fn record_value(&self, key: &str, value: Value) -> StubFuture<Result<Value, JobError>> {
         Box::pin(async { Err(not_provided_error("record_value")) })
@@ -79,6 +74,18 @@ stub! {
     }
     fn latest_state(&self) -> Arc<State> { panic_not_provided("latest_state") }
     fn report_progress(&self, percent: u8, text: &str) -> () {}
+}
+
+stub! {
+    StubCommands for CommandAccessForJobs;
+    fn run_command(&self, request: JobOsCommandRequest)
+        -> StubFuture<Result<CommandRecord, JobError>> {
+        Box::pin(async { Err(not_provided_error("run_command")) })
+    }
+    fn command_program_result(&self, key: &str) -> StubFuture<Result<PluginResultFile, JobError>> {
+        Box::pin(async { Ok(PluginResultFile::default()) })
+    }
+    fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String> { None }
 }
 
 stub! {
@@ -141,6 +148,9 @@ stub! {
     }
     fn config_at_revision(&self, revision: u64) -> Result<ConfigTree, JobError> {
         Err(not_provided_error("config_at_revision"))
+    }
+    fn make_checkpoint(&self) -> StubFuture<Result<SignedCheckpoint, JobError>> {
+        Box::pin(async { Err(not_provided_error("make_checkpoint")) })
     }
     fn verify_history(&self) -> StubFuture<Result<Value, JobError>> {
         Box::pin(async { Err(not_provided_error("verify_history")) })

@@ -72,6 +72,8 @@ enum FeedFilterRecordKind {
     Modify,
     Act,
     Event,
+    Access,
+    Checkpoint,
 }
 
 impl NotificationFormat {
@@ -109,8 +111,15 @@ impl NotificationFeedFilter {
         fn allows<'a, T: PartialEq + Deserialize<'a>>(list: &[T], value: &'a Value) -> bool {
             T::deserialize(value).is_ok_and(|one| list.is_empty() || list.contains(&one))
         }
+        if record["event"] == tiebeam_proto::checkpoint::EVENT {
+            return self.kinds.contains(&FeedFilterRecordKind::Checkpoint);
+        }
         if record["event"].is_string() {
             return self.kinds.contains(&FeedFilterRecordKind::Event);
+        }
+        if record["audit"].is_string() {
+            let has_user = self.users.is_empty() || allows(&self.users, &record["user"]);
+            return has_user && self.kinds.contains(&FeedFilterRecordKind::Access);
         }
         let kinds = if self.kinds.is_empty() {
             &[FeedFilterRecordKind::Modify, FeedFilterRecordKind::Act]

@@ -48,7 +48,8 @@ pub(crate) static JOB: Job = Job {
                 "what",
                 ParamType::Dict,
                 "which records to send, as lists in {kinds, outcomes, names, users} and the \
-                    boolean `parts` for child jobs (default: everything except reads)",
+                    boolean `parts` for child jobs. Kinds are read, modify, act, event, access and \
+                    checkpoint (default: modify and act)",
             )
             .with_string_only_pointers(&["/users"]),
             Param::optional(
@@ -244,6 +245,12 @@ fn updated_feed_filter(
     form: NotificationFormat,
 ) -> Result<Value, RpcError> {
     let mut what = params.get("what").cloned().unwrap_or_default();
+    let mut kinds = what["kinds"].as_array().into_iter().flatten();
+    if state.feature_level < feature_level::CHECKPOINTS
+        && kinds.any(|kind| kind == "access" || kind == "checkpoint")
+    {
+        return Err(RpcError::not_in_this_version("what"));
+    }
     if state.feature_level < feature_level::FEED_PARTS {
         let is_given = what.get("parts").is_some();
         return if is_given { Err(RpcError::not_in_this_version("what")) } else { Ok(what) };

@@ -13,7 +13,7 @@ use crate::node_batches;
 use crate::saved_plan_records::applies_firmware_plan;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::device_action::PermitsCoveringJob;
+use tiebeam_core::device_action_state::PermitsCoveringJob;
 use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, saved_plans};

@@ -1,11 +1,14 @@
 //! Describes unfinished jobs for `what_happened`. Such jobs have no history record yet, so they are
 //! read from the replicated state.
 
-use super::timeline_subject::HistoryTimelineSubject;
-use super::what_happened_context::TimelineQuery;
-use tiebeam_core::Job;
-use tiebeam_proto::Kind;
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::user_name_reuse::JobVisibilityScope;
+use tiebeam_core::{Job, State};
+use tiebeam_history::timeline::HistoryTimelineSubject;
 use tiebeam_proto::record::{JobRecord, Mode};
+use tiebeam_proto::time::Time;
+use tiebeam_proto::timeline::Seen;
+use tiebeam_proto::{Kind, canonical};
 
 /// Maximum number of jobs that one sentence lists.
 const NAMED_MAX: usize = 3;
@@ -13,17 +16,18 @@ const NAMED_MAX: usize = 3;
 /// Returns one sentence each for the running, waiting and deferred jobs that were submitted by
 /// `until`.
 pub(super) fn describe_live_jobs(
-    question: &TimelineQuery<'_>,
+    state: &State,
+    viewer: &JobVisibilityScope,
     about: &HistoryTimelineSubject,
+    until: Option<Time>,
 ) -> Vec<String> {
-    let state = &question.state;
     let is_relevant = |job: &&Job| {
         let record = &job.record;
         record.kind != Kind::Read
             && record.mode != Mode::DryRun
-            && question.until.is_none_or(|until| record.stages.submitted <= Some(until))
-            && question.viewer.can_see_job(&record.user, &record.job)
-            && about.matches_job(job)
+            && until.is_none_or(|until| record.stages.submitted <= Some(until))
+            && viewer.can_see_job(&record.user, &record.job)
+            && is_about(job, about)
     };
     let queues = [
         ("Still running", &state.running),
@@ -39,6 +43,32 @@ pub(super) fn describe_live_jobs(
         (label, Vec::from_iter(queue.iter().map(|job| &*state.jobs[job]).filter(is_relevant)))
     });
     fitting.filter(|(_, jobs)| !jobs.is_empty()).map(sentence).collect()
+}
+
+/// Whether an unfinished job concerns `subject`, the user, device or other thing that
+/// `what_happened` was asked about. Child jobs are left out if the subject is a user or the entire
+/// cluster.
+fn is_about(job: &Job, subject: &HistoryTimelineSubject) -> bool {
+    let record = &job.record;
+    let aim = job.direct_device_action();
+    match subject {
+        HistoryTimelineSubject::Everything => record.part_of().is_none(),
+        HistoryTimelineSubject::User(user) => *record.user == **user && record.part_of().is_none(),
+        HistoryTimelineSubject::Device(_)
+        | HistoryTimelineSubject::Database(_)
+        | HistoryTimelineSubject::File(_) => {
+            subject.is_target_of(&Seen::read(&canonical::of_sorted(record)))
+        }
+        HistoryTimelineSubject::Node(node) => {
+            aim.is_some_and(|aim| aim.member == Some(*node))
+                || aim.is_none() && record.commands.iter().any(|one| one.node == *node)
+        }
+        HistoryTimelineSubject::Path(path) => {
+            let reader = JobPathLock::read(path.as_str());
+            job.locks.iter().any(|lock| lock.conflicts_with(&reader))
+        }
+        HistoryTimelineSubject::Job(_) => false,
+    }
 }
 
 fn describe_job(record: &JobRecord) -> String {

@@ -1,27 +1,19 @@
 //! `what_happened`: returns a summary of a period, and its timeline.
 
-use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
-use super::timeline_subject::HistoryTimelineSubject;
-use super::what_happened_context::{HistoryTimelineReport, TimelineQuery};
-use super::{
-    config_path_timeline, database_timeline, job_timeline, live_job_summary, node_timeline,
-    user_timeline,
-};
-use super::{file_timeline, timeline_job_details};
+use super::reader::JobHistoryReader;
+use super::timeline_job_details;
+use super::timeline_source::JobHistoryTimelineSource;
 use crate::error::invalid_param;
-use crate::{Job, JobError};
-use serde_json::{Value, json};
+use crate::{Job, JobError, Run};
+use serde_json::Value;
 use tiebeam_core::config_path::PATH_BYTES_MAX;
-use tiebeam_core::device_action::PastDeviceAction;
+use tiebeam_core::feature_level;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
-use tiebeam_core::{State, feature_level};
+use tiebeam_history::timeline::{
+    self, DEFAULT_LIMIT, DEFAULT_PERIOD_US, HistoryTimelineSubject, TimelineQuery,
+};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
-use tiebeam_proto::timeline::answers;
-
-/// The tolerance for a `since` parameter that lies in the future, because the caller's clock may be
-/// ahead.
-const CLOCK_SKEW_US: i64 = 60_000_000;
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -73,9 +65,7 @@ pub(crate) static JOB: Job = Job {
         since_level: feature_level::RECORDED,
         ..JobDeclaration::READ
     },
-    run: |run| {
-        run.run_history_scan(|run, history| what_happened(&TimelineQuery::new(run, history)))
-    },
+    run: |run| run.run_history_scan(what_happened),
 };
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
@@ -97,114 +87,41 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
     Ok(())
 }
 
-fn what_happened(question: &TimelineQuery<'_>) -> Result<Value, JobError> {
-    if question.start_time().0 > question.to.0 + CLOCK_SKEW_US {
-        return Err(JobError::Failed(format!(
-            "`since` is in the future: it is {} now",
-            question.to
-        )));
-    }
-    let about = HistoryTimelineSubject::from_params(question)?;
-    let live = live_job_summary::describe_live_jobs(question, &about);
-    let mut answer = match &about {
-        HistoryTimelineSubject::Everything => build_cluster_timeline(question, !live.is_empty())?,
-        HistoryTimelineSubject::Device(device) => {
-            build_device_timeline(question, device, !live.is_empty())?
-        }
-        HistoryTimelineSubject::File(path) => {
-            file_timeline::build_file_timeline(question, path, !live.is_empty())?
-        }
-        HistoryTimelineSubject::Database(name) => {
-            let visible_database =
-                database_timeline::may_see_events(question).then(|| name.clone());
-            let question = TimelineQuery { visible_database, ..question.clone() };
-            database_timeline::build_database_timeline(&question, name, !live.is_empty())?
-        }
-        HistoryTimelineSubject::Node(node) => node_timeline::build_node_timeline(question, *node)?,
-        HistoryTimelineSubject::User(user) => user_timeline::build_user_timeline(question, user)?,
-        HistoryTimelineSubject::Path(path) => {
-            config_path_timeline::build_path_timeline(question, path)?
-        }
-        HistoryTimelineSubject::Job(id) => job_timeline::build_job_timeline(question, id)?,
+fn what_happened(run: &Run, history: &dyn JobHistoryReader) -> Result<Value, JobError> {
+    let source = JobHistoryTimelineSource::new(run, history);
+    let time = |name: &str| run.str_param(name).and_then(Time::parse);
+    let clock_error_us = run.clock().clock_error_us();
+    let to = time("until").unwrap_or(Time(run.clock().now().0 - clock_error_us));
+    let limit = run.int_param("limit").and_then(|limit| usize::try_from(limit).ok());
+    let query = TimelineQuery {
+        source: &source,
+        user: run.caller(),
+        sees_all: run.caller_job_visibility().sees_all,
+        sees_database_events: may_run_db_info(run),
+        names: run.state().node_names(),
+        since: time("since"),
+        until: time("until"),
+        default_since: Time(to.0 - DEFAULT_PERIOD_US),
+        to,
+        limit: limit.unwrap_or(DEFAULT_LIMIT),
+        clock_error_us,
+        newest_record: run.state().chain.index,
+        visible_database: None,
     };
-    let is_partial = !question.viewer.sees_all && !matches!(about, HistoryTimelineSubject::Job(_));
-    if is_partial {
-        // Replace the summary with plain counts, because the full summary would reveal facts from
-        // records that the caller may not see.
-        let counts = answer.summary_sentence(!live.is_empty());
-        answer.sentences = vec![format!("You see only your own jobs. {counts}")];
-    }
-    // For a device, list a running action first, because it matters more than the last finished
-    // action.
-    let live_comes_first = matches!(about, HistoryTimelineSubject::Device(_)) && !is_partial;
-    let at = if live_comes_first { 0 } else { answer.sentences.len() };
-    answer.sentences.splice(at..at, live);
-    answer.sentences.extend(answer.coverage.incompleteness_warning());
-
-    let surplus = answer.rows.len().saturating_sub(question.limit);
-    answer.rows.drain(..surplus);
-    // A config change that is not in the history's hash chain yet has no record index.
-    for row in answer.rows.iter_mut().filter(|row| row.record > question.state.chain.index) {
-        row.record = 0;
-    }
-    let mut rows = Vec::from_iter(answer.rows.iter().map(|row| json!(row)));
-    if question.run.bool_param("details", false) {
+    let about = HistoryTimelineSubject::parse(&query, run.str_param("about"))?;
+    let mut answer = timeline::what_happened(&query, &about)?;
+    if run.bool_param("details", false) {
         let path = if let HistoryTimelineSubject::Path(path) = &about { path.as_str() } else { "" };
-        rows.iter_mut()
-            .for_each(|row| timeline_job_details::add_job_details(question.run, row, path));
+        for row in answer["rows"].as_array_mut().into_iter().flatten() {
+            timeline_job_details::add_job_details(run, row, path);
+        }
     }
-    Ok(json!({
-        "answers": answer.sentences,
-        "rows": rows,
-        "left_out": answer.left_out + surplus as u64,
-        "from": answer.from,
-        "to": question.to,
-    }))
-}
-
-fn build_cluster_timeline(
-    question: &TimelineQuery<'_>,
-    has_live_jobs: bool,
-) -> Result<HistoryTimelineReport, JobError> {
-    let HistoryTimelineScanResult { placed, mut answer } = HistoryTimelineScanResult::scan_history(
-        question,
-        question.start_time(),
-        question.until,
-        |_| TimelineRowInclusion::Counted,
-    )?;
-    answer.sentences = answers::incidents(&placed, &question.names);
-    answer.sentences.push(answer.summary_sentence(has_live_jobs));
     Ok(answer)
 }
 
-fn build_device_timeline(
-    question: &TimelineQuery<'_>,
-    device: &str,
-    has_live_jobs: bool,
-) -> Result<HistoryTimelineReport, JobError> {
-    let period = HistoryTimelineScanResult::scan_history(
-        question,
-        question.start_time(),
-        question.until,
-        |seen| TimelineRowInclusion::counted_if(seen.is_about_device(device)),
-    )?;
-    let mut answer = period.answer;
-    answer.sentences = vec![
-        describe_last_device_action(&question.state, device),
-        answer.summary_sentence(has_live_jobs),
-    ];
-    Ok(answer)
-}
-
-fn describe_last_device_action(state: &State, device: &str) -> String {
-    let Some(PastDeviceAction { job, user, aim, outcome, time, .. }) =
-        state.past_device_actions(device).last()
-    else {
-        return format!("No action on {device} is known.");
-    };
-    format!(
-        "The last action on {device} was {} by {user} at {time} ({job}): {}.",
-        aim.verb,
-        outcome.name()
-    )
+fn may_run_db_info(run: &Run) -> bool {
+    crate::find_job("db_info").is_some_and(|job| {
+        let rights = crate::declared_rights(&job.declaration, run.params());
+        run.state().authorize(run.caller(), &rights).is_ok()
+    })
 }

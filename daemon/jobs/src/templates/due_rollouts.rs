@@ -8,13 +8,17 @@ use std::sync::Arc;
 use tiebeam_core::config_path::path;
 use tiebeam_core::file_digest::FileDigest;
 use tiebeam_core::live_job::parse_job_id;
-use tiebeam_core::templates::{SECTION, Template, all_templates, rollout_lock};
+use tiebeam_core::templates::{ConfigFileTemplateSet, SECTION, all_templates, rollout_lock};
 use tiebeam_core::unconfirmed_changes::UnconfirmedChange;
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::Outcome;
 
 /// The hash of everything that the template's files depend on.
-pub(super) fn template_input_digest(state: &State, name: &str, template: &Template) -> String {
+pub(super) fn template_input_digest(
+    state: &State,
+    name: &str,
+    template: &ConfigFileTemplateSet,
+) -> String {
     let paths = template.input_config_paths().chain([path(&[SECTION, name])]);
     let hashes = Vec::from_iter(paths.map(|at| state.config.get(&at).map(|node| node.hash())));
     let nodes = nodes_matching_any(state, &template.nodes).into_iter().map(|(id, entry)| {
@@ -38,7 +42,7 @@ pub struct DueTemplateRollout {
 #[derive(Default)]
 pub struct AutoRolloutTemplateCache {
     revision: u64,
-    by_name: BTreeMap<String, (Template, String)>,
+    by_name: BTreeMap<String, (ConfigFileTemplateSet, String)>,
 }
 
 impl AutoRolloutTemplateCache {
@@ -47,7 +51,7 @@ impl AutoRolloutTemplateCache {
             return;
         }
         let automatic = all_templates(&state.config).into_iter().filter(|(_, it)| it.auto);
-        let with_digest = |(name, template): (String, Template)| {
+        let with_digest = |(name, template): (String, ConfigFileTemplateSet)| {
             let digest = template_input_digest(state, &name, &template);
             (name, (template, digest))
         };
@@ -63,7 +67,7 @@ impl AutoRolloutTemplateCache {
         is_online: impl Fn(u32) -> bool,
     ) -> Vec<DueTemplateRollout> {
         let is_back = |node: &u32| is_online(*node) && !is_suspended_in_state(state, *node);
-        let due = |(name, (_, digest)): (&String, &(Template, String))| {
+        let due = |(name, (_, digest)): (&String, &(ConfigFileTemplateSet, String))| {
             let last = state.rollouts.get(name);
             let is_due =
                 last.is_none_or(|last| last.digest != *digest || last.awaited.iter().any(is_back));

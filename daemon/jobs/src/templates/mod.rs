@@ -7,7 +7,7 @@ pub(crate) mod template_set;
 
 use serde_json::Value;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
-use tiebeam_core::templates::{Template, all_templates, find_template};
+use tiebeam_core::templates::{ConfigFileTemplateSet, all_templates, find_template};
 use tiebeam_core::{State, feature_level};
 use tiebeam_proto::RpcError;
 
@@ -23,7 +23,10 @@ fn name_param(params: &Params) -> &str {
     params.get(NAME.name).and_then(Value::as_str).unwrap_or_default()
 }
 
-fn find_template_from_params(state: &State, params: &Params) -> Result<Template, RpcError> {
+fn find_template_from_params(
+    state: &State,
+    params: &Params,
+) -> Result<ConfigFileTemplateSet, RpcError> {
     let name = name_param(params);
     find_template(&state.config, name).ok_or_else(|| {
         let known = all_templates(&state.config);

@@ -12,11 +12,13 @@ use futures_util::future::join_all;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tiebeam_core::State;
-use tiebeam_core::device_action::DeviceCommandExecutionFlags;
+use tiebeam_core::device_action_state::DeviceCommandExecutionFlags;
 use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::saved_plan_targets::JobTargets;
-use tiebeam_core::templates::{SCOPE_KEY, SECTION, Template, TemplateRolloutScope, rollout_lock};
+use tiebeam_core::templates::{
+    ConfigFileTemplateSet, SCOPE_KEY, SECTION, TemplateRolloutScope, rollout_lock,
+};
 use tiebeam_proto::rollout::{TemplateRolloutStep, TemplateRolloutStepResult};
 use tiebeam_proto::{Outcome, RpcError};
 
@@ -128,8 +130,13 @@ async fn run_step(
             has_record: false,
         });
     };
-    let written =
-        run.environment().command_program_result(&key).await.ok().and_then(|result| result.output);
+    let written = run
+        .environment()
+        .commands()
+        .command_program_result(&key)
+        .await
+        .ok()
+        .and_then(|result| result.output);
     let report = written.and_then(|output| TemplateRolloutStepResult::deserialize(output).ok());
     if outcome == Outcome::Ok {
         return Ok(report.unwrap_or_default());
@@ -207,7 +214,7 @@ impl TemplateRolloutResults {
 /// job with the same nodes.
 async fn choose_rollout_nodes(
     run: &Run,
-    template: &Template,
+    template: &ConfigFileTemplateSet,
 ) -> Result<TemplateRolloutScope, JobError> {
     let state = run.state();
     let name = name_param(run.params());

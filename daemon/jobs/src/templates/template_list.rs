@@ -5,7 +5,7 @@ use crate::node_selector::nodes_matching_any;
 use crate::{Job, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::templates::{Template, all_templates};
+use tiebeam_core::templates::{ConfigFileTemplateSet, all_templates};
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -24,7 +24,7 @@ pub(crate) static JOB: Job = Job {
     },
 };
 
-fn describe_template(run: &Run, name: &str, template: &Template) -> Value {
+fn describe_template(run: &Run, name: &str, template: &ConfigFileTemplateSet) -> Value {
     let state = run.state();
     let nodes = Vec::from_iter(nodes_matching_any(&state, &template.nodes).into_keys());
     let drift_on = |node: &u32| {

@@ -10,7 +10,9 @@ use std::collections::BTreeMap;
 use tiebeam_core::config_path::path;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
-use tiebeam_core::templates::{NodeConfigFileTemplate, SECTION, Template, all_templates};
+use tiebeam_core::templates::{
+    ConfigFileTemplateSet, NodeConfigFileTemplate, SECTION, all_templates,
+};
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::{Kind, RpcError};
 
@@ -113,7 +115,7 @@ fn parse_template_file(path: &str, given: &Value) -> Result<NodeConfigFileTempla
 /// Checks the Jinja syntax of the template's files. The files are parsed but not compiled, because
 /// compiling evaluates constants and can take minutes. The parser runs on its own thread, because a
 /// long expression needs a deep stack.
-fn check_syntax(template: &Template) -> Result<(), RpcError> {
+fn check_syntax(template: &ConfigFileTemplateSet) -> Result<(), RpcError> {
     let parse = |(path, file): (&String, &NodeConfigFileTemplate)| {
         minijinja::machinery::parse(&file.text, path, Default::default()).map(drop).map_err(
             |error| {
@@ -146,7 +148,7 @@ fn parse_files_param(
         .collect()
 }
 
-fn parse_template(params: &Params) -> Result<Template, RpcError> {
+fn parse_template(params: &Params) -> Result<ConfigFileTemplateSet, RpcError> {
     let list = |name: &str| params.get(name).and_then(|it| Vec::<String>::deserialize(it).ok());
     let parse_read = |text: String| {
         let path =
@@ -155,7 +157,7 @@ fn parse_template(params: &Params) -> Result<Template, RpcError> {
             .ok_or_else(|| RpcError::invalid("reads", "give paths below app, nodes or devices"))?;
         Ok::<_, RpcError>(path.as_str().to_owned())
     };
-    let template = Template {
+    let template = ConfigFileTemplateSet {
         nodes: list("nodes").unwrap_or_else(|| vec!["all".to_owned()]),
         reads: list("reads").into_iter().flatten().map(parse_read).collect::<Result<_, _>>()?,
         files: parse_files_param(params)?,

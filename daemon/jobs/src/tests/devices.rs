@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, command_record};
 use crate::{JobError, JobOsCommandRequest};
 use serde_json::{Value, json};
-use tiebeam_core::{Job, device_action, feature_level, fixture};
+use tiebeam_core::{Job, device_action_state, feature_level, fixture};
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::probe_protocol::{BmcComputerSystem, DeviceCheckReport};
@@ -128,7 +128,7 @@ fn the_polled_power_state_decides_the_outcome_and_reruns_match() {
         let cluster = cluster_with_devices();
         let job = Job::from_submission(&fixture::config_set_submission(&cluster.state), 1, 0);
         let job = Job {
-            locks: [device_action::device_action_lock("d1")].into(),
+            locks: [device_action_state::device_action_lock("d1")].into(),
             deadline_us: u64::MAX,
             ..job
         };

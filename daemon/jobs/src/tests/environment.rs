@@ -7,8 +7,8 @@ use crate::environment_traits::{
     SupportArchiveRequest, ValidatedTlsCertificateChain, WrittenSupportArchive,
 };
 use crate::environment_traits::{
-    ClusterAccessForJobs, CryptoOperationsForJobs, DeviceAccessForJobs, HistoryAccessForJobs,
-    JobClock,
+    ClusterAccessForJobs, CommandAccessForJobs, CryptoOperationsForJobs, DeviceAccessForJobs,
+    HistoryAccessForJobs, JobClock,
 };
 use crate::error::JobError;
 use crate::reader::{
@@ -106,6 +106,7 @@ impl JobHistoryReader for FakeJobEnvironment {
     fn scan_records(
         &self,
         _: &TimelineScanFilter,
+        _: Option<&tiebeam_core::user_name_reuse::JobVisibilityScope>,
         _: RecordVisitor<'_>,
     ) -> Result<HistoryScanCoverage, JobError> {
         Ok(HistoryScanCoverage::Complete)
@@ -139,6 +140,10 @@ impl JobHistoryReader for FakeJobEnvironment {
 }
 
 impl stub::StubJobEnvironment for FakeJobEnvironment {
+    fn commands(&self) -> &dyn CommandAccessForJobs {
+        self
+    }
+
     fn clock(&self) -> &dyn JobClock {
         self
     }
@@ -161,21 +166,6 @@ impl stub::StubJobEnvironment for FakeJobEnvironment {
 
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> {
         self.own_job.lock().unwrap().clone()
-    }
-
-    fn run_command(
-        &self,
-        request: JobOsCommandRequest,
-    ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
-        let scripted = self.script.lock().unwrap().get(&request.key).cloned();
-        let end = scripted.unwrap_or_else(|| Ok(success_record(&request)));
-        self.requests.lock().unwrap().push(request);
-        Box::pin(ready(end))
-    }
-
-    fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String> {
-        let known = self.requests.lock().unwrap();
-        known.iter().map(|request| &request.key).find(|key| !asked.contains(*key)).cloned()
     }
 
     fn recorded_value(&self, key: &str) -> Option<Value> {
@@ -209,6 +199,23 @@ impl stub::StubJobEnvironment for FakeJobEnvironment {
 
     fn report_progress(&self, percent: u8, _: &str) {
         assert!(percent <= 100);
+    }
+}
+
+impl stub::StubCommands for FakeJobEnvironment {
+    fn run_command(
+        &self,
+        request: JobOsCommandRequest,
+    ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
+        let scripted = self.script.lock().unwrap().get(&request.key).cloned();
+        let end = scripted.unwrap_or_else(|| Ok(success_record(&request)));
+        self.requests.lock().unwrap().push(request);
+        Box::pin(ready(end))
+    }
+
+    fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String> {
+        let known = self.requests.lock().unwrap();
+        known.iter().map(|request| &request.key).find(|key| !asked.contains(*key)).cloned()
     }
 }
 

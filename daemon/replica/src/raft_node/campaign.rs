@@ -46,15 +46,17 @@ impl RaftNode {
 #[cfg(test)]
 mod tests {
     use crate::log_types::{RaftLogEntry, RaftLogEntryKind};
-    use crate::membership::{Membership, RaftMemberChange};
+    use crate::membership::{RaftMemberChange, RaftMembership};
     use crate::raft_node::test_network::{RaftTestNetwork, initial_state, test_node_settings};
-    use crate::raft_node::{OutgoingRaftMessage, RaftNode, RaftNodeInput, RaftNodeOutput, Role};
+    use crate::raft_node::{
+        OutgoingRaftMessage, RaftNode, RaftNodeInput, RaftNodeOutput, RaftRole,
+    };
     use bytes::Bytes;
     use raft::eraftpb::{self, MessageType};
 
     #[test]
     fn a_node_does_not_campaign_during_a_snapshot_install() {
-        let members = Membership::from_voters([1, 2, 3]);
+        let members = RaftMembership::from_voters([1, 2, 3]);
         let mut node =
             RaftNode::new(test_node_settings(3), initial_state(members.clone())).unwrap();
         let message = |kind| {
@@ -79,7 +81,7 @@ mod tests {
                 (0..100).flat_map(|_| node.step(RaftNodeInput::Tick)).collect();
             outputs.extend(deliver(node, message(MessageType::MsgTimeoutNow)));
             outputs.iter().any(
-                |one| matches!(one, RaftNodeOutput::Role(role) if role.role == Role::Candidate),
+                |one| matches!(one, RaftNodeOutput::Role(role) if role.role == RaftRole::Candidate),
             )
         };
         assert!(!campaigns(&mut node), "it is not written");
@@ -96,7 +98,7 @@ mod tests {
     #[test]
     fn a_sole_voter_sends_nothing_before_its_term_is_durable() {
         let members =
-            Membership::from_voters([1]).with_change(RaftMemberChange::AddLearner(2)).unwrap();
+            RaftMembership::from_voters([1]).with_change(RaftMemberChange::AddLearner(2)).unwrap();
         let mut node = RaftNode::new(test_node_settings(1), initial_state(members)).unwrap();
         let sends = |outputs: &[RaftNodeOutput]| {
             outputs.iter().any(|one| matches!(one, RaftNodeOutput::Send(_)))
@@ -106,7 +108,7 @@ mod tests {
         };
         let outputs = ticks(&mut node);
         let leads = |one: &RaftNodeOutput| match one {
-            RaftNodeOutput::Role(role) => role.role == Role::Leader,
+            RaftNodeOutput::Role(role) => role.role == RaftRole::Leader,
             _ => false,
         };
         assert!(outputs.iter().any(leads) && !sends(&outputs), "{outputs:?}");

@@ -96,7 +96,7 @@ impl RaftChaosTestCluster {
         let mut members = BTreeMap::new();
         for id in IDS {
             let disk = MemDisk::new();
-            let membership = Membership::from_voters(IDS);
+            let membership = RaftMembership::from_voters(IDS);
             let meta = SnapshotMeta { position: FIRST_POSITION, membership };
             let seed = Box::new(SeededRng::new(rng.next_u64()));
             bootstrap(disk.clone(), log_settings(), seed, meta, &[]).unwrap();
@@ -232,7 +232,7 @@ impl RaftChaosTestCluster {
         }
         let position = member.applied;
         member.snapshot_index = position.index;
-        let membership = Membership::from_voters(IDS);
+        let membership = RaftMembership::from_voters(IDS);
         let meta = SnapshotMeta { position, membership: membership.clone() };
         let manifest = encode_state(&member.state);
         snapshot::save(member.disk.clone(), SNAPSHOT_FOLDER, meta, &manifest).unwrap();
@@ -286,7 +286,7 @@ impl RaftChaosTestCluster {
                     assert!(index >= least, "read {ticket} at {index}, {least} was acknowledged");
                     self.oracle.reads_answered += 1;
                 }
-                RaftNodeOutput::Role(report) if report.role == Role::Leader => {
+                RaftNodeOutput::Role(report) if report.role == RaftRole::Leader => {
                     let leader = *self.oracle.leaders.entry(report.term).or_insert(id);
                     assert_eq!(leader, id, "two leaders in term {}", report.term);
                 }

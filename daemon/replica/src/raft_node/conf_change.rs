@@ -2,7 +2,7 @@
 //! accepted them.
 
 use super::{RaftNode, RaftNodeOutput, RaftRequestRefusalReason};
-use crate::membership::{Membership, RaftMemberChange};
+use crate::membership::{RaftMemberChange, RaftMembership};
 use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb;
@@ -46,7 +46,7 @@ impl RaftNode {
             return;
         }
         let state = self.raw.apply_conf_change(&change).expect("checked before it was proposed");
-        self.membership = Membership::from_conf_state(&state);
+        self.membership = RaftMembership::from_conf_state(&state);
         let membership = self.membership.clone();
         self.outputs.push(RaftNodeOutput::MembersChanged { index, membership });
         if self.is_leader() && !self.membership.voters.contains(&self.settings.raft_id) {

@@ -60,7 +60,7 @@ impl RaftNode {
 #[cfg(test)]
 mod tests {
     use crate::log_types::{RaftLogEntry, RaftLogEntryKind};
-    use crate::membership::{Membership, RaftMemberChange};
+    use crate::membership::{RaftMemberChange, RaftMembership};
     use crate::raft_node::test_network::{initial_state, test_node_settings};
     use crate::raft_node::tests::{committed_payloads, propose, run_until_idle, single_node};
     use crate::raft_node::{RaftNode, RaftNodeInput, RaftNodeOutput};
@@ -76,8 +76,10 @@ mod tests {
             RaftLogEntry { index, term: 1, kind: RaftLogEntryKind::Conf, payload }
         };
         for (entries, commit) in [(vec![add(2, 4)], 1), (vec![add(2, 4), add(3, 5)], 2)] {
-            let recovered =
-                RaftNodeStartState { entries, ..initial_state(Membership::from_voters([1, 2, 3])) };
+            let recovered = RaftNodeStartState {
+                entries,
+                ..initial_state(RaftMembership::from_voters([1, 2, 3]))
+            };
             assert_eq!(
                 RaftNode::new(test_node_settings(1), recovered).unwrap().status().commit,
                 commit

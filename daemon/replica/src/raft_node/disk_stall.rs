@@ -47,7 +47,7 @@ impl RaftNode {
 mod tests {
     use crate::raft_node::test_network::RaftTestNetwork;
     use crate::raft_node::tests::propose;
-    use crate::raft_node::{RaftNode, RaftNodeInput, RaftNodeOutput, Role};
+    use crate::raft_node::{RaftNode, RaftNodeInput, RaftNodeOutput, RaftRole};
     use std::collections::VecDeque;
 
     /// Processes the inputs and all that follows from them. The nodes in `hanging` persist nothing.
@@ -73,7 +73,7 @@ mod tests {
         for _ in 0..ticks {
             process_inputs(bus, hanging, ids.iter().map(|id| (*id, RaftNodeInput::Tick)));
         }
-        let leads = |node: &RaftNode| node.status().role.role == Role::Leader;
+        let leads = |node: &RaftNode| node.status().role.role == RaftRole::Leader;
         bus.nodes.iter().filter(|(_, node)| leads(node)).map(|(id, _)| *id).collect()
     }
 

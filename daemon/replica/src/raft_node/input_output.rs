@@ -4,7 +4,7 @@
 //! [`RaftNodeOutput`]s in order.
 
 use crate::log_types::{RaftLogEntry, RaftLogPosition, RaftLogWriteBatch};
-use crate::membership::{Membership, RaftMemberChange, RaftMemberChangeError};
+use crate::membership::{RaftMemberChange, RaftMemberChangeError, RaftMembership};
 use bytes::Bytes;
 use protobuf::Message as _;
 use raft::eraftpb;
@@ -65,7 +65,7 @@ pub enum RaftNodeInput {
         /// Position of the last entry that the snapshot covers.
         position: RaftLogPosition,
         /// The membership at that position.
-        membership: Membership,
+        membership: RaftMembership,
         /// The list of the snapshot's chunks. Raft's snapshot message carries only this list, and
         /// the receiver fetches the chunks separately.
         manifest: Bytes,
@@ -156,7 +156,7 @@ pub enum RaftNodeOutput {
         /// Index of the entry or snapshot that changed the membership.
         index: u64,
         /// The new membership.
-        membership: Membership,
+        membership: RaftMembership,
     },
     /// The leader sent a snapshot. The caller must fetch the chunks listed in `manifest`, make them
     /// durable, and restore the state from them. Only then may the caller pass the next
@@ -169,7 +169,7 @@ pub enum RaftNodeOutput {
         /// Position of the last entry that the snapshot covers.
         position: RaftLogPosition,
         /// The membership at that position.
-        membership: Membership,
+        membership: RaftMembership,
         /// The manifest from the leader's [`RaftNodeInput::SnapshotTaken`].
         manifest: Bytes,
     },
@@ -229,7 +229,7 @@ pub enum RaftHaltReason {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub enum RaftRole {
     /// Follows a leader or waits for one (learners too).
     Follower,
     /// Requests votes or pre-votes.
@@ -241,7 +241,7 @@ pub enum Role {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RaftLeadershipState {
     /// This node's role.
-    pub role: Role,
+    pub role: RaftRole,
     /// The current term.
     pub term: u64,
     /// Raft id of the leader of that term, if known.
@@ -300,7 +300,7 @@ pub struct RaftNodeStatus {
     /// Role, term, leader.
     pub role: RaftLeadershipState,
     /// The members.
-    pub membership: Membership,
+    pub membership: RaftMembership,
     /// The highest index known to be committed.
     pub commit: u64,
     /// The highest index reported as applied.

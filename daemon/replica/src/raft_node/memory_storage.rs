@@ -4,7 +4,7 @@
 //! reports to raft separately which ones are persisted. Only [`super::RaftNode`] uses this.
 
 use crate::log_types::{HardState, RaftLogEntry, RaftLogEntryKind, RaftLogPosition};
-use crate::membership::Membership;
+use crate::membership::RaftMembership;
 use bytes::Bytes;
 use raft::eraftpb;
 use raft::{GetEntriesContext, RaftState, Storage, StorageError};
@@ -18,7 +18,7 @@ pub(super) struct InMemoryRaftStorage {
     floor: RaftLogPosition,
     entries: VecDeque<eraftpb::Entry>,
     hard_state: HardState,
-    membership: Membership,
+    membership: RaftMembership,
     snapshot: eraftpb::Snapshot,
     /// The raft id of a member that needs a newer snapshot than the current one, and the minimum
     /// index of that snapshot.
@@ -30,7 +30,7 @@ impl InMemoryRaftStorage {
         floor: RaftLogPosition,
         entries: &[RaftLogEntry],
         hard_state: HardState,
-        membership: Membership,
+        membership: RaftMembership,
     ) -> InMemoryRaftStorage {
         InMemoryRaftStorage {
             floor,
@@ -82,7 +82,7 @@ impl InMemoryRaftStorage {
     pub(super) fn set_snapshot(
         &mut self,
         position: RaftLogPosition,
-        membership: &Membership,
+        membership: &RaftMembership,
         manifest: Bytes,
     ) {
         let mut snapshot = eraftpb::Snapshot { data: manifest, ..Default::default() };
@@ -162,8 +162,9 @@ impl Storage for InMemoryRaftStorage {
             self.snapshot_request.set(Some((to, newer_than)));
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());
         }
-        // A member ignores a snapshot whose membership does not include it.
-        if !Membership::from_conf_state(meta.get_conf_state()).contains(to) {
+        // Ask for a newer snapshot if the receiver joined after this snapshot was taken. Raft on
+        // the receiver would ignore a snapshot that does not list it as a member.
+        if !RaftMembership::from_conf_state(meta.get_conf_state()).contains(to) {
             self.snapshot_request.set(Some((to, meta.index + 1)));
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());
         }
@@ -217,7 +218,7 @@ mod tests {
             RaftLogPosition { index: 5, term: 1 },
             &entries,
             HardState::default(),
-            Membership::from_voters([1]),
+            RaftMembership::from_voters([1]),
         )
     }
 
@@ -257,11 +258,11 @@ mod tests {
         let mut tail = sample_storage();
         assert!(tail.snapshot(0, 7).is_err());
         assert_eq!(tail.take_snapshot_request(), Some((7, 5)));
-        let strangers = Membership::from_voters([1]);
+        let strangers = RaftMembership::from_voters([1]);
         tail.set_snapshot(RaftLogPosition { index: 7, term: 2 }, &strangers, Bytes::new());
         assert!(tail.snapshot(0, 7).is_err());
         assert_eq!(tail.take_snapshot_request(), Some((7, 8)), "one that knows the member");
-        let members = Membership::from_voters([1, 7]);
+        let members = RaftMembership::from_voters([1, 7]);
         tail.set_snapshot(RaftLogPosition { index: 8, term: 2 }, &members, Bytes::new());
         assert_eq!(tail.snapshot(0, 7).unwrap().get_metadata().index, 8);
         assert!(tail.snapshot(9, 7).is_err());

@@ -63,7 +63,7 @@ impl RaftNode {
 mod tests {
     use crate::raft_node::test_network::RaftTestNetwork;
     use crate::raft_node::tests::propose;
-    use crate::raft_node::{RaftNodeInput, RaftNodeOutput, Role};
+    use crate::raft_node::{RaftNodeInput, RaftNodeOutput, RaftRole};
     use std::collections::VecDeque;
 
     #[test]
@@ -107,9 +107,36 @@ mod tests {
         bus.send_input(leader, propose(2, "b"));
         assert_eq!(bus.applied[&others[1]], ["a"], "with the next entries");
         let leads = |one: &RaftNodeOutput| match one {
-            RaftNodeOutput::Role(role) => role.role == Role::Leader,
+            RaftNodeOutput::Role(role) => role.role == RaftRole::Leader,
             _ => false,
         };
         assert!(!bus.outputs_of(others[0]).iter().any(leads));
+    }
+
+    #[test]
+    fn the_commit_index_is_sent_again_after_a_late_rejection() {
+        use protobuf::Message as _;
+        let mut bus = RaftTestNetwork::new(&[1, 2, 3]);
+        let leader = bus.tick_until_elected();
+        let follower = leader % 3 + 1;
+        bus.send_input(leader, propose(1, "a"));
+        bus.send_input(leader, RaftNodeInput::SendCommit { to: follower });
+        let is_lagging = |bus: &RaftTestNetwork| {
+            bus.nodes[&leader].peers_needing_commit_index().any(|id| id == follower)
+        };
+        assert!(!is_lagging(&bus));
+        let raft = &bus.nodes[&leader].raw.raft;
+        let rejection = super::Message {
+            msg_type: super::MessageType::MsgAppendResponse,
+            from: follower,
+            to: leader,
+            term: raft.term,
+            index: raft.raft_log.committed,
+            reject: true,
+            ..Default::default()
+        };
+        let bytes = rejection.write_to_bytes().unwrap().into();
+        bus.send_input(leader, RaftNodeInput::Message { from: follower, bytes });
+        assert!(is_lagging(&bus));
     }
 }

@@ -93,7 +93,7 @@ impl RaftNode {
     ) {
         let meta = snapshot.get_metadata();
         let position = RaftLogPosition { index: meta.index, term: meta.term };
-        self.membership = Membership::from_conf_state(meta.get_conf_state());
+        self.membership = RaftMembership::from_conf_state(meta.get_conf_state());
         self.raw.mut_store().reset_to_snapshot(position);
         self.installed_index = position.index;
         self.raw.mut_store().set_snapshot(position, &self.membership, snapshot.data.clone());
@@ -123,9 +123,9 @@ impl RaftNode {
     pub(super) fn emit_role_change(&mut self) {
         let raft = &self.raw.raft;
         let role = match raft.state {
-            StateRole::Follower => Role::Follower,
-            StateRole::Candidate | StateRole::PreCandidate => Role::Candidate,
-            StateRole::Leader => Role::Leader,
+            StateRole::Follower => RaftRole::Follower,
+            StateRole::Candidate | StateRole::PreCandidate => RaftRole::Candidate,
+            StateRole::Leader => RaftRole::Leader,
         };
         let report = RaftLeadershipState { role, term: raft.term, leader: self.leader() };
         if report != self.role {

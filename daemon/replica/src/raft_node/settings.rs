@@ -27,8 +27,8 @@ pub struct RaftNodeSettings {
     pub message_bytes_max: u64,
     /// Maximum number of append messages in flight to one peer.
     pub inflight_max: usize,
-    /// Maximum bytes of uncommitted payloads, above which proposals are rejected. A slow disk
-    /// writes the default of 64 MiB in a second.
+    /// Maximum bytes of uncommitted payloads, above which proposals are rejected. The default of 64
+    /// MiB limits the backlog to about one second of writing on a slow disk.
     pub uncommitted_bytes_max: u64,
     /// Maximum payload bytes released for apply at once, so that ticks can run in between.
     pub committed_bytes_max: u64,

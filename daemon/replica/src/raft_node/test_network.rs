@@ -11,7 +11,7 @@ pub fn test_node_settings(id: u64) -> RaftNodeSettings {
     RaftNodeSettings { election_extra: id as usize * 3, ..RaftNodeSettings::new(id, 40 + id) }
 }
 
-pub fn initial_state(membership: Membership) -> RaftNodeStartState {
+pub fn initial_state(membership: RaftMembership) -> RaftNodeStartState {
     RaftNodeStartState {
         snapshot: SnapshotMeta { position: FIRST_POSITION, membership },
         floor: FIRST_POSITION,
@@ -33,7 +33,7 @@ pub struct RaftTestNetwork {
 
 impl RaftTestNetwork {
     pub fn new(voters: &[u64]) -> RaftTestNetwork {
-        let membership = Membership::from_voters(voters.iter().copied());
+        let membership = RaftMembership::from_voters(voters.iter().copied());
         let make = |id: &u64| {
             (
                 *id,
@@ -131,7 +131,7 @@ impl RaftTestNetwork {
     pub fn leader(&self) -> Option<u64> {
         let leads = |id: &&u64| {
             let role = self.nodes[id].status().role;
-            role.role == Role::Leader && !self.cut.contains(id)
+            role.role == RaftRole::Leader && !self.cut.contains(id)
         };
         self.nodes.keys().find(leads).copied()
     }

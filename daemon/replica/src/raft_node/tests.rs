@@ -11,7 +11,7 @@ use crate::recovery::{FIRST_POSITION, RaftNodeStartState, initial_snapshot_meta}
 use crate::snapshot::SnapshotMeta;
 
 pub(super) fn single_node() -> RaftNode {
-    RaftNode::new(test_node_settings(1), initial_state(Membership::from_voters([1]))).unwrap()
+    RaftNode::new(test_node_settings(1), initial_state(RaftMembership::from_voters([1]))).unwrap()
 }
 
 /// Drives the node until it is idle, as if persisting and applying were instant and never failed.
@@ -63,7 +63,7 @@ fn a_node_alone_leads_at_once_and_commits_only_what_is_persisted() {
     let mut node = single_node();
     let outputs = node.ready();
     let leads = |one: &RaftNodeOutput| match one {
-        RaftNodeOutput::Role(role) => role.role == Role::Leader,
+        RaftNodeOutput::Role(role) => role.role == RaftRole::Leader,
         _ => false,
     };
     assert!(outputs.iter().any(leads), "no tick was needed: {outputs:?}");
@@ -117,7 +117,7 @@ fn a_stale_commit_index_is_lifted_to_the_snapshot_and_never_above_the_log() {
             },
             entries: (2..=5).map(entry).collect(),
             hard_state: HardState { term: 1, vote: 1, commit },
-            ..initial_state(Membership::from_voters([1]))
+            ..initial_state(RaftMembership::from_voters([1]))
         };
         let mut node = RaftNode::new(test_node_settings(1), begun).unwrap();
         let outputs = run_until_idle(&mut node);
@@ -134,7 +134,7 @@ fn a_log_that_does_not_fit_its_snapshot_is_refused() {
                 ..initial_snapshot_meta(1)
             },
             floor: RaftLogPosition { index: floor, term: 1 },
-            ..initial_state(Membership::from_voters([1]))
+            ..initial_state(RaftMembership::from_voters([1]))
         };
         let refused = RaftNode::new(test_node_settings(1), begun);
         assert!(matches!(refused, Err(RaftNodeError::LogDoesNotFit { .. })));
@@ -169,7 +169,7 @@ fn invalid_proposals_are_refused_with_a_reason() {
         "one change at a time"
     );
     let mut follower =
-        RaftNode::new(test_node_settings(1), initial_state(Membership::from_voters([1, 2, 3])))
+        RaftNode::new(test_node_settings(1), initial_state(RaftMembership::from_voters([1, 2, 3])))
             .unwrap();
     let reason = refusal(follower.step(propose(5, "x")));
     assert_eq!(reason, RaftRequestRefusalReason::NotLeader { leader: None });
@@ -182,7 +182,7 @@ fn proposals_are_refused_while_uncommitted_bytes_exceed_the_limit() {
         message_bytes_max: 100,
         ..test_node_settings(1)
     };
-    let mut node = RaftNode::new(small, initial_state(Membership::from_voters([1]))).unwrap();
+    let mut node = RaftNode::new(small, initial_state(RaftMembership::from_voters([1]))).unwrap();
     run_until_idle(&mut node);
     let payload = Bytes::from(vec![1; 80]);
     let call = |ticket| RaftNodeInput::Propose { ticket, payload: payload.clone() };
@@ -209,7 +209,7 @@ fn start_with_removal(removed: u64, voters: &[u64]) -> RaftNodeStartState {
         kind: RaftLogEntryKind::Conf,
         payload: raw.write_to_bytes().unwrap().into(),
     };
-    let membership = Membership::from_voters(voters.iter().copied());
+    let membership = RaftMembership::from_voters(voters.iter().copied());
     RaftNodeStartState { entries: vec![entry], ..initial_state(membership) }
 }
 
@@ -221,8 +221,8 @@ fn a_sole_voter_becomes_leader_after_applying_its_conf_change() {
     let begun = RaftNodeStartState { hard_state, ..start_with_removal(2, &[1, 2]) };
     let mut node = RaftNode::new(test_node_settings(1), begun).unwrap();
     run_until_idle(&mut node);
-    assert_eq!(node.status().role.role, Role::Leader);
-    assert_eq!(node.status().membership, Membership::from_voters([1]));
+    assert_eq!(node.status().role.role, RaftRole::Leader);
+    assert_eq!(node.status().membership, RaftMembership::from_voters([1]));
 }
 
 #[test]
@@ -245,7 +245,7 @@ fn a_failed_write_halts_the_node_permanently() {
         panic!("{outputs:?}")
     };
     assert!(node.step(RaftNodeInput::Tick).is_empty());
-    assert_eq!(node.status().role.role, Role::Follower);
+    assert_eq!(node.status().role.role, RaftRole::Follower);
 }
 
 #[test]
@@ -281,7 +281,7 @@ fn a_partitioned_leader_is_replaced_and_loses_its_uncommitted_entry() {
     bus.send_input(second, propose(3, "kept"));
     bus.tick_all_nodes(30);
     let status = bus.nodes[&first].status();
-    assert_ne!(status.role.role, Role::Leader, "it stepped down without a quorum");
+    assert_ne!(status.role.role, RaftRole::Leader, "it stepped down without a quorum");
     assert_eq!(status.role.term, term, "and raised no term while it was alone");
     let answered =
         |one: &RaftNodeOutput| matches!(one, RaftNodeOutput::ReadReady { ticket: 2, .. });
@@ -341,7 +341,7 @@ fn a_member_joins_by_snapshot_becomes_a_voter_and_another_leaves() {
     bus.send_input(1, RaftNodeInput::Compact { index: mark.index });
     // Seed the joining node as `join` does, with a snapshot that already lists it as a member.
     let learner = RaftMemberChange::AddLearner(2);
-    let joined = Membership::from_voters([1]).with_change(learner).unwrap();
+    let joined = RaftMembership::from_voters([1]).with_change(learner).unwrap();
     let mut seeded = initial_state(joined);
     seeded.snapshot.position = FIRST_POSITION;
     bus.nodes.insert(2, RaftNode::new(test_node_settings(2), seeded).unwrap());
@@ -375,7 +375,7 @@ fn a_member_joins_by_snapshot_becomes_a_voter_and_another_leaves() {
     assert_eq!(bus.applied[&2], bus.applied[&1]);
     bus.send_input(1, conf(22, RaftMemberChange::AddVoter(2)));
     bus.tick_all_nodes(6);
-    assert_eq!(bus.nodes[&2].status().membership, Membership::from_voters([1, 2]));
+    assert_eq!(bus.nodes[&2].status().membership, RaftMembership::from_voters([1, 2]));
     bus.send_input(1, RaftNodeInput::Transfer { to: None });
     bus.tick_all_nodes(3);
     assert_eq!(bus.leader(), Some(2));
@@ -398,8 +398,8 @@ fn a_leader_that_commits_its_own_removal_steps_down() {
     bus.tick_all_nodes(80);
     let next = bus.leader().unwrap();
     assert_ne!(next, 1);
-    assert_eq!(bus.nodes[&next].status().membership, Membership::from_voters([2, 3]));
-    assert_eq!(bus.nodes[&1].status().role.role, Role::Follower);
+    assert_eq!(bus.nodes[&next].status().membership, RaftMembership::from_voters([2, 3]));
+    assert_eq!(bus.nodes[&1].status().role.role, RaftRole::Follower);
     bus.send_input(next, propose(5, "after"));
     bus.tick_all_nodes(3);
     assert_eq!(bus.applied[&next].last(), Some(&Bytes::from_static(b"after")));
@@ -432,7 +432,7 @@ fn a_refused_change_of_membership_leaves_the_members_as_they_were() {
         }
     }
     assert!(applied);
-    assert_eq!(node.status().membership, Membership::from_voters([1]));
+    assert_eq!(node.status().membership, RaftMembership::from_voters([1]));
 }
 
 #[test]
@@ -441,7 +441,7 @@ fn a_node_that_lost_acknowledged_entries_halts_without_panicking() {
     let leader = bus.tick_until_elected();
     bus.send_input(leader, propose(1, "x"));
     bus.tick_all_nodes(3);
-    let membership = Membership::from_voters([1, 2, 3]);
+    let membership = RaftMembership::from_voters([1, 2, 3]);
     let forgetful = RaftNode::new(test_node_settings(3), initial_state(membership)).unwrap();
     bus.nodes.insert(3, forgetful);
     bus.tick_all_nodes(3);
@@ -455,7 +455,7 @@ fn a_node_that_lost_acknowledged_entries_halts_without_panicking() {
 
 #[test]
 fn a_snapshot_may_be_applied_before_it_is_persisted() {
-    let membership = Membership::from_voters([1, 2, 3]);
+    let membership = RaftMembership::from_voters([1, 2, 3]);
     let mut node = RaftNode::new(test_node_settings(1), initial_state(membership.clone())).unwrap();
     let mut offer = eraftpb::Message::default();
     offer.set_msg_type(MessageType::MsgSnapshot);

@@ -14,7 +14,7 @@ use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::engine::Engine;
 use crate::local::ca::{self, CaError, CertificateAuthority};
 use crate::local::cert_parsing::{CertSubjectIdentity, CertSummary, summaries_from_pem};
-use crate::local::node_identity::{self, Identity};
+use crate::local::node_identity::{self, NodeIdentity};
 use crate::local::wall_clock::wall_now;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -176,7 +176,7 @@ async fn renew_if_due(engine: &Engine) -> Result<(), NodeCertRenewalError> {
         }
     };
     let new = parse_first_certificate(&pem, "new")?;
-    let Identity { cluster_id, node_id, incarnation, .. } = &engine.identity;
+    let NodeIdentity { cluster_id, node_id, incarnation, .. } = &engine.identity;
     let own = CertSubjectIdentity::Node { node_id: *node_id, incarnation: *incarnation };
     if new.key_hash != old.key_hash || new.holder(cluster_id) != own {
         return Err(NodeCertRenewalError::Foreign("new"));
@@ -232,7 +232,7 @@ pub fn issue_member_certificate(
         .ok_or(NodeCertRenewalError::NotAMember)?;
     let entry = state.config.redacted_value(&State::node_path(node)).unwrap_or_default();
     let text = |field: &str| entry[field].as_str().unwrap_or_default().to_owned();
-    let node = Identity {
+    let node = NodeIdentity {
         format: node_identity::FORMAT,
         cluster_id: state.cluster.id.clone(),
         node_id: node,

@@ -4,8 +4,8 @@
 pub mod bucket_scan;
 pub mod bucket_sync;
 pub mod fetch;
+pub mod firmware_images;
 pub mod garbage_collection;
-pub mod images;
 pub mod upload_replication;
 
 use crate::engine::Engine;

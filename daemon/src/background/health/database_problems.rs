@@ -40,7 +40,7 @@ pub(super) fn local_problems(engine: &Engine) -> Vec<String> {
 /// Periodically searches this node's volumes for directories that belong to no database, until the
 /// node stops. Only one scan runs at a time, so a hung disk blocks at most one thread.
 pub async fn scan_volume_directories(engine: Arc<Engine>) {
-    while engine.sleep_unless_stopped(SCAN_INTERVAL).await {
+    while engine.wait_for_next_poll(SCAN_INTERVAL).await {
         let settings = engine.settings.load().databases.clone();
         if settings.disks.is_empty() || !engine.cluster.is_caught_up() {
             continue;

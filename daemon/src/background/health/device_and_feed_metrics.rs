@@ -5,7 +5,7 @@ use super::labelled_gauges::LabelledGauges;
 use crate::engine::Engine;
 use crate::engine::probed_device_states::{ProbedDeviceStates, is_in_maintenance};
 use tiebeam_core::State;
-use tiebeam_core::device_action::DAY_US;
+use tiebeam_core::device_action_state::DAY_US;
 use tiebeam_proto::Outcome;
 
 const STATES: [&str; 5] = ["up", "partly", "off", "hung", "unknown"];

@@ -192,6 +192,9 @@ fn local_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
         );
         add("log_stalls", text);
     }
+    if let Some(text) = engine.checkpoints.altered_history_problem() {
+        add("history_altered", text);
+    }
     if engine.space.is_exhausted() {
         let text = "the disk is full: the reserve is given back, only volatile reads go";
         add("disk_full", text.to_owned());

@@ -1,12 +1,12 @@
 //! Detects addresses on which a node's settings and the cluster configuration disagree.
 
-use crate::local::settings::{Settings, split_host_port};
+use crate::local::settings::{NodeSettings, split_host_port};
 use std::net::IpAddr;
 use tiebeam_core::State;
 
 /// Describes each node address in the cluster configuration that contradicts this node's local
 /// settings file.
-pub fn address_mismatch_problems(state: &State, node: u32, settings: &Settings) -> Vec<String> {
+pub fn address_mismatch_problems(state: &State, node: u32, settings: &NodeSettings) -> Vec<String> {
     let configured = |node: u32| {
         state.config.get_by_segments(&["nodes", &node.to_string()])?.string_field("address")
     };
@@ -31,7 +31,7 @@ pub fn address_mismatch_problems(state: &State, node: u32, settings: &Settings) 
 
 /// Whether the configured address matches neither `advertise` nor `listen`. For a host name only
 /// the port is compared, because the name may resolve to any address of the node.
-fn is_address_outdated(configured: &str, settings: &Settings) -> bool {
+fn is_address_outdated(configured: &str, settings: &NodeSettings) -> bool {
     let Some((host, port)) = split_host_port(configured) else { return false };
     let matches_own = |own: &str| {
         split_host_port(own).is_some_and(|(own_host, own_port)| {
@@ -54,7 +54,10 @@ mod tests {
         let moved = |configured, listen: &str, advertise: Option<&str>| {
             let advertise = advertise.map(str::to_owned);
             let listen = listen.parse().unwrap();
-            is_address_outdated(configured, &Settings { listen, advertise, ..Settings::default() })
+            is_address_outdated(
+                configured,
+                &NodeSettings { listen, advertise, ..NodeSettings::default() },
+            )
         };
         assert!(!moved("10.0.0.1:7", "10.0.0.1:7", None));
         assert!(moved("10.0.0.1:7", "10.0.0.2:7", None));

@@ -168,6 +168,7 @@ fn storage_gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
     let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
     vec![
         ("chain_index", "Newest record of the history", state.chain.index),
+        ("history_unsigned_records", "Records that no checkpoint covers", state.unsigned_records()),
         ("history_floor", "Oldest record that the cluster keeps", state.chain.floor_index),
         ("history_reads_from", "Oldest record of a read that is kept", state.chain.reads_below),
         (

@@ -11,6 +11,7 @@
 use crate::cluster::ClusterHandle;
 use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::engine::Engine;
+use crate::local::poll_timer::next_poll;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use std::collections::BTreeSet;
@@ -163,7 +164,7 @@ where
     let work = async {
         loop {
             let pause = backfill_batch(&handle, &fetch, &mut pacer).await;
-            tokio::time::sleep(pause).await;
+            if pause == POLL_INTERVAL { next_poll(pause) } else { tokio::time::sleep(pause) }.await;
         }
     };
     tokio::select! {

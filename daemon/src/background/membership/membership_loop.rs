@@ -16,6 +16,7 @@ use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::cluster::{ClusterHandle, MemberProgressReport, open_snapshot_files};
 use crate::engine::Engine;
 use crate::local::ca;
+use crate::local::poll_timer::next_poll;
 use crate::state::raft_thread::RaftThreadMessage;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -95,7 +96,7 @@ pub async fn broadcast_durable_ranges(engine: Arc<Engine>, raft: Sender<RaftThre
             let _ = raft.send(RaftThreadMessage::DurableRanges(histories.0));
         }
         tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = next_poll(POLL_INTERVAL) => {}
             () = engine.stop.cancelled() => return,
         }
     }
@@ -216,7 +217,7 @@ pub async fn run_membership_loop(engine: Arc<Engine>, raft: Sender<RaftThreadMes
             _ = role.changed() => {}
             _ = published.changed() => {}
             () = engine.cluster.wait_for_member_status_change() => {}
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = next_poll(POLL_INTERVAL) => {}
             () = engine.stop.cancelled() => return,
         }
     }
@@ -424,13 +425,14 @@ async fn propose_next_membership_change(engine: Arc<Engine>) {
     }
 }
 
-async fn propose_membership_step(engine: &Engine, step: AutomaticMemberStatusChange) {
+async fn propose_membership_step(engine: &Arc<Engine>, step: AutomaticMemberStatusChange) {
     let body = Body::Member(step.clone());
     let result = match &step {
         AutomaticMemberStatusChange::Joined { .. }
         | AutomaticMemberStatusChange::Supports { .. } => engine.proposer.propose(body).await,
         AutomaticMemberStatusChange::Seated { change } => {
-            engine.proposer.propose_conf_change(change, body).await
+            crate::background::history_checkpoints::propose_member_change(engine, change, body)
+                .await
         }
     };
     match result {
@@ -521,7 +523,7 @@ pub async fn poll_member_statuses(engine: Arc<Engine>) {
         }
         engine.members_facts.store(Arc::new(facts));
         engine.cluster.clocks.log_changed_warnings(&engine.applied.state());
-        crate::background::clock_and_edit_notices::report_clock_status(&engine).await;
+        crate::background::node_anomaly_notices::report_clock_status(&engine).await;
         tokio::select! {
             () = wait_for_next_status_poll(&engine) => {}
             () = engine.stop.cancelled() => return,

@@ -65,7 +65,7 @@ enum SnapshotInstallError {
     #[error("what was fetched is not a complete snapshot")]
     Damaged(#[source] snapshot::SnapshotError),
     #[error("what was fetched is no State")]
-    State(#[source] tiebeam_core::state_snapshot::SnapshotError),
+    State(#[source] tiebeam_core::state_snapshot::StateSnapshotDecodeError),
     #[error("another snapshot was offered meanwhile")]
     Superseded,
 }
@@ -270,8 +270,10 @@ mod tests {
 
     #[test]
     fn a_snapshot_of_a_later_version_is_not_fetched_again_and_again() {
-        use tiebeam_core::state_snapshot::{SnapshotError, decode};
-        assert!(SnapshotInstallError::State(SnapshotError::Level(99)).needs_newer_version());
+        use tiebeam_core::state_snapshot::{StateSnapshotDecodeError, decode};
+        assert!(
+            SnapshotInstallError::State(StateSnapshotDecodeError::Level(99)).needs_newer_version()
+        );
         let path = String::new();
         let found = 99;
         assert!(

@@ -21,11 +21,12 @@ use std::time::{Duration, Instant};
 use tiebeam_core::feed_cursor::{AdvanceFeedCursorProposal, SECTION};
 use tiebeam_core::raft_proposal::Body;
 use tiebeam_jobs::feed::NotificationFeedFilter;
+use tiebeam_proto::checkpoint::SignedCheckpoint;
 use tiebeam_proto::record::{Archived, JobRecord};
 use tiebeam_proto::report;
 use tokio_util::task::AbortOnDropHandle;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const CURSOR_EVERY: Duration = Duration::from_secs(5);
 /// Number of records per read of the history.
 const PAGE: u64 = 500;
@@ -44,7 +45,7 @@ struct NotificationFeedWorker {
 pub async fn run_feeds(engine: Arc<Engine>) {
     let mut running = BTreeMap::<String, NotificationFeedWorker>::new();
     let mut cursor_saved_at = Instant::now();
-    while engine.sleep_unless_stopped(POLL_INTERVAL).await {
+    while engine.wait_for_next_poll(POLL_INTERVAL).await {
         let state = engine.applied.state();
         let section = state
             .config
@@ -187,6 +188,12 @@ fn notification_for_record(
     let record: Value = serde_json::from_slice(&archived.canonical).ok()?;
     if !filter.matches(&record) {
         return None;
+    }
+    if let Some(signed) = SignedCheckpoint::from_record(&archived.canonical) {
+        return Some(FeedNotification::for_checkpoint(engine, index, &signed));
+    }
+    if record["audit"].is_string() {
+        return Some(FeedNotification::for_access(engine, index, &record));
     }
     if record["event"].is_string() {
         return Some(FeedNotification::for_event(engine, index, &record));

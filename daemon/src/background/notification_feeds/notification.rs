@@ -8,6 +8,7 @@ use tiebeam_core::public_url::WebConsolePublicUrl;
 use tiebeam_devices::check_result::sanitize_line;
 use tiebeam_jobs::job_affected_resources::{JobAffectedResources, is_firmware_plan};
 use tiebeam_proto::Outcome;
+use tiebeam_proto::checkpoint::SignedCheckpoint;
 use tiebeam_proto::record::JobRecord;
 
 /// A notification that is sent to a feed's receiver.
@@ -63,6 +64,41 @@ impl FeedNotification {
             &format!("{event}{}", place.unwrap_or_default()),
         );
         FeedNotification { timestamp: record["time"].clone(), ..message }
+    }
+
+    pub fn for_access(engine: &Engine, index: u64, record: &Value) -> FeedNotification {
+        let access = record["audit"].as_str().unwrap_or_default();
+        let data = ["user", "source", "object", "count"].map(|key| (key, record[key].clone()));
+        let message = FeedNotification::new(
+            engine,
+            (index.to_string(), &format!("access.{access}")),
+            Value::from_iter(data),
+            &format!("{access} of"),
+        );
+        // Anybody can choose the user name in a failed login. The name is therefore put in the part
+        // of the summary that is quoted for chat services, so that it cannot inject markup.
+        let user = sanitize_line(record["user"].as_str().unwrap_or("nobody"));
+        let source = sanitize_line(record["source"].as_str().unwrap_or("several sources"));
+        FeedNotification {
+            timestamp: record["time"].clone(),
+            subject_and_title_end: Some((user, format!("from {source}"))),
+            ..message
+        }
+    }
+
+    pub fn for_checkpoint(
+        engine: &Engine,
+        index: u64,
+        signed: &SignedCheckpoint,
+    ) -> FeedNotification {
+        let checkpoint = &signed.checkpoint;
+        let message = FeedNotification::new(
+            engine,
+            (index.to_string(), "event.checkpoint"),
+            json!(signed),
+            &format!("record {} is signed with the link {}", checkpoint.index, checkpoint.link),
+        );
+        FeedNotification { timestamp: json!(checkpoint.time), ..message }
     }
 
     pub fn for_job(engine: &Engine, index: u64, record: &JobRecord) -> FeedNotification {

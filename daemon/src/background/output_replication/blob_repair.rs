@@ -12,6 +12,7 @@ use super::replicate::{
 use crate::cluster::ClusterHandle;
 use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::engine::Engine;
+use crate::local::poll_timer::next_poll;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -75,7 +76,7 @@ pub async fn run_blob_repair(engine: Arc<Engine>) {
     let mut retries = BlobRepairSchedule::default();
     loop {
         tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            () = next_poll(POLL_INTERVAL) => {}
             () = engine.stop.cancelled() => return,
         }
         if !engine.cluster.is_caught_up() {

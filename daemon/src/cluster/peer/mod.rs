@@ -154,30 +154,32 @@ struct PeerConnectionManagerState {
 }
 
 /// The connections to all other members.
-pub struct Peers(Arc<PeerConnectionManagerState>);
+pub struct PeerConnectionManager(Arc<PeerConnectionManagerState>);
 
-impl std::fmt::Debug for Peers {
+impl std::fmt::Debug for PeerConnectionManager {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("Peers").field("counters", &self.0.counters).finish_non_exhaustive()
+        out.debug_struct("PeerConnectionManager")
+            .field("counters", &self.0.counters)
+            .finish_non_exhaustive()
     }
 }
 
-impl Peers {
-    /// Starts dialling the directory's members, and runs until `stop` is cancelled. Must be called
-    /// inside a tokio runtime, which then runs the requests. Frames use a dedicated thread.
-    /// Incoming connections arrive through [`Peers::acceptor`].
+impl PeerConnectionManager {
+    /// Starts dialling the members that `directory` lists, and runs until `stop` is cancelled. Must
+    /// be called inside a tokio runtime, which then runs the requests. Frames use a dedicated
+    /// thread. Incoming connections arrive through [`PeerConnectionManager::acceptor`].
     pub fn start(
         tls: Arc<ReloadablePeerTlsConfig>,
         directory: Arc<dyn PeerMembershipSource>,
         service: Arc<dyn PeerMessageHandler>,
         stop: CancellationToken,
-    ) -> Arc<Peers> {
+    ) -> Arc<PeerConnectionManager> {
         let runtime = Handle::current();
         let streams = io_thread::spawn_stream_thread(stop.clone()).unwrap_or_else(|error| {
             tracing::warn!(%error, "no thread for peers: their frames share the workers");
             runtime.clone()
         });
-        let peers = Arc::new(Peers(Arc::new(PeerConnectionManagerState {
+        let peers = Arc::new(PeerConnectionManager(Arc::new(PeerConnectionManagerState {
             tls,
             directory,
             service,

@@ -243,19 +243,21 @@ impl ClusterKeyRingHandle {
         Ok(opened)
     }
 
-    /// The salt of the hash commitment that replaces a secret in a record: HMAC(`commit`, job id ‖
-    /// 0 ‖ path). Disclosing the salt lets others verify only that secret.
+    /// Derives the salt for the hash that a job record stores in place of a secret. The salt is
+    /// HMAC(`commit` subkey, `nonce` ‖ 0 ‖ `path`), where `nonce` is a value unique to the job
+    /// and `path` names the secret. Each secret thus has its own salt. Someone who is given one
+    /// salt can verify that secret against its hash, but cannot test guesses for other secrets.
     ///
     /// # Errors
     /// Cannot fail in practice, because the key set always contains its newest key.
     pub fn commitment_salt(
         &self,
-        job_id: &str,
+        nonce: &str,
         path: &str,
     ) -> Result<[u8; KEY_BYTES], KeyManagementError> {
         let ring = self.0.load();
         let mut salt = hmac::Context::with_key(&ring.key(ring.newest)?.commit);
-        salt.update(job_id.as_bytes());
+        salt.update(nonce.as_bytes());
         salt.update(&[0]);
         salt.update(path.as_bytes());
         digest_to_array(salt.sign().as_ref())

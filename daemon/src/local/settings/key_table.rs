@@ -319,7 +319,7 @@ impl NodeSettingDeclaration {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::Settings, *};
+    use super::{super::NodeSettings, *};
     use serde_json::Value;
     use std::collections::BTreeSet;
 
@@ -337,7 +337,7 @@ mod tests {
     #[test]
     fn the_table_has_every_key_once_and_no_other() {
         let mut expected = BTreeSet::new();
-        leaves("", &serde_json::to_value(Settings::default()).expect("json"), &mut expected);
+        leaves("", &serde_json::to_value(NodeSettings::default()).expect("json"), &mut expected);
         let listed: BTreeSet<String> = KEYS.iter().map(|key| key.path.to_owned()).collect();
         assert_eq!(listed, expected);
         assert_eq!(KEYS.len(), expected.len(), "a key stands twice");

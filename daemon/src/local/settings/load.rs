@@ -5,7 +5,7 @@
 //! started. This module never panics.
 
 use super::{
-    CommandExecutionSettings, FILE, Settings,
+    CommandExecutionSettings, FILE, NodeSettings,
     key_table::{KEYS, NodeSettingDeclaration, NodeSettingSyntax},
 };
 use serde_json::Value;
@@ -78,7 +78,7 @@ pub enum SettingsError {
     NotInThisVersion(&'static str),
 }
 
-impl Settings {
+impl NodeSettings {
     /// Loads the settings of a data directory. Without a file, the defaults apply.
     ///
     /// `environment` is usually [`std::env::vars_os`]; only `TIEBEAMD_…` is looked at. `flags` are
@@ -90,7 +90,7 @@ impl Settings {
         data: &Path,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
         flags: &[(&str, String)],
-    ) -> Result<Settings, SettingsError> {
+    ) -> Result<NodeSettings, SettingsError> {
         let path = data.join(FILE);
         let text = match File::open(&path) {
             Ok(file) => read_settings_file(&path, file)?,
@@ -137,7 +137,7 @@ impl Settings {
         key: &NodeSettingDeclaration,
         text: &str,
         from: &str,
-    ) -> Result<Settings, SettingsError> {
+    ) -> Result<NodeSettings, SettingsError> {
         let wrong = |reason: String| SettingsError::Override { from: from.to_owned(), reason };
         let mut json = serde_json::to_value(self).map_err(|e| wrong(e.to_string()))?;
         let value =
@@ -204,8 +204,8 @@ fn read_settings_file(path: &Path, mut file: File) -> Result<String, SettingsErr
 ///
 /// # Errors
 /// The content is not YAML, or has an unknown key, a duplicate key, or a value of the wrong type.
-pub fn parse_settings(path: &Path, text: &str) -> Result<Settings, SettingsError> {
-    let settings = yaml::from_str::<Option<Settings>>(text);
+pub fn parse_settings(path: &Path, text: &str) -> Result<NodeSettings, SettingsError> {
+    let settings = yaml::from_str::<Option<NodeSettings>>(text);
     settings.map(Option::unwrap_or_default).map_err(|YamlError { line, column, reason }| {
         SettingsError::Parse { path: path.to_owned(), line, column, reason }
     })
@@ -220,21 +220,21 @@ mod tests {
 
     type Pairs<'a> = &'a [(&'a str, &'a str)];
 
-    fn load(file: &str, environment: Pairs, flags: Pairs) -> Result<Settings, String> {
+    fn load(file: &str, environment: Pairs, flags: Pairs) -> Result<NodeSettings, String> {
         let data = ScratchFolder::new();
         durable_file::create_new_file(&data.path().join(FILE), file.as_bytes(), 0o600)
             .expect("written");
         let environment = environment.iter().map(|(name, value)| ((*name).into(), (*value).into()));
         let flags: Vec<_> = flags.iter().map(|(key, value)| (*key, (*value).to_owned())).collect();
-        Settings::load(data.path(), environment, &flags).map_err(|e| e.to_string())
+        NodeSettings::load(data.path(), environment, &flags).map_err(|e| e.to_string())
     }
 
     #[test]
     fn without_a_file_the_defaults_hold() {
         let data = ScratchFolder::new();
-        let settings = Settings::load(data.path(), [], &[]).expect("defaults");
-        assert_eq!(settings, Settings::default());
-        assert_eq!(load("# nothing\n", &[], &[]), Ok(Settings::default()));
+        let settings = NodeSettings::load(data.path(), [], &[]).expect("defaults");
+        assert_eq!(settings, NodeSettings::default());
+        assert_eq!(load("# nothing\n", &[], &[]), Ok(NodeSettings::default()));
     }
 
     #[test]
@@ -302,7 +302,7 @@ mod tests {
             assert_eq!(by_environment.as_ref(), Ok(&by_file), "{}", key.path);
             assert_eq!(by_flag.as_ref(), Ok(&by_file), "{}", key.path);
             let fixed = key.path == "peer.listen";
-            assert_eq!(by_file == Settings::default(), fixed, "{}", key.path);
+            assert_eq!(by_file == NodeSettings::default(), fixed, "{}", key.path);
         }
     }
 
@@ -347,7 +347,7 @@ mod tests {
         durable_file::create_new_file(&path, b"exec: {enabled: true}\n", 0o600).expect("written");
         for (mode, fine) in [(0o600, true), (0o644, true), (0o620, false), (0o602, false)] {
             std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode)).expect("chmod");
-            assert_eq!(Settings::load(data.path(), [], &[]).is_ok(), fine, "{mode:o}");
+            assert_eq!(NodeSettings::load(data.path(), [], &[]).is_ok(), fine, "{mode:o}");
         }
     }
 

@@ -26,7 +26,7 @@ pub const FILE: &str = "tiebeamd.yaml";
 /// Everything that can be set on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Settings {
+pub struct NodeSettings {
     /// The address for clients and peers.
     pub listen: SocketAddr,
     /// The `HOST:PORT` that is advertised to clients and peers, if it differs from `listen`.
@@ -265,9 +265,9 @@ impl Default for WebConsoleSettings {
     }
 }
 
-impl Default for Settings {
-    fn default() -> Settings {
-        Settings {
+impl Default for NodeSettings {
+    fn default() -> NodeSettings {
+        NodeSettings {
             // Listen on loopback by default, so that a daemon that was started by mistake is not
             // reachable from the network.
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 20003)),
@@ -368,7 +368,7 @@ impl Default for RaftSettings {
     }
 }
 
-impl Settings {
+impl NodeSettings {
     /// The `HOST:PORT` that is advertised to clients and peers.
     pub fn advertised_address(&self) -> String {
         self.advertise.clone().unwrap_or_else(|| self.listen.to_string())
@@ -397,7 +397,7 @@ impl Settings {
 
     /// The first key with an invalid value, and the reason.
     fn first_invalid_key(&self) -> Option<(&'static str, &'static str)> {
-        let Settings { exec, raft, disk, databases, .. } = self;
+        let NodeSettings { exec, raft, disk, databases, .. } = self;
         let election_min = raft.heartbeat_ticks.saturating_mul(3);
         let absolute = |path: &String| path.starts_with('/') && !path.split('/').any(|p| p == "..");
         let loopback = self.metrics.listen.is_none_or(|address| address.ip().is_loopback());
@@ -507,7 +507,7 @@ mod tests {
 
     #[test]
     fn the_defaults_work_and_are_safe() {
-        let settings = Settings::default();
+        let settings = NodeSettings::default();
         settings.validate().expect("defaults");
         assert!(!settings.exec.enabled && settings.exec.allow.is_empty());
         assert_eq!(settings.exec.users, ["nobody"]);
@@ -518,7 +518,7 @@ mod tests {
 
     #[test]
     fn invalid_values_are_refused_by_key() {
-        type Change = fn(&mut Settings);
+        type Change = fn(&mut NodeSettings);
         let table: [(&str, Change); 13] = [
             ("listen", |s| s.listen.set_port(0)),
             ("advertise", |s| s.listen = SocketAddr::from(([0, 0, 0, 0], 20003))),
@@ -535,7 +535,7 @@ mod tests {
             ("peer.listen", |s| s.peer.listen = "127.0.0.1:9".parse().ok()),
         ];
         for (key, change) in table {
-            let mut settings = Settings::default();
+            let mut settings = NodeSettings::default();
             change(&mut settings);
             let error = settings.validate().expect_err(key).to_string();
             assert!(error.contains(key), "{key}: {error}");
@@ -544,7 +544,7 @@ mod tests {
 
     #[test]
     fn addresses_of_ipv6_can_be_allowed() {
-        let mut settings = Settings::default();
+        let mut settings = NodeSettings::default();
         settings.rpc.hosts = vec!["2001:db8::5".to_owned()];
         settings.rpc.origins = vec!["https://[::1]".to_owned(), "https://[::1]:8443".to_owned()];
         settings.validate().expect("requests can have them");
@@ -568,7 +568,7 @@ mod tests {
             assert_eq!(split_host_port(text), expected, "{text}");
         }
         let advertise = Some("n11.example:20003".to_owned());
-        let settings = Settings { advertise, ..Settings::default() };
+        let settings = NodeSettings { advertise, ..NodeSettings::default() };
         assert_eq!(settings.certificate_hosts(), ["127.0.0.1", "n11.example"]);
     }
 }

@@ -3,13 +3,13 @@
 //! This module only compares. The daemon reads the file, calls [`merge_reloaded_settings`], applies
 //! the result and logs the changed keys.
 
-use super::{Settings, key_table::KEYS};
+use super::{NodeSettings, key_table::KEYS};
 
 /// The outcome of reading the settings again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettingsReloadOutcome {
     /// The effective settings: the new values of reloadable keys, and the old values of all others.
-    pub settings: Settings,
+    pub settings: NodeSettings,
     /// Changed keys that take effect at once.
     pub applied: Vec<&'static str>,
     /// Changed keys that take effect after a restart.
@@ -17,7 +17,7 @@ pub struct SettingsReloadOutcome {
 }
 
 /// Compares the settings in force with those that were just read.
-pub fn merge_reloaded_settings(old: &Settings, new: &Settings) -> SettingsReloadOutcome {
+pub fn merge_reloaded_settings(old: &NodeSettings, new: &NodeSettings) -> SettingsReloadOutcome {
     let mut applied = Vec::new();
     let mut restart = Vec::new();
     // Serializing `NodeSettings` to JSON cannot fail.
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn live_keys_change_and_the_others_are_named() {
-        let old = Settings::default();
+        let old = NodeSettings::default();
         let mut new = old.clone();
         new.log.level = LogLevel::Trace;
         new.exec.enabled = true;
@@ -60,7 +60,7 @@ mod tests {
         assert_eq!(result.applied, ["exec.enabled", "log.level"]);
         assert_eq!(result.restart, ["advertise", "raft.tick_ms"]);
         let log = LoggingSettings { level: LogLevel::Trace, ..LoggingSettings::default() };
-        let mut expected = Settings { log, ..old.clone() };
+        let mut expected = NodeSettings { log, ..old.clone() };
         expected.exec.enabled = true;
         assert_eq!(result.settings, expected);
         let nothing = merge_reloaded_settings(&old, &old);

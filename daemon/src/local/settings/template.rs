@@ -4,7 +4,7 @@
 //! commented out, so that a later version's default applies. This module does no I/O.
 
 use super::{
-    Settings,
+    NodeSettings,
     key_table::{KEYS, NodeSettingDeclaration},
 };
 use serde_json::Value;
@@ -19,11 +19,11 @@ const HEAD: &str = "\
 ";
 
 /// Renders `tiebeamd.yaml` for these settings, with a help comment for every key.
-pub fn render_settings_file(settings: &Settings) -> String {
-    // Serializing `Settings` is not expected to fail. A failure would only produce a file in which
-    // every key is commented out.
+pub fn render_settings_file(settings: &NodeSettings) -> String {
+    // Serializing `NodeSettings` is not expected to fail. A failure would only produce a file in
+    // which every key is commented out.
     let now = serde_json::to_value(settings).unwrap_or_default();
-    let default = serde_json::to_value(Settings::default()).unwrap_or_default();
+    let default = serde_json::to_value(NodeSettings::default()).unwrap_or_default();
     let value = |json: &Value, key: &NodeSettingDeclaration| {
         json.pointer(&key.json_pointer()).cloned().unwrap_or_default()
     };
@@ -61,7 +61,7 @@ mod tests {
     };
     use std::path::Path;
 
-    fn read(text: &str) -> Settings {
+    fn read(text: &str) -> NodeSettings {
         parse_settings(Path::new(FILE), text).unwrap_or_else(|e| panic!("{e}\n{text}"))
     }
 
@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn the_file_in_etc_is_the_generated_one() {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../etc/tiebeamd.yaml");
-        let text = render_settings_file(&Settings::default());
+        let text = render_settings_file(&NodeSettings::default());
         if std::env::var_os("TIEBEAM_WRITE").is_some() {
             std::fs::write(&path, &text).expect("written");
         }
@@ -89,18 +89,18 @@ mod tests {
 
     #[test]
     fn defaults_are_commented_out_and_parse_when_uncommented() {
-        let text = render_settings_file(&Settings::default());
+        let text = render_settings_file(&NodeSettings::default());
         assert!(text.lines().all(|l| l.trim_start().starts_with('#') || l.is_empty()), "{text}");
         assert!(text.lines().all(|line| line.len() <= 100));
-        assert_eq!(read(&text), Settings::default());
+        assert_eq!(read(&text), NodeSettings::default());
         let bare = uncomment(&text);
         assert!(bare.contains("\nexec:\n") && bare.contains("\n  enabled: false\n"), "{bare}");
-        assert_eq!(read(&bare), Settings::default());
+        assert_eq!(read(&bare), NodeSettings::default());
     }
 
     #[test]
     fn changed_settings_round_trip() {
-        let settings = Settings {
+        let settings = NodeSettings {
             listen: "127.0.0.11:20003".parse().expect("address"),
             advertise: Some("n11.example:20003".to_owned()),
             exec: CommandExecutionSettings {
@@ -114,7 +114,7 @@ mod tests {
                 ..FreeDiskSpaceSettings::default()
             },
             raft: RaftSettings { tick_ms: 20, ..RaftSettings::default() },
-            ..Settings::default()
+            ..NodeSettings::default()
         };
         let text = render_settings_file(&settings);
         assert!(text.contains("\nlisten: \"127.0.0.11:20003\"\n"), "{text}");

@@ -17,7 +17,7 @@ mod tests;
 use crate::local::ca::{self, CaError};
 use crate::local::hardening::{self, StartupHardeningError};
 use crate::local::keys::{KeyManagementError, NodeKeys};
-use crate::local::node_identity::{Identity, NodeIdentityFileError};
+use crate::local::node_identity::{NodeIdentity, NodeIdentityFileError};
 use crate::local::secret_wrapper::Secret;
 use crate::local::wall_clock::wall_now;
 use crate::program::offline_state::{
@@ -126,7 +126,7 @@ struct BackupSourceData {
 /// See [`NodeBackupError`]. No file is left after an error.
 pub fn create_backup(options: &ClusterBackupOptions) -> Result<BackupReport, NodeBackupError> {
     let data = &options.data;
-    let identity = Identity::read(data).map_err(NodeBackupError::Identity)?;
+    let identity = NodeIdentity::read(data).map_err(NodeBackupError::Identity)?;
     let passphrase =
         options.passphrase_file.as_deref().map(key_encryption::read_passphrase).transpose();
     let passphrase = passphrase.map_err(NodeBackupError::Seal)?;
@@ -180,7 +180,7 @@ fn load_and_encrypt_keys(
 }
 
 fn build_manifest(
-    identity: &Identity,
+    identity: &NodeIdentity,
     replayed: &OfflineLogReplayResult,
     keys: bool,
 ) -> BackupManifest {

@@ -54,7 +54,7 @@ fn restore_request(from: &Path, data: &Path) -> ClusterRestoreOptions {
 }
 
 fn read_state(data: &Path) -> State {
-    let own = Identity::read(data).unwrap().raft_id();
+    let own = NodeIdentity::read(data).unwrap().raft_id();
     OfflineRaftStorage::read(data).unwrap().replay_committed(own).unwrap().state
 }
 

@@ -5,7 +5,7 @@ use super::admin_client::{DevAdminCallError, DevClusterAdminClient};
 use super::settings_sections::{allow_directory_traversal, append_section, has_section};
 use super::{DevClusterError, io_error};
 use crate::engine::postgres_child_process;
-use crate::local::settings::Settings;
+use crate::local::settings::NodeSettings;
 use serde_json::json;
 use std::fs;
 use std::path::Path;
@@ -22,8 +22,8 @@ const INSTANCES_MAX: usize = 5;
 
 /// Loads a node's settings as its daemon does. This process's environment variables apply, because
 /// the daemon inherits them.
-fn load_node_settings(data: &Path) -> Option<Settings> {
-    Settings::load(data, std::env::vars_os(), &[]).ok()
+fn load_node_settings(data: &Path) -> Option<NodeSettings> {
+    NodeSettings::load(data, std::env::vars_os(), &[]).ok()
 }
 
 pub fn is_postgres_installed(data: &Path) -> bool {

@@ -4,5 +4,5 @@
 //! The join token contains the fingerprint of the cluster's CA. The token is sent only after the
 //! server has presented a certificate from that CA.
 
-pub mod enroll;
+pub mod join_command;
 pub mod pinned_https;

@@ -13,7 +13,7 @@ use tiebeam_core::{State, fixture};
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::record::Stages;
 use tiebeam_proto::{Outcome, time::Time};
-use tiebeam_replica::membership::Membership;
+use tiebeam_replica::membership::RaftMembership;
 use tiebeam_replica::raft_log::RaftLogSettings;
 use tiebeam_replica::recovery::{self, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, SnapshotMeta};
@@ -105,7 +105,7 @@ pub(crate) fn take_snapshot(data: &Path) {
     }
     history.stop().unwrap();
     let state = &replayed.state;
-    let membership = Membership::from_voters(state.voters().map(|(_, member)| member.raft_id));
+    let membership = RaftMembership::from_voters(state.voters().map(|(_, member)| member.raft_id));
     let mark = RaftLogPosition { index: state.applied, term: state.term };
     let body = tiebeam_core::state_snapshot::encode(state);
     let meta = SnapshotMeta { position: mark, membership };

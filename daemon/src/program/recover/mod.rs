@@ -20,9 +20,9 @@ mod tests;
 use crate::local::ca::{self, CaError, CertificateAuthority};
 use crate::local::hardening::{self, StartupHardeningError};
 use crate::local::keys::{KeyManagementError, NodeKeys};
-use crate::local::node_identity::{self, Identity, NodeIdentityFileError};
+use crate::local::node_identity::{self, NodeIdentity, NodeIdentityFileError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
-use crate::local::settings::{Settings, SettingsError};
+use crate::local::settings::{NodeSettings, SettingsError};
 use crate::local::wall_clock::wall_now;
 use crate::program::offline_state::{
     OfflineLogReplayResult, OfflineRaftStorage, OfflineStateLoadError,
@@ -36,7 +36,7 @@ use tiebeam_core::config_tree::ConfigTreeError;
 use tiebeam_core::membership::RaftId;
 use tiebeam_proto::chain::{self, Hash, Head};
 use tiebeam_replica::RaftLogPosition;
-use tiebeam_replica::membership::Membership;
+use tiebeam_replica::membership::RaftMembership;
 use tiebeam_replica::raft_log::RaftLogSettings;
 use tiebeam_replica::recovery::{self, RaftRecoveryError, SNAPSHOT_FOLDER};
 use tiebeam_replica::snapshot::{self, SnapshotError, SnapshotMeta};
@@ -138,7 +138,7 @@ pub enum ClusterRecoveryError {
 #[derive(Debug)]
 pub struct ClusterRecoveryResult {
     /// The node's new identity.
-    pub identity: Identity,
+    pub identity: NodeIdentity,
     /// The initial replicated state of the cluster's new incarnation (generation).
     pub state: State,
 }
@@ -165,7 +165,7 @@ fn run_only_voter_recovery(
     hook: RecoveryStepHook<'_>,
 ) -> Result<ClusterRecoveryResult, ClusterRecoveryError> {
     let data = &options.data;
-    let identity = Identity::read_for_recovery(data).map_err(ClusterRecoveryError::Identity)?;
+    let identity = NodeIdentity::read_for_recovery(data).map_err(ClusterRecoveryError::Identity)?;
     let _lock = hardening::lock_data_dir(data).map_err(ClusterRecoveryError::Folder)?;
     let resumed = data.join(node_identity::RECOVERY_MARKER).exists();
     let offline = OfflineRaftStorage::read(data).map_err(ClusterRecoveryError::Replay)?;
@@ -180,7 +180,7 @@ fn run_only_voter_recovery(
         (true, true) if next >= identity.incarnation => {
             return finish_recovery(
                 data,
-                Identity { incarnation: next, ..identity },
+                NodeIdentity { incarnation: next, ..identity },
                 committed,
                 hook,
             );
@@ -215,7 +215,7 @@ fn run_only_voter_recovery(
     hook("recover.history.after")?;
     let raft_id = state.members.get(&identity.node_id).map(|member| member.raft_id);
     let incarnation = u32::from(RaftId(raft_id.unwrap_or_default()).incarnation());
-    let identity = Identity { incarnation, ..identity };
+    let identity = NodeIdentity { incarnation, ..identity };
     if replayed.state.shared_key.used {
         // If the replicated state names a newer cluster key than this node has activated, activate
         // that key now. The log entries that were just replayed may contain secrets encrypted with
@@ -233,7 +233,7 @@ fn run_only_voter_recovery(
 /// marker file.
 fn finish_recovery(
     data: &Path,
-    identity: Identity,
+    identity: NodeIdentity,
     state: State,
     hook: RecoveryStepHook<'_>,
 ) -> Result<ClusterRecoveryResult, ClusterRecoveryError> {
@@ -293,7 +293,7 @@ fn check_ca_key(data: &Path, keys: &NodeKeys, new_ca: bool) -> Result<(), Cluste
 
 /// The warning shown to the operator before the confirmation prompt.
 fn confirmation_text(
-    identity: &Identity,
+    identity: &NodeIdentity,
     offline: &OfflineRaftStorage,
     replayed: &OfflineLogReplayResult,
 ) -> String {
@@ -323,7 +323,7 @@ fn confirmation_text(
 }
 
 fn build_recovery_params(
-    identity: &Identity,
+    identity: &NodeIdentity,
     keys: &NodeKeys,
     state: &State,
     (term, uncertain, floor): (u64, u64, Option<(u64, Hash)>),
@@ -418,11 +418,11 @@ fn retention_floor_after_gaps(
 fn rotate_keys_and_certificate(
     data: &Path,
     mut keys: NodeKeys,
-    identity: &Identity,
+    identity: &NodeIdentity,
     new_ca: bool,
 ) -> Result<(), ClusterRecoveryError> {
-    let settings =
-        Settings::load(data, std::env::vars_os(), &[]).map_err(ClusterRecoveryError::Settings)?;
+    let settings = NodeSettings::load(data, std::env::vars_os(), &[])
+        .map_err(ClusterRecoveryError::Settings)?;
     keys.rotate_cluster_key(data).map_err(ClusterRecoveryError::Keys)?;
     if new_ca {
         keys.regenerate_ca_key(data).map_err(ClusterRecoveryError::Keys)?;
@@ -437,7 +437,7 @@ pub(crate) fn issue_certificates(
     data: &Path,
     keys: &NodeKeys,
     ca_key: &crate::local::secret_wrapper::Secret<String>,
-    (identity, settings): (&Identity, &Settings),
+    (identity, settings): (&NodeIdentity, &NodeSettings),
     new_ca: bool,
 ) -> Result<(), CaError> {
     let now = wall_now();
@@ -456,12 +456,13 @@ pub(crate) fn issue_certificates(
 /// Writes the snapshot of the new incarnation and resets the log to start after it.
 fn write_recovery_snapshot(
     data: &Path,
-    identity: &Identity,
+    identity: &NodeIdentity,
     state: &State,
     hook: RecoveryStepHook<'_>,
 ) -> Result<(), ClusterRecoveryError> {
     let position = RaftLogPosition { index: state.applied, term: state.term };
-    let meta = SnapshotMeta { position, membership: Membership::from_voters([identity.raft_id()]) };
+    let meta =
+        SnapshotMeta { position, membership: RaftMembership::from_voters([identity.raft_id()]) };
     let body = tiebeam_core::state_snapshot::encode(state);
     snapshot::save(FilesystemRaftDisk::new(data), SNAPSHOT_FOLDER, meta, &body)
         .map_err(ClusterRecoveryError::Snapshot)?;

@@ -8,7 +8,7 @@
 use super::confirm::{RecoverConfirmationError, confirm_cluster_name};
 use super::newest_record_index;
 use crate::local::hardening::{self, StartupHardeningError};
-use crate::local::node_identity::{Identity, NodeIdentityFileError};
+use crate::local::node_identity::{NodeIdentity, NodeIdentityFileError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::program::offline_state::{OfflineRaftStorage, OfflineStateLoadError};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -107,7 +107,7 @@ pub fn skip_entry(
 ) -> Result<SkipRaftEntryOutcome, SkipRaftEntryError> {
     let data = &options.data;
     let index = options.index;
-    let identity = Identity::read(data).map_err(SkipRaftEntryError::Identity)?;
+    let identity = NodeIdentity::read(data).map_err(SkipRaftEntryError::Identity)?;
     let _lock = hardening::lock_data_dir(data).map_err(SkipRaftEntryError::Folder)?;
     let offline = OfflineRaftStorage::read(data).map_err(SkipRaftEntryError::Read)?;
     let snapshot = offline.newest_snapshot_index();

@@ -45,7 +45,7 @@ async fn survivor_dir_with(change: impl FnOnce(&mut State)) -> ScratchFolder {
     }
     let members = state.members.values().map(|member| member.raft_id);
     let meta =
-        SnapshotMeta { position: FIRST_POSITION, membership: Membership::from_voters(members) };
+        SnapshotMeta { position: FIRST_POSITION, membership: RaftMembership::from_voters(members) };
     let body = tiebeam_core::state_snapshot::encode(&state);
     let disk = FilesystemRaftDisk::new(&data);
     recovery::bootstrap(disk, RaftLogSettings::default(), Box::new(SystemRng), meta, &body)
@@ -63,7 +63,7 @@ fn recover_request(folder: &ScratchFolder) -> RecoverOnlyVoterOptions {
 /// Checks the invariants of a recovered data directory, regardless of the number of attempts.
 fn assert_recovered(folder: &ScratchFolder, steps: &str) {
     let data = folder.path();
-    let identity = Identity::read(data).unwrap();
+    let identity = NodeIdentity::read(data).unwrap();
     assert_eq!((identity.incarnation, identity.node_id), (2, 11), "{steps}");
     let offline = OfflineRaftStorage::read(data).unwrap();
     let state = offline.replay_committed(identity.raft_id()).unwrap().state;
@@ -97,7 +97,7 @@ async fn the_survivor_becomes_the_only_voter_and_keeps_its_entire_log() {
     let wrong =
         RecoverOnlyVoterOptions { cluster: Some("test".to_owned()), ..recover_request(&folder) };
     assert!(matches!(become_only_voter(&wrong), Err(ClusterRecoveryError::Confirm(_))));
-    assert!(Identity::read(folder.path()).is_ok(), "nothing was begun");
+    assert!(NodeIdentity::read(folder.path()).is_ok(), "nothing was begun");
     let outcome = become_only_voter(&recover_request(&folder)).unwrap();
     assert_eq!(outcome.identity.incarnation, 2);
     assert_recovered(&folder, "at once");
@@ -135,7 +135,7 @@ async fn a_recovery_interrupted_after_any_step_completes_when_rerun() {
                 });
             match stopped {
                 Err(ClusterRecoveryError::Stopped(_)) => {
-                    let unfinished = Identity::read(folder.path());
+                    let unfinished = NodeIdentity::read(folder.path());
                     assert!(
                         matches!(unfinished, Err(NodeIdentityFileError::Unfinished(_))),
                         "{step}"
@@ -221,7 +221,7 @@ async fn an_unreadable_history_is_detected_before_recovery_starts() {
     std::fs::write(&segment, bytes).unwrap();
     let refused = become_only_voter(&recover_request(&folder));
     assert!(matches!(refused, Err(ClusterRecoveryError::Damaged(_))), "{refused:?}");
-    assert!(Identity::read(folder.path()).is_ok(), "nothing was begun");
+    assert!(NodeIdentity::read(folder.path()).is_ok(), "nothing was begun");
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use crate::cluster::member_address;
 use crate::engine::Engine;
 use crate::engine::login_validity::caller_for_one_time_secret;
 use crate::local::ca::{self, CertificateAuthority};
-use crate::local::node_identity::{self, Identity};
+use crate::local::node_identity::{self, NodeIdentity};
 use crate::local::secret_wrapper::Secret;
 use crate::pipeline::submit;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -122,7 +122,7 @@ async fn admit_joining_node(
     let state = engine.applied.state();
     let (node, member) = member_by_key(&state, &verified.key_hash)
         .ok_or(JoinRefusal::Unavailable("the node was added and is gone again"))?;
-    let identity = Identity {
+    let identity = NodeIdentity {
         format: node_identity::FORMAT,
         cluster_id: state.cluster.id.clone(),
         node_id: node,
@@ -240,7 +240,7 @@ async fn run_node_add(
 async fn build_join_response(
     engine: &Engine,
     state: &Arc<State>,
-    identity: Identity,
+    identity: NodeIdentity,
     certificate: String,
     ca: String,
 ) -> Result<JoinResponse, JoinRefusal> {

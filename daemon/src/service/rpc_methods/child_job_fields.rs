@@ -3,15 +3,7 @@
 use crate::engine::Engine;
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_proto::record::JobRecord;
-
-/// For a child job, adds the parent's job id (`whole`) and the child's key within the parent
-/// (`key`) to the JSON summary.
-pub(super) fn add_parent_fields(summary: &mut Value, record: &JobRecord) {
-    if let Some((parent, key)) = record.part_of() {
-        (summary["whole"], summary["key"]) = (json!(parent), json!(key));
-    }
-}
+pub(super) use tiebeam_history::index_fields::add_parent_fields;
 
 /// Summarizes the child jobs of `parent` that are still in the replicated state, each with its own
 /// children.

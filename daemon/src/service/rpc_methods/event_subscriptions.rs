@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_core::apply_effects::{ClusterEventBody, Event};
+use tiebeam_core::apply_effects::{ClusterEvent, ClusterEventBody};
 use tiebeam_core::{ConfigPath, tree_diff};
 use tiebeam_proto::RpcError;
 use tiebeamd_front::service_trait::{RpcCallContext, RpcMethodPlacement, SubscriberEventStream};
@@ -75,7 +75,7 @@ fn parse_filter(
 /// Whether the event is a config change at or below `path`. The event names only a `scope` that
 /// covers all its changes. If that scope is an ancestor of `path`, the job's record is read to find
 /// the exact paths.
-fn event_changes_config_path(engine: &Engine, event: &Event, path: &ConfigPath) -> bool {
+fn event_changes_config_path(engine: &Engine, event: &ClusterEvent, path: &ConfigPath) -> bool {
     let ClusterEventBody::Config { scope, job, .. } = &event.body else { return false };
     let scope = ConfigPath::from_unchecked(scope);
     let is_in_record = || {
@@ -104,12 +104,13 @@ fn next_event_page(
         if authorize_config_read(engine, user, path, false).is_ok() {
             let changes =
                 page.events.iter().filter(|event| event_changes_config_path(engine, event, path));
-            out.extend(changes.map(Event::to_json));
+            out.extend(changes.map(ClusterEvent::to_json));
         }
         return (out, EventSubscriptionCursor { cursor, ..at });
     }
-    // Membership events are public, because everyone may run node_list.
-    let is_public = |event: &Event| {
+    // Every subscriber may see events about nodes, the cluster and its master, because every user
+    // can get the same information from the job `node_list`.
+    let is_public = |event: &ClusterEvent| {
         matches!(
             event.body,
             ClusterEventBody::Node { .. }
@@ -118,9 +119,9 @@ fn next_event_page(
         )
     };
     let may_see =
-        |event: &Event| viewer.can_see_job(event.user(), event.job_id()) || is_public(event);
-    let is_wanted = |event: &&Event| may_see(event) && filter.matches_event(user, event);
-    out.extend(page.events.iter().filter(is_wanted).map(Event::to_json));
+        |event: &ClusterEvent| viewer.can_see_job(event.user(), event.job_id()) || is_public(event);
+    let is_wanted = |event: &&ClusterEvent| may_see(event) && filter.matches_event(user, event);
+    out.extend(page.events.iter().filter(is_wanted).map(ClusterEvent::to_json));
     let (updates, update_count) = engine.metrics.progress.updates_after(at.progress_count);
     let is_wanted = |update: &&JobProgressUpdate| {
         viewer.can_see_job(&update.user, &update.job) && filter.matches_progress(user, update)

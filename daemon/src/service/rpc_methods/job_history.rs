@@ -2,25 +2,27 @@
 //! the first page. A filter such as `{stage: executed}` lists only live jobs.
 
 use super::arguments::RpcArguments;
-use super::child_job_fields::add_parent_fields;
 use super::{RpcLoginRequirement, RpcMethodDeclaration, caller_name};
-use crate::engine::Engine;
+use crate::engine::history_scan_permits::{SCANS, run_blocking_with_permit};
+use crate::engine::paged_history_search::{PagedHistorySearch, search_failed_error, to_rpc_error};
+use crate::engine::{Engine, record_lookup};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_history::index_fields::add_unindexed_fields;
+use tiebeam_history::job_counts::GroupedJobCounts;
+use tiebeam_history::search_request::JobListingOptions;
 use tiebeam_jobs::job_affected_resources;
-use tiebeam_proto::record::{JobRecord, Mode};
+use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::time::Time;
-use tiebeam_proto::timeline::Seen;
-use tiebeam_proto::{ErrorCode, Outcome, RpcError, Stage};
-use tiebeam_proto::{canonical, report};
+use tiebeam_proto::{Outcome, RpcError, Stage, canonical};
 use tiebeamd_front::service_trait::{RpcCallContext, RpcMethodPlacement};
 use tiebeamd_store::history::{
-    HistoryError, HistorySearchPage, HistorySearchRequest, JobListingOptions, PAGE_RECORDS_MAX,
+    HistoryError, HistorySearchRequest, PAGE_RECORDS_MAX, format_cursor, parse_cursor,
 };
 
 /// The longest time for which a child job can keep running after its parent job has ended without
@@ -35,9 +37,9 @@ pub(super) const JOB_HISTORY: RpcMethodDeclaration = RpcMethodDeclaration {
     arguments: &["filter"],
     signatures: &[&["struct"], &["struct", "struct"]],
     help: "job_history(filter): {records, cursor}; filter by name, user, node, device, outcome, \
-           stage, since, until, revision, job, kind, whole, parts, dry_runs, bookkeeping, \
-           with details, limit and cursor; `missing` lists the chain's \
-           numbers that this node does not have, if there are any",
+           stage, since, until, revision, job, kind, text, where, path, whole, parts, dry_runs, \
+           bookkeeping, with details, limit and cursor; with count it returns {counts, cursor}; \
+           `missing` lists the chain's numbers that this node does not have, if there are any",
     run: |engine, call, arguments| Box::pin(job_history(engine, call, arguments)),
 };
 
@@ -46,18 +48,64 @@ async fn job_history(
     call: RpcCallContext,
     a: RpcArguments,
 ) -> Result<Value, RpcError> {
-    let mut request = HistorySearchRequest::from_json(a.value_at(0))?;
-    let user = caller_name(&call).to_owned();
+    let request = HistorySearchRequest::from_json(a.value_at(0))?;
     let state = engine.applied.state();
-    let viewer = engine.job_visibility_for_user(&user);
-    let sees_all = viewer.sees_all;
+    let selection = select_for_user(&engine, caller_name(&call), request)?;
+    let request = &selection.request;
+    let is_count = !request.count.is_empty();
+    let only_live = !is_count && request.filter.stage.is_some_and(|stage| stage < Stage::Finished);
+    if !only_live {
+        record_lookup::wait_until_changes_archived(&engine, &state).await;
+    }
+    let mut live = Vec::new();
+    if request.cursor.is_none() && !is_count {
+        let visible_to = selection.visible_to.as_deref();
+        live = live_job_summaries(&engine.applied.state(), &state, &selection.request, visible_to);
+    }
+    if only_live {
+        return Ok(json!({"records": live, "cursor": null}));
+    }
+    // Read the history's gaps before the search. A gap that is filled during the search may contain
+    // records that the result page lacks.
+    let missing = engine.history.gaps(state.chain.floor_index.max(1));
+    let is_scan = is_count || request.needs_records();
+    let search = move || {
+        let newest = selection.request.cursor.as_deref().map_or(Ok(u64::MAX), parse_cursor)?;
+        if is_count {
+            return count_page(&selection, newest);
+        }
+        list_page(&engine, &selection, newest, live)
+    };
+    let answer = if is_scan {
+        run_blocking_with_permit(&SCANS, search).await
+    } else {
+        tokio::task::spawn_blocking(search).await
+    };
+    let mut answer = answer.map_err(|_| search_failed_error())?.map_err(to_rpc_error)?;
+    // Report the gaps, so that the page does not appear complete.
+    if !missing.is_empty() {
+        answer["missing"] = json!(missing);
+    }
+    Ok(answer)
+}
+
+/// Builds a history search that returns only the jobs that `user` may see. A device name in the
+/// filter is replaced by the device's canonical name, and a parent job in the filter narrows the
+/// search to that job's user and time span.
+pub(super) fn select_for_user(
+    engine: &Engine,
+    user: &str,
+    mut request: HistorySearchRequest,
+) -> Result<PagedHistorySearch, RpcError> {
+    let state = engine.applied.state();
+    let viewer = engine.job_visibility_for_user(user);
     request.filter.first_own_job = viewer.first_job;
     request.filter.device = request.filter.device.map(|name| canonical_device_name(&state, name));
     if let Some(parent_id) = &request.filter.parent {
         // The history has no index by parent job, so narrow the search by user and time instead. A
         // child job has the same user as its parent, and ends after the parent was submitted.
         let (parent, _) =
-            crate::pipeline::job_result_visibility::visible_job_record(&engine, &user, parent_id)?;
+            crate::pipeline::job_result_visibility::visible_job_record(engine, user, parent_id)?;
         request.filter.user.get_or_insert_with(|| parent.user.to_string());
         request.filter.since = request.filter.since.max(parent.stages.submitted);
         let last = parent.stages.finished.map(|end| match parent.outcome {
@@ -66,42 +114,8 @@ async fn job_history(
         });
         request.filter.until = request.filter.until.or(last);
     }
-    let only_live = request.filter.stage.is_some_and(|stage| stage < Stage::Finished);
-    if !only_live {
-        wait_until_archived(&engine, &state).await;
-    }
-    let mut records = Vec::new();
-    if request.cursor.is_none() {
-        let visible_to = (!sees_all).then_some(user.as_str());
-        records = live_job_summaries(&engine.applied.state(), &state, &request, visible_to);
-    }
-    if only_live {
-        return Ok(json!({"records": records, "cursor": null}));
-    }
-    // Read the history's gaps before the search. A gap that is filled during the search may contain
-    // records that the result page lacks.
-    let missing = engine.history.gaps(state.chain.floor_index.max(1));
-    let page = tokio::task::spawn_blocking(move || {
-        search_history(&engine, &request, (!sees_all).then_some(user.as_str()))
-    });
-    let failed = || RpcError::new(ErrorCode::Internal, "the history cannot be searched");
-    let page = page.await.map_err(|_| failed())?.map_err(|error| match error {
-        HistoryError::BadFilter { field, .. } => {
-            RpcError::new(ErrorCode::InvalidArguments, error.to_string()).field(field)
-        }
-        HistoryError::NotInThisVersion(field) => RpcError::not_in_this_version(field),
-        error => {
-            tracing::error!(error = %report::chain(&error), "history");
-            failed()
-        }
-    })?;
-    append_history_page(&mut records, page.records);
-    let mut answer = json!({"records": records, "cursor": page.cursor});
-    // Report the gaps, so that the page does not appear complete.
-    if !missing.is_empty() {
-        answer["missing"] = json!(missing);
-    }
-    Ok(answer)
+    let visible_to = (!viewer.sees_all).then(|| user.to_owned());
+    Ok(PagedHistorySearch { history: engine.history.clone(), request, visible_to })
 }
 
 /// Resolves a name to the device's canonical name, which records use. An unknown name is returned
@@ -111,62 +125,54 @@ fn canonical_device_name(state: &State, name: String) -> String {
     DeviceSelectorResolver::new(&registry.devices).canonical_name(&name).map_or(name, str::to_owned)
 }
 
-fn search_history(
+fn count_page(selection: &PagedHistorySearch, newest: u64) -> Result<Value, HistoryError> {
+    let mut counts = GroupedJobCounts::new(&selection.request.count);
+    let next = selection.visit_backwards(newest, |_, fields, _| {
+        counts.add(fields);
+        ControlFlow::Continue(())
+    })?;
+    Ok(json!({"counts": counts.to_rows(), "cursor": next.map(format_cursor)}))
+}
+
+/// Builds one page of job summaries from the history. `live` holds the summaries of jobs that are
+/// not archived yet, which are listed first.
+fn list_page(
     engine: &Engine,
-    request: &HistorySearchRequest,
-    visible_to: Option<&str>,
-) -> Result<HistorySearchPage, HistoryError> {
-    let HistorySearchRequest { filter, cursor, limit, listing } = request;
-    let mut page = engine.history.search(filter, visible_to, cursor.as_deref(), *limit)?;
+    selection: &PagedHistorySearch,
+    newest: u64,
+    mut live: Vec<Value>,
+) -> Result<Value, HistoryError> {
+    let HistorySearchRequest { filter, limit, listing, .. } = &selection.request;
+    let mut page = Vec::new();
+    let next = selection.visit_backwards(newest, |index, fields, found| {
+        if page.len() == *limit {
+            return ControlFlow::Break(());
+        }
+        let mut summary = fields.to_summary_json(index);
+        found.add_to_summary(&mut summary);
+        page.push(summary);
+        ControlFlow::Continue(())
+    })?;
     // The indexes do not identify child jobs or dry runs, so read the full record of each job that
     // might be either.
-    page.records.retain_mut(|summary| {
-        let reason = summary["reason"].as_str();
-        let may_be_child =
-            reason.is_some_and(|why| filter.parent.is_some() || why.contains("part of "));
-        let may_be_dry = summary["revision"].is_null()
-            && ["modify", "act"].iter().any(|kind| summary["kind"] == *kind);
-        let is_listing_asked = *listing != JobListingOptions::default();
-        let is_job = !summary["stage"].is_null();
-        let needs_record = may_be_child || may_be_dry || is_listing_asked && is_job;
+    for summary in page.iter_mut().filter(|summary| !summary["stage"].is_null()) {
+        let may_be_child = filter.parent.is_some()
+            || summary["reason"].as_str().is_some_and(|why| why.contains("part of "));
+        let may_be_dry = summary["revision"].is_null() && summary["kind"] != "read";
+        let needs_record = may_be_child || may_be_dry || *listing != JobListingOptions::default();
         let id = summary["job"].as_str().filter(|_| needs_record);
-        let Some((record, _)) = id.and_then(|id| engine.job_record(id).ok()?) else { return true };
-        if is_hidden(&record, *listing) {
-            return false;
-        }
-        add_unindexed_summary_fields(summary, &record, *listing);
-        true
-    });
-    page.records
-        .retain(|summary| filter.parent.as_ref().is_none_or(|whole| summary["whole"] == **whole));
-    let Some(device) = &filter.device else { return Ok(page) };
-    for summary in std::mem::take(&mut page.records) {
-        let record = engine.history.job_record(summary["job"].as_str().unwrap_or_default())?;
-        if record.is_some_and(|record| Seen::read(&record.canonical).is_about_device(device)) {
-            page.records.push(summary);
+        if let Some((record, _)) = id.and_then(|id| engine.job_record(id).ok()?) {
+            add_unindexed_summary_fields(summary, &record, *listing);
         }
     }
-    Ok(page)
+    append_history_page(&mut live, page);
+    Ok(json!({"records": live, "cursor": next.map(format_cursor)}))
 }
 
-/// The longest time to wait for finished config changes to reach the history. A change is archived
-/// once the master marks it committed, which the master does every 20 ms.
-const STAMPS_WAIT: Duration = Duration::from_millis(500);
-
-/// Waits until the changes made before this call are in the history, so that callers can read their
-/// own writes.
-async fn wait_until_archived(engine: &Engine, at_call: &State) {
-    let until = tokio::time::Instant::now() + STAMPS_WAIT;
-    let waits =
-        |newest: &State| at_call.uncommitted.iter().any(|job| newest.jobs.contains_key(job));
-    while waits(&engine.applied.state()) && tokio::time::Instant::now() < until {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-}
-
-/// Summarizes the matching jobs that are not yet in the history, newest first. Unfinished jobs are
-/// included. So are finished config changes that still wait for a lagging node, if their jobs were
-/// already in `initial`, the state when the call began.
+/// Summarizes the matching jobs that are not yet in the history, newest first. These include all
+/// unfinished jobs. A job that has finished also stays out of the history while it waits for a
+/// lagging node to apply its config change. Such a job is included only if it already existed in
+/// `initial`, the state when the call began.
 ///
 /// The summaries precede the first page regardless of its limit, and never appear on later pages.
 fn live_job_summaries(
@@ -175,18 +181,26 @@ fn live_job_summaries(
     request: &HistorySearchRequest,
     visible_to: Option<&str>,
 ) -> Vec<Value> {
-    let jobs = state.jobs.values().rev().filter(|job| {
+    let candidates = state.jobs.values().rev().filter(|job| {
         (job.stage < Stage::Finished || initial.jobs.contains_key(&job.sequence))
             && request.filter.stage.is_none_or(|stage| stage == job.stage)
             && visible_to.is_none_or(|user| {
                 user == &*job.record.user && job.sequence >= request.filter.first_own_job
             })
             && matches_filter(&job.record, request)
-            && !is_hidden(&job.record, request.listing)
     });
-    jobs.take(PAGE_RECORDS_MAX)
-        .map(|job| job_record_summary(&job.record, job.stage.name(), request.listing))
-        .collect()
+    let summaries = candidates.filter_map(|job| {
+        let mut summary = job_record_summary(&job.record, job.stage.name(), request.listing);
+        if request.needs_records() {
+            let found = crate::engine::paged_history_search::match_record(
+                request,
+                &canonical::of_sorted(&job.record),
+            )?;
+            found.add_to_summary(&mut summary);
+        }
+        Some(summary)
+    });
+    summaries.take(PAGE_RECORDS_MAX).collect()
 }
 
 /// Appends a page of history records to `records`, which holds the summaries of jobs that were not
@@ -208,25 +222,11 @@ fn matches_filter(record: &JobRecord, request: &HistorySearchRequest) -> bool {
         && filter.node.is_none_or(|node| {
             node == record.scheduling.master || record.commands.iter().any(|c| c.node == node)
         })
-        && filter
-            .device
-            .as_ref()
-            .is_none_or(|device| Seen::read(&canonical::of_sorted(record)).is_about_device(device))
         && (filter.kinds.is_empty() || filter.kinds.contains(&record.kind))
-        && filter
-            .parent
-            .as_ref()
-            .is_none_or(|parent| record.part_of().is_some_and(|(id, _)| id == parent))
         && filter.outcome.is_none_or(|outcome| record.outcome == Some(outcome))
         && filter.revision.is_none_or(|revision| record.result.result_revision == Some(revision))
         && filter.since.is_none_or(|since| submitted >= since)
         && filter.until.is_none_or(|until| submitted <= until)
-}
-
-fn is_hidden(record: &JobRecord, listing: JobListingOptions) -> bool {
-    listing.hides_child_jobs && record.part_of().is_some()
-        || listing.hides_dry_runs && record.mode == Mode::DryRun
-        || listing.hides_bookkeeping && job_affected_resources::is_bookkeeping_job(record)
 }
 
 fn job_record_summary(record: &JobRecord, stage: &str, listing: JobListingOptions) -> Value {
@@ -258,10 +258,7 @@ fn add_unindexed_summary_fields(
             summary["error"] = json!(error);
         }
     }
-    add_parent_fields(summary, record);
-    if record.mode == Mode::DryRun {
-        summary["mode"] = json!(record.mode);
-    }
+    add_unindexed_fields(summary, record);
 }
 
 #[cfg(test)]

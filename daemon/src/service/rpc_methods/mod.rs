@@ -7,12 +7,14 @@ pub mod arguments;
 mod child_job_fields;
 mod command_output;
 mod event_subscriptions;
+pub mod history_export;
 mod job_catalogue;
 mod job_history;
 mod job_lifecycle;
 mod login;
 pub mod openrpc_document;
 mod secret_reveal;
+mod support_bundle_pages;
 mod web_console;
 
 use crate::engine::{Engine, login_validity};
@@ -56,6 +58,7 @@ pub static METHODS: &[RpcMethodDeclaration] = &[
     web_console::CONSOLE_CODE,
     web_console::CONSOLE_VALUE,
     event_subscriptions::EVENTS,
+    history_export::HISTORY_EXPORT,
     job_lifecycle::JOB_CANCEL,
     job_catalogue::JOB_DESC,
     job_lifecycle::JOB_EXEC,

@@ -55,7 +55,7 @@ const LEARNER: u64 = 12 << 16 | 1;
 const SNAPSHOT: RaftLogPosition = RaftLogPosition { index: 50, term: 2 };
 
 fn node(own: u64, mark: RaftLogPosition) -> RaftNode {
-    let membership = Membership { voters: [LEADER].into(), learners: [LEARNER].into() };
+    let membership = RaftMembership { voters: [LEADER].into(), learners: [LEARNER].into() };
     let start = RaftNodeStartState {
         snapshot: SnapshotMeta { position: mark, membership },
         floor: mark,
@@ -88,7 +88,7 @@ impl LeaderLearnerPair {
     /// Runs one iteration of the thread's loop.
     fn step_thread(&mut self, work: RaftThreadMessage) {
         self.thread.handle_message(work);
-        self.thread.process_ready();
+        while self.thread.dispatch_outputs() {}
     }
 
     /// Steps the leader and exchanges its messages with the learner. The leader's writes complete

@@ -154,7 +154,7 @@ pub(super) struct HistoryRecordBlock {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum FullOrPrunedRecord<'a> {
+pub enum FullOrPrunedRecord<'a> {
     /// The record's canonical JSON.
     Full(&'a [u8]),
     /// A record whose content was deleted, with the digest of that content if it was kept. The
@@ -165,7 +165,7 @@ pub(super) enum FullOrPrunedRecord<'a> {
 
 impl<'a> FullOrPrunedRecord<'a> {
     /// The canonical JSON, unless the record was pruned.
-    pub(super) fn canonical_json(self) -> Option<&'a [u8]> {
+    pub fn canonical_json(self) -> Option<&'a [u8]> {
         match self {
             FullOrPrunedRecord::Full(canonical) => Some(canonical),
             FullOrPrunedRecord::Pruned(_) => None,

@@ -5,8 +5,8 @@
 //! unsealed block is in the hot index. A sealed segment's index file has one summary for about
 //! every 512 records. This module does no I/O, and decoding invalid bytes returns `None`.
 
-use super::index_fields::{HistoryRecordIndexFields, HistoryRecordType, JobId};
 use std::collections::BTreeMap;
+use tiebeam_history::index_fields::{HistoryRecordIndexFields, HistoryRecordType, JobId};
 use tiebeam_proto::{Kind, Outcome};
 
 /// Appends an unsigned integer as a varint: 7 bits per byte, least significant group first.

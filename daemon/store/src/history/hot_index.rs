@@ -18,13 +18,13 @@
 //! Jobs and revisions are packed into shared rows. A separate sled row would cost ten times as much
 //! time and memory as the 9 bytes that it holds.
 
-use super::index_fields::JobId;
 use std::collections::BTreeMap;
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use tiebeam_history::index_fields::JobId;
 
 /// Size of sled's cache. It is small to limit the memory use of an idle daemon.
 const CACHE_BYTES: u64 = 4 << 20;

@@ -13,7 +13,6 @@ use super::hot_index::{
     HotIndexError, HotIndexRowSlot, HotIndexStore, HotIndexWriteBatch, SledHotIndex, addendum_key,
     block_summary_key, decode_slot_row, encode_slot_row, trailing_u64, watermark_key,
 };
-use super::index_fields::{HistoryRecordIndexFields, HistoryRecordType};
 use super::segment_index_writer;
 use super::segment_reader::HistorySegment;
 use super::segment_writer::HistorySegmentWriter;
@@ -22,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use tiebeam_history::index_fields::{HistoryRecordIndexFields, HistoryRecordType};
 use tiebeam_proto::chain::Hash;
 use tiebeam_proto::report::chain;
 

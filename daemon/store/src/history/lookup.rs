@@ -16,7 +16,6 @@ use super::hot_index::{
     revision_from_row_slot, trailing_u64, watermark_key,
 };
 use super::hot_indexer::OpenedHotIndex;
-use super::index_fields::{HistoryRecordIndexFields, JobId};
 use super::read_job_pruning::ReadJobPruneBounds;
 use super::segment_index::SegmentIndexSectionKind;
 use super::segment_reader::HistorySegment;
@@ -30,8 +29,8 @@ use serde::Deserialize;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use tiebeam_history::index_fields::{HistoryRecordIndexFields, JobId};
 use tiebeam_proto::chain::{Hash, Head};
-use tiebeam_proto::proof;
 use tiebeam_proto::record::{Archived, ChainLink};
 use tiebeam_proto::time::Time;
 
@@ -363,23 +362,11 @@ impl History {
     /// # Errors
     /// Fails on corruption or an I/O error.
     pub fn digest_chain_link_before(&self, index: u64) -> Result<Option<Hash>, HistoryError> {
-        let (first, mut link) = self.digest_chain_start();
-        let mut next = first;
+        let (first, begin) = self.digest_chain_start();
         if first == 0 || index <= first {
             return Ok(None);
         }
-        while next < index {
-            let Some(block) = self.shared.segment_set.block_for_record(next)? else {
-                return Ok(None);
-            };
-            for stored in block.records().filter(|stored| (next..index).contains(&stored.index)) {
-                let digest = stored.canonical.map(proof::digest).or(stored.digest);
-                let Some(digest) = digest else { return Ok(None) };
-                link = proof::link(&link, &digest);
-            }
-            next = block.last_record_index() + 1;
-        }
-        Ok(Some(link))
+        self.compute_link((first - 1, begin), index - 1)
     }
 
     fn record_with_link(&self, index: u64) -> Result<Option<RecordWithChainLink>, HistoryError> {

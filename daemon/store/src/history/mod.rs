@@ -42,22 +42,24 @@ mod backfill_batch_format;
 pub mod backup_files;
 mod block_format;
 mod block_summary;
+mod bulk_record_reader;
 mod hot_index;
 mod hot_indexer;
-mod index_fields;
 mod lookup;
 mod missing_ranges;
+pub mod offline_reader;
 mod options;
 mod read_job_pruning;
 mod retention;
 mod search;
-mod search_filter;
+mod search_block_skipping;
 mod segment_index;
 mod segment_index_writer;
 mod segment_reader;
 mod segment_scan;
 mod segment_set;
 mod segment_writer;
+mod signed_checkpoints;
 mod verify;
 mod write_queue;
 mod writer_thread;
@@ -71,17 +73,18 @@ pub use backfill::{HistoryBackfillChainError, HistoryBackfillStoreOutcome};
 pub use backfill_batch_format::{
     BATCH_BYTES, HistoryBackfillBatch, HistoryBackfillBatchDecodeError,
 };
+pub use block_format::FullOrPrunedRecord;
+pub use bulk_record_reader::HistoryRecordReader;
 pub use hot_index::{HotIndexError, HotIndexStore, HotIndexWriteBatch, IndexRow, SledHotIndex};
-pub use index_fields::{HistoryRecordIndexFields, HistoryRecordType, JobId};
 pub use lookup::{
     ConfigRevisionHistoryPage, History, RecordWithChainLink, record_touches_config_path,
 };
 pub use options::HistoryStoreOpenOptions;
-pub use search::{HistorySearchPage, IndexFieldsSearchPage, PAGE_RECORDS_MAX};
-pub use search_filter::{
-    HistoryFilter, HistoryRecordTypeFilter, HistorySearchRequest, JobListingOptions,
-};
+pub use search::{HistorySearchPage, IndexFieldsSearchPage, format_cursor, parse_cursor};
 pub use segment_writer::HistoryOpenReport;
+pub use tiebeam_history::index_fields::{HistoryRecordIndexFields, HistoryRecordType, JobId};
+pub use tiebeam_history::search_filter::{HistoryFilter, HistoryRecordTypeFilter};
+pub use tiebeam_history::search_request::{HistorySearchRequest, PAGE_RECORDS_MAX};
 pub use verify::{
     HistoryCorruption, HistoryDigestChainBounds, HistoryVerifyReport, verify_against_state,
     verify_segments,
@@ -158,9 +161,6 @@ pub enum HistoryError {
         /// The reason why the value is invalid.
         reason: &'static str,
     },
-    /// A filter uses a feature that this version does not implement.
-    #[error("`{0}` is not available in this version")]
-    NotInThisVersion(&'static str),
     /// The history thread has stopped for the given reason.
     #[error("the history has stopped: {0}")]
     Stopped(Arc<str>),

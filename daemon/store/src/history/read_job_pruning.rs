@@ -15,7 +15,6 @@ use super::HistoryError;
 use super::block_format::{
     FullOrPrunedRecord, HistoryBlockRecord, HistoryRecordBlock, RECORD_OVERHEAD, ZSTD_LEVEL,
 };
-use super::index_fields::HistoryRecordIndexFields;
 use super::lookup::HistorySharedState;
 use super::segment_index::HistorySegmentIndexFile;
 use super::segment_index_writer::{self, sync_folder};
@@ -33,6 +32,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError, RwLockWriteGuard};
 use std::time::Duration;
+use tiebeam_history::index_fields::HistoryRecordIndexFields;
 use tiebeam_proto::chain::{GENESIS, Hash};
 use tiebeam_proto::proof::digest;
 use tiebeam_proto::record::Archived;

@@ -10,9 +10,8 @@
 use super::HistoryError;
 use super::block_summary::HistoryBlockSummary;
 use super::hot_index::{HotIndexError, block_summary_key};
-use super::index_fields::{HistoryRecordIndexFields, JobId};
 use super::lookup::History;
-use super::search_filter::{HistoryFilter, HistoryRecordTypeFilter};
+use super::search_block_skipping::{may_match_block, required_index_terms};
 use super::segment_index::{HistorySegmentIndexFile, lookup_posting_list};
 use super::segment_index_writer::{HAS_EVENT_TERMS, encode_term};
 use super::segment_reader::HistorySegment;
@@ -20,9 +19,9 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-
-/// Maximum number of records per page. A page of 1,000 summaries is about 300 KB.
-pub const PAGE_RECORDS_MAX: usize = 1_000;
+use tiebeam_history::index_fields::HistoryRecordIndexFields;
+use tiebeam_history::search_filter::{HistoryFilter, HistoryRecordTypeFilter};
+use tiebeam_history::search_request::PAGE_RECORDS_MAX;
 
 /// The work budget of one search page, about 30 ms. Scanning a record costs 1 unit, and a block
 /// summary 4.
@@ -55,7 +54,6 @@ pub struct IndexFieldsSearchPage {
 struct HistorySearchState<'a> {
     filter: &'a HistoryFilter,
     visible_to: Option<&'a str>,
-    limit: usize,
     budget: usize,
     /// Records below this index are not scanned.
     floor: u64,
@@ -63,8 +61,11 @@ struct HistorySearchState<'a> {
     reads_below: u64,
     /// The next record to scan.
     next: u64,
-    found: Vec<(u64, HistoryRecordIndexFields)>,
+    visit: MatchVisitor<'a>,
 }
+
+/// Takes a matching record, or returns `Break` to leave it for the next page.
+type MatchVisitor<'a> = &'a mut dyn FnMut(u64, &HistoryRecordIndexFields) -> ControlFlow<()>;
 
 /// `Break` when the search page is full or its work budget is spent.
 type SearchControlFlow = ControlFlow<()>;
@@ -83,9 +84,6 @@ impl History {
         cursor: Option<&str>,
         limit: usize,
     ) -> Result<HistorySearchPage, HistoryError> {
-        if filter.text.is_some() {
-            return Err(HistoryError::NotInThisVersion("text"));
-        }
         let found = self.search_returning_index_fields(
             filter,
             visible_to,
@@ -94,7 +92,7 @@ impl History {
         )?;
         let records =
             found.records.iter().map(|(index, fields)| fields.to_summary_json(*index)).collect();
-        Ok(HistorySearchPage { records, cursor: found.next.map(|next| format!("h{next}")) })
+        Ok(HistorySearchPage { records, cursor: found.next.map(format_cursor) })
     }
 
     /// Like [`History::search`], but starts at record `newest` and returns index fields.
@@ -108,15 +106,38 @@ impl History {
         newest: u64,
         limit: usize,
     ) -> Result<IndexFieldsSearchPage, HistoryError> {
+        let limit = limit.clamp(1, PAGE_RECORDS_MAX);
+        let mut records = Vec::new();
+        let next = self.visit_matches(filter, visible_to, newest, &mut |index, fields| {
+            if records.len() == limit {
+                return ControlFlow::Break(());
+            }
+            records.push((index, fields.clone()));
+            ControlFlow::Continue(())
+        })?;
+        Ok(IndexFieldsSearchPage { records, next })
+    }
+
+    /// Visits the matching records of one page, from record `newest` backwards. Returns the record
+    /// at which the next page starts. `visit` must not read the history, because a lock is held.
+    ///
+    /// # Errors
+    /// Fails on corruption, an I/O error or an index error.
+    pub fn visit_matches(
+        &self,
+        filter: &HistoryFilter,
+        visible_to: Option<&str>,
+        newest: u64,
+        visit: MatchVisitor<'_>,
+    ) -> Result<Option<u64>, HistoryError> {
         let mut walk = HistorySearchState {
             filter,
             visible_to,
-            limit: limit.clamp(1, PAGE_RECORDS_MAX),
             budget: PAGE_BUDGET,
             floor: self.shared.floor().max(filter.first_record),
             reads_below: self.shared.reads.hidden_below(),
             next: newest,
-            found: Vec::new(),
+            visit,
         };
         let ended = if filter.job.is_some() || filter.revision.is_some() {
             self.search_by_job_or_revision(&mut walk)?
@@ -124,7 +145,7 @@ impl History {
             self.search_all_records(&mut walk)?
         };
         let more = ended.is_break() && walk.next > 0;
-        Ok(IndexFieldsSearchPage { records: walk.found, next: more.then_some(walk.next) })
+        Ok(more.then_some(walk.next))
     }
 
     /// Scans only the few records that the filter's job id or revision identifies.
@@ -140,12 +161,9 @@ impl History {
             records.extend(self.revision_record(revision)?);
         }
         records.sort_by_key(|record| std::cmp::Reverse(record.link.index));
-        let wanted_job = walk.filter.job.as_deref().and_then(JobId::parse);
         for record in records {
             let fields = HistoryRecordIndexFields::from_json(&record.canonical);
-            if (wanted_job.is_none() || wanted_job == fields.job_or_addendum_id())
-                && walk.collect_if_matching(record.link.index, &fields).is_break()
-            {
+            if walk.collect_if_matching(record.link.index, &fields).is_break() {
                 return Ok(ControlFlow::Break(()));
             }
         }
@@ -164,6 +182,9 @@ impl History {
         let _reading = self.shared.segment_set.lock_files_shared();
         let segments = self.shared.segments_above_floor();
         for segment in segments.iter().rev() {
+            if walk.next < walk.floor {
+                break;
+            }
             if segment.first > walk.next {
                 continue;
             }
@@ -226,7 +247,7 @@ fn search_sealed_segment(
     }
     let runs = sealed.read_summary_locations()?;
     let mut wanted: Option<Vec<usize>> = None;
-    let filter_terms = walk.filter.required_index_terms(walk.visible_to);
+    let filter_terms = required_index_terms(walk.filter, walk.visible_to);
     let event_names = match walk.filter.subjects {
         HistoryRecordTypeFilter::Events(words) => words,
         _ => &[],
@@ -282,7 +303,7 @@ impl HistorySearchState<'_> {
         if summary.first > self.next {
             return Ok(self.break_if_budget_exhausted());
         }
-        if self.filter.may_match_block(&summary, self.visible_to) {
+        if may_match_block(self.filter, &summary, self.visible_to) {
             let fields = summary.decode_rows().ok_or_else(corrupt)?;
             for (nth, fields) in fields.iter().enumerate().rev() {
                 let index = summary.first + nth as u64;
@@ -313,12 +334,10 @@ impl HistorySearchState<'_> {
             return ControlFlow::Break(());
         }
         let pruned = index < self.reads_below && fields.is_read_job();
-        if !pruned && self.filter.matches(fields, self.visible_to) {
-            if self.found.len() >= self.limit {
-                self.next = index;
-                return ControlFlow::Break(());
-            }
-            self.found.push((index, fields.clone()));
+        let is_match = !pruned && self.filter.matches(fields, self.visible_to);
+        if is_match && (self.visit)(index, fields).is_break() {
+            self.next = index;
+            return ControlFlow::Break(());
         }
         self.next = index.saturating_sub(1);
         self.budget = self.budget.saturating_sub(1);
@@ -326,7 +345,16 @@ impl HistorySearchState<'_> {
     }
 }
 
-fn parse_cursor(cursor: &str) -> Result<u64, HistoryError> {
+/// The cursor of a page that starts at record `next`.
+pub fn format_cursor(next: u64) -> String {
+    format!("h{next}")
+}
+
+/// The record at which the page of this cursor starts.
+///
+/// # Errors
+/// [`HistoryError::BadFilter`] for any other text.
+pub fn parse_cursor(cursor: &str) -> Result<u64, HistoryError> {
     let index = cursor.strip_prefix('h').and_then(|digits| digits.parse().ok());
     index.ok_or(HistoryError::BadFilter { field: "cursor", reason: "it is not one of ours" })
 }

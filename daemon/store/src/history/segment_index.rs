@@ -13,12 +13,12 @@
 
 use super::HistoryError;
 use super::block_summary::VarintReader;
-use super::index_fields::JobId;
 use super::segment_reader::HistoryBlockLocation;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+use tiebeam_history::index_fields::JobId;
 use tiebeam_proto::chain::Hash;
 
 /// The magic bytes at the end of an index file. The digit is the format version.

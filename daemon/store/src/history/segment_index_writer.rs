@@ -6,7 +6,6 @@
 
 use super::HistoryError;
 use super::block_summary;
-use super::index_fields::{HistoryRecordIndexFields, HistoryRecordType};
 use super::segment_index::{
     HistoryIndexSectionSpan, HistorySegmentIndexFile, SECTIONS, SegmentIndexFooter,
     SegmentIndexSectionKind,
@@ -19,6 +18,7 @@ use std::io::{BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
+use tiebeam_history::index_fields::{HistoryRecordIndexFields, HistoryRecordType};
 
 /// Records per run, the unit in which an index file summarizes records. A run's summary is about 12
 /// KiB and takes one read.

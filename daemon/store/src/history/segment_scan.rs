@@ -8,7 +8,7 @@
 
 use super::HistoryError;
 use super::block_format::{FORMATS, HEADER_BYTES, HistoryBlockHeader, HistoryRecordBlock, MAGIC};
-use super::segment_reader::HistoryBlockLocation;
+use super::segment_reader::{HistoryBlockLocation, HistorySegmentMetadata};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -27,6 +27,15 @@ pub(super) struct HistorySegmentScanResult {
     pub(super) bytes: u64,
     /// Bytes after the valid blocks, which must be truncated.
     pub(super) torn: u64,
+}
+
+impl HistorySegmentScanResult {
+    /// Converts the scan result into the metadata of an unsealed segment: its size, last record and
+    /// block locations.
+    pub(super) fn into_extent(self) -> HistorySegmentMetadata {
+        let HistorySegmentScanResult { locations, previous, last, head, bytes, .. } = self;
+        HistorySegmentMetadata { previous, last, head, bytes, locations, sealed: None }
+    }
 }
 
 /// Reads every block of the file. `tail` says whether the file may end in a torn tail.

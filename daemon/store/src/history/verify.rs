@@ -6,7 +6,7 @@
 
 use super::block_format::{HistoryBlockRecord, HistoryRecordBlock};
 use super::segment_index::HistorySegmentIndexFile;
-use super::segment_reader::{HistorySegment, HistorySegmentMetadata, index_path, segment_path};
+use super::segment_reader::{HistorySegment, index_path, segment_path};
 use super::segment_scan;
 use super::{HistoryError, segment_writer};
 use serde::Serialize;
@@ -268,20 +268,13 @@ fn verify_segment_blocks(
     report: &mut HistoryVerifyReport,
 ) {
     report.segments += 1;
-    let extent = HistorySegmentMetadata {
-        previous: scan.previous,
-        last: scan.last,
-        head: scan.head,
-        bytes: scan.bytes,
-        locations: Vec::new(),
-        sealed: None,
-    };
-    let segment = HistorySegment::new(folder, first, extent);
+    let locations = scan.locations.clone();
+    let segment = HistorySegment::new(folder, first, scan.into_extent());
     let file = match segment.open() {
         Ok(file) => file,
         Err(error) => return report.add_problem(&segment.path, chain(&error)),
     };
-    for location in scan.locations {
+    for location in locations {
         match segment.read_block(&file, location) {
             Ok(block) => verify_block_hashes(&segment.path, &block, walk, report),
             Err(error) => {

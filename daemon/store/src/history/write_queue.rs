@@ -5,10 +5,10 @@
 //! faster than the disk blocks. Locks are held for a few map operations, never across I/O.
 
 use super::HistoryError;
-use super::index_fields::{HistoryRecordIndexFields, HistoryRecordType, JobId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+use tiebeam_history::index_fields::{HistoryRecordIndexFields, HistoryRecordType, JobId};
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::record::Archived;
 

@@ -5,12 +5,18 @@
 //! days that have job files, so a clock jump uses up only one day of the limit.
 
 use crate::history::JobId;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use tiebeam_proto::chain::LINES_NAME;
+
+/// The directory for temporary files, which are renamed into a day's directory once they are
+/// written. Creating and removing an entry here costs half as much as in a day's directory with
+/// many thousand entries.
+const DRAFTS: &str = ".drafts";
 
 /// Retention limits for job files. The first limit that is reached applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,16 +150,9 @@ impl JobFileDir {
         if !self.days.contains_key(&day) {
             create_private_dir(&day)?;
         }
-        let name = path.file_stem().unwrap_or_default().to_string_lossy();
-        let draft = day.join(format!(".{name}.tmp"));
-        let before = fs::symlink_metadata(path).ok().map(|old| old.len() as i64);
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        let written = options.open(&draft).and_then(|mut file| file.write_all(text.as_bytes()));
-        if let Err(error) = written.and_then(|()| fs::rename(&draft, path)) {
-            let _ = fs::remove_file(&draft);
-            return Err(error);
-        }
+        let draft = self.path.join(DRAFTS).join("job");
+        let before = write_draft(&draft, text).and_then(|()| publish_draft(&draft, path));
+        let before = before.inspect_err(|_| drop(fs::remove_file(&draft)))?;
         let grown = text.len() as i64 - before.unwrap_or(0);
         self.adjust_usage(&day, isize::from(before.is_none()), grown);
         Ok(())
@@ -217,6 +216,32 @@ impl JobFileDir {
             || self.total.bytes > self.limits.bytes
             || self.days.len() > self.limits.days
     }
+}
+
+fn write_draft(draft: &Path, text: &str) -> io::Result<()> {
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(true).mode(0o600);
+    let mut file = match (options.open(draft), draft.parent()) {
+        (Err(error), Some(drafts)) if error.kind() == io::ErrorKind::NotFound => {
+            create_private_dir(drafts)?;
+            options.open(draft)?
+        }
+        (opened, _) => opened?,
+    };
+    file.write_all(text.as_bytes())
+}
+
+/// Renames a draft to `path`, and returns the size of the file that it replaced.
+fn publish_draft(draft: &Path, path: &Path) -> io::Result<Option<i64>> {
+    // Try a rename that refuses to replace a file first, because nearly every file is new. Some
+    // file systems do not support `NOREPLACE`, so after any error fall back to reading the old
+    // file's size and renaming normally.
+    if renameat_with(CWD, draft, CWD, path, RenameFlags::NOREPLACE).is_ok() {
+        return Ok(None);
+    }
+    let replaced = fs::symlink_metadata(path).ok().map(|old| old.len() as i64);
+    fs::rename(draft, path)?;
+    Ok(replaced)
 }
 
 /// The job files of a day, the oldest job first.

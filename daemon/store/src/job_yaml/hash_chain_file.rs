@@ -117,12 +117,12 @@ impl HashChainFileWriter {
     }
 }
 
-fn append_to_file(day: &Path, name: &str, text: &str) -> io::Result<()> {
+pub(super) fn append_to_file(folder: &Path, name: &str, text: &str) -> io::Result<()> {
     if text.is_empty() {
         return Ok(());
     }
-    create_private_dir(day)?;
-    let path = day.join(name);
+    create_private_dir(folder)?;
+    let path = folder.join(name);
     let mut file = OpenOptions::new().append(true).create(true).mode(0o600).open(&path)?;
     let before = file.metadata()?.len();
     file.write_all(text.as_bytes()).inspect_err(|_| {

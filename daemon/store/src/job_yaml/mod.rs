@@ -6,6 +6,8 @@
 //! data. A deleted file can be rendered again, and verification detects an edited file. A client
 //! that waits for a job never waits for its file.
 
+mod backlog;
+mod checkpoint_file;
 mod day_directories;
 mod digest_chain_file;
 mod hash_chain_file;

@@ -21,6 +21,8 @@
 //! remain. A record is removed from the history only after its line is written, because the job's
 //! id for the line comes from the record.
 
+use super::backlog::UnwrittenJobYamlRanges;
+use super::checkpoint_file::SignedCheckpointFileWriter;
 use super::day_directories::{
     JobFileDir, JobYamlRetentionLimits, list_day_directories, list_job_files, remove_day_directory,
 };
@@ -32,7 +34,7 @@ use crate::history::{
     RecordWithChainLink,
 };
 use serde_json::Value;
-use std::collections::VecDeque;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -40,6 +42,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
+use tiebeam_proto::checkpoint::SignedCheckpoint;
 use tiebeam_proto::record::ChainLink;
 use tiebeam_proto::time::Time;
 
@@ -51,6 +54,13 @@ const NICE: i32 = 10;
 /// throughput.
 const SLEEP_FACTOR: u32 = 19;
 
+/// The number of records that may wait for their lines in `chain.jsonl` while jobs are pending.
+/// Above it, the thread assumes a burst of jobs and pauses, to leave the CPU to those jobs.
+const BURST_RECORDS: u64 = 128;
+
+/// The longest time for which the writing of job files pauses during a burst of jobs.
+const BURST_PAUSE_MAX: Duration = Duration::from_secs(60);
+
 /// The interval for polling new records while idle.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -61,10 +71,6 @@ const FILES_PER_ROUND: usize = 64;
 
 /// Attempts to write a file before it is skipped.
 const WRITE_ATTEMPTS: u32 = 3;
-
-/// Maximum number of index ranges in the backlog of unwritten job files. A range is added only when
-/// new records arrive while older records are still unwritten.
-const RANGES_MAX: usize = 1024;
 
 /// Intervals for syncing the file system when the node is idle, and when jobs are pending.
 const SYNC_EVERY_QUIET: Duration = Duration::from_secs(10);
@@ -151,68 +157,13 @@ impl JobFileWriterThread {
     }
 }
 
-/// The index ranges of records that have no job files yet, oldest first. Files are written starting
-/// with the newest record.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct UnwrittenJobYamlRanges {
-    ranges: VecDeque<(u64, u64)>,
-}
-
-impl UnwrittenJobYamlRanges {
-    /// Adds the records from `from` to `to`, which must be newer than all records in the backlog.
-    /// Drops the oldest records beyond `limit` and returns their number.
-    fn add(&mut self, from: u64, to: u64, limit: u64) -> u64 {
-        match self.ranges.back_mut() {
-            Some(newest) if newest.1 + 1 == from => newest.1 = to,
-            _ if from <= to => self.ranges.push_back((from, to)),
-            _ => {}
-        }
-        let mut dropped = 0;
-        while self.ranges.len() > RANGES_MAX {
-            dropped += self.ranges.pop_front().map_or(0, |(from, to)| to + 1 - from);
-        }
-        while let Some(over) = self.count().checked_sub(limit).filter(|over| *over > 0) {
-            let Some(oldest) = self.ranges.front_mut() else {
-                break;
-            };
-            let cut = over.min(oldest.1 + 1 - oldest.0);
-            (oldest.0, dropped) = (oldest.0 + cut, dropped + cut);
-            if oldest.0 > oldest.1 {
-                self.ranges.pop_front();
-            }
-        }
-        dropped
-    }
-
-    fn count(&self) -> u64 {
-        self.ranges.iter().map(|(from, to)| to + 1 - from).sum()
-    }
-
-    /// Removes and returns the newest record in the backlog.
-    fn pop_newest(&mut self) -> Option<u64> {
-        let newest = self.ranges.back_mut()?;
-        let index = newest.1;
-        if newest.0 == newest.1 {
-            self.ranges.pop_back();
-        } else {
-            newest.1 -= 1;
-        }
-        Some(index)
-    }
-
-    /// The index just before the oldest record in the backlog. Returns `known` if the backlog is
-    /// empty.
-    fn written_up_to_index(&self, known: u64) -> u64 {
-        self.ranges.front().map_or(known, |(from, _)| from - 1)
-    }
-}
-
 struct JobYamlWriterWorker<'a> {
     options: JobFileWriterOptions,
     metrics: &'a JobYamlWriterMetrics,
     folder: JobFileDir,
     bounds: JobFileRangeManifest,
     lines: HashChainFileWriter,
+    checkpoints: SignedCheckpointFileWriter,
     backlog: UnwrittenJobYamlRanges,
     /// The newest record that has been added to the backlog.
     known: u64,
@@ -226,6 +177,13 @@ struct JobYamlWriterWorker<'a> {
     /// because the line of a corrupt record can never be written and would trigger one rewrite
     /// after another.
     is_proof_checked: bool,
+    /// The jobs for which the thread has seen an addendum, a record that adds a late result or note
+    /// to a finished job. The backlog is processed newest first, so an addendum is seen before its
+    /// job's record. The file of a job that is not in this set can therefore be written without a
+    /// search for addenda.
+    jobs_with_addenda: BTreeSet<JobId>,
+    /// When the thread last had nothing to do.
+    idle_at: Instant,
     /// The number of consecutive failed attempts to write the current file.
     attempts: u32,
     synced_at: Instant,
@@ -286,9 +244,9 @@ impl<'a> JobYamlWriterWorker<'a> {
                 newest,
                 hash_at,
             )?;
-            Ok((folder, lines, days.is_empty()))
+            Ok((folder, lines, SignedCheckpointFileWriter::open(&options.folder)?, days.is_empty()))
         });
-        let (folder, mut lines, empty) = match opened {
+        let (folder, mut lines, checkpoints, empty) = match opened {
             Ok(opened) => opened,
             Err(error) => return Err((Box::new(options), error)),
         };
@@ -314,11 +272,14 @@ impl<'a> JobYamlWriterWorker<'a> {
             metrics,
             folder,
             lines,
+            checkpoints,
             backlog: UnwrittenJobYamlRanges::default(),
             known,
             reads_removed_to,
             dropped_to: 0,
             is_proof_checked: false,
+            jobs_with_addenda: BTreeSet::new(),
+            idle_at: Instant::now(),
             attempts: 0,
             synced_at: Instant::now(),
             // If a stored progress marker (watermark) is missing, set `dirty` so that the next sync
@@ -348,8 +309,12 @@ impl<'a> JobYamlWriterWorker<'a> {
         }
         self.update_lag_metrics();
         self.metrics.seen.store(newest, Relaxed);
+        if self.pauses_for_burst() {
+            return POLL_INTERVAL;
+        }
         let done = self
             .write_chain_lines()
+            .and_then(|()| self.checkpoints.catch_up(&self.options.history, self.lines.upto))
             .and_then(|()| self.write_files())
             .and_then(|()| self.remove_pruned_job_files())
             .and_then(|()| self.write_range_manifest());
@@ -357,9 +322,13 @@ impl<'a> JobYamlWriterWorker<'a> {
         if let Err(error) = done.and_then(|()| self.sync_if_due()) {
             return self.report_failure(&error);
         }
-        let idle = self.backlog.ranges.is_empty()
+        let idle = self.backlog.is_empty()
             && self.lines.upto >= newest
             && self.reads_removed_to >= self.read_only_job_prune_index();
+        if idle {
+            self.idle_at = begun;
+            self.jobs_with_addenda.clear();
+        }
         match (idle, self.options.jobs_waiting.load(Relaxed)) {
             (true, _) => POLL_INTERVAL,
             (false, 0) => Duration::ZERO,
@@ -367,10 +336,16 @@ impl<'a> JobYamlWriterWorker<'a> {
         }
     }
 
-    /// Whether the second hash chain has begun but its first record is still unknown, because the
-    /// raft log is being replayed. The writer must wait meanwhile. Otherwise a node that stops now
-    /// would leave `chain.jsonl` lines without matching `proof.jsonl` lines, which looks like
-    /// tampering.
+    fn pauses_for_burst(&self) -> bool {
+        self.options.jobs_waiting.load(Relaxed) > 0
+            && self.known.saturating_sub(self.lines.upto) > BURST_RECORDS
+            && self.idle_at.elapsed() < BURST_PAUSE_MAX
+    }
+
+    /// Whether the history has a hash chain over record digests (`proof.jsonl`), but this node does
+    /// not know the chain's first record yet, because it is still replaying the raft log. The
+    /// writer must wait meanwhile. Otherwise a node that stops now would leave `chain.jsonl` lines
+    /// without matching `proof.jsonl` lines, which looks like tampering.
     fn is_digest_chain_start_unknown(&self, newest: u64) -> bool {
         let has_log = |linked: RecordWithChainLink| {
             let record = serde_json::from_slice::<Value>(&linked.canonical.unwrap_or_default());
@@ -463,6 +438,9 @@ impl<'a> JobYamlWriterWorker<'a> {
         if links.is_empty() {
             self.lines.upto = to;
         }
+        let mut records = links.iter().filter_map(|linked| linked.canonical.as_deref());
+        self.checkpoints.is_behind |=
+            records.any(|one| SignedCheckpoint::from_record(one).is_some());
         self.lines.append(&links, proof)
     }
 
@@ -530,7 +508,7 @@ impl<'a> JobYamlWriterWorker<'a> {
                 self.bounds.raise_lower_bound(index);
                 self.metrics.skipped.fetch_add(1, Relaxed);
             } else if written.is_err() {
-                self.backlog.ranges.push_back((index, index));
+                self.backlog.put_back(index);
             }
             written?;
         }
@@ -573,7 +551,10 @@ impl<'a> JobYamlWriterWorker<'a> {
         link: &ChainLink,
         fields: &HistoryRecordIndexFields,
     ) -> io::Result<()> {
-        let addenda = self.options.history.job_addenda(&id.to_string()).map_err(io_error)?;
+        let addenda = match self.jobs_with_addenda.contains(&id) {
+            true => self.options.history.job_addenda(&id.to_string()).map_err(io_error)?,
+            false => Vec::new(),
+        };
         let path = self.folder.job_path(id, Time(fields.begun).date());
         self.folder.write(&path, &render::render_parsed_record(record, link, &addenda))?;
         self.dirty = true;
@@ -583,6 +564,7 @@ impl<'a> JobYamlWriterWorker<'a> {
 
     /// Rewrites a job's file after an addendum, if the file exists.
     fn rewrite_job_file(&mut self, history: &History, id: JobId) -> io::Result<()> {
+        self.jobs_with_addenda.insert(id);
         let Some(record) = history.job_record(&id.to_string()).map_err(io_error)? else {
             return Ok(());
         };
@@ -1130,24 +1112,6 @@ mod tests {
         );
         assert_eq!(hash_chain_file::expired_day_directories(&folder, 300).unwrap().len(), 2);
         thread.stop().unwrap();
-    }
-
-    #[test]
-    fn backlog_is_bounded_and_yields_newest_first() {
-        let mut due = UnwrittenJobYamlRanges::default();
-        assert_eq!(due.add(1, 10, 100), 0);
-        assert_eq!((due.pop_newest(), due.pop_newest()), (Some(10), Some(9)));
-        assert_eq!(due.add(11, 12, 100), 0);
-        assert_eq!(due.written_up_to_index(12), 0);
-        assert_eq!(due.add(13, 14, 8), 4);
-        assert_eq!(due.ranges, [(5, 8), (11, 14)]);
-        assert_eq!(due.written_up_to_index(14), 4);
-        let order: Vec<_> = std::iter::from_fn(|| due.pop_newest()).collect();
-        assert_eq!((order, due.written_up_to_index(14)), (vec![14, 13, 12, 11, 8, 7, 6, 5], 14));
-        for at in 0..5000 {
-            due.add(20 + at * 3, 21 + at * 3, u64::MAX);
-        }
-        assert_eq!(due.ranges.len(), RANGES_MAX);
     }
 
     /// `cargo test --release -- --ignored --nocapture job_file_speed`.

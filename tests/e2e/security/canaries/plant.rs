@@ -6,7 +6,7 @@ use tiebeam_proto::time::Time;
 use tiebeam_tests::{Login, Reply, TestNode};
 use tiebeamd::local::ca::{self, CertificateAuthority};
 use tiebeamd::local::keys::NodeKeys;
-use tiebeamd::local::node_identity::Identity;
+use tiebeamd::local::node_identity::NodeIdentity;
 use tiebeamd::local::secret_wrapper::Secret;
 
 /// The planted secrets and the responses to the requests that carried them.
@@ -261,7 +261,7 @@ impl PlantedSecrets {
         let authority = std::fs::read_to_string(&node.ca_file).expect("the authority");
         let authority =
             CertificateAuthority::new(&authority, keys.ca_key.as_ref().expect("a voter has it"));
-        let identity = Identity::read(&node.data).expect("the node's identity");
+        let identity = NodeIdentity::read(&node.data).expect("the node's identity");
         let hosts = [node.address.ip().to_string()];
         let now = Time(super::super::principals::now_us());
         let public = ca::derive_public_key(&Secret::new(pem.clone())).expect("a public key");

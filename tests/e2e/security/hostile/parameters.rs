@@ -75,28 +75,29 @@ fn injection_in_any_job_parameter_gets_a_well_formed_response() {
     assert_healthy(&mut node);
 }
 
+const MALFORMED_JOB_IDS: [&str; 13] = [
+    "",
+    " 11.1",
+    "11.1 ",
+    "11.01",
+    "11.-1",
+    "11.1.1",
+    "0.1",
+    "11",
+    ".",
+    "11.v1",
+    "11.v99999999999999999999",
+    "99999999999999999999.1",
+    "11.99999999999999999999999",
+];
+
 #[test]
 fn injection_in_ids_options_and_filters_gets_a_well_formed_response() {
     let mut node = start_node();
     let endpoint = endpoint(&node);
     let mut lines = RpcTestSession::new(&node.admin(), || endpoint.open());
-    let ids = [
-        "",
-        " 11.1",
-        "11.1 ",
-        "11.01",
-        "11.-1",
-        "11.1.1",
-        "0.1",
-        "11",
-        ".",
-        "11.v1",
-        "11.v99999999999999999999",
-        "99999999999999999999.1",
-        "11.99999999999999999999999",
-    ];
     let mut asked = Vec::new();
-    for text in PAYLOADS.iter().chain(&ids).copied() {
+    for text in PAYLOADS.iter().chain(&MALFORMED_JOB_IDS).copied() {
         for method in ["job_info", "job_result", "job_file", "job_finished", "job_cancel"] {
             asked.push((method, json!([text])));
         }
@@ -110,6 +111,9 @@ fn injection_in_ids_options_and_filters_gets_a_well_formed_response() {
         }
         for key in ["name", "user", "outcome", "stage", "since", "cursor", "job", "text", text] {
             asked.push(("job_history", json!([{ key: text }])));
+        }
+        for key in ["after", "last", "cursor", "bundle", "compress", "path", "where", text] {
+            asked.push(("history_export", json!([{ key: text }])));
         }
         for key in ["jobs", "kinds", "since", text] {
             asked.push(("subscribe", json!([{ key: text }])));

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use tiebeam_core::State;
 use tiebeam_core::live_job::JobNodeCommand;
 use tiebeam_proto::record::JobRecord;
-use tiebeam_replica::membership::Membership;
+use tiebeam_replica::membership::RaftMembership;
 use tiebeam_replica::raft_node::RaftHaltReason;
 
 /// Maximum lag of a learner when its promotion takes effect. Allows for entries appended since the
@@ -266,12 +266,15 @@ pub(in super::super) fn removed_node_is_silent(
 }
 
 /// 23: raft counts the voters and learners that State has at the same entry.
-pub(in super::super) fn membership_matches_state(state: &State, group: &Membership) -> CheckResult {
+pub(in super::super) fn membership_matches_state(
+    state: &State,
+    group: &RaftMembership,
+) -> CheckResult {
     let seated = |votes: bool| {
         let members = state.members.values().filter(move |member| member.voter == votes);
         members.map(|member| member.raft_id).collect()
     };
-    let expected = Membership { voters: seated(true), learners: seated(false) };
+    let expected = RaftMembership { voters: seated(true), learners: seated(false) };
     require(*group == expected, (23, "removed_is_out"), || {
         format!("at entry {} raft counts {group:?}, State says {expected:?}", state.applied)
     })

@@ -6,7 +6,7 @@ use super::entries::{Applied, after_entry};
 use super::*;
 use serde_json::json;
 use std::sync::Arc;
-use tiebeam_core::apply_effects::{ApplyResult, ClusterEventBody, Event, RaftApplyEffect};
+use tiebeam_core::apply_effects::{ApplyResult, ClusterEvent, ClusterEventBody, RaftApplyEffect};
 use tiebeam_core::config_path::path;
 use tiebeam_core::fixture::{self, single_node_state};
 use tiebeam_core::live_job::JobNodeCommand;
@@ -19,7 +19,7 @@ use tiebeam_proto::record::{Archived, CommandRecord, RequestFacts, Stages};
 use tiebeam_proto::{Stage, time::Time};
 use tiebeam_replica::compaction::DurableJobHistoryRange;
 use tiebeam_replica::io_traits::memory_disk::MemDisk;
-use tiebeam_replica::membership::Membership;
+use tiebeam_replica::membership::RaftMembership;
 use tiebeam_replica::raft_node::RaftHaltReason;
 use tiebeam_replica::{RaftLogEntry, RaftLogEntryKind};
 
@@ -202,7 +202,7 @@ fn invariants_4_5_and_6_a_job_that_comes_twice_is_found() {
             outcome: None,
             time: Time(0),
         };
-        next.effects.push(RaftApplyEffect::Event(Event { cursor: (1, 1), body: what }));
+        next.effects.push(RaftApplyEffect::Event(ClusterEvent { cursor: (1, 1), body: what }));
     });
     assert_eq!(back, 5);
 }
@@ -482,7 +482,7 @@ fn invariants_23_and_24_detect_invalid_membership() {
     assert_eq!(violation_number(removed_node_is_silent(4, None)), 0);
     assert_eq!(violation_number(removed_node_is_silent(4, Some(5))), 0);
     assert_eq!(violation_number(removed_node_is_silent(5, Some(5))), 23);
-    let group = |raft_id| Membership::from_voters([raft_id]);
+    let group = |raft_id| RaftMembership::from_voters([raft_id]);
     assert_eq!(violation_number(membership_matches_state(&state, &group(11 << 16 | 1))), 0);
     assert_eq!(violation_number(membership_matches_state(&state, &group(12 << 16 | 1))), 23);
     assert_eq!(violation_number(new_voter_is_caught_up(1, 900, Some(800))), 0);

@@ -69,7 +69,7 @@ impl ConfigEditCommand {
 }
 
 /// Writes `text` to a new temporary file that only the owner can read.
-fn write_temp_file(text: &str) -> Result<PathBuf, CliError> {
+pub(super) fn write_temp_file(text: &str) -> Result<PathBuf, CliError> {
     let name = format!("tiebeam-{}.yaml", uuid::Uuid::now_v7().simple());
     let path = std::env::temp_dir().join(name);
     let file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(&path);

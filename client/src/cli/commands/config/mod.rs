@@ -1,5 +1,6 @@
 //! `tiebeam config`: reads and changes the configuration. Each subcommand has its own file.
 
+pub mod bisect;
 pub mod blame;
 pub mod delete;
 pub mod diff;
@@ -45,6 +46,7 @@ enum ConfigSubcommand {
     Diff(diff::ConfigDiffCommand),
     Log(log::ConfigLogCommand),
     Blame(blame::ConfigBlameCommand),
+    Bisect(bisect::ConfigBisectCommand),
     Rollback(rollback::ConfigRollbackCommand),
     Undo(undo::ConfigUndoCommand),
     Import(import::ConfigImportCommand),
@@ -77,6 +79,7 @@ impl RunnableSubcommand for ConfigCommand {
             ConfigSubcommand::Diff(command) => command.run(session),
             ConfigSubcommand::Log(command) => command.run(session),
             ConfigSubcommand::Blame(command) => command.run(session),
+            ConfigSubcommand::Bisect(command) => command.run(session),
             ConfigSubcommand::Rollback(command) => command.run(session),
             ConfigSubcommand::Undo(command) => command.run(session),
             ConfigSubcommand::Import(command) => command.run(session),

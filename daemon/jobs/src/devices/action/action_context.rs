@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::Job;
-use tiebeam_core::device_action::{DeviceCommandExecutionFlags, EXPIRED};
+use tiebeam_core::device_action_state::{DeviceCommandExecutionFlags, EXPIRED};
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::{self, DeviceCheckFailure};
 use tiebeam_devices::device_config::Device;

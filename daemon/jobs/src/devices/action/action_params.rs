@@ -1,10 +1,10 @@
 //! The parameters of an action on devices, its locks, and the permits that cover it.
 
 use crate::JobError;
-use crate::devices::access_rights::{self, CallerDevicePermits};
+use crate::devices::access_rights::CallerDevicePermits;
 use crate::devices::shared_params;
 use crate::node_batches::{self, RollingNodeBatchLimits};
-use tiebeam_core::device_action::{self, ActionOnDevice, PermitsCoveringJob};
+use tiebeam_core::device_action_state::{self, ActionOnDevice, PermitsCoveringJob};
 use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
@@ -195,19 +195,31 @@ pub(super) fn selects_single_device(params: &Params) -> bool {
     matches!(items[..], [name] if name != "all" && is_valid_identifier(name, 63))
 }
 
+/// Parses the device registry for a call. A call for one device gets a registry with only that
+/// device, because parsing all devices again for each child job would be slow. A caller who holds a
+/// permit always gets the full registry, which is needed to resolve the permit's selectors.
+fn registry_for_call(state: &State, caller: JobCaller<'_>, params: &Params) -> DeviceRegistry {
+    let has_permit = state.valid_user_permits(caller.user, caller.now).next().is_some();
+    if has_permit || !selects_single_device(params) {
+        return DeviceRegistry::from_config(&state.config);
+    }
+    single_device_registry(state, params)
+}
+
+/// A registry with the one device that `params` name.
+pub(super) fn single_device_registry(state: &State, params: &Params) -> DeviceRegistry {
+    let name = shared_params::device_selectors(params).concat();
+    DeviceRegistry::from_config_for_device(&state.config, &name)
+}
+
 fn device_action_locks(state: &State, params: &Params) -> Vec<JobPathLock> {
-    let one = selects_single_device(params).then(|| {
-        let registry = DeviceRegistry::from_config_for_device(
-            &state.config,
-            &shared_params::device_selectors(params).concat(),
-        );
-        shared_params::selected_devices(&registry, params)
-    });
+    let one = selects_single_device(params)
+        .then(|| shared_params::selected_devices(&single_device_registry(state, params), params));
     let Some(Device { target, .. }) = one.and_then(|found| found.ok()?.pop()) else {
         return Vec::new();
     };
     let bmc = target.bmc.map(|bmc| JobPathLock::read(format!("bmcs/{}", bmc.address)));
-    [device_action::device_action_lock(&target.name)].into_iter().chain(bmc).collect()
+    [device_action_state::device_action_lock(&target.name)].into_iter().chain(bmc).collect()
 }
 
 /// Finds the caller's permits that cover this call of `job`, and the target device if there is only
@@ -226,7 +238,7 @@ pub(crate) fn action_permit_scope(
     if !has_permit && !state.may_issue_permits(caller.user) && !selects_single_device(params) {
         return PermitsCoveringJob::default();
     }
-    let registry = DeviceRegistry::from_config(&state.config);
+    let registry = registry_for_call(state, caller, params);
     let rights = CallerDevicePermits::for_caller(state, caller, &registry);
     let call = DeviceActionParams::parse(params).ok().filter(|call| call.job == job);
     let Some((call, devices)) =
@@ -250,7 +262,9 @@ fn check_devices_support_action(
     caller: JobCaller<'_>,
     params: &Params,
 ) -> Result<(), RpcError> {
-    let registry = access_rights::visible_registry(state, caller);
+    let registry = registry_for_call(state, caller, params);
+    let registry =
+        CallerDevicePermits::for_caller(state, caller, &registry).filter_visible(registry);
     let call = DeviceActionParams::parse(params)?;
     let devices = shared_params::selected_devices(&registry, params)?;
     if devices.is_empty() {

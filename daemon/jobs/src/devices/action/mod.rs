@@ -48,9 +48,12 @@ pub(crate) async fn run_device_action(run: Run) -> Result<Value, JobError> {
     if !action_params::selects_single_device(run.params()) {
         return multi_device::run_on_many_devices(&run, &call, chosen).await;
     }
-    let registry = DeviceRegistry::from_config(&state.config);
+    let mut registry = action_params::single_device_registry(&state, run.params());
     let device = device_params::selected_devices(&registry, run.params())?.pop();
     let device = device.ok_or_else(|| JobError::failed("the call names no device"))?;
+    if !device.entry.outlets.is_empty() {
+        registry = DeviceRegistry::from_config(&state.config);
+    }
     let registry = registry.retain_devices_sharing_pdus(&device);
     let machine = DeviceActionContext::new(&run, &registry, &call, &device);
     let mut job_output = DeviceActionOutput::default();

@@ -8,7 +8,7 @@ use crate::devices::access_rights::CallerDevicePermits;
 use crate::devices::status_advice;
 use futures_util::future::try_join;
 use tiebeam_core::State;
-use tiebeam_core::device_action::{self, ADVICE_KEY};
+use tiebeam_core::device_action_state::{self, ADVICE_KEY};
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::device_config::Device;
@@ -51,7 +51,7 @@ pub(crate) async fn check_preconditions_once(
     let DeviceActionContext { run, registry, call, device, .. } = machine;
     let job = machine.current_job()?;
     let member = device.entry.node.filter(|_| call.is_disruptive());
-    if !job.locks.contains(&device_action::device_action_lock(machine.name()))
+    if !job.locks.contains(&device_action_state::device_action_lock(machine.name()))
         || job.direct_device_action().is_some_and(|aim| aim.member != member)
     {
         return decline_if(Some("its entry changed while the call was on its way".to_owned()));

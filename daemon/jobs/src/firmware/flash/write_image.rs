@@ -359,10 +359,8 @@ impl InFlightFirmwareWrite {
                 // The task failed, but a firmware version changed unexpectedly. Report an
                 // indeterminate outcome, because the flash memory may be half written and the
                 // machine might not survive a restart.
-                return Err(JobError::Indeterminate(format!(
-                    "{what}; the BMC says: {}",
-                    task.said
-                )));
+                let text = format!("{what}; the BMC says: {}", task.said);
+                return Err(JobError::Indeterminate(text));
             }
             let unchanged = [
                 ObservedFirmwareVersion::Old,

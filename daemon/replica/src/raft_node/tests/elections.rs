@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn votes_wait_until_they_are_persisted() {
-    let membership = Membership::from_voters([1, 2, 3]);
+    let membership = RaftMembership::from_voters([1, 2, 3]);
     let mut node = RaftNode::new(test_node_settings(1), initial_state(membership)).unwrap();
     let mut ask = eraftpb::Message::default();
     ask.set_msg_type(MessageType::MsgRequestVote);
@@ -105,8 +105,8 @@ fn split_votes_do_not_repeat_forever() {
                 run_nonce: nonce + id,
                 ..test_node_settings(*id)
             };
-            *node =
-                RaftNode::new(alike, initial_state(Membership::from_voters([1, 2, 3]))).unwrap();
+            *node = RaftNode::new(alike, initial_state(RaftMembership::from_voters([1, 2, 3])))
+                .unwrap();
         }
         let elected = (0..200).any(|_| {
             bus.process_queue([(2, RaftNodeInput::Tick), (3, RaftNodeInput::Tick)].into());

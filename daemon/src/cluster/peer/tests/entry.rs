@@ -33,9 +33,9 @@ async fn only_a_member_with_its_own_key_is_admitted() {
     let one = site.new_member(1, 1);
     let two = site.new_member(2, 3);
     let node = RunningPeer::start(&site, one, &[two.peer_address()]).await;
-    let foreign = Identity { cluster_id: "c2".to_owned(), ..two.identity.clone() };
-    let former = Identity { incarnation: 2, ..two.identity.clone() };
-    let unknown = Identity { node_id: 3, ..two.identity.clone() };
+    let foreign = NodeIdentity { cluster_id: "c2".to_owned(), ..two.identity.clone() };
+    let former = NodeIdentity { incarnation: 2, ..two.identity.clone() };
+    let unknown = NodeIdentity { node_id: 3, ..two.identity.clone() };
     let itself = node.seed.identity.clone();
     let strange = Pki::new();
     let public = derive_public_key(&two.key).expect("a public key");
@@ -44,7 +44,7 @@ async fn only_a_member_with_its_own_key_is_admitted() {
         .authority()
         .issue_user_certificate(&public, CLUSTER, "admin", now())
         .expect("a user's");
-    let issue = |identity: &Identity, key| site.issue(identity, key, now());
+    let issue = |identity: &NodeIdentity, key| site.issue(identity, key, now());
     let other_ca = PeerTestCa(strange).issue(&two.identity, &two.key, now());
     let other_key = Pki::new().node_key;
     let table = [
@@ -150,7 +150,7 @@ async fn a_removed_member_is_disconnected_and_cannot_reconnect() {
     // The remaining member is unaffected.
     assert!(one.inbox.outages().is_empty() && one.peers.is_connected(three.id));
     // The node rejoins with the next incarnation. Its old certificate is still refused.
-    let again = Identity { incarnation: 2, ..two.seed.identity.clone() };
+    let again = NodeIdentity { incarnation: 2, ..two.seed.identity.clone() };
     let next = PeerDialTarget { raft_id: again.raft_id(), ..two.seed.peer_address() };
     one.set_members(vec![three.seed.peer_address(), next]);
     let before = one.refused_count();

@@ -18,7 +18,7 @@ fn numbered_frame(n: u32) -> Vec<u8> {
     frame
 }
 
-fn send_all(peers: &Peers, to: u64) {
+fn send_all(peers: &PeerConnectionManager, to: u64) {
     for n in 0..FRAMES {
         assert!(peers.send(to, 7, numbered_frame(n)), "{n}");
     }

@@ -11,7 +11,7 @@ mod requests;
 use super::*;
 use crate::local::ca::tests::{CLUSTER, Pki};
 use crate::local::ca::{derive_public_key, public_key_hash};
-use crate::local::node_identity::Identity;
+use crate::local::node_identity::NodeIdentity;
 use crate::local::secret_wrapper::Secret;
 use http_body_util::BodyExt;
 use std::net::SocketAddr;
@@ -36,7 +36,7 @@ pub fn now() -> Time {
 
 /// The identity, credentials and address of a test member.
 pub struct TestPeerConfig {
-    pub identity: Identity,
+    pub identity: NodeIdentity,
     pub key: Secret<String>,
     pub certificate: String,
     pub address: SocketAddr,
@@ -61,7 +61,7 @@ impl PeerTestCa {
     }
 
     /// A node's certificate, issued at `at`.
-    pub fn issue(&self, identity: &Identity, key: &Secret<String>, at: Time) -> String {
+    pub fn issue(&self, identity: &NodeIdentity, key: &Secret<String>, at: Time) -> String {
         let hosts = ["127.0.0.1".to_owned()];
         let public = derive_public_key(key).expect("a public key");
         self.0
@@ -75,7 +75,7 @@ impl PeerTestCa {
         let key = Pki::new().node_key;
         let name = format!("n{node_id}");
         let cluster_id = CLUSTER.to_owned();
-        let identity = Identity { format: 1, cluster_id, node_id, incarnation, name };
+        let identity = NodeIdentity { format: 1, cluster_id, node_id, incarnation, name };
         let certificate = self.issue(&identity, &key, now());
         // Use a unique IP address, so that no other socket takes the port while the member is
         // stopped.
@@ -179,7 +179,7 @@ pub struct RunningPeer {
     pub id: u64,
     pub seed: TestPeerConfig,
     pub tls: Arc<ReloadablePeerTlsConfig>,
-    pub peers: Arc<Peers>,
+    pub peers: Arc<PeerConnectionManager>,
     pub inbox: Arc<RecordingPeerService>,
     pub member_directory: Arc<FakePeerDirectory>,
     stop: CancellationToken,
@@ -213,8 +213,12 @@ impl RunningPeer {
         let stop = Default::default();
         let directory = Arc::clone(&book) as _;
         let service = Arc::clone(&inbox) as _;
-        let peers =
-            Peers::start(Arc::clone(&tls), directory, service, CancellationToken::clone(&stop));
+        let peers = PeerConnectionManager::start(
+            Arc::clone(&tls),
+            directory,
+            service,
+            CancellationToken::clone(&stop),
+        );
         let accepting = tokio::spawn(std::future::ready(()));
         RunningPeer { id, seed, tls, peers, inbox, member_directory: book, stop, accepting }
     }

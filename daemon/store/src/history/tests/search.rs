@@ -1,10 +1,14 @@
 //! Tests of searches: pages, filters, requests, revisions, and the readers of long scans.
 
 use super::super::fixture::{BASE_TIME_US, RecordGenerator, ScratchFolder};
+use super::super::offline_reader::OfflineHistoryReader;
 use super::super::*;
-use super::{archive, indices, spawn, wait_until_sealed};
+use super::{archive, flip_bit, indices, sealed_history, spawn, wait_until_sealed};
 use serde_json::Value;
+use std::ops::ControlFlow;
+use tiebeam_proto::record::Archived;
 use tiebeam_proto::time::Time;
+use tiebeam_proto::{chain, proof};
 
 #[test]
 fn pagination_is_stable_while_records_arrive() {
@@ -87,9 +91,6 @@ fn filters_return_the_same_records_as_a_full_scan() {
         assert_eq!(found, expected, "{text} {visible_to:?}");
     }
     assert_eq!(history.job_addenda("11.3").unwrap().len(), 40);
-    let refused = HistoryFilter { text: Some("x".into()), ..HistoryFilter::default() };
-    let page = history.search(&refused, None, None, 5);
-    assert!(matches!(page, Err(HistoryError::NotInThisVersion("text"))));
     thread.stop().unwrap();
 }
 
@@ -100,13 +101,14 @@ fn a_request_names_the_key_that_is_wrong() {
     let request = request.unwrap();
     assert_eq!((request.filter.node, request.limit), (Some(12), 5));
     assert_eq!(read("null").unwrap().limit, 50);
+    assert!(read(r#"{"text":"x"}"#).unwrap().needs_records());
     for (text, field) in [
         (r#"{"colour":1}"#, "colour"),
         (r#"{"limit":0}"#, "limit"),
         (r#"{"limit":1001}"#, "limit"),
         (r#"{"outcome":"fine"}"#, "outcome"),
         (r#"{"since":"yesterday"}"#, "since"),
-        (r#"{"text":"x"}"#, "text"),
+        (r#"{"text":""}"#, "text"),
         ("[]", "filter"),
     ] {
         assert_eq!(read(text).unwrap_err().field.as_deref(), Some(field), "{text}");
@@ -133,4 +135,98 @@ fn revisions_are_walked_by_path_and_time() {
     let late = thread.history.revision_page(100, None, since, 200).unwrap();
     assert_eq!(late.records.iter().map(|(made, _)| *made).collect::<Vec<_>>(), [100, 99, 98, 97]);
     thread.stop().unwrap();
+}
+
+/// Checks a history of 400 jobs in several segments. The last ten may still be in the write queue.
+fn with_segments_and_queue(check: impl FnOnce(&History, &[Archived])) {
+    let folder = ScratchFolder::new();
+    let records = RecordGenerator::new().next_jobs(400);
+    let thread = spawn(&folder);
+    archive(&thread, &records[..390]);
+    wait_until_sealed(&thread);
+    assert!(thread.history.shared.segment_set.segments().len() > 2);
+    for record in &records[390..] {
+        thread.handle.archive(record.clone()).unwrap();
+    }
+    check(&thread.history, &records);
+    thread.stop().unwrap();
+}
+
+#[test]
+fn the_record_reader_returns_what_was_archived_in_any_order() {
+    with_segments_and_queue(|history, records| {
+        let mut reader = history.record_reader();
+        let scattered = (0..400).map(|nth| &records[nth * 37 % 400]);
+        for record in records.iter().rev().chain(records).chain(scattered) {
+            let index = record.link.index;
+            let expected = FullOrPrunedRecord::Full(&record.canonical);
+            assert_eq!(reader.read(index).unwrap(), Some(expected), "{index}");
+        }
+        assert_eq!(reader.read(401).unwrap(), None);
+    });
+}
+
+#[test]
+fn a_window_has_exactly_the_matches_between_its_ends() {
+    with_segments_and_queue(|history, _| {
+        for (first, last) in [(1, 400), (1, 1), (25, 26), (26, 50), (77, 333), (388, 395)] {
+            let filter = HistoryFilter { first_record: first, ..HistoryFilter::default() };
+            for visible_to in [None, Some("alice")] {
+                let mut found = Vec::new();
+                let mut next = Some(last);
+                while let Some(newest) = next {
+                    let page =
+                        history.visit_matches(&filter, visible_to, newest, &mut |index, _| {
+                            found.push(index);
+                            ControlFlow::Continue(())
+                        });
+                    next = page.unwrap();
+                }
+                let is_visible = |index: &u64| visible_to.is_none() || index % 2 == 1;
+                let expected: Vec<u64> = (first..=last).rev().filter(is_visible).collect();
+                assert_eq!(found, expected, "{first} to {last} for {visible_to:?}");
+            }
+        }
+    });
+}
+
+#[test]
+fn a_link_is_computed_from_any_earlier_one() {
+    with_segments_and_queue(|history, records| {
+        let mut links = vec![chain::GENESIS];
+        for (before, record) in records.iter().enumerate() {
+            let link = proof::link(&links[before], &proof::digest(&record.canonical));
+            links.push(link);
+        }
+        for (from, to) in [(0, 400), (0, 1), (25, 26), (77, 333), (200, 200), (395, 400)] {
+            let link = history.compute_link((from as u64, links[from]), to as u64).unwrap();
+            assert_eq!(link, Some(links[to]), "{from} to {to}");
+        }
+        assert_eq!(history.compute_link((399, links[399]), 401).unwrap(), None);
+    });
+}
+
+/// The indexes that can be read offline, and the number of damaged segments.
+fn read_offline(folder: &ScratchFolder, records: &[Archived]) -> (Vec<u64>, usize) {
+    let offline = OfflineHistoryReader::open(&folder.path().join("history")).unwrap();
+    assert_eq!(offline.last_index(), records.len() as u64);
+    let mut found = Vec::new();
+    let visited = offline.visit(|index, record| {
+        let expected: &[u8] = &records[index as usize - 1].canonical;
+        assert_eq!(record.canonical_json(), Some(expected), "{index}");
+        found.push(index);
+        ControlFlow::Continue(())
+    });
+    visited.unwrap();
+    (found, offline.errors.len())
+}
+
+#[test]
+fn offline_reading_skips_only_a_damaged_segment() {
+    let (folder, records) = sealed_history(400);
+    assert_eq!(read_offline(&folder, &records), (Vec::from_iter(1..=400), 0));
+    let segments = folder.path().join("history");
+    let second = segment_writer::list_segment_first_indexes(&segments).unwrap()[1];
+    flip_bit(&segment_reader::segment_path(&segments, 1), -100);
+    assert_eq!(read_offline(&folder, &records), (Vec::from_iter(second..=400), 1));
 }

@@ -1,0 +1,162 @@
+//! The data source from which the job `what_happened` builds its timeline. It reads this node's job
+//! history and the replicated state.
+
+use super::live_job_summary;
+use super::reader::{ConfigChangeQuery, JobHistoryReader};
+use crate::{JobError, Run};
+use std::sync::Arc;
+use tiebeam_core::device_action_state::PastDeviceAction;
+use tiebeam_core::membership::MemberLiveness;
+use tiebeam_core::user_name_reuse::JobVisibilityScope;
+use tiebeam_core::{ConfigPath, State};
+use tiebeam_history::timeline::HistoryTimelineSubject;
+use tiebeam_history::timeline::source::{
+    HistoryScanCoverage, JobWaitReason, RecordVisitor, TimelineError, TimelineLiveStateSource,
+    TimelineScanFilter, TimelineSource,
+};
+use tiebeam_proto::time::Time;
+use tiebeam_proto::timeline::{Seen, rows};
+
+pub(super) struct JobHistoryTimelineSource<'a> {
+    run: &'a Run,
+    history: &'a dyn JobHistoryReader,
+    state: Arc<State>,
+    viewer: JobVisibilityScope,
+}
+
+impl From<TimelineError> for JobError {
+    fn from(error: TimelineError) -> JobError {
+        JobError::Failed(error.0)
+    }
+}
+
+impl From<JobError> for TimelineError {
+    fn from(error: JobError) -> TimelineError {
+        TimelineError(error.to_string())
+    }
+}
+
+impl<'a> JobHistoryTimelineSource<'a> {
+    pub fn new(run: &'a Run, history: &'a dyn JobHistoryReader) -> JobHistoryTimelineSource<'a> {
+        let viewer = run.caller_job_visibility();
+        JobHistoryTimelineSource { run, history, state: run.state(), viewer }
+    }
+}
+
+impl TimelineSource for JobHistoryTimelineSource<'_> {
+    fn scan_records(
+        &self,
+        query: &TimelineScanFilter,
+        visit: RecordVisitor<'_>,
+    ) -> Result<HistoryScanCoverage, TimelineError> {
+        let owner = query.own_jobs_only.then_some(&self.viewer);
+        Ok(self.history.scan_records(query, owner, visit)?)
+    }
+
+    fn scan_config_changes(
+        &self,
+        path: &str,
+        query: &TimelineScanFilter,
+        visit: RecordVisitor<'_>,
+    ) -> Result<HistoryScanCoverage, TimelineError> {
+        let path = ConfigPath::from_unchecked(path);
+        let changes = ConfigChangeQuery {
+            last_revision: self.state.config.revision_at(&path),
+            path,
+            since: query.since,
+            until: query.until,
+            owner: query.own_jobs_only.then(|| self.viewer.clone()),
+            ..ConfigChangeQuery::default()
+        };
+        Ok(self.history.scan_config_changes(&changes, visit)?)
+    }
+
+    fn clock_step_events(&self) -> Result<&[(u64, Seen)], TimelineError> {
+        Ok(self.history.clock_step_events()?)
+    }
+
+    fn find_job(&self, id: &str) -> Result<Option<Seen>, TimelineError> {
+        Ok(self.run.history().find_job_by_id(id)?)
+    }
+
+    fn previous_successful_job(&self, job: &Seen) -> Result<Option<Seen>, TimelineError> {
+        Ok(self.run.history().previous_successful_job(job)?)
+    }
+
+    fn describe_value(
+        &self,
+        path: &str,
+        revision: Option<u64>,
+    ) -> Result<Option<String>, TimelineError> {
+        let config = match revision {
+            Some(revision) => self.run.history().config_at_revision(revision)?,
+            None => self.state.config.clone(),
+        };
+        let value = config.redacted_value(&ConfigPath::from_unchecked(path));
+        Ok(value.map(|value| rows::shown(&value)))
+    }
+
+    fn parse_path(&self, text: &str) -> Option<String> {
+        ConfigPath::parse(text).ok().map(|path| path.as_str().to_owned())
+    }
+
+    fn has_path(&self, path: &str) -> Result<bool, TimelineError> {
+        Ok(ConfigPath::parse(path).is_ok_and(|path| self.state.config.get(&path).is_some()))
+    }
+
+    fn is_user(&self, name: &str) -> Result<bool, TimelineError> {
+        Ok(self.state.user_entry_revision(name).is_some())
+    }
+
+    fn has_been_member(&self, node: u32) -> Result<bool, TimelineError> {
+        Ok(self.state.incarnations.contains_key(&node))
+    }
+
+    fn joined_at(&self, node: u32) -> Option<Time> {
+        self.state.node_joined_at(node)
+    }
+
+    fn is_callers_job(&self, user: &str, job: &str) -> bool {
+        self.viewer.owns_job(user, job)
+    }
+
+    fn live_cluster(&self) -> Option<&dyn TimelineLiveStateSource> {
+        Some(self)
+    }
+}
+
+impl TimelineLiveStateSource for JobHistoryTimelineSource<'_> {
+    fn is_offline(&self, node: u32) -> bool {
+        self.run.cluster().node_state(node) == MemberLiveness::Offline
+    }
+
+    fn job_wait(&self, id: &str) -> Option<JobWaitReason> {
+        let job = self.state.live_job(id)?;
+        if self.state.deferred.contains(&job.sequence) {
+            return Some(JobWaitReason::StartTime);
+        }
+        let open = job.commands.iter().filter(|command| !command.ended);
+        Some(JobWaitReason::Commands(open.map(|command| command.node).collect()))
+    }
+
+    fn describe_live_jobs(
+        &self,
+        about: &HistoryTimelineSubject,
+        until: Option<Time>,
+    ) -> Vec<String> {
+        live_job_summary::describe_live_jobs(&self.state, &self.viewer, about, until)
+    }
+
+    fn describe_last_device_action(&self, device: &str) -> String {
+        let Some(PastDeviceAction { job, user, aim, outcome, time, .. }) =
+            self.state.past_device_actions(device).last()
+        else {
+            return format!("No action on {device} is known.");
+        };
+        format!(
+            "The last action on {device} was {} by {user} at {time} ({job}): {}.",
+            aim.verb,
+            outcome.name()
+        )
+    }
+}

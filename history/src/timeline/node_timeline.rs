@@ -1,0 +1,129 @@
+//! Builds the `what_happened` report for a node: its last outage, its problems, and the commands
+//! that failed on it.
+
+use super::query::{HistoryTimelineReport, TimelineQuery};
+use super::source::TimelineError;
+use super::source::{HistoryScanCoverage, TimelineScanFilter};
+use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
+use tiebeam_proto::time::Time;
+use tiebeam_proto::timeline::answers::{author, describe_node_incidents};
+use tiebeam_proto::timeline::outages::outages;
+use tiebeam_proto::timeline::{Placed, Seen, in_order, name_of};
+
+/// The events that mark a node going offline or coming back.
+const PRESENCE_EVENTS: &[&str] = &["stopped", "silent", "started", "back", "removed"];
+/// Maximum number of jobs that are listed as running when an outage began.
+const RUNNING_MAX: usize = 10;
+
+pub(super) fn build_node_timeline(
+    question: &TimelineQuery<'_>,
+    node: u32,
+) -> Result<HistoryTimelineReport, TimelineError> {
+    let mut failed = 0;
+    let mut last_failed = None;
+    let listing = |record: &Seen| {
+        let count = record.commands_on(node).filter(|command| command.has_failed()).count();
+        if count > 0 {
+            failed += count;
+            last_failed.get_or_insert_with(|| format!("{} {}", record.name, author(record)));
+        }
+        TimelineRowInclusion::counted_if(involves_node(record, node))
+    };
+    let HistoryTimelineScanResult { mut placed, mut answer } =
+        HistoryTimelineScanResult::scan_history(
+            question,
+            question.start_time(),
+            question.until,
+            listing,
+        )?;
+    if !question.sees_all {
+        return Ok(answer);
+    }
+    let departure = offline_event_before(question, node, Some(question.start_time()))?;
+    placed.splice(0..0, departure.filter(|one| !one.seen.is("removed")));
+    placed.extend(jobs_running_at_outage(question, node, &placed)?);
+    answer.sentences = describe_node_incidents(node, &placed, &question.names);
+    if !outages(&placed).iter().any(|outage| outage.node == node) {
+        answer.sentences.insert(0, describe_no_outage(question, node, answer.coverage));
+    }
+    if let Some(last) = last_failed {
+        let commands = if failed == 1 { "command" } else { "commands" };
+        answer.sentences.push(format!("{failed} {commands} failed there, the last in {last}."));
+    }
+    Ok(answer)
+}
+
+/// Whether a record mentions the node or has commands that ran on it.
+fn involves_node(record: &Seen, node: u32) -> bool {
+    record.node == Some(node)
+        || record.other == Some(node)
+        || record.job.is_some() && record.commands_on(node).next().is_some()
+}
+
+/// The event that took the node offline, if the node was still offline at `time`.
+pub(super) fn offline_event_before(
+    question: &TimelineQuery<'_>,
+    node: u32,
+    time: Option<Time>,
+) -> Result<Option<Placed>, TimelineError> {
+    let query = TimelineScanFilter {
+        until: time,
+        events: PRESENCE_EVENTS,
+        ..TimelineScanFilter::default()
+    };
+    let is_earlier = |record: &Seen| time.is_none_or(|time| record.at() < time);
+    // Pick the latest event by timestamp, not by position in the history. A node's `stopped` event
+    // is appended only after the node has started again.
+    let recent =
+        question.newest_records(query, 3, |seen| seen.node == Some(node) && is_earlier(seen))?;
+    let last = recent.into_iter().max_by_key(|(_, seen)| seen.at());
+    let left = last.filter(|(_, seen)| !seen.is("started") && !seen.is("back"));
+    Ok(in_order(left.into_iter().collect(), 0).pop())
+}
+
+fn jobs_running_at_outage(
+    question: &TimelineQuery<'_>,
+    node: u32,
+    placed: &[Placed],
+) -> Result<Vec<Placed>, TimelineError> {
+    let last = outages(placed).into_iter().rfind(|outage| outage.node == node);
+    let Some(begin) = last.and_then(|outage| outage.from) else { return Ok(Vec::new()) };
+    let ran_then = |record: &Seen| {
+        record.commands_on(node).any(|command| {
+            command.started.is_some_and(|started| started <= begin)
+                && command.ended.is_none_or(|ended| ended >= begin)
+        })
+    };
+    let since = Some(begin.max(question.start_time()));
+    let query = TimelineScanFilter {
+        since,
+        until: question.until,
+        node: Some(node),
+        ..TimelineScanFilter::default()
+    };
+    Ok(in_order(question.newest_records(query, RUNNING_MAX, ran_then)?, 0))
+}
+
+fn describe_no_outage(
+    question: &TimelineQuery<'_>,
+    node: u32,
+    coverage: HistoryScanCoverage,
+) -> String {
+    let name = name_of(&question.names, node);
+    match question.source.joined_at(node) {
+        None if !question.names.contains_key(&node) => {
+            format!("{name} is no longer in the cluster.")
+        }
+        Some(added) if added > question.to => format!("{name} joined only later, at {added}."),
+        _ if coverage != HistoryScanCoverage::Complete => {
+            format!("The records that were read have no outage of {name}.")
+        }
+        _ if question.until.is_none() && question.is_offline(node) => {
+            format!("{name} does not answer now.")
+        }
+        Some(added) if added > question.start_time() => {
+            format!("{name} was there all the time. It joined at {added}.")
+        }
+        _ => format!("{name} was there all the time."),
+    }
+}

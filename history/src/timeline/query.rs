@@ -1,0 +1,121 @@
+//! One question to `what_happened`: the caller, the period, and access to the records.
+
+use super::database_timeline::is_event_of_database;
+use super::source::{HistoryScanCoverage, TimelineError, TimelineScanFilter, TimelineSource};
+use std::ops::ControlFlow;
+use tiebeam_proto::time::Time;
+use tiebeam_proto::timeline::answers::{NO_CHANGE, NOTHING};
+use tiebeam_proto::timeline::{Names, Row, Seen, TimelineRowCounts};
+
+/// The length of the period if the call gives no `since`.
+pub const DEFAULT_PERIOD_US: i64 = 3_600_000_000;
+/// Maximum number of rows if the call gives no `limit`.
+pub const DEFAULT_LIMIT: usize = 200;
+
+/// One call of `what_happened`.
+#[derive(Clone)]
+pub struct TimelineQuery<'a> {
+    pub source: &'a dyn TimelineSource,
+    /// The caller.
+    pub user: &'a str,
+    /// Whether the caller may see every record, and not only their own jobs.
+    pub sees_all: bool,
+    pub sees_database_events: bool,
+    pub names: Names,
+    /// The parameter `since`, if given.
+    pub since: Option<Time>,
+    /// The parameter `until`, if given. If it is absent, the period has no upper bound, because
+    /// another node's clock may be ahead.
+    pub until: Option<Time>,
+    /// The beginning of the period if `since` is not given.
+    pub default_since: Time,
+    /// The end of the period: `until`, or the current time.
+    pub to: Time,
+    pub limit: usize,
+    /// The number of microseconds by which the master's clock is currently ahead. It is used to
+    /// correct the timestamps of records.
+    pub clock_error_us: i64,
+    /// The head of the hash chain. A record with a higher index is not archived yet.
+    pub newest_record: u64,
+    /// A database whose events the caller may see, even if other users' jobs are hidden.
+    pub visible_database: Option<String>,
+}
+
+pub(super) struct HistoryTimelineReport {
+    pub sentences: Vec<String>,
+    pub rows: Vec<Row>,
+    pub left_out: u64,
+    /// Totals over all rows, including omitted ones.
+    pub tally: TimelineRowCounts,
+    pub from: Time,
+    pub coverage: HistoryScanCoverage,
+}
+
+impl TimelineQuery<'_> {
+    /// The beginning of the period.
+    pub(super) fn start_time(&self) -> Time {
+        self.since.unwrap_or(self.default_since)
+    }
+
+    /// Whether the caller may see nothing but their own jobs.
+    pub(super) fn sees_own_jobs_only(&self) -> bool {
+        !self.sees_all && self.visible_database.is_none()
+    }
+
+    pub(super) fn is_offline(&self, node: u32) -> bool {
+        self.source.live_cluster().is_some_and(|cluster| cluster.is_offline(node))
+    }
+
+    pub(super) fn can_see(&self, record: &Seen) -> bool {
+        let job = record.user.as_deref().zip(record.job.as_deref());
+        let database = self.visible_database.as_deref();
+        self.sees_all
+            || job.is_some_and(|(user, job)| self.source.is_callers_job(user, job))
+            || database.is_some_and(|name| is_event_of_database(record, name))
+    }
+
+    /// Returns the newest `count` records that the caller may see and that satisfy `predicate`.
+    pub(super) fn newest_records(
+        &self,
+        query: TimelineScanFilter,
+        count: usize,
+        predicate: impl Fn(&Seen) -> bool,
+    ) -> Result<Vec<(u64, Seen)>, TimelineError> {
+        let mut records = Vec::new();
+        let event_types = query.events;
+        self.source.scan_records(
+            &TimelineScanFilter { own_jobs_only: self.sees_own_jobs_only(), ..query },
+            &mut |found| {
+                let record = Seen::read(found.canonical);
+                // Check the event type here, although the scan was already asked to filter by it. A
+                // history index in an older format does not store event types, so the scan may
+                // return events of any type.
+                let has_type =
+                    event_types.is_empty() || event_types.iter().any(|word| record.is(word));
+                if has_type && self.can_see(&record) && predicate(&record) {
+                    records.push((found.index, record));
+                }
+                if records.len() < count {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
+                }
+            },
+        )?;
+        Ok(records)
+    }
+}
+
+impl HistoryTimelineReport {
+    /// Summarises the totals in one sentence. The sentence claims that nothing happened only if the
+    /// entire period was scanned.
+    pub fn summary_sentence(&self, has_live_jobs: bool) -> String {
+        let quiet = match self.coverage {
+            HistoryScanCoverage::Complete if !self.tally.is_empty() => NO_CHANGE,
+            HistoryScanCoverage::Complete if has_live_jobs => "No job has ended.",
+            HistoryScanCoverage::Complete => NOTHING,
+            _ => "The records that were read have no job that changed something or failed.",
+        };
+        self.tally.sentence().unwrap_or_else(|| quiet.to_owned())
+    }
+}

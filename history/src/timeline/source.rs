@@ -1,0 +1,174 @@
+//! The interface through which a timeline reads from a running cluster or from a support bundle.
+//! Records are streamed newest first, so only the result needs memory. Every scan reports how much
+//! of the history it covered.
+
+use super::timeline_subject::HistoryTimelineSubject;
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use tiebeam_proto::time::Time;
+use tiebeam_proto::timeline::Seen;
+
+/// The error for a timeline query that is invalid or whose records cannot be read. The text is
+/// shown to the caller.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct TimelineError(pub String);
+
+/// Callback for each record of a scan. Returning `Break` ends the scan.
+pub type RecordVisitor<'a> = &'a mut dyn FnMut(ScannedHistoryRecord<'_>) -> ControlFlow<()>;
+
+/// A history record that a scan passes to its visitor.
+#[derive(Clone, Copy, Debug)]
+pub struct ScannedHistoryRecord<'a> {
+    /// The record's index in the history's hash chain. A config change that is not archived yet has
+    /// an index above the chain's head.
+    pub index: u64,
+    /// The record as canonical JSON.
+    pub canonical: &'a [u8],
+    /// The number of microseconds by which the master's clock was ahead when the record was
+    /// written. This is derived from later corrections of that clock.
+    pub off_us: i64,
+}
+
+/// A query for the records of a period. The bounds are approximate, so the caller must filter by
+/// time again.
+#[derive(Clone, Debug, Default)]
+pub struct TimelineScanFilter {
+    /// The start of the period, after correcting for errors of the master's clock.
+    pub since: Option<Time>,
+    /// The end of the period.
+    pub until: Option<Time>,
+    /// Selects only events of these types. An empty list selects all records except successful
+    /// reads.
+    pub events: &'static [&'static str],
+    /// Only jobs of this name.
+    pub name: Option<&'static str>,
+    /// Only jobs that involve this node.
+    pub node: Option<u32>,
+    /// Whether the scan may skip all but the caller's own jobs.
+    pub own_jobs_only: bool,
+}
+
+/// The part of the history that a scan covered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HistoryScanCoverage {
+    /// The scan covered the entire requested range.
+    Complete,
+    /// The scan stopped at the maximum number of records.
+    Limit {
+        /// The time of the last record that was scanned.
+        time: Time,
+        /// The config revision that the last scanned record created, if any.
+        revision: Option<u64>,
+    },
+    /// Retention has deleted the records before this time.
+    Deleted(Time),
+    /// The support bundle that is being read has no records before this time.
+    BundleStart(Time),
+    /// This node lacks some records.
+    Gap,
+}
+
+impl HistoryScanCoverage {
+    /// A sentence that tells the user which records were not scanned.
+    pub fn incompleteness_warning(self) -> Option<String> {
+        match self {
+            HistoryScanCoverage::Complete => None,
+            HistoryScanCoverage::Limit { time, .. } => Some(format!(
+                "This answer looks back only to {time}: there are too many records for one call. \
+                 For earlier ones, give that time as `until`."
+            )),
+            HistoryScanCoverage::Deleted(time) => {
+                Some(format!("This answer looks back only to {time}: earlier records are deleted."))
+            }
+            HistoryScanCoverage::BundleStart(time) => {
+                Some(format!("This answer looks back only to {time}, where the bundle begins."))
+            }
+            HistoryScanCoverage::Gap => Some(
+                "This answer may be incomplete: records are missing here, see history_verify."
+                    .to_owned(),
+            ),
+        }
+    }
+}
+
+/// What an unfinished job waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JobWaitReason {
+    /// The job was deferred and waits for its start time.
+    StartTime,
+    /// The job waits for its unfinished commands on these nodes.
+    Commands(BTreeSet<u32>),
+}
+
+/// The data source of a timeline: history records, and current state such as members and config
+/// values.
+pub trait TimelineSource {
+    /// Visits the records of a period, from the most recently appended to the oldest.
+    fn scan_records(
+        &self,
+        query: &TimelineScanFilter,
+        visit: RecordVisitor<'_>,
+    ) -> Result<HistoryScanCoverage, TimelineError>;
+
+    /// Visits the changes at, above or below a path, starting with the highest revision. Only the
+    /// period and `own_jobs_only` of the query apply.
+    fn scan_config_changes(
+        &self,
+        path: &str,
+        query: &TimelineScanFilter,
+        visit: RecordVisitor<'_>,
+    ) -> Result<HistoryScanCoverage, TimelineError>;
+
+    /// The jumps of the master's wall clock, with their history indexes, newest first.
+    fn clock_step_events(&self) -> Result<&[(u64, Seen)], TimelineError>;
+
+    fn find_job(&self, id: &str) -> Result<Option<Seen>, TimelineError>;
+
+    /// The most recent successful job before `job` that had the same name and parameters.
+    fn previous_successful_job(&self, job: &Seen) -> Result<Option<Seen>, TimelineError>;
+
+    /// The value at a path as one short line, now or at a revision.
+    fn describe_value(
+        &self,
+        path: &str,
+        revision: Option<u64>,
+    ) -> Result<Option<String>, TimelineError>;
+
+    /// Normalizes a config path. Returns `None` if `text` is not a valid path.
+    fn parse_path(&self, text: &str) -> Option<String>;
+
+    fn has_path(&self, path: &str) -> Result<bool, TimelineError>;
+
+    fn is_user(&self, name: &str) -> Result<bool, TimelineError>;
+
+    /// Whether a node with this id is a member, or was one.
+    fn has_been_member(&self, node: u32) -> Result<bool, TimelineError>;
+
+    /// When a present member joined.
+    fn joined_at(&self, node: u32) -> Option<Time>;
+
+    /// Whether the job with id `job`, which `user` submitted, belongs to the caller's account.
+    /// Comparing user names is not enough, because a deleted account may have had the same name.
+    fn is_callers_job(&self, user: &str, job: &str) -> bool;
+
+    /// The current state of the running cluster. Returns `None` if the source is a support bundle.
+    fn live_cluster(&self) -> Option<&dyn TimelineLiveStateSource>;
+}
+
+/// The state of a running cluster that is not in the history: offline nodes and unfinished jobs.
+pub trait TimelineLiveStateSource {
+    fn is_offline(&self, node: u32) -> bool;
+
+    /// Returns `None` if the job has ended.
+    fn job_wait(&self, id: &str) -> Option<JobWaitReason>;
+
+    /// One sentence each for the running, waiting and deferred jobs that were submitted by `until`.
+    fn describe_live_jobs(
+        &self,
+        about: &HistoryTimelineSubject,
+        until: Option<Time>,
+    ) -> Vec<String>;
+
+    fn describe_last_device_action(&self, device: &str) -> String;
+}
