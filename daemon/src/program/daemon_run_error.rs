@@ -90,6 +90,21 @@ pub enum DaemonRunError {
         /// The index of the newest history record according to the replicated state.
         chain: u64,
     },
+    /// The history is truncated. The snapshot covers records that the history lacks, so replaying
+    /// the log cannot restore them.
+    #[error(
+        "the history in {} has lost its end: it has records up to {history}, the snapshot up to \
+         {snapshot}, and there is no other voter to ask",
+        .data.display()
+    )]
+    HistoryLost {
+        /// The data folder.
+        data: PathBuf,
+        /// The index of the newest record in the history files.
+        history: u64,
+        /// The index of the newest history record that the snapshot covers.
+        snapshot: u64,
+    },
     /// No leader was elected, although this node is the only voter.
     #[error("this node did not become the master of its own cluster")]
     NoLeader,
@@ -130,7 +145,7 @@ impl DaemonRunError {
     /// damage.
     pub fn is_data_corruption(&self) -> bool {
         match self {
-            DaemonRunError::LogLost { .. } => true,
+            DaemonRunError::LogLost { .. } | DaemonRunError::HistoryLost { .. } => true,
             DaemonRunError::History(error) => {
                 matches!(error, HistoryError::Damaged { .. } | HistoryError::Forked { .. })
             }

@@ -247,6 +247,16 @@ impl OpenedNodeStorage {
         };
         let history = RunningHistoryStore::spawn(&start).map_err(DaemonRunError::History)?;
         log_history_opened(&history);
+        // Without this check the history thread would stop the node at the next record, possibly
+        // after the node has begun to serve. An empty history accepts any first record.
+        let newest = history.history.newest_index();
+        if alone && (1..chain.index).contains(&newest) {
+            return Err(DaemonRunError::HistoryLost {
+                data: data.to_owned(),
+                history: newest,
+                snapshot: chain.index,
+            });
+        }
         Ok(OpenedNodeStorage { keys, recovered, alone, history })
     }
 }

@@ -201,14 +201,18 @@ async fn run_case(
                 StartOutcome::Ended(status) => format!("ends ({status}): {words}"),
                 _ => format!("stays up for its health only: {words}"),
             };
-            if words.trim().is_empty() || words.contains("panicked") {
+            if matches!(refuses, StartOutcome::Ended(_)) {
+                row.wrong = Some("it does not stay up to report the damage".to_owned());
+            } else if words.trim().is_empty() || words.contains("panicked") {
                 row.wrong = Some("it does not say why".to_owned());
             } else if !case.may_refuse {
                 row.wrong = Some("it need not refuse: nothing is lost".to_owned());
             }
         }
         StartOutcome::Serving(_) => {
-            let held = SurvivingData::query(&subject.rpc()?, ledger).await?;
+            let held = SurvivingData::query(&subject.rpc()?, ledger).await.map_err(|error| {
+                format!("{}: {error}; the log ends with: {}", case.what, subject.log_tail(5))
+            })?;
             row.node = format!("runs; {}", held.summary());
             row.wrong = held.wrong.first().cloned();
             if held.unreadable > 0 && sound && row.wrong.is_none() {
