@@ -217,27 +217,38 @@ fn reports_low_disk(node: &TestNode) -> bool {
 }
 
 #[test]
-fn a_master_with_a_full_disk_refuses_changes_until_space_is_freed() {
+fn a_master_with_a_full_disk_hands_over_and_changes_are_refused_once_all_disks_are_full() {
     if !can_mount() {
         return;
     }
     let mut disks = Vec::new();
     let Some(mut site) = start_on_small_disks(&mut disks) else { return };
-    let master = site.cluster.master();
+    let first_master = site.cluster.master();
     assert!(set_value(&site, 1).is_ok());
-    std::thread::sleep(Duration::from_secs(1));
-    fill_disk(site.node(master), 20 * MIB);
+    fill_disk(site.node(first_master), 20 * MIB);
+    eventually("a voter with room takes over", || {
+        (site.cluster.master() != first_master).then_some(())
+    });
+    assert!(reports_low_disk(site.node(first_master)));
+    assert!(set_value(&site, 2).is_ok(), "the cluster goes on");
+
+    // The master's disk fills last, so that it has nobody to hand over to.
+    let master = site.cluster.master();
+    let third = (0..3).find(|place| ![first_master, master].contains(place)).expect("three nodes");
+    for place in [third, master] {
+        fill_disk(site.node(place), 20 * MIB);
+        eventually("the node tells", || reports_low_disk(site.node(place)).then_some(()));
+    }
     let refused = eventually("changes are refused", || {
-        set_value(&site, 2).err().filter(|error| error["data"]["name"] == "too_busy")
+        set_value(&site, 3).err().filter(|error| error["data"]["name"] == "too_busy")
     });
     assert!(refused.to_string().contains("disk"), "{refused}");
-    assert_eq!(site.cluster.master(), master);
-    assert!(reports_low_disk(site.node(master)));
     let read = site.cluster.call(&site.cluster.admin(), "job_exec", json!(["node_list"]));
     assert!(read.is_ok(), "{read:?}");
 
     // With even less space, the master releases its reserve. It either steps down or keeps refusing
     // changes.
+    let master = site.cluster.master();
     fill_disk(site.node(master), 6 * MIB);
     eventually("it tells", || {
         reports_problem(site.node(master), "reserve is given back").then_some(())
@@ -246,11 +257,15 @@ fn a_master_with_a_full_disk_refuses_changes_until_space_is_freed() {
     let read = site.cluster.call(&site.cluster.admin(), "job_exec", json!(["node_list", kwargs]));
     assert!(read.is_ok(), "{read:?}");
 
-    std::fs::remove_file(site.node(master).data.join("filler")).expect("the filler is removed");
-    eventually("changes are taken again", || set_value(&site, 3).is_ok().then_some(()));
-    eventually("nothing is wrong any more", || {
-        health(site.node(master)).filter(|about| about["problems"] == json!([]))
-    });
+    for node in &site.cluster.nodes {
+        std::fs::remove_file(node.data.join("filler")).expect("the filler is removed");
+    }
+    eventually("changes are taken again", || set_value(&site, 4).is_ok().then_some(()));
+    for node in &site.cluster.nodes {
+        eventually("nothing is wrong any more", || {
+            health(node).filter(|about| about["problems"] == json!([]))
+        });
+    }
     site.stop_and_compare();
     drop(site);
 }
