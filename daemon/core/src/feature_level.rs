@@ -61,7 +61,7 @@ pub const FEED_PARTS: u32 = 18;
 /// From this feature level on, the voters sign checkpoints of the job history, and notification
 /// feeds can send access records such as logins. Also, the result of a job that ran no commands can
 /// be hashed with a salt. A history export can then replace that result with its hash, from which
-/// the result cannot be guessed.
+/// the result cannot be guessed. A job that writes a path and its child lists each change once.
 pub const CHECKPOINTS: u32 = 19;
 
 /// A simulated future feature level, one above the newest real level. Only the build for upgrade

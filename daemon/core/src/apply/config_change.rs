@@ -101,8 +101,14 @@ impl State {
     fn diff_and_validate(
         &self,
         pending: &mut StagedStateChanges,
-        touched: BTreeSet<ConfigPath>,
+        mut touched: BTreeSet<ConfigPath>,
     ) -> Result<(), ConfigViolation> {
+        // The loop below skips only paths that directly follow their ancestor, but `a-b` sorts
+        // between `a` and `a/x`. Entries of earlier levels list the change of `a/x` twice, and must
+        // replay to the same records.
+        if self.feature_level >= feature_level::CHECKPOINTS {
+            touched = without_descendants(&touched);
+        }
         let mut covered: Option<ConfigPath> = None;
         for path in touched {
             if covered.as_ref().is_some_and(|above| above.covers(&path)) {
@@ -335,6 +341,16 @@ fn drop_orphan_credentials(pending: &mut StagedStateChanges) {
     }
 }
 
+/// The paths that have no ancestor among `paths`.
+fn without_descendants(paths: &BTreeSet<ConfigPath>) -> BTreeSet<ConfigPath> {
+    let has_ancestor = |path: &ConfigPath| {
+        let text = path.as_str();
+        let mut ancestors = text.match_indices('/').map(|(end, _)| &text[..end]);
+        ancestors.any(|ancestor| paths.contains(&ConfigPath::from_unchecked(ancestor)))
+    };
+    paths.iter().filter(|path| !has_ancestor(path)).cloned().collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -352,6 +368,23 @@ mod tests {
             let back = tree_diff::config_before_changes(&tried.config, &tried.changes, 3).unwrap();
             assert_eq!(back.hash(), state.config.hash(), "{paths:?}: {:?}", tried.changes);
             assert_eq!(tried.changes[0].path, "app/a");
+        }
+    }
+
+    #[test]
+    fn a_change_is_listed_once_when_a_sibling_sorts_between_a_path_and_its_child() {
+        let set = |path: &str, value| PlannedStateWrite::Set { path: path.to_owned(), value };
+        let mut state = fixture::single_node_state();
+        let first = state.stage_and_validate_writes(&[set("app/a/x", json!(1))]).unwrap();
+        state.commit_writes(&first);
+        let writes = [set("app/a", json!({})), set("app/a-b", json!(2)), set("app/a/x", json!(3))];
+        for (level, expected) in [
+            (feature_level::CHECKPOINTS - 1, &["app/a/x", "app/a-b", "app/a/x"][..]),
+            (feature_level::CHECKPOINTS, &["app/a/x", "app/a-b"]),
+        ] {
+            state.feature_level = level;
+            let changes = state.stage_and_validate_writes(&writes).unwrap().changes;
+            assert_eq!(Vec::from_iter(changes.iter().map(|change| &change.path)), expected);
         }
     }
 
