@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::borrow::Cow;
 use std::ops::Range;
+use std::sync::LazyLock;
 use tiebeam_proto::record::{Change, is_hidden_secret};
 use tiebeam_proto::timeline::narrow_change_to_path;
 use tiebeam_proto::{RpcError, canonical};
@@ -26,9 +27,33 @@ pub struct HistoryContentFilter {
     /// The text, in ASCII lower case.
     text: Option<String>,
     parameters: Vec<(String, String)>,
-    path: Option<String>,
+    path: Option<ChangedPathFilter>,
     /// The substrings that the JSON of every matching record must contain, in ASCII lower case.
     needles: Vec<Finder<'static>>,
+}
+
+/// The configuration path that a matching job has changed.
+#[derive(Clone, Debug)]
+struct ChangedPathFilter {
+    path: String,
+    /// The path as it stands between the quotes of a JSON string.
+    escaped: Vec<u8>,
+}
+
+impl ChangedPathFilter {
+    /// Whether the JSON has a member `path` that may be above, at or below this path. A record
+    /// without one has not changed the path, and need not be parsed.
+    fn may_match(&self, canonical: &[u8]) -> bool {
+        static PATH_MEMBER: LazyLock<Finder<'static>> =
+            LazyLock::new(|| Finder::new(br#""path":""#));
+        PATH_MEMBER.find_iter(canonical).any(|start| {
+            let value = &canonical[start + PATH_MEMBER.needle().len()..];
+            let shared = value.iter().zip(&self.escaped).take_while(|(a, b)| a == b).count();
+            let is_at_or_below = shared == self.escaped.len();
+            let is_above = value.get(shared) == Some(&b'"');
+            is_at_or_below || is_above
+        })
+    }
 }
 
 /// A record that matches.
@@ -126,19 +151,21 @@ impl HistoryContentFilter {
         // the part before the first escape.
         let last_name = path.rsplit('/').next().unwrap_or_default();
         self.require(last_name.split('~').next().unwrap_or_default());
-        self.path = Some(path.to_owned());
+        self.path = Some(ChangedPathFilter { path: path.to_owned(), escaped: json_escaped(path) });
         Ok(())
     }
 
     fn require(&mut self, text: &str) {
-        let quoted = canonical::to_vec(&Value::from(text)).to_ascii_lowercase();
-        self.needles.push(Finder::new(&quoted[1..quoted.len() - 1]).into_owned());
+        self.needles.push(Finder::new(&json_escaped(text).to_ascii_lowercase()).into_owned());
     }
 
     /// Applies the filter to a record's canonical JSON.
     pub fn match_record(&self, canonical: &[u8]) -> Option<HistorySearchHit> {
         if self.is_empty() {
             return Some(HistorySearchHit::default());
+        }
+        if self.path.as_ref().is_some_and(|path| !path.may_match(canonical)) {
+            return None;
         }
         let lower_case = canonical.to_ascii_lowercase();
         if self.needles.iter().any(|needle| needle.find(&lower_case).is_none()) {
@@ -147,7 +174,8 @@ impl HistoryContentFilter {
         let record: SearchableRecordFields = serde_json::from_slice(canonical).ok()?;
         let has_parameters =
             self.parameters.iter().all(|(name, value)| record.has_parameter(name, value));
-        let changes_path = self.path.as_deref().is_none_or(|path| record.changes_path(path));
+        let changes_path =
+            self.path.as_ref().is_none_or(|wanted| record.changes_path(&wanted.path));
         if !has_parameters || !changes_path {
             return None;
         }
@@ -198,6 +226,12 @@ impl SearchableRecordFields {
             .or_else(|| commands.find_map(|command| in_text("output", &command.output)))
             .or_else(|| in_text("result_desc", &self.result.result_desc))
     }
+}
+
+/// The text as canonical JSON writes it, without the quotes.
+fn json_escaped(text: &str) -> Vec<u8> {
+    let quoted = canonical::to_vec(&Value::from(text));
+    quoted[1..quoted.len() - 1].to_vec()
 }
 
 /// A string, a number or a boolean as the text by which it is compared.

@@ -80,6 +80,22 @@ fn a_text_is_found_in_the_searched_members_only() {
 }
 
 #[test]
+fn a_changed_path_is_found_from_above_and_from_below() {
+    let change =
+        |path: &str, value| json!({"change": [{"op": "add", "path": path, "value": value}]});
+    for (record, wanted, is_match) in [
+        (change("", json!({"app": {"a": 1}})), "app/a", true),
+        (change("app/\"q\"", json!({"b\\": 1})), "app/\"q\"/b\\", true),
+        (change("app/\"q\"/b", json!(1)), "app/\"q\"", true),
+        (change("app/größe/b", json!(1)), "app/größe", true),
+        (change("app/counters/a", json!(1)), "app/web/counters", false),
+        (change("app/a", json!({"b": 1})), "app/ab/b", false),
+    ] {
+        assert_eq!(search(&json!({"path": wanted}), &record).is_some(), is_match, "{wanted}");
+    }
+}
+
+#[test]
 fn parameters_and_paths_must_all_fit() {
     for (filter, is_match) in [
         (json!({}), true),

@@ -77,7 +77,7 @@ def test_a_long_history_is_searched_counted_exported_and_verified(make_cluster, 
     print("|---|---|---|---|---|---|")
     assert measure("a text without a hit", "history", "--text", "no space") == ""
     assert measure("a path without a hit", "history", "--path", "app/web/port") == ""
-    # Every record has this path's last name, so none is ruled out before it is parsed.
+    # Every record has this path's last name, in another path.
     assert measure("a path with a common name", "history", "--path", "app/web/counters") == ""
     counted = measure("a count", "history", "--count", "name,outcome")
     assert f"config_set\tok\t{JOBS + 1}" in counted.splitlines()
