@@ -7,8 +7,7 @@ use tiebeam_executor::job_function_driver::ProposalOutcome;
 pub fn to_proposal_outcome(answer: &ProposalResult) -> ProposalOutcome<'_> {
     match answer {
         Ok(answer) => ProposalOutcome::Applied(answer),
-        // Treat an oversized proposal like a busy log. The executor then retries the proposal until
-        // the job reaches its deadline.
+        // A caller whose proposal can be too long handles that error before it gets here.
         Err(ProposeError::TooBusy | ProposeError::TooLong) => ProposalOutcome::TooBusy,
         Err(ProposeError::NotMaster) => ProposalOutcome::NotMaster,
         Err(ProposeError::Unknown) => ProposalOutcome::Unknown,

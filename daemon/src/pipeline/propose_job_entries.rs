@@ -3,6 +3,7 @@
 
 use super::proposal_outcome::to_proposal_outcome;
 use crate::engine::Engine;
+use crate::state::proposer::ProposeError;
 use serde_json::Value;
 use std::time::Duration;
 use tiebeam_core::raft_proposal::{Body, MemoizedJobValueProposal};
@@ -35,9 +36,12 @@ pub async fn memoize_job_value(
 /// applied.
 ///
 /// # Errors
-/// The job has ended, or this node has lost leadership.
+/// The job has ended, this node has lost leadership, or the entry is too long for the log.
 pub async fn propose_job_entry(engine: &Engine, job: u64, body: Body) -> Result<(), JobError> {
     let answer = engine.proposer.propose(body).await;
+    if let Err(error @ ProposeError::TooLong) = &answer {
+        return Err(JobError::failed(error.to_string()));
+    }
     let leadership = engine.role.borrow().leadership();
     match node_command_next_step::decide_after_intent_proposal(
         &engine.applied.state(),
