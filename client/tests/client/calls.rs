@@ -1,6 +1,6 @@
 //! Tests of calls over real TLS: redirects, lost responses, failover, logins and events.
 
-use crate::stub::{Ca, RecordedRequest, Reply, Stub, start_unix, temp_dir};
+use crate::stub::{Ca, RecordedRequest, Reply, Stub, start_unix};
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -493,7 +493,8 @@ async fn losing_the_master_late_in_a_wait_gets_the_full_retry_period() {
 
 #[tokio::test]
 async fn a_unix_socket_needs_neither_tls_nor_login() {
-    let path = temp_dir("unix").join("tiebeam.sock");
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("tiebeam.sock");
     let member = start_unix(&path, |_| Reply::Result(json!(["node_list"])));
     let client = Client::builder().unix_socket(&path).build().unwrap();
     assert_eq!(client.job_list().await.unwrap(), ["node_list"]);

@@ -1,12 +1,13 @@
 //! Runs the CLI as a process and checks its standard output, standard error and exit status.
 
-use crate::stub::{Ca, RecordedRequest, Reply, Stub, start_unix, temp_dir};
+use crate::stub::{Ca, RecordedRequest, Reply, Stub, start_unix};
 use serde_json::{Value, json};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
+use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 struct Cluster {
@@ -14,6 +15,7 @@ struct Cluster {
     ca: Ca,
     stub: Stub,
     home: PathBuf,
+    _folder: TempDir,
 }
 
 fn cluster(
@@ -21,12 +23,12 @@ fn cluster(
     behaviour: impl Fn(&RecordedRequest) -> Reply + Send + Sync + 'static,
 ) -> Cluster {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    // The suffix keeps the CA's directory distinct from those of concurrent tests in `calls`.
-    let ca = Ca::new(&format!("{name}-program"));
+    let ca = Ca::new(name);
     let stub = runtime.block_on(ca.start(behaviour));
-    let home = temp_dir(&format!("{name}-home"));
+    let folder = TempDir::new().unwrap();
+    let home = folder.path().to_owned();
     std::fs::write(home.join("password"), "hunter2\n").unwrap();
-    Cluster { _runtime: runtime, ca, stub, home }
+    Cluster { _runtime: runtime, ca, stub, home, _folder: folder }
 }
 
 impl Cluster {
@@ -336,9 +338,9 @@ fn login_stores_the_certificate_and_logout_clears_an_expired_token() {
 }
 
 /// Creates a directory with two job files and an audit record in one hash chain.
-fn create_archive(name: &str) -> PathBuf {
-    let top = temp_dir(name);
-    let day = top.join("2026/11/20");
+fn create_archive() -> TempDir {
+    let top = TempDir::new().unwrap();
+    let day = top.path().join("2026/11/20");
     std::fs::create_dir_all(&day).unwrap();
     let mut head = tiebeam_proto::chain::Head::EMPTY;
     let mut lines = String::new();
@@ -364,10 +366,11 @@ fn create_archive(name: &str) -> PathBuf {
 
 #[test]
 fn verify_distinguishes_intact_edited_and_pruned_history() {
-    let top = create_archive("verify");
+    let archive = create_archive();
+    let top = archive.path();
     let run = |arguments: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_tiebeam"));
-        decode_output(command.args(arguments).arg(&top).env_clear().output().unwrap())
+        decode_output(command.args(arguments).arg(top).env_clear().output().unwrap())
     };
     for command in [&["verify"][..], &["history", "verify"]] {
         let (out, err, status) = run(command);

@@ -8,6 +8,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
+use tempfile::TempDir;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 
@@ -65,6 +66,7 @@ impl Stub {
 pub struct Ca {
     issuer: rcgen::Issuer<'static, rcgen::KeyPair>,
     pub file: PathBuf,
+    _folder: TempDir,
 }
 
 impl Ca {
@@ -74,9 +76,10 @@ impl Ca {
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         params.distinguished_name.push(rcgen::DnType::CommonName, name);
         let certificate = params.self_signed(&key).unwrap();
-        let file = temp_dir(name).join("ca.pem");
+        let folder = TempDir::new().unwrap();
+        let file = folder.path().join("ca.pem");
         std::fs::write(&file, certificate.pem()).unwrap();
-        Ca { issuer: rcgen::Issuer::new(params, key), file }
+        Ca { issuer: rcgen::Issuer::new(params, key), file, _folder: folder }
     }
 
     fn acceptor(&self, protocols: &[&[u8]]) -> TlsAcceptor {
@@ -148,14 +151,6 @@ pub fn start_unix(
         }
     });
     stub
-}
-
-/// Creates an empty directory in the system's temporary directory.
-pub fn temp_dir(name: &str) -> PathBuf {
-    let path = std::env::temp_dir().join(format!("tiebeam-client-{}-{name}", std::process::id()));
-    let _ = std::fs::remove_dir_all(&path);
-    std::fs::create_dir_all(&path).unwrap();
-    path
 }
 
 async fn serve(
