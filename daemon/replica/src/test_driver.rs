@@ -514,13 +514,7 @@ mod tests {
                     break;
                 }
             }
-            let stops = [
-                SimulatedCrashMode::Kill,
-                SimulatedCrashMode::LoseAll,
-                SimulatedCrashMode::KeepAll,
-                SimulatedCrashMode::Random(rng.next_u64()),
-            ];
-            disk.crash_and_restart(stops[rng.random_below(4) as usize]);
+            disk.crash_and_restart(SimulatedCrashMode::choose(&mut rng));
         }
         Ok(stopped)
     }

@@ -63,6 +63,14 @@ pub enum SimulatedCrashMode {
     Random(u64),
 }
 
+impl SimulatedCrashMode {
+    /// Picks each mode with the same probability.
+    pub fn choose(rng: &mut SeededRng) -> SimulatedCrashMode {
+        let modes = [Self::Kill, Self::LoseAll, Self::KeepAll, Self::Random(rng.next_u64())];
+        modes[rng.random_below(modes.len() as u64) as usize]
+    }
+}
+
 /// Counts of disk calls, with which tests assert costs such as one write and one sync per batch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MemDiskCallCounts {

@@ -144,13 +144,7 @@ fn run_crash_scenario(seed: u64, early: bool) -> Result<(), String> {
                 break;
             }
         }
-        let stops = [
-            SimulatedCrashMode::Kill,
-            SimulatedCrashMode::LoseAll,
-            SimulatedCrashMode::KeepAll,
-            SimulatedCrashMode::Random(rng.next_u64()),
-        ];
-        disk.crash_and_restart(stops[rng.random_below(4) as usize]);
+        disk.crash_and_restart(SimulatedCrashMode::choose(&mut rng));
     }
     let (_, recovered) = reopen(&disk, &mut rng)?;
     find_matching_model(&recovered, &since).map(|_| ())
