@@ -44,8 +44,8 @@ pub struct EnqueueDeferredJobProposal {
 }
 
 impl Job {
-    /// Whether the job's deadline starts only when it leaves the queue.
-    pub fn deadline_starts_after_queue(&self) -> bool {
+    /// Only firmware jobs wait for a busy device, so that flag identifies them.
+    pub fn is_firmware_job(&self) -> bool {
         self.start.is_some_and(|start| start.is_patient)
     }
 }

@@ -135,7 +135,7 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
             view: state_visible_to_job(state, job),
             attempts: 0,
             stop: None,
-            had_requests: job.needs.scope.is_some() || job.deadline_starts_after_queue(),
+            had_requests: job.needs.scope.is_some() || job.is_firmware_job(),
         }
     }
 
@@ -237,8 +237,8 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
         }
         // Keep a firmware job's indeterminate outcome even if the job was stopped. A BMC keeps
         // writing firmware after a job is cancelled, and only the job function knows whether a
-        // write is in progress. `deadline_starts_after_queue` is true only for firmware jobs.
-        if plan.outcome == Outcome::Indeterminate && self.job.deadline_starts_after_queue() {
+        // write is in progress.
+        if plan.outcome == Outcome::Indeterminate && self.job.is_firmware_job() {
             return plan;
         }
         let by = live.and_then(|job| job.cancel.as_deref());

@@ -77,7 +77,7 @@ impl State {
     fn busy_device_decline_reason(&self, job: &Job) -> Option<String> {
         let aim = job
             .direct_device_action()
-            .filter(|_| !job.deadline_starts_after_queue() && self.has_lock_conflict(&job.locks))?;
+            .filter(|_| !job.is_firmware_job() && self.has_lock_conflict(&job.locks))?;
         let has_firmware = self.feature_level >= crate::feature_level::FIRMWARE;
         let neighbour = has_firmware.then(|| "a firmware update has its BMC".to_owned());
         Some(format!("{}: {}", aim.device, self.device_busy_reason(&aim.device).or(neighbour)?))

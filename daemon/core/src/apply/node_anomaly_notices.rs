@@ -8,7 +8,7 @@ use crate::replicated_state::State;
 
 /// The maximum length of the file name in a `hand_edit` event. The file is the saved copy of a
 /// hand-edited configuration.
-const NAME_BYTES_MAX: usize = 64;
+const NAME_CHARS_MAX: usize = 64;
 
 impl State {
     pub(super) fn apply_clock_or_edit_notice(
@@ -46,7 +46,7 @@ impl State {
             NodeClockOrConfigEditNotice::HandEdit { revision, kept, paths, .. } => {
                 let mut text = match kept {
                     Some(name) => {
-                        let name: String = name.chars().take(NAME_BYTES_MAX).collect();
+                        let name: String = name.chars().take(NAME_CHARS_MAX).collect();
                         format!("the file of revision {revision}, kept as {name}")
                     }
                     None => format!("the file of revision {revision} was gone"),

@@ -292,13 +292,12 @@ impl<'a> DeviceActionContext<'a> {
         // Drop the request's execution flags (`policy`) if the job was submitted before the whole
         // cluster supported such flags. Some nodes may still run a daemon version that does not
         // know them.
-        let policy = if self.current_job()?.direct_device_action().is_some()
-            || job.deadline_starts_after_queue()
-        {
-            policy
-        } else {
-            DeviceCommandExecutionFlags::default()
-        };
+        let policy =
+            if self.current_job()?.direct_device_action().is_some() || job.is_firmware_job() {
+                policy
+            } else {
+                DeviceCommandExecutionFlags::default()
+            };
         match self
             .run
             .run_command(JobOsCommandRequest {
