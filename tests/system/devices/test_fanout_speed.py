@@ -59,6 +59,7 @@ class Machines:
         self.port = 0
         self.silent = set()
         self.connections = 0
+        self.last_silent_call = 0.0
 
     @contextlib.contextmanager
     def listening(self):
@@ -90,6 +91,7 @@ class Machines:
                     if ready.data in self.silent:
                         # Closing it would spare the client the wait for its timeout.
                         unanswered.append(line)
+                        self.last_silent_call = time.monotonic()
                         continue
                     with line:
                         logins.append(subprocess.Popen(argv, stdin=line, stdout=line))
@@ -207,7 +209,8 @@ def test_true_on_many_machines_beside_pdsh_and_clush(cluster, machines):
             print(
                 f"round {number + 1}: {tool:7} {times[tool][-1]:6.2f} s,"
                 f" {cpu_times[tool][-1]:6.2f} CPU s, {len(answered)} answered,"
-                f" {machines.connections - connections_before} connections"
+                f" {machines.connections - connections_before} connections,"
+                f" last silent machine called after {machines.last_silent_call - began:.2f} s"
             )
             assert answered == expected, f"{tool}:\n{output[-2000:]}\n{errors[-2000:]}"
     medians = {tool: statistics.median(times[tool]) for tool in TOOLS}
