@@ -113,8 +113,9 @@ impl ListJobHistoryCommand {
                 if page.records.into_iter().try_for_each(&mut take).is_break() {
                     break;
                 }
-                let next = page.cursor.unwrap_or_default();
-                progress.show(format!("searching at record {}", next.trim_start_matches('h')));
+                if let Some(next) = page.cursor {
+                    progress.show(format!("searching at record {}", next.trim_start_matches('h')));
+                }
             }
         }
         records.truncate(wanted);
