@@ -44,7 +44,7 @@ pub struct EnqueueDeferredJobProposal {
 }
 
 impl Job {
-    /// Only firmware jobs wait for a busy device, so that flag identifies them.
+    /// Only firmware jobs set `is_patient`, which makes a job wait for a busy device.
     pub fn is_firmware_job(&self) -> bool {
         self.start.is_some_and(|start| start.is_patient)
     }
