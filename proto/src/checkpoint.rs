@@ -56,7 +56,7 @@ pub struct Checkpoint {
 /// A checkpoint with its signatures.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SignedCheckpoint {
-    /// What was signed.
+    /// The content that the signatures cover.
     pub checkpoint: Checkpoint,
     /// ECDSA signatures by node id, each in DER, as hex.
     pub signatures: BTreeMap<u32, String>,

@@ -180,7 +180,7 @@ impl State {
             .collect()
     }
 
-    /// When a member joined, by the wall clock.
+    /// The wall-clock time at which a member joined.
     pub fn node_joined_at(&self, node: u32) -> Option<tiebeam_proto::time::Time> {
         let entry = self.config.get_by_segments(&["nodes", &node.to_string()])?;
         tiebeam_proto::time::Time::parse(entry.string_field("added")?)

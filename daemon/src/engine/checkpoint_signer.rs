@@ -83,7 +83,8 @@ pub async fn sign_checkpoint(
         engine.history_thread.wait_until_durable(draft.index).map_err(history_error)?;
         let link = engine.history.compute_link(agreed, draft.index).map_err(history_error)?;
         if chain::to_text(&link.ok_or("it does not have all records yet")?) != draft.link {
-            let (from, to) = (agreed.0 + 1, draft.index);
+            let from = agreed.0 + 1;
+            let to = draft.index;
             let _ = engine.checkpoints.altered.set((from, to));
             return Err(format!("its records {from} to {to} give another link"));
         }

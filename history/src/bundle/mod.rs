@@ -28,7 +28,7 @@ pub struct BundleHeader {
     pub cluster: String,
     /// The names of the members when the bundle was made.
     pub nodes: Names,
-    /// When each of those members joined.
+    /// The time at which each of those members joined.
     #[serde(default)]
     pub joined: BTreeMap<u32, Time>,
     /// The first record.

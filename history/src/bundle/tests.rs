@@ -399,7 +399,7 @@ fn the_checkpoint_of_the_manual_has_a_valid_signature() {
 /// A record's index, type, time and JSON.
 type ReadLine<'a> = (u64, HistoryExportLineType, Option<Time>, Option<&'a [u8]>);
 
-/// What a reader takes from a bundle. Some bytes do not matter, such as the case of a time's `Z`.
+/// The parsed lines of a bundle. Some bytes do not matter, such as the case of a time's `Z`.
 fn read_lines(bytes: &[u8]) -> Vec<ReadLine<'_>> {
     let lines = bytes.split(|byte| *byte == b'\n').filter_map(HistoryExportLine::parse);
     lines.map(|line| (line.index, line.kind, line.time, line.canonical())).collect()

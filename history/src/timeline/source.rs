@@ -92,7 +92,7 @@ impl HistoryScanCoverage {
     }
 }
 
-/// What an unfinished job waits for.
+/// The reason for which an unfinished job waits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JobWaitReason {
     /// The job was deferred and waits for its start time.
@@ -145,7 +145,7 @@ pub trait TimelineSource {
     /// Whether a node with this id is a member, or was one.
     fn has_been_member(&self, node: u32) -> Result<bool, TimelineError>;
 
-    /// When a present member joined.
+    /// The time at which a present member joined.
     fn joined_at(&self, node: u32) -> Option<Time>;
 
     /// Whether the job with id `job`, which `user` submitted, belongs to the caller's account.

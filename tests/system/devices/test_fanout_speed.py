@@ -1,4 +1,4 @@
-"""How long `true` takes on many machines with `device_run`, pdsh and clush.
+"""The time that `true` takes on many machines with `device_run`, pdsh and clush.
 
 tests/system/run devices/test_fanout_speed.py -m long -n 0 -s
 

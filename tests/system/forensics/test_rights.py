@@ -1,4 +1,4 @@
-"""Who may search and export which records, and what that leaves in the history."""
+"""The rights to search and export records, and the audit records that both leave."""
 
 import json
 

@@ -72,7 +72,7 @@ class JobRecord(TypedDict, total=False):
     nodes: dict[str, Any]
     chain: dict[str, Any]
     match: dict[str, str]
-    """Where a search by `text` found it: `field` and `excerpt`."""
+    """The place of the hit in a search by `text`: `field` and `excerpt`."""
 
 
 @dataclass(frozen=True)

@@ -28,7 +28,7 @@ pub enum CliError {
     /// does not verify or lacks the requested job, or an export is incomplete.
     #[error("{message}")]
     Failed {
-        /// What failed.
+        /// The description of the failure.
         message: String,
         /// A suggestion for fixing the error.
         hint: Option<String>,

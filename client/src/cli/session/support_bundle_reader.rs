@@ -99,7 +99,7 @@ pub struct SupportBundleHistoryRecord<'a> {
 pub struct SupportBundleReader {
     path: PathBuf,
     file: File,
-    /// What the verification found.
+    /// The result of the bundle's verification.
     pub report: BundleReport,
 }
 

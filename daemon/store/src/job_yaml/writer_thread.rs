@@ -182,7 +182,7 @@ struct JobYamlWriterWorker<'a> {
     /// job's record. The file of a job that is not in this set can therefore be written without a
     /// search for addenda.
     jobs_with_addenda: BTreeSet<JobId>,
-    /// When the thread last had nothing to do.
+    /// The last time at which the thread had nothing to do.
     idle_at: Instant,
     /// The number of consecutive failed attempts to write the current file.
     attempts: u32,
