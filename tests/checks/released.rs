@@ -47,6 +47,34 @@ const PINNED: &str = "
         f23e4476edf0e72e62a451b11ceaf250e365285d0267d14e816a1522b3bec7d7
     released/c5c898c/proto_timeline.rs
         f0354c4a0a3e968f86fe7d6ba81d46aa675090c14f76885b15ba9c70fb30c14c
+    released/dd872d7/client.rs
+        2224a79f9dfbc33fa6bf4bf646186e414580c4837aca083a6eb11d73f5851b1b
+    released/dd872d7/commands.txt
+        8e88e8154788bb058eecd90b4b25b948482ad198c828af191fa86d0fdea69287
+    released/dd872d7/history_evidence.rs
+        bcc77c4a4b49ac5bc184f567e8ec50e9b753dfb206d050c7b5767a485aa606d2
+    released/dd872d7/history_search.rs
+        865803ff3be8ac867e6c0fe2dc17ca6b9f7054bc9274fb9ff7d6810b0583b34b
+    released/dd872d7/history_timeline.rs
+        06e568fea8981f39d883b91f1a80d60208b00bf7ec3ee9a48da5f246e0843010
+    released/dd872d7/inventory.rs
+        f71e475902019e077060cc27ee73f9def454863283c0497ce2db13d9f4381151
+    released/dd872d7/jobs.txt
+        7a8ea23a4396aff02e6acf49a4197643c19d4243ae892002bf8cacf6508d19b2
+    released/dd872d7/lib.rs
+        2ed6e44f66c5a9f0cd9fe8165960ed5589fe6ef992e89212420599ce66b29b3f
+    released/dd872d7/methods.txt
+        ec54ab8198e798bdf067c80d5f3fbe88d57281cc481a246f40873d50b7513a20
+    released/dd872d7/metrics.txt
+        148262dd7c84c492875d6238c066a679570a369dba1c668d5a7888ec951594f4
+    released/dd872d7/proto.rs
+        5c29aba976033e2531d4d969b8bc7631af406c1b605e85015eae9ee180a90784
+    released/dd872d7/python.txt
+        d0bac62183cbcd9639a20dba70e6a5ea201c1580b12df5f3de9dec4ff2f5cb76
+    released/dd872d7/routes.txt
+        dfe83e83a5b2b865115ccabe5fe98dce03da29d8ee9293478e550d8c54f37fce
+    released/dd872d7/settings.txt
+        afbe251dc84f70c2de8779402a806950257476e5e919d3e773d3e1b97a226a06
 ";
 
 const RESTORE_HINT: &str = "\
