@@ -25,6 +25,7 @@ mod readme;
 mod reads;
 mod released_c5c898c;
 pub(crate) mod released_data;
+mod released_dd872d7;
 pub(crate) mod reserve;
 mod restart;
 mod retention;

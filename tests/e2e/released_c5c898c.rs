@@ -15,11 +15,15 @@
 //! `answers.json` has calls with that release's answers, and `bmc.json` has the resources of m1's
 //! BMC. The BMCs borrowed the node's key, so a mock can show the pinned key.
 //!
-//! The fixture's CA is valid until December 2046, and the node renews its own certificate. Permits
-//! and records of reads expire by cluster time, which stands still while no node runs.
+//! The fixture's CA is valid until December 2046, and the node renews its own certificate.
+//! The permit of bob ends by the wall clock on 23 December 2036, and this test needs it.
+//! Records of reads expire by cluster time, which stands still while no node runs.
 //! All addresses are fixed, so this file has only one test.
 
-use super::released_data::recorded_node;
+use super::released_data::{
+    assert_contains, assert_responses_unchanged, fixture, recorded_node, stop_and_check,
+    wait_for_upgrade,
+};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
@@ -34,13 +38,11 @@ use rustls::ServerConfig;
 use rustls::crypto::ring::cipher_suite::TLS13_AES_128_GCM_SHA256;
 use rustls::crypto::tls13::OkmBlock;
 use rustls::pki_types::PrivateKeyDer;
-use serde_json::{Value, json};
-use std::path::Path;
+use serde_json::json;
 use std::sync::{Arc, Mutex};
-use tiebeam_core::replicated_state::FEATURE_LEVEL;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::node::read;
-use tiebeam_tests::{Login, Options, TestNode, Wire};
+use tiebeam_tests::{Login, Options, TestNode};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
@@ -62,58 +64,15 @@ fn a_data_directory_of_c5c898c_opens_and_works() {
     start_bmc(&mocks, &node);
     let posts = start_webhook(&mocks);
     node.run();
-    eventually("the node has a valid certificate", || {
-        Wire::tls(node.address, &node.ca_file, None).ok()
-    });
-    eventually("the level rises", || {
-        node.output("cluster_info", json!({}))["feature_level"] == FEATURE_LEVEL
-    });
+    wait_for_upgrade(&node);
 
-    assert_responses_unchanged(&node);
+    assert_responses_unchanged(&node, "c5c898c");
     assert_images_intact(&node);
     assert_hold_declines_acts(&node);
     assert_permits_work(&node);
     cancel_deferred_job(&node);
     assert_feeds_report_cancel(&node, &posts);
-
-    let report = node.output("history_verify", json!({}));
-    assert_eq!(report["ok"], true, "{report}");
-    assert_eq!(node.terminate(), 0);
-    node.check().ok();
-}
-
-fn fixture(name: &str) -> Value {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/c5c898c").join(name);
-    serde_json::from_str(&read(&path)).expect("JSON")
-}
-
-/// Compares two values. A later version may add keys to a map, and nothing else.
-#[track_caller]
-fn assert_contains(actual: &Value, expected: &Value, path: &str) {
-    match (actual, expected) {
-        (Value::Object(actual), Value::Object(expected)) => {
-            for (key, expected) in expected {
-                let Some(actual) = actual.get(key) else { panic!("{path}/{key} is missing") };
-                assert_contains(actual, expected, &format!("{path}/{key}"));
-            }
-        }
-        (Value::Array(actual), Value::Array(expected)) if actual.len() == expected.len() => {
-            for (index, (actual, expected)) in actual.iter().zip(expected).enumerate() {
-                assert_contains(actual, expected, &format!("{path}/{index}"));
-            }
-        }
-        _ => assert_eq!(actual, expected, "{path}"),
-    }
-}
-
-fn assert_responses_unchanged(node: &TestNode) {
-    for call in fixture("answers.json").as_array().expect("calls") {
-        let method = call["method"].as_str().expect("a method");
-        let answer = node.call(&node.admin(), method, call["params"].clone());
-        let path = format!("{method}{}", call["params"]);
-        let answer = answer.unwrap_or_else(|error| panic!("{path}: {error}"));
-        assert_contains(&answer, &call["answer"], &path);
-    }
+    stop_and_check(&mut node);
 }
 
 /// Checks the image files through a plan, which is ready only if a member has the file.
@@ -189,7 +148,7 @@ fn start_bmc(runtime: &Runtime, node: &TestNode) {
         .with_single_cert(vec![certificate.der().clone()], key)
         .expect("the key fits");
 
-    let resources = Mutex::new(fixture("bmc.json"));
+    let resources = Mutex::new(fixture("c5c898c/bmc.json"));
     let login = format!("Basic {}", BASE64.encode(BMC_LOGIN));
     let handler = move |request: Request<Bytes>| {
         let path = request.uri().path().trim_end_matches('/');

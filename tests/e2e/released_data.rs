@@ -25,7 +25,7 @@ use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::failover::consistency;
 use tiebeam_tests::program::tiebeamd_command;
-use tiebeam_tests::{Options, TestNode, run};
+use tiebeam_tests::{Options, TestNode, Wire, run};
 use tiebeamd::local::node_identity::NodeIdentity;
 use tiebeamd::program::offline_state::OfflineRaftStorage;
 
@@ -80,7 +80,7 @@ fn every_recorded_folder_replays_to_the_same_states() {
             folders += 1;
         }
     }
-    assert!(folders > 1);
+    assert!(folders >= 4);
 }
 
 #[track_caller]
@@ -99,13 +99,72 @@ fn assert_replay_matches(data: &Path, then: &Value, name: &str) {
 /// Returns a node with a data directory from `tests/fixtures`, at its recorded address.
 pub fn recorded_node(name: &str, options: Options) -> TestNode {
     let mut node = TestNode::init(options);
-    let packed = format!("{}/fixtures/{name}.tar.zst", env!("CARGO_MANIFEST_DIR"));
-    node.data = unpack(packed.as_ref(), &node, "released");
+    let packed = fixture_path(&format!("{name}.tar.zst"));
+    node.data = unpack(&packed, &node, "released");
     node.ca_file = node.data.join("keys/ca.crt");
     let settings = tiebeam_tests::node::read(&node.data.join("tiebeamd.yaml"));
     let listen = settings.lines().find_map(|line| line.strip_prefix("listen: "));
     node.address = listen.and_then(|text| text.trim_matches('"').parse().ok()).expect("an address");
     node
+}
+
+pub fn fixture_path(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(name)
+}
+
+pub fn fixture(name: &str) -> Value {
+    serde_json::from_str(&tiebeam_tests::node::read(&fixture_path(name))).expect("JSON")
+}
+
+/// A recorded certificate may have expired, and the node renews it only once there is a master.
+fn wait_for_certificate(node: &TestNode) {
+    eventually("the node has a valid certificate", || {
+        Wire::tls(node.address, &node.ca_file, None).ok()
+    });
+}
+
+/// Waits until a recorded cluster of one serves clients at this build's feature level.
+pub fn wait_for_upgrade(node: &TestNode) {
+    wait_for_certificate(node);
+    eventually("the level rises", || {
+        node.output("cluster_info", json!({}))["feature_level"] == FEATURE_LEVEL
+    });
+}
+
+/// Compares two values. A later version may add keys to a map, and nothing else.
+#[track_caller]
+pub fn assert_contains(actual: &Value, expected: &Value, path: &str) {
+    match (actual, expected) {
+        (Value::Object(actual), Value::Object(expected)) => {
+            for (key, expected) in expected {
+                let Some(actual) = actual.get(key) else { panic!("{path}/{key} is missing") };
+                assert_contains(actual, expected, &format!("{path}/{key}"));
+            }
+        }
+        (Value::Array(actual), Value::Array(expected)) if actual.len() == expected.len() => {
+            for (index, (actual, expected)) in actual.iter().zip(expected).enumerate() {
+                assert_contains(actual, expected, &format!("{path}/{index}"));
+            }
+        }
+        _ => assert_eq!(actual, expected, "{path}"),
+    }
+}
+
+pub fn assert_responses_unchanged(node: &TestNode, release: &str) {
+    for call in fixture(&format!("{release}/answers.json")).as_array().expect("calls") {
+        let method = call["method"].as_str().expect("a method");
+        let answer = node.call(&node.admin(), method, call["params"].clone());
+        let path = format!("{method}{}", call["params"]);
+        let answer = answer.unwrap_or_else(|error| panic!("{path}: {error}"));
+        assert_contains(&answer, &call["answer"], &path);
+    }
+}
+
+pub fn stop_and_check(node: &mut TestNode) {
+    let report = node.output("history_verify", json!({}));
+    assert_eq!(report["ok"], true, "{report}");
+    assert_eq!(node.terminate(), 0);
+    node.check().ok();
 }
 
 #[test]
@@ -119,6 +178,7 @@ fn upgraded_data_opens_and_reports_where_the_second_chain_starts() {
     });
     let mut cluster = KillOnDropCluster(TestCluster { nodes: nodes.into() });
     cluster.nodes.iter_mut().for_each(TestNode::start_without_wait);
+    cluster.nodes.iter().for_each(wait_for_certificate);
     cluster.wait_for("the level rises", |cluster| {
         cluster.output("cluster_info", json!({}))["feature_level"] == FEATURE_LEVEL
     });

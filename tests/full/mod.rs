@@ -1,5 +1,6 @@
 //! Tests that need root, outside software or more than ten seconds. Only the full tier runs them.
 
+mod aged_fixtures;
 mod crash;
 mod devices;
 mod failover;

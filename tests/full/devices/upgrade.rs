@@ -1,7 +1,8 @@
 //! A `device_power` job that a build of feature level 4 started continues under this build.
 //!
 //! `tests/fixtures/power/n11.tar.zst` is the data directory of such a build, killed while it waited
-//! for the power to change. Its keys are for tests only. The ignored tests run the older program:
+//! for the power to change. Its keys are for tests only. The ignored tests run an older program,
+//! which is release dd872d7 or a build of level 4:
 //!
 //! ```text
 //! TIEBEAM_OLDER=path/to/tiebeamd cargo test -p tiebeam-tests --test all -- --ignored devices::upg
@@ -13,11 +14,11 @@ use super::lab::redfish::MockRedfishBmc;
 use super::lab::redfish_state::SYSTEM;
 use super::lab::{Lab, PASSWORD, device_fields, store_credential};
 use super::{assert_fields, set_device, set_power, start_power_off, trust};
-use crate::e2e::released_data::{pack, recorded_node};
+use crate::e2e::released_data::{pack, recorded_node, wait_for_upgrade};
 use rcgen::{CertificateParams, KeyPair};
 use serde_json::json;
 use std::path::PathBuf;
-use tiebeam_core::replicated_state::FEATURE_LEVEL;
+use tiebeam_core::feature_level::{CHECKPOINTS, DEVICES};
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::node::read;
@@ -46,10 +47,8 @@ fn assert_job_resumes(mut node: TestNode, bmc: &MockRedfishBmc) {
     bmc.state().resets.clear();
     node.set_program(&tiebeamd_program());
     node.run();
+    wait_for_upgrade(&node);
     let cluster = TestCluster { nodes: vec![node] };
-    cluster.wait_for("the level rises", |cluster| {
-        cluster.output("cluster_info", json!({}))["feature_level"] == FEATURE_LEVEL
-    });
     let page = cluster.call(&cluster.admin(), "job_history", json!([{"name": "device_power"}]));
     let id = page.expect("a page")["records"][0]["job"].take();
     bmc.state().holds_resets = false;
@@ -85,7 +84,8 @@ fn older_member(lab: &Lab) -> (TestNode, MockRedfishBmc) {
     run(init.arg("--admin-password-file").arg(&node.password_file), "").ok();
     node.set_program(&older);
     node.run();
-    assert_fields(&node.output("cluster_info", json!({})), json!({"feature_level": 4}));
+    let level = node.output("cluster_info", json!({}))["feature_level"].take();
+    assert!(level == DEVICES || level == CHECKPOINTS, "TIEBEAM_OLDER has feature level {level}");
     let bmc = start_bmc(lab, &node);
     store_credential(&node, "bmc-a", PASSWORD);
     set_device(&node, "m1", device_fields(1, "redfish"));

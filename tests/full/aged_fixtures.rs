@@ -1,0 +1,61 @@
+//! The tests of recorded data directories still pass when the nodes' certificates have expired.
+//!
+//! Each test runs again under libfaketime, so that nodes and clients all see the later date.
+
+use crate::e2e::released_data::recorded_node;
+use tiebeam_tests::net::TestNetwork;
+use tiebeam_tests::program::command;
+use tiebeam_tests::{Options, ProgramOutput, need, run};
+
+const GROUP: &str = "aged fixtures";
+/// A node's certificate is valid for one year.
+const LATER: &str = "+2y";
+
+fn run_later(argv: &[&str]) -> ProgramOutput {
+    let mut faketime = command("faketime", &["-m", "--exclude-monotonic", "-f", LATER]);
+    // The recorded files keep their dates.
+    run(faketime.env("NO_FAKE_STAT", "1").args(argv), "")
+}
+
+fn assert_passes_later(fixtures: &[&str], test: &str) {
+    if !need(GROUP, &["faketime", "-f", LATER, "openssl", "version"]) {
+        return;
+    }
+    // The recorded addresses are fixed, and the same test may be running with today's date.
+    let Some(_network) = TestNetwork::new(GROUP, 1) else { return };
+    for name in fixtures {
+        let node = recorded_node(name, Options::default());
+        let ca = node.ca_file.display().to_string();
+        let certificate = node.data.join("keys/node.crt").display().to_string();
+        let checked = run_later(&["openssl", "verify", "-CAfile", &ca, &certificate]);
+        assert!(checked.err.contains("certificate has expired"), "{name}: {checked:?}");
+    }
+    let tests = std::env::current_exe().expect("a process knows its program");
+    let printed = run_later(&[&tests.display().to_string(), test]).ok();
+    assert!(printed.contains("ok. 1 passed"), "{printed}");
+}
+
+#[test]
+fn v1_works_with_expired_certificates() {
+    assert_passes_later(&["v1/n11", "v1/n12"], "e2e::released_data::upgraded_data_opens");
+}
+
+#[test]
+fn power_works_with_an_expired_certificate() {
+    assert_passes_later(&["power/n11"], "full::devices::upgrade::a_recorded_power_job");
+}
+
+#[test]
+fn c5c898c_works_with_an_expired_certificate() {
+    assert_passes_later(&["c5c898c/n11"], "e2e::released_c5c898c::");
+}
+
+#[test]
+fn dd872d7_works_with_an_expired_certificate() {
+    assert_passes_later(&["dd872d7/n11"], "e2e::released_dd872d7::");
+}
+
+#[test]
+fn all_fixtures_replay_with_expired_certificates() {
+    assert_passes_later(&[], "e2e::released_data::every_recorded_folder_replays");
+}
