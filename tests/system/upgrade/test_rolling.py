@@ -1,0 +1,142 @@
+"""A running cluster of the last release is upgraded by hand, as `operating.md` says.
+
+TIEBEAM_OLDER names the release's `tiebeamd`, beside which its `tiebeam` lies.
+"""
+
+import os
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from forensics.commands import copy_folder, run, save_checkpoint, verify
+from lab.cluster import PATIENCE, lacking, program, wait_for
+from lab.databases import Writers, open_site
+
+pytestmark = pytest.mark.long
+
+
+class ConfigWriter:
+    """Sets one new key after another. No call may fail, because the client repeats it safely."""
+
+    def __init__(self, cluster, path):
+        self.client = cluster.connect()
+        self.path = path
+        self.acknowledged = {}
+        self._stop = threading.Event()
+
+    def __enter__(self):
+        self._pool = ThreadPoolExecutor(1)
+        self._task = self._pool.submit(self._write)
+        return self
+
+    def __exit__(self, *_):
+        self._stop.set()
+        self._pool.shutdown()
+        self._task.result()
+
+    def _write(self):
+        while not self._stop.wait(0.1):
+            number = len(self.acknowledged)
+            change = {"path": f"{self.path}/k{number}", "value": number}
+            self.client.exec("config_set", change, timeout=PATIENCE)
+            self.acknowledged[f"k{number}"] = number
+
+    def wait_for_commit(self):
+        # The next acknowledgement may be that of a call which is already under way.
+        count = len(self.acknowledged) + 2
+        wait_for("a change", lambda: self._task.done() or len(self.acknowledged) >= count)
+        assert not self._task.done(), self._task.exception()
+
+
+@pytest.fixture
+def older():
+    return Path(os.environ.get("TIEBEAM_OLDER") or lacking("TIEBEAM_OLDER"))
+
+
+@pytest.fixture
+def site(older, tmp_path_factory):
+    def install(site, _):
+        for node in site.nodes:
+            node.program = older
+
+    with open_site(tmp_path_factory.mktemp("c"), prepare=install) as site:
+        yield site
+
+
+def level(cluster):
+    return cluster.output("cluster_info")["feature_level"]
+
+
+def runs(node, tiebeamd):
+    return Path(f"/proc/{node.process.pid}/exe").samefile(tiebeamd)
+
+
+def wait_for_commits(writers):
+    for writer in writers:
+        writer.wait_for_commit()
+
+
+def upgrade(cluster, node, environment, writers):
+    assert node.stop() == 0, node.log_tail()
+    wait_for_commits(writers)
+    node.program = program("tiebeamd")
+    node.environment |= environment
+    node.start()
+    cluster.cli("exec", "node_wait_ready", "nids:", f"[{node.id}]")
+    wait_for_commits(writers)
+
+
+def lead(database, node, writers):
+    """Makes a node the master, and then the database's primary."""
+    database.cluster.output("master_change", nids=[node.id])
+    assert database.cluster.master() is node
+    if database.wait_complete()[0] is not node:
+        database.exec("db_switchover", to=node.name).check()
+    assert database.wait_complete()[0] is node
+    wait_for_commits(writers)
+
+
+# This build may have the release's feature level. In the second case the level always rises.
+@pytest.mark.parametrize("environment", [{}, {"TIEBEAM_NEXT_LEVEL": 1}], ids=["this", "next"])
+def test_a_rolling_upgrade_loses_nothing(site, older, environment, make_cluster, tmp_path):
+    cluster = site.cluster
+    last, *others = site.nodes
+    old_level = level(cluster)
+    new_level = level(make_cluster()) + ("TIEBEAM_NEXT_LEVEL" in environment)
+    database = site.create()
+    known = tmp_path / "known.json"
+    save_checkpoint(cluster, known)
+
+    with (
+        Writers(database) as sql,
+        ConfigWriter(cluster, "app/a") as first,
+        ConfigWriter(cluster, "app/b") as second,
+    ):
+        writers = [sql, first, second]
+        lead(database, last, writers)
+        for node in others:
+            upgrade(cluster, node, environment, writers)
+            assert runs(node, program("tiebeamd"))
+            lead(database, node, writers)
+            assert runs(last, older)
+            lead(database, last, writers)
+            assert level(cluster) == old_level
+        upgrade(cluster, last, environment, writers)
+        wait_for("the level of this build", lambda: level(cluster) == new_level)
+        lead(database, others[0], writers)
+
+    assert not sql.lost()
+    newest = save_checkpoint(cluster, tmp_path / "newest.json")
+    for node in site.nodes:
+        # Only the master answers, so each node shows its own copy in turn.
+        cluster.output("master_change", nids=[node.id])
+        for writer in (first, second):
+            assert cluster.client.config_get(writer.path) == writer.acknowledged
+        report = cluster.output("history_verify")
+        assert report["ok"] and report["complete"], report
+        verify(copy_folder(node, tmp_path / node.name, newest), known)
+    old_client = older.with_name("tiebeam")
+    run([old_client, "exec", "node_wait_ready", "nids:", "all"], cluster.cli_environment())
+    print(f"{len(sql.acknowledged)} commits, level {old_level} to {new_level}")
