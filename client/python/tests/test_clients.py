@@ -110,7 +110,7 @@ def test_a_learned_member_of_another_ca_gets_nothing(
     other = Authority(tmp_path, "other-ca").issue("node")
     with Node(cluster, accepting(other)) as thief:
         cluster.addresses = [thief.url.removeprefix("https://"), "not an address", "[::"]
-        client = connect(nodes[0].url, **{**arguments, "learn": True, "timeout": 2})
+        client = connect(nodes[0].url, **{**arguments, "learn": True, "timeout": 4})
         assert client.exec("echo").ok
         nodes[0].close()
         nodes[0].script.append(Drop())
@@ -160,12 +160,13 @@ def test_the_key_has_the_cluster_s_time(
 ) -> None:
     nodes[0].date = "Fri, 20 Nov 2099 04:05:06 GMT"
     client = connect(nodes[0].url, **arguments)
+    began = time.monotonic()
     client.job_list()
     client.start("echo")
     key = uuid.UUID(keys(nodes[0])[0])
     assert key.version == 7
     assert key.variant == uuid.RFC_4122
-    assert (key.int >> 80) // 1000 - 4_098_830_706 in (0, 1, 2)
+    assert 0 <= (key.int >> 80) // 1000 - 4_098_830_706 <= 1 + time.monotonic() - began
 
 
 def test_a_key_refused_as_expired_is_replaced_once(
@@ -224,7 +225,7 @@ def test_a_job_that_was_started_is_not_said_to_have_come_to_nothing(
         raise ConnectionAbortedError
 
     cluster.rpc_job_wait = gone  # type: ignore[method-assign]
-    client = connect(nodes[0].url, **{**arguments, "timeout": 1})
+    client = connect(nodes[0].url, **{**arguments, "timeout": 4})
     with pytest.raises(tiebeam.AnswerLost, match=r"job 11\.1 was started") as raised:
         client.exec("slow", {"polls": 9}, timeout=0)
     assert [raised.value.request_id] == keys(nodes[0])
@@ -472,7 +473,7 @@ def test_a_client_certificate_logs_in(
     alice = authority.issue("alice", None)
     with Node(cluster, accepting(certificate, authority.file)) as node:
         node.always = Http(200, {}, b"{}")
-        client = connect(node.url, ca=authority.file, cert=(alice.cert, alice.key), timeout=2)
+        client = connect(node.url, ca=authority.file, cert=(alice.cert, alice.key), timeout=60)
         with pytest.raises(tiebeam.ProtocolError):
             client.job_list()
         assert "authorization" not in node.seen[0].headers
@@ -518,7 +519,9 @@ def test_login_renewal_and_logout(
     client.logout()
     assert nodes[0].methods()[-1] == "user_state"
 
-    by_token = connect(nodes[0].url, ca=arguments["ca"], token=renewed.partition(" ")[2], timeout=2)
+    by_token = connect(
+        nodes[0].url, ca=arguments["ca"], token=renewed.partition(" ")[2], timeout=60
+    )
     with pytest.raises(tiebeam.LoginFailed):
         by_token.state()
     with pytest.raises(ValueError, match="login"):

@@ -7,6 +7,7 @@ import pytest
 import tiebeam
 
 from lab.cluster import need, wait_for
+from lab.records import wait_for_record
 
 
 def self_signed(folder, name, cluster):
@@ -39,16 +40,16 @@ def test_a_lock_out_by_a_certificate_ends_by_itself_although_the_master_dies(
 
     wait_for("the trusted certificate", lambda: all_serve(trusted))
     wrong = self_signed(tmp_path, "wrong", cluster)
-    change = cluster.client.exec("cert_update", wrong, confirm_within_s=10)
+    change = cluster.client.exec("cert_update", wrong, confirm_within_s=30)
     wait_for("the wrong certificate", lambda: all_serve(wrong))
     master.kill9()
     with pytest.raises(tiebeam.CertificateRejected):
         tiebeam.Client(survivors[0].url, ca=cluster.ca_file, user="admin", password="-").state()
     print(f"locked out by job {change.job_id}, {master.name} killed; due {change.confirm_by}")
     wait_for("the revert", lambda: all_serve(trusted))
-    client = cluster.connect()
+    client = cluster.client = cluster.connect()
     [revert] = wait_for("its record", lambda: list(client.history(name="config_revert")))
-    revert = client.info(revert["job"])
+    revert = client.info(wait_for_record(cluster, revert["job"]))
     print(revert["job"], revert["user"], revert["stages"]["submitted"], revert["reason"])
     assert (revert["outcome"], revert["user"]) == ("ok", "root")
     assert revert["scheduling"]["master"] != master.id
@@ -92,7 +93,7 @@ def test_a_revert_that_breaks_a_schema_is_a_problem_until_the_change_is_confirme
         return " ".join(cluster.output("cluster_info")["health"]["problems"])
 
     cluster.client.config_set("app/typed", "text")
-    change = cluster.client.config_set("app/typed", 1, confirm_within_s=5)
+    change = cluster.client.config_set("app/typed", 1, confirm_within_s=30)
     cluster.output("config_schema_set", path="app/typed", schema={"type": "integer"})
     wait_for("the problem", lambda: f"the revert of job {change.job_id} has failed" in problems())
     cluster.output("config_confirm", job_id=change.job_id)

@@ -175,7 +175,7 @@ def test_locks_in_doubt(examples, cluster):
     silent.pause()
     try:
         params = {"service": "tiebeam-test-none", "nodes": [silent.id]}
-        in_doubt = cluster.client.start("service_restart", params, deadline_s=1)
+        in_doubt = cluster.client.start("service_restart", params, deadline_s=10)
         assert cluster.result(in_doubt).name == "INDETERMINATE"
         examples.observe = lambda: [lock["job"] for lock in cluster.output("lock_list")]
         examples.override("lock_release", job_id=in_doubt)

@@ -7,13 +7,13 @@ import pytest
 import tiebeam
 
 from lab.browser import COMMANDS
-from lab.cluster import Node, program, wait_for
+from lab.cluster import QUICK_ELECTIONS, Node, program, wait_for
 
 EACH_SECOND = "* * * * * *"
 
 
 def test_no_second_has_two_runs_while_two_masters_die(make_cluster, tmp_path):
-    cluster = make_cluster(3, settings=COMMANDS)
+    cluster = make_cluster(3, settings=COMMANDS | QUICK_ELECTIONS)
     trace = tmp_path / "trace"
     trace.touch()
     command = {"argv": ["/bin/sh", "-c", f"echo >>{trace}"], "nodes": 13}

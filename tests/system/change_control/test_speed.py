@@ -1,6 +1,6 @@
 """Prints how late runs and reverts start, and what idle schedules cost.
 
-tests/system/run change_control/test_speed.py -m long -n 0 -s
+tests/system/run change_control/test_speed.py -m bench -n 0 -s
 """
 
 import statistics
@@ -9,10 +9,11 @@ from datetime import datetime
 
 import pytest
 
-from lab.cluster import wait_for
+from lab.cluster import QUICK_ELECTIONS, wait_for
+from lab.records import wait_for_record
 from limits.load import cpu_s, wait_idle
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.bench
 IDLE_S = 30
 
 
@@ -26,7 +27,7 @@ def report(what, delays):
 
 
 def test_the_delay_of_runs_and_reverts(make_cluster):
-    cluster = make_cluster(3)
+    cluster = make_cluster(3, settings=QUICK_ELECTIONS)
     client = cluster.client
     client.config_set("app/late", {})
     cluster.output("schedule_add", name="tick", cron="* * * * * *", job="db_list")
@@ -39,7 +40,8 @@ def test_the_delay_of_runs_and_reverts(make_cluster):
     cluster.output("schedule_remove", name="tick")
 
     def delays(job, due_time):
-        records = [client.info(one["job"]) for one in client.history(name=job)]
+        jobs = [one["job"] for one in client.history(name=job)]
+        records = [client.info(wait_for_record(cluster, one)) for one in jobs]
         assert {record["outcome"] for record in records} == {"ok"}
         return [seconds_between(due_time(one), one["stages"]["executed"]) for one in records]
 

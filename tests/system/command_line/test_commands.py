@@ -13,6 +13,7 @@ import tiebeam
 import yaml
 
 from lab.cluster import PASSWORD, PATIENCE, wait_for
+from lab.records import wait_for_record
 from lab.shell import Shell
 
 PROGRAMS = {"exec.enabled": True, "exec.allow": "/bin/sh", "exec.users": getpass.getuser()}
@@ -120,7 +121,7 @@ def test_csv_keeps_commas_quotes_and_lines(cluster):
 @pytest.mark.parametrize("short", ["show", "file", "follow --last"])
 def test_without_an_id_your_newest_job_that_is_no_read_is_meant(cluster, shell, short):
     cluster.client.config_set("app/x", "older")
-    job = cluster.client.config_set("app/x", "mine").job_id
+    job = wait_for_record(cluster, cluster.client.config_set("app/x", "mine").job_id)
     cluster.output("node_list")
     cluster.connect("alice").config_set("app/x", "hers")
     assert shell(f"{short.split()[0]} {job}") in shell(short)

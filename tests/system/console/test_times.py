@@ -1,6 +1,6 @@
 """Prints how long the console takes to show much. Only what is shown is asserted.
 
-    tests/system/run console/test_times.py -m long -n 0 -s
+    tests/system/run console/test_times.py -m bench -n 0 -s
 
 The page keeps the time itself, because the driver's own polling would cost more than some steps.
 """
@@ -10,10 +10,11 @@ import statistics
 
 import pytest
 
-from lab.browser import printed, visit
-from lab.cluster import PORT
+from lab.browser import COMMANDS, printed, visit
+from lab.cluster import PORT, QUICK_ELECTIONS
+from lab.site import open_site
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.bench
 ROUNDS = 7
 STOPWATCH = """
 const $ = (selector) => document.querySelector(selector);
@@ -55,6 +56,13 @@ const before = row.textContent;
 [...document.querySelectorAll("button")].find((one) => one.textContent === "Probe again").click();
 return { "100 changed rows": (await drawn(() => row.textContent !== before)) - arrived() };
 """
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory, sources):
+    settings = COMMANDS | QUICK_ELECTIONS | {"exec.output_bytes_max": 64 << 20}
+    with open_site(tmp_path_factory.mktemp("s"), 3, 0.5, settings, sources) as site:
+        yield site
 
 
 @pytest.fixture

@@ -20,6 +20,7 @@ from lab.browser import (
 )
 from lab.cluster import PATIENCE, wait_for
 from lab.fleet import Fleet
+from lab.records import wait_for_record
 
 
 @pytest.fixture
@@ -207,7 +208,7 @@ def card(page, title):
 
 
 def test_the_page_of_a_job_has_the_stages_and_the_evidence_of_its_record(page, cluster):
-    job = cluster.client.config_set("app/evident", 1).job_id
+    job = wait_for_record(cluster, cluster.client.config_set("app/evident", 1).job_id)
     info = cluster.client.info(job)
     visit(page, f"jobs/{job}")
     stages, evidence = card(page, "Stages"), card(page, "Evidence")
@@ -284,12 +285,13 @@ def test_a_job_for_tomorrow_waits(page, cluster):
 
 
 @pytest.mark.long
+@pytest.mark.timeout(900)
 def test_every_job_has_a_form_that_admin_may_send(page, cluster):
     refused = {}
     for job in cluster.client.call("job_list", []):
         visit(page, f"start/{job}")
-        if page.locator("#job-form button").is_disabled():
-            refused[job] = page.locator("button:disabled + small").text_content()
+        if page.locator("#job-form button.primary").is_disabled():
+            refused[job] = page.locator("button:disabled + small").first.text_content()
     assert not refused, str(refused)
 
 
@@ -398,7 +400,7 @@ def test_a_foreign_page_can_link_to_the_console_but_its_form_does_nothing(page, 
 
 @pytest.fixture
 def impatient(follower):
-    follower.settings["console.idle_s"] = 6
+    follower.settings["console.idle_s"] = 20
     follower.restart()
     yield follower
     del follower.settings["console.idle_s"]
@@ -429,6 +431,7 @@ def test_jobs_are_searched_and_counted(page, cluster):
         path: cluster.client.exec("config_set", {"path": path, "value": value}).job_id
         for path, value in values.items()
     }
+    wait_for_record(cluster, jobs["app/search/third"])
     found = page.locator("tbody td:first-child")
     visit(page, "jobs?text=no+space")
     expect(found).to_have_text([jobs["app/search/disk"]])

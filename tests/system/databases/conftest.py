@@ -11,11 +11,18 @@ from lab.s3 import open_bucket
 
 @pytest.fixture
 def make_site(tmp_path_factory):
-    """`make_site(size, cuts=…, prepare=…)` starts a cluster with disks for this test."""
+    """`make_site(size, settings=…, cuts=…, prepare=…)` starts this test's cluster with disks."""
     with contextlib.ExitStack() as stack:
 
-        def make(size=3, **options):
-            return stack.enter_context(open_site(tmp_path_factory.mktemp("c"), size, **options))
+        def make(size=3, settings=None, cuts=False, prepare=None):
+            def configure(site, site_stack):
+                for node in site.nodes:
+                    node.settings |= settings or {}
+                if prepare:
+                    prepare(site, site_stack)
+
+            folder = tmp_path_factory.mktemp("c")
+            return stack.enter_context(open_site(folder, size, cuts=cuts, prepare=configure))
 
         yield make
 

@@ -69,7 +69,7 @@ def test_a_full_store_fails_the_backup_and_a_long_outage_is_a_named_gap(make_sit
         filler.unlink()
         writers.wait_for_commit()
         shop.back_up(level=1)
-        assert "WAL archive" not in shop.info()["info"]
+        shop.wait("a whole archive", lambda info: "WAL archive" not in info["info"])
     assert not writers.lost()
     print(f"{len(writers.acknowledged)} commits meanwhile, none lost")
 
@@ -83,7 +83,7 @@ def test_a_failed_first_backup_is_a_problem_and_latest_is_declined(make_site):
     # pgBackRest refuses to back up a link that leaves the data directory.
     (shop.folder(site.nodes[0]) / "data/base/link").symlink_to("/nonexistent")
     failure(shop.exec("db_backup_start", backup_volume_name="other", level=0))
-    assert "the WAL archive has no backup yet" in shop.info()["info"]
+    shop.wait("a problem", lambda info: "the WAL archive has no backup yet" in info["info"])
     shop.exec("db_stop").check()
     assert "the newest archive has no usable backup" in shop.refusal("db_restore", time="latest")
 

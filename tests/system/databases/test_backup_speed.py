@@ -1,6 +1,6 @@
 """A backup and a restore of 1 GB, beside pgBackRest by hand on the same data and disk.
 
-    tests/system/run databases/test_backup_speed.py -m long -n 0 -s
+    tests/system/run databases/test_backup_speed.py -m bench -n 0 -s
 
 Both sides use zstd, bundles and one process for each core. A restore keeps the old data, and
 ends when PostgreSQL takes writes.
@@ -97,7 +97,7 @@ def time_round(shop, node):
     return backup, restore
 
 
-@pytest.mark.long
+@pytest.mark.bench
 @pytest.mark.timeout(1800)
 def test_backup_and_restore_beside_pgbackrest_by_hand(make_site):
     if os.geteuid():

@@ -6,7 +6,7 @@ The first needs Patroni, etcd and tini. On Debian:
     /usr/bin/python3 -m venv /opt/patroni
     /opt/patroni/bin/pip install 'patroni[etcd3,psycopg2-binary]'
     TIEBEAM_PATRONI=/opt/patroni/bin/patroni \\
-        tests/system/run databases/test_comparisons.py -m long -n 0 -s
+        tests/system/run databases/test_comparisons.py -m bench -n 0 -s
 
 Under root both run as the user `postgres`, who must be able to read them and Patroni's Python.
 
@@ -19,7 +19,6 @@ length of one run, 20 and 3 by default.
 import contextlib
 import itertools
 import os
-import random
 import re
 import signal
 import statistics
@@ -33,10 +32,11 @@ import psycopg
 import pytest
 
 from lab import patroni
-from lab.cluster import PASSWORD, PATIENCE, wait_for
+from lab.cluster import PASSWORD, PATIENCE, QUICK_ELECTIONS, wait_for
 from lab.databases import Writers, open_site, postgres_programs, send, shared_folder
 from lab.neighbour import printed_by
 from lab.replication import open_replication
+from lab.seeds import dice
 
 VICTIMS = ["PostgreSQL", "node"]
 # The timers, and the number of clusters that share the kills. More would saturate two cores.
@@ -89,7 +89,7 @@ class Backoff:
 def measure_outage(contender, victim):
     system, database, site, _, loop_seconds = contender
     # Kills must not lock to the phase of Patroni's loop.
-    time.sleep(random.uniform(0, loop_seconds))
+    time.sleep(dice().uniform(0, loop_seconds))
     primary = database.wait_complete()[0]
     # Writers run only around the kill, so that the clusters leave each other the CPU.
     with Writers(Backoff(database)) as writers:
@@ -113,7 +113,7 @@ def measure_concurrently(contenders):
 
     def measure(contender):
         # In strict turns two nodes swap roles, and Tiebeam's master would never die with its node.
-        victims = random.sample(contender.victims, len(contender.victims))
+        victims = dice().sample(contender.victims, len(contender.victims))
         return [measure_outage(contender, victim) for victim in victims if not stop.is_set()]
 
     with ThreadPoolExecutor(len(contenders)) as pool:
@@ -136,11 +136,16 @@ def print_outages(outages):
         print("|", " | ".join(map(str, cells)), "|")
 
 
+def use_quick_elections(site, _):
+    for node in site.nodes:
+        node.settings |= QUICK_ELECTIONS
+
+
 def postgres_version():
     return printed_by(postgres_programs() / "postgres", "--version").strip()
 
 
-@pytest.mark.long
+@pytest.mark.bench
 @pytest.mark.timeout(3600)
 def test_failover_beside_patroni():
     """Prints the longest time between two acknowledged commits around each kill.
@@ -162,7 +167,8 @@ def test_failover_beside_patroni():
         for contender in contenders:
             contender.database.create_table()
         # The daemons' data is in memory, as etcd's is.
-        site = stack.enter_context(open_site(stack.enter_context(shared_folder(in_memory=True))))
+        folder = stack.enter_context(shared_folder(in_memory=True))
+        site = stack.enter_context(open_site(folder, prepare=use_quick_elections))
         contenders.append(Contender("Tiebeam", site.create(), site, VICTIMS * kills, default_loop))
         outages = measure_concurrently(contenders)
     print_outages(outages)
@@ -226,13 +232,13 @@ def print_rates(our_rates, their_rates):
         print(f"| {name} |", " | ".join(f"{figure:.{digits}f}" for figure in figures), "|")
 
 
-@pytest.mark.long
+@pytest.mark.bench
 @pytest.mark.timeout(1800)
 def test_pgbench_beside_replication_by_hand(make_site):
     """Prints Tiebeam's throughput in pgbench's TPC-B, relative to PostgreSQL alone."""
     pairs = int(os.environ.get("TIEBEAM_PGBENCH_PAIRS", "20"))
     seconds = int(os.environ.get("TIEBEAM_PGBENCH_SECONDS", "3"))
-    site = make_site()
+    site = make_site(settings=QUICK_ELECTIONS)
     database = site.create(mem_size="1 GiB")
     names = ["shared_buffers", "effective_cache_size", "wal_keep_size"]
     parameters = {name: database.sql(f"show {name}")[0][0] for name in names}

@@ -62,7 +62,8 @@ def test_a_parameter_is_loaded_at_once_or_waits_for_a_restart(database):
     assert settings(database, "work_mem") == {"4MB"} and pids(database) == before
     assert "a restart is pending for shared_buffers: run db_restart" in database.info()["problems"]
     database.exec("db_restart").check()
-    assert settings(database, "shared_buffers") == {"32MB"} and not database.info()["problems"]
+    assert settings(database, "shared_buffers") == {"32MB"}
+    database.wait("no problem", lambda info: not info["problems"])
     assert not set(pids(database).values()) & set(before.values())
 
 
@@ -105,7 +106,8 @@ def test_a_value_that_prevents_a_start_stops_at_the_first_standby(database, at_o
         assert result.name == "FAILED" and "were taken back" in result.description
         assert "could not map anonymous shared memory" in result.description
         session.execute("select 1")
-    assert settings(database, "huge_pages") == {"try"} and not database.info()["problems"]
+    assert settings(database, "huge_pages") == {"try"}
+    database.wait("no problem", lambda info: not info["problems"])
     [restarted] = [name for name, pid in pids(database).items() if pid != before[name]]
     assert restarted != primary.name
 

@@ -9,6 +9,7 @@ import pytest
 
 from lab.cluster import lacking, need, wait_for
 from lab.databases import Writers, processes_in, send
+from lab.folders import disk_folder
 
 
 def run(*argv):
@@ -16,13 +17,13 @@ def run(*argv):
 
 
 @pytest.fixture
-def site(make_site, tmp_path):
+def site(make_site):
     """The first node's disk is an ext4 of 1 GiB on a loop device."""
     if os.geteuid():
         lacking("root, who may mount a file system")
 
     def mount(site, stack):
-        disk, image = site.disk(site.nodes[0]), tmp_path / "disk.img"
+        disk, image = site.disk(site.nodes[0]), stack.enter_context(disk_folder()) / "disk.img"
         run("mkfs.ext4", "-q", "-m", "0", image, "1G")
         run("mount", "-o", "loop", image, disk)
         stack.callback(run, "umount", "--lazy", disk)
@@ -39,7 +40,7 @@ def test_a_hung_disk_under_the_primary_leads_to_a_failover(site):
         try:
             database.primary(other_than=old)
             database.sql("insert into numbers values (1)")
-            assert f"on {old.name}, the instance fails: " in site.problems()
+            wait_for("a problem", lambda: f"on {old.name}, the instance fails: " in site.problems())
         finally:
             run("fsfreeze", "--unfreeze", site.disk(old))
         database.wait_complete()
@@ -58,8 +59,8 @@ def test_a_nearly_full_disk_makes_the_primary_read_only_and_a_full_one_ends_it(s
 
     leave_free(200 << 20)
     # The agent reports the disk first, and makes the primary read-only in its next step.
-    info = database.wait("read-only", lambda info: info["state"] == "startup")
-    assert "below 256 MiB the primary is read-only" in info["info"]
+    words = "below 256 MiB the primary is read-only"
+    database.wait("read-only", lambda info: info["state"] == "startup" and words in info["info"])
 
     def is_refused_as_read_only():
         try:

@@ -7,11 +7,12 @@ import time
 import psycopg
 import pytest
 
+from lab.cluster import QUICK_ELECTIONS, wait_for
 from lab.databases import Writers, send
 
 
 def test_a_killed_daemon_and_a_lost_majority_end_no_session(make_site):
-    site = make_site()
+    site = make_site(settings=QUICK_ELECTIONS)
     database = site.create()
     primary, *standbys = database.wait_complete()
     postmasters = [database.postmaster(node) for node in site.nodes]
@@ -26,7 +27,7 @@ def test_a_killed_daemon_and_a_lost_majority_end_no_session(make_site):
 
         primary.kill9()
         write_for(4)
-        assert database.info()["state"] == "running"
+        assert database.primary() is primary
         primary.start()
         send(database.processes(primary, "agent"), signal.SIGKILL)
         write_for(2)
@@ -42,7 +43,7 @@ def test_a_killed_daemon_and_a_lost_majority_end_no_session(make_site):
 
 
 def test_all_nodes_killed_and_started_in_any_order_lose_nothing(make_site):
-    site = make_site()
+    site = make_site(settings=QUICK_ELECTIONS)
     database = site.create()
     with Writers(database) as writers:
         # The position of the old primary in the order is what matters: first, second or last.
@@ -78,7 +79,7 @@ def test_a_cut_off_primary_acknowledges_nothing_stops_and_rejoins_by_rewind(make
     # The diverged instance took the name that commits wait for only after its rewind.
     assert "uses_epoch_name: true" not in before and "uses_epoch_name: true" in after
     why = f"shop: {old.name} is offline and no standby streams from it; {new.name} takes writes"
-    assert [event for event in database.events() if event[2].startswith(why)], database.events()
+    wait_for(why, lambda: any(event[2].startswith(why) for event in database.events()))
 
 
 def test_two_nodes_fail_over_both_ways_and_go_on_alone(make_site):
@@ -91,9 +92,10 @@ def test_two_nodes_fail_over_both_ways_and_go_on_alone(make_site):
             assert database.primary(other_than=primary) is standby
             writers.wait_for_commit()
             alone = f"{primary.name} is offline: no failover is possible, and commits are on"
-            assert f"database shop: {alone} {standby.name} alone" in site.problems()
+            problem = f"database shop: {alone} {standby.name} alone"
+            wait_for(problem, lambda problem=problem: problem in site.problems())
             site.start_nodes()
         database.wait_complete()
     assert not writers.lost()
     expected = ["database_unprotected", "database_primary", "database_protected"]
-    assert [event[1] for event in database.events()][-3:] == expected
+    wait_for("the events", lambda: [event[1] for event in database.events()][-3:] == expected)

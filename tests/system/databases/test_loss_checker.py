@@ -9,8 +9,9 @@ from collections import Counter
 
 import pytest
 
-from lab.cluster import wait_for
+from lab.cluster import QUICK_ELECTIONS, wait_for
 from lab.databases import Writers, send
+from lab.seeds import SEED
 
 FAULTS = {
     "kill the node": lambda db, node: db.site.kill_node(node),
@@ -36,6 +37,7 @@ def heal(site):
 
 
 def check_losses(site, seed, count):
+    print(f"seed {seed}")
     dice = random.Random(seed)
     database = site.create()
     done = Counter()
@@ -68,14 +70,14 @@ def check_losses(site, seed, count):
 
 
 def test_no_acknowledged_commit_is_lost_in_a_few_faults(make_site):
-    check_losses(make_site(cuts=True), seed=1, count=5)
+    check_losses(make_site(settings=QUICK_ELECTIONS, cuts=True), SEED, count=5)
 
 
 @pytest.mark.long
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("seed", os.environ.get("TIEBEAM_SEEDS", "1 2 3 4").split())
 def test_no_acknowledged_commit_is_lost_in_25_faults(make_site, seed):
-    check_losses(make_site(cuts=True), int(seed), count=25)
+    check_losses(make_site(settings=QUICK_ELECTIONS, cuts=True), int(seed), count=25)
 
 
 def test_the_checker_finds_a_loss_with_redundancy_1_and_force(make_site):
@@ -115,12 +117,12 @@ def test_an_agent_with_its_psql_needs_under_10_mb(make_site):
         assert sum(sizes) < 10e6
 
 
-@pytest.mark.long
+@pytest.mark.bench
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("victim", ["PostgreSQL", "node", "node and master"])
 def test_time_without_writes(make_site, victim):
     """A benchmark: it prints the time from each of 30 kills to the next acknowledged commit."""
-    site = make_site()
+    site = make_site(settings=QUICK_ELECTIONS)
     database = site.create()
     gaps = []
     with Writers(database) as writers:

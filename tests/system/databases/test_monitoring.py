@@ -99,8 +99,11 @@ def test_haproxy_table_history_and_metrics_follow_a_failover(site, database, tmp
     assert first[7] == f"{old.name} is offline: a standby is missing"
     [row] = json.loads(cluster.cli("--json", "databases", "shop").stdout)
     assert (row["standbys"], row["standbys_wanted"], row["primary"]) == (1, 2, new.name)
-    assert metrics(cluster, new)["timeline"] > before["timeline"]
-    assert metrics(cluster, cluster.master())["writable"] == 1
+    wait_for(
+        "a new timeline", lambda: metrics(cluster, new).get("timeline", 0) > before["timeline"]
+    )
+    wait_for("the metric", lambda: metrics(cluster, cluster.master())["writable"] == 1)
+    wait_for("the event", lambda: f"{new.name} takes writes after" in str(database.events()))
     history = cluster.cli("what-happened", "shop").stdout
     print(history)
     assert f"{new.name} takes writes after" in history and "db_create" in history

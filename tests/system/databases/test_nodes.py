@@ -4,6 +4,7 @@ import time
 
 from lab.cluster import wait_for
 from lab.databases import Writers
+from lab.records import wait_for_record
 
 
 def lists(database):
@@ -41,7 +42,8 @@ def test_nodes_are_added_suspended_resumed_and_removed_under_writers(site):
         assert after == ["n12 n11", "", "n13"] and "too few healthy reserves" in warning
         assert "a standby is missing while n13 is suspended" in database.info()["info"]
         assert change("db_resume_nodes", [13]) == (["n12 n11 n13", "", ""], [])
-    assert not writers.lost() and not database.info()["problems"]
+    assert not writers.lost()
+    database.wait("no problem", lambda info: not info["problems"])
     database.exec("db_stop").check()
     assert "n12 has the newest data" in database.refusal("db_suspend_nodes", node_list=[12])
     database.exec("db_suspend_nodes", node_list=[13]).check()
@@ -80,6 +82,7 @@ def test_a_reserve_replaces_a_dead_node_but_never_the_last_primary(make_site):
             lambda info: info["nodes"]["active"] == ["n12", "n13"] and info["failover_ready"],
         )
     assert lists(database) == ["n12 n13", "", "n11"] and not writers.lost()
+    wait_for_record(site.cluster, next(site.cluster.client.history(name="db_suspend_nodes"))["job"])
     history = site.cluster.cli("what-happened", "shop").stdout
     assert "declined" not in history and history.count("db_suspend_nodes") == 1
     assert "n11 has been offline for longer than volume_move_delay" in history

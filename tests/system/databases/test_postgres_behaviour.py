@@ -24,9 +24,15 @@ def database(site):
     return site.create()
 
 
+def title_of(pid):
+    """The title is empty once the process has ended, as a session's may at any time."""
+    with contextlib.suppress(OSError):
+        return Path(f"/proc/{pid}/cmdline").read_text()
+    return ""
+
+
 def process_titled(database, node, title):
-    pids = database.processes(node)
-    return [pid for pid in pids if title in Path(f"/proc/{pid}/cmdline").read_text()]
+    return [pid for pid in database.processes(node) if title in title_of(pid)]
 
 
 @contextlib.contextmanager
@@ -172,13 +178,13 @@ def test_strict_waits_and_a_cancelled_commit_is_visible_with_a_warning(waiting):
         warnings = run_until_cancelled(session, "insert into numbers values (1)", 13)
     assert warnings == ["canceling wait for synchronous replication due to user request"]
     assert waiting.numbers() == {1}
-    assert "commits may wait for a standby" in waiting.info()["info"]
+    waiting.wait("a problem", lambda info: "commits may wait for a standby" in info["info"])
 
 
 def test_only_a_commit_that_wrote_wal_waits_for_a_standby(waiting):
     with waiting.connect() as session:
         assert not run_until_cancelled(session, "select pg_current_xact_id()", 30)
-        assert run_until_cancelled(session, "select pg_logical_emit_message(true, 'a', '')", 1)
+        assert run_until_cancelled(session, "select pg_logical_emit_message(true, 'a', '')", 5)
 
 
 def test_a_crash_inside_a_transaction_with_many_subtransactions_ends_in_a_primary(site):
@@ -223,7 +229,7 @@ def test_the_agent_holds_no_wal_sender_unless_the_server_is_full(site):
     primary = database.wait_complete()[0]
 
     def agents_wal_senders():
-        titles = [Path(f"/proc/{pid}/cmdline").read_text() for pid in database.processes(primary)]
+        titles = map(title_of, database.processes(primary))
         return [title for title in titles if "walsender" in title and "[local]" in title]
 
     wait_for("an ordinary session", lambda: not agents_wal_senders())

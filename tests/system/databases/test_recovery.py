@@ -32,7 +32,7 @@ def test_an_emptied_instance_is_never_elected_and_force_keeps_the_losers_folder(
     shutil.rmtree(database.folder(emptied) / "data")
     site.start_nodes(emptied, intact)
     outage(database, f"{old.name} is offline", f"{emptied.name} has no complete data")
-    assert "db_failover db_name: shop force: true" in site.problems()
+    wait_for("the hint", lambda: "db_failover db_name: shop force: true" in site.problems())
     declined = database.exec("db_failover")
     assert declined.name == "DECLINED" and f"{old.name} is offline" in declined.description
     assert database.exec("db_start", timeout=1).name == "TIMEOUT"

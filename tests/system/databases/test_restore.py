@@ -3,6 +3,7 @@
 import time
 from datetime import UTC, datetime, timedelta
 
+from lab.cluster import wait_for
 from lab.databases import Writers
 from lab.s3 import SECRET_KEY
 
@@ -51,10 +52,12 @@ def test_a_dropped_table_comes_back_to_the_second_across_a_failover(make_site, b
     shop.exec("db_restore", time=wanted).check()
     for node in shop.wait_complete():
         assert shop.numbers(node) == set(range(1, 4001))
-    assert "the WAL archive ended when the data was replaced" in site.problems()
+    wait_for(
+        "a problem", lambda: "the WAL archive ended when the data was replaced" in site.problems()
+    )
     shop.back_up(level=1)
     assert [backup["level"] for backup in shop.backups()] == [0, 0]
-    assert "WAL archive" not in shop.info()["info"]
+    shop.wait("a whole archive", lambda info: "WAL archive" not in info["info"])
     history = site.cluster.cli("what-happened", "--json").stdout
     assert SECRET_KEY not in history + "".join(node.log() for node in site.nodes)
 

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from lab.bmcs import PASSWORD, USER, Farm
-from lab.cluster import wait_for
+from lab.cluster import QUICK_ELECTIONS, wait_for
 from lab.databases import Writers
 from lab.fleet import Fleet, counts
 from lab.site import IMAGES_PORT, Site
@@ -36,14 +36,14 @@ def test_a_switchover_under_writers_loses_nothing_and_needs_no_rewind(site, redu
     nodes = site.nodes[: redundancy + 1]
     database = site.create(f"copies{redundancy}", redundancy, nodes)
     switch_over(database, 3)
-    assert "admin asked for a switchover by job" in str(database.events())
+    wait_for("the event", lambda: "admin asked for a switchover by job" in str(database.events()))
     database.exec("db_stop").check()
     assert "is stopped: use db_start" in database.refusal("db_switchover")
 
 
-@pytest.mark.long
-def test_time_without_writes_in_30_switchovers(site):
-    gaps = switch_over(site.create("timed"), 30)
+@pytest.mark.bench
+def test_time_without_writes_in_30_switchovers(make_site):
+    gaps = switch_over(make_site(settings=QUICK_ELECTIONS).create("timed"), 30)
     print(f"time without writes: median {statistics.median(gaps):.2f} s, longest {max(gaps):.2f} s")
 
 
@@ -88,7 +88,7 @@ def test_node_remove_is_declined_and_with_force_switches_over_first(make_site):
     assert "use db_suspend_nodes" in site.cluster.exec("node_remove", nid=11).description
     site.cluster.output("node_remove", nid=11, force=True)
     assert database.primary() is not site.nodes[0]
-    assert "asked for a switchover" in str(database.events())
+    wait_for("the event", lambda: "asked for a switchover" in str(database.events()))
     for job in ("db_suspend_nodes", "db_remove_reserve_nodes"):
         database.exec(job, node_list=[11]).check()
     assert database.wait("no problem", lambda info: not info["problems"])["failover_ready"]

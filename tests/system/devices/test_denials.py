@@ -1,11 +1,14 @@
 """401s: BMCs deny correct logins now and then, and they lock accounts after wrong ones."""
 
+import pytest
+
 from lab.cluster import wait_for
 from lab.devices import register, status
 from lab.redfish import SYSTEM
+from lab.time_limits import time_limit
 
 # Below the third pause, of 30 s, and far above the second, of 2 s.
-SHORT_PAUSE_LIMIT_S = 25
+SHORT_PAUSE_LIMIT_S = time_limit(25)
 
 
 def power(cluster, device):
@@ -27,6 +30,7 @@ def test_a_success_begins_the_count_anew(cluster, bmc):
     assert bmc.denials == 3
 
 
+@pytest.mark.timed
 def test_two_401s_pause_the_login_briefly(cluster, bmc):
     device = register(cluster, bmc)
     bmc.spurious_denials = 2
@@ -35,6 +39,7 @@ def test_two_401s_pause_the_login_briefly(cluster, bmc):
     assert bmc.denials == 2
 
 
+@pytest.mark.timed
 def test_the_third_401_begins_a_longer_pause(cluster, bmc):
     device = register(cluster, bmc)
     bmc.spurious_denials = 100

@@ -1,6 +1,6 @@
 """The time that `true` takes on many machines with `device_run`, pdsh and clush.
 
-tests/system/run devices/test_fanout_speed.py -m long -n 0 -s
+tests/system/run devices/test_fanout_speed.py -m bench -n 0 -s
 
 TIEBEAM_FANOUT_MACHINES (200) and TIEBEAM_FANOUT_ROUNDS (3) set the size. The CPU seconds are those
 of the whole computer, sshd included, so nothing else should run on it.
@@ -37,7 +37,7 @@ TOOLS = ("tiebeam", *RIVALS)
 MISSING = [name for name in RIVALS if not shutil.which(name)]
 
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.bench,
     pytest.mark.skipif(bool(MISSING), reason=f"the comparison needs {' and '.join(MISSING)}"),
     # The usual limit would cut off a measurement with many rounds.
     pytest.mark.timeout(PATIENCE * (3 + ROUNDS * len(TOOLS))),

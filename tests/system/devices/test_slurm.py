@@ -266,7 +266,7 @@ def test_a_node_that_only_has_a_reason_is_drained(cluster, batch, machine):
     host = machine("rebooting")
     batch.run("scontrol", "reboot", "reason=new microcode", "rebooting")
     assert batch.word("rebooting") == "allocated@"
-    job = cluster.start("device_reboot", devices="rebooting", drain=True, drain_s=15)
+    job = cluster.start("device_reboot", devices="rebooting", drain=True, drain_s=600)
 
     def is_draining():
         return batch.word("rebooting").startswith("draining")

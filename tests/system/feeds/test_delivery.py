@@ -1,7 +1,6 @@
 """Nothing is lost when a receiver fails or a master dies."""
 
 import re
-import secrets
 import shutil
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -10,9 +9,10 @@ from pathlib import Path
 import pytest
 from standardwebhooks import Webhook
 
-from lab.cluster import lacking, program, wait_for
+from lab.cluster import QUICK_ELECTIONS, lacking, program, wait_for
 from lab.neighbour import printed_by
 from lab.receiver import Receiver
+from lab.seeds import dice
 
 SECRET = "whsec_" + "abcd" * 8
 
@@ -74,7 +74,7 @@ def test_a_feed_that_is_made_again_does_not_send_what_lay_between(cluster, feed,
 def test_each_job_arrives_in_order_while_masters_die(
     make_cluster, receiver, count, period, seconds
 ):
-    cluster = make_cluster(3)
+    cluster = make_cluster(3, settings=QUICK_ELECTIONS)
     what = {"names": ["config_set"]}
     cluster.output("feed_set", name="ops", to=receiver.url, secret=SECRET, what=what)
 
@@ -155,7 +155,7 @@ def test_records_that_were_deleted_unsent_are_one_gap(make_cluster, receiver):
     first = int(wait_for("a try", lambda: receiver.posts)[0].message["id"])
 
     def change():
-        return cluster.exec("config_set", path="app/x", value=secrets.token_hex(30000)).job_id
+        return cluster.exec("config_set", path="app/x", value=dice().randbytes(30000).hex()).job_id
 
     until = time.monotonic() + 800
     while "below the floor are given up" not in cluster.nodes[0].log():

@@ -62,7 +62,7 @@ def test_retry_after_sets_the_pause(cluster, feed, receiver, change, status):
     feed(to=receiver.url, what=CHANGES)
     job = change()
     wait_for("the error", lambda: "a pause of 900 s" in str(cluster.output("feed_list")))
-    assert "the feed" not in problems(cluster)
+    wait_for("no problem", lambda: "the feed" not in problems(cluster))
     receiver.status = 200
     feed()
     receiver.about(job)

@@ -3,6 +3,7 @@
 import pytest
 
 from lab.cluster import wait_for
+from lab.records import wait_for_record
 from lab.site import open_site
 
 
@@ -14,8 +15,7 @@ def site(tmp_path_factory):
         for version in ("1.0", "2.0", "3.0"):
             site.image("PSU", version)
         # A change is archived after its answer, and a new feed would then send it.
-        newest = site.cluster.client.history
-        wait_for("the records", lambda: all(row.get("index") for row in newest(limit=5)))
+        wait_for_record(site.cluster, site.cluster.output("config_log", limit=1)[0]["job"])
         yield site
 
 
@@ -36,7 +36,8 @@ def test_a_new_chat_gets_one_message_for_a_plan_and_one_for_its_update(
 ):
     feed("slack", to=receiver.url)
     plan = cluster.output("firmware_update", devices="all", to="2.0")["plan"]
-    cluster.output("firmware_update", plan=plan, batch=2)
+    wait_for_record(cluster, plan)
+    wait_for_record(cluster, cluster.exec("firmware_update", plan=plan, batch=2).check().job_id)
     assert titles_until_a_change(receiver, change) == [
         "feed_set on feeds/ops by admin: ok",
         "firmware_update on m[1-2] by admin: planned",
@@ -51,7 +52,7 @@ def test_a_named_child_job_is_sent_unless_its_parent_is(cluster, feed, receiver,
     feed(what={"names": names})
     receiver.posts.clear()
     cluster.output("firmware_update", devices="m1", to="3.0", unseen=True)
-    cluster.output("device_power", devices="all", to="on")
+    wait_for_record(cluster, cluster.exec("device_power", devices="all", to="on").check().job_id)
     assert titles_until_a_change(receiver, change) == [
         "firmware_flash on m1 by admin: ok",
         "device_power on m[1-2] by admin: ok",

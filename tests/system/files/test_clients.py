@@ -10,6 +10,7 @@ import pytest
 
 from lab.buckets import BUCKETFS_PORT, READER, WRITER, copy_of
 from lab.cluster import PATIENCE, program
+from lab.seeds import dice
 from lab.shell import Shell
 
 NAMES = ["plain.txt", "größe/Übung ä.bin", "日本/モデル"]
@@ -24,7 +25,7 @@ def test_exasols_package_lists_uploads_downloads_and_deletes(cluster, bucket):
     service = bfs.Service(service_url(cluster), login, verify=str(cluster.ca_file))
     assert bucket in list(service)
     remote = service[bucket]
-    content = os.urandom(1_500_000)
+    content = dice().randbytes(1_500_000)
     sources = [
         content,
         io.BytesIO(content),
@@ -67,7 +68,7 @@ def test_exasols_paths_and_its_reader(cluster, bucket):
 
 
 def test_the_command_line(cluster, bucket, tmp_path):
-    content = os.urandom(1_200_000)
+    content = dice().randbytes(1_200_000)
     name = "größe 5% #1?.bin"
     (tmp_path / name).write_bytes(content)
     assert (
@@ -114,7 +115,7 @@ def test_the_socket_takes_uploads(cluster, bucket):
 
 
 def test_a_terminal_shows_a_progress_bar(cluster, bucket, tmp_path):
-    (tmp_path / "big").write_bytes(os.urandom(30 << 20))
+    (tmp_path / "big").write_bytes(dice().randbytes(30 << 20))
     terminal = Shell(cluster.cli_environment(), terminal=True)
     assert terminal(f"bucket put {tmp_path}/big {bucket}") == f"{bucket}/big: 30 MiB\n"
     assert b"of 30.00 MiB" in terminal.printed

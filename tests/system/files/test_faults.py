@@ -1,7 +1,6 @@
 """Files survive killed nodes, damaged copies, full disks and a restore."""
 
 import contextlib
-import os
 import shutil
 import subprocess
 
@@ -21,7 +20,8 @@ from lab.buckets import (
     temporary_files,
     wait_for_copy,
 )
-from lab.cluster import PATIENCE, Node, lacking, program, wait_for
+from lab.cluster import PATIENCE, QUICK_ELECTIONS, Node, lacking, program, wait_for
+from lab.seeds import dice
 
 # The crash points on the node that takes the upload, and whether the file is listed by then.
 STEPS = {
@@ -52,7 +52,7 @@ def follower(cluster):
 @pytest.mark.parametrize("role", ["master", "follower"])
 @pytest.mark.parametrize("point", STEPS)
 def test_a_killed_node_leaves_the_old_file_or_the_new(cluster, bucket, point, role):
-    path, old, new = f"{bucket}/x", os.urandom(2_000_000), os.urandom(2_000_000)
+    path, old, new = f"{bucket}/x", dice().randbytes(2_000_000), dice().randbytes(2_000_000)
     # The follower's cases begin without a file, and the master's replace one.
     if role == "master":
         put(cluster, cluster.nodes[0], path, old)
@@ -78,7 +78,7 @@ def test_a_killed_node_leaves_the_old_file_or_the_new(cluster, bucket, point, ro
 
 @pytest.mark.parametrize("point", ["file.store.before", "file.copy.before"])
 def test_an_upload_outlives_another_node_even_the_master(cluster, bucket, point):
-    content, victim = os.urandom(2_000_000), follower(cluster)
+    content, victim = dice().randbytes(2_000_000), follower(cluster)
     taker = next(node for node in cluster.nodes if node is not victim)
     with crashing_at(victim, point):
         cluster.output("master_change", nids=victim.id)
@@ -91,10 +91,10 @@ def test_an_upload_outlives_another_node_even_the_master(cluster, bucket, point)
 def test_a_node_that_was_off_and_a_late_joiner_get_every_file(make_cluster):
     cluster = make_cluster(3, settings=file_settings)
     add_bucket(cluster, "b")
-    files = {f"b/{number % 7}/{number}": os.urandom(number * 20_000) for number in range(60)}
+    files = {f"b/{number % 7}/{number}": dice().randbytes(number * 20_000) for number in range(60)}
     absent = follower(cluster)
     for path in ("b/gone", "b/0", "b/1/1"):
-        put(cluster, absent, path, os.urandom(20_000))
+        put(cluster, absent, path, dice().randbytes(20_000))
     absent.kill9()
     for path in ("b/gone", "b/0"):
         cluster.output("file_delete", path=path)
@@ -116,7 +116,7 @@ def test_a_node_that_was_off_and_a_late_joiner_get_every_file(make_cluster):
 def test_a_node_with_the_last_copy_is_not_removed(make_cluster):
     cluster = make_cluster(3, settings=file_settings)
     add_bucket(cluster, "b")
-    keeper, content = follower(cluster), os.urandom(1000)
+    keeper, content = follower(cluster), dice().randbytes(1000)
     put(cluster, keeper, "b/x", content)
     keeper.kill9()
     for node in cluster.nodes:
@@ -132,7 +132,7 @@ def damage(path):
 
 
 def test_damaged_copies_are_replaced(cluster, bucket):
-    path, content = f"{bucket}/x", os.urandom(900_000)
+    path, content = f"{bucket}/x", dice().randbytes(900_000)
     first, second, third = cluster.nodes
     put(cluster, first, path, content)
     damage(stored(first, content))
@@ -150,7 +150,7 @@ def test_damaged_copies_are_replaced(cluster, bucket):
 
 
 def test_a_file_that_no_node_has_is_a_problem_until_it_is_uploaded_again(cluster, bucket):
-    path, content = f"{bucket}/lost", os.urandom(1000)
+    path, content = f"{bucket}/lost", dice().randbytes(1000)
     put(cluster, cluster.nodes[0], path, content)
     put(cluster, cluster.nodes[0], f"{bucket}/kept", b"kept")
     for node in cluster.nodes:
@@ -171,16 +171,19 @@ def test_a_file_that_no_node_has_is_a_problem_until_it_is_uploaded_again(cluster
     wait_for("no problem", lambda: all("files" not in problems(cluster, n) for n in cluster.nodes))
 
 
-def test_without_a_majority_reads_go_on_and_writes_are_refused(cluster, bucket):
+def test_without_a_majority_reads_go_on_and_writes_are_refused(make_cluster):
+    # A download waits a fixed time for a master, which outlasts only the default election timeout.
+    cluster = make_cluster(3, settings=lambda node: file_settings(node) | QUICK_ELECTIONS)
+    add_bucket(cluster, "b")
     alone, *others = cluster.nodes
-    put(cluster, alone, f"{bucket}/x", b"x")
+    put(cluster, alone, "b/x", b"x")
     for node in others:
         node.kill9()
-    assert request(cluster, alone, "GET", f"{bucket}/x").content == b"x"
-    assert request(cluster, alone, "PUT", f"{bucket}/y", content=b"y").status_code == 503
+    assert request(cluster, alone, "GET", "b/x").content == b"x"
+    assert request(cluster, alone, "PUT", "b/y", content=b"y").status_code == 503
     for node in others:
         node.start()
-    assert request(cluster, alone, "GET", bucket).text == "x\n"
+    assert request(cluster, alone, "GET", "b").text == "x\n"
 
 
 @contextlib.contextmanager
@@ -201,7 +204,7 @@ def test_a_full_disk_refuses_the_upload_and_keeps_nothing(make_cluster, tmp_path
     with small_disk(tmp_path):
         small.data = shutil.copytree(small.data, tmp_path / "data")
         small.start()
-        megabyte = os.urandom(1 << 20)
+        megabyte = dice().randbytes(1 << 20)
         for content in (megabyte * 160, (megabyte for _ in range(160))):
             answer = request(cluster, small, "PUT", "b/big", content=content)
             assert answer.status_code == 507 and "no room" in answer.text
@@ -219,7 +222,7 @@ def test_a_full_disk_refuses_the_upload_and_keeps_nothing(make_cluster, tmp_path
 @pytest.mark.parametrize("with_files", [True, False])
 def test_backup_and_restore(make_cluster, tmp_path, with_files):
     cluster = make_cluster(settings=file_settings)
-    node, content = cluster.nodes[0], os.urandom(700_000)
+    node, content = cluster.nodes[0], dice().randbytes(700_000)
     add_bucket(cluster, "b")
     put(cluster, node, "b/x", content)
     put(cluster, node, "b/same", content)

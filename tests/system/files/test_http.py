@@ -26,11 +26,13 @@ from lab.buckets import (
     temporary_files,
 )
 from lab.cluster import PASSWORD, PATIENCE, PORT, need, wait_for
+from lab.records import wait_for_record
+from lab.seeds import dice
 
 
 def test_a_confirmed_file_is_on_every_node(cluster, bucket):
     for node, size in zip(cluster.nodes * 2, [0, 1, 512 << 10, 3_000_001, 5, 0], strict=True):
-        content = os.urandom(size)
+        content = dice().randbytes(size)
         put(cluster, node, f"{bucket}/a/b", content)
         for other in cluster.nodes:
             assert copy_of(other, f"{bucket}/a/b").read_bytes() == content
@@ -46,7 +48,7 @@ def test_a_confirmed_file_is_on_every_node(cluster, bucket):
 
 @pytest.mark.parametrize("version", ["--http1.1", "--http2"])
 def test_curl_uploads_a_file_and_a_pipe(cluster, bucket, tmp_path, version):
-    content = os.urandom(2_500_000)
+    content = dice().randbytes(2_500_000)
     (tmp_path / "model.bin").write_bytes(content)
     curl = [need("curl"), "-fsS", version, "--cacert", cluster.ca_file, "-u", ":".join(WRITER)]
     url = f"{cluster.nodes[2].url}/files/{bucket}"
@@ -189,7 +191,8 @@ def test_racing_uploads_end_in_one_whole_file(cluster, bucket):
 def test_the_history_has_each_upload_and_no_secret(cluster, bucket):
     put(cluster, cluster.nodes[2], f"{bucket}/x", b"12345")
     cluster.output("file_put", path=f"{bucket}/note", content="marker-in-a-text")
-    record = cluster.client.info(cluster.output("file_get", path=f"{bucket}/x")["job"])
+    job = cluster.output("file_get", path=f"{bucket}/x")["job"]
+    record = cluster.client.info(wait_for_record(cluster, job))
     assert (record["name"], record["user"]) == ("file_put", f"bucket:{bucket}")
     assert record["parameters"]["sha256"] == hashlib.sha256(b"12345").hexdigest()
     rows = cluster.output("what_happened", about=f"file:{bucket}/x")["rows"]

@@ -1,9 +1,10 @@
 """The cost of a large upload, of many small ones, and of 100,000 files at a start.
 
-tests/system/run files/test_speed.py -m long -n 0 -s
+tests/system/run files/test_speed.py -m bench -n 0 -s
 """
 
 import base64
+import contextlib
 import http.client
 import os
 import re
@@ -17,10 +18,26 @@ from pathlib import Path
 import pytest
 
 from lab.buckets import WRITER, add_bucket, file_settings
-from lab.cluster import need
+from lab.cluster import QUICK_ELECTIONS, Cluster, need
+from lab.folders import disk_folder
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.bench, pytest.mark.timeout(3600)]
 CLIENTS = 8
+
+
+@pytest.fixture
+def folder():
+    with disk_folder() as folder:
+        yield folder
+
+
+@pytest.fixture
+def make_cluster(folder):
+    def settings(node):
+        return file_settings(node) | QUICK_ELECTIONS
+
+    with contextlib.ExitStack() as stack:
+        yield lambda size: stack.enter_context(Cluster(folder, size, settings))
 
 
 def seconds(action):
@@ -34,18 +51,16 @@ def memory_mb(node, field):
     return int(re.search(rf"{field}:\s+(\d+)", status)[1]) * 1024 / 1e6
 
 
-def test_one_gibibyte(make_cluster, tmp_path):
-    cluster = make_cluster(3, settings=file_settings)
+def test_one_gibibyte(make_cluster, folder):
+    cluster = make_cluster(3)
     add_bucket(cluster, "b")
-    source = tmp_path / "source"
+    source = folder / "source"
     curl = [need("curl"), "-fsS", "--cacert", cluster.ca_file, "-u", ":".join(WRITER), "-T", source]
     by_hand = "for n in 1 2 3; do cp source copy$n; sha256sum copy$n; sync copy$n; done >/dev/null"
     ratios = []
     for node in cluster.nodes:
-        subprocess.run(
-            "head -c 1G /dev/urandom >source; rm -f copy?; sync", shell=True, cwd=tmp_path
-        )
-        hand = seconds(lambda: subprocess.run(by_hand, shell=True, check=True, cwd=tmp_path))
+        subprocess.run("head -c 1G /dev/urandom >source; rm -f copy?; sync", shell=True, cwd=folder)
+        hand = seconds(lambda: subprocess.run(by_hand, shell=True, check=True, cwd=folder))
         for each in cluster.nodes:
             # Writing 5 resets the peak of the resident memory.
             Path(f"/proc/{each.process.pid}/clear_refs").write_text("5")
@@ -94,20 +109,18 @@ def sync_like_three_nodes(folder, number):
     os.close(directory)
 
 
-def test_small_files(make_cluster, tmp_path):
+def test_small_files(make_cluster, folder):
     with ProcessPoolExecutor(CLIENTS) as pool:
-        took = seconds(
-            lambda: list(pool.map(sync_like_three_nodes, [tmp_path] * 1000, range(1000)))
-        )
+        took = seconds(lambda: list(pool.map(sync_like_three_nodes, [folder] * 1000, range(1000))))
     print(f"the syncs alone allow {1000 / took:.0f} files a second")
-    cluster = make_cluster(3, settings=file_settings)
+    cluster = make_cluster(3)
     add_bucket(cluster, "b")
     print(f"{3000 / seconds(lambda: put_in_parallel(cluster, 3000)):.0f} files of 1 KiB a second")
 
 
 def test_a_start_with_100_000_files(make_cluster):
     """Both sides have the same history and request ids, so the difference is that of the files."""
-    cluster = make_cluster(settings=file_settings)
+    cluster = make_cluster(1)
     node = cluster.nodes[0]
     add_bucket(cluster, "b")
     put_in_parallel(cluster, 100_000)

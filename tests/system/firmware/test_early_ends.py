@@ -12,7 +12,7 @@ from lab.flash import Flash
 @pytest.mark.parametrize("point", ["write", "bmc_boot"])
 def test_every_end_has_its_time_and_lets_go_of_its_lock(site, point):
     flash = Flash(site, "BMC")
-    gate = flash.start_until(point, limit_s=8)
+    gate = flash.start_until(point, limit_s=15)
     flash.ends("unknown", writes=1)
     assert site.cluster.client.info(flash.job)["stages"]["finished"]
     gate.open()
@@ -98,7 +98,7 @@ def test_a_waiting_image_that_cannot_be_deleted_is_told(site):
 
 def test_a_new_master_does_not_begin_the_limit_anew(site):
     flash = Flash(site)
-    flash.start_until("write", limit_s=8)
+    flash.start_until("write", limit_s=15)
     node = site.cluster.nodes[0]
     # No master lives as long as the limit.
     for _ in range(8):

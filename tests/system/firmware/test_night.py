@@ -1,6 +1,6 @@
 """A fleet with five targets on each machine is updated, and the master is killed again and again.
 
-    tests/system/run firmware/test_night.py -m long -n 0 -s
+    tests/system/run firmware/test_night.py -m bench -n 0 -s
 
 Variables such as TIEBEAM_NIGHT_MACHINES and TIEBEAM_NIGHT_KILL_S replace the values in `FULL`.
 """
@@ -13,8 +13,9 @@ import pytest
 
 from lab.bmcs import FIVE_TARGETS
 from lab.bystander import bystander
-from lab.cluster import wait_for
+from lab.cluster import QUICK_ELECTIONS, wait_for
 from lab.site import open_site
+from lab.time_limits import time_limit
 
 FULL = {"machines": 1000, "batch": 50, "look_s": 1, "kill_s": 300, "idle_s": 60, "limit_s": 14400}
 SMALL = {"machines": 4, "batch": 4, "look_s": 0.25, "kill_s": 20, "idle_s": 1, "limit_s": 240}
@@ -84,18 +85,19 @@ def night(site, size):
         assert (bmc.writes, bmc.most_at_once, bmc.host.up) == (written, 1, True), bmc
         assert (len(written), bmc.host.boots) == (5, 3) or "broken" in bmc.fetches, bmc
     assert not held, done["held"]
-    wait_for("no session", lambda: not any(bmc.sessions for bmc in bmcs), limit=30)
+    wait_for("no session", lambda: not any(bmc.sessions for bmc in bmcs), time_limit(30))
 
 
+@pytest.mark.timed
 def test_a_few_machines_get_each_image_once_and_come_back(tmp_path_factory):
-    with open_site(tmp_path_factory.mktemp("s"), 3, SMALL["look_s"]) as site:
+    with open_site(tmp_path_factory.mktemp("s"), 3, SMALL["look_s"], QUICK_ELECTIONS) as site:
         night(site, SMALL)
 
 
-@pytest.mark.long
+@pytest.mark.bench
 @pytest.mark.timeout(0)
 def test_a_thousand_machines_get_each_image_once_and_come_back(tmp_path_factory):
     given = {key: os.environ.get(f"TIEBEAM_NIGHT_{key.upper()}") for key in FULL}
     size = FULL | {key: json.loads(text) for key, text in given.items() if text}
-    with open_site(tmp_path_factory.mktemp("s"), 3, size["look_s"]) as site:
+    with open_site(tmp_path_factory.mktemp("s"), 3, size["look_s"], QUICK_ELECTIONS) as site:
         night(site, size)

@@ -5,6 +5,7 @@ from bmc_simulator.tree import UPDATES
 
 from lab.cluster import wait_for
 from lab.flash import Flash
+from lab.time_limits import time_limit
 
 
 @pytest.mark.parametrize("task", ["location", "body", "nowhere", "none"])
@@ -124,6 +125,7 @@ def test_a_failed_bios_ends_the_machine(site):
     assert flash.bmc.writes == [("BIOS", "2.0")]
 
 
+@pytest.mark.timed
 def test_a_bmc_that_takes_only_sessions_is_left_with_none(site):
     flash = Flash(site, "BIOS")
     flash.bmc.sessions_only = True
@@ -131,4 +133,4 @@ def test_a_bmc_that_takes_only_sessions_is_left_with_none(site):
     flash.start().ends("failed", writes=0)
     flash.start().ends("updated", writes=1)
     assert flash.bmc.count["sessions"] > 0
-    wait_for("no session", lambda: not flash.bmc.sessions, limit=20)
+    wait_for("no session", lambda: not flash.bmc.sessions, time_limit(20))

@@ -31,6 +31,12 @@ def followers(cluster):
     return [node for node in cluster.nodes if node is not master]
 
 
+def kill(cluster, node):
+    """A real boot outlasts the election timeout, for which a dead member counts as online."""
+    node.kill9()
+    wait_for("its silence", lambda: cluster.output("node_state")[str(node.id)] == "offline")
+
+
 def test_members_go_last_and_one_by_one_and_the_master_hands_over(fleet, cluster):
     left = {node: fleet.machine(["BIOS"], device={"node": node.id}) for node in cluster.nodes}
     starts = {node: bmc.gate("boot") for node, bmc in left.items()}
@@ -45,7 +51,7 @@ def test_members_go_last_and_one_by_one_and_the_master_hands_over(fleet, cluster
         assert cluster.master() is not node and suspended(cluster) == [node.id]
         assert f"//{node.host}:" not in bmc.posts[0]["ImageURI"]
         # The machine is back before its daemon is.
-        node.kill9()
+        kill(cluster, node)
         starts[node].open()
         assert not fleet.client.wait(job, 2) and not any(other.posts for other in left.values())
         node.start()
@@ -77,10 +83,10 @@ def test_a_member_that_was_suspended_stays_so(fleet, cluster):
 
 def test_a_member_whose_daemon_does_not_come_back_stays_out_and_is_named(fleet, cluster):
     node = followers(cluster)[0]
-    bmc = fleet.machine(["BIOS"], device={"node": node.id, "up_s": 3})
+    bmc = fleet.machine(["BIOS"], device={"node": node.id, "up_s": 15})
     starting, job = bmc.gate("boot"), fleet.begin()
     starting.wait()
-    node.kill9()
+    kill(cluster, node)
     starting.open()
     held = str(cluster.result(job).output["held"])
     assert bmc.name in held and "its daemon does not answer" in held

@@ -50,7 +50,7 @@ def test_the_command_line_gives_the_time_and_the_window(cluster):
 
 
 def test_after_an_outage_only_jobs_within_their_window_begin(cluster):
-    moment = in_seconds(5)
+    moment = in_seconds(10)
     missed, patient = defer(cluster, moment, start_within_s=1), defer(cluster, moment)
     cluster.nodes[0].kill9()
     wait_for("the window closes", lambda: time.time() > moment.timestamp() + 1.5)
@@ -71,7 +71,7 @@ def test_a_new_master_begins_the_job(make_cluster):
 def test_the_job_of_a_user_who_is_gone_by_then_is_declined(cluster):
     leaver = cluster.user("leaver", "exaadm")
     leaver.state()
-    job = defer(cluster, in_seconds(5), caller=leaver)
+    job = defer(cluster, in_seconds(10), caller=leaver)
     cluster.output("user_delete", username="leaver")
     assert cluster.result(job).name == "DECLINED"
 

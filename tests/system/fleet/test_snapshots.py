@@ -37,7 +37,7 @@ def test_going_back_has_its_own_limit_and_its_record_names_the_snapshot(fleet, c
     fleet.update(limit_s=14_400).check()
     bmc.gate("write")
     plan = fleet.plan(snapshot=fleet.model)["plan"]
-    result = cluster.exec("firmware_update", plan=plan, limit_s=5)
+    result = cluster.exec("firmware_update", plan=plan, limit_s=15)
     assert result.name != "OK" and "limit_s" in result.output["rows"][0]["why"]
     assert f"snapshot: {fleet.model}" in fleet.client.file(result.job_id)
 

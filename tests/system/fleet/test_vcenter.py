@@ -90,7 +90,7 @@ def test_a_machine_keeps_its_host_until_it_has_left_maintenance(fleet, cluster, 
 
 def evacuating(fleet, vcenter, esx):
     # The job gives up after 30 looks, which must outlast the test's next step.
-    fleet.cluster.output("device_set", devices=esx.name, look_s=0.5)
+    fleet.cluster.output("device_set", devices=esx.name, look_s=1)
     vcenter.host(esx.name, vms=3)
     job = fleet.begin()
     vcenter.wait_for(esx.name, "entering")

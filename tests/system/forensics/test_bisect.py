@@ -7,7 +7,8 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
-from forensics.commands import export_through, online
+from forensics.commands import online
+from lab.records import wait_for_record
 from limits.load import now
 
 CHANGES = 14
@@ -40,7 +41,7 @@ def changes(cluster):
         made = alice.config_set("app/web/port", port, reason=f"ticket {port}")
         changes.append(SimpleNamespace(revision=made.revision, job=made.job_id, later=now()))
         last = cluster.client.config_set("app/other", port).job_id
-    export_through(cluster, last)
+    wait_for_record(cluster, last)
     return changes
 
 

@@ -11,7 +11,6 @@ import tiebeam
 from forensics.commands import (
     ALLOW_SHELL,
     export,
-    export_through,
     jobs_in,
     offline,
     online,
@@ -22,10 +21,12 @@ from forensics.commands import (
     verify,
 )
 from lab.cluster import wait_for
+from lab.records import wait_for_access_records, wait_for_record
 from limits.load import now
 
 OUTPUT = "No space left on device"
 # Each question has words that its answer must contain, so that two empty answers do not pass.
+# Questions about nodes or everything have an end, because logins and events go on after the bundle.
 QUESTIONS = {
     "what-happened app/web/port": "8080",
     "what-happened app/web": "ticket 4711",
@@ -41,10 +42,10 @@ QUESTIONS = {
     "what-happened eve": "denied",
     "what-happened carl": "has left",
     "what-happened alice --since {middle} --limit 2": "left out",
-    "what-happened n11": "n11",
-    "what-happened n12": "1 command failed",
-    "what-happened {restarted}": "started",
-    "what-happened": OUTPUT,
+    "what-happened n11 --until {end}": "n11",
+    "what-happened n12 --until {end}": "1 command failed",
+    "what-happened {restarted} --until {end}": "started",
+    "what-happened --until {end}": OUTPUT,
     "what-happened --since {middle} --until {end}": "ticket 4711",
     "history --all --by alice": "ticket 4711",
     "history --all --by bob -j": "config_delete",
@@ -102,7 +103,7 @@ def story(cluster, public_folder):
     ask = ["what-happened", node.name, "--since", since]
     wait_for("the start", lambda: "started" in online(cluster, *ask).stdout)
     last = cluster.client.exec("user_delete", {"username": "carl"}, reason="has left").job_id
-    export_through(cluster, last)
+    wait_for_record(cluster, last)
     return story | {"end": now()}
 
 
@@ -110,19 +111,11 @@ def story(cluster, public_folder):
 def case(cluster, story):
     """A bundle, and the cluster's answers at its time."""
     path, known = cluster.folder / "case.jsonl", cluster.folder / "known.json"
+    # A late record of repeated logins has the time of the first, which may lie before the end.
+    wait_for_access_records(cluster)
     save_checkpoint(cluster, known)
-
-    def ask():
-        return {one: online(cluster, *one.format(**story).split()).stdout for one in QUESTIONS}
-
-    def look():
-        # Repeated logins are recorded up to 10 s late. Equal answers around the bundle show that
-        # no such record came in between.
-        before = ask()
-        lines = save_bundle(cluster, path)
-        return before == ask() and SimpleNamespace(path=path, known=known, lines=lines, said=before)
-
-    return wait_for("a history that stands still", look)
+    said = {one: online(cluster, *one.format(**story).split()).stdout for one in QUESTIONS}
+    return SimpleNamespace(path=path, known=known, lines=save_bundle(cluster, path), said=said)
 
 
 def from_bundle(path, *arguments, status=0):
@@ -183,9 +176,7 @@ def test_a_bundle_without_outputs_has_none_that_a_read_quoted(cluster, case):
 
 def test_a_period_is_widened_to_the_checkpoints_around_it(cluster, case, tmp_path):
     def change(value):
-        job = cluster.client.config_set("app/widened", value).job_id
-        export_through(cluster, job)
-        return job
+        return wait_for_record(cluster, cluster.client.config_set("app/widened", value).job_id)
 
     earlier = change("earlier")
     opening = save_checkpoint(cluster, tmp_path / "opening.json")["checkpoint"]

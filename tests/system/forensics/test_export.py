@@ -21,6 +21,7 @@ from forensics.commands import (
 )
 from forensics.evidence import canonical
 from lab.cluster import need, wait_for
+from lab.records import wait_for_record
 
 REASONS = ['Größe, "日本語"', "two\nlines", "C:\\temp\\ 😀", "ticket 4711"]
 FORMULAS = ["=1+1", "+1", "-1", "@SUM(A1)", '=CONCAT("a","b")', " =1", "\t=1"]
@@ -35,8 +36,9 @@ def cluster(make_module_cluster):
         alice.config_set("app/port", at, reason=reason)
     # Together these need several pages of 1 MiB.
     for at in range(40):
-        cluster.client.config_set(f"app/large/k{at}", "é" * 15_000)
-    export_through(cluster, alice.exec("command_run", script("exit 1"), check=False).job_id)
+        last = cluster.client.config_set(f"app/large/k{at}", "é" * 15_000).job_id
+    wait_for_record(cluster, last)
+    wait_for_record(cluster, alice.exec("command_run", script("exit 1"), check=False).job_id)
     # Logins are recorded in batches, some seconds later.
     wait_for("a login's record", lambda: any(one["type"] == "access" for one in export(cluster)))
     return cluster
@@ -134,6 +136,7 @@ def test_a_collector_gets_each_record_once_with_after(cluster):
     made = []
     for value in range(3):
         made.append(cluster.client.config_set("app/collected", value).job_id)
+        wait_for_record(cluster, made[-1])
         collected += export(cluster, "--after", collected[-1]["index"])
     assert jobs_in(collected)[-3:] == made
     assert export(cluster, "--after", 0)[: len(collected)] == collected

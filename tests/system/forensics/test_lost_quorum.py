@@ -12,7 +12,6 @@ import pytest
 from forensics.commands import (
     ALLOW_SHELL,
     copy_folder,
-    export_through,
     jobs_in,
     offline,
     online,
@@ -25,6 +24,7 @@ from forensics.commands import (
     verify,
 )
 from lab.cluster import program, wait_for
+from lab.records import wait_for_record
 
 OUTPUT = "No space left on device"
 
@@ -37,7 +37,7 @@ def wreck(make_module_cluster):
     cluster.exec("command_run", script("printf 'No %s left on device' space; exit 1"))
     signed = save_checkpoint(cluster, known)["checkpoint"]
     last = cluster.client.config_set("app/port", 8080, reason="ticket 4711").job_id
-    export_through(cluster, last)
+    wait_for_record(cluster, last)
     for node in cluster.nodes:
         if node is not survivor:
             node.kill9()

@@ -5,8 +5,8 @@ import json
 import pytest
 import tiebeam
 
-from forensics.commands import count, export, export_through, jobs_in, online, search
-from lab.cluster import wait_for
+from forensics.commands import count, export, jobs_in, online, search
+from lab.records import wait_for_access_records, wait_for_record
 
 
 @pytest.fixture(scope="module")
@@ -27,7 +27,7 @@ def own_jobs(cluster):
         own.append(eve.exec("cluster_info", reason=f"ticket {at} of eve").job_id)
         dan.exec("cluster_info", reason="ticket payroll")
         last = cluster.client.config_set("app/payroll", at, reason="ticket payroll").job_id
-    export_through(cluster, last)
+    wait_for_record(cluster, last)
     return own
 
 
@@ -67,7 +67,7 @@ def test_no_cursor_tells_whether_others_have_a_text(cluster, own_jobs):
 
 def test_a_new_account_gets_nothing_of_a_deleted_one_with_its_name(cluster):
     old = cluster.user("kim", "exausers").exec("cluster_info", reason="of the first kim").job_id
-    export_through(cluster, old)
+    wait_for_record(cluster, old)
     cluster.output("user_delete", username="kim")
     cluster.user("kim", "exausers")
     assert search(cluster, "--text", "first kim", user="kim") == []
@@ -103,17 +103,13 @@ def test_an_export_of_others_records_leaves_one_auditor_read(cluster, own_jobs):
     cursor = reuser.call("history_export", [{}])["cursor"]
     reuser.call("history_export", [{"cursor": cursor, "text": "ticket"}])
 
-    # Repeats are recorded only when their window of 10 s ends. This window ends after the others.
-    witness = cluster.user("witness", "exausers")
-    for _ in range(2):
-        with pytest.raises(tiebeam.Forbidden):
-            witness.exec("user_delete", {"username": "admin"})
+    wait_for_access_records(cluster)
 
     def times(user, audit):
         records = (line["record"] for line in export(cluster, "--by", user))
         return [record.get("count", 1) for record in records if record.get("audit") == audit]
 
-    wait_for("the repeated denial", lambda: sum(times("witness", "denied")) == 2, pause=0.5)
+    assert sum(times("witness", "denied")) == 2
     reads = [times(user, "auditor_read") for user in ("exporter", "bundler", "searcher", "eve")]
     assert reads == [[1], [1], [], []]
     assert sum(times("reuser", "auditor_read")) == 2

@@ -1,11 +1,10 @@
 """Searches and counts give what a plain filter over the export gives.
 
-TIEBEAM_FORENSICS_SEED varies the records and the questions.
+TIEBEAM_SEED varies the records and the questions.
 """
 
 import copy
 import json
-import os
 import random
 import string
 from collections import Counter
@@ -24,9 +23,10 @@ from forensics.commands import (
     search,
 )
 from lab.cluster import PATIENCE, wait_for
+from lab.records import wait_for_record
+from lab.seeds import SEED
 from lab.shell import Shell
 
-SEED = int(os.environ.get("TIEBEAM_FORENSICS_SEED", "1"))
 JOBS = 250
 WORDS = [
     *['say "no"', "it's", "line\nbreak", "line\\nbreak", "C:\\temp\\", "tab\there", "\x1b[1m"],
@@ -44,6 +44,11 @@ ASCII_LOWER = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 @pytest.fixture(scope="module")
 def cluster(make_module_cluster):
     return make_module_cluster(settings=ALLOW_SHELL)
+
+
+@pytest.fixture(autouse=True)
+def print_seed():
+    print(f"TIEBEAM_SEED={SEED}")
 
 
 def random_text(dice):
@@ -83,7 +88,9 @@ def lines(cluster):
     dice = random.Random(SEED)
     clients = [cluster.client, *(cluster.user(name, "exaadm") for name in USERS[1:])]
     made = [run_random_job(dice, dice.choice(clients)) for _ in range(JOBS)]
-    lines = export_through(cluster, made[-1])
+    for job in made:
+        wait_for_record(cluster, job)
+    lines = export(cluster)
     assert set(made) <= set(jobs_in(lines))
     config = {"app": {}}
     for line in sorted(lines, key=lambda line: dig(line, "record/result/result_revision", 0)):
@@ -287,7 +294,7 @@ def test_an_excerpt_has_at_most_120_characters(cluster, before, length):
 def test_a_row_ends_with_the_excerpt(cluster):
     failing = script("echo starting; printf '/opt: No %s left on device' room; exit 1")
     job = cluster.exec("command_run", failing).job_id
-    export_through(cluster, job)
+    wait_for_record(cluster, job)
     (row,) = online(cluster, "history", "--text", "no room").stdout.splitlines()
     assert (row.split("\t")[0], row.split("\t")[-1]) == (job, "/opt: No room left on device")
     table = Shell(cluster.cli_environment(), terminal=True)("history --text 'no room'")
@@ -298,7 +305,7 @@ def test_a_read_that_quotes_a_text_is_not_found(cluster):
     job = cluster.client.config_set("app/quoted", "only-once").job_id
     read = cluster.exec("config_get", path="app/quoted")
     assert read.output == "only-once"
-    export_through(cluster, read.job_id)
+    wait_for_record(cluster, read.job_id)
     assert [one["job"] for one in search(cluster, "--text", "only-once")] == [job]
 
 
@@ -328,7 +335,7 @@ def test_a_live_job_is_found_but_not_counted_or_exported(cluster):
     assert found["match"] == {"field": "reason", "excerpt": 'a "lïve" one'}
     assert search(cluster, "--text", "lïve", "--where", "argv=sleep 301") == []
     cluster.client.cancel(job)
-    export_through(cluster, job)
+    wait_for_record(cluster, job)
     assert count(cluster, "outcome", "--text", "lïve") == [{"outcome": "cancelled", "count": 1}]
 
 

@@ -1,6 +1,6 @@
 """Prints what searching, exporting and verifying a long history cost. Only answers are asserted.
 
-    tests/system/run forensics/test_speed.py -m long -n 0 -s
+    tests/system/run forensics/test_speed.py -m bench -n 0 -s
 
 TIEBEAM_FORENSICS_JOBS is the number of jobs: 1000000 by default. Their bundle needs about 1.5 GB.
 """
@@ -13,13 +13,20 @@ from pathlib import Path
 
 import pytest
 
-from lab.cluster import program
+from lab.cluster import Cluster, program
+from lab.folders import disk_folder
 from limits.load import cpu_s, make_changes, peak_mb, reset_peak, wait_idle
 
 JOBS = int(os.environ.get("TIEBEAM_FORENSICS_JOBS", "1000000"))
 COMMAND_LIMIT_S = 90 + JOBS // 1000
 # The deadline leaves room for a machine that does 50 jobs a second.
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900 + JOBS // 50)]
+pytestmark = [pytest.mark.bench, pytest.mark.timeout(900 + JOBS // 50)]
+
+
+@pytest.fixture
+def cluster():
+    with disk_folder() as folder, Cluster(folder) as cluster:
+        yield cluster
 
 
 def children_cpu_s():
@@ -49,13 +56,12 @@ def run_client(cluster, arguments, output):
     return time.monotonic() - began, children_cpu_s() - cpu_before, peak_kb * 1024 / 1e6
 
 
-def test_a_long_history_is_searched_counted_exported_and_verified(make_cluster, tmp_path):
-    cluster = make_cluster()
+def test_a_long_history_is_searched_counted_exported_and_verified(cluster):
     node = cluster.nodes[0]
     cluster.client.login()
     oldest = cluster.client.config_set("app/oldest", "a needle").job_id
     make_changes(cluster, range(JOBS))
-    printed, known, bundle = (tmp_path / name for name in ("printed", "known.json", "bundle.jsonl"))
+    printed, known, bundle = (cluster.folder / name for name in ("printed", "known", "bundle"))
     # The first checkpoint reads the whole history, which the bundle would otherwise pay for.
     wait_idle(node)
     run_client(cluster, ["history", "checkpoint"], known)

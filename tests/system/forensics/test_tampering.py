@@ -17,6 +17,7 @@ from forensics.commands import (
     verify,
 )
 from forensics.forgery import TREATMENTS, Entry, Forgery, cut, edit, remove, swap
+from lab.records import wait_for_record
 
 forms = pytest.mark.parametrize("form", ["folder", "bundle"])
 STRETCH = re.compile(
@@ -29,12 +30,12 @@ def history(make_module_cluster):
     """A folder and a bundle of three voters. `known` signs the records up to `signed_to`."""
     cluster = make_module_cluster(3, settings=ALLOW_SHELL)
     known, folder, bundle = (cluster.folder / name for name in ("known", "jobs", "bundle"))
-    cluster.client.config_set("app/port", 80, reason='Größe "1"')
+    wait_for_record(cluster, cluster.client.config_set("app/port", 80, reason='Größe "1"').job_id)
     earlier = save_checkpoint(cluster, known)
     cluster.exec("command_run", script("echo no space; exit 1"))
-    cluster.client.config_set("app/port", 81)
+    wait_for_record(cluster, cluster.client.config_set("app/port", 81).job_id)
     signed = save_checkpoint(cluster, known)
-    cluster.client.config_set("app/port", 82)
+    wait_for_record(cluster, cluster.client.config_set("app/port", 82).job_id)
     header, *lines, last = save_bundle(cluster, bundle)
     closing = last["checkpoints"][-1]
     copy_folder(cluster.nodes[1], folder, closing)

@@ -8,6 +8,7 @@ import pytest
 import tiebeam
 
 from lab.cluster import PASSWORD, wait_for
+from lab.records import wait_for_record
 from lab.shell import Shell
 from lab.site import open_site
 
@@ -38,13 +39,11 @@ def jobs(answer):
 
 
 def ask_after(cluster, job, about=None, **params):
-    """The first answer with a row of this job. A record follows its job's result by a moment."""
-
-    def look():
-        answer = ask(cluster, about, **params)
-        return job in jobs(answer) and answer
-
-    return wait_for(f"a row of {job}", look)
+    """The answer once the history has this job, which must be among its rows."""
+    wait_for_record(cluster, job)
+    answer = ask(cluster, about, **params)
+    assert job in jobs(answer), answer
+    return answer
 
 
 def text_of(answer, job):
@@ -285,7 +284,7 @@ def test_a_terminal_shows_the_time_of_a_deferred_job(cluster, deferred):
 
 def test_a_job_that_was_deferred_says_so_afterwards(cluster):
     change = {"path": "app/dawn", "value": 1}
-    job = cluster.client.start("config_set", change, not_before=now(seconds=1))
+    job = cluster.client.start("config_set", change, not_before=now(seconds=10))
     cluster.result(job).check()
     mark = f"deferred, submitted at {cluster.client.info(job)['stages']['submitted']}"
     answer = ask_after(cluster, job, "app/dawn")

@@ -1,6 +1,6 @@
 """Prints what calls cost at a usual size and at ten times that. Only answers are asserted.
 
-    tests/system/run limits/test_growth.py -m long -n 0 -s
+    tests/system/run limits/test_growth.py -m bench -n 0 -s
 
 TIEBEAM_GROWTH_SCALE multiplies all sizes: 0.01 shows quickly that the tests work. They use nothing
 that older programs lack, so TIEBEAM_BIN_DIR can name those for a comparison.
@@ -23,7 +23,7 @@ from limits.load import (
     wait_idle,
 )
 
-pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.bench, pytest.mark.timeout(1800)]
 SCALE = float(os.environ.get("TIEBEAM_GROWTH_SCALE", "1"))
 # The kernel counts CPU time in steps of 10 ms, so a call is repeated and the mean is printed.
 ROUNDS = 20

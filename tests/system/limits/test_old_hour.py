@@ -1,6 +1,6 @@
 """Prints what a question about an early hour costs as the history grows. Only answers are asserted.
 
-    tests/system/run limits/test_old_hour.py -m long -n 0 -s
+    tests/system/run limits/test_old_hour.py -m bench -n 0 -s
 
 TIEBEAM_HISTORY_JOBS lists the numbers of later jobs at which it asks: "100000,1000000" by default.
 """
@@ -11,6 +11,8 @@ import time
 
 import pytest
 
+from lab.cluster import Cluster
+from lab.folders import disk_folder
 from limits.load import make_changes, now, peak_mb, reset_peak, wait_idle
 
 SIZES = sorted(map(int, os.environ.get("TIEBEAM_HISTORY_JOBS", "100000,1000000").split(",")))
@@ -19,7 +21,13 @@ RECORDS_READ_MAX = 200_000
 OTHER_RECORDS_MAX = 1000
 CUT_SHORT = "This answer looks back only to"
 # The deadline leaves room for a machine that does 50 jobs a second.
-pytestmark = [pytest.mark.long, pytest.mark.timeout(900 + SIZES[-1] // 50)]
+pytestmark = [pytest.mark.bench, pytest.mark.timeout(900 + SIZES[-1] // 50)]
+
+
+@pytest.fixture
+def cluster():
+    with disk_folder() as folder, Cluster(folder) as cluster:
+        yield cluster
 
 
 def ask(cluster, what, size, **question):
@@ -41,8 +49,7 @@ def changes_in(answer):
     return [row["job"] for row in answer["rows"] if row["kind"] == "change"]
 
 
-def test_an_early_hour_is_found_behind_many_later_jobs(make_cluster):
-    cluster = make_cluster()
+def test_an_early_hour_is_found_behind_many_later_jobs(cluster):
     cluster.client.login()
     since = now()
     early = [cluster.client.config_set(f"app/early/k{at}", at).job_id for at in range(100)]

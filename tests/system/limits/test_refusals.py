@@ -15,6 +15,7 @@ from typing import NamedTuple
 import pytest
 
 from lab.cluster import PATIENCE, Node, own_address, program, wait_for
+from lab.records import wait_for_record
 from limits.load import BATCH, Rpc, add_pinned_devices, peak_mb, reset_peak
 
 MIB = 1 << 20
@@ -200,8 +201,8 @@ def check_batch(cluster, admin, limit, method, *params):
 def test_a_batch_gets_large_records_only_up_to_the_limit(make_cluster):
     cluster = make_cluster()
     job = cluster.exec("config_set", path="app/large", value=LARGE).check().job_id
-    # This waits until the job is archived. The next test asks before that.
-    cluster.client.info(job)
+    # The next test asks before the job is archived.
+    wait_for_record(cluster, job)
     record = check_batch(cluster, Rpc(cluster), "batch of job_info", "job_info", job)
     assert record["parameters"]["value"] == LARGE
 

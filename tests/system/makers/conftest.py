@@ -1,4 +1,4 @@
-"""One site for each worker, and an empty rack on it for each test."""
+"""One site for each file, and an empty rack on it for each test."""
 
 import contextlib
 
@@ -10,7 +10,7 @@ from lab.site import open_site
 from lab.vcenter import open_vcenter
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def trusted_repository(tmp_path_factory):
     with Repository(tmp_path_factory.mktemp("web")) as repository:
         yield repository
@@ -32,7 +32,7 @@ class SharedSite(contextlib.ExitStack):
     site = None
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def shared():
     with SharedSite() as shared:
         yield shared
@@ -56,7 +56,7 @@ def rack(shared, tmp_path_factory, trusted_repository):
             shared.close()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def vcenter(tmp_path_factory):
     with open_vcenter(tmp_path_factory.mktemp("vc")) as vcenter:
         yield vcenter

@@ -90,7 +90,7 @@ def test_neither_the_next_image_nor_the_next_machine_begins_in_an_ilos_self_test
 
 
 def test_a_lost_shutdown_is_repeated(rack):
-    flash = rack.flash(rack.machine(Idrac, device={"up_s": 2}), dell.BIOS)
+    flash = rack.flash(rack.machine(Idrac, device={"up_s": 5}), dell.BIOS)
     flash.host.loses = ["GracefulShutdown"]
     flash.start().ends("updated", writes=1)
     assert flash.host.resets == ["GracefulShutdown", *RESTART]

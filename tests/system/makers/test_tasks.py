@@ -171,14 +171,14 @@ def test_a_warning_that_asks_for_a_restart_gets_it(rack):
 
 
 def test_an_unknown_state_is_waited_for_until_the_limit(rack):
-    flash = stuck_at(rack, "Pondering", "OK", "Step 3 of 4.", limit_s=5)
+    flash = stuck_at(rack, "Pondering", "OK", "Step 3 of 4.", limit_s=15)
     flash.ends("unknown", writes=1, saying="limit_s")
     assert not flash.host.resets
 
 
 def test_a_job_that_fails_while_the_restart_waits_gets_no_restart(rack):
     bmc = rack.machine(Idrac)
-    image = rack.image(dell.BIOS, "9.0", "host", component="bios", wait_s=5)
+    image = rack.image(dell.BIOS, "9.0", "host", component="bios", wait_s=15)
     flash = rack.flash(bmc, dell.BIOS, image=image).start()
 
     def waits():

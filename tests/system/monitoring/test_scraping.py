@@ -48,8 +48,12 @@ def test_every_rule_runs_on_metrics_that_exist(ask):
     # Only a damaged node has this one.
     missing = {each for each in selectors if not ask("query", query=each)["result"]}
     assert {each for each in missing if not CONDITIONAL.match(each)} == {"tiebeam_damaged"}
-    health = [rule["health"] for group in ask("rules")["groups"] for rule in group["rules"]]
-    assert health == ["ok"] * len(queries)
+
+    def health():
+        return [rule["health"] for group in ask("rules")["groups"] for rule in group["rules"]]
+
+    wait_for("each rule has run", lambda: "unknown" not in health())
+    assert health() == ["ok"] * len(queries)
     print(f"{len(queries)} rules run on {len(selectors)} metrics")
 
 

@@ -7,7 +7,8 @@ from types import SimpleNamespace
 import pytest
 import tiebeam
 
-from lab.cluster import PASSWORD, PATIENCE, Cluster, Node, own_address, wait_for
+from lab.cluster import PASSWORD, PATIENCE, Cluster, Node, own_address
+from lab.records import wait_for_record
 
 PAYROLL = "only-for-administrators"
 OWN_RIGHTS = {"job": "config_get"}
@@ -58,7 +59,7 @@ def kim(cluster):
     cluster.output("user_delete", username="kim")
     client = cluster.user("kim", "exausers")
     own = client.exec("right_check", OWN_RIGHTS).job_id
-    wait_for("the own record", lambda: any(one.get("job") == own for one in client.history()))
+    wait_for_record(cluster, own)
     jobs = [change, read, waiting]
     return SimpleNamespace(client=client, jobs=jobs, waiting=waiting, own=own, cursor=cursor)
 

@@ -18,6 +18,7 @@ import tiebeam
 
 from lab.cluster import PATIENCE, PORT, Cluster, Node, lacking, need, own_address, program, wait_for
 from lab.neighbour import certificate, printed_by, serving
+from lab.seeds import dice
 from lab.shell import Shell
 
 HALTED = 70
@@ -53,8 +54,13 @@ def followers(cluster):
 
 
 @pytest.fixture(scope="module")
-def trio(make_module_cluster):
-    return make_module_cluster(3)
+def trio(tmp_path_factory):
+    cluster = Cluster(tmp_path_factory.mktemp("c"), 3)
+    for node in cluster.nodes:
+        # A test sets this in the settings file, which the command line would override.
+        del node.settings["disk.free_bytes_min"]
+    with cluster:
+        yield cluster
 
 
 def test_a_master_with_a_nearly_full_disk_hands_over(trio):
@@ -67,7 +73,7 @@ def test_a_master_with_a_nearly_full_disk_hands_over(trio):
         wait_for("another master", lambda: trio.master() is not full)
         trio.client.config_set("app/room", 1)
         assert trio.master() is not full
-        assert problem(full, "disk")
+        wait_for("the problem", lambda: problem(full, "disk"))
     finally:
         file.write_text(usual)
         full.process.send_signal(signal.SIGHUP)
@@ -120,7 +126,8 @@ def test_all_voters_move_and_find_each_other_by_their_settings(trio):
         file.write_text(file.read_text() + setting)
         node.start(wait=False)
     master = trio.master()
-    assert all(node.address in problem(master, "node_modify") for node in trio.nodes)
+    for node in trio.nodes:
+        wait_for("the problem", lambda node=node: node.address in problem(master, "node_modify"))
     trio.client = trio.connect()
     for node in trio.nodes:
         trio.output("node_modify", nid=node.id, address=node.address)
@@ -231,7 +238,7 @@ def test_problems_name_the_way_out_after_an_init_400_days_ahead(made_ahead, tmp_
         return subprocess.run(argv, capture_output=True, timeout=PATIENCE).returncode == 0
 
     wait_for("a client with the new authority", is_trusted)
-    assert "clients refuse" not in problems()
+    wait_for("no problem", lambda: "clients refuse" not in problems())
 
 
 @pytest.fixture(scope="module")
@@ -306,7 +313,7 @@ def test_a_disk_that_is_filled_at_once_does_not_stop_the_node(small_disk):
             assert node.running, node.log_tail()
             with contextlib.closing(tiebeam.Client(node.url, **options)) as client:
                 try:
-                    return client.config_set("app/big", os.urandom(9000).hex()).ok
+                    return client.config_set("app/big", dice().randbytes(9000).hex()).ok
                 except (tiebeam.RpcError, tiebeam.Unreachable, tiebeam.Unfinished):
                     return False
 
@@ -316,7 +323,7 @@ def test_a_disk_that_is_filled_at_once_does_not_stop_the_node(small_disk):
                 while True:
                     file.write(bytes(4 << 20))
             wait_for("a refusal", lambda: not changes(), pause=0)
-            assert problem(node, "disk")
+            wait_for("the problem", lambda: problem(node, "disk"))
             filler.unlink()
             wait_for("a change", changes)
         assert node.stop() == 0

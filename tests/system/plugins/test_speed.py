@@ -1,6 +1,6 @@
 """What a plug-in's job costs beyond `command_run`.
 
-tests/system/run plugins/test_speed.py -m long -n 0 -s
+tests/system/run plugins/test_speed.py -m bench -n 0 -s
 """
 
 import statistics
@@ -8,9 +8,16 @@ import time
 
 import pytest
 
-from lab.plugins import install
+from lab.cluster import QUICK_ELECTIONS
+from lab.plugins import install, open_cluster
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.bench
+
+
+@pytest.fixture
+def cluster(tmp_path_factory):
+    with open_cluster(tmp_path_factory.mktemp("c"), settings=QUICK_ELECTIONS) as cluster:
+        yield cluster
 
 
 def test_a_job_that_does_nothing(cluster):

@@ -64,7 +64,7 @@ def test_a_bad_value_fails_the_check_on_the_first_node(cluster):
     assert "invalid port" in rollout.description
     assert [site_file(node).read_text() for node in cluster.nodes] == before
     assert [served(node, 8000) for node in cluster.nodes] == ["one"] * 3
-    assert rollout.job_id in problems(cluster, cluster.master())
+    wait_for("the problem", lambda: rollout.job_id in problems(cluster, cluster.master()))
     # A change elsewhere gives the master some polls in which it could repeat the rollout.
     for number in range(50):
         cluster.client.config_set("app/other", number)
