@@ -151,7 +151,6 @@ fn format_ranges(mut all: Vec<&str>) -> String {
 mod tests {
     use super::*;
     use proptest::prelude::*;
-    use proptest::test_runner::RngSeed;
 
     #[test]
     fn lists_are_read_and_written_as_slurm_does() {
@@ -174,7 +173,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(15), ..Default::default() })]
+        #![proptest_config(tiebeam_testkit::proptest_config(15))]
         #[test]
         fn a_folded_list_stands_for_the_same_names(
             names in prop::collection::btree_set("[ab][019]{0,3}(r[12])?", 0..60),

@@ -1,6 +1,5 @@
 use super::*;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use serde_json::json;
 
 const GENDERS: &str = "\u{feff}# racks\r\nn[1-2]\tall,gpu,bmc=%n-%%n\r\n\r\nn2 login # new\r\n";
@@ -229,7 +228,7 @@ fn files_are_decoded_as_windows_saves_them() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(28), ..Default::default() })]
+    #![proptest_config(tiebeam_testkit::proptest_config(28))]
     #[test]
     fn no_damage_to_a_file_causes_a_panic(
         sample in 0..10_usize,

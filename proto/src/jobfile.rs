@@ -421,7 +421,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(2000))]
+        #![proptest_config(ProptestConfig { cases: 2000, ..tiebeam_testkit::proptest_config(1) })]
         #[test]
         fn any_record_has_the_same_hash_after_its_file(value in any_value(), part in 0usize..8) {
             let keys =

@@ -6,6 +6,7 @@ use tiebeam_tests::{Login, Options, TestNode};
 /// Returns the job file and prints it, which is visible with `--nocapture`.
 fn job_file(node: &TestNode, result: &Value) -> String {
     let id = &result["result_jobid"];
+    node.final_record(id);
     let file = node.call(&node.admin(), "job_file", json!([id])).expect("a job file");
     let file = file.as_str().expect("text").to_owned();
     println!("--- job {id}\n{file}");

@@ -19,7 +19,7 @@ fn sigterm_answers_waiting_calls_and_the_job_runs_once() {
     let mut node = TestNode::start(options_allowing_sleep());
     let script = format!("{}/e2e/stock_waiting.py", env!("CARGO_MANIFEST_DIR"));
     let mut python = command("python3", &[script, node.address.to_string()]);
-    python.arg(&node.ca_file).arg(&node.password).arg("4");
+    python.arg(&node.ca_file).arg(&node.password).arg("20");
     let python = std::thread::spawn(move || run(&mut python, "").ok());
     let id = eventually("the job is there", || {
         Some(command_records(&node).first()?["job"].as_str()?.to_owned())
@@ -45,6 +45,7 @@ fn sigterm_answers_waiting_calls_and_the_job_runs_once() {
     });
     println!("answered at SIGTERM: {answered}\nafter the restart:   {ended}");
     assert_eq!(ended["result_code"], 0, "the command went on while the daemon was away: {ended}");
+    node.final_record(&json!(id));
     assert_eq!(command_records(&node).len(), 1, "there is one job");
 }
 
@@ -52,7 +53,7 @@ fn sigterm_answers_waiting_calls_and_the_job_runs_once() {
 fn a_draining_node_takes_no_new_connection_and_finishes_open_ones() {
     let mut node = TestNode::start(options_allowing_sleep());
     let mut open = node.connect();
-    let wait = json!(["command_run", {"params": {"argv": ["/bin/sleep", "10"]}}]);
+    let wait = json!(["command_run", {"params": {"argv": ["/bin/sleep", "600"]}}]);
     let body = json!({"jsonrpc": "2.0", "id": 1, "method": "job_exec", "params": wait});
     let body = body.to_string();
     open.send("POST", "/", &node.admin(), &[], body.as_bytes()).expect("it is sent");

@@ -84,6 +84,7 @@ fn a_node_joins_with_its_own_token_and_key() {
     std::fs::write(folder.join("data/joining"), "").expect("its mark");
     let again = new.join("data", "n12", &good);
     assert_eq!(again.code, 0, "{}", again.err);
+    master.final_record(&history_of(&master, "node_add")[0]["job"]);
     let added = history_of(&master, "node_add");
     let outcomes: Vec<&Value> = added.iter().map(|record| &record["outcome"]).collect();
     assert_eq!(outcomes, ["ok", "failed"], "one was added, once; one had a taken name");

@@ -66,9 +66,8 @@ fn concurrent_calls_with_one_request_id_create_one_job() {
             .collect()
     });
     assert_eq!(ids.len(), 1, "{ids:?}");
-    let found = eventually("it is recorded", || {
-        Some(history_records(&node, "config_set")).filter(|found| !found.is_empty())
-    });
+    node.final_record(&json!(ids.first()));
+    let found = history_records(&node, "config_set");
     assert_eq!(found.len(), 1, "{found:?}");
     assert_eq!(node.output("cluster_info", json!({}))["revision"], 2);
 }

@@ -9,33 +9,23 @@ use tiebeam_tests::{Options, TestNode, gauge, need, node, run};
 
 const MIB: u64 = 1 << 20;
 
-/// A small file system, unmounted when it is dropped.
-pub struct SmallTmpfs(PathBuf);
-
-impl SmallTmpfs {
-    /// Mounts a tmpfs over the node's data directory and copies the contents into it.
-    pub fn mount(node: &TestNode, mib: u64) -> SmallTmpfs {
-        let aside = node.folder.join("aside");
-        std::fs::rename(&node.data, &aside).expect("a folder is renamed");
-        std::fs::create_dir(&node.data).expect("a folder is made");
-        let options = format!("size={mib}m,mode=700");
-        run(
-            Command::new("mount").args(["-t", "tmpfs", "-o", &options, "none"]).arg(&node.data),
-            "",
-        )
-        .ok();
-        let small = SmallTmpfs(node.data.clone());
-        let _ = std::fs::remove_file(aside.join("reserve"));
-        run(Command::new("cp").arg("-aT").arg(&aside).arg(&node.data), "").ok();
-        small
-    }
+/// Whether tests may mount a tmpfs. If not, records `group` as skipped.
+pub fn can_mount(group: &str) -> bool {
+    let mounts = "test $(id -u) = 0 && d=$(mktemp -d) && trap 'rmdir $d' EXIT && \
+                  mount -t tmpfs none $d && umount $d";
+    need(group, &["sh", "-c", mounts])
 }
 
-impl Drop for SmallTmpfs {
-    fn drop(&mut self) {
-        let unmounted = Command::new("umount").arg("-l").arg(&self.0).status();
-        assert!(unmounted.is_ok_and(|status| status.success()), "{} stays", self.0.display());
-    }
+/// Moves the node's data onto a small tmpfs, which the node unmounts when it is dropped.
+pub fn mount_small_disk(node: &TestNode, mib: u64) {
+    let aside = node.folder.join("aside");
+    std::fs::rename(&node.data, &aside).expect("a folder is renamed");
+    std::fs::create_dir(&node.data).expect("a folder is made");
+    let options = format!("size={mib}m,mode=700");
+    run(Command::new("mount").args(["-t", "tmpfs", "-o", &options, "none"]).arg(&node.data), "")
+        .ok();
+    let _ = std::fs::remove_file(aside.join("reserve"));
+    run(Command::new("cp").arg("-aT").arg(&aside).arg(&node.data), "").ok();
 }
 
 /// Grows the file `filler` until only `left` bytes are free on the node's file system.
@@ -79,15 +69,12 @@ fn reserved_bytes(data: &Path) -> Option<u64> {
 
 #[test]
 fn disk_reserve_is_released_when_full_and_restored_when_space_returns() {
-    let mounts = "test $(id -u) = 0 && d=$(mktemp -d) && mount -t tmpfs none $d && umount $d";
-    if !need("a full disk", &["sh", "-c", mounts]) {
+    if !can_mount("a full disk") {
         return;
     }
-    // Declared before the node, so that the file system is unmounted after the node stops.
-    let small: SmallTmpfs;
     let options = Options::default().set("disk.free_bytes_min", "24MiB");
     let mut node = TestNode::init(options.set("disk.reserve_bytes", "16MiB"));
-    small = SmallTmpfs::mount(&node, 300);
+    mount_small_disk(&node, 300);
     node.run();
     let call = |node: &TestNode, job: &str, kwargs: Value| {
         node.call(&node.admin(), "job_exec", json!([job, kwargs]))
@@ -137,5 +124,4 @@ fn disk_reserve_is_released_when_full_and_restored_when_space_returns() {
     assert_eq!(eventually("room is reserved", || reserved_bytes(&node.data)), 16 * MIB);
     eventually("changes are taken", || set(&node).is_ok().then_some(()));
     assert_eq!(node.terminate(), 0);
-    drop(small);
 }

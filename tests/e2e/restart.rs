@@ -62,6 +62,7 @@ fn acknowledged_jobs_survive_a_crash() {
     assert!(node.output("cluster_info", json!({}))["revision"].as_u64() >= Some(newest));
     let verified = node.exec("history_verify", json!({}));
     assert_eq!(verified["result_code"], 0, "{verified}");
+    node.final_record(&json!(acknowledged[0].0));
     let file = wire.call(&node.admin(), "job_file", json!([acknowledged[0].0])).expect("a file");
     assert!(file.as_str().expect("text").contains("\nchain: {index: "), "{file}");
     assert_eq!(node.terminate(), 0);

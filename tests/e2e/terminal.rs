@@ -113,7 +113,8 @@ pub fn screen(node: &TestNode, arguments: &[&str]) -> Vec<String> {
 
 /// Starts a sleep job and waits until it reports progress.
 fn start_sleep(node: &TestNode) -> String {
-    let started = Shell::new(node).run(&["start", "command_run", "argv:", "[/bin/sleep, '3']"], "");
+    let started =
+        Shell::new(node).run(&["start", "command_run", "argv:", "[/bin/sleep, '10']"], "");
     let id = started.ok().trim().to_owned();
     eventually("it says what it is at", || {
         let info = node.call(&node.admin(), "job_info", json!([id])).expect("it is known");

@@ -17,7 +17,6 @@ mod world;
 
 use ledger::Counts;
 use site::{ActFault, Sim};
-use std::time::{Duration, Instant};
 
 /// Events that must occur, so that a run cannot pass by declining everything.
 const REQUIRED_EVENTS: &[&str] = &[
@@ -46,8 +45,8 @@ const REQUIRED_EVENTS: &[&str] = &[
     "run again after a request",
     "voter went down",
 ];
-/// Minimum number of acts, enough to cover all required events on a machine of any speed.
-const ACTS_MIN: u64 = 1000;
+/// Minimum number of acts, enough to cover all required events.
+const ACTS_MIN: u64 = 2500;
 
 /// Runs one seed. The error is the first violated invariant, with its trace.
 fn run_seed(seed: u64, plant: Option<ActFault>) -> Result<Counts, String> {
@@ -58,7 +57,8 @@ fn run_seed(seed: u64, plant: Option<ActFault>) -> Result<Counts, String> {
 }
 
 fn run_seeds_until(is_enough: impl Fn(u64) -> bool) {
-    let first = std::env::var("TIEBEAM_ACTS_SEED").map_or(0, |seed| seed.parse().unwrap());
+    let first = std::env::var("TIEBEAM_ACTS_SEED")
+        .map_or_else(|_| tiebeam_testkit::seed(0), |seed| seed.parse().unwrap());
     let mut all = Counts::new();
     for seed in first.. {
         for (what, count) in run_seed(seed, None).unwrap_or_else(|trace| panic!("{trace}")) {
@@ -76,8 +76,7 @@ fn run_seeds_until(is_enough: impl Fn(u64) -> bool) {
 
 #[test]
 fn random_acts_keep_the_majority() {
-    let began = Instant::now();
-    run_seeds_until(|acts| acts >= ACTS_MIN && began.elapsed() > Duration::from_secs(5));
+    run_seeds_until(|acts| acts >= ACTS_MIN);
 }
 
 #[test]

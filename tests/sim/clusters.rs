@@ -39,6 +39,18 @@ fn invariants_hold_for_the_first_cluster_seeds() {
     }
 }
 
+/// Number of seeds that run for as long as those of `tiebeam-tests sim`.
+const FULL_LENGTH_SEEDS: usize = 20;
+
+#[test]
+fn invariants_hold_for_full_length_cluster_seeds() {
+    for seed in (tiebeam_testkit::seed(CLUSTER_SEEDS)..).take(FULL_LENGTH_SEEDS) {
+        if let Err(violation) = run(&Settings::standard(seed)).result {
+            panic!("`tiebeam-tests sim --seed {seed}` repeats this: {violation}");
+        }
+    }
+}
+
 #[test]
 fn every_script_reproduces_its_recorded_output() {
     let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("sim/scripts");

@@ -4,6 +4,8 @@
 //! Calls follow the current master, as clients must. The logic is explicit here so that a test can
 //! see which node responded.
 
+use crate::crash::block_on;
+use crate::final_record::wait_for_final_record;
 use crate::node::{Options, TestNode};
 use crate::wire::{Login, Wire};
 use serde_json::{Value, json};
@@ -157,6 +159,16 @@ impl TestCluster {
             }
             assert!(Instant::now() < until, "{id} has no end within {WAIT_TIMEOUT:?}");
         }
+    }
+
+    /// Waits until the history has the job, and returns its `job_info`.
+    ///
+    /// # Panics
+    /// The record does not become final.
+    #[track_caller]
+    pub fn final_record(&self, id: &Value) -> Value {
+        let call = async |method: &str, params| self.call(&self.admin(), method, params);
+        block_on(wait_for_final_record(id, call)).expect("a final record")
     }
 
     /// Runs a job that must succeed. Returns its output, or null if it has none.

@@ -7,7 +7,9 @@
 
 pub mod cluster;
 pub mod crash;
+pub mod disk_use;
 pub mod failover;
+mod final_record;
 pub mod net;
 pub mod node;
 pub mod os_user;

@@ -5,6 +5,7 @@
 //! host's network is not changed. Clients reach every node regardless of partitions. Faults are
 //! nftables rules on the bridge.
 
+use crate::crash::processes;
 use crate::prerequisites::need;
 use crate::program::{command, run};
 use nix::sched::{CloneFlags, setns};
@@ -107,6 +108,17 @@ impl TestNetwork {
         let path = format!("/run/netns/{namespace}");
         let file = File::open(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
         setns(file, CloneFlags::CLONE_NEWNET).expect("root may enter a network namespace");
+    }
+
+    /// Kills what was started in this network and still runs, even if it has left its parent.
+    pub fn kill_processes(&self) {
+        for host in self.hosts() {
+            let listed = command("ip", &["netns", "pids", &self.namespace(host)]).output();
+            let listed = listed.map(|listed| listed.stdout).unwrap_or_default();
+            let listed = String::from_utf8_lossy(&listed);
+            let pids = listed.lines().filter_map(|line| line.parse().ok());
+            processes::signal("KILL", &pids.filter(|pid| *pid != std::process::id()).collect());
+        }
     }
 
     /// Returns a node's listen address.

@@ -1,12 +1,16 @@
 //! A real node, run as `tiebeamd init` and `tiebeamd run` processes.
 //!
 //! Each node has its own directory and loopback address, so tests can run in parallel. Dropping a
-//! node sends SIGTERM, then SIGKILL, and removes its directory. If the test failed, the directory
-//! stays, and its path and the end of the log are printed.
+//! node ends its daemon, shims and commands, and removes its directory. If the test failed, the log
+//! and the job files stay, and their path and the end of the log are printed.
 
+use crate::crash::{block_on, processes};
+use crate::disk_use::clean_folder;
+use crate::final_record::wait_for_final_record;
 use crate::os_user::command_user;
 use crate::program::{ProgramOutput, daemon_command_for, run, tiebeamd_command};
 use crate::wire::{Login, Reply, Wire};
+use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -22,6 +26,8 @@ const PORT: u16 = 20003;
 /// Timeout for a node to become ready or to exit. It is far above the time needed on a busy
 /// machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Three times the default of `raft.election_ticks`, so that a busy machine causes no election.
+const ELECTION_TICKS: &str = "60";
 /// The password of `admin`.
 const PASSWORD: &str = "correct-horse-battery";
 /// Lines of the node's log that a failed test shows.
@@ -48,6 +54,11 @@ impl Options {
     pub fn set(mut self, key: &str, value: &str) -> Options {
         self.settings.push((key.to_owned(), value.to_owned()));
         self
+    }
+
+    /// With the election timeout that users have, one second, for tests of elections.
+    pub fn fast_elections(self) -> Options {
+        self.set("raft.election_ticks", "20")
     }
 
     /// At this address.
@@ -282,6 +293,7 @@ impl TestNode {
         for (key, value) in &self.options.settings {
             command.arg("--set").arg(format!("{key}={value}"));
         }
+        command.env("TIEBEAMD_RAFT_ELECTION_TICKS", ELECTION_TICKS);
         command.envs(self.options.environment.iter().map(|(key, value)| (key, value)));
         command
     }
@@ -406,7 +418,7 @@ impl TestNode {
         }
     }
 
-    /// Preserves the directory on drop, for debugging.
+    /// Preserves the log and the job files on drop, for debugging.
     pub fn preserve_files(&mut self) {
         self.keep = true;
     }
@@ -485,6 +497,16 @@ impl TestNode {
         }
     }
 
+    /// Waits until the history has the job, and returns its `job_info`.
+    ///
+    /// # Panics
+    /// The record does not become final.
+    #[track_caller]
+    pub fn final_record(&self, id: &Value) -> Value {
+        let call = async |method: &str, params| self.call(&self.admin(), method, params);
+        block_on(wait_for_final_record(id, call)).expect("a final record")
+    }
+
     /// Runs a job that must succeed. Returns its output, or null if it has none.
     ///
     /// # Panics
@@ -514,15 +536,26 @@ impl TestNode {
 
 impl Drop for TestNode {
     fn drop(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            stop(&mut child);
+        let has_failed = std::thread::panicking() || self.keep;
+        if has_failed {
+            eprintln!("the node's log ends with:\n{}", self.log_tail());
         }
-        if std::thread::panicking() || self.keep {
-            eprintln!("the node's folder is kept: {}", self.folder.display());
-            eprintln!("its log ends with:\n{}", self.log_tail());
-        } else {
-            let _ = std::fs::remove_dir_all(&self.folder);
+        if let Some(mut child) = self.child.take()
+            && matches!(child.try_wait(), Ok(None))
+        {
+            if has_failed {
+                // A graceful stop lets the node write its pending job files.
+                stop(&mut child);
+            } else {
+                processes::kill_all_but_shims(Some(child.id()), &self.data);
+                let _ = child.kill();
+                let _ = child.wait();
+            }
         }
+        processes::kill_commands(&self.data);
+        // Tests of disks mount a file system on the data folder.
+        let _ = umount2(&self.data, MntFlags::MNT_DETACH);
+        clean_folder(&self.folder, has_failed);
     }
 }
 

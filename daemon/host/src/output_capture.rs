@@ -402,6 +402,7 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(tiebeam_testkit::proptest_config(1))]
         #[test]
         fn exactly_what_lies_in_a_secret_is_replaced(
             secrets in proptest::collection::vec("[ab]{4,7}", 1..6),

@@ -387,6 +387,7 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(tiebeam_testkit::proptest_config(1))]
         #[test]
         fn no_text_makes_read_panic(text in "(tb1\\.)?[0-9.A-Za-z_-]{0,120}", any in ".{0,50}") {
             let keys = keys();

@@ -6,7 +6,6 @@ use crate::export_line::{
     HistoryExportLine, HistoryExportLineOptions, HistoryExportLineType, write_pruned,
 };
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair};
 use serde_json::{Map, Value, json};
@@ -411,7 +410,7 @@ static SAMPLE: LazyLock<(Vec<u8>, Vec<SignedCheckpoint>)> = LazyLock::new(|| {
 });
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(7), ..Default::default() })]
+    #![proptest_config(tiebeam_testkit::proptest_config(7))]
     #[test]
     fn a_changed_byte_is_a_problem_or_changes_no_meaning(
         at in any::<prop::sample::Index>(),

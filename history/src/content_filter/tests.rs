@@ -7,7 +7,6 @@ use crate::index_fields::HistoryRecordIndexFields;
 use crate::job_counts::{GroupedJobCounts, JobCountGroupKey};
 use crate::search_request::HistorySearchRequest;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use serde_json::{Map, Value, json};
 use tiebeam_proto::canonical;
 use tiebeam_proto::record::Change;
@@ -178,7 +177,7 @@ fn awkward_text(chars_max: usize) -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(7), ..Default::default() })]
+    #![proptest_config(tiebeam_testkit::proptest_config(7))]
     #[test]
     fn the_filter_equals_a_plain_one(
         prose in prop::collection::vec(awkward_text(8), 4),

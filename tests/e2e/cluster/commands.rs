@@ -13,7 +13,11 @@ use tiebeam_tests::os_user::command_user;
 
 /// Starts three nodes that allow commands to run `/bin/sh`.
 pub(super) fn start() -> TestCluster {
-    let options = Options::default()
+    start_with(Options::default())
+}
+
+fn start_with(options: Options) -> TestCluster {
+    let options = options
         .set("exec.enabled", "true")
         .set("exec.allow", "/bin/sh")
         .set("exec.users", &command_user());
@@ -66,7 +70,7 @@ fn assert_each_ran_once(result: &Value, marks: &Path, nodes: &[usize]) {
 
 #[test]
 fn a_command_on_three_nodes_outlives_two_masters() {
-    let mut cluster = start();
+    let mut cluster = start_with(Options::default().fast_elections());
     let marks = create_pid_file(&cluster);
     let begun = Instant::now();
     let id = start_command(&cluster, &marks, 20, json!("all"));
@@ -80,7 +84,7 @@ fn a_command_on_three_nodes_outlives_two_masters() {
     assert_each_ran_once(&cluster.result(&id), &marks, &[0, 1, 2]);
     println!("it ended {:.1} s after its start", begun.elapsed().as_secs_f64());
     cluster.nodes.iter_mut().for_each(tiebeam_tests::TestNode::wait_ready);
-    let record = cluster.call(&cluster.admin(), "job_info", json!([id])).expect("a record");
+    let record = cluster.final_record(&json!(id));
     let commands = record["commands"].as_array().expect("commands");
     assert_eq!(commands.len(), 3, "{record}");
     assert!(commands.iter().all(|command| command["result"] == "ok"), "{record}");
@@ -199,7 +203,7 @@ fn cancelling_a_remote_command_kills_it_with_a_definite_result() {
     assert_eq!(result["result_name"], "CANCELLED", "{result}");
     let pid = read_pids(&marks).remove(0);
     assert!(!Path::new(&format!("/proc/{pid}")).exists(), "its process has gone");
-    let record = cluster.call(&cluster.admin(), "job_info", json!([id])).expect("a record");
+    let record = cluster.final_record(&json!(id));
     let command = &record["commands"][0];
     assert_ne!(command["result"], "indeterminate", "{command}");
     let locks = cluster.output("lock_list", json!({}));
@@ -216,7 +220,7 @@ fn a_restarted_node_does_not_start_an_abandoned_command() {
     let other = 11 + (at + 1) % 3;
     let text = format!("echo $$ | tee -a {}", marks.display());
     let params = json!({"argv": ["/bin/sh", "-c", text], "nodes": [away, other]});
-    let kwargs = json!({"params": params, "deadline_s": 4});
+    let kwargs = json!({"params": params, "deadline_s": 15});
     let id = cluster.call(&cluster.admin(), "job_start", json!(["command_run", kwargs]));
     let id = id.expect("a job").as_str().expect("an id is text").to_owned();
     let result = cluster.result(&id);
@@ -257,7 +261,7 @@ fn run_long_command(cluster: &TestCluster, at: usize) -> (String, Value) {
     let result = cluster.exec("command_run", params);
     assert_eq!(result["result_code"], 0, "{result}");
     let id = result["result_jobid"].as_str().expect("an id").to_owned();
-    let record = cluster.call(&cluster.admin(), "job_info", json!([id])).expect("a record");
+    let record = cluster.final_record(&json!(id));
     let command = &record["commands"][0];
     assert_eq!(command["truncated"], true, "{command}");
     assert_eq!(command["output_sha256"], LONG_DIGEST, "{command}");

@@ -39,8 +39,7 @@ fn write_changes(node: &TestNode, number: usize) {
 
 #[test]
 fn a_node_far_behind_catches_up_by_snapshot_and_backfills_its_history() {
-    // Use three times the default, so that load on a busy machine causes no election.
-    let options = Options::default().set("raft.election_ticks", "60");
+    let options = Options::default();
     let mut cluster = TestCluster::start(3, &options);
     let master = cluster.master();
     let away = follower(&cluster);

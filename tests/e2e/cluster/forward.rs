@@ -2,8 +2,9 @@
 
 use super::{follower, request};
 use serde_json::{Value, json};
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
-use tiebeam_testkit::eventually;
+use tiebeam_testkit::{PATIENCE, assert_time_limit, eventually};
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::prerequisites::{self, need};
 use tiebeam_tests::program::command;
@@ -11,10 +12,6 @@ use tiebeam_tests::{Login, Options, Wire, gauge, options_allowing_sleep, run};
 
 fn forwarding() -> Options {
     Options::default().set("rpc.on_follower", "forward")
-}
-
-fn record(cluster: &TestCluster, id: &Value) -> Value {
-    cluster.call(&cluster.admin(), "job_info", json!([id])).expect("a record")
 }
 
 #[test]
@@ -29,7 +26,7 @@ fn a_stock_client_works_on_a_follower_that_forwards() {
     script.arg(&node.ca_file).arg(&node.password);
     let ended = run(&mut script, "");
     assert_eq!(ended.code, 0, "{}{}", ended.out, ended.err);
-    let request = &record(&cluster, &json!(ended.out.trim()))["request"];
+    let request = &cluster.final_record(&json!(ended.out.trim()))["request"];
     assert_eq!(request["protocol"], "xml-rpc", "{request}");
     let peer = request["peer"].as_str().unwrap_or_default();
     assert!(peer.starts_with("127.0.0.1:"), "the client, not the node that took the call: {peer}");
@@ -39,7 +36,7 @@ fn a_stock_client_works_on_a_follower_that_forwards() {
 #[test]
 fn every_forwarded_call_is_answered_while_the_master_is_killed() {
     const CALLS: usize = 40;
-    let mut cluster = TestCluster::start(3, &forwarding());
+    let mut cluster = TestCluster::start(3, &forwarding().fast_elections());
     let master = cluster.master();
     let (address, ca) = {
         let node = &cluster.nodes[follower(&cluster)];
@@ -47,6 +44,8 @@ fn every_forwarded_call_is_answered_while_the_master_is_killed() {
     };
     let admin = cluster.admin();
     let login = admin.clone();
+    // The channel has no buffer, so the client is at most one call ahead of this thread.
+    let (answered, answers) = mpsc::sync_channel(0);
     let client = std::thread::spawn(move || {
         let mut longest = Duration::ZERO;
         let mut wire = Wire::tls(address, &ca, None).expect("a connection");
@@ -64,15 +63,21 @@ fn every_forwarded_call_is_answered_while_the_master_is_killed() {
             });
             longest = longest.max(begun.elapsed());
             std::thread::sleep(Duration::from_millis(50));
+            answered.send(()).expect("the test waits");
         }
         longest
     });
-    std::thread::sleep(Duration::from_millis(700));
+    let await_answers = |count| {
+        (0..count).for_each(|_| answers.recv_timeout(PATIENCE).expect("a call is answered"));
+    };
+    await_answers(CALLS / 4);
     cluster.nodes[master].kill9();
-    std::thread::sleep(Duration::from_millis(500));
-    cluster.nodes[master].run();
+    await_answers(CALLS / 4);
+    cluster.nodes[master].start_without_wait();
+    await_answers(CALLS / 2);
+    cluster.nodes[master].wait_ready();
     let longest = client.join().expect("every call was answered");
-    assert!(longest < Duration::from_secs(15), "a call took {longest:?}");
+    assert_time_limit("the longest call", longest, Duration::from_secs(15));
     let filter = json!([{"name": "config_set", "limit": 200}]);
     let records = eventually("all are recorded", || {
         let page = cluster.call(&admin, "job_history", filter.clone()).expect("a page");
@@ -131,7 +136,7 @@ fn the_unix_socket_of_a_follower_never_redirects() {
     let set = json!(["config_set", {"params": {"path": "app/by-root", "value": 1}}]);
     let result = wire.call(&Login::None, "job_exec", set).expect("a result");
     assert_eq!(result["result_code"], 0, "{result}");
-    let record = record(&cluster, &result["result_jobid"]);
+    let record = cluster.final_record(&result["result_jobid"]);
     let caller = format!("unix:{}:0:{}", 11 + at, std::process::id());
     assert_eq!(record["request"]["peer"], caller, "{record}");
     assert_eq!(record["user"], "root");

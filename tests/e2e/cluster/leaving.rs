@@ -14,10 +14,7 @@ use tiebeam_tests::cluster::TestCluster;
 fn make_change(cluster: &TestCluster, value: &str) -> (Value, Value) {
     let result = cluster.exec("config_set", json!({"path": "app/step", "value": value}));
     assert_eq!(result["result_code"], 0, "{result}");
-    let nodes = eventually("its record is final", || {
-        let response = cluster.call(&cluster.admin(), "job_info", json!([result["result_jobid"]]));
-        response.ok().map(|info| info["nodes"].clone()).filter(|nodes| !nodes.is_null())
-    });
+    let nodes = cluster.final_record(&result["result_jobid"])["nodes"].take();
     (result, nodes)
 }
 

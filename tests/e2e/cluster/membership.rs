@@ -47,8 +47,7 @@ fn a_cluster_grows_to_five_and_shrinks_to_three() {
     for node in ["11", "12"] {
         let child = &removed["result_output"][node];
         assert_eq!(child["result"], "ok", "{removed}");
-        let info =
-            cluster.call(&cluster.admin(), "job_info", json!([child["job"]])).expect("a job");
+        let info = cluster.final_record(&child["job"]);
         let parent = removed["result_jobid"].as_str().expect("an id");
         assert_eq!(info["reason"], format!("part of {parent}"), "{info}");
         assert!(info["result"]["result_revision"].is_number(), "{info}");
@@ -113,9 +112,9 @@ fn node_removal_resumes_on_the_next_master() {
         let removed = cluster.result(&parent);
         assert_eq!(removed["result_code"], 0, "{removed}");
         let children: Vec<Value> = gone.iter().map(|node| removal_job(&removed, *node)).collect();
-        // A record becomes visible once all members have applied it or the wait for them has
-        // expired.
-        cluster.wait_for("both parts are found", |cluster| child_jobs(cluster, &parent).len() > 1);
+        for child in &children {
+            cluster.final_record(child);
+        }
         let made = child_jobs(&cluster, &parent);
         assert_eq!(made.len(), 2, "{removed}: {made:?}");
         assert!(children.iter().all(|part| made.contains(part)), "{removed}: {made:?}");

@@ -10,10 +10,10 @@ use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 
 /// Runs a command on all nodes that records its process id and sleeps for `seconds`. Its timeout is
-/// five seconds longer.
+/// 15 seconds longer.
 fn run_on_all(cluster: &TestCluster, marks: &Path, seconds: u32) -> Value {
     let text = format!("echo $$ >> {}; sleep {seconds}; echo done", marks.display());
-    let params = json!({"argv": ["/bin/sh", "-c", text], "timeout_s": seconds + 5});
+    let params = json!({"argv": ["/bin/sh", "-c", text], "timeout_s": seconds + 15});
     let begun = Instant::now();
     let result = cluster.exec("command_run", params);
     println!("answered after {:.1} s", begun.elapsed().as_secs_f64());

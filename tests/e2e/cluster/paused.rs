@@ -5,15 +5,15 @@ use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 use tiebeam_proto::limits::BATCH_MAX;
-use tiebeam_testkit::eventually;
+use tiebeam_testkit::{assert_time_limit, eventually};
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::failover::consistency;
 use tiebeam_tests::{Options, TestNode};
 
-/// Duration of the node's pause.
+/// Minimum duration of the node's pause.
 const PAUSE: Duration = Duration::from_secs(10);
 /// The setting `commit_wait_ms`.
 const COMMIT_WAIT: Duration = Duration::from_secs(1);
@@ -24,15 +24,9 @@ const SLACK: Duration = Duration::from_secs(3);
 const WRITERS: usize = 8;
 /// Time for which the clients write before the pause, to measure the baseline latency.
 const BASELINE_TIME: Duration = Duration::from_secs(2);
-/// The setting `raft.election_ticks`. It equals 3 s, so that load on a busy machine causes no
-/// election.
-const ELECTION_TICKS: &str = "60";
 /// Time after its last message when the node is certain to be offline. This is one election timeout
 /// plus a margin for a busy machine.
 const OFFLINE_AFTER: Duration = Duration::from_secs(5);
-/// A call that returned at least this long before the node resumed has a record that was finalized
-/// without the node.
-const RECORD_MARGIN: Duration = Duration::from_secs(1);
 
 /// A call that was answered.
 struct TimedCall {
@@ -59,10 +53,12 @@ fn spawn_writer(
     node: &TestNode,
     number: usize,
     stop: &Arc<AtomicBool>,
+    counts: &Arc<[AtomicUsize; WRITERS]>,
 ) -> std::thread::JoinHandle<Vec<TimedCall>> {
     let mut wire = node.connect();
     let login = node.admin();
     let stop = stop.clone();
+    let counts = counts.clone();
     std::thread::spawn(move || {
         let mut answered = Vec::new();
         while !stop.load(Ordering::Relaxed) {
@@ -71,46 +67,65 @@ fn spawn_writer(
             let result = wire.call(&login, "job_exec", json!(["config_set", {"params": params}]));
             let result = result.expect("the master stays the master");
             answered.push(TimedCall { begun, took: begun.elapsed(), result });
+            counts[number].fetch_add(1, Ordering::SeqCst);
         }
         answered
     })
 }
 
+/// Waits until each writer has begun a new call and has its answer.
+#[track_caller]
+fn wait_for_answers(counts: &[AtomicUsize; WRITERS]) {
+    for count in counts {
+        let before = count.load(Ordering::SeqCst);
+        eventually("the writer is answered", || count.load(Ordering::SeqCst) > before + 1);
+    }
+}
+
 #[test]
 fn changes_do_not_wait_for_a_paused_node_and_records_list_it() {
-    let options = Options::default().set("raft.election_ticks", ELECTION_TICKS);
-    let mut cluster = TestCluster::start(3, &options);
-    let master = cluster.master();
+    let mut cluster = TestCluster::start(3, &Options::default());
+    let master = &cluster.nodes[cluster.master()];
     let still = follower(&cluster);
     let node_id = 11 + still as u64;
     let stop = Arc::new(AtomicBool::new(false));
+    let counts = Arc::default();
     let writing: Vec<_> =
-        (0..WRITERS).map(|number| spawn_writer(&cluster.nodes[master], number, &stop)).collect();
+        (0..WRITERS).map(|number| spawn_writer(master, number, &stop, &counts)).collect();
     let begun = Instant::now();
     std::thread::sleep(BASELINE_TIME);
+    wait_for_answers(&counts);
     let paused = Instant::now();
     cluster.nodes[still].signal(Signal::SIGSTOP);
-    assert_result_is_stable(&cluster.nodes[master]);
-    std::thread::sleep(PAUSE);
-    let woken = Instant::now();
+    assert_result_is_stable(master);
+    eventually("the node is offline", || {
+        master.output("node_state", json!({}))[node_id.to_string()] == "offline"
+    });
+    assert_time_limit("noticing the pause", paused.elapsed(), OFFLINE_AFTER);
+    let offline = Instant::now().max(paused + OFFLINE_AFTER);
+    std::thread::sleep(PAUSE.saturating_sub(paused.elapsed()));
+    wait_for_answers(&counts);
+    let recorded = Instant::now();
+    // Records become final in log order, so this one follows those of all answered calls.
+    let last = master.exec("config_set", json!({"path": "app/last", "value": "two"}));
+    master.final_record(&last["result_jobid"]);
     cluster.nodes[still].signal(Signal::SIGCONT);
     std::thread::sleep(Duration::from_millis(500));
     stop.store(true, Ordering::Relaxed);
     let answered: Vec<TimedCall> =
         writing.into_iter().flat_map(|one| one.join().expect("a writer")).collect();
     let longest = answered.iter().map(|one| one.took).max().expect("calls");
-    assert!(longest < COMMIT_WAIT + SLACK, "a call took {longest:?}");
+    assert_time_limit("the longest call", longest, COMMIT_WAIT + SLACK);
     assert!(answered.iter().all(|one| one.result["result_code"] == 0));
     let (_, before) = median(&answered, begun, paused);
-    let (count, during) = median(&answered, paused + OFFLINE_AFTER, woken);
+    let (count, during) = median(&answered, offline, recorded);
     println!("median {before:?}, {during:?} of {count} without the node; at most {longest:?}");
-    // The bound is loose because the machine is shared. A call that waits for the node takes all of
-    // `COMMIT_WAIT`.
-    assert!(during < COMMIT_WAIT / 2, "half of them took {during:?}, {before:?} before");
-    for one in answered.iter().filter(|one| one.is_within(paused + OFFLINE_AFTER, woken)) {
+    // A call that waits for the node takes all of `COMMIT_WAIT`.
+    assert_time_limit("the median call without the node", during, COMMIT_WAIT / 2);
+    for one in answered.iter().filter(|one| one.is_within(offline, recorded)) {
         assert!(contains_node(&one.result["result_nodes_pending"], node_id), "{}", one.result);
     }
-    assert_records_list_node(&cluster.nodes[master], &answered, node_id, paused..woken);
+    assert_records_list_node(master, &answered, node_id, paused..recorded, offline);
     eventually("a call that awaits all three", || {
         let result = cluster.exec("config_set", json!({"path": "app/last", "value": "all"}));
         result["result_nodes_pending"].as_array().is_none_or(Vec::is_empty).then_some(())
@@ -156,10 +171,10 @@ fn assert_records_list_node(
     answered: &[TimedCall],
     node: u64,
     time: Range<Instant>,
+    offline: Instant,
 ) {
-    let then = answered.iter().filter(|one| one.is_within(time.start, time.end - RECORD_MARGIN));
-    let (late, early): (Vec<_>, Vec<_>) =
-        then.partition(|one| one.begun > time.start + OFFLINE_AFTER);
+    let then = answered.iter().filter(|one| one.is_within(time.start, time.end));
+    let (late, early): (Vec<_>, Vec<_>) = then.partition(|one| one.begun > offline);
     let records_for = |calls: &[&TimedCall]| {
         let ids: Vec<&Value> = calls.iter().map(|one| &one.result["result_jobid"]).collect();
         records(master, &ids)

@@ -8,7 +8,7 @@ use tiebeam_tests::cluster::TestCluster;
 
 #[test]
 fn a_request_id_returns_the_original_job_across_failovers() {
-    let mut cluster = TestCluster::start(3, &Options::default());
+    let mut cluster = TestCluster::start(3, &Options::default().fast_elections());
     let admin = cluster.admin();
     let start = |cluster: &TestCluster, value: i64| {
         let params = json!({"path": "app/once", "value": value});
@@ -29,6 +29,7 @@ fn a_request_id_returns_the_original_job_across_failovers() {
                         "request_id": "the-key-of-this-test"});
     let again = cluster.call(&admin, "job_exec", json!(["config_set", kwargs])).expect("a result");
     assert_eq!((&again["result_jobid"], &again["result_code"]), (&first, &json!(0)), "{again}");
+    cluster.final_record(&first);
     let history = cluster.call(&admin, "job_history", json!([{"name": "config_set"}]));
     let records = history.expect("a page")["records"].as_array().cloned().unwrap_or_default();
     assert_eq!(records.len(), 1, "{records:?}");

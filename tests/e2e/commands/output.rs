@@ -4,6 +4,7 @@ use super::{script, sh, start};
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
 use tiebeam_tests::TestNode;
+use tiebeam_tests::disk_use::disk_temp_dir;
 
 /// Fetches a command's complete output in chunks.
 fn fetch_output(node: &TestNode, job: &Value) -> Vec<u8> {
@@ -51,7 +52,7 @@ fn non_string_env_values_and_multiline_arguments_are_passed() {
 #[test]
 fn crlf_scripts_and_missing_interpreters_get_distinct_errors() {
     use tiebeam_tests::Options;
-    let folder = std::env::temp_dir().join(format!("tiebeam-scripts-{}", std::process::id()));
+    let folder = disk_temp_dir().join(format!("tiebeam-scripts-{}", std::process::id()));
     std::fs::create_dir_all(&folder).expect("a new folder");
     let names = ["dos", "python", "nowhere", "good"];
     let allowed: Vec<_> =

@@ -116,7 +116,7 @@ fn secrets_are_in_no_arguments_and_no_environment() {
     let node = start_node();
     let login = node.admin();
     let stdin = "canary-stdin-of-a-process-11";
-    let params = json!({"argv": ["/bin/sleep", "20"], "stdin": stdin, "timeout_s": 30,
+    let params = json!({"argv": ["/bin/sleep", "600"], "stdin": stdin, "timeout_s": 600,
                         "env": {"CANARY": "canary-env-of-a-process-12"}});
     let started = node.call(&login, "job_start", json!(["command_run", {"params": params}]));
     let id = started.expect("a job");

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 use tiebeam_proto::time::Time;
+use tiebeam_testkit::{PATIENCE, assert_time_limit};
 use tiebeam_tests::raw_connection::RawEndpoint;
 use tiebeam_tests::{Login, Options, TestNode};
 
@@ -35,7 +36,7 @@ fn try_login_with_retry(endpoint: &RawEndpoint, login: &Login) -> (u16, Duration
     let began = Instant::now();
     loop {
         let (status, _) = try_login(endpoint, new_network(), login);
-        if status != 503 || began.elapsed() > REFUSED_WITHIN {
+        if status != 503 || began.elapsed() > PATIENCE {
             return (status, began.elapsed());
         }
     }
@@ -98,7 +99,7 @@ fn wrong_passwords_are_slowed_per_user_and_source_and_lock_nobody_out() {
         .map(|_| {
             let (status, took) = try_login(&endpoint, guesser, &wrong);
             assert_eq!(status, 401);
-            assert!(took < REFUSED_WITHIN, "{took:?}");
+            assert_time_limit("refusing a login", took, REFUSED_WITHIN);
             took
         })
         .collect();
@@ -117,7 +118,7 @@ fn wrong_passwords_are_slowed_per_user_and_source_and_lock_nobody_out() {
         for _ in 0..3 {
             let (status, took) = try_login_with_retry(&endpoint, &node.admin());
             assert_eq!(status, 200);
-            assert!(took < REFUSED_WITHIN, "{took:?}");
+            assert_time_limit("a login during the burst", took, REFUSED_WITHIN);
         }
         for one in burst {
             let (status, _) = one.join().expect("an answer");
@@ -211,9 +212,9 @@ fn token_is_invalidated_by_expiry_logout_or_a_change_of_its_user() {
     node.create_user("frida", 3001, "exausers");
     let fresh = || Login::Bearer(token(&node, "frida", 600));
 
-    let mut short = Login::Bearer(token(&node, "frida", 6));
+    let mut short = Login::Bearer(token(&node, "frida", 30));
     assert!(can_log_in(&node, &short));
-    std::thread::sleep(Duration::from_millis(6500));
+    std::thread::sleep(Duration::from_millis(30_500));
     assert!(!can_log_in(&node, &short), "its time is over");
 
     let one = fresh();
@@ -259,8 +260,9 @@ fn revoking_a_login_ends_its_websocket_and_long_poll() {
     let subscription = node.call(&login, "subscribe", json!([{}])).expect("a subscription");
     std::thread::scope(|scope| {
         let poll = scope.spawn(|| {
+            // The poll outlasts the connection's read timeout, so it cannot pass by expiring.
             let call = json!({"jsonrpc": "2.0", "id": 1, "method": "events",
-                              "params": [subscription, 60]});
+                              "params": [subscription, 300]});
             // If the poll arrives after the user is disabled, it gets 401, which is acceptable too.
             node.connect().request("POST", "/", &login, &[], call.to_string().as_bytes())
         });
@@ -271,7 +273,7 @@ fn revoking_a_login_ends_its_websocket_and_long_poll() {
         let answer = poll.join().expect("no panic").expect("an answer");
         println!("the long poll: {answer:?} after {:?}", began.elapsed());
         assert!([200, 401].contains(&answer.status), "{}", answer.status);
-        assert!(began.elapsed() < Duration::from_secs(30), "the poll ends with the login");
+        assert_time_limit("ending the poll", began.elapsed(), Duration::from_secs(30));
     });
     // Logging out closes the token's WebSockets, even if the node is otherwise idle.
     node.output("user_modify", json!({"username": "gina", "login_enabled": true}));

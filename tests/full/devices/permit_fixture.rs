@@ -35,8 +35,7 @@ impl PermitFixture {
         let lab = Lab::open(probes)?;
         let options = lab.options().set("exec.enabled", "true").set("exec.users", "root");
         let options = options.set("exec.allow", "/bin/sh,/bin/cat,/usr/bin/printf");
-        // Use a long election timeout, so that load from other tests does not trigger an election.
-        let cluster = TestCluster::start(members, &options.set("raft.election_ticks", "60"));
+        let cluster = TestCluster::start(members, &options);
         let master = cluster.master();
         let bob = cluster.nodes[master].create_user("bob", 1101, "exausers");
         let bmcs = (0..=machines).map(|at| MockRedfishBmc::start(&lab, at + 1)).collect();

@@ -96,7 +96,7 @@ fn power_off_with_crash(
     assert_one_request(&cluster.result(&id), "m1", "redfish", "off");
     assert_eq!(bmc.state().resets, ["ForceOff"]);
     assert_eq!(cluster.output("lock_list", json!({})), json!([]));
-    cluster.call(&cluster.admin(), "job_info", json!([id])).expect("a record")
+    cluster.final_record(&json!(id))
 }
 
 #[test]

@@ -161,7 +161,7 @@ fn via_selects_the_member_that_probes() {
     // Only the second member finds `ipmitool`.
     cluster.nodes[0].set_env("PATH", &lab.folder.display().to_string());
     cluster.nodes[0].restart();
-    cluster.add_node(&lab.options().set("raft.election_ticks", "60"));
+    cluster.add_node(&lab.options());
     cluster.output("node_label", json!({"nid": 12, "set": {"net": "mgmt"}}));
     let master = &cluster.nodes[cluster.master()];
     for (machine, via) in [(1, "n11"), (2, "n12"), (3, "net=mgmt")] {

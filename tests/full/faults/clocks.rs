@@ -53,7 +53,7 @@ fn a_node_whose_clock_is_ten_years_ahead_serves_and_is_reported() {
     eventually("its clock is suspect", || {
         (metric(site.node(place), "tiebeam_clock_suspect") == Some(1)).then_some(())
     });
-    assert!(reports_problem(site.node(place), "the wall clock of this node is"));
+    eventually("it tells", || reports_problem(site.node(place), "the wall clock of this node is"));
     let named = format!("the wall clock of node {} is", 11 + place);
     for other in site.others(place) {
         eventually("the others tell of it", || {
@@ -171,10 +171,12 @@ fn a_manual_edit_on_any_node_is_saved_and_reverted() {
         });
         println!("node {}: put back after {:?}", 11 + place, begun.elapsed());
         assert!(saved_edits(&config).contains(&edit), "the edit is kept");
-        let now = metric(site.node(place), "tiebeam_hand_edits_total");
-        assert_eq!(now, edits.map(|edits| edits + 1));
-        let log = node::read(&site.node(place).log_file());
-        assert!(log.contains("edited by hand"), "{log}");
+        let now = eventually("the edit is counted", || {
+            metric(site.node(place), "tiebeam_hand_edits_total").filter(|now| Some(*now) != edits)
+        });
+        assert_eq!(Some(now), edits.map(|edits| edits + 1));
+        let log = site.node(place).log_file();
+        eventually("the edit is logged", || node::read(&log).contains("edited by hand"));
         assert!(health(site.node(place)).is_some_and(|about| about["ready"] == true));
     }
     let master = site.cluster.master();

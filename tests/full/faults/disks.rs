@@ -1,13 +1,13 @@
 //! Disks that fail, are slow, or are full, under one node of three.
 
 use super::load::Load;
-use super::{GROUP, NamespacedCluster, health, metric, reports_problem, stable_master_options};
-use crate::e2e::reserve::{SmallTmpfs, fill_disk};
+use super::{GROUP, NamespacedCluster, health, metric, reports_problem};
+use crate::e2e::reserve::{can_mount, fill_disk, mount_small_disk};
 use crate::full::incidents::{make_master, node_name, wait_for_facts};
 use serde_json::{Value, json};
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
-use tiebeam_testkit::eventually;
+use tiebeam_testkit::{assert_time_limit, eventually};
 use tiebeam_tests::cluster::is_confirmed_master;
 use tiebeam_tests::program::command;
 use tiebeam_tests::{Options, TestNode, need, node};
@@ -78,7 +78,7 @@ fn a_follower_whose_sync_fails_exits_and_the_others_continue() {
     if !can_trace() {
         return;
     }
-    let Some(mut site) = NamespacedCluster::start(&stable_master_options()) else { return };
+    let Some(mut site) = NamespacedCluster::start(&Options::default()) else { return };
     let load = Load::start(&site.cluster, WRITERS);
     std::thread::sleep(Duration::from_secs(1));
     let master = site.cluster.master();
@@ -111,7 +111,9 @@ fn a_master_whose_sync_fails_exits_and_is_replaced() {
     if !can_trace() {
         return;
     }
-    let Some(mut site) = NamespacedCluster::start(&Options::default()) else { return };
+    let Some(mut site) = NamespacedCluster::start(&Options::default().fast_elections()) else {
+        return;
+    };
     let load = Load::start(&site.cluster, WRITERS);
     std::thread::sleep(Duration::from_secs(1));
     let master = site.cluster.master();
@@ -157,7 +159,7 @@ fn a_follower_with_a_slow_disk_does_not_slow_clients() {
     if !can_trace() {
         return;
     }
-    let Some(mut site) = NamespacedCluster::start(&stable_master_options()) else { return };
+    let Some(mut site) = NamespacedCluster::start(&Options::default()) else { return };
     let master = site.cluster.master();
     let follower = site.follower();
     let before = median_latency(site.node(master), "job_start", 60);
@@ -169,7 +171,8 @@ fn a_follower_with_a_slow_disk_does_not_slow_clients() {
     let committed = median_latency(site.node(master), "job_exec", 12);
     drop(injected);
     println!("job_start p50 {before:?}, beside the slow disk {during:?}; job_exec {committed:?}");
-    assert!(during < SLOW_SYNC, "most of them did not wait for that disk: {during:?}");
+    // `hangs` shows without a clock that clients are served while such a sync has not returned.
+    assert_time_limit("the median call beside the slow disk", during, SLOW_SYNC);
     assert!(is_confirmed_master(site.node(master)));
     site.stop_and_compare();
 }
@@ -179,18 +182,12 @@ fn set_value(site: &NamespacedCluster, value: u64) -> Result<Value, Value> {
     site.cluster.call(&site.cluster.admin(), "job_exec", json!(["config_set", kwargs]))
 }
 
-fn can_mount() -> bool {
-    let mounts = "test $(id -u) = 0 && d=$(mktemp -d) && mount -t tmpfs none $d && umount $d";
-    need(GROUP, &["sh", "-c", mounts])
-}
-
 /// Nodes with a small reserve, each on a small file system of its own.
 #[track_caller]
-fn start_on_small_disks(disks: &mut Vec<SmallTmpfs>) -> Option<NamespacedCluster> {
-    let options = stable_master_options().set("disk.free_bytes_min", "24MiB");
+fn start_on_small_disks() -> Option<NamespacedCluster> {
+    let options = Options::default().set("disk.free_bytes_min", "24MiB");
     let options = options.set("disk.reserve_bytes", "16MiB");
-    let site =
-        NamespacedCluster::start_with(&options, |node| disks.push(SmallTmpfs::mount(node, 400)))?;
+    let site = NamespacedCluster::start_with(&options, |node| mount_small_disk(node, 400))?;
     let reserved = |place| metric(site.node(place), "tiebeam_disk_reserve_bytes");
     eventually("room is reserved", || {
         (0..3).all(|place| reserved(place) == Some(16 * MIB)).then_some(())
@@ -218,18 +215,17 @@ fn reports_low_disk(node: &TestNode) -> bool {
 
 #[test]
 fn a_master_with_a_full_disk_hands_over_and_changes_are_refused_once_all_disks_are_full() {
-    if !can_mount() {
+    if !can_mount(GROUP) {
         return;
     }
-    let mut disks = Vec::new();
-    let Some(mut site) = start_on_small_disks(&mut disks) else { return };
+    let Some(mut site) = start_on_small_disks() else { return };
     let first_master = site.cluster.master();
     assert!(set_value(&site, 1).is_ok());
     fill_disk(site.node(first_master), 20 * MIB);
     eventually("a voter with room takes over", || {
         (site.cluster.master() != first_master).then_some(())
     });
-    assert!(reports_low_disk(site.node(first_master)));
+    eventually("the old master tells", || reports_low_disk(site.node(first_master)));
     assert!(set_value(&site, 2).is_ok(), "the cluster goes on");
 
     // The master's disk fills last, so that it has nobody to hand over to.
@@ -267,16 +263,14 @@ fn a_master_with_a_full_disk_hands_over_and_changes_are_refused_once_all_disks_a
         });
     }
     site.stop_and_compare();
-    drop(site);
 }
 
 #[test]
 fn a_follower_reports_its_full_disk_and_the_others_continue() {
-    if !can_mount() {
+    if !can_mount(GROUP) {
         return;
     }
-    let mut disks = Vec::new();
-    let Some(mut site) = start_on_small_disks(&mut disks) else { return };
+    let Some(mut site) = start_on_small_disks() else { return };
     let master = site.cluster.master();
     let follower = site.follower();
     assert!(set_value(&site, 1).is_ok());
@@ -316,5 +310,4 @@ fn a_follower_reports_its_full_disk_and_the_others_continue() {
     });
     site.wait_ready();
     site.stop_and_compare();
-    drop(site);
 }

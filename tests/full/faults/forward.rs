@@ -6,6 +6,7 @@ use super::{GROUP, NamespacedCluster, call_node};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
+use tiebeam_testkit::{assert_time_limit, seed};
 use tiebeam_tests::cluster::is_confirmed_master;
 use tiebeam_tests::crash::SplitMixRng;
 use tiebeam_tests::prerequisites::need;
@@ -19,13 +20,13 @@ const QUORUM_OUTAGE: Duration = Duration::from_secs(13);
 const THREADS: u32 = 6;
 /// An attempt that takes longer counts as hung. An attempt searches for a master for 6 s, plus the
 /// time spent on masters that then failed. Two faults in a row can take over 15 s.
-const LIMIT_S: f64 = 30.0;
+const ATTEMPT_LIMIT: Duration = Duration::from_secs(30);
 
 /// Partitions or kills one of the other nodes at a time, usually the master. Finally partitions
 /// both for longer than a call waits.
 fn inject_faults(site: &mut NamespacedCluster, stays: usize, until: Instant) -> String {
     let others = site.others(stays);
-    let mut dice = SplitMixRng::new(11);
+    let mut dice = SplitMixRng::new(seed(11));
     let mut cut = 0;
     let mut killed = 0;
     while Instant::now() < until {
@@ -50,7 +51,13 @@ fn inject_faults(site: &mut NamespacedCluster, stays: usize, until: Instant) -> 
         std::thread::sleep(dice.millis(300, 1_500));
     }
     others.iter().for_each(|other| site.net.isolate(*other));
-    std::thread::sleep(QUORUM_OUTAGE);
+    let outage = Instant::now();
+    let node = site.node(stays);
+    let call = json!({"jsonrpc": "2.0", "id": 1, "method": "job_exec", "params": ["node_list"]});
+    let reply =
+        node.connect().request("POST", "/", &node.admin(), &[], call.to_string().as_bytes());
+    reply.expect("a call is answered while there is no quorum");
+    std::thread::sleep(QUORUM_OUTAGE.saturating_sub(outage.elapsed()));
     site.net.heal();
     format!("{cut} partitions, {killed} kills, both others away for {QUORUM_OUTAGE:?}")
 }
@@ -82,7 +89,7 @@ fn every_call_of_a_stock_client_returns_or_raises_in_time() {
     if !need(GROUP, &["python3", "-c", "import ssl, xmlrpc.client"]) {
         return;
     }
-    let options = Options::default().set("rpc.on_follower", "forward");
+    let options = Options::default().fast_elections().set("rpc.on_follower", "forward");
     let Some(mut site) = NamespacedCluster::start(&options) else { return };
     let stays = site.follower();
     let node = site.node(stays);
@@ -101,10 +108,14 @@ fn every_call_of_a_stock_client_returns_or_raises_in_time() {
         ended.out.lines().map(|line| serde_json::from_str(line).expect("a line of JSON")).collect();
     let longest = calls.iter().filter_map(|call| call["longest"].as_f64()).fold(0.0, f64::max);
     println!("{disturbed}: {} calls, the longest try took {longest:.1} s", calls.len());
+    // The client prints its calls in the order of their answers.
+    for call in calls.iter().rev().filter(|call| call["job"].is_string()).take(THREADS as usize) {
+        site.cluster.final_record(&call["job"]);
+    }
     let history = jobs_by_path(&site);
     let wrong = find_violations(&calls, &history);
     assert_eq!(wrong, Vec::<String>::new());
-    assert!(longest < LIMIT_S, "{longest}");
+    assert_time_limit("the longest attempt", Duration::from_secs_f64(longest), ATTEMPT_LIMIT);
     site.stop_and_compare();
 }
 

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use tiebeam_testkit::eventually;
+use tiebeam_tests::disk_use::disk_temp_dir;
 use tiebeam_tests::program::command;
 use tiebeam_tests::{Options, TestNode, run};
 
@@ -23,7 +24,8 @@ struct FreezableDisk(PathBuf);
 impl FreezableDisk {
     #[track_caller]
     fn mount_for(node: &TestNode) -> FreezableDisk {
-        let image = node.folder.join("disk");
+        let image =
+            disk_temp_dir().join(node.folder.file_name().expect("a name")).with_extension("img");
         let aside = node.folder.join("aside");
         let file = std::fs::File::create(&image).expect("a new file");
         file.set_len(2 << 30).expect("a sparse file");
@@ -31,23 +33,17 @@ impl FreezableDisk {
         std::fs::rename(&node.data, &aside).expect("a folder is renamed");
         std::fs::create_dir(&node.data).expect("a folder is made");
         run(command("mount", &["-o", "loop"]).arg(&image).arg(&node.data), "").ok();
-        let disk = FreezableDisk(node.data.clone());
+        // The loop device holds the image until the node is dropped and unmounts it.
+        std::fs::remove_file(&image).expect("it is ours");
         std::fs::remove_dir(node.data.join("lost+found")).expect("it is empty");
         run(command("cp", &["-aT"]).arg(&aside).arg(&node.data), "").ok();
-        disk
+        FreezableDisk(node.data.clone())
     }
 
     #[track_caller]
     fn freeze(&self) -> FreezeGuard<'_> {
         run(command("fsfreeze", &["-f"]).arg(&self.0), "").ok();
         FreezeGuard(&self.0)
-    }
-}
-
-impl Drop for FreezableDisk {
-    fn drop(&mut self) {
-        let unmounted = Command::new("umount").arg("-l").arg(&self.0).status();
-        assert!(unmounted.is_ok_and(|status| status.success()), "{} stays", self.0.display());
     }
 }
 
@@ -65,7 +61,8 @@ fn can_freeze() -> bool {
     let freeze = "d=$(mktemp -d) && truncate -s 64M $d/i && mkfs.ext4 -q -F $d/i && mkdir $d/m && \
                   mount -o loop $d/i $d/m && fsfreeze -f $d/m && fsfreeze -u $d/m; e=$?; \
                   umount $d/m; rm -r $d; exit $e";
-    Command::new("sh").args(["-c", freeze]).output().is_ok_and(|ended| ended.status.success())
+    let ended = command("sh", &["-c", freeze]).env("TMPDIR", disk_temp_dir()).output();
+    ended.is_ok_and(|ended| ended.status.success())
 }
 
 fn hang_duration() -> Duration {
@@ -80,7 +77,8 @@ fn run_disk_hang(under: &str, of_master: bool) {
         return;
     }
     let mut disks = Vec::new();
-    let site = NamespacedCluster::start_with(&Options::default(), |node| {
+    let options = if of_master { Options::default().fast_elections() } else { Options::default() };
+    let site = NamespacedCluster::start_with(&options, |node| {
         disks.extend(can_freeze.then(|| FreezableDisk::mount_for(node)));
     });
     let Some(mut site) = site else { return };
@@ -88,10 +86,10 @@ fn run_disk_hang(under: &str, of_master: bool) {
     std::thread::sleep(Duration::from_secs(1));
     let master = site.cluster.master();
     let at = if of_master { master } else { site.follower() };
-    let before = load.pulse.ack_count();
     let frozen = disks.get(at).map(FreezableDisk::freeze);
     let held_up =
         (!can_freeze).then(|| SyncFaultInjector::attach(site.node(at), "delay_enter=3600s"));
+    let before = load.pulse.ack_count();
     eventually("clients are served", || {
         (load.pulse.ack_count() > before + MIN_SERVED_CALLS).then_some(())
     });
@@ -107,7 +105,6 @@ fn run_disk_hang(under: &str, of_master: bool) {
     });
     load.stop_and_verify(&format!("a hanging disk under {under}"));
     site.stop_and_compare();
-    drop(site);
 }
 
 #[test]

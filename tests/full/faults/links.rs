@@ -1,15 +1,13 @@
 //! Tests symmetric and asymmetric partitions, packet loss and flapping links.
 
 use super::load::Load;
-use super::{
-    ELECTION, NamespacedCluster, RESPONSE_TIMEOUT, call_node, health, stable_master_options,
-};
+use super::{ELECTION, NamespacedCluster, call_node, health};
 use serde_json::json;
 use std::time::{Duration, Instant};
-use tiebeam_testkit::eventually;
+use tiebeam_testkit::{assert_time_limit, eventually, seed};
 use tiebeam_tests::cluster::is_confirmed_master;
 use tiebeam_tests::crash::SplitMixRng;
-use tiebeam_tests::{Login, Options, Wire};
+use tiebeam_tests::{Login, Options};
 
 /// Margin on every time limit, for a busy machine.
 const SLACK: Duration = Duration::from_secs(3);
@@ -20,25 +18,22 @@ fn let_load_run() {
     std::thread::sleep(Duration::from_millis(1_500));
 }
 
-/// Asserts that the old master steps down within the time limit, and returns the time it took.
+/// Asserts that the old master steps down while it is cut off, and returns the time it took.
 #[track_caller]
 fn wait_for_step_down(site: &NamespacedCluster, old: usize) -> Duration {
     let begun = Instant::now();
     let node = site.node(old);
-    loop {
+    eventually("the old master steps down", || {
         let asked = Instant::now();
-        let wire = Wire::tls_within(node.address, &node.ca_file, None, RESPONSE_TIMEOUT);
-        let mut wire = wire.expect("clients reach it");
-        let reply = wire.request("GET", "/is_master", &Login::None, &[], b"");
-        let reply = reply.expect("a request that was read is answered");
-        let took = asked.elapsed();
-        assert!(took < ELECTION + SLACK, "it knows after one election timeout: {took:?}");
+        let reply = node.get(&Login::None, "/is_master");
+        assert_time_limit("the answer to /is_master", asked.elapsed(), ELECTION + SLACK);
         if reply.status == 503 {
             assert_eq!(reply.text(), "false");
-            return begun.elapsed();
+            return Some(begun.elapsed());
         }
-        assert!(begun.elapsed() < 2 * ELECTION + SLACK, "{} {}", reply.status, reply.text());
-    }
+        assert_time_limit("stepping down", begun.elapsed(), 2 * ELECTION + SLACK);
+        None
+    })
 }
 
 /// Asserts that the partitioned node accepts no call. It must redirect or report that there is no
@@ -70,7 +65,9 @@ fn heal_and_verify(site: &mut NamespacedCluster, load: Load, what: &str) {
 
 #[test]
 fn a_master_without_a_quorum_steps_down() {
-    let Some(mut site) = NamespacedCluster::start(&Options::default()) else { return };
+    let Some(mut site) = NamespacedCluster::start(&Options::default().fast_elections()) else {
+        return;
+    };
     let load = Load::start(&site.cluster, WRITERS);
     let_load_run();
     let old = site.cluster.master();
@@ -83,16 +80,19 @@ fn a_master_without_a_quorum_steps_down() {
     // The test must not create jobs while the ledger is open. This call is rejected without a
     // proposal.
     assert_rejects_calls(&site, old);
-    let about = health(site.node(old)).expect("it tells how it is");
+    let about = eventually("it reports that there is no master", || {
+        health(site.node(old)).filter(|about| about["problems"].to_string().contains("no master"))
+    });
     assert_eq!(about["ready"], false, "{about}");
-    assert!(about["problems"].to_string().contains("no master"), "{about}");
     let_load_run();
     heal_and_verify(&mut site, load, "symmetric partition of the master");
 }
 
 #[test]
 fn a_master_that_cannot_receive_is_replaced() {
-    let Some(mut site) = NamespacedCluster::start(&Options::default()) else { return };
+    let Some(mut site) = NamespacedCluster::start(&Options::default().fast_elections()) else {
+        return;
+    };
     let load = Load::start(&site.cluster, WRITERS);
     let_load_run();
     let old = site.cluster.master();
@@ -107,7 +107,9 @@ fn a_master_that_cannot_receive_is_replaced() {
 
 #[test]
 fn a_master_that_cannot_send_is_replaced() {
-    let Some(mut site) = NamespacedCluster::start(&Options::default()) else { return };
+    let Some(mut site) = NamespacedCluster::start(&Options::default().fast_elections()) else {
+        return;
+    };
     let load = Load::start(&site.cluster, WRITERS);
     let_load_run();
     let old = site.cluster.master();
@@ -122,7 +124,7 @@ fn a_master_that_cannot_send_is_replaced() {
 
 #[test]
 fn a_partitioned_follower_causes_no_election_when_it_returns() {
-    let Some(mut site) = NamespacedCluster::start(&stable_master_options()) else { return };
+    let Some(mut site) = NamespacedCluster::start(&Options::default()) else { return };
     let load = Load::start(&site.cluster, WRITERS);
     let master = site.cluster.master();
     let follower = site.follower();
@@ -145,7 +147,9 @@ fn a_partitioned_follower_causes_no_election_when_it_returns() {
 
 #[test]
 fn writes_survive_packet_loss_and_delay() {
-    let Some(mut site) = NamespacedCluster::start(&Options::default()) else { return };
+    let Some(mut site) = NamespacedCluster::start(&Options::default().fast_elections()) else {
+        return;
+    };
     let load = Load::start(&site.cluster, WRITERS);
     site.net.limit_bandwidth(4_000, 200);
     for percent in [5, 10] {
@@ -160,9 +164,11 @@ fn writes_survive_packet_loss_and_delay() {
 
 #[test]
 fn flapping_links_lose_no_acknowledged_write() {
-    let Some(mut site) = NamespacedCluster::start(&Options::default()) else { return };
+    let Some(mut site) = NamespacedCluster::start(&Options::default().fast_elections()) else {
+        return;
+    };
     let load = Load::start(&site.cluster, WRITERS);
-    let mut dice = SplitMixRng::new(7);
+    let mut dice = SplitMixRng::new(seed(7));
     let until = Instant::now() + Duration::from_secs(15);
     let mut times = 0;
     while Instant::now() < until {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tiebeam_testkit::eventually;
+use tiebeam_testkit::{eventually, seed};
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::crash::SplitMixRng;
 use tiebeam_tests::crash::ledger::Ledger;
@@ -54,7 +54,7 @@ impl Load {
         let ledger = ledger.unwrap_or_else(|error| panic!("{error}"));
         let stop = Arc::<AtomicBool>::default();
         let pulse = Arc::<DowntimeMeter>::default();
-        let mut dice = SplitMixRng::new(u64::from(std::process::id()));
+        let mut dice = SplitMixRng::new(seed(1));
         let mut writings = Vec::new();
         for number in 0..clients {
             let dice = SplitMixRng::new(dice.next_u64());

@@ -23,14 +23,8 @@ use tiebeam_tests::{Login, Options, Reply, TestNode, Wire};
 const GROUP: &str = "faults";
 /// Response timeout for a node that may be partitioned.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
-/// The election timeout of the nodes: the default of `raft.tick_ms` and `raft.election_ticks`.
+/// The election timeout of nodes with [`Options::fast_elections`].
 const ELECTION: Duration = Duration::from_secs(1);
-
-/// Options with three times the default election timeout, so that a busy machine does not cause an
-/// election.
-fn stable_master_options() -> Options {
-    Options::default().set("raft.election_ticks", "60")
-}
 
 /// Three voters on a network of their own.
 struct NamespacedCluster {

@@ -97,7 +97,9 @@ fn send_reads(node: &TestNode, wires: &mut [Wire], counted: &AtomicU64) -> Vec<u
 
 #[test]
 fn a_resumed_master_serves_no_stale_reads() {
-    let Some(mut site) = NamespacedCluster::start(&Options::default()) else { return };
+    let Some(mut site) = NamespacedCluster::start(&Options::default().fast_elections()) else {
+        return;
+    };
     assert_eq!(
         site.cluster.exec("config_set", set_counter_call(0)[1]["params"].clone())["result_code"],
         0

@@ -25,7 +25,10 @@ impl IncidentRng {
     /// `salt` keeps the tests of one run from making the same choices.
     pub fn new(salt: u64) -> IncidentRng {
         let given = std::env::var("TIEBEAM_INCIDENT_SEED").ok();
-        let seed: u64 = given.map_or(0, |text| text.parse().expect("a seed is a number"));
+        let seed: u64 = given.map_or_else(
+            || tiebeam_testkit::seed(0),
+            |text| text.parse().expect("a seed is a number"),
+        );
         println!("TIEBEAM_INCIDENT_SEED={seed}");
         IncidentRng(seed.wrapping_mul(1009).wrapping_add(salt))
     }
@@ -165,11 +168,9 @@ pub fn wait_for_facts(cluster: &TestCluster, params: Value, facts: &[&[&str]]) -
     })
 }
 
-/// Options that allow `/bin/sh` and lengthen the election timeout, so that a busy machine does not
-/// cause an election.
+/// Options that allow `/bin/sh`.
 pub fn options() -> Options {
     Options::default()
-        .set("raft.election_ticks", "60")
         .set("exec.enabled", "true")
         .set("exec.allow", "/bin/sh")
         .set("exec.users", &tiebeam_tests::os_user::command_user())

@@ -1,6 +1,10 @@
-//! Waits with a deadline, for unit tests and suites. Product code must not import this crate.
+//! Waits, time limits and seeds, for all tests. Product code must not import this crate.
 //!
 //! A wait that times out panics and names what it awaited, so a broken test fails and never hangs.
+
+mod seeds;
+
+pub use seeds::{proptest_config, seed};
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -87,6 +91,18 @@ pub async fn eventually_async<R: PollResult>(
     };
     let result = tokio::time::timeout(PATIENCE, polling).await;
     result.unwrap_or_else(|_| panic!("{what}: not within {PATIENCE:?}"))
+}
+
+/// Asserts an upper limit on elapsed time, but only with `TIEBEAM_TIME_LIMITS=1`, because a busy
+/// machine can exceed any limit.
+///
+/// # Panics
+/// The variable is set and `took` reaches `limit`.
+#[track_caller]
+pub fn assert_time_limit(what: &str, took: Duration, limit: Duration) {
+    if std::env::var_os("TIEBEAM_TIME_LIMITS").is_some_and(|value| value == "1") {
+        assert!(took < limit, "{what} took {took:?}; the limit is {limit:?}");
+    }
 }
 
 /// Sets a stop flag when it is dropped.

@@ -6,6 +6,7 @@
 use super::processes::{self, Cgroup};
 use super::rpc::{Login, Rpc};
 use super::{Failure, Options};
+use crate::disk_use::{DISK_SETTINGS, clean_folder, disk_temp_dir};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -15,7 +16,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 /// Longest wait for the first answer of a daemon that was started.
-const START_WAIT: Duration = Duration::from_secs(30);
+const START_WAIT: Duration = tiebeam_testkit::PATIENCE;
 /// Interval between checks for the first response.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The password of `admin`.
@@ -92,7 +93,7 @@ impl CrashTestNode {
     /// # Errors
     /// There is no program, or the folder cannot be made.
     pub fn new(name: &str, options: &Options) -> Result<CrashTestNode, Failure> {
-        let above = options.folder.clone().unwrap_or_else(std::env::temp_dir);
+        let above = options.folder.clone().unwrap_or_else(disk_temp_dir);
         let name = format!("tiebeam-{name}-{}", std::process::id());
         let folder = above.join(&name);
         let _ = fs::remove_dir_all(&folder);
@@ -138,7 +139,7 @@ impl CrashTestNode {
         self.data = data;
     }
 
-    /// Preserves the directory on drop, for debugging.
+    /// Preserves the log and the job files on drop, for debugging.
     pub fn preserve_files(&mut self) {
         self.keep = true;
     }
@@ -177,9 +178,7 @@ impl CrashTestNode {
         }
         command.env("TIEBEAMD_EXEC_ENABLED", "true").env("TIEBEAMD_EXEC_ALLOW", "/bin/sh");
         command.env("TIEBEAMD_EXEC_USERS", current_user_name()?).env("RUST_LOG", "info");
-        // The images of the power rounds are small.
-        command.env("TIEBEAMD_DISK_FREE_BYTES_MIN", "1MiB");
-        command.env("TIEBEAMD_DISK_FREE_PERCENT_MIN", "1");
+        command.envs(DISK_SETTINGS);
         if let Some(point) = crash_at {
             let _ = fs::remove_file(self.crash_mark());
             command.env("TIEBEAM_CRASH_AT", point).env("TIEBEAM_CRASH_MARK", self.crash_mark());
@@ -202,7 +201,7 @@ impl CrashTestNode {
     /// Waits until the daemon answers a logged-in user, or ends.
     ///
     /// # Errors
-    /// Neither within 30 s.
+    /// Neither happens in time.
     pub async fn wait_for_answer(&mut self, begun: Instant) -> Result<StartOutcome, Failure> {
         let mut rpc = None;
         while begun.elapsed() < START_WAIT {
@@ -347,7 +346,7 @@ impl CrashTestNode {
     }
 
     fn log_path(&self) -> PathBuf {
-        self.folder.join("words")
+        self.folder.join("tiebeamd.log")
     }
 
     /// Truncates the daemon's log.
@@ -370,8 +369,6 @@ impl Drop for CrashTestNode {
     fn drop(&mut self) {
         let _ = self.kill_all();
         self.cgroup = None;
-        if !self.keep {
-            let _ = fs::remove_dir_all(&self.folder);
-        }
+        clean_folder(&self.folder, self.keep || std::thread::panicking());
     }
 }

@@ -105,7 +105,8 @@ async fn run_cases(options: &Options) -> Result<CorruptionReport, Failure> {
         let _ = fs::remove_dir_all(&data);
         copy(&sound, &data)?;
         subject.set_data_dir(data);
-        let row = run_case(case, &mut subject, &mut ledger).await?;
+        let row = run_case(case, &mut subject, &mut ledger).await;
+        let row = row.map_err(|error| format!("{}, seed {}: {error}", case.what, options.seed))?;
         if options.loud {
             println!("{row:?}");
         }

@@ -9,6 +9,7 @@
 use super::Failure;
 use super::load::{Call, CallResponse, FinishedJob};
 use super::rpc::Rpc;
+use crate::final_record::wait_for_final_record;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -16,9 +17,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 /// Longest wait for the end of a job that the daemon takes up again.
-const END_WAIT: Duration = Duration::from_secs(30);
-/// Longest wait for the jobs that ended to be in the history.
-const STAMP_WAIT: Duration = Duration::from_secs(10);
+const END_WAIT: Duration = tiebeam_testkit::PATIENCE;
 /// Records of a page of history.
 const PAGE: u64 = 500;
 /// One acknowledged call in this many is resent. Its request id must return the original job.
@@ -428,15 +427,19 @@ async fn wait_for_history(
     newest: u64,
     expected: &BTreeMap<String, String>,
 ) -> Result<BTreeMap<String, Option<u64>>, Failure> {
-    let begun = Instant::now();
-    loop {
-        let recorded = history_after(rpc, newest).await?;
-        let is_complete = expected.keys().all(|id| recorded.contains_key(id));
-        if is_complete || begun.elapsed() > STAMP_WAIT {
-            return Ok(recorded);
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
+    let recorded = history_after(rpc, newest).await?;
+    let missing = Vec::from_iter(expected.keys().filter(|id| !recorded.contains_key(*id)));
+    if missing.is_empty() {
+        return Ok(recorded);
     }
+    for id in missing {
+        let call = async |method: &str, params| rpc.call(method, params).await;
+        if wait_for_final_record(&json!(id), call).await.is_err() {
+            // The caller reports each job that is still missing.
+            break;
+        }
+    }
+    history_after(rpc, newest).await
 }
 
 /// The jobs of the history with numbers above `newest`, and the revisions that they made.

@@ -35,12 +35,12 @@ pub struct Options {
     #[arg(long, default_value_t = 12)]
     pub rounds: u32,
     /// The seed of every random choice; another one each time if not given
-    #[arg(long, default_value_t = fresh_seed(), hide_default_value = true)]
+    #[arg(long, env = "TIEBEAM_SEED", default_value_t = fresh_seed(), hide_default_value = true)]
     pub seed: u64,
     /// The daemon's program; TIEBEAMD_BIN or the one beside this program if not given
     #[arg(long)]
     pub program: Option<PathBuf>,
-    /// Where folders and images are made; the system's temporary folder if not given
+    /// Where folders and images are made; TIEBEAM_DISK_TMPDIR or TMPDIR if not given
     #[arg(long)]
     pub folder: Option<PathBuf>,
     /// Tells runs of one process apart: each has a loopback address of its own
@@ -59,7 +59,7 @@ impl Default for Options {
     fn default() -> Options {
         Options {
             rounds: 12,
-            seed: fresh_seed(),
+            seed: tiebeam_testkit::seed(1),
             program: None,
             folder: None,
             number: 1,

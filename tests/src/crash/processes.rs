@@ -79,6 +79,26 @@ pub fn process_tree(daemon: Option<u32>, data: &Path) -> BTreeSet<u32> {
     }
 }
 
+/// Kills the daemon and its descendants, except for the shims.
+pub fn kill_all_but_shims(daemon: Option<u32>, data: &Path) {
+    // A suspended daemon cannot start another process.
+    signal("STOP", &BTreeSet::from_iter(daemon));
+    signal("KILL", &(&process_tree(daemon, data) - &shims(data)));
+}
+
+/// Kills the commands of a data folder whose daemon has ended. Their shims get time to exit by
+/// themselves, because only then do they remove their cgroups.
+pub fn kill_commands(data: &Path) {
+    let begun = Instant::now();
+    while !shims(data).is_empty() {
+        if begun.elapsed() > DEATH_WAIT {
+            return signal("KILL", &process_tree(None, data));
+        }
+        kill_all_but_shims(None, data);
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
 /// A cgroup for one run; removed, with all that is in it, when dropped.
 #[derive(Debug)]
 pub struct Cgroup {

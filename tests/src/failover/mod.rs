@@ -52,7 +52,7 @@ pub struct Options {
     #[arg(long, value_name = "SECONDS")]
     pub within: Option<u64>,
     /// The seed of every random choice; another one each time if not given
-    #[arg(long, default_value_t = fresh_seed(), hide_default_value = true)]
+    #[arg(long, env = "TIEBEAM_SEED", default_value_t = fresh_seed(), hide_default_value = true)]
     pub seed: u64,
     /// Clients that write at once
     #[arg(long, default_value_t = 32)]
@@ -71,7 +71,7 @@ fn fresh_seed() -> u64 {
 
 impl Default for Options {
     fn default() -> Options {
-        let seed = fresh_seed();
+        let seed = tiebeam_testkit::seed(1);
         Options { rounds: 20, within: None, seed, clients: 32, kills_only: false, loud: false }
     }
 }
@@ -187,7 +187,7 @@ pub fn rounds(options: &Options) -> Result<FailoverReport, Failure> {
     let begun = Instant::now();
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let cluster = TestCluster::start(3, &node::Options::default());
+    let cluster = TestCluster::start(3, &node::Options::default().fast_elections());
     let token = token(&cluster)?;
     let dice = SplitMixRng::new(options.seed);
     let report = FailoverReport { seed: options.seed, ..FailoverReport::default() };

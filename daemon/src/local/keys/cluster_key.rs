@@ -451,6 +451,7 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(tiebeam_testkit::proptest_config(1))]
         #[test]
         fn what_is_sealed_opens_again(plain in proptest::collection::vec(any::<u8>(), 0..300)) {
             let keys = fixed_keys();

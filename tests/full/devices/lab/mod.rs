@@ -19,10 +19,11 @@ use serde_json::{Value, json};
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU32, Ordering};
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
+use tiebeam_tests::disk_use::{clean_folder, disk_temp_dir};
 use tiebeam_tests::net::TestNetwork;
-use tiebeam_tests::node::allocate_address_and_dir;
 use tiebeam_tests::program::command;
 use tiebeam_tests::{Options, TestNode, need, run};
 
@@ -41,6 +42,9 @@ add set ip room silent { type ipv4_addr; }
 add set ip room closed { type ipv4_addr; }
 add rule ip room way ip daddr @silent drop
 add rule ip room way ip daddr @closed tcp dport 22 reject with tcp reset";
+
+/// Counts the labs of this process.
+static COUNT: AtomicU32 = AtomicU32::new(0);
 
 /// A machine's network reachability.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -103,7 +107,10 @@ impl Lab {
         if !probes.iter().all(|probe| need(GROUP, probe)) {
             return None;
         }
-        let lab = Lab { net: TestNetwork::new(GROUP, 1)?, folder: allocate_address_and_dir().1 };
+        let count = COUNT.fetch_add(1, Ordering::Relaxed);
+        let folder = disk_temp_dir().join(format!("tiebeam-lab-{}-{count}", std::process::id()));
+        let lab = Lab { net: TestNetwork::new(GROUP, 1)?, folder };
+        std::fs::create_dir(&lab.folder).expect("a new folder");
         let gateway = lab.net.address(0).ip().to_string();
         run(&mut command("ip", &["route", "add", DEVICE_SUBNET, "via", &gateway]), "").ok();
         lab.configure("ip", &["route", "add", "local", DEVICE_SUBNET, "dev", "lo"]);
@@ -198,8 +205,7 @@ impl Lab {
     /// Starts a cluster with the credential `bmc-a`.
     #[track_caller]
     pub fn start_cluster(&self, count: usize) -> TestCluster {
-        // Use a long election timeout, so that load from other tests does not trigger an election.
-        let cluster = TestCluster::start(count, &self.options().set("raft.election_ticks", "60"));
+        let cluster = TestCluster::start(count, &self.options());
         store_credential(&cluster.nodes[cluster.master()], "bmc-a", PASSWORD);
         cluster
     }
@@ -207,10 +213,8 @@ impl Lab {
 
 impl Drop for Lab {
     fn drop(&mut self) {
-        if std::thread::panicking() {
-            eprintln!("the lab's folder is kept: {}", self.folder.display());
-        } else {
-            let _ = std::fs::remove_dir_all(&self.folder);
-        }
+        // The sessions of sshd and the job steps of Slurm outlive their servers.
+        self.net.kill_processes();
+        clean_folder(&self.folder, std::thread::panicking());
     }
 }
