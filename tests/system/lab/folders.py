@@ -1,0 +1,30 @@
+"""Where tests keep their data, and how it is deleted."""
+
+import contextlib
+import os
+import shutil
+import tempfile
+from pathlib import Path
+
+CHECKOUT = Path(__file__).parents[3]
+TARGET = CHECKOUT / os.environ.get("CARGO_TARGET_DIR", "target")
+# `tests/run` keeps TMPDIR in memory, and names a folder on disk for large data.
+DISK = os.environ.get("TIEBEAM_DISK_TMPDIR")
+
+
+@contextlib.contextmanager
+def disk_folder():
+    """A temporary folder for containers, disk images and other large data."""
+    with tempfile.TemporaryDirectory(prefix="tiebeam-", dir=DISK) as name:
+        yield Path(name)
+
+
+def clear(folder, keep=()):
+    """Deletes all that a folder holds, except the entries with these names."""
+    for entry in folder.glob("*"):
+        if entry.name in keep:
+            continue
+        if entry.is_dir() and not entry.is_symlink():
+            shutil.rmtree(entry, ignore_errors=True)
+        else:
+            entry.unlink(missing_ok=True)
