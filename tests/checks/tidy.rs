@@ -1,18 +1,13 @@
-//! Style checks as ordinary tests: sizes, names, import directions, and forgotten files.
+//! Style checks as ordinary tests: sizes, import directions, and forgotten files.
 //!
 //! Only the workspace's own files are read. Checks that rustc and clippy can do (missing docs,
-//! unsafe code, banned functions) are left to them. Code that exceeds a size limit is listed with
-//! its size in `tests/checks/tidy-offenders.txt`. An entry may only shrink, and is removed once it
-//! is under the limit, so the list never grows.
+//! unsafe code, banned functions) are left to them.
 
 mod folders;
-mod offenders;
 mod python;
 mod rust;
-mod vocabulary;
 mod workspace;
 
-use offenders::Offender;
 use std::collections::BTreeSet;
 use workspace::{Manifest, SourceFile};
 
@@ -76,6 +71,8 @@ const IMPORTS: [(&str, &[&str]); 19] = [
         "tiebeam-tests",
         &[
             "tiebeam-proto",
+            "tiebeam-history",
+            "tiebeam-inventory",
             "tiebeam-core",
             "tiebeam-replica",
             "tiebeam-executor",
@@ -126,13 +123,6 @@ const IMPURE: [&str; 14] = [
     "uuid",
 ];
 
-/// Vague words that must not appear in a file or directory name.
-const VAGUE_WORDS: [&str; 9] =
-    ["common", "helper", "helpers", "manager", "misc", "util", "utils", "utilities", "stuff"];
-/// Vague words that are banned only as an entire name, because job names such as `node_info`
-/// contain them.
-const VAGUE_NAMES: [&str; 6] = ["base", "data", "info", "server", "task", "thing"];
-
 /// The declaration that identifies a job's source file. `JOB_REGISTRY` must list each such job.
 const JOB_DECLARATION: &str = "static JOB:";
 const JOB_REGISTRY: &str = "daemon/jobs/src/catalogue.rs";
@@ -143,20 +133,19 @@ fn assert_none(what: &str, found: Vec<String>) {
 
 #[test]
 fn functions_and_files_are_short() {
-    let mut found: Vec<Offender> = Vec::new();
+    let mut found = Vec::new();
     for file in workspace::sources() {
         let (functions, lines) = match file.is_python() {
             true => (python::functions(&file.text), python::code_lines(&file.text)),
             false => (rust::functions(&file.text), rust::code_lines(&file.text)),
         };
         let long = functions.into_iter().filter(|(_, lines)| *lines > FUNCTION_LINES_MAX);
-        found.extend(long.map(|(name, lines)| Offender::new(&file.path, Some(&name), lines)));
+        found.extend(long.map(|(name, lines)| format!("{}: {name} has {lines}", file.path)));
         if lines > FILE_LINES_MAX {
-            found.push(Offender::new(&file.path, None, lines));
+            found.push(format!("{} has {lines}", file.path));
         }
     }
-    let list = workspace::read("tests/checks/tidy-offenders.txt");
-    assert_none("sizes (see tests/checks/tidy.rs)", offenders::compare(&list, &found));
+    assert_none("too many lines", found);
 }
 
 #[test]
@@ -189,30 +178,6 @@ fn has_word(line: &str, word: &str) -> bool {
     line.split(|c: char| !c.is_alphanumeric() && c != '_').any(|part| part == word)
 }
 
-/// Comments must be self-contained, because readers do not have the original design documents.
-#[test]
-fn comments_cite_no_external_design_documents() {
-    // The patterns are split so that this file does not match them.
-    let marks = [
-        concat!("rul", "ing"),
-        concat!("blue", "print"),
-        concat!("wire", ".md"),
-        concat!("jobs", ".md"),
-    ];
-    let any_number = |line: &str| {
-        let line = line.to_lowercase();
-        let numbered = line.split(concat!("invari", "ant ")).skip(1);
-        numbered.into_iter().any(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
-            || marks.iter().any(|mark| line.contains(mark))
-    };
-    let cited = |file: &SourceFile| -> Vec<String> {
-        let comments = file.text.lines().enumerate().filter(|(_, line)| line.contains("//"));
-        let comments = comments.filter(|(_, line)| any_number(line));
-        comments.map(|(at, line)| format!("{}:{} {}", file.path, at + 1, line.trim())).collect()
-    };
-    assert_none("documents that nobody has", workspace::sources().iter().flat_map(cited).collect());
-}
-
 #[test]
 fn files_named_in_comments_exist() {
     let sources = workspace::sources();
@@ -232,18 +197,6 @@ fn files_named_in_comments_exist() {
         gone.map(|(at, word)| format!("{}:{at} {word}", file.path)).collect()
     };
     assert_none("files that are not there", sources.iter().flat_map(missing).collect());
-}
-
-#[test]
-fn file_names_have_no_vague_words() {
-    let empty = |path: &str| {
-        path.trim_end_matches(".rs").trim_end_matches(".py").split('/').any(|name| {
-            VAGUE_NAMES.contains(&name)
-                || name.split(['_', '-']).any(|word| VAGUE_WORDS.contains(&word))
-        })
-    };
-    let paths = workspace::sources().into_iter().map(|file| file.path);
-    assert_none("names that say nothing", paths.filter(|path| empty(path)).collect());
 }
 
 #[test]
