@@ -21,6 +21,16 @@ const PINNED: &str = "
         e2bdc18b207c87498433a81db283b2fd794939c3d572f4e07c5a147f15898e76
     fixtures/c5c898c/states.json
         745722b51a31e1c70a38292f0edc2c4221f351ecbbaf8ab9cec4aa71c2832c56
+    fixtures/dd872d7/answers.json
+        ac1c6950e900af072139e6e0aa65c4c9c2955e134bd79e407bfd720ff855b6f8
+    fixtures/dd872d7/checkpoint.json
+        eb058a906fa820296bdbcf7b1e47ee26d259766ff4bf22dddb6c0fca121569ba
+    fixtures/dd872d7/n11.tar.zst
+        845e35ebc0ba87748153d83e702062815471cea737743c4cea4483d04bc2ee73
+    fixtures/dd872d7/states.json
+        d3985e7415a49dbd629b27f50edb435f551b2cb7b9c81bf4ce79e8a26e9c4e79
+    fixtures/dd872d7/tokens.json
+        ac97fdd6f18cd559be5227da09eb0dd212fc81bbe468295d1144ac6cb88db381
     fixtures/power/n11.tar.zst
         d6b78ab2bed5b81a1e710a68f51352051acad1de18a59e1637369a75493219f6
     fixtures/v1/n11.tar.zst
