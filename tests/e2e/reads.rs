@@ -115,8 +115,7 @@ fn old_read_records_are_pruned_and_the_chain_stays_intact() {
     eventually("all reads of the segment are pruned", || {
         (gauge(&node, "tiebeam_history_reads_from") > last_index).then_some(())
     });
-    // Pruning waits for the thread that writes job files. That thread runs at nice 10, so it gets
-    // little CPU time while other tests run.
+    // Pruning waits for the thread that writes job files.
     eventually_within(Duration::from_secs(240), "the bytes are gone", || {
         // A slow snapshot delays the next one. Also, the job files' lines are written first, and
         // that work yields to jobs. So pause between bursts, long enough for a busy machine.

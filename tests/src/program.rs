@@ -1,5 +1,6 @@
 //! Locates the programs under test and runs them to completion.
 
+use crate::disk_use::DISK_SETTINGS;
 use std::ffi::OsStr;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
@@ -55,20 +56,7 @@ pub fn tiebeamd_program() -> PathBuf {
     locate_binary("TIEBEAMD_BIN", "tiebeamd")
 }
 
-/// A `tiebeamd` that stands for the next version, built with the feature `next-level`: the variable
-/// `TIEBEAMD_NEXT_BIN`, or `tiebeamd-next` beside the other one.
-///
-/// # Panics
-/// It is not there.
-pub fn next_program() -> PathBuf {
-    let named = std::env::var_os("TIEBEAMD_NEXT_BIN").map(PathBuf::from);
-    let path = named.unwrap_or_else(|| profile_folder().join("tiebeamd-next"));
-    let how = "is missing: build tiebeamd with --features next-level and copy it there";
-    assert!(path.is_file(), "{} {how}", path.display());
-    path
-}
-
-/// A command of `tiebeamd` without the settings that this process's environment may hold.
+/// A command of `tiebeamd` with [`DISK_SETTINGS`], and no setting from this process's environment.
 ///
 /// # Panics
 /// The program is not there.
@@ -84,6 +72,7 @@ pub fn daemon_command_for(program: &Path) -> Command {
             command.env_remove(name);
         }
     }
+    command.envs(DISK_SETTINGS);
     command
 }
 

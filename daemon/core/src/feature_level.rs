@@ -64,14 +64,25 @@ pub const FEED_PARTS: u32 = 18;
 /// the result cannot be guessed. A job that writes a path and its child lists each change once.
 pub const CHECKPOINTS: u32 = 19;
 
-/// A simulated future feature level, one above the newest real level. Only the build for upgrade
-/// tests supports this level.
-pub const NEXT: u32 = CHECKPOINTS + 1;
+/// A simulated future feature level, one above the newest real level.
+pub const NEXT: u32 = crate::replicated_state::FEATURE_LEVEL + 1;
 
-/// The newest feature level that this version supports. The cargo feature `next-level` simulates
-/// the next version for upgrade tests. It is not an environment variable, because the shipped
-/// program must not contain the switch.
-pub const SUPPORTED: u32 = if cfg!(feature = "next-level") { NEXT } else { NEXT - 1 };
+/// The newest feature level that this process supports.
+///
+/// In upgrade tests, the variable `TIEBEAM_NEXT_LEVEL` makes a process stand for the next version.
+/// Shipped programs lack the cargo feature `next-level`, so they have no such switch.
+pub fn supported() -> u32 {
+    #[cfg(feature = "next-level")]
+    {
+        #[expect(clippy::disallowed_methods, reason = "only test builds read the variable")]
+        static IS_NEXT: std::sync::LazyLock<bool> =
+            std::sync::LazyLock::new(|| std::env::var_os("TIEBEAM_NEXT_LEVEL").is_some());
+        if *IS_NEXT {
+            return NEXT;
+        }
+    }
+    crate::replicated_state::FEATURE_LEVEL
+}
 
 impl State {
     /// The highest feature level that a member reported. Defaults to the cluster's level, which the
@@ -108,7 +119,7 @@ pub(crate) fn check_test_only_next_level_rule(
     tree: &ConfigTree,
     level: u32,
 ) -> Result<(), ConfigViolation> {
-    if !cfg!(feature = "next-level") || level < NEXT {
+    if level < NEXT || supported() < NEXT {
         return Ok(());
     }
     let app = tree.get(&path(&["app"]));

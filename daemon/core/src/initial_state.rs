@@ -3,9 +3,8 @@
 use crate::config_path::path;
 use crate::config_tree::{ConfigTree, ConfigTreeError};
 use crate::config_validation::BUILT_IN_GROUPS;
-use crate::replicated_state::{
-    ClusterIdentity, FEATURE_LEVEL, FORMAT, Member, State, UserPasswordCredential,
-};
+use crate::feature_level;
+use crate::replicated_state::{ClusterIdentity, FORMAT, Member, State, UserPasswordCredential};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_proto::time::Time;
@@ -88,7 +87,7 @@ impl State {
         };
         Ok(State {
             format: FORMAT,
-            feature_level: FEATURE_LEVEL,
+            feature_level: feature_level::supported(),
             cluster: ClusterIdentity {
                 id: g.cluster_id.clone(),
                 name: g.cluster_name.clone(),

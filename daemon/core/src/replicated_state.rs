@@ -23,8 +23,8 @@ use tiebeam_proto::time::Time;
 /// The snapshot format that this version writes.
 pub const FORMAT: u32 = 1;
 
-/// The newest feature level that this version supports.
-pub const FEATURE_LEVEL: u32 = crate::feature_level::SUPPORTED;
+/// The newest real feature level. A node compares levels with [`crate::feature_level::supported`].
+pub const FEATURE_LEVEL: u32 = crate::feature_level::CHECKPOINTS;
 
 /// The cluster's identity.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

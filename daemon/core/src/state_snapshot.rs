@@ -3,7 +3,8 @@
 //! The header carries the format number, so that a newer version knows which format it reads and an
 //! older one can refuse it.
 
-use crate::replicated_state::{FEATURE_LEVEL, FORMAT, State};
+use crate::feature_level;
+use crate::replicated_state::{FORMAT, State};
 
 const MAGIC: &str = "tiebeam state ";
 
@@ -17,8 +18,9 @@ pub enum StateSnapshotDecodeError {
     Format(u32),
     /// The snapshot is from a cluster whose feature level this version does not support.
     #[error(
-        "the cluster has feature level {0}; this version supports levels up to {FEATURE_LEVEL}: \
-         install the newer version again"
+        "the cluster has feature level {0}; this version supports levels up to {supported}: \
+         install the newer version again",
+        supported = feature_level::supported()
     )]
     Level(u32),
     /// The body is corrupt or does not have the structure of a State.
@@ -54,7 +56,7 @@ pub fn decode(bytes: &[u8]) -> Result<State, StateSnapshotDecodeError> {
     let state: State =
         serde_json::from_slice(&bytes[line_end + 1..]).map_err(StateSnapshotDecodeError::Body)?;
     match state.feature_level {
-        level if level > FEATURE_LEVEL => Err(StateSnapshotDecodeError::Level(level)),
+        level if level > feature_level::supported() => Err(StateSnapshotDecodeError::Level(level)),
         _ => Ok(state),
     }
 }
@@ -75,7 +77,7 @@ mod tests {
             error.needs_newer_version() && error.to_string().contains("has format 2"),
             "{error}"
         );
-        state.feature_level = FEATURE_LEVEL + 1;
+        state.feature_level = feature_level::supported() + 1;
         let error = decode(&encode(&state)).unwrap_err();
         assert!(
             error.needs_newer_version() && error.to_string().contains("newer version"),

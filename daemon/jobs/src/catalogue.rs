@@ -103,8 +103,6 @@ pub static JOBS: &[&Job] = &[
     &crate::history::history_checkpoint::JOB,
     &crate::history::history_verify::JOB,
     &crate::jobs::job_retention::JOB,
-    #[cfg(feature = "next-level")]
-    &crate::cluster::level_probe::JOB,
     &crate::jobs::lock_list::JOB,
     &crate::jobs::lock_release::JOB,
     &crate::nodes::log_collect::JOB,
@@ -175,9 +173,21 @@ pub static JOBS: &[&Job] = &[
     &crate::history::what_happened::JOB,
 ];
 
+/// The job that a process has in addition while it stands for the next version.
+fn next_level_job() -> Option<&'static Job> {
+    #[cfg(feature = "next-level")]
+    if feature_level::supported() == feature_level::NEXT {
+        return Some(&crate::cluster::level_probe::JOB);
+    }
+    None
+}
+
 /// Finds a built-in public job by name.
 pub fn find_job(name: &str) -> Option<&'static Job> {
-    JOBS.binary_search_by(|job| job.declaration.name.cmp(name)).ok().map(|at| JOBS[at])
+    match JOBS.binary_search_by(|job| job.declaration.name.cmp(name)) {
+        Ok(at) => Some(JOBS[at]),
+        Err(_) => next_level_job().filter(|job| job.declaration.name == name),
+    }
 }
 
 /// Finds a job, including the internal ones that no caller starts by name.
@@ -197,11 +207,12 @@ pub fn find_public_or_internal_job(name: &str) -> Option<&'static Job> {
 /// jobs that its feature level enables. The feature level keeps a newer version's jobs disabled
 /// during a rolling upgrade.
 pub fn available_jobs(state: &State) -> Vec<&'static Job> {
-    let built_in = JOBS.iter().filter(|job| job.declaration.since_level <= state.feature_level);
+    let built_in = JOBS.iter().copied().chain(next_level_job());
+    let built_in = built_in.filter(|job| job.declaration.since_level <= state.feature_level);
     let plugins = tiebeam_core::plugins::plugin_names(&state.config).into_iter();
     let of_plugins =
         plugins.flat_map(|name| plugin_job_definitions::jobs_of_plugin(&state.config, &name));
-    let mut jobs = Vec::from_iter(built_in.copied().chain(of_plugins));
+    let mut jobs = Vec::from_iter(built_in.chain(of_plugins));
     jobs.sort_by_key(|job| job.declaration.name);
     jobs
 }

@@ -13,7 +13,7 @@ const UNREADABLE_REQUEST: &str = "this version cannot read the probe request";
 
 /// The nice value of the probe process. The process has a low priority, so that the TLS handshakes
 /// and logins of a poll of a thousand devices do not take CPU time from the daemon.
-const NICENESS: i32 = 10;
+const NICENESS: i32 = if cfg!(feature = "normal-priority") { 0 } else { 10 };
 /// Time for running polls to finish after the daemon has exited. They still have BMC sessions to
 /// delete.
 const SHUTDOWN_GRACE: std::time::Duration = std::time::Duration::from_secs(10);

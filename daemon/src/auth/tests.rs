@@ -55,7 +55,7 @@ impl UserAccountLookup for FakeUserStore {
     }
 
     fn feature_level(&self) -> u32 {
-        tiebeam_core::feature_level::SUPPORTED
+        tiebeam_core::feature_level::supported()
     }
 
     fn now(&self) -> ClusterAndWallTime {

@@ -10,9 +10,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use tiebeam_core::State;
 use tiebeam_core::apply_effects::RaftApplyEffect;
+use tiebeam_core::feature_level;
 use tiebeam_core::membership::MemberRole;
 use tiebeam_core::raft_proposal::{Proposal, ProposalDecodeError};
-use tiebeam_core::replicated_state::FEATURE_LEVEL;
 use tiebeam_core::replicated_state::HistoryChainEnds;
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::record::Archived;
@@ -93,7 +93,8 @@ pub enum OfflineStateLoadError {
     /// An entry raises the feature level beyond the levels that this version supports.
     #[error(
         "with entry {index} the cluster rose to feature level {level}; this version supports \
-         levels up to {FEATURE_LEVEL}: use the newer version"
+         levels up to {supported}: use the newer version",
+        supported = feature_level::supported()
     )]
     Level { index: u64, level: u32 },
     /// Applying an entry panics.
@@ -346,7 +347,7 @@ impl OfflineLogReplayResult {
         }));
         let effects = effects.map_err(|_| OfflineStateLoadError::Panicked { index })?;
         let level = state.feature_level;
-        if level > FEATURE_LEVEL {
+        if level > feature_level::supported() {
             return Err(OfflineStateLoadError::Level { index, level });
         }
         self.records.extend(effects.into_iter().filter_map(|effect| match effect {

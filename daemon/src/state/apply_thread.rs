@@ -18,10 +18,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
 use tiebeam_core::apply_effects::{ApplyResult, ClusterEvent, ClusterEventBody, RaftApplyEffect};
+use tiebeam_core::feature_level;
 use tiebeam_core::membership::MemberRole;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::raft_proposal::Proposal;
-use tiebeam_core::replicated_state::FEATURE_LEVEL;
 use tiebeam_core::{State, live_job};
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::{Outcome, Stage};
@@ -201,7 +201,7 @@ impl RaftEntryApplier {
             }
             None => self.state.apply(entry.index, entry.term, proposal),
         };
-        if self.state.feature_level > FEATURE_LEVEL {
+        if self.state.feature_level > feature_level::supported() {
             let error = RaftReplicaStartError::Level(self.state.feature_level);
             exit_fatally("this version is too old for its cluster", &error);
         }

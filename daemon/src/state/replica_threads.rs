@@ -21,9 +21,9 @@ use std::sync::mpsc::{Receiver, Sender, channel, sync_channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tiebeam_core::State;
+use tiebeam_core::feature_level;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::raft_proposal::Proposal;
-use tiebeam_core::replicated_state::FEATURE_LEVEL;
 use tiebeam_core::state_snapshot::StateSnapshotDecodeError as StateError;
 use tiebeam_replica::compaction::SnapshotCompactionPoint;
 use tiebeam_replica::io_traits::Rng;
@@ -48,8 +48,9 @@ pub enum RaftReplicaStartError {
     State(#[source] StateError),
     /// The cluster's feature level is higher than this version supports.
     #[error(
-        "the cluster has feature level {0}; this version supports levels up to {FEATURE_LEVEL}: \
-         install the newer version again"
+        "the cluster has feature level {0}; this version supports levels up to {supported}: \
+         install the newer version again",
+        supported = feature_level::supported()
     )]
     Level(u32),
     /// The raft node cannot be created.
@@ -219,7 +220,7 @@ fn check_feature_level(start: &RaftNodeStartState) -> Result<(), RaftReplicaStar
     let committed = start.entries.iter().filter(|entry| entry.index <= commit);
     let highest =
         committed.filter_map(|entry| Proposal::peek_raised_feature_level(&entry.payload)).max();
-    match highest.filter(|level| *level > FEATURE_LEVEL) {
+    match highest.filter(|level| *level > feature_level::supported()) {
         Some(level) => Err(RaftReplicaStartError::Level(level)),
         None => Ok(()),
     }

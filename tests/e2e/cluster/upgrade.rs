@@ -2,19 +2,19 @@
 
 use super::{post, request};
 use serde_json::{Value, json};
-use std::path::Path;
 use std::time::Duration;
 use tiebeam_core::replicated_state::FEATURE_LEVEL;
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::failover::consistency;
-use tiebeam_tests::program::{daemon_command_for, next_program};
+use tiebeam_tests::program::tiebeamd_command;
 use tiebeam_tests::{Options, TestNode, run};
 
 /// The level of the version under test.
 const OLD: u64 = FEATURE_LEVEL as u64;
-/// The feature level of the build that simulates the next version.
+/// The feature level of a process that stands for the next version.
 const NEXT: u64 = OLD + 1;
+const NEXT_LEVEL_SWITCH: &str = "TIEBEAM_NEXT_LEVEL";
 
 fn level(cluster: &TestCluster) -> u64 {
     let info = cluster.output("cluster_info", json!({}));
@@ -35,8 +35,9 @@ fn set_old_name(cluster: &TestCluster, number: usize) -> i64 {
 }
 
 /// The digest of a stopped node's State at a log index.
-fn digest(program: &Path, node: &TestNode, index: u64) -> String {
-    let mut check = daemon_command_for(program);
+fn digest(node: &TestNode, index: u64) -> String {
+    let mut check = tiebeamd_command();
+    check.env(NEXT_LEVEL_SWITCH, "1");
     check.arg("check").arg("--data").arg(&node.data);
     run(check.args(["--digest", "--at", &index.to_string()]), "").ok()
 }
@@ -54,14 +55,12 @@ fn assert_old_level(cluster: &TestCluster, number: usize) {
 }
 
 #[test]
-#[ignore = "needs a build of the next version; the group `upgrade` of tests/run makes it"]
 fn the_level_rises_when_the_last_member_is_upgraded() {
-    let next = next_program();
     let mut cluster = TestCluster::start(3, &Options::default());
     for at in 0..3 {
         assert_old_level(&cluster, 2 * at);
         assert_eq!(cluster.nodes[at].terminate(), 0);
-        cluster.nodes[at].set_program(&next);
+        cluster.nodes[at].set_env(NEXT_LEVEL_SWITCH, "1");
         if at == 2 {
             // The last node is stopped and has not yet announced the level that it supports.
             std::thread::sleep(Duration::from_secs(3));
@@ -85,13 +84,11 @@ fn the_level_rises_when_the_last_member_is_upgraded() {
         assert_eq!(node.terminate(), 0);
     }
     for index in [before, after] {
-        let all: Vec<String> =
-            cluster.nodes.iter().map(|node| digest(&next, node, index)).collect();
+        let all: Vec<String> = cluster.nodes.iter().map(|node| digest(node, index)).collect();
         assert!(all.iter().all(|one| *one == all[0]), "at {index}: {all:?}");
     }
     // A downgrade is refused.
-    let old = tiebeam_tests::program::tiebeamd_program();
-    let mut start = daemon_command_for(&old);
+    let mut start = tiebeamd_command();
     let ended = run(start.arg("run").arg("--data").arg(&cluster.nodes[0].data), "");
     let printed = format!("{}{}", ended.out, ended.err);
     assert_ne!(ended.code, 0, "{printed}");

@@ -29,10 +29,11 @@ use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
 use tiebeam_core::apply_effects::ApplyResult;
+use tiebeam_core::feature_level;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::membership::{AutomaticMemberStatusChange, MemberChange};
 use tiebeam_core::raft_proposal::{Body, RaiseFeatureLevelProposal};
-use tiebeam_core::replicated_state::{FEATURE_LEVEL, Member};
+use tiebeam_core::replicated_state::Member;
 use tokio::task::JoinHandle;
 
 /// The loop also polls, because a lost message or an unresponsive member causes no event.
@@ -60,7 +61,7 @@ pub fn build_member_report(engine: &Engine) -> MemberProgressReport {
         history_to: metrics.durable.load(Relaxed),
         history_from,
         wall_us: u64::try_from(engine.proposer.wall_now().0).unwrap_or(0),
-        feature_level: u64::from(FEATURE_LEVEL),
+        feature_level: u64::from(feature_level::supported()),
         key: engine.cluster.cluster_key_number(),
         leaving: false,
         cannot_lead: log_stalls
@@ -459,7 +460,7 @@ fn next_member_feature_level_change(
 ) -> Option<AutomaticMemberStatusChange> {
     state.members.iter().find_map(|(node, member)| {
         let level = match *node == cluster.node_id() {
-            true => FEATURE_LEVEL,
+            true => feature_level::supported(),
             false => {
                 u32::try_from(cluster.member_report_in_current_term(member.raft_id)?.feature_level)
                     .ok()?

@@ -21,7 +21,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tiebeam_core::State;
-use tiebeam_core::replicated_state::FEATURE_LEVEL;
+use tiebeam_core::feature_level;
 use tiebeam_replica::RaftLogPosition;
 use tiebeam_replica::membership::RaftMembership;
 use tiebeam_replica::raft_log::RaftLogSettings;
@@ -146,7 +146,7 @@ pub async fn join_cluster(options: &JoinOptions) -> Result<JoinReport, ClusterJo
         hosts: settings.certificate_hosts(),
         request: ca::create_csr(&key).map_err(ClusterJoinError::Certificates)?,
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        feature_level: FEATURE_LEVEL,
+        feature_level: feature_level::supported(),
     };
     let answer = send_join_request(&options.master, &token, &request).await?;
     let details = verify_response(options, &token, &key, &answer)?;

@@ -46,8 +46,8 @@ use tiebeam_proto::checkpoint::SignedCheckpoint;
 use tiebeam_proto::record::ChainLink;
 use tiebeam_proto::time::Time;
 
-/// Niceness of the thread.
-const NICE: i32 = 10;
+/// Niceness of the thread. Tests keep all cores busy, and would starve it at a low priority.
+const NICE: i32 = if cfg!(feature = "crash-points") { 0 } else { 10 };
 
 /// While jobs are pending on this node, the thread sleeps this many times as long as it worked,
 /// which limits it to 5% of a core. At 20%, three nodes on one machine lost a third of their
