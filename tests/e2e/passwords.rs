@@ -5,7 +5,7 @@
 //! per user.
 
 use serde_json::json;
-use tiebeam_tests::program::{command, profile_folder};
+use tiebeam_tests::program::command;
 use tiebeam_tests::{Options, TestNode, need, run};
 
 /// Returns the users and their passwords. Each user name describes the password's peculiarity.
@@ -51,14 +51,12 @@ fn assert_logins(interpreter: &[&str], script: &str) {
     assert_eq!(ended.out, expected, "{script} ended with {}:\n{}", ended.code, ended.err);
 }
 
-/// Runs a client from PyPI in a virtual environment, which is created once in the target directory.
+/// Runs a client from PyPI.
 #[track_caller]
 fn assert_pypi_logins(group: &str, script: &str) {
-    let target = profile_folder().parent().expect("a profile has a target folder").to_owned();
-    let folder = target.join("python-clients").display().to_string();
-    let maker = format!("{}/e2e/passwords/python-packages", env!("CARGO_MANIFEST_DIR"));
-    if need(group, &[&maker, &folder]) {
-        assert_logins(&[&format!("{folder}/bin/python")], script);
+    let python = tiebeam_tests::prerequisites::prepared_python();
+    if need(group, &[&python, "-c", "import httpx, requests"]) {
+        assert_logins(&[&python], script);
     }
 }
 

@@ -152,6 +152,8 @@ impl ManualRunner {
                         shell.env_remove(name);
                     }
                 }
+                // `tests/run` sets this variable for test programs, and build scripts watch it too.
+                shell.env_remove("RUSTC_BOOTSTRAP");
                 run(shell.current_dir(root), "")
             }
             name => {

@@ -32,6 +32,12 @@ pub fn need(group: &str, probe: &[&str]) -> bool {
     false
 }
 
+/// The interpreter for which `tests/prepare` installs packages from PyPI.
+pub fn prepared_python() -> String {
+    let environment = crate::program::profile_folder().with_file_name("system-venv");
+    environment.join("bin/python").display().to_string()
+}
+
 /// Writes to the list that `group` did not run.
 ///
 /// # Panics

@@ -5,6 +5,17 @@ import contextlib
 import pytest
 
 from lab.cluster import Cluster
+from lab.folders import clear
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _delete_data_of_passed_file(request, tmp_path_factory):
+    folder = tmp_path_factory.getbasetemp()
+    older = [entry.name for entry in folder.iterdir()]
+    failures = request.session.testsfailed
+    yield
+    if request.session.testsfailed == failures:
+        clear(folder, keep=older)
 
 
 def _clusters(tmp_path_factory):

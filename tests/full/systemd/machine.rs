@@ -14,9 +14,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tiebeam_testkit::eventually;
+use tiebeam_tests::disk_use::{DISK_SETTINGS, disk_temp_dir};
 use tiebeam_tests::net::TestNetwork;
 use tiebeam_tests::program::{command, profile_folder};
-use tiebeam_tests::{Login, ProgramOutput, Wire, run, run_within, tiebeamd_program};
+use tiebeam_tests::{Login, ProgramOutput, Wire, run, tiebeamd_program};
 
 /// Required programs, each with its Debian package.
 const PROGRAMS: [(&str, &str); 4] = [
@@ -294,7 +295,7 @@ pub fn find_init_pid(container: u32) -> Option<u32> {
 impl MachineRootFs {
     /// The tree of a new machine. Where an overlay cannot be mounted it is a copy.
     pub fn new(name: &str, made: &Path) -> MachineRootFs {
-        let folder = std::env::temp_dir().join(name);
+        let folder = disk_temp_dir().join(name);
         let mut tree = MachineRootFs { folder, mounted: false };
         for part in ["root", "upper", "work"] {
             fs::create_dir_all(tree.folder.join(part)).expect("a new folder");
@@ -330,8 +331,13 @@ impl MachineRootFs {
             fs::copy(from, &to).unwrap_or_else(|error| panic!("{}: {error}", from.display()));
         };
         copy(&tiebeamd_program(), "usr/bin/tiebeamd");
+        let settings = DISK_SETTINGS.map(|(name, value)| format!("{name}={value}")).join(" ");
+        let drop_in = format!("[Service]\nEnvironment={settings}\n");
         for unit in ["tiebeamd.service", "tiebeamd-unprivileged.service"] {
             copy(&etc.join("systemd").join(unit), &format!("etc/systemd/system/{unit}"));
+            let folder = root.join(format!("etc/systemd/system/{unit}.d"));
+            fs::create_dir_all(&folder).expect("a folder");
+            fs::write(folder.join("disk.conf"), &drop_in).expect("a new file");
         }
         copy(&etc.join("sysusers.d/tiebeam.conf"), "usr/lib/sysusers.d/tiebeam.conf");
         self.chroot(&["systemd-sysusers"]);
@@ -378,8 +384,7 @@ impl Drop for MachineRootFs {
     }
 }
 
-/// Checks the host's prerequisites and returns the base tree that all machines share. Both steps
-/// may download packages, so the first call must run in the host's network namespace.
+/// Checks the host's prerequisites and returns the base tree that all machines share.
 pub fn prepare_host() -> Result<PathBuf, String> {
     if !nix::unistd::Uid::effective().is_root() {
         return Err("it takes root to boot a container".to_owned());
@@ -387,31 +392,12 @@ pub fn prepare_host() -> Result<PathBuf, String> {
     for (program, package) in PROGRAMS {
         require_program(program, package)?;
     }
-    let profile = profile_folder();
-    let folder = profile.parent().unwrap_or(&profile).join("systemd");
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("full/systemd/tree.sh");
-    // The first run installs a whole system.
-    let made = run_within(Duration::from_secs(3600), command("sh", &[script]).arg(&folder), "");
-    match made.code {
-        0 => Ok(folder.join("tree")),
-        _ => Err(format!("no tree can be made: {}", made.err.trim())),
-    }
+    let tree = profile_folder().with_file_name("systemd").join("tree");
+    if tree.is_dir() { Ok(tree) } else { Err("`tests/prepare` has made no Debian tree".to_owned()) }
 }
 
-/// Checks that a program exists. With `TIEBEAM_TESTS=all`, installs it if it is missing.
 fn require_program(program: &str, package: &str) -> Result<(), String> {
-    let found = || {
-        let folders = std::env::var_os("PATH").unwrap_or_default();
-        let folders: Vec<PathBuf> = std::env::split_paths(&folders).collect();
-        folders.iter().any(|folder| folder.join(program).is_file())
-    };
-    if found() {
-        return Ok(());
-    }
-    if std::env::var("TIEBEAM_TESTS").is_ok_and(|value| value == "all") {
-        let mut install = command("apt-get", &["install", "--yes", "--no-install-recommends"]);
-        let ended = run(install.arg(package).env("DEBIAN_FRONTEND", "noninteractive"), "");
-        eprintln!("{}{}", ended.out, ended.err);
-    }
-    if found() { Ok(()) } else { Err(format!("`{program}` is missing (package {package})")) }
+    let folders = std::env::var_os("PATH").unwrap_or_default();
+    let is_found = std::env::split_paths(&folders).any(|folder| folder.join(program).is_file());
+    if is_found { Ok(()) } else { Err(format!("`{program}` is missing (package {package})")) }
 }

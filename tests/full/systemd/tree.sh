@@ -21,7 +21,7 @@ make() {
     debootstrap --variant=minbase --include=systemd-sysv,dbus "$VERSION_CODENAME" "$new" "$mirror" \
         > "$folder/debootstrap.log" 2>&1
 }
-# A mirror may be out of reach for a moment. Tests that need the tree wait for the lock meanwhile.
+# A mirror may be out of reach for a moment.
 for pause in 5 15 30 end; do
     make && break
     [ "$pause" != end ] || { tail -n 3 "$folder/debootstrap.log" >&2; exit 1; }

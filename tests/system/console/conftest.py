@@ -2,25 +2,17 @@
 
 import contextlib
 import os
-import shutil
-import subprocess
-from pathlib import Path
 
 import pytest
 
 from lab.browser import COMMANDS, Profile, launcher
-from lab.cluster import need
+from lab.neighbour import prepared
 from lab.site import open_site
 
 
 @pytest.fixture(scope="session")
-def node_modules(tmp_path_factory):
-    folder = tmp_path_factory.mktemp("npm")
-    shutil.copy(Path(__file__).with_name("package.json"), folder)
-    quiet = ["--ignore-scripts", "--no-audit", "--no-fund", "--no-update-notifier"]
-    argv = [need("npm"), "install", "--prefer-offline", "--fetch-retries=5", *quiet]
-    subprocess.run(argv, cwd=folder, check=True, timeout=280)
-    return folder / "node_modules"
+def node_modules():
+    return prepared("npm") / "node_modules"
 
 
 @pytest.fixture(scope="module")

@@ -1,11 +1,11 @@
 """`db_configure` with `version`, between two real major versions of PostgreSQL."""
 
 import shutil
-import subprocess
 
 import pytest
 
 from lab.databases import Writers, shared_folder
+from lab.neighbour import prepared, printed_by
 
 OLD, NEW = "17", "18"
 
@@ -17,10 +17,9 @@ def programs():
         pytest.skip(f"micromamba is missing, which installs PostgreSQL {OLD} and {NEW}")
     with shared_folder() as folder:
         for version in (OLD, NEW):
-            argv = ["micromamba", "create", "-qy", "-p", folder / version, "-c", "conda-forge"]
-            ended = subprocess.run([*argv, f"postgresql={version}"], timeout=280, check=False)
-            if ended.returncode:
-                pytest.skip(f"conda-forge does not deliver PostgreSQL {version}")
+            packages = prepared("postgresql") / f"{version}.txt"
+            create = ["micromamba", "create", "--offline", "-qy", "-p", folder / version]
+            printed_by(*create, "--file", packages, timeout=280)
         yield [str(folder / version / "bin") for version in (OLD, NEW)]
 
 

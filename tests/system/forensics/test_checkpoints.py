@@ -22,6 +22,7 @@ from forensics.commands import (
     verify,
 )
 from lab.cluster import Node, lacking, need, wait_for
+from lab.records import wait_for_record
 
 VOTERS = ["11", "12", "13"]
 
@@ -66,7 +67,7 @@ def test_the_independent_verifier_accepts_each_folder_and_a_bundle(cluster, know
 
 
 def test_a_checkpoint_names_the_cluster_and_the_keys_of_its_voters(cluster, known):
-    job = cluster.client.config_set("app/signed", 1).job_id
+    job = wait_for_record(cluster, cluster.client.config_set("app/signed", 1).job_id)
     signed = save_checkpoint(cluster, known)
     checkpoint = signed["checkpoint"]
     assert known.read_text().count("\n") == 1 and set(signed) == {"checkpoint", "signatures"}
@@ -168,6 +169,7 @@ def test_all_voters_are_replaced_without_a_loss_of_trust(make_cluster, known, tm
 
 
 @pytest.mark.long
+@pytest.mark.released
 @pytest.mark.parametrize("release", ["TIEBEAM_OLDER", "TIEBEAM_C5C898C"])
 def test_the_released_verify_accepts_a_folder_with_checkpoints(cluster, known, tmp_path, release):
     """Each variable names the `tiebeamd` of a release, beside which its `tiebeam` lies."""

@@ -10,14 +10,14 @@ from pathlib import Path
 import pytest
 
 from lab.cluster import wait_for
-from lab.container import Container
+from lab.container import NODE_SETTINGS, Container
 from lab.databases import postgres_programs
 
 # The test may have to wait for debootstrap.
 pytestmark = pytest.mark.timeout(900)
 
 DATA = "/var/lib/tiebeam"
-SETTINGS = "databases: {disks: {disk1: /srv}}\ndisk: {reserve_bytes: 0, free_percent_min: 0}"
+SETTINGS = "databases: {disks: {disk1: /srv}}\n" + NODE_SETTINGS
 # One session inserts a row with its backend's id every 100 ms, until the file /stop exists.
 WRITER = """
 while [ ! -e /stop ]; do echo 'insert into seen values (pg_backend_pid());'; sleep 0.1; done |
@@ -41,10 +41,9 @@ def copy_postgres(root):
     return programs
 
 
-def test_a_restart_of_the_unit_ends_no_session(build, tmp_path_factory):
-    packages = build(tmp_path_factory.mktemp("packages") / "1").parent
+def test_a_restart_of_the_unit_ends_no_session(shared):
     with contextlib.ExitStack() as stack:
-        machine = Container(stack, tmp_path_factory.mktemp("m"), packages)
+        machine = Container(stack, shared)
         programs = copy_postgres(machine.root)
         machine.run("useradd --system postgres; apt-get install --yes /mnt/1/*.deb")
         place = f"--data {DATA} --node-id 11 --name n11 --listen 127.0.0.11:20003"

@@ -7,13 +7,13 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from lab.cluster import wait_for
-from lab.container import Container
+from lab.container import NODE_SETTINGS, Container
 
-# The first test may have to wait for debootstrap.
+# The first test waits for the packages and for three boots.
 pytestmark = pytest.mark.timeout(900)
 
 DATA = "/var/lib/tiebeam"
-SETTINGS = "exec: {enabled: true, allow: [/bin/sh]}\ndisk: {reserve_bytes: 0, free_percent_min: 0}"
+SETTINGS = "exec: {enabled: true, allow: [/bin/sh]}\n" + NODE_SETTINGS
 ENABLE = "systemctl enable --now tiebeamd"
 OUTDATED = "another tiebeamd is installed"
 
@@ -36,20 +36,12 @@ def everywhere(machines, script):
 
 
 @pytest.fixture(scope="module")
-def shared(tmp_path_factory):
-    return tmp_path_factory.mktemp("packages")
-
-
-@pytest.fixture(scope="module")
-def installed(build, shared, tmp_path_factory):
+def installed(shared):
     """The machines by node id."""
     machines = {}
     with contextlib.ExitStack() as stack:
         for node in (11, 12, 13):
-            machines[node] = Container(
-                stack, tmp_path_factory.mktemp("m"), shared, machines.get(11)
-            )
-        build(shared / "1")
+            machines[node] = Container(stack, shared, machines.get(11))
         everywhere(machines, "apt-get install --yes /mnt/1/*.deb")
         yield machines
 

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from lab.cluster import PORT, need, own_address
-from lab.container import CHECKOUT
-from lab.neighbour import printed_by
+from lab.folders import CHECKOUT, disk_folder
+from lab.neighbour import prepared, printed_by
 
 FIRST_JOB = "import tiebeam; print(tiebeam.Client().jobs.node_list().output['11']['name'])"
 
@@ -35,7 +35,8 @@ def test_the_wheel_has_its_licence_and_runs_a_job(make_cluster, tmp_path, source
     python = tmp_path / "venv/bin/python"
     printed_by(sys.executable, "-m", "venv", "--without-pip", tmp_path / "venv")
     pip = [sys.executable, "-m", "pip", "--python", python]
-    printed_by(*pip, "install", "--no-compile", source, timeout=280, **in_home(tmp_path))
+    offline = ["--no-index", "--find-links", prepared("client-venv") / "wheels"]
+    printed_by(*pip, "install", "--no-compile", *offline, source, timeout=280, **in_home(tmp_path))
     (licence,) = tmp_path.glob("venv/lib/*/site-packages/tiebeam-*.dist-info/**/LICENSE")
     assert licence.read_text() == (CHECKOUT / "LICENSE").read_text()
     options = in_home(tmp_path, **make_cluster().cli_environment())
@@ -53,6 +54,13 @@ def test_every_crate_that_can_be_published_has_the_licence():
         assert "LICENSE" in cargo("package", "--list", "--allow-dirty", "-p", name).split(), name
 
 
+@pytest.fixture(scope="module")
+def cargo_home():
+    """Both installations share the downloaded and the compiled dependencies."""
+    with disk_folder() as folder:
+        yield folder
+
+
 @pytest.mark.long
 @pytest.mark.timeout(7200)
 @pytest.mark.parametrize(
@@ -63,11 +71,12 @@ def test_every_crate_that_can_be_published_has_the_licence():
     ],
     ids=["git", "path"],
 )
-def test_cargo_installs_programs_that_run_a_job(tmp_path, tmp_path_factory, sources):
+def test_cargo_installs_programs_that_run_a_job(tmp_path, cargo_home, sources):
     # rustup would look for its toolchains in the new home.
     tools = Path(printed_by(need("rustc"), "--print", "sysroot", cwd=CHECKOUT).strip(), "bin")
-    options = in_home(tmp_path, PATH=f"{tools}:{os.defpath}")
-    target = tmp_path_factory.getbasetemp() / "cargo-target"
+    options = in_home(tmp_path, PATH=f"{tools}:{os.defpath}", CARGO_HOME=str(cargo_home))
+    options["env"]["CARGO_INSTALL_ROOT"] = str(tmp_path / ".cargo")
+    target = cargo_home / "target"
     for source in sources:
         install = [tools / "cargo", "install", "--locked", "--target-dir", target, *source]
         printed_by(*install, timeout=3500, **options)

@@ -15,16 +15,6 @@ each_package = pytest.mark.parametrize("name", ["tiebeam", "tiebeamd"])
 
 
 @pytest.fixture(scope="module")
-def built(build, tmp_path_factory):
-    folder = build(tmp_path_factory.mktemp("built"))
-    assert sorted(path.name.split("_")[0] for path in folder.glob("*.deb")) == [
-        "tiebeam",
-        "tiebeamd",
-    ]
-    return folder
-
-
-@pytest.fixture(scope="module")
 def unpacked(built, tmp_path_factory):
     folder = tmp_path_factory.mktemp("unpacked")
     for package in built.glob("*.deb"):
@@ -37,6 +27,12 @@ def digests(folder):
     return {path.name: hashlib.sha256(path.read_bytes()).hexdigest() for path in files}
 
 
+def test_there_are_two_packages(built):
+    names = sorted(path.name.split("_")[0] for path in built.glob("*.deb"))
+    assert names == ["tiebeam", "tiebeamd"]
+
+
+@pytest.mark.long
 def test_lintian_finds_nothing(built):
     argv = [need("lintian"), "--allow-root", "--fail-on", "error,warning", *built.glob("*.deb")]
     assert printed_by(*argv, timeout=280) == ""
@@ -88,6 +84,7 @@ def test_every_linked_crate_stands_above_a_licence_text(unpacked, name):
     assert not linked - {crate for heading in headings for crate in heading.split(", ")}
 
 
+@pytest.mark.long
 def test_another_folder_time_zone_and_umask_give_the_same_bytes(build, built, tmp_path):
     assert digests(build(tmp_path / "other folder", umask=0o077, TZ="JST-9")) == digests(built)
 

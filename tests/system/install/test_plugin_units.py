@@ -5,14 +5,14 @@ import json
 
 import pytest
 
-from lab.container import Container
+from lab.container import NODE_SETTINGS, Container
 from lab.plugins import write_plugin
 
 # The test may have to wait for debootstrap.
 pytestmark = pytest.mark.timeout(900)
 
 DATA = "/var/lib/tiebeam"
-SETTINGS = "exec: {enabled: true, plugins: [spy]}\ndisk: {reserve_bytes: 0, free_percent_min: 0}"
+SETTINGS = "exec: {enabled: true, plugins: [spy]}\n" + NODE_SETTINGS
 ATTEMPTS = {
     "read-own-folder": "cat plugin.yaml",
     "write-home": "touch $HOME/x $TMPDIR/x && chmod 500 $HOME",
@@ -29,15 +29,14 @@ def can_scope_signals(machine):
     return (int(major), int(minor)) >= (6, 12)
 
 
-def test_a_plugin_is_confined_under_both_units(build, tmp_path_factory):
-    packages = build(tmp_path_factory.mktemp("packages") / "1").parent
+def test_a_plugin_is_confined_under_both_units(shared):
     tries = (f"({line}) >/dev/null 2>&1 && echo {name}" for name, line in ATTEMPTS.items())
     job = {"script": "\n".join([*tries, "id -un"]), "run": ["all", "{pid}"], "once": True}
     write_plugin(
-        packages, "spy", all=job | {"params": [{"name": "pid", "type": "int", "about": "p"}]}
+        shared, "spy", all=job | {"params": [{"name": "pid", "type": "int", "about": "p"}]}
     )
     with contextlib.ExitStack() as stack:
-        machine = Container(stack, tmp_path_factory.mktemp("m"), packages)
+        machine = Container(stack, shared)
         machine.run("apt-get install --yes /mnt/1/*.deb")
         place = f"--data {DATA} --node-id 11 --name n11 --listen 127.0.0.11:20003"
         machine.run(f"tiebeamd init {place} --cluster prod")

@@ -3,6 +3,7 @@
 import contextlib
 import getpass
 import os
+import shutil
 from pathlib import Path
 
 from playwright.sync_api import expect, sync_playwright
@@ -18,7 +19,8 @@ FINDINGS = """async () => (await axe.run({resultTypes: ["violations"]})).violati
 @contextlib.contextmanager
 def launcher():
     """Yields a function that starts Chromium with more flags."""
-    path = need("chromium")
+    # The shell has the same engine, and spends no CPU time on toolbars that nobody sees.
+    path = shutil.which("chromium-headless-shell") or need("chromium")
     # Playwright turns the browser's background traffic off by itself.
     flags = ["--disable-gpu", "--disable-quic", "--no-proxy-server", "--ignore-certificate-errors"]
     expect.set_options(timeout=PATIENCE * 1000 / 2)

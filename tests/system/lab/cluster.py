@@ -17,10 +17,21 @@ from pathlib import Path
 import pytest
 import tiebeam
 
+from .folders import clear
+
 PORT = 20003
 PASSWORD = "correct-horse-battery"
 # Seconds for anything: far above what a busy machine needs.
 PATIENCE = 90
+# A busy machine must not cause an election, and a full disk must not make the nodes refuse jobs.
+SETTINGS = {
+    "raft.election_ticks": 60,
+    "disk.free_bytes_min": "16MiB",
+    "disk.free_percent_min": 0,
+    "disk.reserve_bytes": 0,
+}
+# The product's default, for tests of elections.
+QUICK_ELECTIONS = {"raft.election_ticks": 20}
 
 _claims = []
 
@@ -76,7 +87,7 @@ def _environment(more):
 
 
 class Node:
-    """One member. Changes to `settings` and `environment` count from its next start."""
+    """One member. Changes to `program`, `settings` and `environment` count from its next start."""
 
     def __init__(self, folder, node_id):
         self.id = node_id
@@ -86,7 +97,8 @@ class Node:
         self.data = self.folder / "data"
         self.socket = self.data / "tiebeam.sock"
         self.log_file = self.folder / "tiebeamd.log"
-        self.settings = {"disk.reserve_bytes": 0, "disk.free_percent_min": 0}
+        self.program = program("tiebeamd")
+        self.settings = dict(SETTINGS)
         self.environment = {}
         self.process = None
         self.paused = False
@@ -100,7 +112,7 @@ class Node:
         self.launcher = launcher
 
     def create(self, verb, *arguments, stdin=""):
-        argv = [*self.launcher, program("tiebeamd"), verb, "--data", self.data]
+        argv = [*self.launcher, self.program, verb, "--data", self.data]
         argv += ["--listen", self.address]
         argv += ["--node-id", str(self.id), "--name", self.name, *arguments]
         ended = _run(argv, {}, stdin)
@@ -112,7 +124,7 @@ class Node:
 
     def start(self, wait=True):
         assert not self.running, f"{self.name} runs already"
-        argv = [*self.launcher, program("tiebeamd"), "run", "--data", self.data]
+        argv = [*self.launcher, self.program, "run", "--data", self.data]
         for key, value in self.settings.items():
             text = value if isinstance(value, str | Path) else json.dumps(value, default=str)
             argv += ["--set", f"{key}={text}"]
@@ -247,6 +259,9 @@ class Cluster:
         Cluster.live.remove(self)
         for each in self.nodes + self._clients:
             each.close()
+        # Logs and job files explain a failure, so they stay until the file's tests have passed.
+        for node in self.nodes:
+            clear(node.data, keep=["jobs"])
 
     def _form(self):
         first, *others = self.nodes

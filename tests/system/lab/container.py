@@ -8,21 +8,22 @@ import subprocess
 from pathlib import Path
 
 from .cluster import PATIENCE, lacking, need, wait_for
+from .folders import TARGET, disk_folder
 from .neighbour import printed_by
 
-CHECKOUT = Path(__file__).parents[3]
 LANDLOCK_CALLS = ["create_ruleset", "add_rule", "restrict_self"]
 INSIDE = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "DEBIAN_FRONTEND": "noninteractive"}
+# The settings of `lab.cluster`, as lines of a settings file.
+NODE_SETTINGS = """disk: {reserve_bytes: 0, free_percent_min: 0, free_bytes_min: 16MiB}
+raft: {election_ticks: 60}"""
 
 
 def _tree():
     """The tree that the Rust tests boot, too."""
     if os.geteuid():
         lacking("root, who may boot a container")
-    need("debootstrap")
-    folder = CHECKOUT / os.environ.get("CARGO_TARGET_DIR", "target") / "systemd"
-    printed_by("sh", CHECKOUT / "tests/full/systemd/tree.sh", folder, timeout=600)
-    return folder / "tree"
+    tree = TARGET / "systemd/tree"
+    return tree if tree.is_dir() else lacking("the Debian tree that tests/prepare makes")
 
 
 def _own_cgroups():
@@ -46,7 +47,8 @@ class Container:
     Its only network is a loopback: its own, or that of the container `beside`.
     """
 
-    def __init__(self, stack, folder, shared, beside=None):
+    def __init__(self, stack, shared, beside=None):
+        folder = stack.enter_context(disk_folder())
         self.root = folder / "root"
         self.leader = None
         name = f"tiebeam-{secrets.token_hex(4)}"

@@ -15,7 +15,10 @@ import psycopg
 import tiebeam
 
 from .cluster import PASSWORD, PATIENCE, Cluster, lacking, need, wait_for
+from .folders import DISK
 from .network import private_network
+
+_orphaned_segments = set()
 
 
 def postgres_programs():
@@ -27,17 +30,14 @@ def postgres_programs():
 @contextlib.contextmanager
 def shared_folder(in_memory=False):
     """A temporary folder that the user `postgres` can pass. Its processes end with it."""
-    has_room = os.path.isdir("/dev/shm") and shutil.disk_usage("/dev/shm").free > 6 << 30
-    parent = "/dev/shm" if in_memory and has_room else None
-    folder = Path(tempfile.mkdtemp(prefix="tiebeam-db-", dir=parent))
+    folder = Path(tempfile.mkdtemp(prefix="tiebeam-db-", dir=None if in_memory else DISK))
     folder.chmod(0o711)
     try:
         yield folder
     finally:
-        segments = _shared_memory_of(processes_in(folder))
         wait_for("the instances end", lambda: not send(processes_in(folder), signal.SIGKILL))
-        for segment in segments:
-            Path(segment).unlink(missing_ok=True)
+        while _orphaned_segments:
+            Path(_orphaned_segments.pop()).unlink(missing_ok=True)
         shutil.rmtree(folder)
 
 
@@ -76,6 +76,8 @@ def _target(link):
 
 
 def send(pids, number):
+    if number == signal.SIGKILL:
+        _orphaned_segments.update(_shared_memory_of(pids))
     for pid in pids:
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, number)

@@ -1,15 +1,13 @@
-"""Other people's servers: installing them once, and running them beside a cluster."""
+"""Other people's servers: finding them, and running them beside a cluster."""
 
 import contextlib
-import fcntl
 import os
 import signal
 import socket
 import subprocess
-import sys
-from pathlib import Path
 
-from .cluster import PATIENCE, need, wait_for
+from .cluster import PATIENCE, lacking, need, wait_for
+from .folders import TARGET
 
 
 def printed_by(*argv, timeout=PATIENCE, **options):
@@ -19,17 +17,10 @@ def printed_by(*argv, timeout=PATIENCE, **options):
     return ended.stdout
 
 
-def installed(name, install):
-    """A path in the virtual environment, which `install(path)` fills at its first use."""
-    path = Path(sys.prefix, "neighbours", name)
-    path.parent.mkdir(exist_ok=True)
-    with open(f"{path}.state", "a+") as state:
-        fcntl.flock(state, fcntl.LOCK_EX)
-        state.seek(0)
-        if not state.read():
-            install(path)
-            state.write("installed")
-    return path
+def prepared(name):
+    """The folder into which `tests/prepare` has installed a tool."""
+    folder = TARGET / name
+    return folder if (folder / "prepared").exists() else lacking(f"{name}: run tests/prepare")
 
 
 def certificate(folder, host):

@@ -7,13 +7,12 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
-from .cluster import need, own_address
-from .neighbour import certificate, installed, printed_by, serving
+from .cluster import own_address
+from .neighbour import certificate, prepared, printed_by, serving
 
 ACCESS_KEY = "DEPOTREADER"
 SECRET_KEY = "a/secret+of-the-depot"
 PORT = 9000
-RCLONE = "1.73.3"
 
 
 @dataclass
@@ -43,12 +42,7 @@ def _rclone():
     # Debian 12's rclone is older than `serve s3`.
     if (own := shutil.which("rclone")) and " s3 " in printed_by(own, "serve", "--help"):
         return own
-
-    def install(path):
-        package = ["-c", "conda-forge", "--no-deps", f"rclone={RCLONE}"]
-        printed_by(need("micromamba"), "create", "-qy", "-p", path, *package, timeout=240)
-
-    return installed(f"rclone-{RCLONE}", install) / "bin/rclone"
+    return prepared("rclone") / "env/bin/rclone"
 
 
 @contextlib.contextmanager

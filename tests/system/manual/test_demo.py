@@ -1,57 +1,24 @@
 """The demo, and the pages of the manual that show its output."""
 
 import json
-import re
 import shutil
 import socket
-import time
-from pathlib import Path
 
 import pytest
 
-from lab.cluster import PATIENCE, program
-from lab.demo import JOB_ID, open_demo, steps
+from lab.cluster import program
+from lab.demo import open_demo
+from lab.pages import steps
 
-DOCS = Path(__file__).parents[3] / "daemon/docs"
-PAGES = ["tutorial", "configuration", "command-line", "devices", "acts", "firmware", "feeds"]
-PAGES += ["change-control", "databases", "running-databases", "files", "adding-a-job"]
-PAGES += ["services"]
-
-
-# These commands only read, and may show a busy machine's delays for a moment.
-REPEATABLE = ("curl", "tiebeam status", "tiebeam devices", "tiebeam history", "tiebeam what-")
-REPEATABLE += ("cat $TIEBEAM_ETC",)
-
-
-def shape(output):
-    """An output without what differs from run to run: numbers, hashes, and line breaks."""
-    output = re.sub(r"sha256:\w+|\{\".*…|^pending: .*| \(masters: [^)]*\)", "", output, flags=re.M)
-    return " ".join(re.sub(r"\d+", "0", output).split())
-
-
-def run_step(demo, command, expected):
-    deadline = time.monotonic() + PATIENCE
-    while True:
-        status, output = demo.run(command)
-        is_final = not command.startswith(REPEATABLE) or time.monotonic() > deadline
-        if is_final or shape(output) == shape(expected):
-            return status, output
-        time.sleep(0.5)
+# Each of these pages needs a fresh demo. `tests/smoke` runs the other pages on a shared one.
+PAGES = ["tutorial", "configuration", "command-line", "acts", "running-databases"]
 
 
 @pytest.mark.parametrize("page", PAGES)
 def test_a_page_shows_what_the_demo_prints(tmp_path, page):
-    page_steps = steps((DOCS / f"{page}.md").read_text())
-    assert page_steps
-    real_ids = {}
     with open_demo(tmp_path) as demo:
         assert "there is no database" not in demo.banner, demo.banner
-        for step in page_steps:
-            command = JOB_ID.sub(lambda id: real_ids[id[0]], step.command)
-            status, output = run_step(demo, command, step.output)
-            assert status == step.status, f"{command}\n{output}"
-            assert shape(output) == shape(step.output), f"{command}\n{output}"
-            real_ids.update(zip(JOB_ID.findall(step.output), JOB_ID.findall(output), strict=True))
+        demo.follow(steps(page))
 
 
 def devices(demo):

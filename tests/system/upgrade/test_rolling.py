@@ -14,7 +14,7 @@ from forensics.commands import copy_folder, run, save_checkpoint, verify
 from lab.cluster import PATIENCE, lacking, program, wait_for
 from lab.databases import Writers, open_site
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.released]
 
 
 class ConfigWriter:

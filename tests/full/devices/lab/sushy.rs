@@ -5,7 +5,8 @@ use super::{GROUP, Lab, USER, bmc};
 use serde_json::{Value, json};
 use std::net::TcpStream;
 use tiebeam_tests::need;
-use tiebeam_tests::program::{command, profile_folder};
+use tiebeam_tests::prerequisites::prepared_python;
+use tiebeam_tests::program::command;
 
 /// bcrypt hash of the lab's password. The cost is minimal because the emulator verifies it on every
 /// request.
@@ -21,12 +22,10 @@ pub struct Sushy(Process);
 
 impl Sushy {
     /// Starts one BMC for all these machines, each `On` or `Off`, at the first machine's BMC
-    /// address. Returns `None` if the emulator cannot be installed.
+    /// address. Returns `None` if the emulator is not installed.
     #[track_caller]
     pub fn start(lab: &Lab, machines: &[(u32, &str)]) -> Option<Sushy> {
-        let packages = profile_folder().with_file_name("sushy-tools").display().to_string();
-        let maker = concat!(env!("CARGO_MANIFEST_DIR"), "/full/devices/lab/sushy-packages");
-        if !lab.net.outside(|| need(GROUP, &[maker, &packages])) {
+        if !need(GROUP, &[&prepared_python(), "-c", "import sushy_tools"]) {
             return None;
         }
         let address = bmc(machines[0].0);
@@ -49,7 +48,7 @@ impl Sushy {
         let settings = settings.map(|(key, value)| format!("SUSHY_EMULATOR_{key} = {value}\n"));
         let settings = write("settings", &settings.concat());
         let arguments = ["-m", "sushy_tools.emulator.main", "--fake", "--config", &settings];
-        let mut python = command(format!("{packages}/bin/python"), &arguments);
+        let mut python = command(prepared_python(), &arguments);
         let process =
             lab.in_device_netns(|| Process::start(lab, &name, python.env("TMPDIR", &lab.folder)));
         Some(Sushy(process.wait_until_ready(|_| TcpStream::connect((address, 443)).is_ok())))

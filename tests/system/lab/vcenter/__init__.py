@@ -1,35 +1,21 @@
 """govmomi's vCenter simulator. Debian has it as a library, around which `main.go` is built."""
 
 import contextlib
-import hashlib
 import json
-import os
-from pathlib import Path
 from subprocess import PIPE
 
-from lab.cluster import lacking, need, own_address, wait_for
-from lab.neighbour import certificate, installed, printed_by, serving
+from lab.cluster import own_address, wait_for
+from lab.neighbour import certificate, prepared, serving
 
 USER = "ops@vsphere.local"
 # These signs must be escaped in SOAP.
 PASSWORD = "a<secret>&of-vcenter"
 PORT = 8989
-SOURCE = Path(__file__).with_name("main.go")
-LIBRARIES = "/usr/share/gocode"
-
-
-def _build(path):
-    if not Path(LIBRARIES, "src/github.com/vmware/govmomi").exists():
-        lacking("golang-github-vmware-govmomi-dev")
-    offline = {"GO111MODULE": "off", "GOPATH": LIBRARIES, "GOCACHE": str(path.with_name("go"))}
-    quickly = ["-gcflags=github.com/...=-N -l -dwarf=false", "-ldflags=-s -w"]
-    argv = [need("go"), "build", *quickly, "-o", path, SOURCE]
-    printed_by(*argv, env=os.environ | offline, timeout=280)
 
 
 @contextlib.contextmanager
 def open_vcenter(folder):
-    program = installed(f"vcenter-{hashlib.sha256(SOURCE.read_bytes()).hexdigest()[:12]}", _build)
+    program = prepared("vcenter") / "vcenter"
     host = own_address()
     certificate(folder, host)
     argv, log = [program, f"{host}:{PORT}", USER, PASSWORD], folder / "vcenter.log"

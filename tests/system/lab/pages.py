@@ -1,0 +1,92 @@
+"""Runs the commands that a page of the manual shows, and compares their output.
+
+A page marks a `console` block with `<!-- demo -->`, or with `<!-- demo: status 1 -->` if its
+commands must fail. The smoke test imports this file, so it needs only the standard library.
+"""
+
+import contextlib
+import fcntl
+import os
+import pty
+import re
+import struct
+import subprocess
+import termios
+import time
+from dataclasses import dataclass
+
+from .folders import CHECKOUT
+
+DEADLINE_S = 90
+COLUMNS = 132
+BLOCK = re.compile(r"<!-- demo(?:: status (\d+))? -->\n```console\n(.*?)```", re.S)
+# The nodes of the demo have the ids 11 to 13. Versions such as 1.15.2 have more parts, and
+# durations have a unit.
+JOB_ID = re.compile(r"(?<![\d.])1[1-3]\.\d+(?!\d|\.\d| s\b)")
+# These commands only read, and may show a busy machine's delays for a moment.
+REPEATABLE = ("curl", "tiebeam status", "tiebeam devices", "tiebeam history", "tiebeam what-")
+REPEATABLE += ("cat $TIEBEAM_ETC",)
+
+
+@dataclass
+class Step:
+    command: str
+    output: str
+    status: int
+
+
+def steps(page):
+    found = []
+    for status, block in BLOCK.findall((CHECKOUT / f"daemon/docs/{page}.md").read_text()):
+        for piece in re.split(r"^\$ ", block, flags=re.M)[1:]:
+            command, _, output = piece.partition("\n")
+            found.append(Step(command, output, int(status or 0)))
+    return found
+
+
+def shape(output):
+    """An output without what differs from run to run: numbers, hashes, and line breaks."""
+    output = re.sub(r"sha256:\w+|\{\".*…|^pending: .*| \(masters: [^)]*\)", "", output, flags=re.M)
+    return " ".join(re.sub(r"\d+", "0", output).split())
+
+
+class Terminal:
+    def __init__(self, folder, environment):
+        self.folder = folder
+        self.environment = environment
+
+    def run(self, command):
+        """Runs a command on a terminal. Returns its status and the text that stays there."""
+        reader, terminal = pty.openpty()
+        fcntl.ioctl(terminal, termios.TIOCSWINSZ, struct.pack("HHHH", 50, COLUMNS, 0, 0))
+        streams = dict.fromkeys(["stdin", "stdout", "stderr"], terminal)
+        argv = ["timeout", "--foreground", str(DEADLINE_S), "sh", "-c", command]
+        shell = subprocess.Popen(argv, env=self.environment, cwd=self.folder, **streams)
+        os.close(terminal)
+        printed = b""
+        # Linux reports the end of a terminal as an error.
+        with contextlib.suppress(OSError):
+            while piece := os.read(reader, 65536):
+                printed += piece
+        os.close(reader)
+        return shell.wait(), printed.decode().replace("\r\n", "\n")
+
+    def follow(self, page_steps):
+        """Runs the steps, which must print what the page shows."""
+        assert page_steps
+        real_ids = {}
+        for step in page_steps:
+            command = JOB_ID.sub(lambda id: real_ids[id[0]], step.command)
+            status, output = self._run_step(command, step.output)
+            assert status == step.status, f"{command}\n{output}"
+            assert shape(output) == shape(step.output), f"{command}\n{output}"
+            real_ids.update(zip(JOB_ID.findall(step.output), JOB_ID.findall(output), strict=True))
+
+    def _run_step(self, command, expected):
+        deadline = time.monotonic() + DEADLINE_S
+        while True:
+            status, output = self.run(command)
+            is_final = not command.startswith(REPEATABLE) or time.monotonic() > deadline
+            if is_final or shape(output) == shape(expected):
+                return status, output
+            time.sleep(0.5)
