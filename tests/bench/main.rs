@@ -1,4 +1,5 @@
-//! Benchmarks of one node, by hand: `cargo run -p tiebeam-tests --release --bin tiebeam-bench`.
+//! Benchmarks of one node, by hand:
+//! `cargo run -p tiebeam-tests --release --features bench --bin tiebeam-bench`.
 //!
 //! It starts a node on loopback in a folder on the disk that is to be measured, drives it over
 //! TLS with one keep-alive connection per client, and prints jobs per second, median and 99th

@@ -1,5 +1,5 @@
 //! Compares three Tiebeam nodes with three etcd members on the same machine and disk. Run it
-//! manually: `cargo run -p tiebeam-tests --release --bin versus-etcd`.
+//! manually: `cargo run -p tiebeam-tests --release --features bench --bin versus-etcd`.
 //!
 //! One process drives both systems in alternation. Each client has its own connection to the
 //! leader, clients and peers use TLS, and values have 128 bytes. The output compares puts with

@@ -1,0 +1,30 @@
+# shellcheck shell=bash
+# Gives a run its temporary folders, and deletes them when the shell exits.
+
+free_gib() { df -Pk "$1" | awk 'NR == 2 { print int($4 / 1048576) }'; }
+
+# require_space FOLDER GIB VARIABLE
+require_space() {
+    if (($(free_gib "$1") < $2)); then
+        echo "the tests need $2 GiB in $1, and $(free_gib "$1") are free: make room, or set $3" >&2
+        exit 2
+    fi
+}
+
+# Tests run programs from their folders, which the mount option `noexec` forbids.
+has_tmpfs() {
+    [ -w /dev/shm ] && (($(free_gib /dev/shm) >= 6)) && ! grep -q ' /dev/shm .*noexec' /proc/mounts
+}
+
+# open_scratch GIB: sets TMPDIR, in memory if there is room, and TIEBEAM_DISK_TMPDIR on disk.
+open_scratch() {
+    local disk=${TIEBEAM_DISK_TMPDIR:-/var/tmp} memory=/dev/shm
+    has_tmpfs || memory=$disk
+    require_space "$disk" "$1" TIEBEAM_DISK_TMPDIR
+    # The names are short, because the path of a unix socket has at most 107 bytes.
+    TMPDIR=$(mktemp -d "$memory/tb.XXXX") || exit
+    TIEBEAM_DISK_TMPDIR=$(mktemp -d "$disk/tb.XXXX") || exit
+    export TMPDIR TIEBEAM_DISK_TMPDIR
+    trap 'rm -rf --one-file-system "$TMPDIR" "$TIEBEAM_DISK_TMPDIR"' EXIT
+    chmod 755 "$TMPDIR" "$TIEBEAM_DISK_TMPDIR"
+}
