@@ -2,13 +2,16 @@
 
 import contextlib
 import os
+import re
 import shutil
 import socket
 import ssl
 import tempfile
 from http.client import HTTPSConnection
+from urllib.parse import urljoin
 
 import pytest
+from lab.folders import CHECKOUT
 from lab.pages import DEADLINE_S, Terminal, steps
 
 # The page on databases kills a primary, which the other pages must not see.
@@ -67,19 +70,18 @@ def test_a_template_renders_a_new_value(demo):
 
 
 def test_a_bundle_verifies_until_it_is_edited(demo):
-    printed(demo, "tiebeam config set app/colour blue --reason original")
     printed(demo, "tiebeam history export --bundle > case.jsonl")
     printed(demo, "tiebeam verify case.jsonl")
-    printed(demo, "sed -i s/original/falsified/ case.jsonl")
+    printed(demo, "sed -i s/config_set/config_get/ case.jsonl")
     status, output = demo.run("tiebeam verify case.jsonl")
-    assert status != 0 and "line" in output, output
+    assert status == 1 and "was edited" in output, output
 
 
 def test_the_console_serves_its_first_page_and_its_script():
     tls = ssl.create_default_context(cafile=os.environ["TIEBEAM_CA"])
     address = os.environ["TIEBEAM_URL"].removeprefix("https://")
     with contextlib.closing(HTTPSConnection(address, context=tls, timeout=DEADLINE_S)) as node:
-        for path, part in {"/console/": b"main.js", "/console/main.js": b"import "}.items():
-            node.request("GET", path)
-            response = node.getresponse()
-            assert response.status == 200 and part in response.read()
+        node.request("GET", "/console/")
+        (script,) = re.findall(r'src="([^"]*main\.js)"', node.getresponse().read().decode())
+        node.request("GET", urljoin("/console/", script))
+        assert node.getresponse().read() == (CHECKOUT / "daemon/front/console/main.js").read_bytes()

@@ -1,11 +1,44 @@
 """Fixtures for all system tests."""
 
 import contextlib
+from pathlib import Path
 
 import pytest
 
 from lab.cluster import Cluster
 from lab.folders import clear
+
+# These files start first, so that no worker ends long after the others. Databases and containers
+# take turns with the other files, because they have the most data.
+LONGEST_FILES = [
+    "databases/test_backup_faults.py",
+    "install/test_debian.py",
+    "console/test_work.py",
+    "files/test_faults.py",
+    "forensics/test_tampering.py",
+    "manual/test_demo.py",
+    "firmware/test_restarts.py",
+    "fleet/test_vcenter.py",
+    "databases/test_recovery.py",
+    "firmware/test_deaths.py",
+    "fleet/test_examples.py",
+    "fleet/test_members.py",
+    "databases/test_failover.py",
+    "makers/test_tasks.py",
+    "forensics/test_search.py",
+    "databases/test_switchover.py",
+]
+
+
+def pytest_collection_modifyitems(items):
+    """Orders the files: the longest first, and then those of each folder evenly spread."""
+    files = dict.fromkeys(item.nodeid.partition("::")[0] for item in items)
+    others = [file for file in files if file not in LONGEST_FILES]
+    rank = {file: at - len(LONGEST_FILES) for at, file in enumerate(LONGEST_FILES)}
+    for file in others:
+        siblings = [other for other in others if Path(other).parent == Path(file).parent]
+        rank[file] = siblings.index(file) / len(siblings)
+    items.sort(key=lambda item: rank[item.nodeid.partition("::")[0]])
 
 
 @pytest.fixture(scope="module", autouse=True)

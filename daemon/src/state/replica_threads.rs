@@ -86,6 +86,15 @@ pub struct RaftReplicaDependencies {
     pub inbox: Arc<RaftInbox>,
 }
 
+/// Tests may ask for small segments, because they run dozens of nodes with their data in memory.
+fn log_settings() -> RaftLogSettings {
+    let mut settings = RaftLogSettings::default();
+    if cfg!(feature = "crash-points") && std::env::var_os("TIEBEAM_SMALL_SEGMENTS").is_some() {
+        settings.segment_bytes = 8 << 20;
+    }
+    settings
+}
+
 impl LoadedRaftReplica {
     /// Loads the newest snapshot and the log entries after it.
     ///
@@ -96,9 +105,8 @@ impl LoadedRaftReplica {
         identity: &NodeIdentity,
     ) -> Result<LoadedRaftReplica, RaftReplicaStartError> {
         let disk = FilesystemRaftDisk::new(data);
-        let recovered =
-            recovery::recover_data_folder(disk, RaftLogSettings::default(), Box::new(SystemRng))
-                .map_err(RaftReplicaStartError::Recover)?;
+        let recovered = recovery::recover_data_folder(disk, log_settings(), Box::new(SystemRng))
+            .map_err(RaftReplicaStartError::Recover)?;
         for finding in &recovered.findings {
             tracing::warn!(path = finding.path, at = finding.offset, "{}", finding.description);
         }

@@ -99,7 +99,7 @@ class Node:
         self.log_file = self.folder / "tiebeamd.log"
         self.program = program("tiebeamd")
         self.settings = dict(SETTINGS)
-        self.environment = {}
+        self.environment = {"TIEBEAM_SMALL_SEGMENTS": 1}
         self.process = None
         self.paused = False
         self.folder.mkdir()

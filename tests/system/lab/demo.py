@@ -11,7 +11,7 @@ from .databases import shared_folder
 from .pages import Terminal
 
 # A busy machine must not cause an election.
-SETTINGS = {"TIEBEAMD_RAFT_ELECTION_TICKS": "60"}
+SETTINGS = {"TIEBEAMD_RAFT_ELECTION_TICKS": "60", "TIEBEAM_SMALL_SEGMENTS": "1"}
 
 
 class Demo(Terminal):

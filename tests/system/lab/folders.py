@@ -6,7 +6,7 @@ import shutil
 import tempfile
 from pathlib import Path
 
-CHECKOUT = Path(__file__).parents[3]
+CHECKOUT = Path(__file__).resolve().parents[3]
 TARGET = CHECKOUT / os.environ.get("CARGO_TARGET_DIR", "target")
 # `tests/run` keeps TMPDIR in memory, and names a folder on disk for large data.
 DISK = os.environ.get("TIEBEAM_DISK_TMPDIR")
