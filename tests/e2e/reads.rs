@@ -90,7 +90,7 @@ fn old_read_records_are_pruned_and_the_chain_stays_intact() {
     let mut node = TestNode::start(Options::default());
     let change = node.exec("config_set", json!({"path": "app/first", "value": 1}));
     let change = change["result_jobid"].as_str().expect("an id").to_owned();
-    let changes = json!({"history": {"reads_keep_count": 100}, "jobs": {"deadline_s": 1}});
+    let changes = json!({"history": {"reads_keep_count": 100}});
     node.output("general_settings", json!({"changes": changes}));
     let (ids, in_segment) = fill_a_segment(&node);
     let first = &ids[0];
@@ -99,6 +99,8 @@ fn old_read_records_are_pruned_and_the_chain_stays_intact() {
     let full = gauge(&node, "tiebeam_history_bytes");
 
     // Reads are hidden once they are five seconds old, except for the newest hundred.
+    // The short deadline is set only now, because the large jobs above could miss it under load.
+    node.output("general_settings", json!({"changes": {"jobs": {"deadline_s": 1}}}));
     eventually("the first read is pruned", || is_unknown(&node, "job_result", first).then_some(()));
     assert!(!is_unknown(&node, "job_result", last), "it is one of the newest hundred");
     for method in ["job_info", "job_result", "job_file"] {

@@ -392,7 +392,7 @@ fn the_unprivileged_unit_serves_the_same_folder(machine: &Machine) {
     assert_eq!(late["result_output"]["11"]["result"], "timeout", "{late}");
     assert_eq!(mark.processes(), [0; 0], "the whole family has gone");
     let mark = ProcessTag::new();
-    let text = "sleep 6; echo done";
+    let text = "sleep 20; echo done";
     let id = machine.start_job("command_run", script(&mark, text));
     mark.await_processes(2);
     kill9(machine, unit, "main");

@@ -16,6 +16,15 @@ has_tmpfs() {
     [ -w /dev/shm ] && (($(free_gib /dev/shm) >= 6)) && ! grep -q ' /dev/shm .*noexec' /proc/mounts
 }
 
+# isolate_shared_memory COMMAND…: replaces the shell with this command, in namespaces of its own.
+# A killed PostgreSQL leaves its shared memory behind, which then ends with the run. It takes root.
+isolate_shared_memory() {
+    local unshare=(unshare --mount --ipc sh -c 'mount -t tmpfs tiebeam-tests /dev/shm && exec "$@"' sh)
+    if ! grep -q '^tiebeam-tests ' /proc/mounts && has_tmpfs && "${unshare[@]}" true 2>/dev/null; then
+        exec "${unshare[@]}" "$@"
+    fi
+}
+
 # open_scratch GIB: sets TMPDIR, in memory if there is room, and TIEBEAM_DISK_TMPDIR on disk.
 open_scratch() {
     local disk=${TIEBEAM_DISK_TMPDIR:-/var/tmp} memory=/dev/shm

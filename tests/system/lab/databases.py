@@ -15,7 +15,7 @@ import psycopg
 import tiebeam
 
 from .cluster import PASSWORD, PATIENCE, Cluster, lacking, need, wait_for
-from .folders import DISK
+from .folders import DISK, memory
 from .network import private_network
 
 _orphaned_segments = set()
@@ -30,7 +30,7 @@ def postgres_programs():
 @contextlib.contextmanager
 def shared_folder(in_memory=False):
     """A temporary folder that the user `postgres` can pass. Its processes end with it."""
-    folder = Path(tempfile.mkdtemp(prefix="tiebeam-db-", dir=None if in_memory else DISK))
+    folder = Path(tempfile.mkdtemp(prefix="tiebeam-db-", dir=memory() if in_memory else DISK))
     folder.chmod(0o711)
     try:
         yield folder

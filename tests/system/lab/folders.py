@@ -12,6 +12,12 @@ TARGET = CHECKOUT / os.environ.get("CARGO_TARGET_DIR", "target")
 DISK = os.environ.get("TIEBEAM_DISK_TMPDIR")
 
 
+def memory():
+    """The parent of folders that belong in memory, also in a run by hand. None means TMPDIR."""
+    has_room = os.path.isdir("/dev/shm") and shutil.disk_usage("/dev/shm").free > 6 << 30
+    return "/dev/shm" if has_room and not DISK else None
+
+
 @contextlib.contextmanager
 def disk_folder():
     """A temporary folder for containers, disk images and other large data."""
