@@ -19,7 +19,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 PR_SET_CHILD_SUBREAPER = 36
-DEADLINE_S = float(os.environ.get("TIEBEAM_GROUP_SECONDS", 3600))
+DEADLINE_S = float(os.environ.get("TIEBEAM_GROUP_SECONDS", 4800))
 # A probe may outlive its daemon by ten seconds, to log out of BMCs.
 GRACE_S = float(os.environ.get("TIEBEAM_GRACE_SECONDS", 20))
 SAMPLE_S = 5
