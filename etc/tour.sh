@@ -34,7 +34,7 @@ show config set app/colour green --reason 'after the crash'
 show status
 
 say "Node $old is started again, and catches up. It needs no repair."
-tiebeamd run --data "$(of_node "$old" data)" 2>/dev/null &
+TIEBEAMD_DEV=1 tiebeamd run --data "$(of_node "$old" data)" 2>/dev/null &
 restarted=$!
 trap 'kill $restarted; wait $restarted' EXIT
 tiebeam exec node_wait_ready "nids: [$old]" "timeout: 60" >/dev/null

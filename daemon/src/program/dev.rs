@@ -368,7 +368,6 @@ impl DevCluster {
         let data = self.data_folder(id);
         NodeIdentity::read(&data).map_err(DevClusterError::Identity)?;
         database::configure_node_disk(&self.folder.path, id, &data)?;
-        settings_sections::add_disk_section(&data)?;
         settings_sections::add_files_section(&self.folder.path, id, &data)?;
         if let Some(demo) = &self.demo {
             demo.enable_image_server(id, &data)?;

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from lab.cluster import PATIENCE, PORT, lacking, need, program
+from lab.cluster import PATIENCE, PORT, lacking, need, own_address, program
 from lab.folders import CHECKOUT, disk_folder
 from lab.neighbour import printed_by
 
@@ -34,3 +34,12 @@ def test_the_tour_needs_no_share_of_a_large_disk(nearly_full_disk):
     variables = {"PATH": os.environ["PATH"], "TMPDIR": nearly_full_disk}
     printed = printed_by(*argv, cwd=CHECKOUT, env=variables, timeout=2 * PATIENCE)
     assert "That was the tour." in printed
+
+
+def test_a_script_may_append_its_own_disk_section(tmp_path):
+    argv = [program("tiebeamd"), "dev", "--nodes", "1", "--listen", f"{own_address()}:{PORT}"]
+    argv += ["--data", tmp_path / "dev", "--exec", "tiebeam exec node_list"]
+    printed_by(*argv)
+    with (tmp_path / "dev/n11/tiebeamd.yaml").open("a") as settings:
+        settings.write("disk: {free_bytes_min: 32MiB, free_percent_min: 0}\n")
+    assert "name: n11" in printed_by(*argv)

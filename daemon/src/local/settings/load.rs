@@ -21,7 +21,7 @@ use tiebeam_proto::yaml::{self, Content, Node, YamlError};
 /// The prefix of the environment variables.
 pub const PREFIX: &str = "TIEBEAMD_";
 /// The variable that `tiebeamd dev` sets for the nodes of its local development cluster. It selects
-/// other defaults for the settings section `exec`, which lists the programs that jobs may run.
+/// other defaults for the settings sections `exec` and `disk`.
 pub const DEV: &str = "TIEBEAMD_DEV";
 /// systemd sets this variable for a unit with `CacheDirectory=`.
 const CACHE_DIRECTORY: &str = "CACHE_DIRECTORY";
@@ -98,6 +98,9 @@ impl NodeSettings {
             Err(source) => return Err(SettingsError::Read { path, source }),
         };
         let mut settings = parse_settings(&path, &text)?;
+        let mut environment = Vec::from_iter(environment);
+        // `DEV` comes first, so that the other variables override its defaults.
+        environment.sort_by_key(|(name, _)| name != DEV);
         for (name, value) in environment {
             if name == CACHE_DIRECTORY {
                 let first = std::env::split_paths(&value).next().filter(|path| path.is_absolute());
@@ -107,6 +110,12 @@ impl NodeSettings {
             if name == DEV {
                 if !has_section(&text, "exec") {
                     settings.exec = CommandExecutionSettings::dev_defaults();
+                }
+                // With a server's limits, a workstation with gigabytes free would refuse jobs.
+                if !has_section(&text, "disk") {
+                    settings.disk.free_bytes_min.0 = 16 << 20;
+                    settings.disk.free_percent_min = 0;
+                    settings.disk.reserve_bytes.0 = 0;
                 }
                 continue;
             }

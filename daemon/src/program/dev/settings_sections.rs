@@ -48,13 +48,3 @@ pub fn add_files_section(cluster: &Path, id: u32, data: &Path) -> Result<(), Dev
     let folder = cluster.join(format!("files/n{id}"));
     append_section(data, "files", &json!({"folder": folder, "allow": [allowed]}))
 }
-
-/// Adds a `disk` section to a node's settings file, unless it has one. With the defaults, which are
-/// for servers, a workstation with gigabytes of free space would refuse jobs.
-pub fn add_disk_section(data: &Path) -> Result<(), DevClusterError> {
-    if has_section(data, "disk") {
-        return Ok(());
-    }
-    let limits = json!({"free_bytes_min": "16MiB", "free_percent_min": 0, "reserve_bytes": 0});
-    append_section(data, "disk", &limits)
-}
