@@ -178,7 +178,10 @@ pub mod scratch {
 
     impl Drop for ScratchFolder {
         fn drop(&mut self) {
-            let _ = std::fs::remove_dir_all(&self.0);
+            // A thread of the code under test can still create a file during the removal.
+            let is_refilled =
+                |error: std::io::Error| error.kind() == std::io::ErrorKind::DirectoryNotEmpty;
+            while std::fs::remove_dir_all(&self.0).is_err_and(is_refilled) {}
         }
     }
 }
@@ -186,6 +189,26 @@ pub mod scratch {
 #[cfg(test)]
 mod tests {
     use super::{scratch::ScratchFolder, *};
+
+    #[test]
+    fn a_scratch_folder_goes_although_a_thread_still_writes_to_it() {
+        for _ in 0..20 {
+            let folder = ScratchFolder::new();
+            let path = folder.path().to_owned();
+            let (started, has_started) = std::sync::mpsc::sync_channel(1);
+            std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    for number in 0..2000 {
+                        let _ = fs::write(path.join(number.to_string()), "");
+                        let _ = started.try_send(());
+                    }
+                });
+                has_started.recv().expect("a first file");
+                drop(folder);
+            });
+            assert!(!path.exists());
+        }
+    }
 
     fn names(folder: &Path) -> Vec<String> {
         fs::read_dir(folder)
