@@ -154,7 +154,17 @@ impl Client {
     /// # Errors
     /// `unknown_job`; else as [`call`](Self::call).
     pub async fn job_desc(&self, name: &str) -> Result<JobDescription, Error> {
-        parse_job_desc(name, self.call_idempotent("job_desc", json!([name])).await?)
+        let reply = self.call_idempotent("job_desc", json!([name])).await?;
+        // A refusal of `job_desc` is only a message. That of `job_help` also has the daemon's hint.
+        if reply[0] == false
+            && let Err(Error::Rpc(refusal)) = self.job_help(name).await
+            && refusal.code != ErrorCode::UnknownJob
+            && let Some(hint) = &refusal.hint
+        {
+            let error = RpcError::new(ErrorCode::UnknownJob, &refusal.message);
+            return Err(error.field("name").hint(hint).into());
+        }
+        parse_job_desc(name, reply)
     }
 
     /// The declarations of several jobs in one request.

@@ -13,6 +13,7 @@ from lab.folders import clear
 LONGEST_FILES = [
     "databases/test_backup_faults.py",
     "install/test_debian.py",
+    "databases/test_superuser.py",
     "console/test_work.py",
     "files/test_faults.py",
     "forensics/test_tampering.py",
@@ -20,13 +21,17 @@ LONGEST_FILES = [
     "firmware/test_restarts.py",
     "fleet/test_vcenter.py",
     "databases/test_recovery.py",
+    "databases/test_clients.py",
     "firmware/test_deaths.py",
     "fleet/test_examples.py",
     "fleet/test_members.py",
     "databases/test_failover.py",
+    "databases/test_major_upgrade.py",
     "makers/test_tasks.py",
     "forensics/test_search.py",
     "databases/test_switchover.py",
+    "databases/test_divergence.py",
+    "databases/test_used_backups.py",
 ]
 
 

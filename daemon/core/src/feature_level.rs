@@ -63,6 +63,8 @@ pub const FEED_PARTS: u32 = 18;
 /// be hashed with a salt. A history export can then replace that result with its hash, from which
 /// the result cannot be guessed. A job that writes a path and its child lists each change once.
 pub const CHECKPOINTS: u32 = 19;
+/// From this feature level on, a database can have a locale.
+pub const SITE_SAFETY: u32 = 20;
 
 /// A simulated future feature level, one above the newest real level.
 pub const NEXT: u32 = crate::replicated_state::FEATURE_LEVEL + 1;

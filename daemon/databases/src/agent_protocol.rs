@@ -1,6 +1,7 @@
 //! The protocol between the daemon and the agent process that supervises one PostgreSQL instance.
 //! Each message is one line of JSON. Fields may only be added.
 
+use crate::agent_rules::FREE_BYTES_MIN;
 use crate::backup_upgrade_node_requests::BackupRepositoryConnection;
 use crate::database_config::ResolvedDatabase;
 use crate::database_node_requests::DatabaseNodeSettings;
@@ -74,6 +75,41 @@ pub struct PostgresAgentDesiredStateMessage {
     pub superuser_password: String,
     /// The name and the store of the WAL archive that is in use.
     pub archive: Option<(String, BackupRepositoryConnection)>,
+    /// The time of the newest [`Repair`] that the daemon has recorded, so the agent may forget it.
+    pub recorded_repair_us: i64,
+}
+
+/// Something that the agent has changed on its own, because it endangered a promise.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Repair {
+    /// Microseconds since 1970. Each repair of an instance has a later time than the one before.
+    pub time_us: i64,
+    pub text: String,
+}
+
+/// What users have changed in a server's files. The agent leaves it in place until the next start.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HandEdits {
+    /// The names of the parameters that `ALTER SYSTEM` has set.
+    pub parameters: Vec<String>,
+    pub has_access_rules: bool,
+}
+
+/// What a primary's catalogs show that operators should know. Each list has a few entries at most.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CatalogFindings {
+    pub tablespaces: Vec<String>,
+    /// The roles and SQL databases whose commits wait for no standby by default, each as the start
+    /// of the statement that changes it, such as `ALTER ROLE admin`.
+    pub asynchronous_defaults: Vec<String>,
+    /// The replication slots that nobody reads, and that keep more WAL than `wal_keep_size`.
+    pub idle_slots: Vec<String>,
+    /// The oldest open transactions that have written something.
+    pub old_transactions: Vec<String>,
+    pub lacks_checksums: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -144,6 +180,23 @@ pub struct PostgresInstanceStatus {
     pub timeline: Option<u32>,
     /// The bytes by which a standby's replay is behind the last position that its primary sent.
     pub replay_lag_bytes: Option<u64>,
+    /// Whether the instance has no primary, and replays the WAL that it has.
+    pub is_replaying: bool,
+    /// Whether WAL that the standby has received has waited long for its replay.
+    pub is_replay_late: bool,
+    /// Whether the standby receives WAL, but does not accept sessions yet.
+    pub is_opening: bool,
+    /// Whether the data has left recovery without an election, or was replaced by hand.
+    pub is_diverged: bool,
+    /// Whether the primary may have acknowledged commits that no standby has, because its settings
+    /// were overridden.
+    pub has_unprotected_commits: bool,
+    /// The error with which the server refuses the agent's login.
+    pub login_error: Option<String>,
+    pub hand_edits: HandEdits,
+    pub findings: CatalogFindings,
+    /// The repairs that the daemon has not recorded yet, oldest first.
+    pub repairs: Vec<Repair>,
     /// Restart requests are numbered. This is the number of the last one for which the agent has
     /// stopped the server.
     pub restart: u64,
@@ -160,6 +213,13 @@ pub struct PostgresInstanceStatus {
     pub set_aside: Vec<PathBuf>,
     /// Present on a primary that archives its WAL.
     pub archiver: Option<WalArchiverStatus>,
+}
+
+impl PostgresInstanceStatus {
+    /// Whether the disk has too little room for a primary to take writes.
+    pub fn is_disk_full(&self) -> bool {
+        self.disk_bytes.is_some_and(|[free, _]| free < FREE_BYTES_MIN)
+    }
 }
 
 /// The master's knowledge of one instance.

@@ -30,6 +30,10 @@ pub struct DatabaseBackupCatalogEntry {
     /// `None`, the backup is unusable, because its WAL may have diverged from the new primary's.
     pub confirmed_us: Option<i64>,
     pub expires_s: Option<i64>,
+    /// Whether pgBackRest found pages with a wrong checksum.
+    pub has_error: bool,
+    /// The first files with such pages. Only the command that made the backup lists them.
+    pub damaged_files: Vec<String>,
     pub stored_bytes: u64,
     /// The size of the restored data.
     pub data_bytes: u64,
@@ -125,7 +129,7 @@ impl DatabaseBackupListing {
     }
 
     /// The backups of a database that have expired or are unusable, and that no other one needs.
-    /// The newest usable backup always stays.
+    /// The newest usable backup always stays, and so does the newest one without damage.
     pub fn removable_backups(
         &self,
         database_id: &str,
@@ -133,7 +137,9 @@ impl DatabaseBackupListing {
     ) -> Vec<&DatabaseBackupCatalogEntry> {
         let own = || self.backups.iter().filter(|backup| backup.database_id == database_id);
         let usable = || own().filter(|backup| backup.confirmed_us.is_some());
-        let kept = usable().filter(|backup| !backup.has_expired(now_s)).chain(usable().next_back());
+        let newest = [usable().next_back(), usable().rfind(|backup| !backup.has_error)];
+        let unexpired = usable().filter(|backup| !backup.has_expired(now_s));
+        let kept = unexpired.chain(newest.into_iter().flatten());
         let needed = Vec::from_iter(kept.flat_map(|kept| self.dependencies(kept).chain([kept])));
         own().filter(|backup| !needed.contains(backup)).collect()
     }
@@ -160,13 +166,15 @@ pub fn restorable_ranges_us<'a>(
 mod tests {
     use super::*;
 
-    /// A backup is a label, the label that it builds on, and its expiry. `?` marks it as unusable.
+    /// A backup is a label, the label that it builds on, and its expiry. `?` marks it as unusable,
+    /// and `!` as damaged.
     fn listing(backups: &[(&str, &str, i64)]) -> DatabaseBackupListing {
         let backup = |(label, prior, expires_s): &(&str, &str, i64)| DatabaseBackupCatalogEntry {
             label: (*label).to_owned(),
             prior: (!prior.is_empty()).then(|| (*prior).to_owned()),
             confirmed_us: (!label.ends_with('?')).then_some(0),
             expires_s: Some(*expires_s),
+            has_error: label.ends_with('!'),
             ..DatabaseBackupCatalogEntry::default()
         };
         DatabaseBackupListing {
@@ -177,12 +185,15 @@ mod tests {
 
     #[test]
     fn only_what_has_expired_and_is_not_needed_is_removed() {
-        let cases: [(&[_], &[&str]); 5] = [
+        let cases: [(&[_], &[&str]); 8] = [
             (&[("a", "", 1), ("b", "", 99)], &["a"]),
             (&[("a", "", 1), ("b", "a", 1), ("c", "b", 99), ("d", "", 99)], &[]),
             (&[("a", "", 99), ("b", "a", 1), ("c", "a", 99)], &["b"]),
             (&[("a", "", 1), ("b", "", 1), ("c", "b", 1)], &["a"]),
             (&[("a", "", 1), ("b?", "", 99)], &["b?"]),
+            (&[("a", "", 1), ("b!", "", 1), ("c!", "", 1)], &["b!"]),
+            (&[("a", "", 1), ("b", "a", 1), ("c!", "", 99)], &[]),
+            (&[("a", "", 1), ("b!", "", 1), ("c", "", 1)], &["a", "b!"]),
         ];
         for (backups, removed) in cases {
             let listing = listing(backups);

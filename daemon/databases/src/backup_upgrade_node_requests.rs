@@ -129,4 +129,7 @@ pub struct PgUpgradeCheckResult {
     pub last_line: String,
     /// Whether the data has the new version already, because an upgrade was interrupted at its end.
     pub is_upgraded: bool,
+    /// The reason why the node's pgBackRest could not back the new version up.
+    #[serde(default)]
+    pub backup_obstacle: Option<String>,
 }

@@ -77,9 +77,37 @@ pub struct DatabaseConfig {
     /// The time at which the newest backup ended, in seconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_end_s: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup_damage: Option<BackupDamage>,
+    /// The locale of a new data directory. `None` means `C`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub locale: Option<String>,
+}
+
+/// The files in which a backup found pages with a wrong checksum.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupDamage {
+    /// The end of that backup. An older version's later backup changes only `backup_end_s`.
+    pub end_s: Option<i64>,
+    pub files: Vec<String>,
+}
+
+impl BackupDamage {
+    pub fn describe(&self) -> String {
+        format!(
+            "the newest backup has pages with a wrong checksum in {}: run db_switchover or \
+             restore an older backup, and back up again",
+            self.files.join(", ")
+        )
+    }
 }
 
 impl DatabaseConfig {
+    pub fn describe_backup_damage(&self) -> Option<String> {
+        let damage = self.backup_damage.as_ref();
+        damage.filter(|damage| damage.end_s == self.backup_end_s).map(BackupDamage::describe)
+    }
+
     /// The active, the reserve and the suspended nodes.
     pub fn all_configured_nodes(&self) -> Vec<u32> {
         [&self.active, &self.reserve, &self.suspended].into_iter().flatten().copied().collect()

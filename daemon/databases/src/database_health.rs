@@ -4,7 +4,6 @@ use crate::agent_protocol::{
     ObservedPostgresInstance, ObservedPostgresInstances, PostgresInstanceRole,
     PostgresInstanceStatus,
 };
-use crate::agent_rules::FREE_BYTES_MIN;
 use crate::database_config::ResolvedDatabase;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -71,7 +70,8 @@ impl DatabaseHealthView {
         let Some((_, primary)) = self.primary() else { return Vec::new() };
         let mut nodes = self.database.config.active.clone();
         nodes.retain(|node| self.is_streaming(*node));
-        nodes.sort_by_key(|node| primary.standbys.get(node).copied());
+        let replay_lag = |node: &u32| self.status(*node)?.replay_lag_bytes;
+        nodes.sort_by_key(|node| primary.standbys.get(node).copied().max(replay_lag(node)));
         nodes
     }
 
@@ -126,20 +126,24 @@ impl DatabaseHealthView {
 
     /// Whether the primary would take writes if its disk had room.
     pub fn is_primary_disk_full(&self) -> bool {
-        let is_full = |status: &PostgresInstanceStatus| {
-            status.disk_bytes.is_some_and(|[free, _]| free < FREE_BYTES_MIN)
-        };
         self.database.failover.as_ref().is_some_and(|state| state.writable)
-            && self.primary().is_some_and(|(_, status)| is_full(status))
+            && self.primary().is_some_and(|(_, status)| status.is_disk_full())
     }
 
     /// Whether the database takes writes and would survive the loss of its primary.
     pub fn is_failover_ready(&self) -> bool {
         let Some(state) = &self.database.failover else { return false };
+        let skips_standbys = |status: &PostgresInstanceStatus| {
+            status.has_unprotected_commits || !status.findings.asynchronous_defaults.is_empty()
+        };
+        let can_report = |node: &u32| {
+            self.is_streaming(*node) && self.status(*node).is_some_and(|own| !own.is_diverged)
+        };
         self.run_state() == DatabaseRunState::Running
+            && !self.primary().is_some_and(|(_, status)| skips_standbys(status))
             && !state.held
             && !state.quorum.is_empty()
             && state.quorum == state.synchronous
-            && state.quorum.iter().all(|node| self.is_streaming(*node))
+            && state.quorum.iter().all(can_report)
     }
 }

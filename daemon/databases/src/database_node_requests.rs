@@ -13,6 +13,8 @@ pub const VERSION_MIN: u32 = 15;
 /// The error for a node without PostgreSQL.
 pub const NOT_INSTALLED: &str =
     "PostgreSQL 15 or newer is not installed; on Debian: apt install postgresql";
+/// The start of each line in a command's output that is a warning for the operator.
+pub const WARNING_PREFIX: &str = "warning: ";
 
 /// The settings file's section `databases`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -133,6 +135,8 @@ pub struct NewPostgresDataDirOptions {
     /// If this is `None`, the node's daemon fills in the stored password.
     pub admin_password: Option<String>,
     pub parameters: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub locale: Option<String>,
 }
 
 impl NewPostgresDataDirOptions {
@@ -146,6 +150,7 @@ impl NewPostgresDataDirOptions {
             database: database.name.clone(),
             admin_password: None,
             parameters: database.tuning_parameters(),
+            locale: database.config.locale.clone(),
         }
     }
 }

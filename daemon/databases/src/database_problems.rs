@@ -1,7 +1,8 @@
 //! Describes a database's problems for operators, each with its remedy.
 
-use crate::agent_protocol::{PostgresInstanceRole, PostgresInstanceStatus};
-use crate::agent_rules::FREE_BYTES_MIN;
+use crate::agent_protocol::{CatalogFindings, PostgresInstanceRole, PostgresInstanceStatus};
+use crate::agent_rules::{FREE_BYTES_MIN, replay};
+use crate::database_config::{OWNER_ROLE, node_host};
 use crate::database_health::{DatabaseHealthView, DatabaseRunState};
 use crate::size_units::format_size;
 use tiebeam_core::State;
@@ -17,8 +18,12 @@ impl DatabaseHealthView {
                     "is not in the cluster"
                 }
                 (PostgresInstanceRole::Offline, _) => "is offline",
+                (_, Some(status)) if status.is_replaying => &describe_replay(status),
+                (_, Some(status)) if status.is_diverged => "has diverged",
                 (PostgresInstanceRole::Failed, _) => "has failed",
                 (PostgresInstanceRole::Rebuilding, _) => "is rebuilding",
+                (_, Some(status)) if status.login_error.is_some() => "refuses its agent",
+                (_, Some(status)) if status.is_opening => &self.describe_opening(),
                 (_, Some(status)) if !status.has_data => "has no complete data",
                 (_, Some(status)) if !status.is_trusted => "has data that may be stale",
                 (PostgresInstanceRole::Standby, _) => "is catching up",
@@ -29,6 +34,17 @@ impl DatabaseHealthView {
             format!("{} {condition}", cluster.node_name(*node))
         };
         Vec::from_iter(nodes.iter().map(describe)).join(", ")
+    }
+
+    /// Describes a standby that receives WAL, and accepts no sessions yet. A transaction with over
+    /// 64 subtransactions keeps it closed, and PostgreSQL 15 does not show which one has so many.
+    fn describe_opening(&self) -> String {
+        match self.primary().map(|(_, status)| status.findings.old_transactions.join(" or ")) {
+            Some(open) if !open.is_empty() => {
+                format!("waits for the end of the transaction {open}")
+            }
+            _ => "is starting".to_owned(),
+        }
     }
 
     /// The database's problems, worst first. The messages omit the database's name.
@@ -47,9 +63,14 @@ impl DatabaseHealthView {
             problems.push(self.describe_outage(cluster, state));
         } else if self.run_state() == DatabaseRunState::Running {
             problems.extend(self.describe_lost_standbys(cluster, state));
+            problems.extend(self.describe_unprotected_commits());
             problems.extend(self.wal_archiving_problem());
             problems.extend(self.describe_active_node_problems(cluster, state));
             problems.extend(self.describe_pending_restart());
+        }
+        problems.extend(self.database.config.describe_backup_damage());
+        if let Some((_, status)) = self.primary() {
+            problems.extend(catalog_problems(&status.findings));
         }
         for (node, instance) in self.instances.iter().chain(&self.spares) {
             let texts = instance.status.iter().flat_map(instance_problems);
@@ -60,7 +81,14 @@ impl DatabaseHealthView {
 
     fn describe_outage(&self, cluster: &State, state: &DatabaseFailoverState) -> String {
         let primary = cluster.node_name(state.last);
+        let status = self.status(state.last).filter(|_| state.primary.is_some());
+        if status.is_some_and(|status| status.login_error.is_some()) {
+            return format!("the state of the primary {primary} is unknown: it refuses its agent");
+        }
         match self.primary() {
+            Some(_) if self.is_primary_disk_full() => {
+                return self.describe_full_disk(cluster, state);
+            }
             Some(_) if state.writable => return format!("the primary {primary} is read-only"),
             Some(_) => return format!("the primary {primary} waits for a standby to take writes"),
             None => {}
@@ -85,12 +113,50 @@ impl DatabaseHealthView {
         if missing.is_empty() {
             return "there is no primary; an election is under way".to_owned();
         }
+        let is_replaying = |node: &u32| self.status(*node).is_some_and(|own| own.is_replaying);
+        if missing.iter().any(is_replaying) {
+            let instances = self.describe_instances(cluster, &missing);
+            return format!(
+                "there is no primary yet: {instances}; the election waits for the replay"
+            );
+        }
         format!(
             "there is no primary, and these instances may have the newest commits: {}; bring them \
              back, or accept a loss with db_failover db_name: {} force: true",
             self.describe_instances(cluster, &missing),
             self.database.name
         )
+    }
+
+    fn describe_full_disk(&self, cluster: &State, state: &DatabaseFailoverState) -> String {
+        format!(
+            "the primary {} is read-only, because its disk is nearly full: free some space, or \
+             connect with psql 'postgresql://{OWNER_ROLE}@{}:{}/{}?sslmode=require', run SET \
+             default_transaction_read_only = off, and drop data",
+            cluster.node_name(state.last),
+            node_host(cluster, state.last).unwrap_or_default(),
+            self.database.config.port,
+            self.database.name
+        )
+    }
+
+    fn describe_unprotected_commits(&self) -> Vec<String> {
+        let wants_failover = self.database.is_synchronous() && self.instances.len() > 1;
+        let Some((_, status)) = self.primary().filter(|_| wants_failover) else {
+            return Vec::new();
+        };
+        let describe = |statement: &String| {
+            format!(
+                "a failover can lose commits, because a default of synchronous_commit skips the \
+                 standbys: run {statement} RESET synchronous_commit"
+            )
+        };
+        let overridden = status.has_unprotected_commits.then(|| {
+            "a failover can lose commits that were made while the primary's settings were \
+             overridden, until a standby has confirmed them"
+                .to_owned()
+        });
+        status.findings.asynchronous_defaults.iter().map(describe).chain(overridden).collect()
     }
 
     fn describe_lost_standbys(
@@ -149,9 +215,72 @@ impl DatabaseHealthView {
     }
 }
 
+fn describe_replay(status: &PostgresInstanceStatus) -> String {
+    match status.replay_lag_bytes {
+        Some(bytes @ 1..) => format!("replays its WAL, with {} left", format_size(bytes)),
+        _ => "replays its WAL".to_owned(),
+    }
+}
+
+/// The warning for a database that has this tablespace.
+pub fn describe_tablespace(name: &str) -> String {
+    format!(
+        "the tablespace {name} exists: only a backup that began after its creation restores later \
+         times, and a standby that lacked its directory is copied anew"
+    )
+}
+
+fn catalog_problems(findings: &CatalogFindings) -> Vec<String> {
+    let mut problems = Vec::from_iter(findings.tablespaces.iter().map(|n| describe_tablespace(n)));
+    for slot in &findings.idle_slots {
+        problems.push(format!(
+            "the unused replication slot {slot} keeps WAL until the disk is full: run SELECT \
+             pg_drop_replication_slot('{slot}')"
+        ));
+    }
+    if findings.lacks_checksums {
+        let text = "data checksums are off, so no backup notices damage: run db_stop, and \
+                    pg_checksums --enable on each node";
+        problems.push(text.to_owned());
+    }
+    problems
+}
+
+fn hand_edit_problems(status: &PostgresInstanceStatus) -> Vec<String> {
+    let mut problems = Vec::new();
+    if status.is_diverged {
+        let text = "the data was promoted or replaced by hand: only a forced election uses it, and \
+                    it is set aside and copied anew from the primary";
+        problems.push(text.to_owned());
+    }
+    if !status.hand_edits.parameters.is_empty() {
+        problems.push(format!(
+            "ALTER SYSTEM has set {} until the next start: use db_configure, and ALTER SYSTEM \
+             RESET",
+            status.hand_edits.parameters.join(", ")
+        ));
+    }
+    if status.hand_edits.has_access_rules {
+        problems.push("pg_hba.conf was edited, which lasts until the next start".to_owned());
+    }
+    problems
+}
+
 fn instance_problems(status: &PostgresInstanceStatus) -> Vec<String> {
     let mut problems = Vec::new();
     problems.extend(status.error.iter().map(|error| format!("the instance fails: {error}")));
+    if let Some(error) = status.login_error.as_ref().filter(|_| status.error.is_none()) {
+        problems.push(format!("PostgreSQL refuses the agent's login: {error}"));
+    }
+    if status.is_replay_late {
+        problems.push(format!(
+            "replay lags by {} and over {} s, which delays a failover: check the standby's queries \
+             and disk",
+            format_size(status.replay_lag_bytes.unwrap_or(0)),
+            replay::LATE_AFTER_MS / 1000
+        ));
+    }
+    problems.extend(hand_edit_problems(status));
     if let Some([free, total]) = status.disk_bytes
         && (free < total / 10 || free < FREE_BYTES_MIN)
     {

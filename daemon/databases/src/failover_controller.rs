@@ -9,6 +9,7 @@ use crate::agent_protocol::{
     ObservedPostgresInstance, ObservedPostgresInstances, PostgresInstanceRole,
     PostgresInstanceStatus,
 };
+use crate::agent_rules::FREE_BYTES_MIN;
 use crate::database_config::ResolvedDatabase;
 use crate::database_health::{DatabaseHealthView, DatabaseRunState};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +24,10 @@ const OPTIONAL_REPORT_WAIT_MS: u64 = 10_000;
 const STANDBY_TIMEOUT_MS: u64 = 5_000;
 /// A standby becomes synchronous when it is less than this far behind.
 const LAG_BYTES_MAX: u64 = 16 << 20;
+/// A primary is replaced when it has been read-only for lack of disk space for this long.
+const FULL_DISK_TIMEOUT_MS: u64 = 5_000;
+/// The free disk space that a standby needs to replace a primary whose disk is full.
+const ROOMY_BYTES: u64 = 3 * FREE_BYTES_MIN;
 
 /// The master's timers for one database. A new master starts them anew.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +38,7 @@ pub struct DatabaseFailoverController {
     /// reported it missing.
     missing_since_ms: BTreeMap<u32, u64>,
     offline_since_ms: BTreeMap<u32, u64>,
+    disk_full_since_ms: Option<u64>,
 }
 
 impl DatabaseFailoverController {
@@ -50,6 +56,7 @@ impl DatabaseFailoverController {
             self.epoch = state.epoch;
             self.epoch_began_ms = now_ms;
             self.missing_since_ms.clear();
+            self.disk_full_since_ms = None;
         }
         self.offline_since_ms.retain(|node, _| instances.get(node).is_some_and(|i| i.is_offline));
         for (node, _) in instances.iter().filter(|(_, instance)| instance.is_offline) {
@@ -78,7 +85,13 @@ impl DatabaseFailoverController {
             return Some(DatabaseFailoverStep::Confirmed { generation });
         }
         let set = self.synchronous_standbys(database, state, status, now_ms);
-        (set != state.synchronous).then_some(DatabaseFailoverStep::Synchronous { generation, set })
+        if set != state.synchronous {
+            return Some(DatabaseFailoverStep::Synchronous { generation, set });
+        }
+        let is_full = state.writable && status.is_disk_full();
+        self.disk_full_since_ms = self.disk_full_since_ms.or(Some(now_ms)).filter(|_| is_full);
+        self.disk_full_since_ms.filter(|since_ms| now_ms - since_ms >= FULL_DISK_TIMEOUT_MS)?;
+        step_to_leave_full_disk(database, instances, status, &node_name(primary))
     }
 
     /// An active node that a reserve should replace, because it has been offline for too long. Call
@@ -139,6 +152,29 @@ impl DatabaseFailoverController {
         }
         streaming
     }
+}
+
+/// Returns the step that switches over to the standby with the most free disk space, if it has
+/// enough. A primary that has won the election of such a switchover is not asked again.
+fn step_to_leave_full_disk(
+    database: &ResolvedDatabase,
+    instances: &ObservedPostgresInstances,
+    primary: &PostgresInstanceStatus,
+    name: &str,
+) -> Option<DatabaseFailoverStep> {
+    let why = format!("the disk of {name} was nearly full");
+    let state = database.failover.as_ref()?;
+    if state.switchover.is_some() || state.why == why {
+        return None;
+    }
+    let with_free_bytes = |node: &u32| {
+        primary.standbys.get(node).filter(|lag| **lag < LAG_BYTES_MAX)?;
+        let [free, _] = instances.get(node)?.status_in_epoch(state.epoch)?.disk_bytes?;
+        (free >= ROOMY_BYTES).then_some((free, *node))
+    };
+    let (_, standby) = database.config.active.iter().filter_map(with_free_bytes).max()?;
+    let number = state.restart_count(state.last) + 1;
+    Some(DatabaseFailoverStep::Restart { node: state.last, number, prefer: Some(standby), why })
 }
 
 /// Returns the step that begins an election if the primary is deposed, failed or offline. Without

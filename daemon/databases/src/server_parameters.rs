@@ -51,7 +51,8 @@ pub struct PostgresParameterValue {
     pub had_dash: bool,
 }
 
-fn is_reserved_parameter(name: &str, value: &str) -> bool {
+/// Whether users may not give this value to the parameter. `name` is in lower case.
+pub fn is_reserved_parameter(name: &str, value: &str) -> bool {
     if name == "shared_preload_libraries" {
         return !value.split(',').all(|library| PRELOADABLE_LIBRARIES.contains(&library.trim()));
     }

@@ -59,6 +59,11 @@ impl WalSegment {
         let number = u64::from(part(8)?) * ((1 << 32) / SEGMENT_BYTES) + u64::from(part(16)?);
         (name.len() == 24).then_some(WalSegment { timeline: part(0)?, number })
     }
+
+    pub fn name(self) -> String {
+        let per_part = (1 << 32) / SEGMENT_BYTES;
+        format!("{:08X}{:08X}{:08X}", self.timeline, self.number / per_part, self.number % per_part)
+    }
 }
 
 impl ResolvedDatabase {
@@ -134,6 +139,7 @@ mod tests {
         assert_eq!(parse("0000000A0000000100000000"), Some((10, 256)));
         assert_eq!(parse("0000000A00000000000000FF.partial"), None);
         assert_eq!(parse("0000000A.history"), None);
+        assert_eq!(WalSegment { timeline: 10, number: 257 }.name(), "0000000A0000000100000001");
     }
 
     #[test]

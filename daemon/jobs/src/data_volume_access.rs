@@ -4,12 +4,15 @@
 use crate::{JobError, JobOsCommandRequest, Run, node_selector};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::{Param, ParamType, Params};
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_databases::database_config::{self, DatabaseVolumeConfig, ResolvedDatabase};
-use tiebeam_databases::database_node_requests::{DatabaseNodeOperation, DatabaseNodeRequest};
+use tiebeam_databases::database_node_requests::{
+    DatabaseNodeOperation, DatabaseNodeRequest, WARNING_PREFIX,
+};
 use tiebeam_databases::size_units::parse_size;
 use tiebeam_proto::RpcError;
 
@@ -206,6 +209,8 @@ impl<'a> DataVolumeNodeRequestSender<'a> {
             ..JobOsCommandRequest::default()
         };
         let record = self.run.run_command(request).await?;
+        let warnings = record.output.lines().filter_map(|line| line.strip_prefix(WARNING_PREFIX));
+        BTreeSet::from_iter(warnings).into_iter().for_each(|text| self.run.warn(text));
         let last_line = record.output.lines().last().or(record.evidence.as_deref());
         let name = self.run.state().node_name(node);
         let text = format!("{name}: {}", last_line.unwrap_or(&record.result));

@@ -83,6 +83,13 @@ impl PostgresAgentStdioChannels {
         }
     }
 
+    /// Adds to the last status that the instance replays WAL, for an action that takes that long.
+    pub(crate) fn report_replay(&mut self) {
+        if let Some((status, _)) = self.last_status.clone() {
+            self.send(PostgresInstanceStatus { is_replaying: true, ..status });
+        }
+    }
+
     /// Waits up to 10 ms for input from the daemon, and sends a heartbeat if one is due.
     /// Long-running actions call this in their wait loops.
     pub(crate) fn wait_with_heartbeat(&mut self) {

@@ -1,11 +1,13 @@
 //! Backs a running primary up, and removes backups from a store.
 
-use crate::backup_listing::list_backups;
-use crate::format_path_error;
+use crate::backup_listing::{list_backups, list_damaged_files};
 use crate::instance_directory::SOCKETS;
-use crate::pgbackrest::{PgBackRestRunner, parse_last_error, run_pgbackrest};
+use crate::pgbackrest::{
+    PgBackRestRunner, describe_failure, forward_warnings, parse_last_error, run_pgbackrest,
+};
 use crate::programs::{PostgresBinDirectory, run_checked_for_stdout};
 use crate::psql_session::local_psql_command;
+use crate::{format_path_error, tablespaces, warn};
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -17,6 +19,7 @@ use tiebeam_databases::backup_upgrade_node_requests::{
 };
 use tiebeam_databases::database_config::SUPERUSER_ROLE;
 use tiebeam_databases::database_node_requests::DatabaseNodeSettings;
+use tiebeam_databases::database_problems::describe_tablespace;
 use tiebeam_databases::wal_archive_state::WalSegment;
 
 /// The file in an instance's directory with the percentage that the running backup has copied.
@@ -69,7 +72,18 @@ impl LocalPostgresPrimary {
         command.arg(format!("--pg1-path={}", self.root.join("data").display()));
         command.arg(format!("--pg1-socket-path={}", self.sockets.display()));
         command.args([format!("--pg1-port={}", self.port), format!("--pg1-user={SUPERUSER_ROLE}")]);
+        command.env("PGOPTIONS", self.programs.session_options());
         command
+    }
+
+    fn explain_failure(&self, pgbackrest: &PgBackRestRunner, error: String) -> String {
+        pgbackrest.explain_version_error(&error, self.programs.version()).unwrap_or(error)
+    }
+
+    fn warn_about_tablespaces(&self) {
+        let mut psql = local_psql_command(&self.programs, &self.sockets, self.port);
+        let names = run_checked_for_stdout(&mut psql, tablespaces::NAMES_QUERY);
+        names.unwrap_or_default().lines().for_each(|name| warn(&describe_tablespace(name)));
     }
 
     /// Writes a dummy commit and switches to a new WAL segment, so that PostgreSQL archives the
@@ -115,7 +129,8 @@ impl LocalPostgresPrimary {
         archive: &str,
     ) -> Result<(), String> {
         list_backups(pgbackrest)?;
-        run_pgbackrest(&mut self.pgbackrest_command(pgbackrest, "stanza-create", archive)).map(drop)
+        let mut create = self.pgbackrest_command(pgbackrest, "stanza-create", archive);
+        run_pgbackrest(&mut create).map(drop).map_err(|why| self.explain_failure(pgbackrest, why))
     }
 
     /// Runs the backup, and keeps its percentage in [`PROGRESS_FILE`].
@@ -141,15 +156,16 @@ impl LocalPostgresPrimary {
         let status = child.wait().map_err(format_path_error("wait for", "pgbackrest".as_ref()))?;
         let _ = std::fs::remove_file(&progress);
         if status.success() {
+            forward_warnings(&notes);
             return Ok(());
         }
-        let error = parse_last_error(&notes).unwrap_or_else(|| status.to_string());
+        let error = describe_failure(&notes, status);
         // If pgBackRest says that WAL was not archived, only PostgreSQL's log has the cause.
         let logged =
             || parse_last_error(&crate::server_log::read_newest_log_tail(&self.root.join("log")));
         match error.contains("was not archived").then(logged).flatten() {
-            Some(cause) => Err(format!("pgBackRest: {error}: {cause}")),
-            None => Err(format!("pgBackRest: {error}")),
+            Some(cause) => Err(format!("{error}: {cause}")),
+            None => Err(error),
         }
     }
 
@@ -176,9 +192,10 @@ impl LocalPostgresPrimary {
         notes.extend(options.expires_s.map(|time| format!("expires_s={time}")));
         let mut command = self.pgbackrest_command(pgbackrest, "backup", archive);
         command.args([kind, "--start-fast", "--no-expire-auto", "--no-resume"]);
-        self.run_backup_with_progress(
-            command.args(notes.iter().map(|note| format!("--annotation={note}"))),
-        )?;
+        command.args(notes.iter().map(|note| format!("--annotation={note}")));
+        self.run_backup_with_progress(&mut command)
+            .map_err(|error| self.explain_failure(pgbackrest, error))?;
+        self.warn_about_tablespaces();
         let commit = self.commit_and_switch_wal()?;
         if WalSegment::from_name(&commit.segment).is_none_or(|own| own.timeline != options.epoch) {
             return Err("the database has elected a primary during the backup".to_owned());
@@ -195,14 +212,18 @@ impl LocalPostgresPrimary {
             &format!("confirmed_us={}", commit.time_us),
         )?;
         backup.confirmed_us = Some(commit.time_us);
-        let backup = backup.clone();
+        let mut backup = backup.clone();
+        if backup.has_error {
+            let files = list_damaged_files(pgbackrest, &backup);
+            backup.damaged_files = files.unwrap_or_else(|_| vec!["some files".to_owned()]);
+        }
         let mut expired: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for old in listing.removable_backups(&options.database_id, options.now_s) {
             expired.entry(&old.archive).or_default().push(old.label.clone());
         }
         for (archive, labels) in expired {
             if let Err(error) = remove_backups(pgbackrest, &listing, archive, &labels) {
-                println!("warning: expired backups were not removed: {error}");
+                warn(&format!("expired backups were not removed: {error}"));
             }
         }
         Ok(backup)

@@ -15,6 +15,13 @@ use tiebeam_databases::wal_archive_state::WalSegment;
 
 /// pgBackRest's status code for an archive (stanza) that cannot be read.
 const STATUS_ERROR: u32 = 99;
+const DAMAGED_FILES_MAX: usize = 5;
+
+/// An entry of `repo-ls`. A directory has no time.
+#[derive(Deserialize)]
+struct ArchivedFile {
+    time: Option<i64>,
+}
 
 #[derive(Deserialize)]
 struct PgBackRestStanzaInfo {
@@ -48,6 +55,8 @@ fn parse_backup(stanza: &PgBackRestStanzaInfo, info: &Value) -> Option<DatabaseB
         started_s: info["timestamp"]["start"].as_i64()?,
         confirmed_us: note("confirmed_us").and_then(|time| time.parse().ok()),
         expires_s: note("expires_s").and_then(|time| time.parse().ok()),
+        has_error: info["error"] == true,
+        damaged_files: Vec::new(),
         stored_bytes: info["info"]["repository"]["delta"].as_u64()?,
         data_bytes: info["info"]["size"].as_u64()?,
         last_segment: WalSegment::from_name(info["archive"]["stop"].as_str()?)?.number,
@@ -98,23 +107,46 @@ pub(crate) fn list_backups(pgbackrest: &PgBackRestRunner) -> Result<DatabaseBack
     Ok(listing)
 }
 
-/// Returns the time at which each WAL segment was stored in a pgBackRest archive (stanza), by
-/// segment number.
+/// Returns the time at which each WAL segment and history file was stored in a pgBackRest archive
+/// (stanza), by its name in `pg_wal`.
+pub(crate) fn list_archived_files(
+    pgbackrest: &PgBackRestRunner,
+    archive: &str,
+) -> Result<BTreeMap<String, i64>, String> {
+    let mut list = pgbackrest.command("repo-ls");
+    list.args(["--recurse", "--output=json", "--io-timeout=10", &format!("archive/{archive}")]);
+    let files: BTreeMap<String, ArchivedFile> =
+        serde_json::from_str(&run_pgbackrest(&mut list)?)
+            .map_err(|error| format!("pgBackRest's list cannot be read: {error}"))?;
+    // An archived segment is named `<segment>-<checksum>`. An unfinished upload ends in `.tmp`.
+    let with_name = |(path, file): (&String, &ArchivedFile)| {
+        let name = path.rsplit('/').next().filter(|name| !name.ends_with(".tmp"))?;
+        Some((name.split('-').next()?.to_owned(), file.time?))
+    };
+    Ok(files.iter().filter_map(with_name).collect())
+}
+
+/// Returns the time at which each WAL segment was stored, by segment number.
 fn list_archived_segments(
     pgbackrest: &PgBackRestRunner,
     archive: &str,
 ) -> Result<BTreeMap<u64, i64>, String> {
-    let mut list = pgbackrest.command("repo-ls");
-    list.args(["--recurse", "--output=json", "--io-timeout=10", &format!("archive/{archive}")]);
-    let files: BTreeMap<String, Value> = serde_json::from_str(&run_pgbackrest(&mut list)?)
-        .map_err(|error| format!("pgBackRest's list cannot be read: {error}"))?;
-    // An archived file is named `<segment>-<checksum>`. If several timelines have the same segment
-    // number, the newest timeline sorts last and wins in the map.
-    let segment = |(path, file): (&String, &Value)| {
-        let (name, _) = path.rsplit('/').next()?.split_once('-')?;
-        Some((WalSegment::from_name(name)?.number, file["time"].as_i64()?))
-    };
-    Ok(files.iter().filter_map(segment).collect())
+    // If several timelines have the same segment number, the newest sorts last and wins in the map.
+    let segment = |(name, time): (String, i64)| Some((WalSegment::from_name(&name)?.number, time));
+    Ok(list_archived_files(pgbackrest, archive)?.into_iter().filter_map(segment).collect())
+}
+
+/// The first files of a backup that have pages with a wrong checksum.
+pub(crate) fn list_damaged_files(
+    pgbackrest: &PgBackRestRunner,
+    backup: &DatabaseBackupCatalogEntry,
+) -> Result<Vec<String>, String> {
+    let mut info = pgbackrest.stanza_command("info", &backup.archive);
+    info.arg(format!("--set={}", backup.label));
+    let stanzas = run_info_command(info)?;
+    let backups = stanzas.iter().flat_map(|stanza| &stanza.backup);
+    let files = backups.filter_map(|info| info["error-list"].as_array()).flatten();
+    Ok(files.filter_map(Value::as_str).take(DAMAGED_FILES_MAX).map(str::to_owned).collect())
 }
 
 /// Sets `wal` on each backup of one database to the extent of the archived WAL that follows the

@@ -47,6 +47,20 @@ impl PostgresControlFile {
         self.field("Database cluster state:").unwrap_or_default()
     }
 
+    /// Whether the server was a standby when it ended. A promotion changes that, and so does
+    /// `pg_resetwal`.
+    pub(crate) fn is_in_recovery(&self) -> bool {
+        ["in archive recovery", "shut down in recovery"].contains(&self.state())
+    }
+
+    pub(crate) fn max_prepared_transactions(&self) -> usize {
+        self.field("max_prepared_xacts setting:").and_then(|text| text.parse().ok()).unwrap_or(0)
+    }
+
+    pub(crate) fn system_id(&self) -> Option<u64> {
+        self.field("Database system identifier:")?.parse().ok()
+    }
+
     pub(crate) fn timeline(&self) -> Option<u32> {
         self.field("Latest checkpoint's TimeLineID:")?.parse().ok()
     }

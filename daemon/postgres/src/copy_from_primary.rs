@@ -4,15 +4,18 @@
 use crate::agent_stdio::PostgresAgentStdioChannels;
 use crate::instance_directory::{PostgresInstanceDirectory, remove_tree};
 use crate::programs::PostgresBinDirectory;
-use crate::psql_session::SESSION_OPTIONS;
-use crate::{format_path_error, server_config, server_log};
+use crate::{format_path_error, server_config, server_log, tablespaces, timeline_files};
 use nix::sys::signal::Signal;
+use ring::digest;
+use serde::Deserialize;
 use std::fs::{self, File};
 use std::io::{Read, Seek};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tiebeam_databases::agent_protocol::PostgresAgentDesiredStateMessage;
+use tiebeam_databases::agent_rules::observations_and_actions::PrimaryReadinessCheckResult;
+use tiebeam_proto::canonical::hex;
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 const FULL_DISK_FREE_BYTES: u64 = 64 << 20;
@@ -29,6 +32,14 @@ fn prepare_primary_conninfo(
     connection.ok_or_else(|| "the primary's node is not in the cluster".to_owned())
 }
 
+/// The answer of a primary from which a standby can copy.
+#[derive(Deserialize)]
+struct ReadyPrimary {
+    flushed_lsn: u64,
+    history_sha256: String,
+    tablespaces: Vec<PathBuf>,
+}
+
 /// Asks the primary in the background whether a standby can copy from it.
 #[derive(Default)]
 pub(crate) struct PrimaryReadyForResyncCheck {
@@ -36,6 +47,10 @@ pub(crate) struct PrimaryReadyForResyncCheck {
     /// queries.
     running: Option<(Child, u32)>,
     started: Option<Instant>,
+    /// The error with which the primary refused the last check's login.
+    pub login_error: Option<String>,
+    /// The locations of the primary's tablespaces.
+    pub tablespaces: Vec<PathBuf>,
 }
 
 impl PrimaryReadyForResyncCheck {
@@ -54,26 +69,44 @@ impl PrimaryReadyForResyncCheck {
         // The primary is ready only once it has a checkpoint on its new timeline, because
         // `pg_rewind` reads the source's timeline from the last checkpoint.
         let query = format!(
-            "SELECT pg_current_wal_flush_lsn() - '0/0' FROM pg_control_checkpoint() \
-             WHERE timeline_id = {epoch} AND NOT pg_is_in_recovery()"
+            "SELECT jsonb_build_object('flushed_lsn', pg_current_wal_flush_lsn() - '0/0', \
+             'history_sha256', encode(sha256(coalesce( \
+                 pg_read_binary_file('{}', 0, 99999999, true), '')), 'hex'), \
+             'tablespaces', ARRAY(SELECT pg_tablespace_location(oid) FROM pg_tablespace)) \
+             FROM pg_control_checkpoint() WHERE timeline_id = {epoch} AND NOT pg_is_in_recovery()",
+            timeline_files::history_path(epoch)
         );
         let mut command = programs.psql(&format!("{connection} replication=database"));
-        command.env("PGOPTIONS", SESSION_OPTIONS).args(["--command", &query]);
-        self.running = command.stdout(Stdio::piped()).spawn().ok().map(|child| (child, epoch));
+        command.args(["--command", &query]).stdout(Stdio::piped()).stderr(Stdio::piped());
+        self.running = command.spawn().ok().map(|child| (child, epoch));
     }
 
-    /// Returns the primary's WAL flush position once the background check has found the primary
-    /// ready, together with the number (epoch) of the election that chose that primary.
-    pub(crate) fn take_result(&mut self) -> Option<(u32, u64)> {
+    /// Returns the result of the background check, once it has found the primary ready.
+    pub(crate) fn take_result(
+        &mut self,
+        data: &Path,
+        now_ms: u64,
+    ) -> Option<PrimaryReadinessCheckResult> {
         let (child, _) = self.running.as_mut()?;
         if self.started.is_some_and(|at| at.elapsed() > CHECK_TIMEOUT) {
             let _ = child.kill();
         }
         child.try_wait().ok()??;
         let (child, epoch) = self.running.take()?;
-        let mut printed = String::new();
-        child.stdout?.read_to_string(&mut printed).ok()?;
-        Some((epoch, printed.trim().parse().ok()?))
+        let output = child.wait_with_output().ok()?;
+        self.login_error = server_log::login_refusal(&String::from_utf8_lossy(&output.stderr));
+        let primary: ReadyPrimary = serde_json::from_slice(&output.stdout).ok()?;
+        self.tablespaces = primary.tablespaces;
+        let has_same_hash = |history: Vec<u8>| {
+            hex(digest::digest(&digest::SHA256, &history).as_ref()) == primary.history_sha256
+        };
+        let history = fs::read(data.join(timeline_files::history_path(epoch)));
+        Some(PrimaryReadinessCheckResult {
+            epoch,
+            flushed_lsn: primary.flushed_lsn,
+            checked_ms: now_ms,
+            has_same_history: history.ok().map(has_same_hash),
+        })
     }
 }
 
@@ -103,6 +136,8 @@ pub(crate) struct StandbyResync<'a> {
     pub directory: &'a PostgresInstanceDirectory,
     pub programs: &'a PostgresBinDirectory,
     pub input: &'a PostgresAgentDesiredStateMessage,
+    /// The locations of the primary's tablespaces.
+    pub tablespaces: &'a [PathBuf],
 }
 
 impl StandbyResync<'_> {
@@ -125,10 +160,26 @@ impl StandbyResync<'_> {
         &self,
         pipes: &mut PostgresAgentStdioChannels,
     ) -> Result<PathBuf, StandbyResyncFailure> {
+        // A temporary slot keeps the WAL that the copy needs, but the primary may have none left.
+        match self.run_base_backup(&[], pipes) {
+            Err(failure) if failure.printed.contains("replication slot") => {
+                self.run_base_backup(&["--no-slot"], pipes)
+            }
+            result => result,
+        }
+    }
+
+    fn run_base_backup(
+        &self,
+        options: &[&str],
+        pipes: &mut PostgresAgentStdioChannels,
+    ) -> Result<PathBuf, StandbyResyncFailure> {
         let copy = self.directory.root.join("data.new");
+        let own_tablespaces = tablespaces::new_directory(&self.directory.root);
         remove_tree(&copy)?;
         let mut command = self.programs.command("pg_basebackup");
-        command.arg("--pgdata").arg(&copy).arg("--no-clean");
+        command.arg("--pgdata").arg(&copy).arg("--no-clean").args(options);
+        command.args(tablespaces::mapping_options(self.tablespaces, &own_tablespaces));
         command.args([
             "--checkpoint=fast",
             "--wal-method=stream",
@@ -146,6 +197,7 @@ impl StandbyResync<'_> {
         });
         if checked.is_err() {
             remove_tree(&copy)?;
+            remove_tree(&own_tablespaces)?;
         }
         checked.map(|()| copy)
     }
@@ -165,7 +217,7 @@ impl StandbyResync<'_> {
         let output = rustix::fs::memfd_create(name, rustix::fs::MemfdFlags::CLOEXEC);
         let mut output = File::from(output.map_err(format_path_error("run", name.as_ref()))?);
         let spawned = self.directory.lock.try_clone().and_then(|lock| {
-            command.env("PGOPTIONS", SESSION_OPTIONS);
+            command.env("PGOPTIONS", self.programs.session_options());
             command.stdin(lock).stderr(output.try_clone()?).spawn()
         });
         let mut child = spawned.map_err(format_path_error("run", name.as_ref()))?;

@@ -10,7 +10,9 @@ use crate::agent_stdio::PostgresAgentStdioChannels;
 use crate::control_file::PostgresControlFile;
 use crate::instance_directory::PostgresInstanceDirectory;
 use crate::programs::PostgresBinDirectory;
-use crate::server_config;
+use crate::{server_config, superuser_role};
+use std::io::Write;
+use std::process::Stdio;
 
 /// The states in `pg_controldata` of a server that was a primary when it ended uncleanly.
 const CRASHED_STATES: [&str; 3] = ["in production", "in crash recovery", "shutting down"];
@@ -28,6 +30,8 @@ pub(crate) fn is_needed(
 
 /// Performs crash recovery by running the stopped server once in single-user mode. A failure is
 /// ignored, because the subsequent start as a standby replays the WAL again and reports any error.
+///
+/// The run also repairs the superuser's role, which no session can do once that role is locked out.
 pub(crate) fn run(
     directory: &PostgresInstanceDirectory,
     programs: &PostgresBinDirectory,
@@ -39,8 +43,13 @@ pub(crate) fn run(
     command.arg(format!("--config-file={}", server_config::config_file(directory).display()));
     // Keep all WAL. Crash recovery ends with a checkpoint, which would otherwise remove segments
     // that a later `pg_rewind` needs.
-    command.args([&format!("--wal_keep_size={}", i32::MAX), "postgres"]);
-    let Ok(mut server) = command.spawn() else { return };
+    command.arg(format!("--wal_keep_size={}", i32::MAX));
+    command.args(["--default_transaction_read_only=off", "--synchronous_commit=local"]);
+    command.args(["--lock_timeout=1s", "template1"]);
+    let Ok(mut server) = command.stdin(Stdio::piped()).spawn() else { return };
+    let repair = superuser_role::repair_statement();
+    let _ = server.stdin.take().map(|mut input| writeln!(input, "{repair}"));
+    pipes.report_replay();
     while matches!(server.try_wait(), Ok(None)) {
         pipes.wait_with_heartbeat();
     }

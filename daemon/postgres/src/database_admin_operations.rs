@@ -184,8 +184,7 @@ fn print_json(value: &impl serde::Serialize) -> Result<(), String> {
 }
 
 fn stop_instance(directory: &PostgresInstanceDirectory) -> Result<(), String> {
-    let mut pause = || std::thread::sleep(std::time::Duration::from_millis(10));
-    PostmasterProcess::adopt(&directory.data).stop(true, &mut pause)
+    PostmasterProcess::adopt(&directory.data).stop_and_wait()
 }
 
 fn create_volume(disk: &Path, volume: &str, user: &User) -> Result<(), String> {

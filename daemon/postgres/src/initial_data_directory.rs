@@ -11,8 +11,12 @@ use tiebeam_databases::database_node_requests::NewPostgresDataDirOptions;
 
 /// Server options for single-user mode. They turn off statement logging, because one statement
 /// contains a password.
-const SINGLE_USER_OPTIONS: [&str; 9] = [
+const SINGLE_USER_OPTIONS: [&str; 13] = [
     "--exit_on_error=on",
+    "--lc_messages=C",
+    "--log_error_verbosity=default",
+    "--search_path=pg_catalog",
+    "--statement_timeout=0",
     "--log_statement=none",
     "--log_min_error_statement=panic",
     "--log_min_duration_statement=-1",
@@ -23,12 +27,17 @@ const SINGLE_USER_OPTIONS: [&str; 9] = [
     "--standard_conforming_strings=on",
 ];
 
-pub(crate) fn initdb(programs: &PostgresBinDirectory, data: &Path) -> Result<(), String> {
+pub(crate) fn initdb(
+    programs: &PostgresBinDirectory,
+    data: &Path,
+    locale: Option<&str>,
+) -> Result<(), String> {
     let mut initdb = programs.command("initdb");
     initdb.arg("--pgdata").arg(data).args(["--username", SUPERUSER_ROLE, "--auth=reject"]);
-    // Use the `C` locale. Its sort order does not depend on the C library's version, so a library
+    // The sort order of the `C` locale does not depend on the C library's version, so a library
     // upgrade cannot corrupt an index.
-    initdb.args(["--data-checksums", "--encoding=UTF8", "--locale=C", "--no-instructions"]);
+    initdb.arg(format!("--locale={}", locale.unwrap_or("C")));
+    initdb.args(["--data-checksums", "--encoding=UTF8", "--lc-messages=C", "--no-instructions"]);
     run_checked_for_stdout(&mut initdb, "").map(drop).map_err(|error| format!("initdb: {error}"))
 }
 
@@ -49,6 +58,7 @@ pub(crate) fn single_user_command(
         .map_err(format_path_error("write", &config))?;
     let mut server = programs.command("postgres");
     server.arg("--single").arg("-D").arg(data).args(SINGLE_USER_OPTIONS);
+    server.args((programs.version() >= 17).then_some("--transaction_timeout=0"));
     Ok(server)
 }
 
@@ -72,7 +82,7 @@ pub(crate) fn create_initial_data_directory(
         options.database
     );
     directory.build_staged_data_directory(&options.job, |new| {
-        initdb(programs, new)?;
+        initdb(programs, new, options.locale.as_deref())?;
         let mut server = single_user_command(programs, new, options)?;
         let ran = run_checked_for_stdout(server.arg("postgres"), &statements);
         ran.map(drop).map_err(|error| format!("postgres: {error}"))

@@ -39,7 +39,9 @@ pub(crate) fn disk_path(settings: &DatabaseNodeSettings, disk: &str) -> Result<P
     })
 }
 
+/// Removes a directory. For a data directory, that includes its tablespaces inside the instance.
 pub(crate) fn remove_tree(path: &Path) -> Result<(), String> {
+    crate::tablespaces::remove_files_of(path);
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             Err(format_path_error("remove", path)(error))

@@ -27,6 +27,8 @@ mod restore;
 mod server_config;
 mod server_log;
 mod server_process;
+mod superuser_role;
+mod tablespaces;
 mod timeline_files;
 mod wal_archiver;
 
@@ -34,7 +36,9 @@ use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::process::ExitCode;
 use tiebeam_databases::backup_upgrade_node_requests::BackupRepositoryConnection;
-use tiebeam_databases::database_node_requests::{DatabaseNodeRequest, DatabaseNodeSettings};
+use tiebeam_databases::database_node_requests::{
+    DatabaseNodeRequest, DatabaseNodeSettings, WARNING_PREFIX,
+};
 
 /// The first argument of `tiebeamd` that selects this program.
 pub const SUBCOMMAND: &str = "postgres";
@@ -58,6 +62,11 @@ fn format_path_error<E: std::error::Error>(verb: &str, path: &Path) -> impl FnOn
     move |error| {
         format!("cannot {verb} {}: {}", path.display(), tiebeam_proto::report::chain(&error))
     }
+}
+
+/// Prints a line that becomes a warning of the job that sent this request.
+fn warn(text: &str) {
+    eprintln!("{WARNING_PREFIX}{}", text.replace(char::is_control, " "));
 }
 
 pub fn main() -> ExitCode {

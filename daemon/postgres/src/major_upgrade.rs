@@ -5,11 +5,16 @@
 use crate::control_file::PostgresControlFile;
 use crate::initial_data_directory::initdb;
 use crate::instance_directory::PostgresInstanceDirectory;
+use crate::pgbackrest::{PgBackRestRunner, run_pgbackrest};
 use crate::programs::{PostgresBinDirectory, run_and_capture, shell_quote_path};
+use crate::server_process::PostmasterProcess;
 use crate::{format_path_error, server_config};
 use std::fs;
 use std::path::{Path, PathBuf};
-use tiebeam_databases::backup_upgrade_node_requests::{PgUpgradeCheckResult, PgUpgradeOptions};
+use std::process::Output;
+use tiebeam_databases::backup_upgrade_node_requests::{
+    BackupRepositoryConnection, PgUpgradeCheckResult, PgUpgradeOptions,
+};
 use tiebeam_databases::database_config::SUPERUSER_ROLE;
 use tiebeam_databases::database_node_requests::DatabaseNodeSettings;
 
@@ -18,6 +23,7 @@ use tiebeam_databases::database_node_requests::DatabaseNodeSettings;
 const NEW_SERVER_PORT: &str = "1023";
 
 pub(crate) struct PostgresMajorUpgrade<'a> {
+    settings: &'a DatabaseNodeSettings,
     options: &'a PgUpgradeOptions,
     /// The instance's directory.
     root: PathBuf,
@@ -27,11 +33,12 @@ pub(crate) struct PostgresMajorUpgrade<'a> {
 
 impl<'a> PostgresMajorUpgrade<'a> {
     pub(crate) fn new(
-        settings: &DatabaseNodeSettings,
+        settings: &'a DatabaseNodeSettings,
         volume: &Path,
         options: &'a PgUpgradeOptions,
     ) -> Result<PostgresMajorUpgrade<'a>, String> {
         Ok(PostgresMajorUpgrade {
+            settings,
             options,
             root: volume.join(&options.instance.directory),
             old_programs: PostgresBinDirectory::find(settings, options.instance.version)?,
@@ -45,13 +52,30 @@ impl<'a> PostgresMajorUpgrade<'a> {
         let version = fs::read_to_string(self.root.join("data/PG_VERSION")).unwrap_or_default();
         if version.trim().parse() == Ok(self.options.seed.version) {
             let last_line = "The data has this version already".to_owned();
-            return Ok(PgUpgradeCheckResult { needed_bytes: 0, last_line, is_upgraded: true });
+            return Ok(PgUpgradeCheckResult {
+                needed_bytes: 0,
+                last_line,
+                is_upgraded: true,
+                backup_obstacle: None,
+            });
         }
         let scratch =
             tempfile::tempdir_in(&self.root).map_err(format_path_error("write to", &self.root))?;
         let last_line = self.run_pg_upgrade(&scratch.path().join("data"), &["--check"])?;
         let needed_bytes = directory_size_bytes(&self.root.join("data/base"));
-        Ok(PgUpgradeCheckResult { needed_bytes, last_line, is_upgraded: false })
+        let backup_obstacle = self.find_backup_obstacle(scratch.path());
+        Ok(PgUpgradeCheckResult { needed_bytes, last_line, is_upgraded: false, backup_obstacle })
+    }
+
+    /// Tries pgBackRest on the new version's empty data directory in `scratch`.
+    fn find_backup_obstacle(&self, scratch: &Path) -> Option<String> {
+        let url = format!("file://{}", scratch.display());
+        let store = BackupRepositoryConnection { url, ..BackupRepositoryConnection::default() };
+        let pgbackrest = PgBackRestRunner::new_in(scratch, self.settings, &store).ok()?;
+        let mut create = pgbackrest.stanza_command("stanza-create", "check");
+        create.arg("--no-online").arg(format!("--pg1-path={}", scratch.join("data").display()));
+        let error = run_pgbackrest(&mut create).err()?;
+        pgbackrest.explain_version_error(&error, self.new_programs.version())
     }
 
     pub(crate) fn upgrade(&self, directory: &PostgresInstanceDirectory) -> Result<(), String> {
@@ -64,7 +88,8 @@ impl<'a> PostgresMajorUpgrade<'a> {
 
     /// Creates the data directory `new`, runs `pg_upgrade`, and returns its last line.
     fn run_pg_upgrade(&self, new: &Path, mode: &[&str]) -> Result<String, String> {
-        initdb(&self.new_programs, new)?;
+        // `pg_upgrade` gives the new data the locale of the old.
+        initdb(&self.new_programs, new, None)?;
         // Create a private directory for the temporary servers' unix sockets. Only the database's
         // system user can enter it, so connections through those sockets need no password.
         let private =
@@ -82,6 +107,9 @@ impl<'a> PostgresMajorUpgrade<'a> {
         let output = run_and_capture(command.args(mode), "")?;
         let printed = String::from_utf8_lossy(&output.stdout);
         if output.status.success() {
+            if printed.contains("extensions that should be updated") {
+                crate::warn("pg_upgrade: some extensions have newer versions: use ALTER EXTENSION");
+            }
             return Ok(printed
                 .trim()
                 .lines()
@@ -90,7 +118,10 @@ impl<'a> PostgresMajorUpgrade<'a> {
                 .trim_matches('*')
                 .to_owned());
         }
-        Err(describe_failure(&printed, new))
+        for data in [&self.root.join("data"), new] {
+            stop_leftover_server(data, private.path())?;
+        }
+        Err(describe_failure(&output, new))
     }
 
     fn write_server_config(&self, private: &Path) -> Result<PathBuf, String> {
@@ -98,7 +129,9 @@ impl<'a> PostgresMajorUpgrade<'a> {
         let rule = format!("local all {SUPERUSER_ROLE} trust\n");
         fs::write(&rules, rule).map_err(format_path_error("write", &rules))?;
         let rules = rules.to_string_lossy();
+        // Versions before 17 refuse `transaction_timeout`, so it cannot be overridden.
         let chosen = self.options.seed.parameters.iter();
+        let chosen = chosen.filter(|(name, _)| *name != "transaction_timeout");
         let chosen = chosen.map(|(name, value)| (name.as_str(), value.as_str()));
         let own = [("hba_file", &*rules), ("ident_file", "/dev/null"), ("statement_timeout", "0")];
         let config = private.join("postgresql.conf");
@@ -108,9 +141,25 @@ impl<'a> PostgresMajorUpgrade<'a> {
     }
 }
 
+/// Stops the server in `data` if `pg_upgrade` started it, which its socket directory shows.
+fn stop_leftover_server(data: &Path, sockets: &Path) -> Result<(), String> {
+    let mut server = PostmasterProcess::adopt(data);
+    match server.socket() {
+        Some((directory, _)) if directory == sockets => server.stop_and_wait(),
+        _ => Ok(()),
+    }
+}
+
 /// Builds an error message from `pg_upgrade`'s output. Paths of report files in the output are
 /// replaced by the files' content, which lists the offending objects.
-fn describe_failure(printed: &str, new: &Path) -> String {
+fn describe_failure(output: &Output, new: &Path) -> String {
+    if output.status.code().is_none() {
+        return format!(
+            "pg_upgrade was killed by {}, and the old data is unchanged",
+            output.status
+        );
+    }
+    let printed = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     let last_passed = printed.rfind(" ok\n").map_or(0, |at| at + 4);
     let words = printed.get(last_passed..).unwrap_or_default().split_whitespace();
     let words =

@@ -2,6 +2,8 @@
 
 use crate::instance_directory::remove_tree;
 use crate::programs::{PostgresBinDirectory, run_checked_for_stdout};
+use crate::psql_session::local_psql_command;
+use crate::server_process::PostmasterProcess;
 use crate::{format_path_error, server_config};
 use std::collections::BTreeMap;
 use std::fs;
@@ -34,6 +36,9 @@ pub(crate) fn predict_start_error(
     if !data.join("global/pg_control").exists() {
         return Ok(None);
     }
+    if let Some(error) = prepared_transactions_error(programs, &data, parameters) {
+        return Ok(Some(error));
+    }
     // Run the check in a minimal copy of the data directory. PostgreSQL compares parameters with
     // each other only after it has locked a data directory, and the running server holds the lock
     // on the real one.
@@ -42,6 +47,36 @@ pub(crate) fn predict_start_error(
         .map(|()| shared_memory_error(programs, &scratch));
     remove_tree(&scratch)?;
     error.map_err(format_path_error("create", &scratch))
+}
+
+/// Names the prepared transactions, if there are more than `parameters` allow. A stopped server
+/// shows only their numbers.
+fn prepared_transactions_error(
+    programs: &PostgresBinDirectory,
+    data: &Path,
+    parameters: &BTreeMap<String, String>,
+) -> Option<String> {
+    let limit = parameters.get("max_prepared_transactions").map_or("0", String::as_str);
+    let names: Vec<String> = match PostmasterProcess::adopt(data).socket() {
+        Some((sockets, port)) => {
+            let query = "SELECT to_json(gid) FROM pg_prepared_xacts ORDER BY prepared";
+            let mut psql = local_psql_command(programs, &sockets, port);
+            run_checked_for_stdout(&mut psql, query).ok()?.lines().map(str::to_owned).collect()
+        }
+        None => {
+            let number = |file: fs::DirEntry| {
+                Some(u64::from_str_radix(file.file_name().to_str()?, 16).ok()?.to_string())
+            };
+            fs::read_dir(data.join("pg_twophase")).ok()?.flatten().filter_map(number).collect()
+        }
+    };
+    (names.len() > limit.parse().ok()?).then(|| {
+        format!(
+            "max_prepared_transactions would be {limit}, and these transactions are prepared: \
+             {:.300}; end them by COMMIT PREPARED or ROLLBACK PREPARED first",
+            names.join(", ")
+        )
+    })
 }
 
 fn create_stub_data_directory(

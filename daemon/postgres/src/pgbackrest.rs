@@ -4,10 +4,11 @@
 //! include the store's secret key.
 
 use crate::format_path_error;
-use crate::programs::{command_with_clean_env, find_pgbackrest, run_and_capture};
-use crate::psql_session::SESSION_OPTIONS;
+use crate::programs::{
+    command_with_clean_env, find_pgbackrest, run_and_capture, run_checked_for_stdout,
+};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, ExitStatus, Output};
 use tiebeam_databases::backup_upgrade_node_requests::BackupRepositoryConnection;
 use tiebeam_databases::database_node_requests::DatabaseNodeSettings;
 
@@ -16,6 +17,7 @@ const REPOSITORY: &str = "tiebeam-backups";
 /// The file in the private directory that holds the store's CA certificate.
 pub(crate) const CA_FILE: &str = "store-ca.pem";
 const ERROR_CHARS_MAX: usize = 400;
+const WARNINGS_MAX: usize = 10;
 
 /// pgBackRest's options by name.
 pub(crate) type PgBackRestOptions = Vec<(&'static str, String)>;
@@ -96,13 +98,35 @@ pub(crate) fn parse_last_error(output: &str) -> Option<String> {
     Some(format!("{first} {detail}").trim().chars().take(ERROR_CHARS_MAX).collect())
 }
 
+/// Returns the first line of each warning in pgBackRest's output. Those about its own retention are
+/// left out, because Tiebeam expires backups itself.
+fn parse_warnings(output: &str) -> impl Iterator<Item = &str> {
+    let warnings = output.lines().filter_map(|line| Some(line.split_once("WARN: ")?.1));
+    warnings.filter(|text| !text.contains("retention")).take(WARNINGS_MAX)
+}
+
+/// Passes on the warnings in the output of a successful run.
+pub(crate) fn forward_warnings(output: &str) {
+    parse_warnings(output).for_each(|text| crate::warn(&format!("pgBackRest: {text:.400}")));
+}
+
+/// The error of a failed run. pgBackRest often has the cause only in a warning before the error.
+pub(crate) fn describe_failure(output: &str, status: ExitStatus) -> String {
+    let error = parse_last_error(output).unwrap_or_else(|| status.to_string());
+    match parse_warnings(output).last() {
+        Some(warning) => format!("pgBackRest: {error}, after the warning: {warning:.400}"),
+        None => format!("pgBackRest: {error}"),
+    }
+}
+
 /// pgBackRest with the options for one store.
 pub(crate) struct PgBackRestRunner {
     pub program: PathBuf,
     options: PgBackRestOptions,
     /// The directory of the backup store, if its URL is `file://`.
     directory: Option<PathBuf>,
-    _private: tempfile::TempDir,
+    /// The directory for pgBackRest's locks.
+    pub private: tempfile::TempDir,
 }
 
 impl PgBackRestRunner {
@@ -110,9 +134,18 @@ impl PgBackRestRunner {
         settings: &DatabaseNodeSettings,
         store: &BackupRepositoryConnection,
     ) -> Result<PgBackRestRunner, String> {
+        PgBackRestRunner::new_in(&std::env::temp_dir(), settings, store)
+    }
+
+    /// Keeps the private directory in `parent`.
+    pub(crate) fn new_in(
+        parent: &Path,
+        settings: &DatabaseNodeSettings,
+        store: &BackupRepositoryConnection,
+    ) -> Result<PgBackRestRunner, String> {
         let program = find_pgbackrest(settings)?;
         let private =
-            tempfile::tempdir().map_err(format_path_error("write to", &std::env::temp_dir()))?;
+            tempfile::tempdir_in(parent).map_err(format_path_error("write to", parent))?;
         if let Some(authority) = &store.authority {
             let path = private.path().join(CA_FILE);
             std::fs::write(&path, authority).map_err(format_path_error("write", &path))?;
@@ -121,7 +154,7 @@ impl PgBackRestRunner {
         let processes = std::thread::available_parallelism().map_or(1, usize::from).min(4);
         options.push(("process-max", processes.to_string()));
         let directory = store.url.strip_prefix("file://").map(PathBuf::from);
-        Ok(PgBackRestRunner { program, options, directory, _private: private })
+        Ok(PgBackRestRunner { program, options, directory, private })
     }
 
     /// Fails if the directory of a `file://` backup store cannot be read. pgBackRest would report a
@@ -142,8 +175,17 @@ impl PgBackRestRunner {
     pub(crate) fn command(&self, verb: &str) -> Command {
         let mut command = command_with_clean_env(&self.program);
         self.set_option_env_vars(&mut command);
-        command.env("PGOPTIONS", SESSION_OPTIONS).args([verb, "--no-config"]);
+        command.args([verb, "--no-config"]);
         command
+    }
+
+    /// Names both versions if `error` says that this pgBackRest cannot read PostgreSQL's files.
+    pub(crate) fn explain_version_error(&self, error: &str, postgres: u32) -> Option<String> {
+        error.contains("unexpected control version").then(|| {
+            let mut command = command_with_clean_env(&self.program);
+            let own = run_checked_for_stdout(command.arg("version"), "").unwrap_or_default();
+            format!("{} does not support PostgreSQL {postgres}: install a newer one", own.trim())
+        })
     }
 
     pub(crate) fn stanza_command(&self, verb: &str, archive: &str) -> Command {
@@ -155,12 +197,16 @@ impl PgBackRestRunner {
 
 /// Runs pgBackRest, and returns its output or its error.
 pub(crate) fn run_pgbackrest(command: &mut Command) -> Result<String, String> {
-    let output = run_and_capture(command, "")?;
-    if output.status.success() {
-        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+    check_output(&run_and_capture(command, "")?)
+}
+
+pub(crate) fn check_output(output: &Output) -> Result<String, String> {
+    let messages = String::from_utf8_lossy(&output.stderr);
+    if !output.status.success() {
+        return Err(describe_failure(&messages, output.status));
     }
-    let error = parse_last_error(&String::from_utf8_lossy(&output.stderr));
-    Err(format!("pgBackRest: {}", error.unwrap_or_else(|| output.status.to_string())))
+    forward_warnings(&messages);
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 #[cfg(test)]

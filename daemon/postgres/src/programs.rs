@@ -6,9 +6,28 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use tiebeam_databases::database_node_requests::{DatabaseNodeSettings, VERSION_MIN};
 
+/// Connection options for Tiebeam's own sessions. They override PostgreSQL parameters that a user
+/// may have set, and that would end the session, make it wait for a standby, take its rights, or
+/// write the superuser's password into a log.
+const SESSION_OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 \
+    -c idle_session_timeout=0 -c default_transaction_read_only=off -c synchronous_commit=local \
+    -c default_transaction_isolation=read\\ committed -c search_path=pg_catalog -c jit=off \
+    -c log_statement=none -c log_min_error_statement=panic -c log_min_duration_statement=-1 \
+    -c log_min_duration_sample=-1 -c log_transaction_sample_rate=0 -c log_duration=off \
+    -c log_replication_commands=off -c pg_stat_statements.track=none \
+    -c password_encryption=scram-sha-256 -c standard_conforming_strings=on \
+    -c idle_in_transaction_session_timeout=0 -c role=none -c session_preload_libraries= \
+    -c local_preload_libraries= -c client_min_messages=warning -c client_encoding=UTF8 \
+    -c exit_on_error=off -c lc_messages=C";
+/// The options that versions before 17 would refuse. An event trigger can fail every login.
+const SESSION_OPTIONS_SINCE_17: &str = "-c transaction_timeout=0 -c event_triggers=off";
+
 /// The directory with the programs of one major version.
 #[derive(Clone, Debug)]
-pub struct PostgresBinDirectory(PathBuf);
+pub struct PostgresBinDirectory {
+    path: PathBuf,
+    version: u32,
+}
 
 /// The directories that Debian's and Red Hat's packages use, and then `PATH`.
 fn default_bin_directories() -> Vec<PathBuf> {
@@ -28,12 +47,19 @@ pub fn installed_versions(settings: &DatabaseNodeSettings) -> BTreeMap<u32, Post
     };
     let mut versions = BTreeMap::new();
     for directory in directories.into_iter().filter(|path| path.join("initdb").is_file()) {
-        let programs = PostgresBinDirectory(directory);
-        if let Some(version) = programs.major_version().filter(|version| *version >= VERSION_MIN) {
-            versions.entry(version).or_insert(programs);
+        if let Some(version) = major_version(&directory).filter(|version| *version >= VERSION_MIN) {
+            versions.entry(version).or_insert(PostgresBinDirectory { path: directory, version });
         }
     }
     versions
+}
+
+/// Parses `postgres (PostgreSQL) 15.18 (Debian …)`.
+fn major_version(directory: &Path) -> Option<u32> {
+    let mut postgres = command_with_clean_env(&directory.join("postgres"));
+    let printed = run_checked_for_stdout(postgres.arg("--version"), "").ok()?;
+    let version = printed.split_whitespace().nth(2)?;
+    version.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()
 }
 
 impl PostgresBinDirectory {
@@ -46,26 +72,31 @@ impl PostgresBinDirectory {
         })
     }
 
-    /// Parses `postgres (PostgreSQL) 15.18 (Debian …)`.
-    fn major_version(&self) -> Option<u32> {
-        let printed = run_checked_for_stdout(self.command("postgres").arg("--version"), "").ok()?;
-        let version = printed.split_whitespace().nth(2)?;
-        version.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()
+    pub(crate) fn version(&self) -> u32 {
+        self.version
+    }
+
+    /// The value of `PGOPTIONS` for a program that connects as the superuser.
+    pub(crate) fn session_options(&self) -> String {
+        match self.version {
+            ..17 => SESSION_OPTIONS.to_owned(),
+            _ => format!("{SESSION_OPTIONS} {SESSION_OPTIONS_SINCE_17}"),
+        }
     }
 
     pub(crate) fn directory(&self) -> &Path {
-        &self.0
+        &self.path
     }
 
     pub(crate) fn command(&self, program: &str) -> Command {
-        command_with_clean_env(&self.0.join(program))
+        command_with_clean_env(&self.path.join(program))
     }
 
     /// A `psql` that prints bare values and never asks for a password.
     pub(crate) fn psql(&self, connection: &str) -> Command {
         let mut command = self.command("psql");
         command.args(["--no-psqlrc", "--no-password", "--quiet", "--no-align", "--tuples-only"]);
-        command.args(["--dbname", connection]);
+        command.args(["--dbname", connection]).env("PGOPTIONS", self.session_options());
         command
     }
 }

@@ -6,7 +6,10 @@
 //! connections at each commit.
 
 use crate::programs::PostgresBinDirectory;
-use crate::server_config::{REVISION_PARAMETER, SETTINGS_PARAMETER, quote_connection_value};
+use crate::server_config::{
+    REVISION_PARAMETER, SETTINGS_PARAMETER, quote_connection_value, synchronous_standby_names,
+};
+use crate::server_log::last_error_line;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -22,16 +25,8 @@ use tiebeam_databases::agent_rules::observations_and_actions::{
 use tiebeam_databases::database_config::SUPERUSER_ROLE;
 
 const END_OF_RESPONSE: &str = "end-of-response";
-/// Connection options for the agent's own `psql` session. They override PostgreSQL parameters that
-/// a user may have set, and that would end the session, make it wait for a standby, or write the
-/// superuser's password into a log.
-pub(crate) const SESSION_OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 \
-    -c idle_session_timeout=0 -c default_transaction_read_only=off -c synchronous_commit=local \
-    -c default_transaction_isolation=read\\ committed -c search_path=pg_catalog -c jit=off \
-    -c log_statement=none -c log_min_error_statement=panic -c log_min_duration_statement=-1 \
-    -c log_min_duration_sample=-1 -c log_transaction_sample_rate=0 -c log_duration=off \
-    -c log_replication_commands=off -c pg_stat_statements.track=none \
-    -c password_encryption=scram-sha-256 -c standard_conforming_strings=on";
+/// The SQL database of Tiebeam's own sessions.
+pub(crate) const SQL_DATABASE: &str = "postgres";
 
 /// Prepares the query that polls the server's state.
 ///
@@ -39,7 +34,8 @@ pub(crate) const SESSION_OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout
 /// and then removed again. The query filters such parameters out.
 const PREPARE_POLL: &str = "PREPARE poll AS
     WITH startup AS (
-        SELECT wait_event FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup')
+        SELECT wait_event, wait_event_type FROM pg_stat_get_activity(NULL)
+        WHERE backend_type = 'startup')
     SELECT json_build_object(
     'in_recovery', pg_is_in_recovery(),
     'lsn', CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()
@@ -48,17 +44,22 @@ const PREPARE_POLL: &str = "PREPARE poll AS
         THEN pg_walfile_name(pg_current_wal_flush_lsn()) END,
     'received_lsn', pg_last_wal_receive_lsn() - '0/0',
     'settings', current_setting($1, true),
+    'standby_names', current_setting('synchronous_standby_names'),
+    'is_durable', current_setting('fsync')::bool AND current_setting('full_page_writes')::bool,
     'revision', current_setting($2, true)::bigint,
     'pending_restart', CASE WHEN $3 THEN (
         SELECT coalesce(json_object_agg(name, current_setting(name)), '{}')
         FROM pg_settings WHERE pending_restart AND (
             source = 'configuration file' OR name IN (SELECT name FROM pg_file_settings))) END,
-    'replay_lag_bytes', (SELECT greatest(latest_end_lsn - pg_last_wal_replay_lsn(), 0)
-        FROM pg_stat_wal_receiver),
+    'sent_lsn', (SELECT latest_end_lsn - '0/0' FROM pg_stat_wal_receiver),
     'is_replay_idle', EXISTS (
         SELECT FROM startup WHERE wait_event = 'RecoveryRetrieveRetryInterval'),
     'is_replay_paused', EXISTS (SELECT FROM startup WHERE wait_event = 'RecoveryPause'),
+    'is_replay_blocked', EXISTS (SELECT FROM startup
+        WHERE wait_event LIKE 'RecoveryConflict%' OR wait_event_type IN ('Lock', 'BufferPin')),
     'receiver', (SELECT json_build_array(pid, status) FROM pg_stat_wal_receiver),
+    'has_epoch_name', EXISTS (
+        SELECT FROM pg_stat_wal_receiver WHERE conninfo ~ ' application_name=n[0-9]+[.]'),
     'standbys', (SELECT json_agg(json_build_array(
             application_name, state, sync_priority, flush_lsn - '0/0'))
         FROM pg_stat_replication WHERE pid <> pg_backend_pid()));
@@ -75,11 +76,15 @@ struct PostgresPollQueryResult {
     primary_wal_file: Option<String>,
     received_lsn: Option<u64>,
     settings: Option<String>,
+    standby_names: String,
+    is_durable: bool,
     revision: Option<u64>,
     pending_restart: Option<BTreeMap<String, String>>,
-    replay_lag_bytes: Option<u64>,
+    sent_lsn: Option<u64>,
     is_replay_idle: bool,
     is_replay_paused: bool,
+    is_replay_blocked: bool,
+    has_epoch_name: bool,
     receiver: Option<(u32, Option<String>)>,
     standbys: Option<Vec<StatReplicationRow>>,
 }
@@ -114,6 +119,7 @@ impl PsqlSessionKind {
 
 pub(crate) struct PsqlSession {
     pub kind: PsqlSessionKind,
+    pub database: &'static str,
     child: Child,
     responses: Receiver<String>,
     is_poll_pending: bool,
@@ -135,7 +141,13 @@ pub(crate) fn local_psql_command(
     sockets: &Path,
     port: u16,
 ) -> Command {
-    psql_command_for_session_kind(programs, sockets, port, PsqlSessionKind::Replication)
+    psql_command_for_session_kind(
+        programs,
+        sockets,
+        port,
+        PsqlSessionKind::Replication,
+        SQL_DATABASE,
+    )
 }
 
 fn psql_command_for_session_kind(
@@ -143,14 +155,15 @@ fn psql_command_for_session_kind(
     sockets: &Path,
     port: u16,
     kind: PsqlSessionKind,
+    database: &str,
 ) -> Command {
     let host = quote_connection_value(&sockets.to_string_lossy());
-    let mut connection = format!("host={host} port={port} user={SUPERUSER_ROLE} dbname=postgres");
+    let mut connection = format!("host={host} port={port} user={SUPERUSER_ROLE} dbname={database}");
     if kind == PsqlSessionKind::Replication {
         connection.push_str(" replication=database");
     }
     let mut command = programs.psql(&connection);
-    command.env("PGOPTIONS", SESSION_OPTIONS).env("PGAPPNAME", "tiebeam-agent");
+    command.env("PGAPPNAME", "tiebeam-agent");
     command.args(["--set", "ON_ERROR_STOP=1", "--set", "VERBOSITY=terse"]);
     command
 }
@@ -176,9 +189,10 @@ impl PsqlSession {
         sockets: &Path,
         port: u16,
         kind: PsqlSessionKind,
+        database: &'static str,
     ) -> std::io::Result<PsqlSession> {
         let (reader, writer) = std::io::pipe()?;
-        let mut command = psql_command_for_session_kind(programs, sockets, port, kind);
+        let mut command = psql_command_for_session_kind(programs, sockets, port, kind, database);
         command.stdin(Stdio::piped()).stdout(writer.try_clone()?).stderr(writer);
         let child = command.spawn()?;
         let (sender, responses) = sync_channel(1);
@@ -195,6 +209,7 @@ impl PsqlSession {
         })?;
         let mut session = PsqlSession {
             kind,
+            database,
             child,
             responses,
             is_poll_pending: false,
@@ -222,13 +237,23 @@ impl PsqlSession {
         }
     }
 
-    /// Runs a statement. After an error the session must be dropped.
-    pub(crate) fn execute(&mut self, statement: &str) -> Result<(), String> {
-        self.write(&format!("{statement};\n\\echo {END_OF_RESPONSE}\n"));
+    /// Runs a statement, and returns its last line of output or PostgreSQL's error. It waits only
+    /// briefly for a client's lock. The session must be dropped after the outer error alone,
+    /// because a new login may be impossible.
+    pub(crate) fn execute(&mut self, statement: &str) -> Result<Result<String, String>, String> {
+        self.write(&format!(
+            "SET lock_timeout = 250;\n\\unset ON_ERROR_STOP\n{statement};\n\
+             \\set ON_ERROR_STOP 1\nRESET lock_timeout;\n\\echo {END_OF_RESPONSE}\n"
+        ));
         match self.receive(Duration::from_secs(5)) {
-            Ok(_) => Ok(()),
+            Ok(output) => Ok(match output.lines().find_map(|line| line.strip_prefix("ERROR:")) {
+                Some(error) => Err(error.trim().to_owned()),
+                None => Ok(output.lines().rev().nth(1).unwrap_or_default().to_owned()),
+            }),
             Err(PsqlQueryError::Pending) => Err("PostgreSQL does not answer".to_owned()),
-            Err(PsqlQueryError::Ended(output)) => Err(output.trim().chars().take(300).collect()),
+            Err(PsqlQueryError::Ended(output)) => {
+                Err(last_error_line(&output).unwrap_or_else(|| "psql has ended".to_owned()))
+            }
         }
     }
 
@@ -258,10 +283,12 @@ impl PsqlSession {
     ) -> Option<PostgresPollResult> {
         let mut lines = response.lines().rev().skip(1);
         let row: PostgresPollQueryResult = serde_json::from_str(lines.next()?).ok()?;
-        let timeline = match (self.kind, &row.primary_wal_file) {
-            (PsqlSessionKind::Replication, _) => lines.next()?.split('|').nth(1)?.parse().ok()?,
-            (PsqlSessionKind::Ordinary, Some(name)) => {
-                u32::from_str_radix(name.get(..8)?, 16).ok()?
+        // A promotion can end between `IDENTIFY_SYSTEM` and the query, so a primary's timeline
+        // comes from the query.
+        let timeline = match (self.kind, row.primary_wal_file.filter(|_| !row.in_recovery)) {
+            (_, Some(name)) => u32::from_str_radix(name.get(..8)?, 16).ok()?,
+            (PsqlSessionKind::Replication, None) => {
+                lines.next()?.split('|').nth(1)?.parse().ok()?
             }
             (PsqlSessionKind::Ordinary, None) => written.upstream?.epoch,
         };
@@ -274,7 +301,10 @@ impl PsqlSession {
             self.loaded = None;
         }
         self.loaded_files = loaded_files;
-        self.replay_lag_bytes = row.replay_lag_bytes;
+        let known_end = row.sent_lsn.max(row.received_lsn).filter(|_| row.in_recovery);
+        self.replay_lag_bytes = known_end.map(|end| end.saturating_sub(row.lsn));
+        let has_marker = loaded.as_ref() == Some(written);
+        let has_values = row.is_durable && row.standby_names == synchronous_standby_names(written);
         let standby = |(name, state, priority, flushed): StatReplicationRow| {
             let (node, epoch) = parse_standby_name(&name)?;
             Some(ConnectedStandby {
@@ -290,9 +320,12 @@ impl PsqlSession {
             in_recovery: row.in_recovery,
             position: WalPosition { timeline, lsn: row.lsn },
             received_lsn: row.received_lsn.unwrap_or(0),
-            has_loaded_settings: loaded.as_ref() == Some(written),
+            has_loaded_settings: has_marker && has_values,
+            is_overridden: has_marker && !has_values,
             is_replay_idle: row.is_replay_idle,
             is_replay_paused: row.is_replay_paused,
+            is_replay_blocked: row.is_replay_blocked,
+            has_epoch_name: row.has_epoch_name,
             has_wal_receiver: row.receiver.is_some(),
             is_streaming: row.receiver.and_then(|(_, state)| state).as_deref() == Some("streaming"),
             has_newer_history: false,

@@ -81,19 +81,22 @@ pub(crate) fn remote_node_conninfo(
     ))
 }
 
-fn replication_parameters(
-    directory: &PostgresInstanceDirectory,
-    input: &PostgresAgentDesiredStateMessage,
-    settings: &PostgresReplicationSettings,
-) -> BTreeMap<&'static str, String> {
-    let names = match &settings.synchronous {
+pub(crate) fn synchronous_standby_names(settings: &PostgresReplicationSettings) -> String {
+    match &settings.synchronous {
         SynchronousStandbyNames::Unmatched => "nobody".to_owned(),
         SynchronousStandbyNames::Off => String::new(),
         SynchronousStandbyNames::AnyOf { epoch, nodes } => {
             let names = Vec::from_iter(nodes.iter().map(|node| format!("\"n{node}.{epoch}\"")));
             format!("ANY 1 ({})", names.join(","))
         }
-    };
+    }
+}
+
+fn replication_parameters(
+    directory: &PostgresInstanceDirectory,
+    input: &PostgresAgentDesiredStateMessage,
+    settings: &PostgresReplicationSettings,
+) -> BTreeMap<&'static str, String> {
     let upstream = settings.upstream.and_then(|upstream| {
         let connection = remote_node_conninfo(directory, input, upstream.node)?;
         let epoch = upstream.uses_epoch_name.then(|| format!(".{}", upstream.epoch));
@@ -101,7 +104,7 @@ fn replication_parameters(
         Some(format!("{connection} application_name={name}"))
     });
     let mut parameters = BTreeMap::from([
-        ("synchronous_standby_names", names),
+        ("synchronous_standby_names", synchronous_standby_names(settings)),
         ("default_transaction_read_only", (!settings.is_open).to_string()),
         (SETTINGS_PARAMETER, serde_json::to_string(settings).unwrap_or_default()),
     ]);
@@ -180,21 +183,65 @@ pub(crate) fn read_replication_settings(
     serde_json::from_str(line.split('\'').nth(1)?).ok()
 }
 
+/// A file that decides who may log in.
+struct AccessFile {
+    path: PathBuf,
+    text: String,
+    /// The lines that let agents and standbys in, and nobody else.
+    superuser_lines: String,
+}
+
+fn access_files(directory: &PostgresInstanceDirectory, system_user: &str) -> [AccessFile; 2] {
+    // Use no `reject` rule in `pg_hba.conf`. After such a rejection, libpq does not try the
+    // remaining hosts of its connection string.
+    let rules = |roles: &str| {
+        format!(
+            "local all {SUPERUSER_ROLE} peer map=agent\n\
+             hostssl all {roles} all scram-sha-256\n\
+             hostssl replication {SUPERUSER_ROLE} all scram-sha-256\n"
+        )
+    };
+    let map = format!("agent \"{system_user}\" {SUPERUSER_ROLE}\n");
+    let file = |name, text, superuser_lines| AccessFile {
+        path: directory.root.join(name),
+        text,
+        superuser_lines,
+    };
+    [
+        file("pg_hba.conf", rules("all"), rules(SUPERUSER_ROLE)),
+        file("pg_ident.conf", map.clone(), map),
+    ]
+}
+
+pub(crate) fn has_edited_access_rules(directory: &PostgresInstanceDirectory, user: &str) -> bool {
+    let is_edited = |file: AccessFile| fs::read_to_string(file.path).ok() != Some(file.text);
+    access_files(directory, user).into_iter().any(is_edited)
+}
+
+/// Puts the superuser's lines before those that somebody has written by hand, which stay. Returns
+/// whether a file changed.
+pub(crate) fn readmit_superuser(
+    directory: &PostgresInstanceDirectory,
+    system_user: &str,
+) -> Result<bool, String> {
+    let mut has_changed = false;
+    for AccessFile { path, text, superuser_lines } in access_files(directory, system_user) {
+        let found = fs::read_to_string(&path).unwrap_or_else(|_| text.clone());
+        let admits = found.starts_with(&text) || found.starts_with(&superuser_lines);
+        let repaired = if admits { found } else { superuser_lines + &found };
+        has_changed |= replace_if_different(&path, &repaired)?;
+    }
+    Ok(has_changed)
+}
+
 /// Writes the access rules, and a certificate if there is none.
 pub(crate) fn write_hba_and_certificate(
     directory: &PostgresInstanceDirectory,
     system_user: &str,
 ) -> Result<(), String> {
-    // Use no `reject` rule in `pg_hba.conf`. After such a rejection, libpq does not try the
-    // remaining hosts of its connection string.
-    let rules = format!(
-        "local all {SUPERUSER_ROLE} peer map=agent\n\
-         hostssl all all all scram-sha-256\n\
-         hostssl replication {SUPERUSER_ROLE} all scram-sha-256\n"
-    );
-    replace_if_different(&directory.root.join("pg_hba.conf"), &rules)?;
-    let map = format!("agent \"{system_user}\" {SUPERUSER_ROLE}\n");
-    replace_if_different(&directory.root.join("pg_ident.conf"), &map)?;
+    for file in access_files(directory, system_user) {
+        replace_if_different(&file.path, &file.text)?;
+    }
     let path = directory.root.join("server.pem");
     if path.exists() {
         return Ok(());

@@ -31,6 +31,12 @@ pub(crate) fn last_error_line(output: &str) -> Option<String> {
     output.lines().rev().find_map(message)
 }
 
+/// The error in `psql`'s output, if a server that runs has refused its login.
+pub(crate) fn login_refusal(output: &str) -> Option<String> {
+    let is_refused = output.contains("connection to server") && output.contains("failed: FATAL:");
+    last_error_line(output).filter(|error| is_refused && !error.starts_with("the database system"))
+}
+
 /// A saved position in PostgreSQL's log: the newest file and its length at that time. Errors before
 /// this position are not reported again.
 #[derive(Default)]

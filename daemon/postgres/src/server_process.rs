@@ -24,6 +24,7 @@ const STOP_STEPS: [(Signal, Duration); 3] = [
     (Signal::SIGQUIT, Duration::from_secs(3)),
     (Signal::SIGKILL, Duration::from_secs(5)),
 ];
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct PostmasterProcess {
     data: PathBuf,
@@ -79,6 +80,18 @@ impl PostmasterProcess {
         read_nth_line(&self.data.join("postmaster.pid"), 7).as_deref() == Some("ready")
     }
 
+    /// Whether somebody has told the server to shut down.
+    pub(crate) fn is_stopping(&self) -> bool {
+        read_nth_line(&self.data.join("postmaster.pid"), 7).as_deref() == Some("stopping")
+    }
+
+    /// The socket directory and the port of the running server.
+    pub(crate) fn socket(&mut self) -> Option<(PathBuf, u16)> {
+        self.running_pid()?;
+        let line = |number| read_nth_line(&self.data.join("postmaster.pid"), number);
+        Some((line(4)?.into(), line(3)?.parse().ok()?))
+    }
+
     /// Whether the postmaster process is stopped by a signal such as SIGSTOP. Existing sessions
     /// then still respond, but new connections hang.
     pub(crate) fn is_suspended(&self) -> bool {
@@ -92,15 +105,25 @@ impl PostmasterProcess {
         pids.filter(|pid| process_matches_name_and_cwd(*pid, program, &self.data)).collect()
     }
 
-    /// A hash of the name of the WAL segment that PostgreSQL's startup process is replaying. A
-    /// change of the hash shows that replay makes progress.
-    pub(crate) fn replay_progress_fingerprint(&self) -> u64 {
+    /// The id and the title of the postmaster's child whose title has this word.
+    fn child_titled(&self, word: &str) -> Option<(u32, String)> {
         let pid = self.pid.unwrap_or_default();
         let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
         let children = children.unwrap_or_default();
-        let title = |pid| fs::read_to_string(format!("/proc/{pid}/cmdline")).ok();
-        let mut titles = children.split_whitespace().filter_map(title);
-        let startup = titles.find(|title| title.contains("startup")).unwrap_or_default();
+        let with_title = |pid: &str| {
+            Some((pid.parse().ok()?, fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?))
+        };
+        children.split_whitespace().filter_map(with_title).find(|(_, title)| title.contains(word))
+    }
+
+    pub(crate) fn wal_receiver_pid(&self) -> Option<u32> {
+        self.child_titled("walreceiver").map(|(pid, _)| pid)
+    }
+
+    /// A hash of the name of the WAL segment that PostgreSQL's startup process is replaying. A
+    /// change of the hash shows that replay makes progress.
+    pub(crate) fn replay_progress_fingerprint(&self) -> u64 {
+        let (_, startup) = self.child_titled("startup").unwrap_or_default();
         let mut hasher = DefaultHasher::new();
         // Hash only the 24-character segment name. The rest of the process title alternates between
         // "recovering" and "waiting for" even if replay makes no progress.
@@ -156,6 +179,11 @@ impl PostmasterProcess {
         Ok(())
     }
 
+    /// Stops the server in fast mode, for a caller that has nothing to do meanwhile.
+    pub(crate) fn stop_and_wait(&mut self) -> Result<(), String> {
+        self.stop(true, &mut || std::thread::sleep(Duration::from_millis(10)))
+    }
+
     /// Starts the stopped server as a standby. Its configuration must be written already.
     pub(crate) fn start_as_standby(
         &mut self,
@@ -185,18 +213,27 @@ impl PostmasterProcess {
         self.spawn(directory, programs, &control.limit_override_options(&input.parameters))
     }
 
-    /// Restarts a primary that has just shut down cleanly. Unlike a start as a standby, this start
-    /// does not override `max_connections` and similar limits on the command line. The configured
-    /// values therefore take effect, even if they were lowered.
+    /// Restarts a primary that has just shut down cleanly, and waits until it accepts connections
+    /// or has ended. Returns whether it runs.
     pub(crate) fn start_as_primary(
         &mut self,
         directory: &PostgresInstanceDirectory,
         programs: &PostgresBinDirectory,
-    ) -> Result<(), String> {
+        options: &[String],
+        pause: &mut dyn FnMut(),
+    ) -> Result<bool, String> {
         if PostgresControlFile::read(&self.data, programs)?.state() != "shut down" {
             return Err("PostgreSQL did not shut down cleanly to lower its limits".to_owned());
         }
-        self.spawn(directory, programs, &[])
+        self.spawn(directory, programs, options)?;
+        let deadline = Instant::now() + START_TIMEOUT;
+        while self.running_pid().is_some()
+            && !self.accepts_connections()
+            && Instant::now() < deadline
+        {
+            pause();
+        }
+        Ok(self.running_pid().is_some())
     }
 
     fn spawn(

@@ -27,6 +27,11 @@ fn list_timeline_files(data: &Path) -> Vec<WalSegmentOrHistoryFile> {
     fs::read_dir(data.join("pg_wal")).into_iter().flatten().flatten().filter_map(parse).collect()
 }
 
+/// The path of a timeline's history file in the data directory.
+pub(crate) fn history_path(timeline: u32) -> String {
+    format!("pg_wal/{timeline:08X}.history")
+}
+
 pub(crate) fn has_newer_timeline_history(data: &Path, timeline: u32) -> bool {
     list_timeline_files(data).iter().any(|file| file.is_history && file.timeline > timeline)
 }
@@ -57,7 +62,7 @@ pub(crate) fn remove_orphan_timeline_history(data: &Path) -> Result<(), String> 
 /// fetches every history file up to its primary's timeline.
 pub(crate) fn reserve_timelines_below(data: &Path, from: u32, epoch: u32) -> Result<(), String> {
     for timeline in from + 1..epoch {
-        let path = data.join(format!("pg_wal/{timeline:08X}.history"));
+        let path = data.join(history_path(timeline));
         let file = fs::File::options().create(true).append(true).open(&path);
         file.map_err(format_path_error("create", &path))?;
     }

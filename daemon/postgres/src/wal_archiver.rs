@@ -2,14 +2,14 @@
 //! failover.
 //!
 //! Only a writable primary archives. A standby marks all received WAL as archived, even if the
-//! primary has not archived it yet. A newly elected primary therefore archives its WAL files again.
-//! pgBackRest accepts the duplicates.
+//! primary has not archived it yet. A newly elected primary therefore queues its WAL files again,
+//! and then takes those off the queue that the archive has. pgBackRest accepts duplicates.
 
 use crate::instance_directory::PostgresInstanceDirectory;
-use crate::pgbackrest::{CA_FILE, repository_options};
+use crate::pgbackrest::{CA_FILE, PgBackRestRunner, repository_options};
 use crate::programs::{find_pgbackrest, shell_quote_path};
 use crate::server_config::replace_if_different;
-use crate::{format_path_error, pgbackrest, server_log};
+use crate::{backup_listing, format_path_error, pgbackrest, server_log, timeline_files};
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -86,7 +86,7 @@ impl WalSegmentArchiveAction {
 /// Returns the WAL position at which each timeline in the new primary's history ends. The last one
 /// is `fork`, the position at which it is promoted.
 fn timeline_end_positions(data: &Path, fork: WalPosition) -> Vec<WalPosition> {
-    let history = fs::read_to_string(data.join(format!("pg_wal/{:08X}.history", fork.timeline)));
+    let history = fs::read_to_string(data.join(timeline_files::history_path(fork.timeline)));
     let parse = |line: &str| {
         let mut fields = line.split_whitespace();
         let timeline = fields.next()?.parse().ok()?;
@@ -103,7 +103,13 @@ fn timeline_end_positions(data: &Path, fork: WalPosition) -> Vec<WalPosition> {
 /// The last segment of each timeline is skipped, because it is incomplete and may differ from the
 /// archived copy. Empty history files are included, because a restore stops looking for timelines
 /// at the first missing number.
-pub(crate) fn requeue_wal_for_archiving(data: &Path, fork: WalPosition) -> Result<(), String> {
+pub(crate) fn requeue_wal_for_archiving(
+    directory: &PostgresInstanceDirectory,
+    input: &PostgresAgentDesiredStateMessage,
+    fork: WalPosition,
+) -> Result<(), String> {
+    let data = &directory.data;
+    let mut queued = Vec::new();
     let ends = timeline_end_positions(data, fork);
     let is_complete = |segment: WalSegment| {
         let is_before = |end: &WalPosition| segment.number < end.lsn / SEGMENT_BYTES;
@@ -118,9 +124,33 @@ pub(crate) fn requeue_wal_for_archiving(data: &Path, fork: WalPosition) -> Resul
             let ready = status.join(format!("{name}.ready"));
             fs::File::create(&ready).map_err(format_path_error("create", &ready))?;
             let _ = fs::remove_file(done);
+            queued.push(name);
         }
     }
+    unqueue_archived_files(directory, input, queued);
     tiebeamd_store::durable_file::sync_folder(&status).map_err(format_path_error("sync", &status))
+}
+
+/// Takes the files that the archive has off the queue. That happens in the background, because a
+/// store that hangs must not delay a promotion. If it fails, they are archived a second time.
+fn unqueue_archived_files(
+    directory: &PostgresInstanceDirectory,
+    input: &PostgresAgentDesiredStateMessage,
+    queued: Vec<String>,
+) {
+    let Some((archive, store)) = input.archive.clone() else { return };
+    let Ok(pgbackrest) = PgBackRestRunner::new_in(&directory.root, &input.settings, &store) else {
+        return;
+    };
+    let status = directory.data.join(STATUS_DIRECTORY);
+    std::thread::spawn(move || {
+        let archived =
+            backup_listing::list_archived_files(&pgbackrest, &archive).unwrap_or_default();
+        for name in queued.iter().filter(|name| archived.contains_key(*name)) {
+            let [ready, done] = ["ready", "done"].map(|end| status.join(format!("{name}.{end}")));
+            let _ = fs::rename(ready, done);
+        }
+    });
 }
 
 /// Watches the files that wait for the archiver.

@@ -5,16 +5,22 @@
 //! PostgreSQL server exits. A database therefore outlives the daemon, and an instance that the
 //! replicated state does not list is left alone.
 
+use super::observed_event_sender::spool_event;
 use crate::engine::{Engine, postgres_child_process};
 use crate::state::task_supervisor::exit_on_task_panic;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::database_failover::SECTION;
-use tiebeam_databases::agent_protocol::{PostgresAgentDesiredStateMessage, PostgresInstanceSpec};
+use tiebeam_core::node_audit_events::NodeObservedClusterEvent;
+use tiebeam_databases::agent_protocol::{
+    PostgresAgentDesiredStateMessage, PostgresInstanceSpec, PostgresInstanceStatus, Repair,
+};
 use tiebeam_databases::database_config::{self, DatabasePasswords, ResolvedDatabase};
+use tiebeam_proto::time::Time;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::watch;
 
@@ -111,6 +117,7 @@ fn build_agent_input(
                 postgres_child_process::backup_store_with_keys(engine, state, &archive.volume)?;
             Some((archive.name.clone(), store))
         }),
+        recorded_repair_us: 0,
     })
 }
 
@@ -131,6 +138,25 @@ async fn keep_agent_running(
     engine.database_statuses.set_local_status(&id, None);
 }
 
+/// Puts an agent's repair into the history, as the event `database_repaired`.
+fn record_repair(engine: &Engine, id: &str, repair: &Repair) {
+    let state = engine.applied.state();
+    let mut databases = database_config::databases(&state).into_values();
+    let Some(ResolvedDatabase { name, .. }) = databases.find(|one| one.config.id == id) else {
+        return;
+    };
+    let node = engine.identity.node_id;
+    let event = NodeObservedClusterEvent {
+        event: "database_repaired".to_owned(),
+        node: Some(node),
+        other: None,
+        text: Some(format!("{name}: {} {}", state.node_name(node), repair.text)),
+        reason: Some(name),
+        time: Time(repair.time_us),
+    };
+    spool_event(engine, event);
+}
+
 /// Starts an agent process, writes each new input to it as a JSON line, and stores each status line
 /// that it prints. Returns `Ok` when this node no longer runs the instance, and an error if the
 /// agent exits.
@@ -145,10 +171,14 @@ async fn run_agent_process(
             .spawn()?;
     let pipes = child.stdin.take().zip(child.stdout.take());
     let (mut stdin, stdout) = pipes.ok_or(io::ErrorKind::BrokenPipe)?;
+    let recorded_us = AtomicI64::new(0);
     let write = async {
         loop {
-            let mut line =
-                zeroize::Zeroizing::new(serde_json::to_vec(&*inputs.borrow_and_update())?);
+            let input = PostgresAgentDesiredStateMessage {
+                recorded_repair_us: recorded_us.load(Ordering::Relaxed),
+                ..inputs.borrow_and_update().clone()
+            };
+            let mut line = zeroize::Zeroizing::new(serde_json::to_vec(&input)?);
             line.push(b'\n');
             stdin.write_all(&line).await?;
             if inputs.changed().await.is_err() {
@@ -159,7 +189,13 @@ async fn run_agent_process(
     let read = async {
         let mut lines = BufReader::new(stdout).lines();
         while let Some(line) = lines.next_line().await? {
-            engine.database_statuses.set_local_status(id, Some(serde_json::from_str(&line)?));
+            let mut status: PostgresInstanceStatus = serde_json::from_str(&line)?;
+            for repair in std::mem::take(&mut status.repairs) {
+                if recorded_us.fetch_max(repair.time_us, Ordering::Relaxed) < repair.time_us {
+                    record_repair(engine, id, &repair);
+                }
+            }
+            engine.database_statuses.set_local_status(id, Some(status));
         }
         Err(io::Error::other(format!("it ended with {}", child.wait().await?)))
     };

@@ -12,6 +12,7 @@ use tiebeam_core::database_failover::SECTION;
 use tiebeam_databases::backup_upgrade_node_requests::BackupRepositoryConnection;
 use tiebeam_databases::database_config::{ADMIN_PASSWORD_KEY, DatabasePasswords, PASSWORDS_KEY};
 use tiebeam_databases::database_node_requests::{DatabaseNodeRequest, DatabaseNodeSettings};
+use tiebeam_devices::firmware::image_store_protocol::region_in_url;
 use tiebeamd_postgres::{PostgresHelperProcessRequest, REQUEST, SUBCOMMAND};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
@@ -63,9 +64,10 @@ pub fn backup_store_with_keys(
         one_line(user).zip(one_line(&secret))
     };
     let missing = || ("missing".to_owned(), "missing".to_owned());
+    let url = text("url")?;
     Some(BackupRepositoryConnection {
-        url: text("url")?,
-        region: text("region"),
+        region: text("region").or_else(|| region_in_url(&url).map(str::to_owned)),
+        url,
         authority: text("authority"),
         keys: entry.string_field("credential").map(|name| open_keys(name).unwrap_or_else(missing)),
     })

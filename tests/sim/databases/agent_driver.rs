@@ -36,10 +36,13 @@ impl DatabaseWorld {
             {
                 let epoch = agent.spec.failover.epoch;
                 let flushed_lsn = wal.len() as u64;
+                let first = |wal: &Wal| wal.iter().position(|record| record.timeline == epoch);
+                let own = self.nodes[id as usize].wal.as_ref().and_then(first);
                 agent.ready_primary = Some(PrimaryReadinessCheckResult {
                     epoch,
                     flushed_lsn,
                     checked_ms: self.now_ms,
+                    has_same_history: own.map(|fork| Some(fork) == first(wal)),
                 });
             }
             action.into_iter().for_each(|action| self.perform(id, &mut agent, action));
@@ -90,6 +93,9 @@ impl DatabaseWorld {
                 node.was_primary = false;
                 self.next_id += 1;
             }
+            PostgresAgentAction::Start(_) if !agent.rules.admit_data(!node.was_primary, None) => {
+                node.metadata = agent.rules.metadata.clone();
+            }
             PostgresAgentAction::Start(settings) => {
                 // The crash recovery of a former primary adds a checkpoint to its own timeline.
                 let wal = node.wal.as_mut().expect("data to start on");
@@ -117,6 +123,10 @@ impl DatabaseWorld {
             PostgresAgentAction::Configure(settings) => node.written = settings,
             PostgresAgentAction::StopWalReceiver => {
                 node.server.iter_mut().for_each(|server| server.receiver = None);
+            }
+            PostgresAgentAction::EndClientSessions => {
+                node.server.iter_mut().for_each(|server| server.is_replay_blocked = false);
+                self.count("end sessions");
             }
             PostgresAgentAction::Promote { epoch, .. } => {
                 let server = node.server.as_mut().expect("a server to promote");

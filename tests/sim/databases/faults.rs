@@ -1,5 +1,6 @@
 //! The random faults, and the calm period at the end of a run.
 
+use super::postgres_model::WalRecord;
 use super::world::{DatabaseWorld, NODES};
 use tiebeam_databases::agent_rules::PostgresAgentDurableState;
 
@@ -14,7 +15,7 @@ impl DatabaseWorld {
         }
         let id = if self.dice.one_in(2) { last } else { self.dice.random_below(3) as u32 };
         let until = self.now_ms + self.dice.random_below(12_000);
-        let kind = self.dice.random_below(110);
+        let kind = self.dice.random_below(122);
         let other = (id as usize + 1 + self.dice.random_below(2) as usize) % 3;
         let is_last_copy = self.nodes_with_data().iter().all(|node| *node == id);
         let node = &mut self.nodes[id as usize];
@@ -61,17 +62,39 @@ impl DatabaseWorld {
                 node.metadata = PostgresAgentDurableState::default();
                 "empty the disk"
             }
+            110..118 => {
+                let standby = self.nodes[other].server.as_mut().filter(|own| !own.is_primary);
+                standby.into_iter().for_each(|server| server.is_replay_blocked = true);
+                "block replay"
+            }
+            118.. => self.promote_by_hand(other),
             _ => self.act_as_operator(),
         };
         self.count(name);
         self.note(format!("{name}: node {id}, other {other}, until {until}"));
     }
 
+    /// Promotes a standby that its agent has seen. It takes the next timeline, as PostgreSQL does.
+    fn promote_by_hand(&mut self, id: usize) -> &'static str {
+        let node = &mut self.nodes[id];
+        let standby = node.server.as_mut().filter(|_| node.metadata.is_standby);
+        let (Some(server), Some(wal)) = (standby, &mut node.wal) else { return "nothing" };
+        server.is_primary = true;
+        server.is_replay_blocked = false;
+        server.receiver = None;
+        node.was_primary = true;
+        wal.push(WalRecord { timeline: wal[wal.len() - 1].timeline + 1, id: self.next_id });
+        self.next_id += 1;
+        "promote by hand"
+    }
+
     /// Ends all faults, and waits until the database could fail over again. The operator forces an
-    /// election only if a disk was emptied.
+    /// election only if a disk was emptied, or a standby was promoted by hand.
     pub fn heal_and_recover(&mut self) -> Result<(), String> {
         self.note("all faults end".to_owned());
-        let may_force = self.counts.contains_key("empty the disk");
+        let may_force = ["empty the disk", "promote by hand"]
+            .iter()
+            .any(|fault| self.counts.contains_key(fault));
         let mut config = self.database().config.clone();
         config.resume_nodes(&NODES);
         self.set_config(&config);

@@ -46,7 +46,7 @@ fn invariants_hold_and_the_database_recovers() {
     println!("{totals:?}");
     let failover = ["commit", "elected", "elected by all", "forced", "rewind", "rebuild", "strict"];
     let changes = ["db_switchover", "db_restart", "db_resume_nodes", "db_reset", "lower limits"];
-    for name in failover.into_iter().chain(changes) {
+    for name in failover.into_iter().chain(changes).chain(["end sessions", "promote by hand"]) {
         assert!(totals.contains_key(name), "no seed had: {name}");
     }
 }

@@ -41,6 +41,8 @@ pub struct ModelServer {
     /// Whether commits wait. It follows `loaded` only when the checkpointer runs.
     pub commits_wait: bool,
     pub replayed: usize,
+    /// Whether a query that never ends holds up replay.
+    pub is_replay_blocked: bool,
     /// The WAL receiver, and when it last heard its upstream. It outlives a change of settings.
     pub receiver: Option<(ReplicationUpstream, u64)>,
     pub is_streaming: bool,
@@ -87,7 +89,9 @@ impl ModelServer {
             position: WalPosition { timeline: wal[end - 1].timeline, lsn: end as u64 },
             received_lsn: wal.len() as u64,
             has_loaded_settings: self.loaded == *written,
-            is_replay_idle: end == wal.len() && self.receiver.is_none(),
+            is_replay_idle: end == wal.len() && self.receiver.is_none() && !self.is_replay_blocked,
+            is_replay_blocked: self.is_replay_blocked,
+            has_epoch_name: self.receiver.is_some_and(|(to, _)| to.uses_epoch_name),
             has_wal_receiver: self.receiver.is_some(),
             is_streaming: self.receiver.is_some() && self.is_streaming,
             standbys: self.senders.values().map(standby).collect(),

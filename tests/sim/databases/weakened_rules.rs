@@ -6,7 +6,7 @@
 use tiebeam_core::database_failover::{DatabaseFailoverState, DatabaseFailoverStep, WalPosition};
 use tiebeam_databases::agent_protocol::{PostgresInstanceSpec, PostgresInstanceStatus};
 use tiebeam_databases::agent_rules::observations_and_actions::{
-    PostgresAgentObservation, PostgresServerState,
+    PostgresAgentObservation, PostgresServerState, PrimaryReadinessCheckResult,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,6 +105,12 @@ impl WeakenedRule {
                 if state.primary.is_some_and(|primary| primary != spec.node) =>
             {
                 poll.position.timeline = state.epoch;
+                seen.ready_primary = Some(PrimaryReadinessCheckResult {
+                    epoch: state.epoch,
+                    flushed_lsn: 0,
+                    checked_ms: seen.now_ms,
+                    has_same_history: Some(true),
+                });
             }
             WeakenedRule::ConfirmWithoutFlush => {
                 poll.standbys.iter_mut().for_each(|standby| standby.flushed_lsn = u64::MAX);

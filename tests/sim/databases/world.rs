@@ -187,7 +187,12 @@ impl DatabaseWorld {
         };
         // `force` keeps what the winner has, and a full election what any instance has.
         let mut acknowledged = std::mem::take(&mut self.acknowledged);
-        acknowledged.retain(|commit| keepers.iter().any(|node| self.has(*node, commit)));
+        let keeps = |node: u32, commit: &(usize, WalRecord)| {
+            let is_used =
+                node == self.failover().last || !self.nodes[node as usize].metadata.is_diverged;
+            is_used && self.has(node, commit)
+        };
+        acknowledged.retain(|commit| keepers.iter().any(|node| keeps(*node, commit)));
         self.acknowledged = acknowledged;
         self.live_base = self.failover().base;
         self.count(name);
@@ -338,6 +343,7 @@ impl DatabaseWorld {
         server.senders.retain(|_, sender| self.now_ms - sender.heard_ms < 5000);
         if !server.is_primary {
             let speed = if is_slow { u64::from(self.dice.one_in(8)) } else { 20 };
+            let speed = if server.is_replay_blocked { 0 } else { speed };
             server.replayed = wal.len().min(server.replayed + speed as usize);
             return self.run_receiver(id, is_slow);
         }

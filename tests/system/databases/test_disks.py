@@ -7,7 +7,7 @@ import subprocess
 import psycopg
 import pytest
 
-from lab.cluster import lacking, need, wait_for
+from lab.cluster import PASSWORD, lacking, need, wait_for
 from lab.databases import Writers, processes_in, send
 from lab.folders import disk_folder
 
@@ -47,17 +47,31 @@ def test_a_hung_disk_under_the_primary_leads_to_a_failover(site):
     assert not writers.lost()
 
 
-def test_a_nearly_full_disk_makes_the_primary_read_only_and_a_full_one_ends_it(site):
+def leave_free(filler, size):
+    filler.unlink(missing_ok=True)
+    disk = os.statvfs(filler.parent)
+    subprocess.run(["fallocate", "-l", str(disk.f_bavail * disk.f_frsize - size), filler])
+
+
+def test_a_primary_on_a_nearly_full_disk_switches_over_once(site):
     database = site.create()
     old, *_ = database.wait_complete()
+    timeline = database.instance(old)["timeline"]
+    with Writers(database) as writers:
+        leave_free(site.disk(old) / "filler", 200 << 20)
+        new = database.primary(other_than=old)
+        writers.wait_for_commit()
+    assert not writers.lost()
+    assert database.instance(new)["timeline"] == timeline + 1
+    cause = f"the disk of {old.name} was nearly full; {new.name} takes writes"
+    wait_for("the event", lambda: cause in str(database.events()))
+
+
+def test_a_nearly_full_disk_makes_a_lone_primary_read_only(site):
+    [old, *_] = site.nodes
+    database = site.create(nodes=[old], redundancy=1)
     filler = site.disk(old) / "filler"
-
-    def leave_free(size):
-        filler.unlink(missing_ok=True)
-        disk = os.statvfs(filler.parent)
-        subprocess.run(["fallocate", "-l", str(disk.f_bavail * disk.f_frsize - size), filler])
-
-    leave_free(200 << 20)
+    leave_free(filler, 200 << 20)
     # The agent reports the disk first, and makes the primary read-only in its next step.
     words = "below 256 MiB the primary is read-only"
     database.wait("read-only", lambda info: info["state"] == "startup" and words in info["info"])
@@ -70,10 +84,21 @@ def test_a_nearly_full_disk_makes_the_primary_read_only_and_a_full_one_ends_it(s
         return False
 
     wait_for("PostgreSQL has reloaded its settings", is_refused_as_read_only)
+    _, uri, advice = database.wait_for_problem("its disk is nearly full").split("'")
+    assert "run SET default_transaction_read_only = off" in advice
+    with psycopg.connect(uri, password=PASSWORD, autocommit=True) as session:
+        session.execute("SET default_transaction_read_only = off")
+        session.execute("drop table numbers")
     filler.unlink()
     assert database.primary() is old
+
+
+def test_a_full_disk_ends_the_primary(site):
+    database = site.create()
+    old, *_ = database.wait_complete()
+    filler = site.disk(old) / "filler"
     with Writers(database) as writers:
-        leave_free(0)
+        leave_free(filler, 0)
         override = {"options": "-c default_transaction_read_only=off"}
 
         def has_crashed():

@@ -165,6 +165,7 @@ def test_confds_other_jobs_are_refused_with_a_hint(cluster, job, hint):
     with pytest.raises(tiebeam.RpcError, match="not available") as caught:
         cluster.exec(job)
     assert hint in caught.value.hint
+    assert hint in cluster.cli("exec", job, "license:", "x", check=False).stderr
 
 
 def test_unknown_names_are_refused_with_those_that_exist(cluster):

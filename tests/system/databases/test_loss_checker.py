@@ -1,16 +1,19 @@
 """The loss checker: random faults on real processes under writers, and the time without writes."""
 
+import contextlib
 import os
 import random
 import signal
 import statistics
 import time
 from collections import Counter
+from datetime import datetime
 
 import pytest
 
 from lab.cluster import QUICK_ELECTIONS, wait_for
 from lab.databases import Writers, send
+from lab.long_queries import UNLIMITED_DELAY, LongQueries
 from lab.seeds import SEED
 
 FAULTS = {
@@ -27,6 +30,65 @@ FAULTS = {
     "cut outgoing": lambda db, node: db.site.network.isolate(node, incoming=False),
 }
 
+# These let commits skip the standbys until the agent has reverted them.
+OVERRIDES = {
+    "no standby names": "synchronous_standby_names = ''",
+    "asynchronous commits": "synchronous_commit = off",
+}
+ON_PRIMARY = {
+    "change the password": "alter role tiebeam password 'another'",
+    "forbid logins": "alter role tiebeam nologin",
+    "drop postgres": "drop database postgres with (force)",
+    "end the senders": "select pg_terminate_backend(pid) from pg_stat_replication",
+}
+ON_STANDBY = {
+    "promote": "select pg_promote(false)",
+    "detach": "alter system set primary_conninfo = ''; select pg_reload_conf()",
+    "delay replay": "alter system set recovery_min_apply_delay = '1h'; select pg_reload_conf()",
+    "pause replay": "select pg_wal_replay_pause()",
+}
+
+
+class Administrator:
+    """Acts as a superuser, and notes the time from each override to its repair."""
+
+    def __init__(self, database, dice):
+        self.database = database
+        self.dice = dice
+        self.windows = []
+
+    def act(self):
+        primary, *standbys = self.database.wait_complete()
+        name = self.dice.choice([*OVERRIDES, *OVERRIDES, *ON_PRIMARY, *ON_STANDBY, "promote"])
+        if name in OVERRIDES:
+            self.override(primary, OVERRIDES[name])
+        elif name in ON_PRIMARY:
+            self.database.superuser(ON_PRIMARY[name], primary)
+        else:
+            self.database.superuser(ON_STANDBY[name], self.dice.choice(standbys))
+        return name
+
+    def override(self, primary, setting):
+        def repairs():
+            lines = self.database.agent_log(primary).splitlines()
+            return [line for line in lines if "reverted ALTER SYSTEM of synchronous" in line]
+
+        known = len(repairs())
+        statements = f"select extract(epoch from now()); alter system set {setting};"
+        began = self.database.superuser(f"{statements} select pg_reload_conf()", primary).split()[0]
+        [repair, *_] = wait_for("the repair", lambda: repairs()[known:], pause=0.01)
+        ended = datetime.fromisoformat(repair.split()[0]).timestamp()
+        offset = time.monotonic() - time.time()
+        self.windows.append((float(began) + offset, ended + offset))
+
+    def exposed(self, writers):
+        """The acknowledged numbers whose commit overlaps the time of an override."""
+        return {
+            number
+            for number, (began, ended) in writers.times_by_number.items()
+            if any(began <= until and since <= ended for since, until in self.windows)
+        }
+
 
 def heal(site):
     site.network.heal()
@@ -39,8 +101,9 @@ def heal(site):
 def check_losses(site, seed, count):
     print(f"seed {seed}")
     dice = random.Random(seed)
-    database = site.create()
-    done = Counter()
+    database = site.create(params=UNLIMITED_DELAY)
+    administrator = Administrator(database, dice)
+    done, actions = Counter(), Counter()
 
     def inject(node):
         name = dice.choice(list(FAULTS))
@@ -48,9 +111,16 @@ def check_losses(site, seed, count):
         FAULTS[name](database, node)
         done[name] += 1
 
-    with Writers(database, pinned=site.nodes) as writers:
-        while done.total() < count:
+    with (
+        Writers(database, pinned=site.nodes) as writers,
+        LongQueries(database, site.nodes) as queries,
+    ):
+        while done.total() + actions.total() < count:
             primary = database.primary()
+            if 2 * actions.total() <= done.total():
+                actions[name := administrator.act()] += 1
+                print(f"{time.strftime('%T', time.gmtime())} {name}")
+                time.sleep(dice.choice([0, 0.3, 2]))
             inject(primary if dice.random() < 0.75 else dice.choice(site.nodes))
             if dice.random() < 0.35:
                 # An election begins at once after a crash, and after 3 s of silence otherwise.
@@ -62,11 +132,17 @@ def check_losses(site, seed, count):
             if dice.random() < 0.7:
                 database.wait_complete()
         database.wait_complete()
-    lost = writers.lost()
+    lost, exposed = writers.lost(), administrator.exposed(writers)
     timeline = database.instance(database.primary())["timeline"]
+    windows = [round(until - since, 3) for since, until in administrator.windows]
     print(f"seed {seed}: {done.total()} faults, {timeline - 2} elections, {dict(done)}")
-    print(f"seed {seed}: {len(writers.acknowledged)} commits acknowledged, {len(lost)} lost")
-    assert not lost
+    print(f"seed {seed}: {actions.total()} actions of a superuser, {dict(actions)}")
+    print(f"seed {seed}: {queries.started} long queries; seconds until a repair: {windows}")
+    print(
+        f"seed {seed}: {len(writers.acknowledged)} commits acknowledged, {len(lost)} lost; "
+        f"{len(exposed)} before a repair, {len(lost & exposed)} of those lost"
+    )
+    assert not lost - exposed
 
 
 def test_no_acknowledged_commit_is_lost_in_a_few_faults(make_site):
@@ -119,13 +195,14 @@ def test_an_agent_with_its_psql_needs_under_10_mb(make_site):
 
 @pytest.mark.bench
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("victim", ["PostgreSQL", "node", "node and master"])
+@pytest.mark.parametrize("victim", ["PostgreSQL", "node", "node and master", "node under queries"])
 def test_time_without_writes(make_site, victim):
     """A benchmark: it prints the time from each of 30 kills to the next acknowledged commit."""
     site = make_site(settings=QUICK_ELECTIONS)
-    database = site.create()
+    database = site.create(params=UNLIMITED_DELAY)
     gaps = []
-    with Writers(database) as writers:
+    queries = LongQueries(database, site.nodes) if "queries" in victim else None
+    with Writers(database) as writers, queries or contextlib.nullcontext():
         for _ in range(30):
             primary, *standbys = database.wait_complete()
             master = primary if victim == "node and master" else standbys[0]
@@ -134,6 +211,8 @@ def test_time_without_writes(make_site, victim):
                 wait_for("a new master", lambda c=change: site.cluster.exec("master_change", c).ok)
                 database.wait_complete()
             time.sleep(1)
+            for standby in standbys if queries else ():
+                queries.wait_until_blocked(standby)
             pids = database.processes(primary)
             killed = time.monotonic()
             site.kill_node(primary) if "node" in victim else send(pids, signal.SIGKILL)

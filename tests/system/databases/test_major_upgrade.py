@@ -1,34 +1,25 @@
 """`db_configure` with `version`, between two real major versions of PostgreSQL."""
 
-import shutil
+import signal
+import threading
+from pathlib import Path
 
 import pytest
 
-from lab.databases import Writers, shared_folder
-from lab.neighbour import prepared, printed_by
+from lab.cluster import wait_for
+from lab.databases import NEWEST, Writers, conda_postgres, postgres_programs, send, title_of
 
-OLD, NEW = "17", "18"
+OLD, NEW = "17", NEWEST
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def programs():
-    """The directories of both versions, in a folder that the user `postgres` can read."""
-    if not shutil.which("micromamba"):
-        pytest.skip(f"micromamba is missing, which installs PostgreSQL {OLD} and {NEW}")
-    with shared_folder() as folder:
-        for version in (OLD, NEW):
-            packages = prepared("postgresql") / f"{version}.txt"
-            create = ["micromamba", "create", "--offline", "-qy", "-p", folder / version]
-            printed_by(*create, "--file", packages, timeout=280)
-        yield [str(folder / version / "bin") for version in (OLD, NEW)]
+    with conda_postgres(OLD, NEW) as directories:
+        yield directories
 
 
 def test_an_upgrade_keeps_every_acknowledged_commit(programs, make_site):
-    def use_programs(site, _):
-        for node in site.nodes:
-            node.settings["databases.programs"] = ",".join(programs)
-
-    site = make_site(prepare=use_programs)
+    site = make_site(prepare=lambda site, _: site.use_programs(programs))
     shop = site.create(version=OLD)
     first, *_ = shop.wait_complete()
     shop.sql("create table procedures (name regproc)")
@@ -69,3 +60,47 @@ def test_an_upgrade_keeps_every_acknowledged_commit(programs, make_site):
         f"{OLD} to {versions}: {before} commits before, {len(writers.acknowledged)} in all, 0 lost"
     )
     assert "only by db_restore" in shop.refusal("db_configure", version=OLD)
+
+
+def test_an_old_pgbackrest_is_named_before_an_upgrade_and_by_a_backup(programs, make_site):
+    site = make_site(1, prepare=lambda site, _: site.use_programs([postgres_programs(), *programs]))
+    site.add_directory_store()
+    shop = site.create(version=postgres_programs().parent.name, redundancy=1)
+    shop.back_up()
+    words = f"pgBackRest 2.45 does not support PostgreSQL {NEW}"
+    upgrade = {"db_name": "shop", "version": NEW}
+    planned = site.cluster.client.exec("db_configure", upgrade, dry_run=True)
+    assert words in str(planned.warnings)
+    new = site.create("new", version=NEW, redundancy=1)
+    assert words in new.exec("db_backup_start", backup_volume_name="depot", level=0).description
+
+
+def test_a_killed_pg_upgrade_is_named_and_leaves_no_server(programs, make_site):
+    site = make_site(1, prepare=lambda site, _: site.use_programs(programs))
+    [node] = site.nodes
+    shop = site.create(version=OLD, redundancy=1)
+    shop.exec("db_stop").check()
+    results = []
+    job = threading.Thread(target=lambda: results.append(shop.exec("db_configure", version=NEW)))
+    job.start()
+
+    def upgrade_with_a_server():
+        staged = f"--new-datadir\0{shop.folder(node).resolve()}/seed.new"
+        pids = [int(path.name) for path in Path("/proc").glob("[0-9]*")]
+        found = [pid for pid in pids if staged in title_of(pid)]
+        return shop.titled(node, "checkpointer") and found
+
+    send(wait_for("pg_upgrade runs a server", upgrade_with_a_server, pause=0.01), signal.SIGKILL)
+    wait_for("the job ends", lambda: results)
+    job.join()
+    assert "pg_upgrade was killed by signal: 9 (SIGKILL)" in results[0].description
+    assert not shop.processes(node)
+    shop.exec("db_configure", version=NEW).check()
+    shop.exec("db_start").check()
+
+
+def test_transaction_timeout_does_not_end_the_agents_statements(programs, make_site):
+    site = make_site(2, prepare=lambda site, _: site.use_programs(programs))
+    shop = site.create()
+    shop.superuser("alter role tiebeam set transaction_timeout = 1")
+    shop.exec("db_switchover", timeout=60).check()

@@ -10,48 +10,17 @@ import signal
 import subprocess
 import threading
 import time
-from pathlib import Path
 
 import psycopg
 import pytest
 
 from lab.cluster import PATIENCE, wait_for
-from lab.databases import postgres_programs, send
+from lab.databases import paused, postgres_programs, send, title_of
 
 
 @pytest.fixture(scope="module")
 def database(site):
     return site.create()
-
-
-def title_of(pid):
-    """The title is empty once the process has ended, as a session's may at any time."""
-    with contextlib.suppress(OSError):
-        return Path(f"/proc/{pid}/cmdline").read_text()
-    return ""
-
-
-def process_titled(database, node, title):
-    return [pid for pid in database.processes(node) if title in title_of(pid)]
-
-
-@contextlib.contextmanager
-def paused(pids):
-    assert pids
-    send(pids, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        send(pids, signal.SIGCONT)
-
-
-def as_superuser(database, node, statement):
-    """Runs a statement over the socket, as the manual describes."""
-    sockets = database.site.disk(node) / "run"
-    argv = [postgres_programs() / "psql", "-h", sockets, "-p", str(database.port), "-U", "tiebeam"]
-    owner = {"user": sockets.stat().st_uid} if os.geteuid() == 0 else {}
-    argv += [database.name, "-c", statement]
-    subprocess.run(argv, cwd="/", check=True, timeout=PATIENCE, **owner)
 
 
 def rebuilds(database):
@@ -62,7 +31,7 @@ def test_two_elections_without_a_promotion_skip_a_timeline_that_standbys_can_pas
     primary, *standbys = database.wait_complete()
     timeline, before = database.instance(primary)["timeline"], rebuilds(database)
     # A standby cannot report while its replay is paused.
-    with paused([pid for node in standbys for pid in process_titled(database, node, "startup")]):
+    with paused([pid for node in standbys for pid in database.titled(node, "startup")]):
         site.kill_node(primary)
         wait_for("an election", lambda: f"epoch {timeline + 1}" in database.agent_log(standbys[0]))
         assert database.exec("db_failover", timeout=1).name == "TIMEOUT"
@@ -139,11 +108,11 @@ def test_createrole_lets_admin_run_programs_only_on_version_15_and_never_read_ke
 def test_new_standby_names_count_only_once_the_checkpointer_has_seen_them(site):
     database = site.create("named", nodes=site.nodes[:2])
     primary, standby = database.wait_complete()
-    with paused(process_titled(database, standby, "walreceiver")):
+    with paused(database.titled(standby, "walreceiver")):
         database.wait("the primary goes on alone", lambda info: "alone" in info["info"])
         wait_for("no names", lambda: database.sql("show synchronous_standby_names") == [("",)])
         database.sql("insert into numbers values (1)")
-        checkpointer = send(process_titled(database, primary, "checkpointer"), signal.SIGSTOP)
+        checkpointer = send(database.titled(primary, "checkpointer"), signal.SIGSTOP)
     wait_for("new names", lambda: database.sql("show synchronous_standby_names") != [("",)])
     time.sleep(2)
     assert not database.info()["failover_ready"]
@@ -156,7 +125,7 @@ def waiting(site, request):
     """A strict database whose only standby does not confirm anything."""
     database = site.create(request.node.name[5:25], nodes=site.nodes[:2], strict=True)
     _, standby = database.wait_complete()
-    with paused(process_titled(database, standby, "walreceiver")):
+    with paused(database.titled(standby, "walreceiver")):
         yield database
     database.wait_complete()
 
@@ -195,7 +164,7 @@ def test_a_crash_inside_a_transaction_with_many_subtransactions_ends_in_a_primar
         session.execute("begin")
         for number in range(1, 100):
             session.execute(f"savepoint s; insert into numbers values ({number})")
-        as_superuser(database, node, "checkpoint")
+        database.superuser("checkpoint", node)
         send(database.processes(node), signal.SIGKILL)
         session.execute("select 1")
     database.wait("a new epoch", lambda info: info["instances"][0]["timeline"] == 3)

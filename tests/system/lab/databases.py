@@ -6,17 +6,22 @@ import os
 import re
 import shutil
 import signal
+import subprocess
 import tempfile
 import threading
 import time
 from pathlib import Path
 
 import psycopg
+import pytest
 import tiebeam
 
 from .cluster import PASSWORD, PATIENCE, Cluster, lacking, need, wait_for
 from .folders import DISK, memory
+from .neighbour import prepared, printed_by
 from .network import private_network
+
+NEWEST = "18"
 
 _orphaned_segments = set()
 
@@ -39,6 +44,19 @@ def shared_folder(in_memory=False):
         while _orphaned_segments:
             Path(_orphaned_segments.pop()).unlink(missing_ok=True)
         shutil.rmtree(folder)
+
+
+@contextlib.contextmanager
+def conda_postgres(*versions):
+    """The programs of each version from conda-forge, where the user `postgres` can read them."""
+    if not shutil.which("micromamba"):
+        pytest.skip(f"micromamba is missing, which installs PostgreSQL {' and '.join(versions)}")
+    with shared_folder() as folder:
+        for version in versions:
+            packages = prepared("postgresql") / f"{version}.txt"
+            create = ["micromamba", "create", "--offline", "-qy", "-p", folder / version]
+            printed_by(*create, "--file", packages, timeout=280)
+        yield [folder / version / "bin" for version in versions]
 
 
 def _shared_memory_of(pids):
@@ -114,6 +132,13 @@ class Site:
         self.nodes = cluster.nodes
         self.disks = disks
         self.network = network
+        self.programs = postgres_programs()
+
+    def use_programs(self, directories):
+        """Makes the nodes run these versions of PostgreSQL. Call it before they start."""
+        self.programs = directories[-1]
+        for node in self.nodes:
+            node.settings["databases.programs"] = ",".join(map(str, directories))
 
     def disk(self, node):
         return self.disks / node.name
@@ -248,6 +273,45 @@ class Database:
             cursor = session.execute(statement)
             return cursor.fetchall() if cursor.description else None
 
+    def run_program(self, node, name, *arguments, stdin=""):
+        """Runs one of PostgreSQL's programs as the system user of the instance."""
+        folder = self.folder(node).stat()
+        owner = {"user": folder.st_uid, "group": folder.st_gid} if os.geteuid() == 0 else {}
+        argv = [self.site.programs / name, *arguments]
+        options = {"cwd": "/", "timeout": PATIENCE, "capture_output": True, "text": True}
+        ended = subprocess.run(argv, input=stdin, check=False, **options, **owner)
+        assert ended.returncode == 0, f"{name}: {ended.stdout}{ended.stderr}"
+        return ended.stdout.strip()
+
+    def superuser(self, statements, node=None, database=None):
+        """Runs statements over the socket, as the manual describes. Returns what psql prints."""
+        node = node or self.primary()
+        server = ["-h", self.site.disk(node) / "run", "-p", str(self.port), "-U", "tiebeam"]
+        options = ["-XAtq", "-v", "ON_ERROR_STOP=1", database or self.name]
+        return self.run_program(node, "psql", *server, *options, stdin=statements)
+
+    def titled(self, node, title):
+        """The ids of the instance's processes that have these words in their title."""
+        return [pid for pid in self.processes(node) if title in title_of(pid)]
+
+    def wait_for_problem(self, words):
+        """Waits for a problem with these words, and returns it."""
+        problems = self.wait(words, lambda info: words in info["info"])["problems"]
+        return next(problem for problem in problems if words in problem)
+
+    def wait_for_repair(self, words):
+        """Waits for a repair with these words in the history."""
+
+        def is_recorded(_):
+            rows = self.cluster.cli("what-happened", f"database:{self.name}").stdout.splitlines()
+            return any("database_repaired" in row and words in row for row in rows)
+
+        self.wait(f"the event of the repair: {words}", is_recorded)
+
+    def remove(self):
+        self.exec("db_stop", force=True).check()
+        self.exec("db_delete").check()
+
     def setting(self, name, node=None):
         return self.sql(f"show {name}", node)[0][0]
 
@@ -287,13 +351,30 @@ class Database:
         return [row[1:4] for row in rows if row[2].startswith("database_")]
 
 
+def title_of(pid):
+    """The title is empty once the process has ended, as a session's may at any time."""
+    with contextlib.suppress(OSError):
+        return Path(f"/proc/{pid}/cmdline").read_text()
+    return ""
+
+
+@contextlib.contextmanager
+def paused(pids):
+    assert pids
+    send(pids, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        send(pids, signal.SIGCONT)
+
+
 def _active(info):
     return [one for one in info["instances"] if one["name"] in info["nodes"]["active"]]
 
 
 def _without_notes(info):
     """Drops the problems that do not concern an instance's role."""
-    is_note = ("on n", "a restart is pending", "a standby is missing while")
+    is_note = ("on n", "a restart is pending", "a standby is missing while", "the tablespace")
     notes = [text for text in info["problems"] if not text.startswith(is_note)]
     return info | {"info": ". ".join(notes)}
 
@@ -309,6 +390,7 @@ class Writers:
         self.database = database
         self.acknowledged = set()
         self.times = []
+        self.times_by_number = {}
         self._numbers = itertools.count(time.time_ns())
         self._stop = threading.Event()
         self._threads = [
@@ -339,7 +421,8 @@ class Writers:
                     own.execute("insert into numbers values (%s)", [number])
                     if not warnings:
                         self.acknowledged.add(number)
-                        self.times.append((began, time.monotonic()))
+                        self.times_by_number[number] = (began, time.monotonic())
+                        self.times.append(self.times_by_number[number])
 
     def wait_for_commit(self, after=None):
         """Waits for a commit that began after this time. Returns the time at which it ended."""

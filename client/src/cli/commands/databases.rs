@@ -13,8 +13,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::cmp::Reverse;
 
-const COLUMNS: [&str; 8] =
-    ["database", "state", "primary", "standbys", "failover", "lag", "backup", "problem"];
+const COLUMNS: [&str; 9] =
+    ["database", "state", "primary", "standbys", "failover", "lag", "replay", "backup", "problem"];
+/// The position of `replay`. In a pipe it comes last, because scripts count the columns.
+const REPLAY_COLUMN: usize = 6;
 
 /// List the databases with their primary, standbys and worst problem
 ///
@@ -46,6 +48,7 @@ struct DatabaseInfoOutput {
 struct DatabaseInstanceStatusOutput {
     role: String,
     lag_bytes: Option<u64>,
+    replay_lag_bytes: Option<u64>,
 }
 
 #[derive(Default, Deserialize)]
@@ -68,6 +71,8 @@ struct DatabaseListRow {
     lag_bytes: Option<u64>,
     problems: Vec<String>,
     last_backup: Option<String>,
+    /// The most WAL that an instance has yet to replay.
+    replay_lag_bytes: Option<u64>,
 }
 
 impl From<DatabaseInfoOutput> for DatabaseListRow {
@@ -77,6 +82,7 @@ impl From<DatabaseInfoOutput> for DatabaseListRow {
             standbys: standbys().count(),
             standbys_wanted: (info.config.active.len() + info.config.vacancies).saturating_sub(1),
             lag_bytes: standbys().filter_map(|standby| standby.lag_bytes).max(),
+            replay_lag_bytes: info.instances.iter().filter_map(|one| one.replay_lag_bytes).max(),
             name: info.name,
             state: info.state,
             primary: info.primary,
@@ -103,18 +109,23 @@ impl DatabaseListRow {
             true => ("ready".to_owned(), TextColour::Good),
             false => ("no".to_owned(), TextColour::Warning),
         };
-        vec![
+        let mut cells = vec![
             plain(Some(self.name.clone())),
             (self.state.clone(), state_colour),
             plain(self.primary.clone()),
             plain(Some(format!("{} of {}", self.standbys, self.standbys_wanted))),
             failover,
             plain(self.lag_bytes.map(format_bytes)),
+            plain(self.replay_lag_bytes.map(format_bytes)),
             plain(Some(
                 self.last_backup.as_ref().map_or("never".into(), |at| screen.format_time(at)),
             )),
             plain(self.problems.first().cloned()),
-        ]
+        ];
+        if !screen.terminal {
+            cells[REPLAY_COLUMN..].rotate_left(1);
+        }
+        cells
     }
 }
 

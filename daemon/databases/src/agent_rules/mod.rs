@@ -7,7 +7,9 @@
 
 pub mod observations_and_actions;
 mod primary;
+pub mod replay;
 mod standby;
+mod tampering;
 
 use crate::agent_protocol::{PostgresInstanceRole, PostgresInstanceSpec, PostgresInstanceStatus};
 use observations_and_actions::{
@@ -15,7 +17,7 @@ use observations_and_actions::{
     SynchronousStandbyNames,
 };
 use serde::{Deserialize, Serialize};
-use tiebeam_core::database_failover::WalPosition;
+use tiebeam_core::database_failover::{FailoverElectionQuorum, WalPosition};
 
 /// With less free disk space, the primary is read-only.
 pub const FREE_BYTES_MIN: u64 = 256 << 20;
@@ -66,6 +68,16 @@ pub struct PostgresAgentDurableState {
     /// Restart requests are numbered. This is the number of the last one for which the agent has
     /// stopped the server.
     pub restart: u64,
+    /// Whether the data has run as a standby, and the agent has not promoted it since.
+    pub is_standby: bool,
+    /// Whether the data has left recovery without winning an election, or was replaced by hand. Its
+    /// timeline may have the number of another history, so it is copied anew.
+    pub is_diverged: bool,
+    /// PostgreSQL's identifier of the data at its last start.
+    pub system_id: Option<u64>,
+    /// Whether commits may have been acknowledged while the primary's settings were overridden, and
+    /// no standby has confirmed them yet.
+    pub has_unprotected_commits: bool,
 }
 
 /// The agent's state machine. Only `metadata` outlives the process.
@@ -75,6 +87,9 @@ pub struct PostgresAgentStateMachine {
     /// Whether the caller should check that the primary has left recovery and written a checkpoint
     /// on its new timeline.
     pub needs_primary_check: bool,
+    /// The position from which the caller should fetch WAL from the archive, because the standby
+    /// gets none from its primary.
+    pub missing_wal: Option<WalPosition>,
     in_epoch: PostgresAgentEpochState,
     report: Option<WalPosition>,
     /// Whether the agent expects the server to be running. If the server is found stopped while
@@ -91,6 +106,8 @@ pub struct PostgresAgentStateMachine {
     stop_requested_ms: Option<u64>,
     /// The position at which replay became idle, and when.
     idle_since: Option<(WalPosition, u64)>,
+    replay: replay::Timers,
+    overridden_since_ms: Option<u64>,
 }
 
 /// The agent's in-memory state for the current election epoch. It is reset when the epoch changes.
@@ -119,6 +136,11 @@ struct PostgresAgentEpochState {
     /// not changed.
     stalled_since: Option<(u64, u64)>,
     primary_ready_since_ms: Option<u64>,
+    /// Whether the standby's WAL on the epoch's timeline is known to be the primary's.
+    has_primary_history: bool,
+    /// Whether the standby has stalled, and has not streamed steadily since.
+    lacks_wal: bool,
+    has_tried_lower_limits: bool,
 }
 
 impl PostgresAgentStateMachine {
@@ -134,12 +156,15 @@ impl PostgresAgentStateMachine {
     ) -> Option<PostgresAgentAction> {
         self.report = None;
         self.needs_primary_check = false;
+        self.missing_wal = None;
         if self.in_epoch.epoch != spec.failover.epoch {
             self.in_epoch =
                 PostgresAgentEpochState { epoch: spec.failover.epoch, ..Default::default() };
         }
         let is_spec_fresh = seen.now_ms - seen.spec_received_ms < SPEC_AGE_MAX_MS;
         self.update_timers(spec, seen, is_spec_fresh);
+        self.replay.update(seen);
+        self.detect_tampering(seen);
         // If the database's configuration has changed, reset the failure count and retry at once.
         // The change may have fixed whatever made the server fail.
         if std::mem::replace(&mut self.revision, spec.revision) != spec.revision {
@@ -264,7 +289,7 @@ impl PostgresAgentStateMachine {
         {
             return Some(PostgresAgentAction::StopFast);
         }
-        if self.is_restart_due(spec, seen) {
+        if self.is_restart_due(spec, seen) || self.stays_overridden(seen) {
             return Some(PostgresAgentAction::StopFast);
         }
         if state.primary == Some(spec.node) {
@@ -319,6 +344,7 @@ impl PostgresAgentStateMachine {
                 metadata.promoted_epoch = 0;
                 metadata.has_superuser_password = false;
                 metadata.raft_id = spec.raft_id;
+                metadata.is_diverged = false;
             }
         } else if is_last && metadata.reported.0 < state.won_epoch {
             // This node won the last election, but its data directory has no record of taking part
@@ -336,12 +362,19 @@ impl PostgresAgentStateMachine {
         }
     }
 
-    fn has_data(&self, seen: &PostgresAgentObservation) -> bool {
-        seen.has_data_directory && !self.metadata.is_incomplete
+    /// Whether the instance has data that an election can use. Diverged data counts only in a
+    /// forced election, because it may be the last copy.
+    fn has_data(&self, spec: &PostgresInstanceSpec, seen: &PostgresAgentObservation) -> bool {
+        let is_forced = spec.failover.needs == FailoverElectionQuorum::Any;
+        seen.has_data_directory
+            && !self.metadata.is_incomplete
+            && (!self.metadata.is_diverged || is_forced)
     }
 
     fn is_data_trusted(&self, spec: &PostgresInstanceSpec) -> bool {
-        self.metadata.base == spec.failover.base && self.metadata.raft_id == spec.raft_id
+        self.metadata.base == spec.failover.base
+            && self.metadata.raft_id == spec.raft_id
+            && !self.metadata.is_diverged
     }
 
     fn stop(
@@ -375,6 +408,7 @@ impl PostgresAgentStateMachine {
             return None;
         }
         self.metadata.is_promoted = false;
+        self.metadata.has_unprotected_commits = false;
         self.expects_server = true;
         self.idle_since = None;
         Some(PostgresAgentAction::Start(settings))
@@ -420,6 +454,10 @@ impl PostgresAgentStateMachine {
         let role = match seen.last_poll_result() {
             _ if seen.is_stopped() && !spec.running => PostgresInstanceRole::Stopped,
             _ if seen.has_disk_failed || seen.is_server_hung => PostgresInstanceRole::Failed,
+            // An election does not wait for the report of a failed instance.
+            None if seen.is_locked_out && spec.failover.primary.is_none() => {
+                PostgresInstanceRole::Failed
+            }
             Some(poll) if !poll.in_recovery => PostgresInstanceRole::Primary,
             Some(poll) if poll.is_streaming => PostgresInstanceRole::Standby,
             None if self.in_epoch.copy_failures > 0 && seen.is_stopped() => {
@@ -440,7 +478,12 @@ impl PostgresAgentStateMachine {
             epoch: spec.failover.epoch,
             data_epoch: self.metadata.epoch.max(self.metadata.timeline),
             data_base: self.metadata.base,
-            has_data: self.has_data(seen),
+            has_data: self.has_data(spec, seen),
+            is_diverged: self.metadata.is_diverged,
+            has_unprotected_commits: self.metadata.has_unprotected_commits,
+            is_replaying: self.replay.is_under_way(seen),
+            is_replay_late: self.replay.is_late(seen),
+            is_opening: seen.has_live_receiver,
             is_trusted: self.is_data_trusted(spec),
             role,
             report: self.report,

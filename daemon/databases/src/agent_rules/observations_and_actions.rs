@@ -59,15 +59,21 @@ pub struct PostgresPollResult {
     pub position: WalPosition,
     pub received_lsn: u64,
     /// Whether the server has loaded the settings that the agent wrote last, as seen from the
-    /// agent's SQL session.
+    /// agent's SQL session, and nothing overrides them.
     pub has_loaded_settings: bool,
+    /// Whether the server has loaded those settings, but runs with other values.
+    pub is_overridden: bool,
     /// Whether the startup process waits for more WAL.
     pub is_replay_idle: bool,
     /// Whether WAL replay is paused. PostgreSQL pauses it if a limit such as `max_connections` is
     /// higher on the primary.
     pub is_replay_paused: bool,
+    /// Whether WAL replay waits for a client's snapshot, lock or buffer pin.
+    pub is_replay_blocked: bool,
     pub has_wal_receiver: bool,
     pub is_streaming: bool,
+    /// Whether the WAL receiver has connected with the name that contains the epoch.
+    pub has_epoch_name: bool,
     /// Whether `pg_wal` has the history file of a timeline that is newer than the timeline of
     /// `position`.
     pub has_newer_history: bool,
@@ -92,6 +98,9 @@ pub struct PrimaryReadinessCheckResult {
     pub epoch: u32,
     pub flushed_lsn: u64,
     pub checked_ms: u64,
+    /// Whether the standby's history file of the epoch's timeline equals the primary's. `None` if
+    /// the standby has no such file.
+    pub has_same_history: Option<bool>,
 }
 
 /// The last checkpoint that the agent requested from the running server.
@@ -120,6 +129,10 @@ pub struct PostgresAgentObservation {
     pub has_disk_failed: bool,
     /// Whether the server has stopped answering for too long.
     pub is_server_hung: bool,
+    /// Whether the server refuses the agent because the superuser's role was changed.
+    pub is_locked_out: bool,
+    /// Whether a server that does not answer has had the same WAL receiver for a while.
+    pub has_live_receiver: bool,
     pub free_bytes: Option<u64>,
     /// Whether the server was started with a limit such as `max_connections` above its configured
     /// value. A standby needs limits at least as high as those of its last primary.
@@ -152,6 +165,8 @@ pub enum PostgresAgentAction {
     /// Writes the settings, and makes the server load them.
     Configure(PostgresReplicationSettings),
     StopWalReceiver,
+    /// Ends all sessions of a standby's clients, so that WAL replay goes on.
+    EndClientSessions,
     /// Stops the server, and removes the files of timelines above this one.
     RemoveTimelinesAbove(u32),
     /// Promotes the server, which is on timeline `from`. Its new timeline gets the number of the
@@ -179,7 +194,7 @@ pub enum PostgresAgentAction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OldDataDirectoryPolicy {
     /// Keeps the old data in a separate directory. That data dates from before a reset or a forced
-    /// failover of the database, and may hold the only copy of some commits.
+    /// failover of the database, or has diverged. It may hold the only copy of some commits.
     SetAside,
     RemoveAfterCopy,
     /// Removes the old data before the base backup is taken, if disk space is short. The agent

@@ -26,7 +26,8 @@ impl PostgresAgentStateMachine {
         let was_promoted =
             self.metadata.promoted_epoch == epoch && self.metadata.base == spec.failover.base;
         if self.may_have_been_promoted(seen) {
-            if !was_promoted || !self.metadata.is_promoted {
+            // Only crash recovery can repair the superuser's role without a session.
+            if !was_promoted || !self.metadata.is_promoted || seen.is_locked_out {
                 return Some(PostgresAgentAction::StopImmediately);
             }
             // Mark the data as up to date by storing the node's current raft id. A node gets a new
@@ -37,19 +38,25 @@ impl PostgresAgentStateMachine {
             if poll.in_recovery {
                 return Some(PostgresAgentAction::Promote { from: poll.position.timeline, epoch });
             }
+            // A promotion by hand came before the agent's, and took another timeline.
+            if poll.position.timeline != epoch {
+                return Some(PostgresAgentAction::StopImmediately);
+            }
             // As a standby, this server had to keep limits such as `max_connections` at least as
             // high as its former primary's. Lowering them to the configured values needs a restart
             // as the primary. Restart now, while the server is still read-only and serves no
             // clients.
             let is_unconfigured = seen.settings == PostgresReplicationSettings::default();
-            if seen.has_raised_limits && is_unconfigured && !spec.failover.writable {
+            let may_restart = is_unconfigured && !spec.failover.writable;
+            if seen.has_raised_limits && may_restart && !self.in_epoch.has_tried_lower_limits {
+                self.in_epoch.has_tried_lower_limits = true;
                 return Some(PostgresAgentAction::RestartWithLowerLimits);
             }
             return self.reconcile_running_primary(spec, seen, poll);
         }
         let has_won = self.metadata.reported == (epoch, spec.raft_id)
             && self.is_data_trusted(spec)
-            && self.has_data(seen);
+            && self.has_data(spec, seen);
         // Promote a server at most once per election epoch. A primary that has restarted may have
         // lost WAL that it had already sent to standbys. The epoch is also the timeline number, so
         // a second promotion would write different WAL at the same positions of the same timeline.
@@ -69,6 +76,7 @@ impl PostgresAgentStateMachine {
         // no commit until `reconcile_running_primary` sets the real names.
         self.metadata.promoted_epoch = epoch;
         self.metadata.is_promoted = true;
+        self.metadata.is_standby = false;
         self.metadata.was_stopped_by_job = false;
         Some(PostgresAgentAction::Promote { from: position.timeline, epoch })
     }
@@ -101,7 +109,8 @@ impl PostgresAgentStateMachine {
         // reloaded that setting, and a finished checkpoint shows that it has. Standbys also need
         // one checkpoint after the promotion before they can run `pg_rewind` against this primary.
         let generation = state.generation;
-        let needs_checkpoint = state.quorum.is_empty() && !state.synchronous.is_empty();
+        let has_not_waited = state.quorum.is_empty() || self.metadata.has_unprotected_commits;
+        let needs_checkpoint = has_not_waited && !state.synchronous.is_empty();
         match seen.checkpoint {
             None => return Some(PostgresAgentAction::Checkpoint { generation }),
             Some(last) if needs_checkpoint && last.generation != generation => {
@@ -114,6 +123,7 @@ impl PostgresAgentStateMachine {
         }
         if self.has_sync_standby_flushed_wal(spec, poll) {
             self.in_epoch.confirmed = Some(generation);
+            self.metadata.has_unprotected_commits = false;
         }
         None
     }

@@ -49,6 +49,9 @@ impl PostgresAgentStateMachine {
         if poll.has_wal_receiver {
             return Err(Some(PostgresAgentAction::StopWalReceiver));
         }
+        if let Some(action) = self.replay.unblock(seen) {
+            return Err(Some(action));
+        }
         self.idle_since = idle_since.filter(|(position, _)| *position == poll.position);
         if !poll.is_replay_idle && self.idle_since.is_none() {
             return Err(None);
@@ -77,7 +80,7 @@ impl PostgresAgentStateMachine {
         spec: &PostgresInstanceSpec,
         seen: &PostgresAgentObservation,
     ) -> Option<PostgresAgentAction> {
-        if !self.has_data(seen) {
+        if !self.has_data(spec, seen) {
             return None;
         }
         let position = match self.detach_and_finish_replay(seen) {
@@ -100,7 +103,7 @@ impl PostgresAgentStateMachine {
         let state = &spec.failover;
         let is_obsolete = self.metadata.base != state.base;
         self.in_epoch.needs_rebuild |=
-            !self.has_data(seen) || is_obsolete || self.has_stalled(spec, seen);
+            !self.has_data(spec, seen) || is_obsolete || self.has_stalled(spec, seen);
         if self.in_epoch.needs_rebuild || self.in_epoch.needs_rewind {
             return self.copy_from_primary(spec, seen);
         }
@@ -117,6 +120,9 @@ impl PostgresAgentStateMachine {
             return self.start(upstream(false), seen);
         }
         let is_connected = seen.settings.upstream.is_some_and(|to| to.epoch == state.epoch);
+        if !is_connected && self.needs_primary_to_open(spec, seen) {
+            return Some(PostgresAgentAction::Configure(upstream(false)));
+        }
         if seen.is_stopped() || !is_connected {
             let position = match self.detach_and_finish_replay(seen) {
                 Ok(position) => position,
@@ -127,18 +133,64 @@ impl PostgresAgentStateMachine {
                 self.in_epoch.needs_rewind = true;
                 return self.copy_from_primary(spec, seen);
             }
+            self.in_epoch.has_primary_history |= precedes_fork;
         }
         // A standby whose WAL has diverged from the primary's still reports its own position as
         // flushed. The primary could then acknowledge commits that the standby lacks. So the
         // standby connects with an `application_name` from `synchronous_standby_names` only once
         // its replay has reached the primary's timeline.
-        let position = seen.last_poll_result()?.position;
-        let is_on_timeline = position.timeline == state.epoch;
+        let poll = seen.last_poll_result()?;
+        let is_on_timeline =
+            poll.position.timeline == state.epoch && self.has_primary_history(spec, seen);
         if is_on_timeline && !self.is_data_trusted(spec) {
-            self.trust_data_once_caught_up(position, spec, seen);
+            self.trust_data_once_caught_up(poll.position, spec, seen);
         }
+        self.missing_wal = (is_on_timeline && self.in_epoch.lacks_wal).then_some(poll.position);
         let settings = upstream(is_on_timeline && self.is_data_trusted(spec));
-        (seen.settings != settings).then_some(PostgresAgentAction::Configure(settings))
+        if seen.settings != settings {
+            return Some(PostgresAgentAction::Configure(settings));
+        }
+        // Replay also starts the WAL receiver. So a client may hold it up only while the standby
+        // confirms commits.
+        if poll.is_streaming && poll.has_epoch_name {
+            return None;
+        }
+        self.replay.unblock(seen)
+    }
+
+    /// Whether a standby that has followed this primary has replayed its WAL, and still accepts no
+    /// session. That happens if the WAL ends inside a transaction with over 64 subtransactions.
+    fn needs_primary_to_open(
+        &self,
+        spec: &PostgresInstanceSpec,
+        seen: &PostgresAgentObservation,
+    ) -> bool {
+        matches!(seen.server, PostgresServerState::Unavailable { .. })
+            && self.metadata.timeline == spec.failover.epoch
+            && self.stalled_ms(seen) >= PRIMARY_CHECK_EVERY_MS
+    }
+
+    /// Whether a standby on the epoch's timeline got there by following the primary. A promotion by
+    /// hand can have taken the same number, so a standby that was there already must have the
+    /// primary's history file.
+    fn has_primary_history(
+        &mut self,
+        spec: &PostgresInstanceSpec,
+        seen: &PostgresAgentObservation,
+    ) -> bool {
+        let epoch = spec.failover.epoch;
+        let has_name = |to: ReplicationUpstream| to.epoch == epoch && to.uses_epoch_name;
+        self.in_epoch.has_primary_history |=
+            self.metadata.copied_in_epoch == epoch || seen.settings.upstream.is_some_and(has_name);
+        if !self.in_epoch.has_primary_history {
+            let check = self.recent_primary_readiness(spec, seen);
+            match check.and_then(|check| check.has_same_history) {
+                Some(true) => self.in_epoch.has_primary_history = true,
+                Some(false) => self.mark_as_diverged(),
+                None => {}
+            }
+        }
+        self.in_epoch.has_primary_history
     }
 
     fn trust_data_once_caught_up(
@@ -176,7 +228,10 @@ impl PostgresAgentStateMachine {
     ) -> bool {
         let before = self.in_epoch.stalled_since.take();
         let progress = match &seen.server {
-            _ if self.is_streaming_steadily(seen) => return false,
+            _ if self.is_streaming_steadily(seen) || seen.has_live_receiver => {
+                self.in_epoch.lacks_wal = false;
+                return false;
+            }
             PostgresServerState::Available(poll) => poll.position.lsn,
             // If the server does not accept connections, count its WAL replay as progress only if
             // it has had no recent crash or failure. A server in a crash loop replays WAL after
@@ -194,10 +249,16 @@ impl PostgresAgentStateMachine {
             self.in_epoch.primary_ready_since_ms = None;
             return false;
         }
+        self.in_epoch.lacks_wal = true;
         let ready_since_ms = *self.in_epoch.primary_ready_since_ms.get_or_insert(seen.now_ms);
         let is_fresh_copy = self.in_epoch.is_rebuild_unproven;
         let timeout_ms = if is_fresh_copy { FRESH_COPY_STALL_TIMEOUT_MS } else { STALL_TIMEOUT_MS };
         seen.now_ms - since_ms.max(ready_since_ms) >= timeout_ms
+    }
+
+    /// The time for which a standby has neither streamed nor replayed.
+    pub fn stalled_ms(&self, seen: &PostgresAgentObservation) -> u64 {
+        self.in_epoch.stalled_since.map_or(0, |(_, since_ms)| seen.now_ms - since_ms)
     }
 
     /// The error of a standby that has neither streamed nor replayed for too long.
@@ -206,10 +267,9 @@ impl PostgresAgentStateMachine {
         spec: &PostgresInstanceSpec,
         seen: &PostgresAgentObservation,
     ) -> Option<String> {
-        let (_, since_ms) = self.in_epoch.stalled_since.filter(|_| spec.running)?;
         let text = "it gets no WAL from the primary; check the port, and PostgreSQL's log";
-        let is_stalled = !self.in_epoch.needs_rebuild && seen.now_ms - since_ms >= STALL_TIMEOUT_MS;
-        is_stalled.then(|| text.to_owned())
+        let is_stalled = !self.in_epoch.needs_rebuild && self.stalled_ms(seen) >= STALL_TIMEOUT_MS;
+        (spec.running && is_stalled).then(|| text.to_owned())
     }
 
     fn copy_from_primary(
@@ -235,7 +295,7 @@ impl PostgresAgentStateMachine {
             self.metadata.is_incomplete = true;
             return Some(PostgresAgentAction::Rewind);
         }
-        let disposal = if self.metadata.base != state.base {
+        let disposal = if self.metadata.base != state.base || self.metadata.is_diverged {
             OldDataDirectoryPolicy::SetAside
         } else if state.quorum.contains(&spec.node) {
             OldDataDirectoryPolicy::RemoveAfterCopy

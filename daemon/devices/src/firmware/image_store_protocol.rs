@@ -119,6 +119,15 @@ pub struct RemoteVolumeConfig {
     pub authority: Option<String>,
 }
 
+/// The region that a URL of Amazon's S3 names, such as `https://BUCKET.s3.eu-west-1.amazonaws.com`.
+pub fn region_in_url(url: &str) -> Option<&str> {
+    let host = url.split_once("://")?.1.split(['/', ':']).next()?;
+    let endpoint = host.trim_end_matches(".cn").strip_suffix(".amazonaws.com")?;
+    let label = endpoint.trim_end_matches(".vpce").rsplit('.').next()?;
+    let region = label.trim_start_matches("s3-");
+    (region.split('-').count() >= 3).then_some(region)
+}
+
 /// The request to the process that imports files.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -189,4 +198,25 @@ pub struct FirmwareImportPreviewEntry {
     /// The file's name.
     pub file: String,
     pub bytes: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn amazons_urls_name_their_region() {
+        for (url, region) in [
+            ("https://b.s3.eu-west-1.amazonaws.com", Some("eu-west-1")),
+            ("https://s3.dualstack.ap-south-1.amazonaws.com:443/b", Some("ap-south-1")),
+            ("https://b.s3-us-gov-west-1.amazonaws.com/", Some("us-gov-west-1")),
+            ("https://b.s3.cn-north-1.amazonaws.com.cn", Some("cn-north-1")),
+            ("https://bucket.vpce-1a.s3.us-west-2.vpce.amazonaws.com/b", Some("us-west-2")),
+            ("https://my-bucket-1.s3.amazonaws.com", None),
+            ("https://b.s3-external-1.amazonaws.com", None),
+            ("https://s3.example.com/s3.eu-west-1.amazonaws.com", None),
+        ] {
+            assert_eq!(region_in_url(url), region, "{url}");
+        }
+    }
 }

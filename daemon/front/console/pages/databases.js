@@ -123,6 +123,7 @@ const instanceTable = (info) =>
       },
       { head: "Timeline", cell: (one) => one.timeline, wide: true },
       { head: "Lag", cell: (one) => formatBytes(one.lag_bytes) },
+      { head: "Replay", cell: (one) => formatBytes(one.replay_lag_bytes), wide: true },
       { head: "Directory", cell: (one) => escapeInvisible(one.folder ?? ""), wide: true },
       { head: ACTIONS, cell: (one) => instanceAction(info, one) },
     ],
@@ -152,7 +153,9 @@ const backupTable = (db_name, backups) =>
       { head: "Began (UTC)", cell: (one) => html`<span class="whole">${one.timestamp}</span>` },
       {
         head: "Level",
-        cell: (one) => html`${one.level} ${one.usable ? null : badge("unfinished", "doubtful")}`,
+        cell: (one) =>
+          html`${one.level} ${one.usable ? null : badge("unfinished", "doubtful")}
+          ${one.error ? badge("damaged", "bad") : null}`,
       },
       { head: "Size", cell: (one) => one.usage, wide: true },
       { head: "Volume", cell: (one) => one.volume, wide: true },

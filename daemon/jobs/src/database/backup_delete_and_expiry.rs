@@ -124,6 +124,10 @@ fn check_backups_deletable(
         let why = "the archive that is in use would have no full backup: make a new one first";
         return Err(JobError::Declined(why.to_owned()));
     }
+    let is_good = |one: &&DatabaseBackupCatalogEntry| one.confirmed_us.is_some() && !one.has_error;
+    if is_in_use && !kept.iter().any(is_good) {
+        run.warn("the archive has only backups with wrong checksums left");
+    }
     Ok(())
 }
 

@@ -91,16 +91,8 @@ pub(super) fn all_backups(
     volumes.iter().flat_map(|own| own.listing.backups.iter().map(move |backup| (own, backup)))
 }
 
-/// Parses the JSON in the last line of a command's output. Lines that start with `warning: ` are
-/// added to the job's warnings.
-pub(super) fn parse_command_output<T: DeserializeOwned>(
-    run: &Run,
-    output: &str,
-) -> Result<T, JobError> {
-    output
-        .lines()
-        .filter_map(|line| line.strip_prefix("warning: "))
-        .for_each(|text| run.warn(text));
+/// Parses the JSON in the last line of a command's output.
+pub(super) fn parse_command_output<T: DeserializeOwned>(output: &str) -> Result<T, JobError> {
     serde_json::from_str(output.lines().last().unwrap_or_default())
         .map_err(|error| JobError::Failed(format!("the command's result cannot be read: {error}")))
 }

@@ -13,8 +13,9 @@ pub(crate) static JOB: Job = Job {
         name: "db_backup_list",
         summary: "List the backups of a database",
         description: "Reads all remote volumes, so it also finds the backups of another cluster. \
-            Returns `[{bid, dependencies, expire, expired, id, level, path, system, timestamp, ts, \
-            usable, usage, volume}]`, oldest first. Times are in UTC.",
+            Returns `[{bid, dependencies, error, expire, expired, id, level, path, system, \
+            timestamp, ts, usable, usage, volume}]`, oldest first. `error` is true if a page has a \
+            wrong checksum. Times are in UTC.",
         params: &[
             DB_NAME,
             Param::optional("show_foreign", ParamType::Bool, "those of other databases too"),
@@ -48,6 +49,7 @@ fn describe_backup(
     json!({
         "bid": backup.bid,
         "dependencies": if dependencies.is_empty() { "-" } else { &dependencies },
+        "error": backup.has_error,
         "expire": backup.expires_s.map(to_minute).unwrap_or_default(),
         "expired": backup.has_expired(now_s),
         "id": backup_lookup::backup_id(volume.id, backup),

@@ -15,7 +15,7 @@ use tiebeam_databases::backup_catalog::DatabaseBackupCatalogEntry;
 use tiebeam_databases::backup_upgrade_node_requests::{
     DatabaseBackupOptions, DatabaseBackupStoreOperation,
 };
-use tiebeam_databases::database_config::ResolvedDatabase;
+use tiebeam_databases::database_config::{BackupDamage, ResolvedDatabase};
 use tiebeam_databases::wal_archive_state::WalArchiveConfig;
 
 pub(crate) static JOB: Job = Job {
@@ -24,7 +24,7 @@ pub(crate) static JOB: Job = Job {
         summary: "Back a running database up to a remote volume",
         description: "The first backup is full, and from then on the database archives its WAL to \
             that volume. The job then removes the backups that have expired and are not needed. \
-            Returns `{id}` when the backup is done.",
+            The newest backup without damage always stays. Returns `{id}` when the backup is done.",
         params: &[
             DB_NAME,
             VOLUME_NAME,
@@ -153,11 +153,15 @@ async fn db_backup_start(run: Run) -> Result<Value, JobError> {
     );
     let requester = DataVolumeNodeRequestSender::for_database(&run, &resolved);
     let output = requester.run_command_for_output("backup", plan.primary, operation).await?;
-    let backup: DatabaseBackupCatalogEntry = backup_lookup::parse_command_output(&run, &output)?;
+    let backup: DatabaseBackupCatalogEntry = backup_lookup::parse_command_output(&output)?;
     if backup.level != plan.options.level {
         run.warn("the backup is a full one, because there was none to build on");
     }
     let ended_s = backup.confirmed_us.map(|time_us| time_us / 1_000_000);
-    db_set::run_db_set_job(&database, "ended", json!({"set": {"backup_end_s": ended_s}})).await?;
+    let files = backup.damaged_files.clone();
+    let damage = backup.has_error.then_some(BackupDamage { end_s: ended_s, files });
+    damage.iter().for_each(|damage| run.warn(damage.describe()));
+    let ended = json!({"set": {"backup_end_s": ended_s, "backup_damage": damage}});
+    db_set::run_db_set_job(&database, "ended", ended).await?;
     Ok(json!({"id": backup_lookup::backup_id(volume_id, &backup)}))
 }

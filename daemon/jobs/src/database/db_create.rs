@@ -8,6 +8,7 @@ use crate::database_handle::JobDatabaseHandle;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::database_failover::DatabaseFailoverStep;
+use tiebeam_core::feature_level;
 use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_databases::database_config::{
@@ -15,6 +16,7 @@ use tiebeam_databases::database_config::{
 };
 use tiebeam_databases::database_health::{DatabaseHealthView, DatabaseRunState};
 use tiebeam_databases::database_node_requests::{DatabaseNodeOperation, NewPostgresDataDirOptions};
+use tiebeam_proto::RpcError;
 
 const ADMIN_PURPOSE: &str = "database admin";
 pub(super) const SUPERUSER_PURPOSE: &str = "database superuser";
@@ -52,6 +54,11 @@ pub(crate) static JOB: Job = Job {
             Param::optional("port", ParamType::Int, "the port (default: the first free from 8563)")
                 .with_range(1024, 65535),
             Param::optional("params", ParamType::Lines, "PostgreSQL's parameters, as name=value"),
+            Param::optional(
+                "locale",
+                ParamType::Line,
+                "the locale for sorting and for case, such as C.utf8 (default: C)",
+            ),
             Param::optional("password", ParamType::Line, "admin's password (default: a new one)")
                 .with_secrecy(JobParamRedaction::Password),
             Param::optional(
@@ -75,6 +82,9 @@ pub(crate) static JOB: Job = Job {
         locks: |_, params| vec![JobPathLock::write(directories_lock_path(database_name(params)))],
         precheck: db_create_checks::check_params,
         state_check: |state, _, params| {
+            if params.contains_key("locale") && state.feature_level < feature_level::SITE_SAFETY {
+                return Err(RpcError::not_in_this_version("locale"));
+            }
             db_create_checks::check_database_name(state, params)?;
             data_volume_access::find_volume(state, params, VOLUME_FIELDS).map(drop)
         },
@@ -121,12 +131,8 @@ async fn db_create(run: Run) -> Result<Value, JobError> {
     db_set::run_db_set_job(&handle, "create", entry).await?;
     let first = plan.config.active.first().copied().unwrap_or_default();
     let options = NewPostgresDataDirOptions {
-        directory: database.directory_name(),
-        job: run.job_id(),
-        version: plan.config.version,
-        database: name.to_owned(),
         admin_password: Some(admin_password),
-        parameters: database.tuning_parameters(),
+        ..NewPostgresDataDirOptions::for_database(&database, run.job_id(), plan.config.version)
     };
     if let Err(error) = create_directories(&requester, &plan, first, options).await {
         // Remove the partly created database. Ignore cleanup errors, so that the original error is

@@ -61,6 +61,11 @@ fn requested_version(params: &Params) -> Result<RequestedPostgresVersion, RpcErr
 
 pub(super) fn check_params(params: &Params) -> Result<(), RpcError> {
     requested_version(params)?;
+    let is_in_name = |letter: char| letter.is_ascii_alphanumeric() || "_.@-".contains(letter);
+    let locale = params.get("locale").and_then(Value::as_str);
+    if locale.is_some_and(|name| name.is_empty() || !name.chars().all(is_in_name)) {
+        return Err(RpcError::invalid("locale", "give a name from `locale -a`, such as C.utf8"));
+    }
     parameter_checks::check_common_params(params)
 }
 
@@ -100,6 +105,7 @@ fn requested_config(
         memory: format_size(data_volume_access::size_param(run.params(), "mem_size")?),
         running: run.bool_param("auto_start", true),
         strict: run.bool_param("strict", false),
+        locale: run.str_param("locale").map(str::to_owned),
         reserve: active.split_off(count),
         active,
         owner: data_volume_access::owner_param(run.params())?,
@@ -144,6 +150,9 @@ pub(super) async fn plan_new_database(
         versions.insert(*node, found.versions);
     }
     plan.config.version = choose_version(requester, &versions, &mut plan.warnings)?;
+    for node in &nodes {
+        node_capacity_checks::check_locale(requester, *node, &plan.config).await?;
+    }
     let first = nodes.first().copied().unwrap_or_default();
     let check = PostgresParameterValidator { requester, node: first, version: plan.config.version };
     plan.config.parameters = check.validate_parameters("params", &mut plan.warnings).await?;

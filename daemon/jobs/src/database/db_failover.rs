@@ -55,7 +55,10 @@ fn instances_blocking_election(
     needs: FailoverElectionQuorum,
 ) -> Vec<u32> {
     let instances = &health.instances;
-    let has_data = |node| health.status(node).is_some_and(|status| status.has_data);
+    let is_forced = needs == FailoverElectionQuorum::Any;
+    let has_data = |node| {
+        health.status(node).is_some_and(|status| status.has_data || is_forced && status.is_diverged)
+    };
     let can_report =
         |node| instances.get(&node).is_some_and(|instance| instance.can_join_election());
     let all = instances.keys().copied();

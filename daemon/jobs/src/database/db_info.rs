@@ -20,7 +20,8 @@ pub(crate) static JOB: Job = Job {
             `info` (the problems), `nodes`, `persistent volume` and `config`. It adds `connect`, \
             `primary`, `failover_ready`, `version`, `suspended`, `problems`, `pending_restart`, \
             `last_backup` and `instances`, which are those of active and suspended nodes. Each \
-            has `node`, `name`, `role`, `timeline`, `lag_bytes`, `pid` and `folder`. A role is \
+            has `node`, `name`, `role`, `timeline`, `lag_bytes` (WAL that it has not received), \
+            `replay_lag_bytes` (WAL that it has not replayed), `pid` and `folder`. A role is \
             `primary`, `standby`, `starting`, `rebuilding`, `stopped`, `failed` or `offline`. \
             `config.backups` has the backup schedules.",
         ..database_lookup::READ
@@ -85,6 +86,7 @@ fn describe_instance(state: &State, health: &DatabaseHealthView, node: u32) -> V
         "role": health.role(node),
         "timeline": status.and_then(|status| status.timeline),
         "lag_bytes": lag_bytes,
+        "replay_lag_bytes": status.and_then(|status| status.replay_lag_bytes),
         "pid": status.and_then(|status| status.pid),
         "folder": status.map(|status| &status.directory),
     })

@@ -161,19 +161,24 @@ fn check_archive_is_current(
     Ok(())
 }
 
-/// Chooses the newest backup whose archived WAL can be replayed up to the restore target.
+/// Chooses the newest backup whose archived WAL can be replayed up to the restore target. One
+/// without damage comes first, because the WAL does not carry the damage of a page.
 fn choose_backup_for_restore_target<'a>(
     backups: &[(&'a RemoteVolumeBackups, &'a DatabaseBackupCatalogEntry)],
     source: &str,
     target: DatabaseRecoveryTarget,
 ) -> Result<(&'a RemoteVolumeBackups, &'a DatabaseBackupCatalogEntry), JobError> {
-    let found = match target {
-        DatabaseRecoveryTarget::Time(time_us) => {
-            backups.iter().rfind(|(_, one)| one.can_restore_to_time(time_us))
-        }
-        _ => backups.last().filter(|(_, backup)| backup.wal.is_some_and(|wal| !wal.has_gap)),
+    let newest_archive = backups.last().map(|(_, backup)| &backup.archive);
+    let reaches_target = |backup: &DatabaseBackupCatalogEntry| match target {
+        DatabaseRecoveryTarget::Time(time_us) => backup.can_restore_to_time(time_us),
+        _ => Some(&backup.archive) == newest_archive && backup.wal.is_some_and(|wal| !wal.has_gap),
     };
-    if let Some(found) = found {
+    let able = Vec::from_iter(backups.iter().filter(|(_, backup)| reaches_target(backup)));
+    // An archive that was replaced can overlap its successor by the clocks' tolerance.
+    let archive = able.last().map(|(_, backup)| &backup.archive);
+    let rank =
+        |backup: &DatabaseBackupCatalogEntry| (Some(&backup.archive) == archive, !backup.has_error);
+    if let Some(found) = able.into_iter().max_by_key(|(_, backup)| rank(backup)) {
         return Ok(*found);
     }
     let ranges = restorable_ranges_us(backups.iter().map(|(_, backup)| *backup)).into_iter();
@@ -234,6 +239,9 @@ async fn db_restore(run: Run) -> Result<Value, JobError> {
     }
     let DatabaseRestorePlan { volume, backup } =
         run.memoize_across_reruns("plan", plan_restore(&run, seed.node, source)).await?;
+    if backup.has_error {
+        run.warn("this backup has pages with a wrong checksum: db_backup_list shows `error`");
+    }
     let restore = DatabaseBackupStoreOperation::Restore(DatabaseRestoreOptions {
         seed: NewPostgresDataDirOptions::for_database(&resolved, run.job_id(), backup.version),
         archive: backup.archive,
@@ -244,7 +252,7 @@ async fn db_restore(run: Run) -> Result<Value, JobError> {
     let requester = DataVolumeNodeRequestSender::for_database(&run, &resolved);
     let restore = remote_volume_operation(&volume, restore);
     let output = requester.run_command_for_output("restore", seed.node, restore).await?;
-    let restored: DatabaseRestoreResult = backup_lookup::parse_command_output(&run, &output)?;
+    let restored: DatabaseRestoreResult = backup_lookup::parse_command_output(&output)?;
     seed.switch_to_new_data_directory(&database, restored.timeline, backup.version).await?;
     let start = json!({"set": {"running": true, "stop_immediately": null}});
     db_set::run_db_set_job(&database, "start", start).await.map_err(declined_to_failed)?;

@@ -1,4 +1,4 @@
-//! Checks that a node can take an instance: its PostgreSQL, disk space, memory and port.
+//! Checks that a node can take an instance: its PostgreSQL, disk space, memory, port and locale.
 
 use crate::JobError;
 use crate::data_volume_access::DataVolumeNodeRequestSender;
@@ -57,6 +57,23 @@ pub(super) fn check_memory(
     }
     let present = format_size(found.memory_bytes);
     let why = format!("`mem_size` is {}, and the node has {present}: lower it", config.memory);
+    Err(requester.decline(node, why))
+}
+
+/// Declines the job if the node lacks the database's locale. PostgreSQL checks the value of
+/// `lc_time` against the same locales.
+pub(super) async fn check_locale(
+    requester: &DataVolumeNodeRequestSender<'_>,
+    node: u32,
+    config: &DatabaseConfig,
+) -> Result<(), JobError> {
+    let Some(locale) = &config.locale else { return Ok(()) };
+    let parameters = BTreeMap::from([("lc_time".to_owned(), locale.clone())]);
+    let check = DatabaseNodeOperation::CheckParameters { version: config.version, parameters };
+    if requester.query::<BTreeMap<String, String>>(node, check).await?.is_empty() {
+        return Ok(());
+    }
+    let why = format!("the `locale` {locale} is not installed: `locale -a` lists those that are");
     Err(requester.decline(node, why))
 }
 

@@ -127,6 +127,14 @@ async fn change_nodes(run: Run, operation: DatabaseNodeChangeKind) -> Result<Val
         }
     };
     let health = database.wait_until("changed its nodes", is_done).await?;
+    let lacks_copy = |node: &&u32| {
+        let has_copy = health.status(**node).is_some_and(|own| own.has_data && own.is_trusted);
+        !health.database.config.running && !change.old.active.contains(node) && !has_copy
+    };
+    for node in change.new.active.iter().filter(lacks_copy) {
+        let name = database.node_name(*node);
+        run.warn(format!("{name} has no copy of the data yet: it makes one after db_start"));
+    }
     if health.database.config.vacancies > change.old.vacancies {
         run.warn("there are too few healthy reserves, so the database has fewer standbys");
     }

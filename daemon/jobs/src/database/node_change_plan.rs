@@ -95,6 +95,7 @@ impl DatabaseNodeChangePlanner<'_> {
             }
             node_capacity_checks::check_disk_space(&requester, node, &found)?;
             node_capacity_checks::check_memory(&requester, node, &found, config)?;
+            node_capacity_checks::check_locale(&requester, node, config).await?;
             if found.entries.is_none() {
                 self.change.without_volume.push(node);
             }

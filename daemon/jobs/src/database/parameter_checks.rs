@@ -58,6 +58,12 @@ impl PostgresParameterValidator<'_> {
         if parameters.is_empty() {
             return Ok(parameters);
         }
+        let is_md5 = |method: &String| method.eq_ignore_ascii_case("md5");
+        if parameters.get("password_encryption").is_some_and(is_md5) {
+            let text = "with password_encryption=md5, a role that gets a password cannot log in, \
+                because the database takes only SCRAM";
+            warnings.push(text.to_owned());
+        }
         let check =
             DatabaseNodeOperation::CheckParameters { version, parameters: parameters.clone() };
         for (name, error) in requester.query::<BTreeMap<String, String>>(node, check).await? {

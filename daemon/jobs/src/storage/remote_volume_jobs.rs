@@ -76,7 +76,7 @@ pub(crate) static ADD: Job = Job {
             Param::optional(
                 "region",
                 ParamType::Line,
-                "the region used to sign requests (default: us-east-1)",
+                "the region used to sign requests (default: that in Amazon's URL, or us-east-1)",
             ),
             Param::optional(
                 "authority",

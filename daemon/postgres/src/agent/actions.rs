@@ -2,12 +2,13 @@
 //! directory.
 
 use super::PostgresAgent;
+use super::catalog_guard::set_password_statement;
 use crate::agent_stdio::PostgresAgentStdioChannels;
 use crate::control_file::PostgresControlFile;
 use crate::copy_from_primary::StandbyResync;
 use crate::instance_directory::remove_tree;
 use crate::programs::PostgresBinDirectory;
-use crate::psql_session::{local_psql_command, sql_literal};
+use crate::psql_session::local_psql_command;
 use crate::server_log::PostgresServerLogOffset;
 use crate::server_process::send_signal;
 use crate::wal_archiver::{self, WalSegmentArchiveAction};
@@ -19,12 +20,15 @@ use tiebeam_databases::agent_rules::observations_and_actions::{
     OldDataDirectoryPolicy, PostgresAgentAction, PostgresAgentObservation,
     PostgresReplicationSettings,
 };
-use tiebeam_databases::database_config::SUPERUSER_ROLE;
 
 /// Delay between a promotion and the `pg_switch_wal()` that follows it. That call sends a whole WAL
 /// segment to each standby, which would slow the new primary's first writes.
 const SEGMENT_SWITCH_DELAY: Duration = Duration::from_secs(3);
 const STOP_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
+/// A logical replication connection can run queries, too.
+const END_CLIENT_SESSIONS: &str = "SELECT count(pg_terminate_backend(pid))
+    FROM pg_stat_get_activity(NULL) WHERE pid <> pg_backend_pid() AND datid IS NOT NULL
+    AND backend_type IN ('client backend', 'walsender')";
 
 impl PostgresAgent {
     pub(super) fn perform_action(
@@ -41,6 +45,13 @@ impl PostgresAgent {
             }
             PostgresAgentAction::Start(settings) => self.start_server(settings, input, pipes),
             PostgresAgentAction::StopFast => {
+                // After a clean stop, nothing could repair a superuser that is locked out.
+                if self.session.is_some()
+                    && self.settings.is_open
+                    && self.unanswered_since.is_none()
+                {
+                    self.repair_catalogs(input);
+                }
                 self.checkpoint_before_stop(input, pipes);
                 self.prepare_archiver_for_stop(input);
                 self.stop_server(true, pipes)
@@ -54,6 +65,12 @@ impl PostgresAgent {
                 pid.into_iter().for_each(|pid| send_signal(pid, nix::sys::signal::SIGTERM));
                 Ok(())
             }
+            PostgresAgentAction::EndClientSessions => {
+                if self.execute_sql(END_CLIENT_SESSIONS)? != "0" {
+                    self.repairs.record("ended its clients' sessions, which held up WAL replay");
+                }
+                Ok(())
+            }
             PostgresAgentAction::RemoveTimelinesAbove(timeline) => {
                 self.stop_server(true, pipes)?;
                 timeline_files::remove_timelines_above(&self.directory.data, *timeline)
@@ -64,17 +81,13 @@ impl PostgresAgent {
                 if input.archive.is_some() {
                     self.apply_replication_settings(input, self.settings.clone())?;
                     let fork = WalPosition { timeline: *from, ..input.spec.failover.fork };
-                    wal_archiver::requeue_wal_for_archiving(&self.directory.data, fork)?;
+                    wal_archiver::requeue_wal_for_archiving(&self.directory, input, fork)?;
                 }
-                self.execute_sql("SELECT pg_promote(false) WHERE pg_is_in_recovery()")
+                self.execute_sql("SELECT pg_promote(false) WHERE pg_is_in_recovery()").map(drop)
             }
-            PostgresAgentAction::RestartWithLowerLimits => {
-                self.stop_server(true, pipes)?;
-                self.server.start_as_primary(&self.directory, &self.programs)
-            }
+            PostgresAgentAction::RestartWithLowerLimits => self.lower_limits(input, pipes),
             PostgresAgentAction::SetSuperuserPassword => {
-                let password = sql_literal(&input.superuser_password);
-                self.execute_sql(&format!("ALTER ROLE {SUPERUSER_ROLE} PASSWORD {password}"))?;
+                self.execute_sql(&set_password_statement(&input.superuser_password))?;
                 self.rules.metadata.has_superuser_password = true;
                 Ok(())
             }
@@ -87,6 +100,25 @@ impl PostgresAgent {
                 self.rebuild_from_primary(*disposal, input, pipes)
             }
         }
+    }
+
+    /// Restarts the new primary with its configured limits. If it does not start with them, it gets
+    /// the old ones again, and the restart stays pending.
+    fn lower_limits(
+        &mut self,
+        input: &PostgresAgentDesiredStateMessage,
+        pipes: &mut PostgresAgentStdioChannels,
+    ) -> Result<(), String> {
+        self.stop_server(true, pipes)?;
+        let control = PostgresControlFile::read(&self.directory.data, &self.programs)?;
+        let pause = &mut || pipes.wait_with_heartbeat();
+        if self.server.start_as_primary(&self.directory, &self.programs, &[], pause)? {
+            return Ok(());
+        }
+        let error = self.log_offset.last_error(&self.directory.logs).unwrap_or_default();
+        self.repairs.record(format!("kept its old limits, because the lower ones fail: {error}"));
+        let old = control.limit_override_options(&input.parameters);
+        self.server.start_as_primary(&self.directory, &self.programs, &old, pause).map(drop)
     }
 
     fn rewind_to_primary(
@@ -115,6 +147,10 @@ impl PostgresAgent {
         self.apply_replication_settings(input, settings.clone())?;
         self.log_offset = PostgresServerLogOffset::at_end(&self.directory.logs);
         let mut control = PostgresControlFile::read(&self.directory.data, &self.programs)?;
+        let has_signal = self.directory.data.join("standby.signal").exists();
+        if !self.rules.admit_data(has_signal && control.is_in_recovery(), control.system_id()) {
+            return Ok(());
+        }
         // Skip crash recovery if the data directory is stale, for example because it was replaced
         // by an older copy. The agent's metadata marks stale data by setting `raft_id` to 0. The
         // timeline of such a copy may already continue on other nodes, and recovery would append
@@ -124,7 +160,9 @@ impl PostgresAgent {
             crash_recovery::run(&self.directory, &self.programs, pipes);
             control = PostgresControlFile::read(&self.directory.data, &self.programs)?;
         }
-        self.server.start_as_standby(&self.directory, &self.programs, input, &control)
+        self.server.start_as_standby(&self.directory, &self.programs, input, &control)?;
+        self.files.note_start(&self.directory.data);
+        Ok(())
     }
 
     /// Starts a new WAL segment shortly after a promotion.
@@ -156,14 +194,8 @@ impl PostgresAgent {
         &'a self,
         input: &'a PostgresAgentDesiredStateMessage,
     ) -> StandbyResync<'a> {
-        StandbyResync { directory: &self.directory, programs: &self.programs, input }
-    }
-
-    fn execute_sql(&mut self, statement: &str) -> Result<(), String> {
-        let mut session = self.session.take().ok_or("the agent has no session")?;
-        session.execute(statement)?;
-        self.session = Some(session);
-        Ok(())
+        let tablespaces = &self.primary_check.tablespaces;
+        StandbyResync { directory: &self.directory, programs: &self.programs, input, tablespaces }
     }
 
     pub(super) fn apply_replication_settings(
@@ -214,6 +246,7 @@ impl PostgresAgent {
         if server_config::write_config(&self.directory, input, &settings, &archive_mode)? {
             self.server.reload();
         }
+        self.files.note_own_write(&server_config::config_file(&self.directory));
         let was_sending = matches!(self.archive_mode, Some(WalSegmentArchiveAction::Send(..)));
         if was_sending && self.archive_mode.as_ref() != Some(&archive_mode) {
             // Kill any upload that uses the old archive settings. If that backup store hangs, the

@@ -6,17 +6,23 @@
 //! new agent, which kills the old agent and adopts the running server.
 
 mod actions;
+mod catalog_guard;
+mod file_guard;
+mod polling;
+mod repairs;
+mod wal_fetch;
 
 use crate::agent_stdio::PostgresAgentStdioChannels;
 use crate::copy_from_primary::PrimaryReadyForResyncCheck;
 use crate::disk_monitor::{ANSWER_TIMEOUT, PostgresDiskHealthMonitor};
 use crate::instance_directory::{PostgresInstanceDirectory, disk_path, remove_tree};
 use crate::programs::PostgresBinDirectory;
-use crate::psql_session::{PsqlQueryError, PsqlSession, PsqlSessionKind};
+use crate::psql_session::PsqlSession;
 use crate::server_log::{PostgresServerLogOffset, append_agent_log};
-use crate::server_process::PostmasterProcess;
+use crate::server_process::{PostmasterProcess, send_signal};
 use crate::wal_archiver::{WalArchiverMonitor, WalSegmentArchiveAction};
-use crate::{control_file, database_os_user, server_config, timeline_files};
+use crate::{control_file, database_os_user, server_config, superuser_role};
+use nix::sys::signal::Signal;
 use std::path::PathBuf;
 use std::process::Child;
 use std::time::{Duration, Instant};
@@ -25,7 +31,7 @@ use tiebeam_databases::agent_protocol::{
 };
 use tiebeam_databases::agent_rules::observations_and_actions::{
     PostgresAgentAction, PostgresAgentObservation, PostgresReplicationSettings,
-    PostgresServerState, PrimaryReadinessCheckResult, RequestedPostgresCheckpoint,
+    PrimaryReadinessCheckResult, RequestedPostgresCheckpoint,
 };
 use tiebeam_databases::agent_rules::{PostgresAgentDurableState, PostgresAgentStateMachine};
 
@@ -34,9 +40,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// action or receives new input from the daemon.
 const POLL_INTERVAL_IN_CHANGE: Duration = Duration::from_millis(20);
 const CHANGE_DURATION: Duration = Duration::from_secs(3);
-/// The interval at which the agent checks between two polls that the postmaster still runs.
+/// The interval at which the agent checks between two polls that the postmaster still runs, and
+/// that its configuration files are unchanged.
 const LIVENESS_INTERVAL: Duration = Duration::from_millis(50);
 const DIRECTORY_SCAN_INTERVAL: Duration = Duration::from_secs(2);
+/// A standby that has had no WAL for this long shows the error of its login at the primary.
+const LOGIN_ERROR_AFTER_MS: u64 = 5_000;
 
 struct PostgresAgent {
     directory: PostgresInstanceDirectory,
@@ -48,10 +57,11 @@ struct PostgresAgent {
     saved_metadata: PostgresAgentDurableState,
     server: PostmasterProcess,
     session: Option<PsqlSession>,
-    /// Whether the agent has lost its ordinary SQL session since the server started. If so, the
-    /// agent reconnects with a replication connection, which the server accepts even if clients
-    /// have used up `max_connections`.
-    has_session_ended: bool,
+    login: polling::Login,
+    files: file_guard::FileGuard,
+    catalogs: catalog_guard::CatalogGuard,
+    repairs: repairs::Repairs,
+    wal_fetch: wal_fetch::WalFetch,
     settings: PostgresReplicationSettings,
     /// The revision of the database's configuration that this agent last wrote to
     /// `postgresql.conf`.
@@ -117,7 +127,10 @@ pub(crate) fn run_agent() -> Result<(), String> {
             Instant::now() + if is_changing { POLL_INTERVAL_IN_CHANGE } else { POLL_INTERVAL };
         let pid = agent.server.running_pid();
         while let Some(left) = next_poll.checked_duration_since(Instant::now()) {
-            if pipes.receive(left.min(LIVENESS_INTERVAL)) || agent.server.running_pid() != pid {
+            if pipes.receive(left.min(LIVENESS_INTERVAL))
+                || agent.server.running_pid() != pid
+                || agent.guard_files(&pipes.input)
+            {
                 changed = Instant::now();
                 break;
             }
@@ -142,7 +155,11 @@ impl PostgresAgent {
             saved_metadata: metadata,
             server: PostmasterProcess::adopt(&directory.data),
             session: None,
-            has_session_ended: false,
+            login: polling::Login::default(),
+            files: file_guard::FileGuard::default(),
+            catalogs: catalog_guard::CatalogGuard::default(),
+            repairs: repairs::Repairs::open(&directory),
+            wal_fetch: wal_fetch::WalFetch::default(),
             settings: server_config::read_replication_settings(&directory).unwrap_or_default(),
             written_revision: None,
             archive_mode: None,
@@ -172,8 +189,11 @@ impl PostgresAgent {
     /// Polls once, and returns whether an action was performed.
     fn step(&mut self, pipes: &mut PostgresAgentStdioChannels) -> bool {
         let input = pipes.input.clone();
+        self.repairs.forget_until(input.recorded_repair_us);
+        self.guard_files(&input);
         let seen = self.observe(&input, pipes.received);
         let action = self.rules.next_action(&input.spec, &seen);
+        self.record_tampering(action.as_ref(), &seen);
         if seen.has_disk_failed && action == Some(PostgresAgentAction::StopImmediately) {
             // Kill PostgreSQL before saving the metadata. That write may hang on the failed disk,
             // and clients must not reach the old primary in the meantime.
@@ -202,12 +222,14 @@ impl PostgresAgent {
         if self.rules.needs_primary_check {
             self.primary_check.start_if_idle(&self.directory, &self.programs, &input);
         }
+        self.wal_fetch.advance(self.rules.missing_wal, &self.directory, &input);
         // Skip the action if the metadata could not be saved. A stop is the exception, because it
         // must also work on a disk that rejects writes.
         let is_stop = |action: &PostgresAgentAction| {
             matches!(action, PostgresAgentAction::StopFast | PostgresAgentAction::StopImmediately)
         };
         let Some(action) = action.filter(|action| saved.is_ok() || is_stop(action)) else {
+            self.guard_server(&input, &seen);
             self.refresh_config(&input, &seen);
             self.switch_wal_after_promotion(&seen);
             return false;
@@ -249,6 +271,45 @@ impl PostgresAgent {
         }
     }
 
+    /// Repairs what a superuser has changed in a running server.
+    fn guard_server(
+        &mut self,
+        input: &PostgresAgentDesiredStateMessage,
+        seen: &PostgresAgentObservation,
+    ) {
+        if seen.is_stopped() || seen.has_disk_failed || input.spec.failover.held {
+            return;
+        }
+        // A smart shutdown admits no new session, and would wait for the agent's for ever.
+        if self.server.is_stopping() && self.session.is_some() {
+            self.server.running_pid().into_iter().for_each(|pid| send_signal(pid, Signal::SIGINT));
+            self.repairs.record("finished a shutdown that was begun by hand");
+        }
+        self.guard_access_rules(input, seen);
+        self.guard_catalogs(input, seen);
+    }
+
+    /// Records the rules' answers to tampering. Call this before the metadata is saved.
+    fn record_tampering(
+        &mut self,
+        action: Option<&PostgresAgentAction>,
+        seen: &PostgresAgentObservation,
+    ) {
+        if self.rules.metadata.is_diverged && !self.saved_metadata.is_diverged {
+            self.repairs.record("gave up its data, which was promoted or replaced by hand");
+        }
+        let is_overridden = seen.last_poll_result().is_some_and(|poll| poll.is_overridden);
+        match action {
+            Some(PostgresAgentAction::StopFast) if is_overridden => {
+                self.repairs.record("restarted PostgreSQL, whose settings were overridden");
+            }
+            Some(PostgresAgentAction::StopImmediately) if seen.is_locked_out => {
+                self.repairs.record("restarted PostgreSQL, because the superuser was locked out");
+            }
+            _ => {}
+        }
+    }
+
     fn save_metadata(&mut self) -> Result<(), String> {
         if self.rules.metadata != self.saved_metadata {
             self.directory.write_metadata(&self.rules.metadata)?;
@@ -265,10 +326,8 @@ impl PostgresAgent {
         let checkpoint = self.poll_checkpoint();
         let server = self.poll_server(input);
         let now_ms = self.ms_since_start(Instant::now());
-        if let Some((epoch, flushed_lsn)) = self.primary_check.take_result() {
-            self.ready_primary =
-                Some(PrimaryReadinessCheckResult { epoch, flushed_lsn, checked_ms: now_ms });
-        }
+        let checked = self.primary_check.take_result(&self.directory.data, now_ms);
+        self.ready_primary = checked.or(self.ready_primary);
         PostgresAgentObservation {
             now_ms,
             spec_received_ms: self.ms_since_start(received),
@@ -280,6 +339,8 @@ impl PostgresAgent {
             ready_primary: self.ready_primary,
             has_disk_failed: self.disk.failure().is_some(),
             is_server_hung: self.unanswered_since.is_some_and(|at| at.elapsed() > ANSWER_TIMEOUT),
+            is_locked_out: self.login.error.as_deref().is_some_and(superuser_role::is_lockout),
+            has_live_receiver: self.login.has_live_receiver(),
             free_bytes: self.disk.latest_disk_space().map(|[free, _]| free),
             has_raised_limits: !input.spec.failover.writable
                 && control_file::started_with_limit_overrides(
@@ -302,49 +363,10 @@ impl PostgresAgent {
         Some(RequestedPostgresCheckpoint { generation: *generation, is_done: psql.is_none() })
     }
 
-    fn poll_server(&mut self, input: &PostgresAgentDesiredStateMessage) -> PostgresServerState {
-        if self.server.running_pid().is_none() {
-            self.close_sessions();
-            return PostgresServerState::Stopped;
-        }
-        let kind = match self.has_session_ended {
-            true => PsqlSessionKind::Replication,
-            false => PsqlSessionKind::for_settings(&self.settings),
-        };
-        self.session.take_if(|session| session.kind != kind);
-        if self.session.is_none() && self.server.accepts_connections() {
-            let sockets = &self.directory.sockets;
-            self.session = PsqlSession::connect(&self.programs, sockets, input.port, kind).ok();
-        }
-        let Some(session) = &mut self.session else {
-            return PostgresServerState::Unavailable {
-                progress: self.server.replay_progress_fingerprint(),
-            };
-        };
-        match session.poll(&self.settings) {
-            Ok(mut poll) if !self.server.is_suspended() => {
-                self.unanswered_since = None;
-                if poll.in_recovery && self.settings.upstream.is_none() {
-                    let timeline = poll.position.timeline;
-                    let data = &self.directory.data;
-                    poll.has_newer_history =
-                        timeline_files::has_newer_timeline_history(data, timeline);
-                }
-                return PostgresServerState::Available(poll);
-            }
-            Ok(_) | Err(PsqlQueryError::Pending) => {}
-            Err(PsqlQueryError::Ended(_)) => {
-                self.session = None;
-                self.has_session_ended |= kind == PsqlSessionKind::Ordinary;
-            }
-        }
-        self.unanswered_since.get_or_insert_with(Instant::now);
-        PostgresServerState::Unavailable { progress: 0 }
-    }
-
     fn close_sessions(&mut self) {
         self.session = None;
-        self.has_session_ended = false;
+        self.login = polling::Login::default();
+        self.catalogs = catalog_guard::CatalogGuard::default();
         self.unanswered_since = None;
         self.cancel_checkpoint();
     }
@@ -364,13 +386,18 @@ impl PostgresAgent {
         let status = self.rules.status(&input.spec, seen);
         let error = (status.role == PostgresInstanceRole::Failed).then(|| {
             let hung = seen.is_server_hung.then(|| "PostgreSQL has not answered for 15 s".into());
-            let known = self.disk.failure().or(hung).or_else(|| self.action_error.clone());
+            let known = self.disk.failure().or(hung).or_else(|| self.login.error.clone());
+            let known = known.or_else(|| self.action_error.clone());
             let logged = known.or_else(|| self.log_offset.last_error(&self.directory.logs));
             logged.unwrap_or_else(|| "PostgreSQL ended without an error message".to_owned())
         });
         let copy_error =
             self.action_error.clone().filter(|_| status.role == PostgresInstanceRole::Rebuilding);
-        let error = error.or(copy_error).or(status.error.clone());
+        let refusal = self.primary_check.login_error.as_ref();
+        let refusal = refusal.filter(|_| self.rules.stalled_ms(seen) >= LOGIN_ERROR_AFTER_MS);
+        let refusal = refusal.map(|error| format!("the primary refuses its login: {error}"));
+        let refusal = refusal.filter(|_| input.spec.running);
+        let error = error.or(copy_error).or(refusal).or(status.error.clone());
         // Expired copies of old data directories are deleted only while the current data works,
         // that is, on a standby or a writable primary.
         let is_in_use = status.role == PostgresInstanceRole::Standby || status.is_open;
@@ -393,6 +420,14 @@ impl PostgresAgent {
                 .latest_disk_space()
                 .map(|pair| pair.map(|bytes| bytes >> 20 << 20)),
             set_aside: self.set_aside.0.clone(),
+            login_error: self.login.error.clone(),
+            hand_edits: if seen.is_stopped() {
+                Default::default()
+            } else {
+                self.files.edits.clone()
+            },
+            findings: self.catalogs.findings.clone(),
+            repairs: self.repairs.unrecorded().to_vec(),
             ..status
         }
     }

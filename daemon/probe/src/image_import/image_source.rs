@@ -10,6 +10,7 @@ use std::io::{BufReader, Write};
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 use tiebeam_devices::firmware::image::FirmwareImageFileInfo;
+use tiebeam_devices::firmware::image_store_protocol::region_in_url;
 use tiebeam_devices::firmware::image_store_protocol::{FirmwareImportRequest, RemoteVolumeConfig};
 use zip::ZipArchive;
 
@@ -212,8 +213,8 @@ fn s3_bucket(volume: &RemoteVolumeConfig) -> Option<Bucket> {
         }
         name => (UrlStyle::Path, name),
     };
-    let region = volume.region.clone().unwrap_or_else(|| "us-east-1".to_owned());
-    Bucket::new(endpoint, style, name.to_owned(), region).ok()
+    let region = volume.region.as_deref().or(region_in_url(&volume.url)).unwrap_or("us-east-1");
+    Bucket::new(endpoint, style, name.to_owned(), region.to_owned()).ok()
 }
 
 async fn http_get(client: &Client, name: &str, url: &str) -> Result<Response, String> {

@@ -1,0 +1,145 @@
+//! Reads a primary's catalogs each second. Repairs the superuser's role and the SQL database
+//! `postgres`, which agents and standbys need, and notes what else operators should know.
+
+use super::PostgresAgent;
+use crate::psql_session::{SQL_DATABASE, sql_literal};
+use crate::{superuser_role, tablespaces};
+use serde::Deserialize;
+use std::time::{Duration, Instant};
+use tiebeam_databases::agent_protocol::{CatalogFindings, PostgresAgentDesiredStateMessage};
+use tiebeam_databases::agent_rules::observations_and_actions::PostgresAgentObservation;
+use tiebeam_databases::database_config::SUPERUSER_ROLE;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The state of the SQL database `postgres`. An interrupted `DROP DATABASE` leaves the limit -2.
+const DATABASE_STATE: &str = "coalesce((
+    SELECT CASE WHEN datconnlimit = -2 THEN 'invalid'
+        WHEN datallowconn THEN 'open' ELSE 'closed' END
+    FROM pg_database WHERE datname = 'postgres'), 'missing')";
+
+const ASYNCHRONOUS_DEFAULTS: &str = "SELECT CASE
+        WHEN setrole <> 0 THEN concat('ALTER ROLE ', setrole::regrole,
+            ' IN DATABASE ' || quote_ident(datname))
+        WHEN setdatabase <> 0 THEN 'ALTER DATABASE ' || quote_ident(datname)
+        ELSE 'ALTER ROLE ALL' END
+    FROM pg_db_role_setting LEFT JOIN pg_database ON oid = setdatabase, unnest(setconfig) setting
+    WHERE setting ~* '^synchronous_commit=(off|false|no|0|local)$' ORDER BY 1 LIMIT 5";
+
+const IDLE_SLOTS: &str = "SELECT slot_name FROM pg_get_replication_slots()
+    WHERE NOT active
+        AND pg_current_wal_lsn() - restart_lsn > pg_size_bytes(current_setting('wal_keep_size'))
+    ORDER BY 1 LIMIT 5";
+
+const OLD_TRANSACTIONS: &str = "SELECT name FROM (
+        SELECT xact_start, format('%s (pid %s)', backend_xid, pid) FROM pg_stat_get_activity(NULL)
+        WHERE backend_xid IS NOT NULL
+        UNION ALL SELECT prepared, format('%s (prepared)', transaction) FROM pg_prepared_xacts
+    ) open (began, name) WHERE began < now() - interval '3 s' ORDER BY began LIMIT 3";
+
+#[derive(Deserialize)]
+struct Catalogs {
+    is_role_intact: bool,
+    verifier: Option<String>,
+    database_state: String,
+    findings: CatalogFindings,
+}
+
+#[derive(Default)]
+pub(super) struct CatalogGuard {
+    /// The time of the last check, and whether the server was a standby then.
+    checked: Option<(Instant, bool)>,
+    /// The last verifier that matched the superuser's password. A comparison takes milliseconds.
+    right_verifier: Option<String>,
+    pub findings: CatalogFindings,
+}
+
+fn catalog_query() -> String {
+    format!(
+        "SELECT jsonb_build_object(
+            'is_role_intact', {},
+            'verifier', rolpassword,
+            'database_state', {DATABASE_STATE},
+            'findings', jsonb_build_object(
+                'tablespaces', ARRAY({}),
+                'asynchronous_defaults', ARRAY({ASYNCHRONOUS_DEFAULTS}),
+                'idle_slots', ARRAY({IDLE_SLOTS}),
+                'old_transactions', ARRAY({OLD_TRANSACTIONS}),
+                'lacks_checksums', current_setting('data_checksums') = 'off'))
+        FROM pg_authid WHERE {}",
+        superuser_role::is_intact(),
+        tablespaces::NAMES_QUERY,
+        superuser_role::is_own_row()
+    )
+}
+
+impl PostgresAgent {
+    /// A statement that fails here is tried again at the next check.
+    pub(super) fn guard_catalogs(
+        &mut self,
+        input: &PostgresAgentDesiredStateMessage,
+        seen: &PostgresAgentObservation,
+    ) {
+        let Some(poll) = seen.last_poll_result() else { return };
+        let is_recent = |(at, in_recovery): (Instant, bool)| {
+            at.elapsed() < CHECK_INTERVAL && in_recovery == poll.in_recovery
+        };
+        if self.catalogs.checked.is_some_and(is_recent) {
+            return;
+        }
+        self.catalogs.checked = Some((Instant::now(), poll.in_recovery));
+        if !poll.in_recovery && self.rules.metadata.is_promoted {
+            self.repair_catalogs(input);
+        }
+        let is_elsewhere = self.session.as_ref().is_some_and(|own| own.database != SQL_DATABASE);
+        let state_query = format!("SELECT {DATABASE_STATE}");
+        if is_elsewhere && self.execute_sql(&state_query).as_deref() == Ok("open") {
+            self.log_in_anew();
+        }
+    }
+
+    pub(super) fn repair_catalogs(&mut self, input: &PostgresAgentDesiredStateMessage) {
+        let row = self.execute_sql(&catalog_query()).unwrap_or_default();
+        let Ok(catalogs) = serde_json::from_str::<Catalogs>(&row) else { return };
+        self.catalogs.findings = catalogs.findings;
+        if !catalogs.is_role_intact {
+            let text = format!("gave the role {SUPERUSER_ROLE} its attributes back");
+            self.repair(&superuser_role::repair_statement(), text);
+        }
+        self.repair_password(catalogs.verifier.unwrap_or_default(), &input.superuser_password);
+        let create = "CREATE DATABASE postgres TEMPLATE template0";
+        let statement = match catalogs.database_state.as_str() {
+            "missing" => create,
+            "invalid" => &format!("DROP DATABASE postgres;\n{create}"),
+            "closed" => "ALTER DATABASE postgres ALLOW_CONNECTIONS true",
+            _ => return,
+        };
+        let state = catalogs.database_state;
+        self.repair(statement, format!("repaired the SQL database postgres, which was {state}"));
+    }
+
+    fn repair_password(&mut self, verifier: String, password: &str) {
+        if self.catalogs.right_verifier.as_ref() == Some(&verifier) {
+            return;
+        }
+        if superuser_role::is_verifier_of(&verifier, password) {
+            self.catalogs.right_verifier = Some(verifier);
+        } else if self.rules.metadata.has_superuser_password {
+            let text = format!("gave the role {SUPERUSER_ROLE} its password back");
+            self.repair(&set_password_statement(password), text);
+        }
+    }
+
+    fn repair(&mut self, statement: &str, text: String) {
+        match self.execute_sql(statement) {
+            Ok(_) => self.repairs.record(text),
+            // The role is no superuser any more, which the refusal of a new login tells the rules.
+            Err(error) if superuser_role::is_lockout(&error) => self.log_in_anew(),
+            Err(_) => {}
+        }
+    }
+}
+
+pub(super) fn set_password_statement(password: &str) -> String {
+    format!("ALTER ROLE {SUPERUSER_ROLE} PASSWORD {}", sql_literal(password))
+}

@@ -1,0 +1,133 @@
+//! Restores a backup into a staging directory (the seed), and replays its WAL.
+//!
+//! The recovering server runs in single-user mode, so it neither listens nor archives. The
+//! instance's own data is not touched.
+
+mod adoption;
+mod recovery;
+mod sandbox;
+
+use crate::control_file::PostgresControlFile;
+use crate::initial_data_directory::single_user_command;
+use crate::instance_directory::{PostgresInstanceDirectory, remove_tree};
+use crate::pgbackrest::{self, PgBackRestRunner};
+use crate::programs::PostgresBinDirectory;
+use crate::{format_path_error, tablespaces, warn};
+use sandbox::Links;
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Output};
+use tiebeam_databases::backup_upgrade_node_requests::{
+    DatabaseRecoveryTarget, DatabaseRestoreOptions, DatabaseRestoreResult,
+};
+
+/// The least room for prepared transactions in a recovery. The WAL can have more of them than the
+/// backup's own limit, if that was raised later.
+const PREPARED_TRANSACTIONS_MIN: usize = 1024;
+
+struct Restore<'a> {
+    programs: &'a PostgresBinDirectory,
+    pgbackrest: &'a PgBackRestRunner,
+    options: &'a DatabaseRestoreOptions,
+    data: &'a Path,
+    tablespaces: &'a Path,
+}
+
+pub(crate) fn restore_to_staging(
+    directory: &PostgresInstanceDirectory,
+    programs: &PostgresBinDirectory,
+    pgbackrest: &PgBackRestRunner,
+    options: &DatabaseRestoreOptions,
+) -> Result<DatabaseRestoreResult, String> {
+    let tablespaces = &tablespaces::new_directory(&directory.root);
+    let restored = directory.build_staged_data_directory(&options.seed.job, |data| {
+        Restore { programs, pgbackrest, options, data, tablespaces }.run()
+    });
+    match restored {
+        // The directory stays if it has a tablespace.
+        Ok(_) => drop(fs::remove_dir(tablespaces)),
+        Err(_) => drop(remove_tree(tablespaces)),
+    }
+    restored
+}
+
+impl Restore<'_> {
+    fn run(&self) -> Result<DatabaseRestoreResult, String> {
+        self.copy_backup()?;
+        let mut last_commit = self.recover()?;
+        let mut contents = self.read_contents()?;
+        // PostgreSQL stops before the first commit after the time. `DROP DATABASE` has removed its
+        // files by then, because that precedes its commit.
+        let is_time = matches!(self.options.target, DatabaseRecoveryTarget::Time(_));
+        if let Some(time) = last_commit.filter(|_| is_time && contents.has_invalid_database()) {
+            self.copy_backup()?;
+            last_commit = self.recover_through_commit(time)?;
+            contents = self.read_contents()?;
+            if last_commit != Some(time) {
+                warn(&format!("commits up to {} may be missing", time.to_rfc3339()));
+            }
+        }
+        self.adopt(&contents)?;
+        let timeline = PostgresControlFile::read(self.data, self.programs)?.timeline();
+        Ok(DatabaseRestoreResult {
+            timeline: timeline.ok_or("the data has no timeline")?,
+            last_commit: last_commit.map(|time| time.to_rfc3339()),
+        })
+    }
+
+    /// Replaces the staged files by those of the backup.
+    fn copy_backup(&self) -> Result<(), String> {
+        for path in [self.data, self.tablespaces] {
+            remove_tree(path)?;
+            fs::create_dir(path).map_err(format_path_error("create", path))?;
+        }
+        let mut restore = self.pgbackrest.stanza_command("restore", &self.options.archive);
+        restore.arg(format!("--pg1-path={}", self.data.display()));
+        restore.arg(format!("--tablespace-map-all={}", self.tablespaces.display()));
+        // Retry only once. pgBackRest waits 15 s before its second retry, and no retry can repair a
+        // corrupt file.
+        restore.args([&format!("--set={}", self.options.label), "--type=none", "--job-retry=1"]);
+        pgbackrest::check_output(&self.run_confined(&mut restore, "", Links::Allowed)?)?;
+        for name in ["recovery.signal", "postgresql.auto.conf"] {
+            let path = self.data.join(name);
+            fs::File::create(&path).map_err(format_path_error("create", &path))?;
+        }
+        Ok(())
+    }
+
+    /// The command for a server in single-user mode, with limits that suffice for the data.
+    fn server_command(&self, prepared_transactions: usize) -> Result<Command, String> {
+        let seed = &self.options.seed;
+        let mut server = single_user_command(self.programs, self.data, seed)?;
+        let limits = PostgresControlFile::read(self.data, self.programs)?;
+        server.args(limits.limit_override_options(&seed.parameters));
+        let configured = seed.parameters.get("max_prepared_transactions");
+        let limit = configured.and_then(|text| text.parse().ok()).unwrap_or(0);
+        server.arg(format!("--max_prepared_transactions={}", prepared_transactions.max(limit)));
+        // The other types of shared memory have files outside the data directory.
+        server.arg("--dynamic_shared_memory_type=mmap");
+        server.args([
+            "--log_timezone=UTC",
+            "--log_min_messages=warning",
+            "--client_min_messages=log",
+        ]);
+        Ok(server)
+    }
+
+    /// The command for a server with room for all prepared transactions that the WAL may have.
+    fn roomy_server_command(&self) -> Result<Command, String> {
+        let stored =
+            PostgresControlFile::read(self.data, self.programs)?.max_prepared_transactions();
+        self.server_command(stored.max(PREPARED_TRANSACTIONS_MIN))
+    }
+
+    fn run_confined(
+        &self,
+        command: &mut Command,
+        input: &str,
+        links: Links,
+    ) -> Result<Output, String> {
+        let scratch = [self.tablespaces, self.pgbackrest.private.path()];
+        sandbox::run(command, input, self.data, &scratch, links)
+    }
+}
