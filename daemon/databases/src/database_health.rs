@@ -132,15 +132,19 @@ impl DatabaseHealthView {
 
     /// Whether the database takes writes and would survive the loss of its primary.
     pub fn is_failover_ready(&self) -> bool {
-        let Some(state) = &self.database.failover else { return false };
         let skips_standbys = |status: &PostgresInstanceStatus| {
             status.has_unprotected_commits || !status.findings.asynchronous_defaults.is_empty()
         };
+        self.has_streaming_quorum() && !self.primary().is_some_and(|(_, own)| skips_standbys(own))
+    }
+
+    /// Whether the database takes writes, and all standbys that an election needs are streaming.
+    pub fn has_streaming_quorum(&self) -> bool {
+        let Some(state) = &self.database.failover else { return false };
         let can_report = |node: &u32| {
             self.is_streaming(*node) && self.status(*node).is_some_and(|own| !own.is_diverged)
         };
         self.run_state() == DatabaseRunState::Running
-            && !self.primary().is_some_and(|(_, status)| skips_standbys(status))
             && !state.held
             && !state.quorum.is_empty()
             && state.quorum == state.synchronous

@@ -175,8 +175,17 @@ impl StandbyResync<'_> {
         pipes: &mut PostgresAgentStdioChannels,
     ) -> Result<PathBuf, StandbyResyncFailure> {
         let copy = self.directory.root.join("data.new");
+        // The tablespaces arrive before the data directory links to them. Until then this link
+        // names them, so that the next attempt removes those of a copy that was killed.
+        let unfinished = self.directory.root.join("tablespaces.new");
+        if let Ok(leftover) = fs::read_link(&unfinished) {
+            remove_tree(&leftover)?;
+            remove_link(&unfinished)?;
+        }
         let own_tablespaces = tablespaces::new_directory(&self.directory.root);
         remove_tree(&copy)?;
+        // Ignore errors. The link may not fit on a full disk, which the copy then reports.
+        let _ = std::os::unix::fs::symlink(&own_tablespaces, &unfinished);
         let mut command = self.programs.command("pg_basebackup");
         command.arg("--pgdata").arg(&copy).arg("--no-clean").args(options);
         command.args(tablespaces::mapping_options(self.tablespaces, &own_tablespaces));
@@ -199,6 +208,7 @@ impl StandbyResync<'_> {
             remove_tree(&copy)?;
             remove_tree(&own_tablespaces)?;
         }
+        remove_link(&unfinished)?;
         checked.map(|()| copy)
     }
 
@@ -247,6 +257,13 @@ impl StandbyResync<'_> {
         let is_own_disk_full = printed.contains("No space left on device")
             && own_disk.is_some_and(|[free, _]| free < FULL_DISK_FREE_BYTES);
         Err(StandbyResyncFailure { message: format!("{name}: {error}"), printed, is_own_disk_full })
+    }
+}
+
+fn remove_link(path: &Path) -> Result<(), String> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(format_path_error("remove", path)),
     }
 }
 

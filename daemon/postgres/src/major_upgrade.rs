@@ -21,6 +21,8 @@ use tiebeam_databases::database_node_requests::DatabaseNodeSettings;
 /// The port of the temporary new-version server that `pg_upgrade` starts. It only forms the name of
 /// a unix socket in a private directory, so it cannot conflict with another server.
 const NEW_SERVER_PORT: &str = "1023";
+/// The time in which a server that a killed `pg_upgrade` has just started writes its pid file.
+const SERVER_START_TIME: std::time::Duration = std::time::Duration::from_secs(2);
 
 pub(crate) struct PostgresMajorUpgrade<'a> {
     settings: &'a DatabaseNodeSettings,
@@ -117,6 +119,9 @@ impl<'a> PostgresMajorUpgrade<'a> {
                 .unwrap_or_default()
                 .trim_matches('*')
                 .to_owned());
+        }
+        if output.status.code().is_none() {
+            std::thread::sleep(SERVER_START_TIME);
         }
         for data in [&self.root.join("data"), new] {
             stop_leftover_server(data, private.path())?;

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::time::{Duration, Instant};
 use tiebeam_databases::agent_protocol::PostgresAgentDesiredStateMessage;
+use tiebeam_databases::server_parameters::is_reserved_parameter;
 
 /// The signals for a fast, an immediate and a forced stop, each with the time that it may take.
 const STOP_STEPS: [(Signal, Duration); 3] = [
@@ -83,6 +84,17 @@ impl PostmasterProcess {
     /// Whether somebody has told the server to shut down.
     pub(crate) fn is_stopping(&self) -> bool {
         read_nth_line(&self.data.join("postmaster.pid"), 7).as_deref() == Some("stopping")
+    }
+
+    /// Whether somebody has started the server by hand, with a parameter that users may not set.
+    /// The agent's session cannot see all of those, because it has values of its own.
+    pub(crate) fn has_reserved_options(&self) -> bool {
+        let options = fs::read_to_string(self.data.join("postmaster.opts")).unwrap_or_default();
+        options.split('"').filter_map(|option| option.split_once('=')).any(|(name, value)| {
+            let name = name.strip_prefix("--").or(name.strip_prefix("-c")).unwrap_or(name);
+            let name = name.replace('-', "_").to_ascii_lowercase();
+            name != "config_file" && !name.contains('/') && is_reserved_parameter(&name, value)
+        })
     }
 
     /// The socket directory and the port of the running server.

@@ -6,7 +6,7 @@ import pytest
 
 from lab.cluster import wait_for
 
-LIST_KEYS = {"bid", "dependencies", "expire", "expired", "id", "level", "path", "system"}
+LIST_KEYS = {"bid", "dependencies", "error", "expire", "expired", "id", "level", "path", "system"}
 LIST_KEYS |= {"timestamp", "ts", "usable", "usage", "volume"}
 
 

@@ -29,6 +29,7 @@ def test_queries_on_both_standbys_do_not_hold_up_a_failover(create, site):
     assert not writers.lost()
 
 
+@pytest.mark.long
 def test_a_lock_on_a_standby_does_not_hold_up_a_switchover(create, site):
     database = create("locked", nodes=site.nodes[:2], params=UNLIMITED_DELAY)
     _, standby = database.wait_complete()

@@ -65,6 +65,7 @@ def test_a_promotion_without_an_agent_is_found_later(create, site, is_noted):
 
 
 @pytest.mark.parametrize("program", ["pg_resetwal", "initdb"])
+@pytest.mark.long
 def test_a_standby_that_was_reset_or_replaced_does_not_win(create, site, program):
     database = create(program, nodes=site.nodes[:2])
     primary, standby = database.wait_complete()
@@ -79,6 +80,7 @@ def test_a_standby_that_was_reset_or_replaced_does_not_win(create, site, program
     check_failover_keeps_rows(database, primary, standby)
 
 
+@pytest.mark.long
 def test_a_promoted_standby_is_the_last_resort_of_a_forced_election(create, site):
     database = create("last", nodes=site.nodes[:2])
     primary, standby = database.wait_complete()
@@ -92,20 +94,22 @@ def test_a_promoted_standby_is_the_last_resort_of_a_forced_election(create, site
     assert database.primary() is standby and database.numbers() == ROWS
 
 
+@pytest.mark.long
 def test_a_primary_that_was_restarted_by_hand_with_other_options_is_restarted(create, site):
     database = create("options", nodes=site.nodes[:1], redundancy=1)
     primary = database.primary()
     folder = database.folder(primary)
     primary.kill9()
     send(database.processes(primary, "agent"), signal.SIGKILL)
-    options = f"--config-file={folder}/postgresql.conf --fsync=off"
+    options = f"--config-file={folder}/postgresql.conf -c synchronous_commit=off"
     restart = ["restart", "-D", folder / "data", "-l", folder / "log/by-hand", "-o", options]
     database.run_program(primary, "pg_ctl", *restart)
     site.start_nodes()
     database.wait_for_repair("restarted PostgreSQL, whose settings were overridden")
-    assert database.setting("fsync", database.primary()) == "on"
+    assert database.setting("synchronous_commit", database.primary()) == "on"
 
 
+@pytest.mark.long
 def test_disabled_checksums_are_a_problem(create, site):
     database = create("unchecked", nodes=site.nodes[:1], redundancy=1)
     primary = database.primary()

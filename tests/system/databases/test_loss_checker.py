@@ -7,7 +7,6 @@ import signal
 import statistics
 import time
 from collections import Counter
-from datetime import datetime
 
 import pytest
 
@@ -73,13 +72,18 @@ class Administrator:
             lines = self.database.agent_log(primary).splitlines()
             return [line for line in lines if "reverted ALTER SYSTEM of synchronous" in line]
 
+        name = setting.split()[0]
         known = len(repairs())
-        statements = f"select extract(epoch from now()); alter system set {setting};"
-        began = self.database.superuser(f"{statements} select pg_reload_conf()", primary).split()[0]
-        [repair, *_] = wait_for("the repair", lambda: repairs()[known:], pause=0.01)
-        ended = datetime.fromisoformat(repair.split()[0]).timestamp()
-        offset = time.monotonic() - time.time()
-        self.windows.append((float(began) + offset, ended + offset))
+        change = f"select extract(epoch from now()); alter system set {setting};"
+        with self.database.connect(primary) as session:
+            began = self.database.superuser(f"{change} select pg_reload_conf()", primary)
+            wait_for("the repair", lambda: repairs()[known:], pause=0.01)
+            show = f"show {name}"
+            wait_for("a reload", lambda: session.execute(show).fetchone()[0] not in ("", "off"))
+        # Commits wait again only once the checkpointer has reloaded, too.
+        self.database.superuser("checkpoint", primary)
+        ended = time.monotonic()
+        self.windows.append((float(began.split()[0]) + ended - time.time(), ended))
 
     def exposed(self, writers):
         """The acknowledged numbers whose commit overlaps the time of an override."""

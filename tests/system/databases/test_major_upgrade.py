@@ -75,11 +75,14 @@ def test_an_old_pgbackrest_is_named_before_an_upgrade_and_by_a_backup(programs, 
     assert words in new.exec("db_backup_start", backup_volume_name="depot", level=0).description
 
 
+@pytest.mark.long
 def test_a_killed_pg_upgrade_is_named_and_leaves_no_server(programs, make_site):
     site = make_site(1, prepare=lambda site, _: site.use_programs(programs))
     [node] = site.nodes
     shop = site.create(version=OLD, redundancy=1)
     shop.exec("db_stop").check()
+    # Each session of `pg_upgrade` waits a second, so its server runs long enough to be seen.
+    shop.exec("db_configure", params="post_auth_delay=1").check()
     results = []
     job = threading.Thread(target=lambda: results.append(shop.exec("db_configure", version=NEW)))
     job.start()
@@ -90,11 +93,12 @@ def test_a_killed_pg_upgrade_is_named_and_leaves_no_server(programs, make_site):
         found = [pid for pid in pids if staged in title_of(pid)]
         return shop.titled(node, "checkpointer") and found
 
-    send(wait_for("pg_upgrade runs a server", upgrade_with_a_server, pause=0.01), signal.SIGKILL)
+    send(wait_for("pg_upgrade runs a server", upgrade_with_a_server), signal.SIGKILL)
     wait_for("the job ends", lambda: results)
     job.join()
     assert "pg_upgrade was killed by signal: 9 (SIGKILL)" in results[0].description
     assert not shop.processes(node)
+    shop.exec("db_configure", params_delete="post_auth_delay").check()
     shop.exec("db_configure", version=NEW).check()
     shop.exec("db_start").check()
 

@@ -102,6 +102,7 @@ def test_an_edit_of_postgresql_conf_is_reverted(database):
     wait_for_setting(database, primary, "synchronous_commit", "on")
 
 
+@pytest.mark.long
 def test_edited_access_rules_stay_but_let_agent_and_standbys_in(database):
     primary, *_ = database.wait_complete()
     rules = database.folder(primary) / "pg_hba.conf"
@@ -150,18 +151,23 @@ def test_a_standby_shows_why_the_primary_refuses_it(create, site):
     database.wait_complete()
 
 
+@pytest.mark.long
 def test_a_superuser_that_is_locked_out_is_repaired_by_a_restart(create, site):
-    database = create("locked", nodes=site.nodes[:1], redundancy=1)
-    [primary] = database.wait_complete(synchronous=False)
+    database = create("locked", nodes=site.nodes[:2])
+    primary, standby = database.wait_complete()
+    copies = database.agent_log(standby).count("Rebuild")
     database.insert(1, 10)
     with paused(database.processes(primary, "agent")):
         database.superuser("update pg_authid set rolsuper = false where oid = 10", primary)
     database.wait_for_repair("because the superuser was locked out")
-    database.primary()
+    database.wait("a new timeline", lambda _: database.instance(standby)["timeline"] == 3)
+    database.wait_complete()
+    assert database.agent_log(standby).count("Rebuild") == copies
     assert database.superuser("select rolsuper from pg_authid where oid = 10") == "t"
     assert len(database.numbers()) == 10
 
 
+@pytest.mark.long
 def test_defaults_of_the_superusers_role_do_not_reach_its_sessions(create, site):
     database = create("defaults", nodes=site.nodes[:2])
     settings = ["role = admin", "session_preload_libraries = missing", "statement_timeout = 1"]
@@ -192,6 +198,7 @@ def test_the_sql_database_postgres_is_repaired(database, statement, state):
         wait_for("no agent is in template1", lambda n=node: not database.titled(n, "template1"))
 
 
+@pytest.mark.long
 def test_an_unused_replication_slot_is_a_problem_with_its_remedy(database):
     database.superuser("select pg_create_physical_replication_slot('forgotten', true)")
     database.superuser("select pg_logical_emit_message(true, '', ''), pg_switch_wal();" * 4)
@@ -200,6 +207,7 @@ def test_an_unused_replication_slot_is_a_problem_with_its_remedy(database):
     wait_for_no_problem(database)
 
 
+@pytest.mark.long
 def test_a_paused_replay_goes_on(database):
     _, standby, _ = database.wait_complete()
     postmaster = database.postmaster(standby)
@@ -212,6 +220,7 @@ def test_a_paused_replay_goes_on(database):
     wait_for("the standby replays", lambda: 2 in database.numbers(standby))
 
 
+@pytest.mark.long
 def test_a_smart_shutdown_by_hand_ends_in_a_failover(database):
     primary, *_ = database.wait_complete()
     data = database.folder(primary) / "data"

@@ -303,6 +303,7 @@ class Database:
         """Waits for a repair with these words in the history."""
 
         def is_recorded(_):
+            time.sleep(0.3)
             rows = self.cluster.cli("what-happened", f"database:{self.name}").stdout.splitlines()
             return any("database_repaired" in row and words in row for row in rows)
 

@@ -43,7 +43,11 @@ class LongQueries:
             wait_for("the queries end", have_ended, PATIENCE)
 
     def _query(self, node):
-        query = "select pg_sleep(3600) from churn where pg_is_in_recovery()"
+        # The query ends with a promotion, because on a primary it would keep the old rows.
+        query = """select count(pg_sleep(0.2)) from churn, lateral (
+            with recursive ticks as (
+                select churn.n union all select n from ticks where pg_is_in_recovery())
+            select from ticks) forever"""
         while not self._stop.wait(0.3):
             with (
                 contextlib.suppress(psycopg.Error),
@@ -67,9 +71,8 @@ class LongQueries:
                     session.execute("vacuum churn")
 
     def wait_until_blocked(self, node):
-        waits = (
-            "select count(*) from pg_stat_activity where wait_event = 'RecoveryConflictSnapshot'"
-        )
+        waits = """select count(*) from pg_stat_activity where backend_type = 'startup'
+            and (wait_event like 'RecoveryConflict%' or wait_event_type in ('BufferPin', 'Lock'))"""
         wait_for(
             f"the replay of {node.name} waits", lambda: self.database.superuser(waits, node) == "1"
         )

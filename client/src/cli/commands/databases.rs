@@ -13,10 +13,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::cmp::Reverse;
 
-const COLUMNS: [&str; 9] =
-    ["database", "state", "primary", "standbys", "failover", "lag", "replay", "backup", "problem"];
-/// The position of `replay`. In a pipe it comes last, because scripts count the columns.
-const REPLAY_COLUMN: usize = 6;
+const COLUMNS: [&str; 8] =
+    ["database", "state", "primary", "standbys", "failover", "lag", "backup", "problem"];
 
 /// List the databases with their primary, standbys and worst problem
 ///
@@ -109,21 +107,22 @@ impl DatabaseListRow {
             true => ("ready".to_owned(), TextColour::Good),
             false => ("no".to_owned(), TextColour::Warning),
         };
+        // A terminal has no room for both lags, so it gets the larger one.
+        let lag_bytes = self.lag_bytes.max(self.replay_lag_bytes.filter(|_| screen.terminal));
         let mut cells = vec![
             plain(Some(self.name.clone())),
             (self.state.clone(), state_colour),
             plain(self.primary.clone()),
             plain(Some(format!("{} of {}", self.standbys, self.standbys_wanted))),
             failover,
-            plain(self.lag_bytes.map(format_bytes)),
-            plain(self.replay_lag_bytes.map(format_bytes)),
+            plain(lag_bytes.map(format_bytes)),
             plain(Some(
                 self.last_backup.as_ref().map_or("never".into(), |at| screen.format_time(at)),
             )),
             plain(self.problems.first().cloned()),
         ];
         if !screen.terminal {
-            cells[REPLAY_COLUMN..].rotate_left(1);
+            cells.push(plain(self.replay_lag_bytes.map(format_bytes)));
         }
         cells
     }

@@ -10,6 +10,8 @@ mod primary;
 pub mod replay;
 mod standby;
 mod tampering;
+#[cfg(test)]
+mod tests;
 
 use crate::agent_protocol::{PostgresInstanceRole, PostgresInstanceSpec, PostgresInstanceStatus};
 use observations_and_actions::{

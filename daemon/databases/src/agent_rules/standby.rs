@@ -158,15 +158,17 @@ impl PostgresAgentStateMachine {
         self.replay.unblock(seen)
     }
 
-    /// Whether a standby that has followed this primary has replayed its WAL, and still accepts no
-    /// session. That happens if the WAL ends inside a transaction with over 64 subtransactions.
+    /// Whether a standby needs more WAL before its agent can log in. Either its WAL ends inside a
+    /// transaction with over 64 subtransactions, or it lacks the repair of the superuser's role.
     fn needs_primary_to_open(
         &self,
         spec: &PostgresInstanceSpec,
         seen: &PostgresAgentObservation,
     ) -> bool {
+        let lacks_repair =
+            seen.is_locked_out && self.metadata.timeline == spec.failover.fork.timeline;
         matches!(seen.server, PostgresServerState::Unavailable { .. })
-            && self.metadata.timeline == spec.failover.epoch
+            && (self.metadata.timeline == spec.failover.epoch || lacks_repair)
             && self.stalled_ms(seen) >= PRIMARY_CHECK_EVERY_MS
     }
 

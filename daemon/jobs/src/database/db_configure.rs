@@ -185,7 +185,7 @@ async fn plan_change(
     // would block.
     let password = run.param("password");
     let needs_standby = new.strict && (!old.strict || password.is_some());
-    if needs_standby && old.running && !health.is_failover_ready() {
+    if needs_standby && old.running && !health.has_streaming_quorum() {
         let why = database.describe_health(&health);
         return Err(JobError::Declined(format!("`strict` needs all standbys to stream: {why}")));
     }

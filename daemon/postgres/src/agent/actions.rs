@@ -8,7 +8,7 @@ use crate::control_file::PostgresControlFile;
 use crate::copy_from_primary::StandbyResync;
 use crate::instance_directory::remove_tree;
 use crate::programs::PostgresBinDirectory;
-use crate::psql_session::local_psql_command;
+use crate::psql_session::{SQL_DATABASE, local_psql_command};
 use crate::server_log::PostgresServerLogOffset;
 use crate::server_process::send_signal;
 use crate::wal_archiver::{self, WalSegmentArchiveAction};
@@ -75,16 +75,7 @@ impl PostgresAgent {
                 self.stop_server(true, pipes)?;
                 timeline_files::remove_timelines_above(&self.directory.data, *timeline)
             }
-            PostgresAgentAction::Promote { from, epoch } => {
-                self.promoted = Some(Instant::now());
-                timeline_files::reserve_timelines_below(&self.directory.data, *from, *epoch)?;
-                if input.archive.is_some() {
-                    self.apply_replication_settings(input, self.settings.clone())?;
-                    let fork = WalPosition { timeline: *from, ..input.spec.failover.fork };
-                    wal_archiver::requeue_wal_for_archiving(&self.directory, input, fork)?;
-                }
-                self.execute_sql("SELECT pg_promote(false) WHERE pg_is_in_recovery()").map(drop)
-            }
+            PostgresAgentAction::Promote { from, epoch } => self.promote(*from, *epoch, input),
             PostgresAgentAction::RestartWithLowerLimits => self.lower_limits(input, pipes),
             PostgresAgentAction::SetSuperuserPassword => {
                 self.execute_sql(&set_password_statement(&input.superuser_password))?;
@@ -92,6 +83,10 @@ impl PostgresAgent {
                 Ok(())
             }
             PostgresAgentAction::Checkpoint { generation } => {
+                // The checkpoint's own session has no other SQL database to fall back on.
+                if self.session.as_ref().is_some_and(|session| session.database != SQL_DATABASE) {
+                    self.repair_catalogs(input);
+                }
                 self.start_partial_wal_copy_once();
                 self.start_checkpoint(*generation, input)
             }
@@ -100,6 +95,23 @@ impl PostgresAgent {
                 self.rebuild_from_primary(*disposal, input, pipes)
             }
         }
+    }
+
+    fn promote(
+        &mut self,
+        from: u32,
+        epoch: u32,
+        input: &PostgresAgentDesiredStateMessage,
+    ) -> Result<(), String> {
+        self.promoted = Some(Instant::now());
+        timeline_files::reserve_timelines_below(&self.directory.data, from, epoch)?;
+        if input.archive.is_some() && !self.has_requeued_wal {
+            self.apply_replication_settings(input, self.settings.clone())?;
+            let fork = WalPosition { timeline: from, ..input.spec.failover.fork };
+            wal_archiver::requeue_wal_for_archiving(&self.directory, input, fork)?;
+            self.has_requeued_wal = true;
+        }
+        self.execute_sql("SELECT pg_promote(false) WHERE pg_is_in_recovery()").map(drop)
     }
 
     /// Restarts the new primary with its configured limits. If it does not start with them, it gets

@@ -86,6 +86,8 @@ struct PostgresAgent {
     segment_copy: Option<std::thread::JoinHandle<()>>,
     /// The time of the promotion, until the primary has moved on to a new WAL segment.
     promoted: Option<Instant>,
+    /// Whether the running server's WAL has been queued for the archive again.
+    has_requeued_wal: bool,
     last_log_line: String,
     started: Instant,
 }
@@ -175,6 +177,7 @@ impl PostgresAgent {
             directory_removal: None,
             segment_copy: None,
             promoted: None,
+            has_requeued_wal: false,
             last_log_line: String::new(),
             started: Instant::now(),
             directory,
@@ -368,6 +371,7 @@ impl PostgresAgent {
         self.login = polling::Login::default();
         self.catalogs = catalog_guard::CatalogGuard::default();
         self.unanswered_since = None;
+        self.has_requeued_wal = false;
         self.cancel_checkpoint();
     }
 

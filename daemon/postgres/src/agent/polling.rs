@@ -2,7 +2,7 @@
 
 use super::PostgresAgent;
 use crate::psql_session::{PsqlQueryError, PsqlSession, PsqlSessionKind, SQL_DATABASE};
-use crate::{server_log, timeline_files};
+use crate::{server_log, superuser_role, timeline_files};
 use std::time::{Duration, Instant};
 use tiebeam_databases::agent_protocol::PostgresAgentDesiredStateMessage;
 use tiebeam_databases::agent_rules::observations_and_actions::PostgresServerState;
@@ -24,6 +24,13 @@ pub(super) struct Login {
     pub error: Option<String>,
     /// The WAL receiver of a server that does not answer, and when it was first seen.
     receiver: Option<(u32, Instant)>,
+}
+
+/// Whether a login was refused for its role, its SQL database, a rule or a lack of slots.
+fn is_about_access(error: &str) -> bool {
+    let signs =
+        ["database \"", "pg_hba.conf", "authentication", "too many", "slots", "max_wal_senders"];
+    superuser_role::is_lockout(error) || signs.iter().any(|sign| error.contains(sign))
 }
 
 impl Login {
@@ -79,6 +86,8 @@ impl PostgresAgent {
                 self.unanswered_since = None;
                 self.login.error = None;
                 self.login.receiver = None;
+                poll.is_overridden |= self.server.has_reserved_options();
+                poll.has_loaded_settings &= !poll.is_overridden;
                 if poll.in_recovery && self.settings.upstream.is_none() {
                     let timeline = poll.position.timeline;
                     let data = &self.directory.data;
@@ -90,9 +99,11 @@ impl PostgresAgent {
             Ok(_) | Err(PsqlQueryError::Pending) => {}
             Err(PsqlQueryError::Ended(output)) => {
                 self.session = None;
-                // A server that refuses a login has answered, so it does not hang.
                 if let Some(error) = server_log::login_refusal(&output) {
-                    self.unanswered_since = None;
+                    // A server that refuses only its agent does not hang. Any other error, such as
+                    // a damaged catalog, also keeps the clients out.
+                    let since = self.unanswered_since.unwrap_or_else(Instant::now);
+                    self.unanswered_since = (!is_about_access(&error)).then_some(since);
                     self.login.note_refusal(kind, error);
                     self.login.note_receiver(self.server.wal_receiver_pid());
                     return PostgresServerState::Unavailable { progress: 0 };
@@ -116,5 +127,25 @@ impl PostgresAgent {
         let result = session.execute(statement)?;
         self.session = Some(session);
         result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_server_is_not_taken_for_one_that_refuses_its_agent() {
+        for (error, expected) in [
+            ("database \"postgres\" does not exist", true),
+            ("role \"tiebeam\" is not permitted to log in", true),
+            ("sorry, too many clients already", true),
+            ("Peer authentication failed for user \"tiebeam\"", true),
+            ("could not open file \"global/1262\": Permission denied", false),
+            ("invalid page in block 0 of relation global/1260", false),
+            ("out of memory", false),
+        ] {
+            assert_eq!(is_about_access(error), expected, "{error}");
+        }
     }
 }

@@ -7,7 +7,7 @@ use tiebeam_databases::agent_protocol::Repair;
 
 /// Older repairs stay only in `agent.log` while the daemon is gone.
 const UNRECORDED_MAX: usize = 50;
-/// A repair that is repeated within this time counts once.
+/// A repair that is repeated within this time is one event.
 const REPETITION_US: i64 = 2_000_000;
 
 pub(super) struct Repairs {
@@ -34,10 +34,10 @@ impl Repairs {
     pub(super) fn record(&mut self, text: impl Into<String>) {
         let time_us = unix_time_us().max(self.last.time_us + 1);
         let repair = Repair { time_us, text: text.into() };
+        append_agent_log(&self.logs, &format!("repair: {}", repair.text));
         if repair.text == self.last.text && time_us - self.last.time_us < REPETITION_US {
             return;
         }
-        append_agent_log(&self.logs, &format!("repair: {}", repair.text));
         self.last = repair.clone();
         self.unrecorded.push(repair);
         self.unrecorded.drain(..self.unrecorded.len().saturating_sub(UNRECORDED_MAX));

@@ -1,0 +1,73 @@
+//! The rules whose timers are too long for a test with a real server.
+
+use super::observations_and_actions::{
+    PostgresAgentAction, PostgresAgentObservation, PostgresPollResult, PostgresReplicationSettings,
+    PostgresServerState, PrimaryReadinessCheckResult, ReplicationUpstream,
+};
+use super::{PostgresAgentDurableState, PostgresAgentStateMachine};
+use crate::agent_protocol::PostgresInstanceSpec;
+use tiebeam_core::database_failover::{DatabaseFailoverState, WalPosition};
+
+const UPSTREAM: ReplicationUpstream =
+    ReplicationUpstream { node: 11, epoch: 2, uses_epoch_name: false };
+
+/// Shows node 12 the same server each second for a minute. Returns its distinct actions.
+fn actions(primary: Option<u32>, seen: PostgresAgentObservation) -> Vec<PostgresAgentAction> {
+    let failover = DatabaseFailoverState::for_new_database(11, 1, "11.1", 0);
+    let failover = DatabaseFailoverState { primary, ..failover };
+    let spec = PostgresInstanceSpec { node: 12, running: true, failover, ..Default::default() };
+    let mut rules = PostgresAgentStateMachine::new(PostgresAgentDurableState::default());
+    let step = |second: u64| {
+        let now_ms = second * 1000;
+        let ready_primary = Some(PrimaryReadinessCheckResult {
+            epoch: 2,
+            flushed_lsn: 0,
+            checked_ms: now_ms,
+            has_same_history: None,
+        });
+        let seen = PostgresAgentObservation {
+            now_ms,
+            spec_received_ms: now_ms,
+            has_data_directory: true,
+            ready_primary,
+            ..seen.clone()
+        };
+        rules.next_action(&spec, &seen)
+    };
+    let mut actions = Vec::from_iter((0..60).filter_map(step));
+    actions.dedup();
+    actions
+}
+
+#[test]
+fn a_closed_standby_is_stopped_for_a_copy_only_without_a_live_wal_receiver() {
+    for (has_live_receiver, expected) in
+        [(true, None), (false, Some(PostgresAgentAction::StopFast))]
+    {
+        let seen = PostgresAgentObservation {
+            server: PostgresServerState::Unavailable { progress: 1 },
+            settings: PostgresReplicationSettings {
+                upstream: Some(UPSTREAM),
+                ..Default::default()
+            },
+            has_live_receiver,
+            ..PostgresAgentObservation::default()
+        };
+        assert_eq!(actions(Some(11), seen), Vec::from_iter(expected));
+    }
+}
+
+#[test]
+fn a_session_that_does_not_end_costs_its_standby_a_restart_in_an_election() {
+    let poll = PostgresPollResult {
+        in_recovery: true,
+        position: WalPosition { timeline: 1, lsn: 5 },
+        has_loaded_settings: true,
+        is_replay_blocked: true,
+        ..PostgresPollResult::default()
+    };
+    let server = PostgresServerState::Available(poll);
+    let seen = PostgresAgentObservation { server, ..PostgresAgentObservation::default() };
+    let expected = [PostgresAgentAction::EndClientSessions, PostgresAgentAction::StopImmediately];
+    assert_eq!(actions(None, seen), expected);
+}
