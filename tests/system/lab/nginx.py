@@ -18,10 +18,11 @@ SITE = """server {
 }
 """
 # A reload returns before the new workers run, so this waits for the text in the file.
+# The status must be that of the same request, because an old worker can answer the next one.
 VERIFY = r"""address=$(sed -n 's/ *listen \(.*\);/\1/p' "$0"); text=$(cut -sd'"' -f2 "$0")
 for _ in $(seq 500); do
-    [ "$(curl -s --noproxy '*' "$address")" = "$text" ] && exec curl -fsSo /dev/null --noproxy '*' \
-        "$address"
+    body=$(curl -s --fail-with-body --noproxy '*' "$address"); status=$?
+    [ "$body" = "$text" ] && exit "$status"
     sleep 0.01
 done
 exit 1"""
