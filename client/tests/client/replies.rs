@@ -229,7 +229,7 @@ pub fn devices() -> Value {
 pub fn databases() -> Vec<Value> {
     let config = json!({"active": [11, 12, 13], "vacancies": 0});
     let standby =
-        |lag: u64| json!({"role": "standby", "lag_bytes": lag, "replay_lag_bytes": 2 * lag});
+        |lag: u64| json!({"role": "standby", "lag_bytes": lag, "unreplayed_bytes": 2 * lag});
     vec![
         json!({"name": "billing", "state": "running", "primary": "n11", "failover_ready": true,
                "config": config, "instances": [standby(0), standby(3 << 20)], "problems": []}),

@@ -6,7 +6,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-const PREFIX: &str = "tablespaces-";
+/// The name is short, because of [`LOCATION_BYTES_MAX`].
+const PREFIX: &str = "spc-";
+/// `pg_basebackup` sends a tablespace's link in a tar header, which has no room for more.
+const LOCATION_BYTES_MAX: usize = 99;
 
 /// The query for the names of the tablespaces that users have created.
 pub(crate) const NAMES_QUERY: &str =
@@ -14,7 +17,19 @@ pub(crate) const NAMES_QUERY: &str =
 
 /// An unused path for the tablespaces of a new data directory.
 pub(crate) fn new_directory(instance: &Path) -> PathBuf {
-    instance.join(format!("{PREFIX}{}", crate::server_log::unix_time_us()))
+    instance.join(format!("{PREFIX}{:x}", crate::server_log::unix_time_us() / 1000))
+}
+
+/// Warns of each tablespace in `directory` whose path keeps standbys from copying the database.
+pub(crate) fn warn_about_long_paths(directory: &Path) {
+    let locations = fs::read_dir(directory).into_iter().flatten().flatten().map(|one| one.path());
+    for location in locations.filter(|path| path.as_os_str().len() > LOCATION_BYTES_MAX) {
+        crate::warn(&format!(
+            "no standby can copy a tablespace whose path has over {LOCATION_BYTES_MAX} bytes: move \
+             the tables out of {}, and drop it",
+            location.display()
+        ));
+    }
 }
 
 /// The options that make `pg_basebackup` copy tablespaces into `directory`. A tablespace keeps its
@@ -58,20 +73,18 @@ mod tests {
     fn only_the_own_version_inside_the_instance_is_removed() {
         let root = tempfile::tempdir().unwrap();
         let path = |name: &str| root.path().join(name);
-        let kept = ["tablespaces-1/a/PG_18_2", "elsewhere/b/PG_17_1"];
-        let removed = ["tablespaces-1/a/PG_17_1", "tablespaces-2/c/PG_17_1"];
+        let kept = ["spc-1/a/PG_18_2", "elsewhere/b/PG_17_1"];
+        let removed = ["spc-1/a/PG_17_1", "spc-2/c/PG_17_1"];
         for name in kept.iter().chain(&removed).chain(&["old/pg_tblspc"]) {
             fs::create_dir_all(path(name)).unwrap();
         }
         fs::write(path("old/PG_VERSION"), "17\n").unwrap();
-        for (oid, target) in
-            ["tablespaces-1/a", "elsewhere/b", "tablespaces-2/c"].iter().enumerate()
-        {
+        for (oid, target) in ["spc-1/a", "elsewhere/b", "spc-2/c"].iter().enumerate() {
             std::os::unix::fs::symlink(path(target), path(&format!("old/pg_tblspc/{oid}")))
                 .unwrap();
         }
         remove_files_of(&path("old"));
         assert!(kept.iter().all(|name| path(name).exists()));
-        assert!(!path(removed[0]).exists() && !path("tablespaces-2").exists());
+        assert!(!path(removed[0]).exists() && !path("spc-2").exists());
     }
 }

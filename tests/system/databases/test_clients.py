@@ -48,9 +48,9 @@ def test_a_lagging_replay_is_shown_and_an_election_waits_for_it_without_force(cr
         database.write_wal(3)
         database.wait_for_problem(f"on {slow.name}, replay lags by ")
         instance = database.instance(slow)
-        assert instance["lag_bytes"] < 1 << 20 < instance["replay_lag_bytes"]
+        assert instance["lag_bytes"] < 1 << 20 < instance["unreplayed_bytes"]
         [row] = json.loads(site.cluster.cli("databases", "lagging", "--json").stdout)
-        assert row["replay_lag_bytes"] > 1 << 20
+        assert row["unreplayed_bytes"] > 1 << 20
         site.kill_node(primary)
         problem = database.wait_for_problem(f"{slow.name} replays its WAL, with ")
         assert "MiB left" in problem and "force" not in problem

@@ -79,7 +79,8 @@ def test_only_the_primary_answers_200(site, database):
 def test_haproxy_table_history_and_metrics_follow_a_failover(site, database, tmp_path):
     cluster = site.cluster
     old, *standbys = database.wait_complete()
-    assert table(cluster)[0] == ["archive", "running", "n13", "0 of 0", "no", "-", "never", "-"]
+    row = ["archive", "running", "n13", "0 of 0", "no", "-", "never", "-", "-"]
+    assert table(cluster)[0] == row
     assert table(cluster)[1][:5] == ["shop", "running", old.name, "2 of 2", "ready"]
     before = metrics(cluster, old)
     assert before["up"] == before["primary"] == 1 and before["free_bytes"] > 0

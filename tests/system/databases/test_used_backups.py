@@ -58,7 +58,7 @@ def test_a_restore_never_writes_into_a_tablespace_of_its_source(single, create, 
     failed = restore(rescue, time=earlier, **{"from": "spacious"})
     assert failed.name == "FAILED"
     assert f'the tablespace fast in "{folder}" was created after the backup' in failed.description
-    assert not list(rescue.folder(site.nodes[0]).glob("tablespaces-*"))
+    assert not list(rescue.folder(site.nodes[0]).glob("spc-*"))
 
     restore(rescue, backup_id=backup.output["id"]).check()
     rescue.sql("update orders set n = 1")

@@ -46,7 +46,7 @@ struct DatabaseInfoOutput {
 struct DatabaseInstanceStatusOutput {
     role: String,
     lag_bytes: Option<u64>,
-    replay_lag_bytes: Option<u64>,
+    unreplayed_bytes: Option<u64>,
 }
 
 #[derive(Default, Deserialize)]
@@ -70,7 +70,7 @@ struct DatabaseListRow {
     problems: Vec<String>,
     last_backup: Option<String>,
     /// The most WAL that an instance has yet to replay.
-    replay_lag_bytes: Option<u64>,
+    unreplayed_bytes: Option<u64>,
 }
 
 impl From<DatabaseInfoOutput> for DatabaseListRow {
@@ -80,7 +80,7 @@ impl From<DatabaseInfoOutput> for DatabaseListRow {
             standbys: standbys().count(),
             standbys_wanted: (info.config.active.len() + info.config.vacancies).saturating_sub(1),
             lag_bytes: standbys().filter_map(|standby| standby.lag_bytes).max(),
-            replay_lag_bytes: info.instances.iter().filter_map(|one| one.replay_lag_bytes).max(),
+            unreplayed_bytes: info.instances.iter().filter_map(|one| one.unreplayed_bytes).max(),
             name: info.name,
             state: info.state,
             primary: info.primary,
@@ -108,7 +108,7 @@ impl DatabaseListRow {
             false => ("no".to_owned(), TextColour::Warning),
         };
         // A terminal has no room for both lags, so it gets the larger one.
-        let lag_bytes = self.lag_bytes.max(self.replay_lag_bytes.filter(|_| screen.terminal));
+        let lag_bytes = self.lag_bytes.max(self.unreplayed_bytes.filter(|_| screen.terminal));
         let mut cells = vec![
             plain(Some(self.name.clone())),
             (self.state.clone(), state_colour),
@@ -122,7 +122,7 @@ impl DatabaseListRow {
             plain(self.problems.first().cloned()),
         ];
         if !screen.terminal {
-            cells.push(plain(self.replay_lag_bytes.map(format_bytes)));
+            cells.push(plain(self.unreplayed_bytes.map(format_bytes)));
         }
         cells
     }

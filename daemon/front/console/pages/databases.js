@@ -123,7 +123,7 @@ const instanceTable = (info) =>
       },
       { head: "Timeline", cell: (one) => one.timeline, wide: true },
       { head: "Lag", cell: (one) => formatBytes(one.lag_bytes) },
-      { head: "Replay", cell: (one) => formatBytes(one.replay_lag_bytes), wide: true },
+      { head: "Replay", cell: (one) => formatBytes(one.unreplayed_bytes), wide: true },
       { head: "Directory", cell: (one) => escapeInvisible(one.folder ?? ""), wide: true },
       { head: ACTIONS, cell: (one) => instanceAction(info, one) },
     ],

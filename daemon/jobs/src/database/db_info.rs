@@ -21,7 +21,7 @@ pub(crate) static JOB: Job = Job {
             `primary`, `failover_ready`, `version`, `suspended`, `problems`, `pending_restart`, \
             `last_backup` and `instances`, which are those of active and suspended nodes. Each \
             has `node`, `name`, `role`, `timeline`, `lag_bytes` (WAL that it has not received), \
-            `replay_lag_bytes` (WAL that it has not replayed), `pid` and `folder`. A role is \
+            `unreplayed_bytes` (WAL that it has not replayed), `pid` and `folder`. A role is \
             `primary`, `standby`, `starting`, `rebuilding`, `stopped`, `failed` or `offline`. \
             `config.backups` has the backup schedules.",
         ..database_lookup::READ
@@ -86,8 +86,9 @@ fn describe_instance(state: &State, health: &DatabaseHealthView, node: u32) -> V
         "role": health.role(node),
         "timeline": status.and_then(|status| status.timeline),
         "lag_bytes": lag_bytes,
-        "replay_lag_bytes": status.and_then(|status| status.replay_lag_bytes),
         "pid": status.and_then(|status| status.pid),
         "folder": status.map(|status| &status.directory),
+        // A new key must sort last, because scripts find `pid` in the line before `role`.
+        "unreplayed_bytes": status.and_then(|status| status.replay_lag_bytes),
     })
 }

@@ -68,6 +68,7 @@ impl Restore<'_> {
             }
         }
         self.adopt(&contents)?;
+        tablespaces::warn_about_long_paths(self.tablespaces);
         let timeline = PostgresControlFile::read(self.data, self.programs)?.timeline();
         Ok(DatabaseRestoreResult {
             timeline: timeline.ok_or("the data has no timeline")?,
