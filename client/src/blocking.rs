@@ -108,6 +108,11 @@ impl Client {
         self.block_on(self.inner.config_reveal(path))
     }
 
+    /// See [`crate::Client::wait_for_rollouts`].
+    pub fn wait_for_rollouts(&self, job_id: &str) -> Result<ResultObject, Error> {
+        self.block_on(self.inner.wait_for_rollouts(job_id))
+    }
+
     /// See [`crate::Client::config_watch`].
     pub fn config_watch(&self, path: &str, known: &Value) -> Result<Value, Error> {
         self.block_on(self.inner.config_watch(path, known))

@@ -1,11 +1,12 @@
 //! Client methods that read configuration values with their secrets in plain text, and that wait
-//! until a configuration value changes.
+//! until a configuration value changes or has reached the nodes' files.
 
 use crate::async_client::Client;
 use crate::error::Error;
 use crate::start_options::StartOptions;
 use serde_json::{Value, json};
 use std::time::Duration;
+use tiebeam_proto::ResultObject;
 use tiebeam_proto::outcome::UNFINISHED;
 
 /// Duration of one long poll. It is short enough to detect a lost master.
@@ -31,6 +32,14 @@ impl Client {
                 _ => return Err(Error::Job(Box::new(result))),
             }
         }
+    }
+
+    /// Waits for the rollouts of the templates that the change of the job `job_id` concerns.
+    ///
+    /// # Errors
+    /// [`Error::Job`] if a rollout has failed, and the other errors of [`Client::run`].
+    pub async fn wait_for_rollouts(&self, job_id: &str) -> Result<ResultObject, Error> {
+        self.run("template_wait", json!({"job_id": job_id}), &StartOptions::default()).await
     }
 
     /// Waits until the value at `path` differs from `known`, and returns it. An absent value is

@@ -37,6 +37,9 @@ pub struct TemplateRolloutStepResult {
     pub diff: String,
     /// The reason why the step failed. The message never quotes a configuration value.
     pub error: Option<String>,
+    /// Warnings for the job's caller. They never quote a configuration value.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// The prefix of the heading line that precedes each command's output in a rollout step's log. The

@@ -19,11 +19,12 @@ const FILE_LINES_MAX: usize = 500;
 const COLUMNS_MAX: usize = 100;
 
 /// The workspace crates that each crate may import. A crate without a row fails the check.
-const IMPORTS: [(&str, &[&str]); 19] = [
+const IMPORTS: [(&str, &[&str]); 20] = [
     ("tiebeam-proto", &[]),
     ("tiebeam-history", &["tiebeam-proto"]),
     ("tiebeam-inventory", &["tiebeam-proto"]),
     ("tiebeam-schema", &[]),
+    ("tiebeam-jinja", &[]),
     ("tiebeam-core", &["tiebeam-proto", "tiebeam-schema"]),
     ("tiebeam-replica", &["tiebeam-proto", "tiebeam-core"]),
     ("tiebeam-executor", &["tiebeam-proto", "tiebeam-core"]),
@@ -32,6 +33,7 @@ const IMPORTS: [(&str, &[&str]); 19] = [
     (
         "tiebeam-jobs",
         &[
+            "tiebeam-jinja",
             "tiebeam-proto",
             "tiebeam-history",
             "tiebeam-core",
@@ -46,7 +48,7 @@ const IMPORTS: [(&str, &[&str]); 19] = [
     ("tiebeamd-probe", &["tiebeam-proto", "tiebeam-devices"]),
     ("tiebeamd-front", &["tiebeam-proto"]),
     ("tiebeamd-store", &["tiebeam-proto", "tiebeam-history"]),
-    ("tiebeamd-host", &["tiebeam-proto", "tiebeam-executor", "tiebeamd-store"]),
+    ("tiebeamd-host", &["tiebeam-proto", "tiebeam-jinja", "tiebeam-executor", "tiebeamd-store"]),
     (
         "tiebeamd",
         &[
@@ -97,7 +99,8 @@ const TEST_IMPORTS: [(&str, &[&str]); 1] = [("tiebeamd-store", &["tiebeam"])];
 const TEST_KIT: &str = "tiebeam-testkit";
 
 /// Crates that do no I/O. They must not depend on any crate in `IMPURE`.
-const PURE: [&str; 7] = [
+const PURE: [&str; 8] = [
+    "tiebeam-jinja",
     "tiebeam-inventory",
     "tiebeam-devices",
     "tiebeam-proto",

@@ -46,7 +46,6 @@ fn a_data_directory_of_dd872d7_opens_and_works() {
     let mut node = recorded_node("dd872d7/n11", options);
     let folder = node.folder.canonicalize().expect("the test's folder").display().to_string();
     node.set_env("TIEBEAMD_FILES_FOLDER", &format!("{folder}/cache"));
-    node.set_env("TIEBEAMD_FILES_ALLOW", &format!("{RENDERED},{folder}"));
     node.run();
     wait_for_upgrade(&node);
 
@@ -55,7 +54,7 @@ fn a_data_directory_of_dd872d7_opens_and_works() {
     assert_permits_work(&node);
     assert_files_intact(&node);
     assert_bucket_logins_work(&node);
-    assert_template_renders(&node);
+    assert_template_renders(&node, &folder);
     assert_template_rolls_out(&node, &folder);
     eventually("the overdue schedule runs", || config(&node, "app")["ticked"] == true);
     let plugin = node.output("plugin_info", json!({"plugin_name": "notes"}));
@@ -137,14 +136,22 @@ fn assert_bucket_logins_work(node: &TestNode) {
 }
 
 /// The rendered files are not in the fixture, so a node that reads its own record reports drift.
-fn assert_template_renders(node: &TestNode) {
+/// Their folder is allowed only after the start, because the node would write them otherwise.
+fn assert_template_renders(node: &TestNode, folder: &str) {
     eventually("the node misses the files", || {
         let drift = node.output("template_list", json!({}))[0]["drift"].to_string();
         drift.contains("tiebeam-dd872d7-n11.conf") && drift.contains("tiebeam-dd872d7-n11.key")
     });
     let dry_run = json!({"params": {"name": "web", "force": true}, "dry_run": true});
-    let result = node.call(&node.admin(), "job_exec", json!(["template_apply", dry_run]));
-    let result = result.expect("a job");
+    let file = node.data.join("tiebeamd.yaml");
+    let settings = tiebeam_tests::node::read(&file);
+    std::fs::write(&file, format!("{settings}\nfiles: {{allow: [{RENDERED}, {folder:?}]}}\n"))
+        .expect("a file of the node");
+    node.signal(nix::sys::signal::Signal::SIGHUP);
+    let result = eventually("the node allows the files", || {
+        let result = node.call(&node.admin(), "job_exec", json!(["template_apply", dry_run]));
+        result.ok().filter(|result| result["result_code"] == 0)
+    });
     assert!(result["result_output"].to_string().contains("+n11 listens on 8080"), "{result}");
 }
 

@@ -25,6 +25,8 @@ LONGEST_FILES = [
     "firmware/test_deaths.py",
     "fleet/test_examples.py",
     "fleet/test_members.py",
+    "services/test_used_servers.py",
+    "services/test_dead_nodes.py",
     "databases/test_failover.py",
     "databases/test_major_upgrade.py",
     "makers/test_tasks.py",

@@ -63,7 +63,9 @@ pub const FEED_PARTS: u32 = 18;
 /// be hashed with a salt. A history export can then replace that result with its hash, from which
 /// the result cannot be guessed. A job that writes a path and its child lists each change once.
 pub const CHECKPOINTS: u32 = 19;
-/// From this feature level on, a database can have a locale.
+/// From this feature level on, a database can have a locale. Templates render as in Ansible, State
+/// knows which inputs each node's files have, and a revert takes files back. Cron patterns may have
+/// `N/STEP`, plug-ins' parameters a default and choices, and changes of files a precondition.
 pub const SITE_SAFETY: u32 = 20;
 
 /// A simulated future feature level, one above the newest real level.

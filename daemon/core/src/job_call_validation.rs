@@ -356,6 +356,13 @@ pub fn check_params(
     declaration.params.iter().try_for_each(|param| check_range(param, &params))?;
     (declaration.precheck)(&params)?;
     if let Some(job) = declaration.plugin {
+        for (declared, param) in job.spec.params.iter().zip(declaration.params) {
+            if let Some(default) =
+                declared.default.as_ref().filter(|_| !params.contains_key(param.name))
+            {
+                params.insert(param.name.to_owned(), normalize_param_value(param, default)?);
+            }
+        }
         job.validate_param_values(&params)?;
     }
     Ok(params)
@@ -435,6 +442,10 @@ fn normalize_param_value(param: &Param, value: &Value) -> Result<Value, RpcError
     match param.kind {
         ParamType::Line if text.is_none_or(|t| t.chars().any(char::is_control)) => {
             type_error("a string of one line without control characters")
+        }
+        ParamType::Fields => {
+            let line = text.map_or(value.clone(), |text| text.replace('\t', " ").into());
+            normalize_param_value(&Param { kind: ParamType::Line, ..*param }, &line)
         }
         ParamType::Text if text.is_none_or(|t| t.chars().any(is_forbidden_control_char)) => {
             type_error("a string without control characters other than tabs and line ends")

@@ -19,6 +19,8 @@ pub type Params = Map<String, Value>;
 pub enum ParamType {
     /// One line of text: no control characters.
     Line,
+    /// One line of fields. Each tab becomes a space.
+    Fields,
     /// Text of several lines: no control characters but tab and line ends.
     Text,
     /// The name of a group, a job or a system user.
@@ -58,6 +60,7 @@ impl ParamType {
     pub const fn wire_name(self) -> &'static str {
         match self {
             ParamType::Line
+            | ParamType::Fields
             | ParamType::Text
             | ParamType::Name
             | ParamType::UserName
@@ -74,7 +77,7 @@ impl ParamType {
 
     fn json_schema(self) -> Value {
         match self {
-            ParamType::Line | ParamType::Path => json!({"type": "string"}),
+            ParamType::Line | ParamType::Fields | ParamType::Path => json!({"type": "string"}),
             ParamType::Text => json!({"type": "string", "contentMediaType": "text/plain"}),
             ParamType::UserName => {
                 json!({"type": "string", "pattern": "^[a-z_][a-z0-9_.@-]{0,31}$"})

@@ -46,6 +46,7 @@ pub mod plugins;
 pub mod public_url;
 pub mod raft_proposal;
 pub mod replicated_state;
+pub mod rollouts;
 pub mod saved_plan_targets;
 pub mod saved_plans;
 pub mod schedules;

@@ -110,9 +110,15 @@ impl InstalledPluginJob {
     /// paths.
     ///
     /// # Errors
-    /// A value would begin an argument with `-`, or a value in a lock path is too long or has a
-    /// control character.
+    /// A value is not among its choices or would begin an argument with `-`, or a value in a lock
+    /// path is too long or has a control character.
     pub fn validate_param_values(&self, params: &Params) -> Result<(), RpcError> {
+        for param in &self.spec.params {
+            if params.get(&param.name).is_some_and(|value| !param.allows(value)) {
+                let choices = Value::from(param.choices.clone());
+                return Err(RpcError::invalid(&param.name, format!("give one of {choices}")));
+            }
+        }
         for name in params.keys() {
             let placeholder = format!("{{{name}}}");
             let is_in_lock = self.spec.locks.iter().flatten().any(|it| it.contains(&placeholder));

@@ -210,6 +210,10 @@ pub enum PlannedStateWrite {
     /// Changes the replicated index of the files in the buckets. A job's result has at most one
     /// such write.
     File { change: crate::bucket_files::BucketFileChange },
+    /// Makes the template's next rollout take files back. From feature level 20 on.
+    Retract { template: String, retraction: Box<crate::rollouts::Retraction> },
+    /// Leaves the files that a template's rollouts were to take back. From feature level 20 on.
+    DropRetractions { template: String },
 }
 
 /// Describes a generated secret in a job's output, such as a join token. The secret itself is not

@@ -227,7 +227,10 @@ pub struct State {
     pub api_tokens: crate::api_tokens::ApiTokens,
     /// The last rollout of each template.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
-    pub rollouts: OrdMap<String, crate::templates::LastTemplateRollout>,
+    pub rollouts: OrdMap<String, crate::rollouts::LastTemplateRollout>,
+    /// The files that the nodes must still take back, by template.
+    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
+    pub retractions: OrdMap<String, Vec<crate::rollouts::Retraction>>,
     /// The most recent actions on each device.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub acts: OrdMap<Arc<str>, Vec<crate::device_action_state::PastDeviceAction>>,

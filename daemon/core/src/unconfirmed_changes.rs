@@ -121,7 +121,9 @@ pub fn find_irreversible_effect(
             .then_some(USER_DELETION),
     };
     let of_write = |write: &PlannedStateWrite| match write {
-        PlannedStateWrite::Set { .. } | PlannedStateWrite::Remove { .. } => None,
+        PlannedStateWrite::Set { .. }
+        | PlannedStateWrite::Remove { .. }
+        | PlannedStateWrite::Retract { .. } => None,
         PlannedStateWrite::Credential { .. } | PlannedStateWrite::CredentialRemove { .. } => {
             Some("a change of a password")
         }
@@ -136,6 +138,7 @@ pub fn find_irreversible_effect(
         }
         PlannedStateWrite::File { .. } => Some("a change of a bucket's files"),
         PlannedStateWrite::LockRelease { .. }
+        | PlannedStateWrite::DropRetractions { .. }
         | PlannedStateWrite::ClockAccept { .. }
         | PlannedStateWrite::ResolveUnconfirmed { .. } => Some("this job"),
     };

@@ -49,6 +49,8 @@ pub struct AdmittedJobCall<F = NoFaults> {
     pub needs: Arc<RequiredJobRights>,
     pub locks: Arc<[JobPathLock]>,
     pub controls: JobChangeControlOptions,
+    /// The parameters that the record withholds, whatever the declaration says.
+    pub withheld: Vec<String>,
     /// The digest of the call, to detect a reused request id.
     call_digest: String,
     faults: F,
@@ -146,6 +148,7 @@ pub fn admit_job_call<F: FaultInjector>(
         needs,
         locks,
         controls,
+        withheld: Vec::new(),
         call_digest,
         faults,
     })
@@ -184,6 +187,7 @@ impl<F: FaultInjector> AdmittedJobCall<F> {
         for (name, value) in &self.params {
             let param = self.declaration.find_param(name);
             let value = match param.map_or(JobParamRedaction::Open, |param| param.secrecy) {
+                _ if self.withheld.contains(name) => json!({"secret": "withheld"}),
                 JobParamRedaction::Open if !concealed.contains(&name.as_str()) => value.clone(),
                 JobParamRedaction::Password => json!({"secret": "withheld"}),
                 JobParamRedaction::Open | JobParamRedaction::Secret => {

@@ -324,7 +324,7 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
 ///
 /// The base revision is set when the job is scheduled, and moves forward whenever the job's result
 /// is rejected as stale.
-fn state_visible_to_job(state: &Arc<State>, job: &Job) -> Arc<State> {
+pub fn state_visible_to_job(state: &Arc<State>, job: &Job) -> Arc<State> {
     let base = job.record.scheduling.base_revision;
     match state.bases.get(&base) {
         Some((_, tree)) if job.record.kind != Kind::Modify => {

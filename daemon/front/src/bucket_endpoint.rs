@@ -15,7 +15,7 @@ use super::request_credentials::{self, HttpCredentialParseResult};
 use super::request_router::discard_body_and_respond;
 use super::service_trait::RpcCallContext;
 use http::header::{
-    CONTENT_RANGE, ETAG, EXPECT, HeaderValue, IF_NONE_MATCH, IF_RANGE, RANGE,
+    CONTENT_RANGE, ETAG, EXPECT, HeaderValue, IF_MATCH, IF_NONE_MATCH, IF_RANGE, RANGE,
     X_CONTENT_TYPE_OPTIONS,
 };
 use http::request::Parts;
@@ -106,7 +106,14 @@ fn parse_request(
         source: connection.peer.login_throttling_source(),
         stop: connection.shared.drain.stop_token().clone(),
     };
+    let tags = |name| {
+        let lines = parts.headers.get_all(name).iter();
+        let lines = lines.map(|line| line.to_str().unwrap_or("?").replace('\t', " "));
+        lines.reduce(|all, line| format!("{all},{line}"))
+    };
     Ok(IncomingFileBucketHttpRequest {
+        if_match: tags(IF_MATCH),
+        if_none_match: tags(IF_NONE_MATCH),
         operation,
         path: path.into_owned(),
         credentials,

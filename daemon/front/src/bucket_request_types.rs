@@ -28,6 +28,9 @@ pub struct IncomingFileBucketHttpRequest {
     /// The requested path, which is empty, `BUCKET` or `BUCKET/PATH`. It is percent-decoded, but
     /// not validated.
     pub path: String,
+    /// The headers `If-Match` and `If-None-Match`.
+    pub if_match: Option<String>,
+    pub if_none_match: Option<String>,
     pub credentials: Option<RequestCredentials>,
     /// The scheme of the `Authorization` header, for the job's history record.
     pub scheme: Option<&'static str>,

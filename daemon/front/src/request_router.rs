@@ -60,7 +60,7 @@ impl HttpEndpointKind {
     fn from_path(path: &str) -> Option<HttpEndpointKind> {
         Some(match path {
             "" | "/" | "/rpc2" | "/RPC2" | "/rpc" => HttpEndpointKind::Rpc,
-            "/rest" => HttpEndpointKind::Rest,
+            "/rest" | "/jrpc" => HttpEndpointKind::Rest,
             "/join" => HttpEndpointKind::Join,
             "/ws" => HttpEndpointKind::WebSocket,
             "/master" => HttpEndpointKind::Master,

@@ -149,14 +149,19 @@ fn change_user(launch: &CommandProcessLaunchSpec) -> Result<(), String> {
     if !account.change {
         return Ok(());
     }
-    let name = CString::new(account.name.as_str()).map_err(error_context("the user's name"))?;
-    let uid = Uid::from_raw(account.uid);
-    let gid = Gid::from_raw(account.gid);
     // Give the new user ownership of the input and output pipes. Otherwise the program could not
     // open `/dev/stdin`, `/dev/stdout` or `/dev/stderr`.
     for pipe in [io::stdin().as_fd(), io::stdout().as_fd()] {
         fchown(pipe, Some(account.uid), None).map_err(error_context("the owner of the pipes"))?;
     }
+    switch_user(&account.name, account.uid, account.gid)
+}
+
+/// Makes this process one of the user, with all of that user's groups.
+pub(crate) fn switch_user(name: &str, uid: u32, gid: u32) -> Result<(), String> {
+    let name = CString::new(name).map_err(error_context("the user's name"))?;
+    let uid = Uid::from_raw(uid);
+    let gid = Gid::from_raw(gid);
     initgroups(&name, gid).map_err(error_context("the user's groups"))?;
     setresgid(gid, gid, gid).map_err(error_context("the user's group"))?;
     setresuid(uid, uid, uid).map_err(error_context("the user"))

@@ -29,6 +29,7 @@ mod exec_policy;
 pub mod managed_files;
 pub mod open_file_limit;
 mod output_capture;
+mod output_drain;
 mod plugin_resource_limits;
 mod plugin_result_validation;
 pub mod plugin_run_folder;

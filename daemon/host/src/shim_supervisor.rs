@@ -458,6 +458,9 @@ impl<'a> CommandSupervisor<'a> {
         append_result_with_retry(self.dir, end);
         crash_point("shim.ended");
         self.tree.delete_cgroup();
+        if let Some(pipe) = self.output_pipe.filter(|_| self.leave_running) {
+            super::output_drain::discard_rest(pipe);
+        }
         ExitCode::SUCCESS
     }
 }

@@ -158,6 +158,7 @@ pub static JOBS: &[&Job] = &[
     &crate::templates::template_list::JOB,
     &crate::templates::template_set::REMOVE,
     &crate::templates::template_set::SET,
+    &crate::templates::template_wait::JOB,
     &crate::users::api_tokens::CREATE,
     &crate::users::api_tokens::LIST,
     &crate::users::api_tokens::REVOKE,

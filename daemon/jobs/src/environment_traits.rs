@@ -20,15 +20,19 @@ use tiebeam_core::device_action_state::DeviceCommandExecutionFlags;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::rollouts::Retraction;
+use tiebeam_core::templates::ConfigFileTemplateSet;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
 use tiebeam_databases::database_health::DatabaseHealthView;
 use tiebeam_databases::database_node_requests::DatabaseNodeRequest;
 use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
 use tiebeam_devices::probe_action_request::PreparedDeviceRequest;
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
+use tiebeam_jinja::Dialect;
 use tiebeam_proto::checkpoint::SignedCheckpoint;
 use tiebeam_proto::plugin::{PluginManifest, PluginResultFile};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
+use tiebeam_proto::rollout::TemplateRolloutStepResult;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
 
@@ -88,6 +92,16 @@ pub struct JobOsCommandRequest {
     /// arguments.
     #[serde(skip)]
     pub terms: DeviceCommandExecutionFlags,
+    /// Without it, an offline node is awaited for `timeout_s`. Only the master reads this field.
+    #[serde(skip)]
+    pub offline_wait: Option<&'static OfflineWait>,
+}
+
+/// The time for which a command's node may be offline, until the job goes on without it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OfflineWait {
+    pub before_start: std::time::Duration,
+    pub after_start: std::time::Duration,
 }
 
 /// A request to run a plug-in's program once. The executing node adds its own name and the
@@ -114,6 +128,25 @@ pub struct TemplateRolloutStepRequest {
     pub name: String,
     pub step: tiebeam_proto::rollout::TemplateRolloutStep,
     pub force: bool,
+}
+
+/// One node's part of a rollout: its texts, values and commands, and the files to take back.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+pub struct NodeWork {
+    pub name: String,
+    /// On a node that only retracts, this has just `reload` and `user`.
+    pub template: ConfigFileTemplateSet,
+    pub dialect: Dialect,
+    pub revision: u64,
+    /// The variables, with the secrets below `app` encrypted, and hashes for all other secrets.
+    pub sealed_values: Value,
+    /// The variables, with hashes for all secrets.
+    pub masked_values: Value,
+    pub retractions: Vec<Retraction>,
+    /// The last rollout, if it had the same inputs and its outcome is unknown.
+    pub unreported_job: Option<String>,
+    /// The other templates with the same `check` or `reload`.
+    pub siblings: Vec<String>,
 }
 
 /// A variable whose name contains one of these strings is secret, regardless of its value.
@@ -447,6 +480,13 @@ pub trait ClusterAccessForJobs: Send + Sync {
         node: u32,
         ending: String,
     ) -> BoxFuture<'static, Option<DaemonProcessInfo>>;
+    /// Asks a node what a rollout would change there. Nothing is written to the raft log. Returns
+    /// `None` if the node does not answer.
+    fn preview_rollout(
+        &self,
+        node: u32,
+        work: NodeWork,
+    ) -> BoxFuture<'static, Option<TemplateRolloutStepResult>>;
     /// Sends a test message through a feed.
     fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>>;
     /// The error from the master's last attempt at a background task. `kind` selects the task:

@@ -2,6 +2,7 @@
 //! the job's targets, and a job that applies the saved dry run checks that they are unchanged.
 
 use crate::plugin_job_execution;
+use crate::template_changes::preview::preview_rollouts;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;
@@ -24,7 +25,15 @@ pub async fn run_job_and_build_commit_plan(
             Ok(()) => call_job_function(job, &run, dry_run).await,
             Err(error) => Err(error),
         };
-        return run.into_plan(result, dry_run);
+        let mut rollout = None;
+        if dry_run && result.is_ok() && job.declaration.kind == Kind::Modify {
+            rollout = Box::pin(preview_rollouts(&run, job.declaration.name)).await;
+        }
+        let mut plan = run.into_plan(result, dry_run);
+        if let Some((preview, rollout)) = plan.dry_run.as_mut().zip(rollout) {
+            preview["rollout"] = rollout;
+        }
+        return plan;
     }
     let targets = resolve_targets(job, &run);
     let result = match &targets {

@@ -45,6 +45,7 @@ mod plugins;
 pub mod saved_plan_records;
 pub mod schedules;
 mod storage;
+pub mod template_changes;
 pub mod templates;
 mod users;
 
@@ -57,6 +58,7 @@ pub use environment_traits::{JobEnvironment, JobOsCommandRequest};
 pub use error::JobError;
 pub use feeds::feed_config as feed;
 pub use files::file_put::FILE_UPLOAD;
+pub use files::precondition::FilePrecondition;
 pub use history::reader;
 pub use job_context::Run;
 pub use job_definition::{Job, JobFn};

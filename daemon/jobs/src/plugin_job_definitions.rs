@@ -43,11 +43,17 @@ fn build_param_declaration(param: &'static PluginParam) -> Param {
         _ => ParamType::Object,
     };
     let secrecy = if param.secret { JobParamRedaction::Password } else { JobParamRedaction::Open };
-    Param {
-        mandatory: !param.optional,
-        secrecy,
-        ..Param::optional(&param.name, kind, &param.about)
+    let mut about = param.about.clone();
+    if !param.choices.is_empty() {
+        about.push_str(&format!(" (one of {})", Value::from(param.choices.clone())));
     }
+    if let Some(default) = &param.default {
+        about.push_str(&format!(" (default: {default})"));
+    }
+    let optional = Param::optional(&param.name, kind, about.leak().trim_start());
+    let declared = Param { mandatory: param.is_mandatory(), secrecy, ..optional };
+    let words = Vec::from_iter(param.choices.iter().filter_map(Value::as_str));
+    if words.is_empty() { declared } else { declared.with_choices(words.leak()) }
 }
 
 fn build_job_definition(job: &'static InstalledPluginJob) -> Job {
@@ -60,7 +66,7 @@ fn build_job_definition(job: &'static InstalledPluginJob) -> Job {
     let groups = Vec::from_iter(groups.chain(spec.groups.iter().map(String::as_str)));
     let examples = spec.examples.iter().map(|example| Value::from(example.clone()).to_string());
     let mut examples = Vec::from_iter(examples.map(|text| &*text.leak()));
-    if examples.is_empty() && spec.params.iter().all(|param| param.optional) {
+    if examples.is_empty() && spec.params.iter().all(|param| !param.is_mandatory()) {
         examples.push("{}");
     }
     let declaration = JobDeclaration {

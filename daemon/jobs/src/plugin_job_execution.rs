@@ -14,6 +14,7 @@ use tiebeam_core::config_path::path;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::plugins::{InstalledPluginJob, SECTION};
 use tiebeam_core::saved_plan_targets::JobTargets;
+use tiebeam_core::saved_plans::is_redacted_secret;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::plugin::{PluginJobAccessMode, PluginResultFile};
 
@@ -61,7 +62,11 @@ fn build_request(
         "dry_run": dry_run,
         "params": params,
     });
-    let secrets = spec.params.iter().filter(|param| param.secret);
+    // A schedule's secret is withheld even if this version does not declare it as one.
+    let recorded = run.environment().own_job().map(|job| job.record.parameters.clone());
+    let recorded = recorded.unwrap_or_default();
+    let is_withheld = |name: &str| recorded.get(name).is_some_and(is_redacted_secret);
+    let secrets = spec.params.iter().filter(|param| param.secret || is_withheld(&param.name));
     let command = PluginRunRequest {
         plugin: job.plugin.name.clone(),
         archive: FileDigestAndSize { sha256: job.plugin.sha256, bytes: job.archive_bytes },
@@ -103,6 +108,10 @@ async fn run_on_node(
     }
     if let Some(line) = failed_command_last_line(&record) {
         end.error = format!("{}: {line}", end.error);
+    }
+    let is_denied = [&record.output, &end.error].iter().any(|it| it.contains("Permission denied"));
+    if record.result == "failed" && is_denied {
+        end.error.push_str(" (a plug-in can write only to the folders in `writes`, even as root)");
     }
     if record.result == "timeout" {
         end.error = format!("{}: `timeout_s` is {timeout_s}", end.error);

@@ -1,5 +1,5 @@
 //! Detects manual changes (drift) of the files that templates wrote on this node. It also deletes
-//! this node's records of templates that have been removed.
+//! this node's records of templates that no longer select it.
 
 use crate::cluster::lock;
 use crate::engine::Engine;
@@ -7,11 +7,40 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tiebeam_core::templates::{SECTION, rollout_lock};
-use tiebeamd_host::managed_files::install_record::{FOLDER, LockedTemplateInstallRecordDir};
+use tiebeam_jobs::template_changes::node_work::template_on_node;
+use tiebeamd_host::managed_files::install_record::{
+    FOLDER, LockedTemplateInstallRecordDir, owned_paths,
+};
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
+const START_POLL: Duration = Duration::from_millis(500);
+/// The key of [`missing_at_start`] in a node's status.
+pub const MISSING_FACT: &str = "templates_missing_at_start";
 
 static DRIFTED_FILES: Mutex<BTreeMap<String, Vec<String>>> = Mutex::new(BTreeMap::new());
+static MISSING_AT_START: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
+
+/// The templates that lacked a file when this node started, each with its last rollout then.
+/// The next rollout outdates the entry. A file that is deleted later is only drift, because an
+/// operator may have meant that.
+pub fn missing_at_start() -> BTreeMap<String, String> {
+    lock(&MISSING_AT_START).clone()
+}
+
+/// Returns false if a rollout runs, and the template must be checked later.
+fn check_for_missing_files(engine: &Engine, name: &str) -> bool {
+    let state = engine.applied.state();
+    if state.has_lock_conflict(&[rollout_lock(name)]) {
+        return false;
+    }
+    let allowed = &engine.settings.load().files.allow;
+    let mut paths = owned_paths(&engine.data.join(FOLDER).join(name));
+    paths.retain(|path| allowed.iter().any(|folder| path.starts_with(folder)) && !path.exists());
+    if let Some(last) = state.rollouts.get(name).filter(|_| !paths.is_empty()) {
+        lock(&MISSING_AT_START).insert(name.to_owned(), last.job.to_string());
+    }
+    true
+}
 
 /// The paths that the last scan found changed, by template.
 pub fn drifted_files() -> BTreeMap<String, Vec<String>> {
@@ -26,27 +55,41 @@ fn scan(engine: &Engine) -> BTreeMap<String, Vec<String>> {
         };
         let name = entry.file_name().to_string_lossy().into_owned();
         let state = engine.applied.state();
-        if state.config.get_by_segments(&[SECTION, &name]).is_some() {
+        let node = engine.identity.node_id;
+        let is_retracting = state.retractions_of(&name).any(|retraction| retraction.node == node);
+        if template_on_node(&state, &name, node).is_some() {
             let paths =
                 Vec::from_iter(folder.drifted_paths().iter().map(|it| it.display().to_string()));
             drifted.extend((!paths.is_empty()).then_some((name, paths)));
-        } else if !state.has_lock_conflict(&[rollout_lock(&name)]) {
+        } else if !is_retracting && !state.has_lock_conflict(&[rollout_lock(&name)]) {
             // Ignore a failed removal, because the next scan tries again.
-            let _ = folder.remove();
+            let _ = match state.config.get_by_segments(&[SECTION, &name]) {
+                Some(_) => folder.release_files(),
+                None => folder.remove(),
+            };
         }
     }
     drifted
 }
 
 pub async fn run_drift_scan(engine: Arc<Engine>) {
-    while engine.wait_for_next_poll(SCAN_INTERVAL).await {
+    let records = engine.data.join(FOLDER).read_dir().into_iter().flatten().flatten();
+    let mut unchecked = Vec::from_iter(records.filter_map(|it| it.file_name().into_string().ok()));
+    let mut pause = if unchecked.is_empty() { SCAN_INTERVAL } else { START_POLL };
+    while engine.wait_for_next_poll(pause).await {
         if !engine.cluster.is_caught_up() {
             continue;
         }
+        pause = SCAN_INTERVAL;
         let scanner = engine.clone();
-        let scanned = tokio::task::spawn_blocking(move || scan(&scanner));
-        if let Some(Ok(found)) = engine.stop.run_until_cancelled(scanned).await {
+        let mut names = unchecked.clone();
+        let scanned = tokio::task::spawn_blocking(move || {
+            names.retain(|name| !check_for_missing_files(&scanner, name));
+            (scan(&scanner), names)
+        });
+        if let Some(Ok((found, names))) = engine.stop.run_until_cancelled(scanned).await {
             *lock(&DRIFTED_FILES) = found;
+            unchecked = names;
         }
     }
 }

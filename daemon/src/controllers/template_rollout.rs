@@ -1,7 +1,8 @@
 //! Starts a rollout for each template that has the `auto` flag, after the template, its values or
-//! its nodes have changed.
+//! its nodes have changed, and for each reverted template whose files are still on the nodes.
 
 use super::controller_job_runner::ControllerJobRequest;
+use crate::background::managed_file_drift::{MISSING_FACT, missing_at_start};
 use crate::engine::Engine;
 use serde_json::json;
 use tiebeam_core::State;
@@ -13,15 +14,20 @@ pub(super) fn due_rollouts(
     state: &State,
     templates: &AutoRolloutTemplateCache,
 ) -> Vec<DueTemplateRollout> {
-    templates
-        .due_rollouts(state, |node| engine.cluster.node_liveness(node) == MemberLiveness::Online)
+    let is_online = |node| engine.cluster.node_liveness(node) == MemberLiveness::Online;
+    let facts = engine.members_facts.load();
+    let lacks_files = |template: &str, last_job: &str| {
+        missing_at_start().get(template).is_some_and(|job| job == last_job)
+            || facts.values().any(|node| node[MISSING_FACT][template] == last_job)
+    };
+    templates.due_rollouts(state, is_online, lacks_files)
 }
 
 pub(super) fn to_template_apply_job(rollout: &DueTemplateRollout) -> ControllerJobRequest {
     ControllerJobRequest {
         name: "template_apply",
         params: json!({"name": rollout.template}),
-        reason: "the template, its values or its nodes have changed".to_owned(),
+        reason: rollout.reason.to_owned(),
         problem: None,
     }
 }

@@ -42,7 +42,7 @@ use tiebeam_proto::canonical;
 use tiebeam_proto::checkpoint::SignedCheckpoint;
 use tiebeam_proto::plugin::PluginResultFile;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
-use tiebeam_proto::rollout::TemplateRolloutStep;
+use tiebeam_proto::rollout::{TemplateRolloutStep, TemplateRolloutStepResult};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
 use tokio::sync::watch;
@@ -445,6 +445,15 @@ impl ClusterAccessForJobs for DaemonJobEnvironment {
         Box::pin(async move {
             super::daemon_restart_request::query_or_restart_daemon(&engine, node, ending).await
         })
+    }
+
+    fn preview_rollout(
+        &self,
+        node: u32,
+        work: tiebeam_jobs::environment_traits::NodeWork,
+    ) -> BoxFuture<'static, Option<TemplateRolloutStepResult>> {
+        let engine = self.engine.clone();
+        Box::pin(async move { super::template_preview::preview_on(&engine, node, work).await })
     }
 
     fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>> {

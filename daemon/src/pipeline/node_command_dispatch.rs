@@ -6,6 +6,7 @@
 //! the log and the waiting.
 
 use super::job_runtime_services::RunningJobHandle;
+use super::offline_timer::OfflineTimer;
 use super::propose_job_entries::{memoize_job_value, propose_job_entry};
 use crate::engine::Engine;
 use serde_json::Value;
@@ -13,20 +14,16 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::raft_proposal::{Body, ExpireDeviceRequestProposal, NodeCommandIntentProposal};
 use tiebeam_executor::device_request_expiry;
-use tiebeam_executor::job_function_driver::should_stop_commands;
-use tiebeam_executor::node_command_next_step::{
-    self, CommandNodeLiveness, NodeCommandDispatchStep,
-};
+use tiebeam_executor::node_command_next_step::{self, NodeCommandDispatchStep};
 use tiebeam_jobs::{JobError, JobOsCommandRequest};
 use tiebeam_proto::canonical;
 use tiebeam_proto::plugin::PluginResultFile;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::report;
-use tokio::time::Instant;
 
 /// The interval between checks of whether a node is online, whether it can take another device
 /// request, and whether a device request has expired.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs a command of a live job. Proposes a log entry that announces the command (its intent
 /// entry), and awaits the result. If the scheduler has stopped waiting for the job's commands,
@@ -44,11 +41,11 @@ pub async fn run_node_command(
     // the state could test guesses for those secrets.
     let digest = engine.keys.cluster.keyed_digest(&plain);
     let command = (sequence, request.key.as_str());
-    let begun = Instant::now();
+    let mut timer = OfflineTimer::new(engine, sequence, &request);
     loop {
         let is_given_up = *given_up.borrow_and_update();
         let state = engine.applied.state();
-        let node = command_node_liveness(engine, sequence, &request, begun);
+        let node = timer.liveness();
         if let Some(due_us) = device_request_expiry::request_expiry_us(&state, command) {
             expire_device_request_if_due(engine, command, due_us).await?;
             continue;
@@ -67,18 +64,14 @@ pub async fn run_node_command(
             NodeCommandDispatchStep::Await => tokio::select! {
                 _ = engine.applied.wait_for_command_end(sequence, &request.key) => {}
                 Ok(()) = given_up.changed() => {}
-                () = wait_for_offline_node_timeout(engine, sequence, &request, begun) => {}
+                () = timer.expired() => {}
             },
             NodeCommandDispatchStep::AwaitNode => tokio::time::sleep(POLL_INTERVAL).await,
             NodeCommandDispatchStep::GiveUpNode(key) => {
                 memoize_job_value(engine, sequence, key, Value::Null).await?;
             }
             NodeCommandDispatchStep::ProposeIntent
-                if request.act.is_some()
-                    && !device_request_expiry::has_free_device_request_slot(
-                        &state,
-                        request.node,
-                    ) =>
+                if !has_free_slot(&state, &request) || !timer.confirm_node_is_alive().await =>
             {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
@@ -98,6 +91,11 @@ pub async fn run_node_command(
             }
         }
     }
+}
+
+fn has_free_slot(state: &tiebeam_core::State, request: &JobOsCommandRequest) -> bool {
+    request.act.is_none()
+        || device_request_expiry::has_free_device_request_slot(state, request.node)
 }
 
 /// Decrypts the structured result that a command's program wrote. Returns an empty result if the
@@ -132,40 +130,6 @@ async fn expire_device_request_if_due(
     }
     tokio::time::sleep(POLL_INTERVAL).await;
     Ok(())
-}
-
-/// Determines whether the node that is to run a command is online, is offline and still awaited, or
-/// has been offline for too long. The wait started at `begun`. If the job is being stopped, the
-/// node is reported as online in order to end the wait. That cannot start the command, because the
-/// log entry that would start it is refused for a stopping job.
-fn command_node_liveness(
-    engine: &Engine,
-    job: u64,
-    request: &JobOsCommandRequest,
-    begun: Instant,
-) -> CommandNodeLiveness {
-    let state = engine.applied.state();
-    let online = !engine.cluster.is_offline(request.node)
-        || should_stop_commands(&state, job, engine.applied.cluster_time_us());
-    let waited_us = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
-    CommandNodeLiveness::from_offline_duration(
-        online,
-        waited_us,
-        request.timeout_s.saturating_mul(1_000_000),
-    )
-}
-
-/// Resolves when the command's node is offline and the command's timeout has elapsed.
-async fn wait_for_offline_node_timeout(
-    engine: &Engine,
-    job: u64,
-    request: &JobOsCommandRequest,
-    begun: Instant,
-) {
-    tokio::time::sleep_until(begun + Duration::from_secs(request.timeout_s)).await;
-    while command_node_liveness(engine, job, request, begun) != CommandNodeLiveness::TimedOut {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }
 
 /// Logs an internal error, and returns a job error that points to the log.

@@ -155,6 +155,8 @@ pub(super) async fn start_scheduled_run(
     let job = find_job_definition(engine, &run.schedule.job)?;
     let mut admitted = admit_job_call(engine, &JobCallOrigin::internal(run.user()), job, kwargs)?;
     admitted.call.controls.scheduled = Some(run.claim.clone());
+    admitted.call.withheld =
+        run.undeclared_secrets(&engine.applied.state(), &job.declaration, &admitted.call.params)?;
     start_admitted_job(engine, admitted).await
 }
 

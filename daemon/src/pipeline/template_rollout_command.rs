@@ -1,16 +1,19 @@
 //! Prepares the command for one step of a template rollout, which renders files from the
 //! configuration on this node. Checks the files and service commands against the node's settings,
-//! and collects the values that the template reads.
+//! and decrypts the values that the template reads.
 
 use super::plugin_command::NodeCommandSetupError;
 use crate::engine::Engine;
 use crate::engine::config_secrets::decrypt_secrets_in_place;
 use nix::unistd::{Gid, Group, Uid, User};
-use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use tiebeam_core::templates::{ConfigFileTemplateSet, NodeConfigFileTemplate, find_template};
-use tiebeam_core::{ConfigTree, State};
+use tiebeam_core::State;
+use tiebeam_core::templates::NodeConfigFileTemplate;
+use tiebeam_executor::job_function_driver::state_visible_to_job;
+use tiebeam_jobs::environment_traits::NodeWork;
 use tiebeam_jobs::environment_traits::TemplateRolloutStepRequest;
+use tiebeam_proto::rollout::TemplateRolloutStep;
 use tiebeamd_host::managed_files::{
     self, ManagedFileSpec, PostInstallVoterReachabilityCheck, TemplateHookCommand,
     TemplateRolloutSubprocessInput, install_record,
@@ -46,21 +49,29 @@ fn build_managed_file_spec(
     file: &NodeConfigFileTemplate,
 ) -> Result<ManagedFileSpec, String> {
     check_target_file_allowed(engine, &path)?;
+    // To `chown`, the highest id means "no change".
+    let number = |name: &str| name.parse::<u32>().ok().filter(|id| *id != u32::MAX);
     let find_user = |name: &str| {
-        User::from_name(name).ok().flatten().ok_or(format!("this node has no user {name:?}"))
+        let by_id = || User::from_uid(number(name)?.into()).ok().flatten();
+        let user = User::from_name(name).ok().flatten().or_else(by_id);
+        let uid = user.as_ref().map(|user| user.uid).or(number(name).map(Uid::from));
+        let uid = uid.ok_or(format!("this node has no user {name:?}"))?;
+        Ok::<_, String>((uid, user.map(|user| user.gid)))
     };
     let find_group = |name: &str| {
-        Group::from_name(name).ok().flatten().ok_or(format!("this node has no group {name:?}"))
+        let gid = Group::from_name(name).ok().flatten().map(|group| group.gid);
+        gid.or(number(name).map(Gid::from)).ok_or(format!("this node has no group {name:?}"))
     };
-    let owner = file.owner.as_deref().map(find_user).transpose()?;
-    let group = file.group.as_deref().map(find_group).transpose()?;
-    let gid = group.map(|group| group.gid).or(owner.as_ref().map(|owner| owner.gid));
+    let (uid, primary_gid) = file.owner.as_deref().map(find_user).transpose()?.unzip();
+    let gid = file.group.as_deref().map(find_group).transpose()?;
     Ok(ManagedFileSpec {
         path,
         text: file.text.clone(),
-        uid: owner.map_or_else(Uid::effective, |owner| owner.uid).as_raw(),
-        gid: gid.unwrap_or_else(Gid::effective).as_raw(),
+        uid: uid.unwrap_or_else(Uid::effective).as_raw(),
+        gid: gid.or(primary_gid.flatten()).unwrap_or_else(Gid::effective).as_raw(),
         mode: file.mode_bits(),
+        adopts_owner: uid.is_none(),
+        adopts_group: gid.is_none(),
     })
 }
 
@@ -82,29 +93,26 @@ fn build_service_command(
     Ok(Some(TemplateHookCommand { program, argv, account, search }))
 }
 
-/// Collects the template's variables: the config values that it reads, and this node's details as
-/// `node`. With `keeps_sealed`, the secrets below the config section `app` are included in
-/// encrypted form. Every other secret is replaced by its hash.
-fn collect_template_values(
-    config: &ConfigTree,
-    template: &ConfigFileTemplateSet,
-    node: u32,
-    keeps_sealed: bool,
-) -> Value {
-    let entry = config.redacted_value(&State::node_path(node)).unwrap_or_default();
-    let labels = entry.get("labels").cloned().unwrap_or_else(|| json!({}));
-    let own =
-        json!({"id": node, "name": entry["name"], "address": entry["address"], "labels": labels});
-    let mut values = json!({"node": own});
-    for at in template.input_config_paths() {
-        let Some(found) = config.get(&at) else { continue };
-        let place = at.segments().fold(&mut values, |parent, name| &mut parent[&*name]);
-        *place = match keeps_sealed && at.section() == "app" {
-            true => found.to_sealed_value(),
-            false => found.to_redacted_value(),
-        };
+/// The files to take back. A change is often reverted because this node refused it, so a path that
+/// the node does not allow and has not written is no error.
+fn retracted_files(
+    engine: &Engine,
+    work: &NodeWork,
+    node_name: &str,
+    owned: &[PathBuf],
+) -> Result<BTreeMap<PathBuf, u64>, String> {
+    let mut files = BTreeMap::new();
+    for retraction in &work.retractions {
+        for path in &retraction.paths {
+            let path = PathBuf::from(path.replace("{node}", node_name));
+            match check_target_file_allowed(engine, &path) {
+                Ok(()) => drop(files.entry(path).or_insert(retraction.since)),
+                Err(why) if owned.contains(&path) && path.exists() => return Err(why),
+                Err(_) => {}
+            }
+        }
     }
-    values
+    Ok(files)
 }
 
 fn build_quorum_reachability_check(
@@ -124,45 +132,71 @@ fn build_quorum_reachability_check(
     }
 }
 
-pub(super) fn prepare(
+fn absolute(path: PathBuf) -> Result<PathBuf, NodeCommandSetupError> {
+    std::path::absolute(path).map_err(|error| NodeCommandSetupError::Failed(error.to_string()))
+}
+
+/// Builds the input for a preview of `work`, and adds its secrets to `secrets`.
+pub(super) fn preview_input(
     engine: &Engine,
-    command: &TemplateRolloutStepRequest,
-    start: &mut CommandStartRequest,
-) -> Result<(), NodeCommandSetupError> {
+    work: NodeWork,
+    secrets: &mut Vec<Zeroizing<String>>,
+) -> Result<TemplateRolloutSubprocessInput, NodeCommandSetupError> {
     use NodeCommandSetupError::{Failed, Refused};
-    let state = engine.applied.state();
-    let config = state.live_job(&start.job).map(|job| state.base_config_of(job));
-    let found = config.and_then(|config| Some((config, find_template(config, &command.name)?)));
-    let (config, template) = found.ok_or_else(|| Failed("the job has ended".to_owned()))?;
-    let node = engine.identity.node_id;
-    let masked_values = collect_template_values(config, &template, node, false);
-    let mut values = collect_template_values(config, &template, node, true);
-    decrypt_secrets_in_place(engine, &mut values, &mut start.spec.secrets)
+    let name = work.masked_values["node"]["name"].as_str().unwrap_or_default().to_owned();
+    let record_folder = absolute(engine.data.join(install_record::FOLDER).join(&work.name))?;
+    let owned = install_record::owned_paths(&record_folder);
+    let retracted = retracted_files(engine, &work, &name, &owned).map_err(Refused)?;
+    let NodeWork { template, sealed_values: mut values, .. } = work;
+    decrypt_secrets_in_place(engine, &mut values, secrets)
         .ok_or_else(|| Failed("this node cannot open the template's secrets".to_owned()))?;
-    let name = masked_values["node"]["name"].as_str().unwrap_or_default().to_owned();
     let file = |(path, file): (&String, _)| {
         build_managed_file_spec(engine, path.replace("{node}", &name).into(), file)
     };
     let service = |argv: &[String]| {
         build_service_command(engine, argv, template.user.as_ref(), &name).map_err(Refused)
     };
-    let absolute =
-        |path: PathBuf| std::path::absolute(path).map_err(|error| Failed(error.to_string()));
+    let has_no_files = template.files.is_empty() && owned.is_empty();
+    Ok(TemplateRolloutSubprocessInput {
+        job: String::new(),
+        step: TemplateRolloutStep::Diff,
+        force: false,
+        files: template.files.iter().map(file).collect::<Result<_, _>>().map_err(Refused)?,
+        values,
+        masked_values: work.masked_values,
+        check: service(&template.check)?,
+        reload: if has_no_files { None } else { service(&template.reload)? },
+        verify: service(&template.verify)?,
+        peers: build_quorum_reachability_check(engine, &engine.applied.state()),
+        record_folder,
+        replaced_folder: absolute(engine.data.join(REPLACED_FOLDER))?,
+        result_path: None,
+        dialect: work.dialect,
+        revision: work.revision,
+        retracted,
+        unreported_job: work.unreported_job,
+        siblings: work.siblings,
+    })
+}
+
+pub(super) fn prepare(
+    engine: &Engine,
+    command: &TemplateRolloutStepRequest,
+    start: &mut CommandStartRequest,
+) -> Result<(), NodeCommandSetupError> {
+    use NodeCommandSetupError::Failed;
+    let state = engine.applied.state();
+    let job = state.live_job(&start.job).ok_or_else(|| Failed("the job has ended".to_owned()))?;
+    let node = engine.identity.node_id;
+    let work = NodeWork::new(&state_visible_to_job(&state, job), &command.name, node);
     let result_path = engine.host.program_result_path(&start.job, &start.key);
+    let result_path = result_path.map_err(|error| Failed(error.format_with_sources()))?;
     let request = TemplateRolloutSubprocessInput {
         job: start.job.clone(),
         step: command.step,
         force: command.force,
-        files: template.files.iter().map(file).collect::<Result<_, _>>().map_err(Refused)?,
-        values,
-        masked_values,
-        check: service(&template.check)?,
-        reload: service(&template.reload)?,
-        verify: service(&template.verify)?,
-        peers: build_quorum_reachability_check(engine, &state),
-        record_folder: absolute(engine.data.join(install_record::FOLDER).join(&command.name))?,
-        replaced_folder: absolute(engine.data.join(REPLACED_FOLDER))?,
-        result_path: absolute(result_path.map_err(|error| Failed(error.format_with_sources()))?)?,
+        result_path: Some(absolute(result_path)?),
+        ..preview_input(engine, work, &mut start.spec.secrets)?
     };
     let spec = &mut start.spec;
     let program = engine.host.daemon_binary_path().to_string_lossy();

@@ -14,6 +14,7 @@ use crate::cluster::{
 };
 use crate::engine::Engine;
 use crate::engine::checkpoint_signer::{own_public_key, sign_checkpoint};
+use crate::pipeline::template_preview;
 use crate::service::forward_to_master::ForwardedCall;
 use crate::service::forward_to_master::encode_response;
 use crate::state::metrics::LastRetryFailureTime;
@@ -179,6 +180,7 @@ async fn route_peer_request(
             plain_response(StatusCode::OK, serde_json::to_vec(&statuses).unwrap_or_default())
         }
         (&Method::POST, ["volume-query"]) => handle_volume_query(&engine, from, &body).await,
+        (&Method::POST, [template_preview::ROUTE]) => handle_preview(&engine, from, &body).await,
         (&Method::GET, ["ping"]) => plain_response(StatusCode::OK, Bytes::new()),
         (&Method::GET, ["time-left", job, key]) => {
             serve_device_request_time_left(&engine, job, key).await
@@ -201,6 +203,15 @@ async fn handle_volume_query(engine: &Engine, from: PeerId, body: &[u8]) -> Peer
     };
     let answer =
         crate::pipeline::database_job_services::run_local_volume_query(engine, request).await;
+    plain_response(StatusCode::OK, serde_json::json!(answer).to_string())
+}
+
+async fn handle_preview(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse {
+    let work = serde_json::from_slice(body).ok();
+    let Some(work) = work.filter(|_| engine.cluster.is_following(from.raft_id)) else {
+        return error_response(StatusCode::FORBIDDEN, "only the master may send this request");
+    };
+    let answer = template_preview::preview_here(engine, work).await;
     plain_response(StatusCode::OK, serde_json::json!(answer).to_string())
 }
 

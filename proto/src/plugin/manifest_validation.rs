@@ -6,6 +6,7 @@ use super::{
 };
 use crate::placeholders;
 use crate::yaml::{self, Content, Node, Place, YamlError};
+use serde_json::Value;
 
 /// Names that a plug-in may not have, because they are prefixes of built-in or reserved job names.
 /// A test checks that the prefix of every built-in job is listed.
@@ -121,7 +122,53 @@ fn check_param(
     require(!is_added, &["name"], format!("Tiebeam adds `{name}` itself; choose another name"))?;
     let is_repeated = job.params.iter().take(index).any(|other| other.name == *name);
     require(!is_repeated, &["name"], format!("`{name}` is declared twice"))?;
-    require(!param.about.contains(char::is_control), &["about"], "`about` is one line")
+    require(!param.about.contains(char::is_control), &["about"], "`about` is one line")?;
+    check_default_and_choices(param)
+}
+
+fn has_type(value: &Value, kind: PluginParamType) -> bool {
+    let is_line = |value: &Value| value.as_str().is_some_and(|it| !it.contains(char::is_control));
+    let is_name = |text: &str| is_lowercase_identifier(&text.replace('_', "a"), 32, b"-");
+    match kind {
+        PluginParamType::Line => is_line(value),
+        PluginParamType::Text => value.is_string(),
+        PluginParamType::Name => value.as_str().is_some_and(is_name),
+        PluginParamType::Int => value.is_i64(),
+        PluginParamType::Float => value.is_number(),
+        PluginParamType::Bool => value.is_boolean(),
+        PluginParamType::Lines => value.as_array().is_some_and(|lines| lines.iter().all(is_line)),
+        PluginParamType::List => value.is_array(),
+        PluginParamType::Dict => value.is_object(),
+        PluginParamType::Object => true,
+    }
+}
+
+fn check_default_and_choices(param: &PluginParam) -> Result<(), PluginManifestViolation> {
+    use PluginParamType::{Int, Line, Name};
+    let may_choose = param.choices.is_empty() || matches!(param.kind, Line | Name | Int);
+    require(may_choose, &["choices"], "only the types line, name and int have `choices`")?;
+    for (key, values) in [("choices", &param.choices[..]), ("default", param.default.as_slice())] {
+        let why = format!("a secret has no `{key}`, because the help would show it");
+        require(values.is_empty() || !param.secret, &[key], why)?;
+        let why = format!("`{key}` does not fit `type`; a string such as \"1.10\" needs quotes");
+        require(values.iter().all(|value| has_type(value, param.kind)), &[key], why)?;
+    }
+    let is_allowed = param.default.iter().all(|default| param.allows(default));
+    require(is_allowed, &["default"], "`default` must be one of `choices`")
+}
+
+/// Warns of an option whose value is dropped if a call omits a parameter.
+fn dangling_option(job: &PluginJob, option: &str, value: &str) -> Option<String> {
+    let is_option = option.starts_with('-') && option != "--" && !option.contains(['=', '{']);
+    let mut omitted = job.params.iter().filter(|param| param.optional && param.default.is_none());
+    let name = &omitted.find(|param| placeholders::mentions(value, &param.name))?.name;
+    let separator = if option.starts_with("--") { "=" } else { "" };
+    (is_option && !value.starts_with('-')).then(|| {
+        format!(
+            "without `{name}`, the program gets {option} with no value; write \
+             \"{option}{separator}{value}\", or give `{name}` a `default`"
+        )
+    })
 }
 
 fn check_placeholders(
@@ -211,6 +258,15 @@ fn check_job(job: &PluginJob) -> Result<(), PluginManifestViolation> {
 }
 
 impl PluginManifest {
+    /// What is allowed in the declaration, but probably a mistake.
+    pub fn warnings(&self) -> Vec<String> {
+        let of_jobs = self.jobs.iter().flat_map(|(name, job)| {
+            let found = job.run.windows(2).filter_map(|it| dangling_option(job, &it[0], &it[1]));
+            found.map(move |warning| format!("{name}: {warning}"))
+        });
+        of_jobs.collect()
+    }
+
     fn check(
         &self,
         file: &impl Fn(&str) -> Option<PluginProgramFileProperties>,
@@ -316,6 +372,11 @@ mod tests {
             ("[put,", "[plain,", 7, "chmod +x"),
             ("[put,", "[dos,", 7, "CRLF"),
             ("{name: site}", "{name: site, type: dict}", 7, "no single value"),
+            ("{name: site}", "{name: site, default: 1.10}", 9, "needs quotes"),
+            ("{name: site}", "{name: site, type: int, choices: [a]}", 9, "does not fit"),
+            ("{name: site}", "{name: site, choices: [a], default: b}", 9, "one of `choices`"),
+            ("{name: site}", "{name: site, type: bool, choices: [true]}", 9, "only the types"),
+            ("secret: true", "secret: true, default: a", 10, "a secret has no"),
             ("name: token", "name: site", 10, "twice"),
             ("name: token", "name: batch", 10, "adds `batch`"),
             ("true}\n", "true}\n    locks: [\"a/{token}\"]\n", 11, "is secret"),

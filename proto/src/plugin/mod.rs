@@ -130,6 +130,24 @@ pub struct PluginParam {
     /// Whether a caller may omit the parameter.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub optional: bool,
+    /// The value for a call that omits the parameter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default: Option<Value>,
+    /// The values that a caller may give. Without any, all values of the type are allowed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub choices: Vec<Value>,
+}
+
+impl PluginParam {
+    /// Whether each call must give the parameter.
+    pub fn is_mandatory(&self) -> bool {
+        !self.optional && self.default.is_none()
+    }
+
+    /// Whether `choices` allows the value.
+    pub fn allows(&self, value: &Value) -> bool {
+        self.choices.is_empty() || self.choices.contains(value)
+    }
 }
 
 /// The type of a plug-in's parameter.
@@ -161,6 +179,12 @@ pub enum PluginParamType {
 }
 
 impl PluginJob {
+    /// Whether the parameter's value becomes part of an argument or a lock, where others see it.
+    pub fn exposes(&self, param: &str) -> bool {
+        let mut words = self.run.iter().chain(self.locks.iter().flatten());
+        words.any(|word| crate::placeholders::mentions(word, param))
+    }
+
     /// Whether the job runs on one node only, which a `modify` job always does.
     pub fn runs_on_single_node(&self) -> bool {
         self.once || self.kind == PluginJobAccessMode::Modify

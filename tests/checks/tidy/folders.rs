@@ -26,7 +26,7 @@ const CLI_LAYERS: [&str; 4] = ["output", "args", "session", "commands"];
 const INDEPENDENT: [&str; 2] = ["auth", "state"];
 
 /// Modules of the jobs crate that every job group may import. Groups must not import each other.
-const SHARED_BY_JOBS: [&str; 18] = [
+const SHARED_BY_JOBS: [&str; 19] = [
     "app_config_writes",
     "backup_store_lookup",
     "data_volume_access",
@@ -45,6 +45,7 @@ const SHARED_BY_JOBS: [&str; 18] = [
     "plugin_job_definitions",
     "plugin_job_execution",
     "future_job_names",
+    "template_changes",
 ];
 /// These groups may import `devices`.
 const BUILT_ON_DEVICES: [&str; 2] = ["firmware", "storage"];

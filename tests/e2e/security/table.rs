@@ -113,7 +113,7 @@ enum JobAccess {
     OrSelf(&'static str),
 }
 
-const JOBS: [(&str, JobAccess); 162] = [
+const JOBS: [(&str, JobAccess); 163] = [
     ("bucket_add", JobAccess::OrGroups(&["exabfsadm"])),
     ("bucket_delete", JobAccess::OrGroups(&["exabfsadm"])),
     ("bucket_modify", JobAccess::OrGroups(&["exabfsadm"])),
@@ -263,6 +263,7 @@ const JOBS: [(&str, JobAccess); 162] = [
     ("template_list", JobAccess::Administrators),
     ("template_remove", JobAccess::Administrators),
     ("template_set", JobAccess::Administrators),
+    ("template_wait", JobAccess::Everybody),
     ("token_create", JobAccess::OrSelf("username")),
     ("token_list", JobAccess::Everybody),
     ("token_revoke", JobAccess::OrSelf("username")),

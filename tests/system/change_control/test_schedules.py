@@ -117,3 +117,23 @@ def test_a_restore_pauses_schedules_drops_plans_and_keeps_unconfirmed_changes(
 def test_extensions_of_crontab_are_refused(cluster, cron):
     with pytest.raises(tiebeam.InvalidParameter, match="not supported"):
         cluster.exec("schedule_times", cron=cron, zone="Europe/Berlin")
+
+
+def test_patterns_of_other_schedulers(make_cluster):
+    cluster = make_cluster()
+    for cron, words, first in [
+        ("0 0 1-7 * */7", "both day and weekday", "02T00:00:00"),
+        ("0 0 12 ? * 1-5", "Quartz", "01T12:00:00"),
+        ("0 0 12 ? * MON-FRI", None, "01T12:00:00"),
+        ("30 2 * * * *", None, "01T00:02:30"),
+        ("17 *\t* * *", None, "01T00:17:00"),
+        ("0/15 * * * *", None, "01T00:15:00"),
+        ("5/15 * * * *", None, "01T00:05:00"),
+    ]:
+        tried = cluster.exec("schedule_times", cron=cron, after="2027-01-01T00:00:00Z").check()
+        added = cluster.exec("schedule_add", name="s", cron=cron, job="node_list").check()
+        assert tried.output[0].startswith(f"2027-01-{first}"), cron
+        assert tried.warnings == added.warnings
+        assert [words in warning for warning in added.warnings] == [True] * bool(words)
+        assert len(set(added.output["times"])) == 3
+        assert added.output["times"][0] == added.output["next"]

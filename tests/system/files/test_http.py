@@ -228,3 +228,30 @@ def test_port_and_folder_follow_a_reload(make_cluster):
     with session(cluster) as http:
         assert http.get(f"https://{node.host}:{BUCKETFS_PORT}/b/x").content == b"x"
         assert http.post(f"https://{node.host}:{BUCKETFS_PORT}/rpc2").status_code == 405
+
+
+def test_a_failed_precondition_keeps_the_file(cluster, bucket):
+    def send(method, headers, content=b"", node=0):
+        options = {"headers": headers, "content": content}
+        return request(cluster, cluster.nodes[node % 3], method, f"{bucket}/a", **options)
+
+    assert send("PUT", {"If-Match": "*"}).status_code == 412
+    with ThreadPoolExecutor(6) as pool:
+        racers = pool.map(lambda n: send("PUT", {"If-None-Match": "*"}, b"%d" % n, n), range(6))
+        statuses = [answer.status_code for answer in racers]
+    assert sorted(statuses) == [200] + [412] * 5
+    tag = send("GET", {}).headers["etag"]
+    for method in ("PUT", "DELETE"):
+        for headers in ({"If-Match": '"0"'}, {"If-Match": f"W/{tag}"}, {"If-None-Match": tag}):
+            assert send(method, headers).status_code == 412
+    assert send("GET", {}).content == b"%d" % statuses.index(200)
+    assert send("PUT", {"If-Match": f'"0", {tag}'}, b"new").status_code == 200
+    assert cluster.exec("file_delete", path=f"{bucket}/a", if_match=tag).name == "CONFLICT"
+
+
+def test_jrpc_is_another_name_for_rest(cluster):
+    params = {"bucketfs_name": "bfsdefault", "bucket_name": "java", "public": True}
+    body = {"method": "job_exec", "job": "bucket_add", "params": {"params": params}}
+    with session(cluster) as http:
+        answer = http.post(f"{cluster.master().url}/jrpc", json=body, auth=ADMIN)
+    assert answer.json()["result_code"] == 0

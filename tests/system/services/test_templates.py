@@ -1,7 +1,6 @@
 """Rollouts through kills, cancels and a firewall; their secrets; and what a node refuses."""
 
 import contextlib
-import json
 import secrets
 import stat
 
@@ -10,7 +9,7 @@ import tiebeam
 
 from lab.cluster import Cluster, need, wait_for
 from lab.network import private_network
-from lab.nginx import allow_templates, results, rollout_after
+from lab.nginx import allow_templates, last_rollout, results, rollout_after
 
 POINTS = ["recorded", "staged", "renamed", "checked", "reloaded", "finished"]
 
@@ -134,7 +133,7 @@ def test_a_secret_reaches_only_its_file(cluster):
     assert "not for others to read" in planned.output["11"]["diff"]
     job = cluster.exec("template_apply", name="key").check().job_id
     assert (path.read_text(), stat.S_IMODE(path.stat().st_mode)) == (secret, 0o600)
-    assert "[secret]" in json.dumps(cluster.client.info(job))
+    assert cluster.client.info(job)["commands"][-1]["output"] == "-- check\n"
     holders = []
     for found in cluster.folder.rglob("*"):
         with contextlib.suppress(OSError):
@@ -210,13 +209,17 @@ def test_a_node_takes_back_a_firewall_rule_that_cuts_it_off(tmp_path):
             rollout_after(cluster, lambda: cluster.output("template_set", spec), "firewall").check()
             cluster.output("master_change", nids=12)
             client, first = cluster.client, cluster.nodes[0]
-            rollout = rollout_after(
+            cut_off = rollout_after(
                 cluster, lambda: client.config_set("app/firewall/policy", "drop"), "firewall"
             )
+            assert cut_off.name == "INDETERMINATE"
+            wait_for("its report", lambda: last_rollout(cluster, "firewall")["outcome"] == "failed")
+            rollout = cluster.result(last_rollout(cluster, "firewall")["job"])
             print(rollout.name, rollout.description, results(rollout))
             assert results(rollout) == ["failed", "not_run", "not_run"]
             assert "did not reach the other nodes" in rollout.description
-            commands = [command["name"] for command in client.info(rollout.job_id)["commands"]]
-            assert "restore-n11" not in commands
+            jobs = [client.info(each.job_id) for each in (cut_off, rollout)]
+            commands = [command["name"] for job in jobs for command in job["commands"]]
+            assert "restore-n11" not in commands and commands.count("install-n11") == 1
             assert "policy accept" in content(first, "site.nft")
             first.wait_ready()

@@ -11,8 +11,10 @@ from pathlib import Path
 import pytest
 
 from forensics.commands import copy_folder, run, save_checkpoint, verify
-from lab.cluster import PATIENCE, lacking, program, wait_for
+from lab.cluster import PATIENCE, Cluster, lacking, program, wait_for
 from lab.databases import Writers, open_site
+from lab.nginx import allow_templates, results
+from lab.templates import Template
 
 pytestmark = [pytest.mark.long, pytest.mark.released]
 
@@ -140,3 +142,28 @@ def test_a_rolling_upgrade_loses_nothing(site, older, environment, make_cluster,
     old_client = older.with_name("tiebeam")
     run([old_client, "exec", "node_wait_ready", "nids:", "all"], cluster.cli_environment())
     print(f"{len(sql.acknowledged)} commits, level {old_level} to {new_level}")
+
+
+def test_templates_render_alike_until_the_upgrade_ends(older, tmp_path):
+    cluster = Cluster(tmp_path, 3)
+    for node in cluster.nodes:
+        node.program = older
+        allow_templates(node)
+    with cluster:
+        right, wrong = Template(cluster, "right"), Template(cluster, "wrong")
+        right.set("{{ app.right | tojson }} {{ absent | tojson }} {{ 7 % node.id }}\n")
+        wrong.set("{{ 'off' | bool }}{% for n in [1, 2] %}{{ loop.nextitem | d }}{% endfor %}")
+        for node in cluster.nodes[1:]:
+            upgrade(cluster, node, {}, [])
+            for master in (node.id, 11):
+                cluster.output("master_change", nids=master)
+                right.change(master)
+                right.wait_until_loaded(f"{master} null 7\n")
+                wrong.apply().check()
+                assert wrong.texts() == ["True"] * 3
+        upgrade(cluster, cluster.nodes[0], {}, [])
+        wait_for("the next level", lambda: level(cluster) >= 20)
+        rollout = right.apply().check()
+        assert results(rollout) == ["unchanged"] * 3 and "`absent`" in str(rollout.warnings)
+        wrong.apply().check()
+        assert wrong.texts() == ["False2"] * 3

@@ -354,6 +354,13 @@ class Calls:
                 return value
             wait_s = max(1, self._poll_wait_s(end))
 
+    def wait_for_rollouts(self, job_id: str, **options: Unpack[ExecOptions]) -> Steps[JobResult]:
+        """Waits for the rollouts of the templates that the change of the job `job_id` concerns.
+
+        Raises `Failed` if one of them has failed.
+        """
+        return (yield from self.exec("template_wait", {"job_id": job_id}, **options))
+
     def config_set(
         self,
         path: str,

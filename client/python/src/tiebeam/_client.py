@@ -157,6 +157,7 @@ class _BaseClient:
     user_init = operation(Calls.user_init)
     config_get = operation(Calls.config_get)
     config_watch = operation(Calls.config_watch)
+    wait_for_rollouts = operation(Calls.wait_for_rollouts)
     config_set = operation(Calls.config_set)
     config_merge = operation(Calls.config_merge)
     config_delete = operation(Calls.config_delete)

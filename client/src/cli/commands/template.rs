@@ -1,17 +1,14 @@
 //! `tiebeam template set`: creates or replaces a template from a local YAML file.
 
-use super::config::run_job;
 use super::config::set::render_change_diff;
+use super::config::{ConfigWriteCliArgs, run_job};
 use super::subcommand_trait::RunnableSubcommand;
-use crate::StartOptions;
-use crate::cli::args::time_parsing;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-use tiebeam_proto::yaml;
+use tiebeam_proto::{ResultObject, yaml};
 
 /// JSON pointers to the template fields whose scalars stay strings, so that `0644` or `8.10` is not
 /// parsed as a number.
@@ -35,12 +32,11 @@ enum ConfigFileTemplateSubcommand {
         /// YAML with the parameters of template_set; in `files`, `source: FILE` may replace `text`
         #[arg(value_name = "FILE")]
         file: PathBuf,
-        /// The reason, which is kept in the record
-        #[arg(long, value_name = "TEXT")]
-        reason: Option<String>,
-        /// Revert the change unless `tiebeam confirm` comes in this time: 90s, 5m
-        #[arg(long, value_name = "TIME", value_parser = time_parsing::parse_seconds)]
-        confirm_within: Option<Duration>,
+        #[command(flatten)]
+        options: ConfigWriteCliArgs,
+        /// Only show each node's diff or error; the exit status is 1 after an error
+        #[arg(long, conflicts_with = "wait")]
+        dry_run: bool,
     },
 }
 
@@ -78,12 +74,39 @@ fn read_template(path: &Path) -> Result<Value, CliError> {
     Ok(params)
 }
 
+/// Prints what the dry run's template would do on each node. The warnings have named the errors.
+fn print_preview(
+    session: &mut CliSession,
+    result: &ResultObject,
+) -> Result<CliExitStatus, CliError> {
+    let plan = result.result_plan.as_ref().unwrap_or(&Value::Null);
+    let Some(nodes) = plan["rollout"].as_object() else {
+        return Err(CliError::usage("`--dry-run` needs this version on all nodes"));
+    };
+    let screen = &session.screen;
+    let mut text = render_change_diff(result, screen);
+    for (id, node) in nodes {
+        let word = |key| node[key].as_str().unwrap_or_default();
+        text.push_str(&screen.escape_text(&format!(
+            "node {id}: {}\n{}",
+            word("result"),
+            word("diff")
+        )));
+    }
+    session.print_result(&if screen.json { screen.render_value(plan) } else { text })?;
+    let has_failed = nodes.values().any(|node| node["result"] == "failed");
+    Ok(if has_failed { CliExitStatus::JobFailed } else { CliExitStatus::Ok })
+}
+
 impl RunnableSubcommand for ConfigFileTemplateCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
-        let ConfigFileTemplateSubcommand::Set { file, reason, confirm_within } = self.below;
-        let options = StartOptions { reason, confirm_within, ..StartOptions::default() };
-        let result = run_job(session, "template_set", read_template(&file)?, &options)?;
+        let ConfigFileTemplateSubcommand::Set { file, options, dry_run } = self.below;
+        let params = read_template(&file)?;
+        let result = run_job(session, "template_set", params, &options.start_options(dry_run))?;
+        if dry_run {
+            return print_preview(session, &result);
+        }
         session.print_result(&render_change_diff(&result, &session.screen))?;
-        Ok(CliExitStatus::Ok)
+        options.wait_for_rollouts(session, &result)
     }
 }

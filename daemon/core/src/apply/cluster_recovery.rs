@@ -122,6 +122,7 @@ impl State {
         (self.config, self.revision) = (config, revision);
         self.make_node_sole_voter(new, entry.index);
         self.hold_databases_after_recovery();
+        self.prune_rollouts();
         self.drop_plans_and_unsafe_reverts(new);
         self.retain_config_for_archive(revision);
         let record = self.archive_job(&mut entry, job.record);

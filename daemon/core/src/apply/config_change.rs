@@ -13,6 +13,7 @@ use crate::membership::JoinToken;
 use crate::node_anomaly_notices::NodeClockSkewStatus;
 use crate::raft_proposal::{ConfigReadSetEntry, PlannedStateWrite};
 use crate::replicated_state::{State, UserPasswordCredential};
+use crate::rollouts::Retraction;
 use crate::tree_diff;
 use crate::user_name_reuse::UserAccountDiff;
 use imbl::OrdMap;
@@ -35,6 +36,7 @@ pub(crate) struct StagedStateChanges {
     /// The id of the job whose unconfirmed change is confirmed or reverted.
     pub resolved: Option<String>,
     pub file_change: Option<BucketFileChange>,
+    pub retractions: OrdMap<String, Vec<Retraction>>,
 }
 
 impl StagedStateChanges {
@@ -93,6 +95,7 @@ impl State {
             accounts: UserAccountDiff::default(),
             resolved: None,
             file_change: None,
+            retractions: self.retractions.clone(),
         }
     }
 
@@ -175,11 +178,7 @@ impl State {
                 self.use_join_token(pending, id, key_hash).map_err(|why| refused("", why))?;
             }
             PlannedStateWrite::LockRelease { job } => {
-                let found = self.doubts.iter().find(|(_, doubt)| doubt.job == *job);
-                let Some((sequence, _)) = found else {
-                    return Err(refused("", format!("{job} holds no locks in doubt")));
-                };
-                pending.released.push(*sequence);
+                pending.released.push(self.sequence_in_doubt(job).map_err(|why| refused("", why))?);
             }
             PlannedStateWrite::ClockAccept { node, .. } if !self.members.contains_key(node) => {
                 return Err(refused("", format!("node {node} is no member of the cluster")));
@@ -196,8 +195,20 @@ impl State {
             PlannedStateWrite::ApiTokenRevoke { id } => drop(pending.api_tokens.remove(&**id)),
             PlannedStateWrite::ResolveUnconfirmed { job } => pending.resolved = Some(job.clone()),
             PlannedStateWrite::File { change } => self.stage_bucket_file_change(change, pending)?,
+            PlannedStateWrite::Retract { template, retraction } => {
+                let retraction = Retraction { revision, ..*retraction.clone() };
+                pending.retractions.entry(template.clone()).or_default().push(retraction);
+            }
+            PlannedStateWrite::DropRetractions { template: it } => {
+                drop(pending.retractions.remove(it))
+            }
         }
         Ok(())
+    }
+
+    fn sequence_in_doubt(&self, job: &str) -> Result<u64, String> {
+        let found = self.doubts.iter().find(|(_, doubt)| doubt.job == job);
+        found.map(|(sequence, _)| *sequence).ok_or_else(|| format!("{job} holds no locks in doubt"))
     }
 
     /// Builds a user's credential from a password hash. `one_time` holds the hash of a one-time
@@ -264,6 +275,11 @@ impl State {
         if has_new_tokens {
             self.prune_api_tokens();
         }
+        let drops_retractions = pending.retractions.len() < self.retractions.len();
+        self.retractions = pending.retractions.clone();
+        if drops_retractions {
+            self.prune_rollouts();
+        }
         if !pending.creates_config_revision() {
             self.prune_permits();
             return None;
@@ -277,8 +293,8 @@ impl State {
             self.prune_permits();
             self.prune_api_tokens();
         }
-        if touches(crate::templates::SECTION) {
-            self.prune_deleted_template_rollouts();
+        if touches(crate::templates::SECTION) || touches("nodes") {
+            self.prune_rollouts();
         }
         if touches("devices") {
             self.prune_past_device_actions();

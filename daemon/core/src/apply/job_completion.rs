@@ -54,7 +54,7 @@ impl State {
         }
         self.release_or_retain_locks(&mut job, finish);
         self.record_past_device_action(&job, plan.outcome, finish.finished);
-        self.record_template_rollout(&job, plan.outcome, finish.finished);
+        self.record_template_rollout(&job, &plan, finish.finished);
         entry.wake_scheduler_and_agent();
         self.end_job_and_commit_writes(entry, job, &plan, pending, finish.finished)
     }
@@ -81,7 +81,8 @@ impl State {
                 false => (Outcome::Failed, Some(format!("a part of it was cancelled: {why}"))),
             };
         }
-        let known = job.record.commands.iter().all(|command| command.is_definite());
+        let known =
+            job.record.commands.iter().all(|it| it.is_definite() || self.only_renders(job, it));
         if !known && !matches!(plan.outcome, Outcome::Ok | Outcome::Indeterminate) {
             let why = plan.error.take().unwrap_or_default();
             plan.outcome = Outcome::Indeterminate;

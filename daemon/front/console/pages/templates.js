@@ -37,6 +37,10 @@ const COLUMNS = [
     cell: ({ last }) =>
       last && html`${badge(last.outcome)} ${jobLink(last.job)} ${time(last.finished)}`,
   },
+  {
+    head: "Behind",
+    cell: (row) => (row.stale?.length ? badge(row.stale.join(", "), "doubtful") : null),
+  },
   { head: "Drift", cell: (row) => driftList(row.drift) },
   { head: ACTIONS, cell: buttons },
 ];

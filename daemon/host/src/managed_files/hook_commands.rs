@@ -1,13 +1,15 @@
 //! Runs a template's `check`, `reload` and `verify` commands, and checks that the node can still
 //! reach the other nodes afterwards.
 
+use super::private_output::PrivateOutput;
+use crate::command_launcher::switch_user;
 use nix::sys::signal::{Signal, killpg};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, Uid, User};
 use serde::{Deserialize, Serialize};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Command, ExitCode, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
@@ -16,6 +18,8 @@ const REACH_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const STAGED: &str = "{staged}";
+/// The argument after `render` that selects [`exec_as_user`].
+pub(super) const AS_USER: &str = "--as-user";
 
 /// A template's `check`, `reload` or `verify` command, already authorized by the node's exec
 /// policy.
@@ -34,39 +38,83 @@ impl TemplateHookCommand {
         self.argv.iter().any(|word| word.contains(STAGED))
     }
 
-    /// Runs the command with a timeout, replacing `{staged}` in its arguments with the path
-    /// `staged`. `name` is `check`, `reload` or `verify`, for use in messages.
-    pub(super) fn run(&self, name: &str, staged: &Path) -> Result<(), String> {
-        println!("{}{name}", tiebeam_proto::rollout::HEADING_PREFIX);
-        let mut argv = self.argv.iter().map(|word| word.replace(STAGED, &staged.to_string_lossy()));
-        let mut command = Command::new(&self.program);
-        command
-            .arg0(argv.next().unwrap_or_default())
-            .args(argv)
-            .stdin(Stdio::null())
-            .process_group(0);
-        command.env_clear().env("PATH", &self.search).env("LANG", "C.UTF-8");
-        if let Some((uid, gid)) = self.account {
-            // Give the user ownership of the output pipe. Otherwise the program could not open
-            // `/dev/stderr`.
-            let _ = std::os::unix::fs::fchown(std::io::stdout(), Some(uid), None);
-            command.uid(uid).gid(gid);
-        }
-        let mut child =
-            command.spawn().map_err(|error| format!("`{name}` cannot start: {error}"))?;
-        let group = Pid::from_raw(child.id().cast_signed());
-        let (sender, receiver) = mpsc::channel();
-        std::thread::spawn(move || sender.send(child.wait()));
-        let Ok(Ok(status)) = receiver.recv_timeout(COMMAND_TIMEOUT) else {
-            let _ = killpg(group, Signal::SIGKILL);
-            return Err(format!("`{name}` did not end within 60 s"));
-        };
-        match status.code() {
-            Some(0) => Ok(()),
-            Some(code) => Err(format!("`{name}` ended with exit status {code}")),
-            None => Err(format!("`{name}` ended by signal {}", status.signal().unwrap_or(0))),
-        }
+    fn user(&self) -> Option<User> {
+        let uid = self.account.map_or_else(Uid::effective, |(uid, _)| uid.into());
+        User::from_uid(uid).ok().flatten()
     }
+
+    fn to_command(&self) -> Command {
+        let mut command = Command::new(&self.program);
+        command.arg0(self.argv.first().cloned().unwrap_or_default()).args(self.argv.iter().skip(1));
+        command.env_clear().env("PATH", &self.search).env("LANG", "C.UTF-8");
+        if let Some(user) = self.user() {
+            command.env("HOME", user.dir).env("USER", &user.name).env("LOGNAME", &user.name);
+        }
+        command
+    }
+
+    /// Runs the command with a timeout, replacing `{staged}` in its arguments with the path
+    /// `staged`. `name` is `check`, `reload` or `verify`, for use in messages. With `private_log`,
+    /// the output is kept from the job, and is written to that file after a failure.
+    pub(super) fn run(
+        &self,
+        name: &str,
+        staged: &Path,
+        private_log: Option<&Path>,
+    ) -> Result<(), String> {
+        println!("{}{name}", tiebeam_proto::rollout::HEADING_PREFIX);
+        let argv = self.argv.iter().map(|word| word.replace(STAGED, &staged.to_string_lossy()));
+        let hook = TemplateHookCommand { argv: argv.collect(), ..self.clone() };
+        let mut command = hook.to_command();
+        if self.account.is_some() {
+            // The standard library cannot give a child the supplementary groups of a user.
+            command = Command::new("/proc/self/exe");
+            command.args([super::SUBCOMMAND, AS_USER, &serde_json::json!(hook).to_string()]);
+        }
+        let Some(log) = private_log else { return run_with_timeout(name, command) };
+        let output = PrivateOutput::capture(&mut command)
+            .map_err(|error| format!("`{name}` cannot start: {error}"))?;
+        let ended = run_with_timeout(name, command);
+        let output = output.finish();
+        ended.map_err(|why| match super::private_output::save(&output, log) {
+            Ok(()) => format!("{why}; its output may quote a secret, and is in {}", log.display()),
+            Err(error) => format!("{why}; its output cannot be kept: {error}"),
+        })
+    }
+}
+
+fn run_with_timeout(name: &str, mut command: Command) -> Result<(), String> {
+    let spawned = command.stdin(Stdio::null()).process_group(0).spawn();
+    let mut child = spawned.map_err(|error| format!("`{name}` cannot start: {error}"))?;
+    let group = Pid::from_raw(child.id().cast_signed());
+    let (sender, receiver) = mpsc::channel();
+    std::thread::spawn(move || sender.send(child.wait()));
+    let Ok(Ok(status)) = receiver.recv_timeout(COMMAND_TIMEOUT) else {
+        let _ = killpg(group, Signal::SIGKILL);
+        return Err(format!("`{name}` did not end within 60 s"));
+    };
+    match status.code() {
+        Some(0) => Ok(()),
+        Some(code) => Err(format!("`{name}` ended with exit status {code}")),
+        None => Err(format!("`{name}` ended by signal {}", status.signal().unwrap_or(0))),
+    }
+}
+
+/// Replaces this process with the command in its last argument, as that command's user.
+pub(super) fn exec_as_user() -> ExitCode {
+    let exec = || -> Result<std::convert::Infallible, String> {
+        let json = std::env::args().next_back().unwrap_or_default();
+        let hook: TemplateHookCommand = serde_json::from_str(&json).map_err(|it| it.to_string())?;
+        let ((uid, gid), user) = hook.account.zip(hook.user()).ok_or("its user is gone")?;
+        // Give the user ownership of the output pipe. Otherwise the program could not open
+        // `/dev/stderr`.
+        let _ = std::os::unix::fs::fchown(std::io::stdout(), Some(uid), None);
+        switch_user(&user.name, uid, gid)?;
+        Err(hook.to_command().exec().to_string())
+    };
+    let Err(why) = exec();
+    eprintln!("it cannot start: {why}");
+    ExitCode::from(127)
 }
 
 /// The addresses of the other voters, and the number of them that this node must reach after an

@@ -1,4 +1,4 @@
-//! Compares, installs and restores the files of one template.
+//! Installs and restores the files of one template.
 //!
 //! The node's record of the installed versions is written before any file changes. After a crash at
 //! any point, each file is therefore complete, is recognized as written by this node, and can be
@@ -7,19 +7,22 @@
 use super::TemplateRolloutSubprocessInput;
 use super::hook_commands::TemplateHookCommand;
 use super::install_record::{
-    LockedTemplateInstallRecordDir, OwnVersions, TemplateInstallRecord, TemplateUndoRecord,
+    self, Failure, LockedTemplateInstallRecordDir, TemplateInstallRecord, TemplateUndoRecord,
+    read_saved_version,
 };
-use super::render::{READABLE_BY_OTHERS, RenderedTemplateFile};
+use super::plan::{FileChange, Plan, facts_of};
 use super::target_file_io::{
-    self, ExistingTemplateTargetFile, rename_staged_file, stage_file, staged_path,
+    self, FileVersion, prefix_error_with_path, remove_file, remove_staged_files,
+    rename_staged_file, stage_file, staged_path, staged_path_with_suffix,
 };
 use std::io;
 use std::path::Path;
-use tiebeam_proto::rollout::{TemplateRolloutStep, TemplateRolloutStepResult};
+use tiebeam_proto::rollout::TemplateRolloutStepResult;
 use tiebeamd_store::crash_point::crash_point;
 use tiebeamd_store::durable_file::{ensure_dir, replace_atomically};
 
-const DIFF_CHARS_MAX: usize = 12_000;
+/// The folder beside `replaced-files` for the output of failed commands that may quote a secret.
+const OUTPUT_FOLDER: &str = "template-output";
 
 pub(super) struct ManagedFileInstaller<'a> {
     request: &'a TemplateRolloutSubprocessInput,
@@ -30,50 +33,13 @@ pub(super) struct ManagedFileInstaller<'a> {
     has_reloaded: bool,
 }
 
-fn prefix_error_with_path(path: &Path) -> impl Fn(io::Error) -> String + use<'_> {
-    move |error| format!("{}: {error}", path.display())
-}
-
-fn expected_file_versions(files: &[RenderedTemplateFile]) -> OwnVersions {
-    files.iter().map(|file| (file.path.clone(), vec![Some(file.facts.clone())])).collect()
-}
-
-fn is_up_to_date(file: &RenderedTemplateFile, old: Option<&ExistingTemplateTargetFile>) -> bool {
-    old.is_some_and(|old| old.facts == file.facts)
-}
-
-/// Describes the change of one file as a unified diff. The diff is omitted unless both versions are
-/// world-readable, because any other file may contain a secret.
-fn describe_change(
-    file: &RenderedTemplateFile,
-    old: Option<&ExistingTemplateTargetFile>,
-) -> String {
-    let path = file.path.to_string_lossy();
-    let mut versions = old.map(|old| &old.facts).into_iter().chain([&file.facts]);
-    if versions.any(|facts| facts.mode & READABLE_BY_OTHERS == 0) {
-        return format!("{path} changes, and is not for others to read\n");
-    }
-    if old.is_some_and(|old| old.facts.sha256 == file.facts.sha256) {
-        return format!("{path} gets another owner or mode\n");
-    }
-    let before = String::from_utf8_lossy(old.map_or(&[][..], |old| &old.content));
-    let diff = similar::TextDiff::from_lines(&*before, file.content.as_str());
-    diff.unified_diff().header(&path, &path).to_string()
-}
-
-fn run_optional_hook_command(
-    name: &str,
-    command: Option<&TemplateHookCommand>,
-) -> Result<(), String> {
-    command.map_or(Ok(()), |command| command.run(name, Path::new("")))
-}
-
 impl<'a> ManagedFileInstaller<'a> {
     pub fn new(
         request: &'a TemplateRolloutSubprocessInput,
         folder: LockedTemplateInstallRecordDir,
     ) -> Result<ManagedFileInstaller<'a>, String> {
-        let record = folder.read().map_err(prefix_error_with_path(&request.record_folder))?;
+        let record = install_record::read(&request.record_folder)
+            .map_err(prefix_error_with_path(&request.record_folder))?;
         Ok(ManagedFileInstaller { request, folder, has_reloaded: record.is_reload_due, record })
     }
 
@@ -81,74 +47,37 @@ impl<'a> ManagedFileInstaller<'a> {
         self.folder.write(&self.record).map_err(prefix_error_with_path(&self.request.record_folder))
     }
 
-    /// The reason not to overwrite the file on disk, if it was created or edited outside of this
-    /// template.
-    fn overwrite_refusal_reason(
+    fn run_hook(
         &self,
-        file: &RenderedTemplateFile,
-        old: Option<&ExistingTemplateTargetFile>,
-    ) -> Option<&'static str> {
-        match self.record.own.get(&file.path) {
-            _ if is_up_to_date(file, old) => None,
-            Some(own) if own.contains(&old.map(|old| old.facts.clone())) => None,
-            Some(_) => Some("has been changed by somebody else"),
-            None if old.is_none_or(|old| old.facts.sha256 == file.facts.sha256) => None,
-            None => Some("exists with other content"),
-        }
-    }
-
-    fn read_old_files(
-        &self,
-        files: &[RenderedTemplateFile],
-    ) -> Result<Vec<Option<ExistingTemplateTargetFile>>, String> {
-        let read = |file: &RenderedTemplateFile| {
-            let old = target_file_io::read_file(&file.path)
-                .map_err(prefix_error_with_path(&file.path))?;
-            match self.overwrite_refusal_reason(file, old.as_ref()).filter(|_| !self.request.force)
-            {
-                Some(why) => {
-                    Err(format!("{} {why}; `force: true` overwrites it", file.path.display()))
-                }
-                None => Ok(old),
-            }
+        name: &str,
+        command: Option<&TemplateHookCommand>,
+        staged: &Path,
+    ) -> Result<(), String> {
+        let Some(command) = command else { return Ok(()) };
+        let had_secret = self.record.undo.as_ref().is_some_and(|it| it.has_secret == Some(true));
+        let template = self.request.record_folder.file_name().unwrap_or_default().display();
+        let folder = self.request.replaced_folder.with_file_name(OUTPUT_FOLDER);
+        let log = folder.join(format!("{template}.{name}.log"));
+        let has_secret = |sibling| {
+            let record = install_record::read(&self.request.record_folder.with_file_name(sibling));
+            record.is_ok_and(|record| record.may_have_secret())
         };
-        files.iter().map(read).collect()
+        let is_private = had_secret
+            || self.record.may_have_secret()
+            || self.request.siblings.iter().any(has_secret);
+        command.run(name, staged, is_private.then_some(&log))
     }
 
-    fn build_change_report(
-        &self,
-        files: &[RenderedTemplateFile],
-        olds: &[Option<ExistingTemplateTargetFile>],
-    ) -> TemplateRolloutStepResult {
-        let mut changed = files
-            .iter()
-            .zip(olds)
-            .filter(|(file, old)| !is_up_to_date(file, old.as_ref()))
-            .peekable();
-        let mut report = TemplateRolloutStepResult::default();
-        report.is_changed = changed.peek().is_some() || self.record.is_reload_due;
-        report.needs_install =
-            report.is_changed || self.record.own != expected_file_versions(files);
-        if self.request.step == TemplateRolloutStep::Diff {
-            let diff: String =
-                changed.map(|(file, old)| describe_change(file, old.as_ref())).collect();
-            report.diff = diff.chars().take(DIFF_CHARS_MAX).collect();
+    pub fn prepare(&self) -> Result<TemplateRolloutStepResult, String> {
+        if let Some(Failure { job, error }) = &self.record.last_failure
+            && self.request.unreported_job.as_ref() == Some(job)
+        {
+            return Err(format!("in job {job}: {error}"));
         }
-        report
+        Ok(Plan::new(self.request, &self.record)?.report(&self.record))
     }
 
-    pub fn compare_with_disk(
-        &self,
-        files: &[RenderedTemplateFile],
-    ) -> Result<TemplateRolloutStepResult, String> {
-        Ok(self.build_change_report(files, &self.read_old_files(files)?))
-    }
-
-    fn back_up_overwritten_file(
-        &self,
-        path: &Path,
-        old: &ExistingTemplateTargetFile,
-    ) -> io::Result<()> {
+    fn back_up_overwritten_file(&self, path: &Path, old: &FileVersion) -> io::Result<()> {
         let folder = &self.request.replaced_folder;
         let name = format!("{}{}", self.request.job, path.to_string_lossy().replace('/', "-"));
         let name = &name[..name.floor_char_boundary(200)];
@@ -157,86 +86,121 @@ impl<'a> ManagedFileInstaller<'a> {
         kept.map_err(|error| error.source)
     }
 
-    /// Saves the current files and an undo record, before any file is replaced. If an earlier
-    /// installation was interrupted, the undo record keeps the files from before that installation.
-    fn record_undo_state(
-        &mut self,
-        files: &[RenderedTemplateFile],
-        olds: &[Option<ExistingTemplateTargetFile>],
-    ) -> Result<(), String> {
-        let job = self.request.job.clone();
-        let unfinished = self.record.undo.take().filter(|_| self.record.is_reload_due);
-        let mut undo = match unfinished {
-            Some(undo) => TemplateUndoRecord { job, ..undo },
-            None => {
-                TemplateUndoRecord { job, files: Default::default(), own: self.record.own.clone() }
+    /// A lost file that is written as it was stays after a failure. Its service may be down for
+    /// lack of it, and then `reload` fails.
+    fn version_to_restore<'b>(&self, file: &'b FileChange) -> &'b Option<FileVersion> {
+        let is_as_it_was = self.record.own.get(&file.path) == Some(&vec![facts_of(&file.new)]);
+        if file.old.is_none() && is_as_it_was { &file.new } else { &file.old }
+    }
+
+    fn save_old_files(&self, plan: &Plan) -> Result<(), String> {
+        for file in &plan.files {
+            let Some(old) = self.version_to_restore(file) else { continue };
+            if file.needs_backup && file.is_needed() {
+                self.back_up_overwritten_file(&file.path, old)
+                    .map_err(prefix_error_with_path(&self.request.replaced_folder))?;
             }
-        };
-        for (file, old) in files.iter().zip(olds) {
-            if let Some(old) = old {
-                if self.overwrite_refusal_reason(file, Some(old)).is_some() {
-                    self.back_up_overwritten_file(&file.path, old)
-                        .map_err(prefix_error_with_path(&self.request.replaced_folder))?;
-                }
-                self.folder
-                    .write_file(&old.facts.sha256, &old.content)
-                    .map_err(prefix_error_with_path(&self.request.record_folder))?;
-            }
-            let old = old.as_ref().map(|old| old.facts.clone());
-            let oldest = undo.files.entry(file.path.clone()).or_insert(old.clone()).clone();
-            self.record.own.insert(file.path.clone(), vec![oldest, old, Some(file.facts.clone())]);
+            self.folder
+                .write_file(&old.facts.sha256, &old.content)
+                .map_err(prefix_error_with_path(&self.request.record_folder))?;
         }
+        Ok(())
+    }
+
+    /// Saves an undo record, before any file is replaced. If an earlier installation was
+    /// interrupted, the undo record keeps the files from before that installation.
+    fn record_undo_state(&mut self, plan: &Plan) -> Result<(), String> {
+        let had_secret = self.record.may_have_secret();
+        let unfinished = self.record.undo.take().filter(|_| self.record.is_reload_due);
+        let mut undo = unfinished.unwrap_or_else(|| TemplateUndoRecord {
+            own: self.record.own.clone(),
+            originals: self.record.originals.clone(),
+            has_secret: Some(had_secret),
+            ..TemplateUndoRecord::default()
+        });
+        undo.job.clone_from(&self.request.job);
+        for file in &plan.files {
+            let old = facts_of(&file.old);
+            let kept = facts_of(self.version_to_restore(file));
+            let oldest = undo.files.entry(file.path.clone()).or_insert(kept).clone();
+            if let Some(xattrs) = file.old.as_ref().and_then(|old| old.xattrs.clone()) {
+                undo.xattrs.entry(file.path.clone()).or_insert(xattrs);
+            }
+            self.record.own.insert(file.path.clone(), vec![oldest, old, facts_of(&file.new)]);
+        }
+        self.record.originals.extend(plan.originals.clone());
+        self.record.has_secret = Some(had_secret || plan.has_secret);
         self.record.undo = Some(undo);
         self.record.is_reload_due = true;
         self.save_record()
     }
 
-    fn write_and_reload(&mut self, changed: &[&RenderedTemplateFile]) -> Result<(), String> {
+    fn write_and_reload(&mut self, plan: &Plan) -> Result<(), String> {
         let request = self.request;
-        for file in changed {
-            stage_file(&file.path, file.content.as_bytes(), &file.facts)
-                .map_err(prefix_error_with_path(&file.path))?;
-            crash_point("render.staged");
-        }
         let early_check =
             request.check.as_ref().filter(|check| check.has_staged_file_placeholder());
-        if let Some((check, file)) = early_check.zip(changed.first()) {
-            check.run("check", &staged_path(&file.path))?;
+        let staged = if early_check.is_some() { staged_path_with_suffix } else { staged_path };
+        for file in &plan.files {
+            remove_staged_files(&file.path).map_err(prefix_error_with_path(&file.path))?;
         }
-        for file in changed {
-            rename_staged_file(&file.path).map_err(prefix_error_with_path(&file.path))?;
+        for file in plan.changes() {
+            let Some(new) = &file.new else { continue };
+            stage_file(&staged(&file.path), new).map_err(prefix_error_with_path(&file.path))?;
+            crash_point("render.staged");
+        }
+        if let Some(file) = plan.changes().find(|file| plan.own.contains_key(&file.path)) {
+            self.run_hook("check", early_check, &staged(&file.path))?;
+        }
+        for file in plan.changes() {
+            let replaced = match file.new {
+                Some(_) => rename_staged_file(&staged(&file.path), &file.path),
+                None => remove_file(&file.path),
+            };
+            replaced.map_err(prefix_error_with_path(&file.path))?;
             crash_point("render.renamed");
         }
-        run_optional_hook_command(
-            "check",
-            request.check.as_ref().filter(|_| early_check.is_none()),
-        )?;
+        let none = Path::new("");
+        self.run_hook("check", request.check.as_ref().filter(|_| early_check.is_none()), none)?;
         crash_point("render.checked");
         self.has_reloaded = true;
-        run_optional_hook_command("reload", request.reload.as_ref())?;
+        self.run_hook("reload", request.reload.as_ref(), none)?;
         crash_point("render.reloaded");
-        run_optional_hook_command("verify", request.verify.as_ref())?;
+        self.run_hook("verify", request.verify.as_ref(), none)?;
         request.peers.check()
     }
 
-    pub fn install(
-        &mut self,
-        files: &[RenderedTemplateFile],
-    ) -> Result<TemplateRolloutStepResult, String> {
-        let olds = self.read_old_files(files)?;
-        let mut report = self.build_change_report(files, &olds);
-        if report.is_changed {
-            self.record_undo_state(files, &olds)?;
-            crash_point("render.recorded");
-            let changed =
-                files.iter().zip(&olds).filter(|(file, old)| !is_up_to_date(file, old.as_ref()));
-            let written = self.write_and_reload(&Vec::from_iter(changed.map(|(file, _)| file)));
-            written.map_err(|why| match self.restore() {
-                Ok(()) => why,
-                Err(also) => format!("{why}, and the old files may not be in use: {also}"),
-            })?;
+    /// Restores the old files after a failed installation, and returns the whole error.
+    fn restore_after(&mut self, why: String) -> String {
+        // A step without files only retracts. Its old files are those of the reverted change, so
+        // neither this job nor a later one may restore them.
+        if self.request.files.is_empty() {
+            self.record.undo = None;
+            let _ = self.save_record();
+            return why;
         }
-        self.record.own = expected_file_versions(files);
+        self.record.last_failure =
+            Some(Failure { job: self.request.job.clone(), error: why.clone() });
+        // A full disk must not prevent the restore.
+        let _ = self.save_record();
+        match self.restore() {
+            Ok(()) => why,
+            Err(also) => format!("{why}, and the old files may not be in use: {also}"),
+        }
+    }
+
+    pub fn install(&mut self) -> Result<TemplateRolloutStepResult, String> {
+        let plan = Plan::new(self.request, &self.record)?;
+        let mut report = plan.report(&self.record);
+        self.save_old_files(&plan)?;
+        if report.is_changed {
+            self.record_undo_state(&plan)?;
+            crash_point("render.recorded");
+            self.write_and_reload(&plan).map_err(|why| self.restore_after(why))?;
+        }
+        self.record.replace_own(plan.own);
+        self.record.originals = plan.originals;
+        self.record.has_secret = Some(plan.has_secret);
+        self.record.last_failure = None;
         self.record.is_reload_due = false;
         self.save_record()?;
         crash_point("render.finished");
@@ -269,7 +233,7 @@ impl<'a> ManagedFileInstaller<'a> {
         let Some(undo) = self.record.undo.clone() else { return Ok(()) };
         for (path, old) in &undo.files {
             let found = target_file_io::read_file(path).ok();
-            let is_own = |file: &&ExistingTemplateTargetFile| {
+            let is_own = |file: &&FileVersion| {
                 self.record.own.get(path).is_some_and(|own| own.contains(&Some(file.facts.clone())))
             };
             if let Some(edited) = found.iter().flatten().find(|file| !is_own(file)) {
@@ -279,21 +243,29 @@ impl<'a> ManagedFileInstaller<'a> {
             let now = found.map(|found| found.map(|file| file.facts));
             let restored = match old {
                 _ if now.as_ref() == Some(old) => Ok(()),
-                None => target_file_io::remove_file(path),
-                Some(facts) => (self.folder.read_previous_content(facts))
-                    .and_then(|content| stage_file(path, &content, facts))
-                    .and_then(|()| rename_staged_file(path)),
+                None => remove_file(path),
+                Some(facts) => {
+                    read_saved_version(&self.request.record_folder, facts, undo.xattrs.get(path))
+                        .and_then(|version| stage_file(&staged_path(path), &version))
+                        .and_then(|()| rename_staged_file(&staged_path(path), path))
+                }
             };
             restored
-                .and_then(|()| target_file_io::remove_file(&staged_path(path)))
+                .and_then(|()| remove_staged_files(path))
                 .map_err(prefix_error_with_path(path))?;
             crash_point("render.restored");
         }
-        run_optional_hook_command(
-            "reload",
-            self.request.reload.as_ref().filter(|_| self.has_reloaded),
-        )?;
-        self.record = TemplateInstallRecord { own: undo.own, is_reload_due: false, undo: None };
+        let reload = self.request.reload.as_ref().filter(|_| self.has_reloaded);
+        self.run_hook("reload", reload, Path::new(""))?;
+        self.record = TemplateInstallRecord {
+            own: undo.own,
+            originals: undo.originals,
+            has_secret: undo.has_secret,
+            last_failure: self.record.last_failure.take(),
+            former: std::mem::take(&mut self.record.former),
+            is_reload_due: false,
+            undo: None,
+        };
         self.save_record()
     }
 }

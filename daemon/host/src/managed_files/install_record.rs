@@ -1,6 +1,7 @@
 //! This node's record of a template's files and their previous versions: `<data>/templates/NAME`.
 
-use super::target_file_io::{ManagedFileFingerprint, read_file};
+use super::render::READABLE_BY_OTHERS;
+use super::target_file_io::{FileVersion, ManagedFileFingerprint, Xattrs, read_file};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -25,16 +26,80 @@ pub(super) struct TemplateInstallRecord {
     /// a power cut.
     pub is_reload_due: bool,
     pub undo: Option<TemplateUndoRecord>,
+    /// A file that an older daemon took over has no entry.
+    pub originals: BTreeMap<PathBuf, Original>,
+    /// Whether a version in `own` has a secret. An older daemon did not record that.
+    pub has_secret: Option<bool>,
+    pub last_failure: Option<Failure>,
+    /// The files that have left the template. They cannot drift, and need no `force` to come back.
+    pub former: OwnVersions,
 }
 
+/// What was at a path when the template took it over.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Original {
+    /// `None` if the template created the file.
+    pub facts: Option<ManagedFileFingerprint>,
+    pub xattrs: Option<Xattrs>,
+    /// The revision whose rollout took the path over.
+    pub revision: u64,
+}
+
+/// A failed installation. It is kept because a node that cuts itself off cannot report in time.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Failure {
+    pub job: String,
+    pub error: String,
+}
+
+impl TemplateInstallRecord {
+    pub fn replace_own(&mut self, own: OwnVersions) {
+        self.former.append(&mut self.own);
+        self.former.retain(|path, _| !own.contains_key(path) && path.exists());
+        self.own = own;
+    }
+
+    pub fn may_have_secret(&self) -> bool {
+        let mut versions = self.own.values().flatten().flatten();
+        self.has_secret.unwrap_or_else(|| versions.any(|it| it.mode & READABLE_BY_OTHERS == 0))
+    }
+}
+
+pub(super) fn read(folder: &Path) -> io::Result<TemplateInstallRecord> {
+    match fs::read(folder.join(RECORD_FILE)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Ok(TemplateInstallRecord::default())
+        }
+        bytes => Ok(serde_json::from_slice(&bytes?)?),
+    }
+}
+
+/// The files that this node has written for a template.
+pub fn owned_paths(folder: &Path) -> Vec<PathBuf> {
+    read(folder).unwrap_or_default().own.into_keys().collect()
+}
+
+pub(super) fn read_saved_version(
+    folder: &Path,
+    facts: &ManagedFileFingerprint,
+    xattrs: Option<&Xattrs>,
+) -> io::Result<FileVersion> {
+    let content = fs::read(folder.join(&facts.sha256))?;
+    Ok(FileVersion { content, facts: facts.clone(), xattrs: xattrs.cloned() })
+}
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct TemplateUndoRecord {
     /// The id of the job whose installation this record can undo.
     pub job: String,
     /// The version of each file before the installation, or `None` if it did not exist. The
     /// template's folder stores each old content in a file named after its SHA-256.
     pub files: BTreeMap<PathBuf, Option<ManagedFileFingerprint>>,
+    pub xattrs: BTreeMap<PathBuf, Xattrs>,
     pub own: OwnVersions,
+    pub originals: BTreeMap<PathBuf, Original>,
+    pub has_secret: Option<bool>,
 }
 
 /// The folder with a template's record and previous file contents, exclusively locked until this
@@ -61,19 +126,13 @@ impl LockedTemplateInstallRecordDir {
         Some(LockedTemplateInstallRecordDir { path: path.to_owned(), _lock: lock })
     }
 
-    pub(super) fn read(&self) -> io::Result<TemplateInstallRecord> {
-        match fs::read(self.path.join(RECORD_FILE)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                Ok(TemplateInstallRecord::default())
-            }
-            bytes => Ok(serde_json::from_slice(&bytes?)?),
-        }
-    }
-
     /// Writes the record, and deletes the saved file contents that it no longer refers to.
     pub(super) fn write(&self, record: &TemplateInstallRecord) -> io::Result<()> {
         self.write_file(RECORD_FILE, &serde_json::to_vec(record)?)?;
-        let kept = record.undo.iter().flat_map(|undo| undo.files.values().flatten());
+        let previous = record.undo.iter().flat_map(|undo| undo.files.values().flatten());
+        let originals = record.undo.iter().flat_map(|undo| undo.originals.values());
+        let originals = originals.chain(record.originals.values());
+        let kept = previous.chain(originals.flat_map(|original| &original.facts));
         let kept = Vec::from_iter(kept.map(|facts| facts.sha256.as_str()).chain([RECORD_FILE]));
         let entries = fs::read_dir(&self.path)?.flatten();
         let mut unused = entries.filter(|entry| kept.iter().all(|name| entry.file_name() != *name));
@@ -84,20 +143,23 @@ impl LockedTemplateInstallRecordDir {
         replace_atomically(&self.path.join(name), bytes, 0o600).map_err(|error| error.source)
     }
 
-    pub(super) fn read_previous_content(
-        &self,
-        facts: &ManagedFileFingerprint,
-    ) -> io::Result<Vec<u8>> {
-        fs::read(self.path.join(&facts.sha256))
-    }
-
     /// The files whose content, owner or mode is not what this node wrote.
     pub fn drifted_paths(&self) -> Vec<PathBuf> {
         let is_own = |path: &Path, versions: &[Option<ManagedFileFingerprint>]| {
             read_file(path).is_ok_and(|found| versions.contains(&found.map(|file| file.facts)))
         };
-        let files = self.read().unwrap_or_default().own.into_iter();
+        let files = read(&self.path).unwrap_or_default().own.into_iter();
         files.filter(|(path, versions)| !is_own(path, versions)).map(|(path, _)| path).collect()
+    }
+
+    /// Drops all but the hashes by which the files are recognized if the node is selected again.
+    pub fn release_files(&self) -> io::Result<()> {
+        let mut record = read(&self.path)?;
+        if record.own.is_empty() && record.undo.is_none() {
+            return Ok(());
+        }
+        record.replace_own(OwnVersions::new());
+        self.write(&TemplateInstallRecord { former: record.former, ..Default::default() })
     }
 
     pub fn remove(self) -> io::Result<()> {

@@ -3,11 +3,16 @@
 //! The daemon runs this subcommand as a supervised OS command, so the step survives a restart of
 //! the daemon. The process reads its request from standard input, and writes its report to a file.
 //! Its standard output carries the output of the template's `check`, `reload` and `verify`
-//! commands.
+//! commands, unless a file has a secret.
+//!
+//! Between a package upgrade and its restart, an older daemon starts this program. The request
+//! therefore only gains fields, and each has a default.
 
 mod hook_commands;
 mod install;
 pub mod install_record;
+mod plan;
+mod private_output;
 mod render;
 mod target_file_io;
 
@@ -15,11 +20,13 @@ use install_record::LockedTemplateInstallRecordDir;
 use nix::sys::resource::{Resource, setrlimit};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use tiebeam_proto::rollout::{TemplateRolloutStep, TemplateRolloutStepResult};
 
 pub use hook_commands::{PostInstallVoterReachabilityCheck, TemplateHookCommand};
+pub use tiebeam_jinja::Dialect;
 
 /// The first argument of `tiebeamd` that selects [`main`].
 pub const SUBCOMMAND: &str = "render";
@@ -33,6 +40,11 @@ pub struct ManagedFileSpec {
     pub uid: u32,
     pub gid: u32,
     pub mode: Option<u32>,
+    /// Whether `uid` is only the default for a new file, because the template names no owner.
+    #[serde(default)]
+    pub adopts_owner: bool,
+    #[serde(default)]
+    pub adopts_group: bool,
 }
 
 /// The input of `tiebeamd render` for one rollout step. It contains secrets in plaintext.
@@ -54,23 +66,47 @@ pub struct TemplateRolloutSubprocessInput {
     /// The folder for backups of files that were created or edited outside of the template. A
     /// rollout overwrites such files only if `force` is set.
     pub replaced_folder: PathBuf,
-    pub result_path: PathBuf,
+    /// The file for the report. A preview has none, and prints its report.
+    pub result_path: Option<PathBuf>,
+    #[serde(default)]
+    pub dialect: Dialect,
+    /// The revision of the configuration that is rolled out.
+    #[serde(default)]
+    pub revision: u64,
+    /// The files that a reverted change brought, each with the revision of that change.
+    #[serde(default)]
+    pub retracted: BTreeMap<PathBuf, u64>,
+    /// The rollout of the same inputs that ended before this node could report.
+    #[serde(default)]
+    pub unreported_job: Option<String>,
+    /// The other templates of the same service. This template's commands may quote their files.
+    #[serde(default)]
+    pub siblings: Vec<String>,
 }
 
 fn run_step(request: &TemplateRolloutSubprocessInput) -> Result<TemplateRolloutStepResult, String> {
-    let folder = LockedTemplateInstallRecordDir::lock(&request.record_folder)
-        .map_err(|error| format!("the node's record: {error}"))?;
+    let unreadable = |error| format!("the node's record: {error}");
+    if request.step == TemplateRolloutStep::Diff {
+        // A dry run takes no lock, so that it does not wait for a rollout's commands.
+        let record = install_record::read(&request.record_folder).map_err(unreadable)?;
+        return Ok(plan::Plan::new(request, &record)?.report_with_diff(&record));
+    }
+    let folder =
+        LockedTemplateInstallRecordDir::lock(&request.record_folder).map_err(unreadable)?;
     let mut rollout = install::ManagedFileInstaller::new(request, folder)?;
     match request.step {
         TemplateRolloutStep::Restore => {
             rollout.undo_install_by_current_job().map(|()| TemplateRolloutStepResult::default())
         }
-        TemplateRolloutStep::Install => rollout.install(&render::render_files(request)?),
-        _ => rollout.compare_with_disk(&render::render_files(request)?),
+        TemplateRolloutStep::Install => rollout.install(),
+        _ => rollout.prepare(),
     }
 }
 
 pub fn main() -> ExitCode {
+    if std::env::args_os().nth(2).is_some_and(|word| word == hook_commands::AS_USER) {
+        return hook_commands::exec_as_user();
+    }
     let _ = nix::sys::prctl::set_dumpable(false);
     let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);
     let input = std::io::read_to_string(std::io::stdin()).unwrap_or_default();
@@ -83,12 +119,12 @@ pub fn main() -> ExitCode {
         report.error = Some(error);
         report
     });
+    let Some(result_path) = &request.result_path else {
+        println!("{}", serde_json::json!(report));
+        return ExitCode::SUCCESS;
+    };
     let json = serde_json::json!({"output": report}).to_string();
-    match tiebeamd_store::durable_file::replace_atomically(
-        &request.result_path,
-        json.as_bytes(),
-        0o600,
-    ) {
+    match tiebeamd_store::durable_file::replace_atomically(result_path, json.as_bytes(), 0o600) {
         Ok(()) if report.error.is_none() => ExitCode::SUCCESS,
         _ => ExitCode::FAILURE,
     }

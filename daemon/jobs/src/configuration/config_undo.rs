@@ -4,13 +4,16 @@ use super::config_get::redacted_config_at_revision;
 use super::rollback_writes::{self, missing_rights_reason};
 use crate::config_path_permits::{covering_permits, permitted_paths};
 use crate::configuration::rollback_rules;
+use crate::template_changes::{
+    changed_templates, check_files_are_free, retract_files, with_config,
+};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use tiebeam_core::config_path::path;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_core::path_lock::JobPathLock;
-use tiebeam_core::{ConfigPath, config_sections, feature_level, tree_diff};
+use tiebeam_core::{ConfigPath, config_sections, feature_level, templates, tree_diff};
 use tiebeam_proto::record::Change;
 
 pub(crate) static JOB: Job = Job {
@@ -20,15 +23,22 @@ pub(crate) static JOB: Job = Job {
         summary: "Undo one revision and keep later changes",
         description: "Restores each path that the revision changed to its previous value. If one \
             of those paths has changed again since, the job ends in `conflict` and changes \
-            nothing. It never restores what `config_rollback` never restores, and the \
-            warnings list those items. Nodes and the cluster's identity are not changed. Use \
+            nothing. It restores templates, and what `config_rollback` restores. The \
+            warnings list all other items. Nodes and the cluster's identity are not changed. Use \
             `dry_run` to see the diff first. Returns the diff.",
-        params: &[Param::mandatory(
-            "revision",
-            ParamType::Int,
-            "the revision to undo, as listed by config_log",
-        )
-        .with_minimum(1)],
+        params: &[
+            Param::mandatory(
+                "revision",
+                ParamType::Int,
+                "the revision to undo, as listed by config_log",
+            )
+            .with_minimum(1),
+            Param::optional(
+                "strict",
+                ParamType::Bool,
+                "fail and change nothing if an item cannot be restored (default: false)",
+            ),
+        ],
         examples: &[r#"{"revision": 17}"#],
         locks: |_, _| {
             config_sections::sections_allowing_rollback()
@@ -61,10 +71,10 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
     }
     let mut left_out = Vec::new();
     for at in paths {
-        let Some((_, jobs)) =
-            config_sections::sections_allowing_rollback().find(|(name, _)| *name == at.section())
-        else {
-            left_out.push(format!("{at}: is not taken back"));
+        let Some(jobs) = jobs_needed_to_undo(&run, at.section()) else {
+            let section = config_sections::SECTIONS.iter().find(|it| it.name == at.section());
+            let remedy = section.and_then(|it| it.changed_by).map(|jobs| format!("; use {jobs}"));
+            left_out.push(format!("{at}: is not taken back{}", remedy.unwrap_or_default()));
             continue;
         };
         if let Some(why) = missing_rights_reason(&run, jobs).filter(|_| permitted.is_none()) {
@@ -83,18 +93,46 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
             &mut left_out,
         )?;
     }
+    if run.bool_param("strict", false) && !left_out.is_empty() {
+        return Err(JobError::Failed(format!("nothing was changed: {}", left_out.join("; "))));
+    }
+    if record.change.iter().any(|change| change.path.starts_with(templates::SECTION)) {
+        let restored = with_config(&run.state(), run.config());
+        for (name, template) in changed_templates(&run.state(), &restored) {
+            check_files_are_free(&restored, &name, &template).map_err(JobError::Conflict)?;
+        }
+    }
+    retract_files(&run, revision);
     rollback_writes::finish_rollback(&run, left_out)
 }
 
+/// The jobs that the caller must be allowed to run. `None` if undo leaves the section alone.
+fn jobs_needed_to_undo(run: &Run, section: &str) -> Option<&'static [&'static str]> {
+    if section == templates::SECTION && run.state().feature_level >= feature_level::SITE_SAFETY {
+        return Some(&["template_set", "template_remove"]);
+    }
+    let mut sections = config_sections::sections_allowing_rollback();
+    sections.find(|(name, _)| *name == section).map(|(_, jobs)| jobs)
+}
+
 /// The config paths to revert, sorted in the order in which config sections are rolled back. A
-/// change within a user's entry reverts that whole entry, and a change to the certificate or its
+/// change within a user or template reverts all of it, and a change to the certificate or its
 /// key reverts the whole `ssl` section.
 fn paths_to_revert(changes: &[Change]) -> Vec<ConfigPath> {
-    let changed = changes.iter().map(|change| ConfigPath::from_unchecked(&change.path));
+    // The first template appears in the diff as the addition of its whole section.
+    let changed = changes.iter().flat_map(|change| {
+        let at = ConfigPath::from_unchecked(&change.path);
+        match change.value.as_ref().or(change.old.as_ref()).and_then(Value::as_object) {
+            Some(entries) if change.path == templates::SECTION => {
+                entries.keys().map(|name| at.child(name)).collect()
+            }
+            _ => vec![at],
+        }
+    });
     let revert_unit = |at: ConfigPath| -> ConfigPath {
         let names: Vec<_> = at.segments().collect();
         match (at.section(), names.get(1)) {
-            ("users", Some(name)) => path(&["users", name]),
+            (section @ ("users" | templates::SECTION), Some(name)) => path(&[section, name]),
             ("ssl", Some(name)) if rollback_rules::CERTIFICATE_KEYS.contains(&&**name) => {
                 path(&["ssl"])
             }

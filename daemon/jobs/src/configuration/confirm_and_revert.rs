@@ -72,17 +72,20 @@ fn cancel_auto_revert_timer(run: &Run) -> Result<UnconfirmedChange, JobError> {
 }
 
 async fn config_revert(run: Run) -> Result<Value, JobError> {
+    let mut revision = None;
     for changed in cancel_auto_revert_timer(&run)?.paths {
         let at = ConfigPath::from_unchecked(&changed.path);
         if !is_unmodified_since_change(&run, &at, &changed) {
             run.warn(format!("{at} has changed since, and is left as it is"));
             continue;
         }
+        revision = revision.or(run.state().config.revision_at(&at));
         match changed.old {
             ConfigValueBeforeChange::Absent => run.remove_config(&at)?,
             ConfigValueBeforeChange::Sealed(value) => run.set_config(&at, value)?,
         }
     }
+    crate::template_changes::retract_files(&run, revision.unwrap_or(run.state().revision));
     Ok(json!(run.config_changes()))
 }
 

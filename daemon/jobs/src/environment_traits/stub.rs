@@ -177,6 +177,11 @@ stub! {
     {
         Box::pin(async { None })
     }
+    fn preview_rollout(&self, node: u32, work: super::NodeWork)
+        -> StubFuture<Option<super::TemplateRolloutStepResult>>
+    {
+        Box::pin(async { None })
+    }
     fn test_feed(&self, name: String) -> StubFuture<Result<(), String>> {
         Box::pin(async { Err(not_provided_error("test_feed").to_string()) })
     }

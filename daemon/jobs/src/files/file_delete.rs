@@ -1,6 +1,7 @@
 //! `file_delete`: removes a file from its bucket.
 
-use super::shared_params::{self, path_param};
+use super::precondition::{self, IF_MATCH, IF_NONE_MATCH};
+use super::shared_params::{self, PATH, path_param};
 use crate::{Job, Run};
 use serde_json::{Value, json};
 use tiebeam_core::bucket_files::BucketFileChange;
@@ -13,9 +14,12 @@ pub(crate) static JOB: Job = Job {
         summary: "Delete a file from a bucket, on every node",
         description: "If there is no such file, the job ends ok with a warning. A deleted file \
             cannot be brought back.",
+        params: &[PATH, IF_MATCH, IF_NONE_MATCH],
         ..shared_params::MODIFY_FILE
     },
-    run: |run| Box::pin(async move { Ok(file_delete(&run)) }),
+    run: |run| {
+        Box::pin(async move { precondition::check_params(&run).map(|()| file_delete(&run)) })
+    },
 };
 
 fn file_delete(run: &Run) -> Value {

@@ -1,6 +1,7 @@
 //! `file_put`: adds a file to a bucket. The file's entry is committed only after a majority of the
 //! voters has stored its content.
 
+use super::precondition::{self, IF_MATCH, IF_NONE_MATCH};
 use super::shared_params::{self, PATH, path_param};
 use crate::{Job, JobError, Run};
 use serde::Deserialize;
@@ -18,6 +19,8 @@ const DECLARATION: JobDeclaration = JobDeclaration {
         PATH,
         Param::mandatory("content", ParamType::Text, "the file's text")
             .with_secrecy(JobParamRedaction::Secret),
+        IF_MATCH,
+        IF_NONE_MATCH,
     ],
     examples: &[r#"{"path": "models/README", "content": "Trained on 1 May.\n"}"#],
     ..shared_params::MODIFY_FILE
@@ -34,6 +37,8 @@ pub static FILE_UPLOAD: Job = Job {
             PATH,
             Param::mandatory("sha256", ParamType::Line, "the SHA-256 of the uploaded bytes"),
             Param::mandatory("bytes", ParamType::Int, "the size of the upload"),
+            IF_MATCH,
+            IF_NONE_MATCH,
         ],
         ..DECLARATION
     },
@@ -44,6 +49,7 @@ async fn file_put(run: Run) -> Result<Value, JobError> {
     let path = path_param(run.params()).to_owned();
     let state = run.state();
     state.check_bucket_upload(&path, 0).map_err(|why| JobError::Declined(why.to_string()))?;
+    precondition::check_params(&run)?;
     let content = match run.str_param("content") {
         Some(text) => run.environment().files().store_on_majority(text.as_bytes().to_vec()).await?,
         None => FileDigestAndSize::deserialize(json!(run.params()))

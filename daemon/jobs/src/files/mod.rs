@@ -5,4 +5,5 @@ pub(crate) mod bucketfs_jobs;
 pub(crate) mod file_delete;
 pub(crate) mod file_get_and_list;
 pub(crate) mod file_put;
+pub(crate) mod precondition;
 mod shared_params;

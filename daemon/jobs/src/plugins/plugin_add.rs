@@ -2,16 +2,19 @@
 
 use super::plugin_list_and_info::{self, plugin_os_user_by_node, schedules_using_jobs};
 use crate::app_config_writes::refuse_sealed_secret_key;
-use crate::plugin_job_definitions::warn_if_plugin_feeds_template;
+use crate::plugin_job_definitions::{jobs_of_plugin, warn_if_plugin_feeds_template};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::bucket_files::{self, FileDigestAndSize, PLUGIN_BUCKET};
 use tiebeam_core::config_path::path;
+use tiebeam_core::feature_level::SITE_SAFETY;
+use tiebeam_core::job_call_validation::check_params;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::plugins::{self, InstalledPlugin, SECTION};
-use tiebeam_proto::plugin::PluginManifest;
+use tiebeam_core::saved_plans::is_redacted_secret;
+use tiebeam_proto::plugin::{PluginManifest, PluginParamType};
 use tiebeam_proto::{Kind, RpcError};
 
 pub(crate) static JOB: Job = Job {
@@ -78,9 +81,59 @@ async fn warn_of_install_problems(run: &Run, manifest: &PluginManifest) {
     }
 }
 
+/// What is wrong with a schedule's parameters for this version of its job.
+fn misfit(job: &JobDeclaration, mut params: Params) -> Option<String> {
+    let spec = &job.plugin?.spec;
+    let mut unmarked = None;
+    // The secrets are encrypted, so only their names can be checked.
+    for param in &spec.params {
+        let Some(value) = params.get_mut(&param.name).filter(|it| is_redacted_secret(it)) else {
+            continue;
+        };
+        *value = param.choices.first().cloned().unwrap_or_else(|| example_of(param.kind));
+        let name = &param.name;
+        if spec.exposes(name) {
+            return Some(format!("will fail, because this version would show its secret `{name}`"));
+        }
+        if !param.secret {
+            unmarked = Some(format!("keeps `{name}` secret, although this version does not"));
+        }
+    }
+    check_params(job, &params).err().map(|it| format!("will fail: {}", it.message)).or(unmarked)
+}
+
+fn example_of(kind: PluginParamType) -> Value {
+    match kind {
+        PluginParamType::Int | PluginParamType::Float => json!(1),
+        PluginParamType::Bool => json!(true),
+        PluginParamType::List | PluginParamType::Dict => json!([]),
+        _ => json!("a"),
+    }
+}
+
+fn warn_of_schedules_that_misfit(run: &Run, plugin: &str) {
+    let jobs = jobs_of_plugin(&run.config(), plugin);
+    let schedules = run.get_config(&path(&[tiebeam_core::schedules::SECTION])).unwrap_or_default();
+    for (name, schedule) in schedules.as_object().into_iter().flatten() {
+        let job = jobs.iter().find(|job| schedule["job"] == job.declaration.name);
+        let params = schedule["params"].as_str().and_then(|it| serde_json::from_str(it).ok());
+        if let Some(why) = job.zip(params).and_then(|(job, it)| misfit(&job.declaration, it)) {
+            run.warn(format!("the schedule {name} {why}"));
+        }
+    }
+}
+
 async fn plugin_add(run: Run) -> Result<Value, JobError> {
     let (file, archive) = find_archive(&run.state(), run.params())?;
     let manifest = run.environment().files().read_plugin_manifest(archive).await?;
+    let mut params = manifest.jobs.values().flat_map(|job| &job.params);
+    if run.state().feature_level < SITE_SAFETY
+        && params.any(|param| param.default.is_some() || !param.choices.is_empty())
+    {
+        let why = "`default` and `choices` need this version on all nodes; end the upgrade first";
+        return Err(JobError::Declined(why.to_owned()));
+    }
+    manifest.warnings().into_iter().for_each(|warning| run.warn(warning));
     warn_of_install_problems(&run, &manifest).await;
     let PluginManifest { name, version, jobs, .. } = manifest;
     let output = json!({"name": name, "version": version, "jobs": Vec::from_iter(jobs.keys())});
@@ -88,5 +141,6 @@ async fn plugin_add(run: Run) -> Result<Value, JobError> {
     let entry = json!(InstalledPlugin { version, file: file.to_owned(), sha256, bytes, jobs });
     refuse_sealed_secret_key(&entry)?;
     run.set_config(&path(&[SECTION, &name]), entry)?;
+    warn_of_schedules_that_misfit(&run, &name);
     Ok(output)
 }

@@ -18,7 +18,7 @@ const TRIAL_START: Time = Time(1_767_225_600_000_000);
 
 pub(super) const CRON: Param = Param::mandatory(
     "cron",
-    ParamType::Line,
+    ParamType::Fields,
     "minute, hour, day, month and weekday, such as '30 2 * * *'; six fields begin with the \
         second; or @hourly, @daily, @weekly, @monthly, @yearly",
 );
@@ -64,6 +64,34 @@ fn reject_cron_extensions(pattern: &str) -> Result<(), RpcError> {
     Ok(())
 }
 
+/// Whether a field is like `0/15`, which a master below feature level 20 cannot read.
+pub(super) fn has_open_step(pattern: &str) -> bool {
+    let mut steps = pattern.split([' ', ',']).filter_map(|part| part.split_once('/'));
+    steps.any(|(range, _)| !range.contains(['*', '?', '-']))
+}
+
+/// Warnings for a pattern that other schedulers read differently.
+pub(super) fn warnings(pattern: &str) -> Vec<&'static str> {
+    let fields = Vec::from_iter(pattern.split_whitespace());
+    let [.., day, _, weekday] = fields[..] else { return Vec::new() };
+    let is_restricted = |field: &str| !matches!(field, "*" | "?");
+    let mut days_of_week = weekday.split(',').filter_map(|part| part.split('/').next());
+    let mut warnings = Vec::new();
+    if is_restricted(day) && is_restricted(weekday) {
+        warnings.push(
+            "`cron` restricts both day and weekday, so it is due when either of them fits; put \
+             `*` in one of them",
+        );
+    }
+    if pattern.contains('?') && days_of_week.any(|it| it.contains(|c: char| c.is_ascii_digit())) {
+        warnings.push(
+            "the weekday 1 is Monday here, and Sunday in Quartz and Rundeck; write names such as \
+             MON-FRI",
+        );
+    }
+    warnings
+}
+
 fn invalid_pattern_error(why: impl std::fmt::Display) -> RpcError {
     RpcError::invalid(CRON.name, why).hint(CRON.about)
 }
@@ -78,6 +106,7 @@ impl CronPattern {
         reject_cron_extensions(pattern)?;
         let parser = CronParser::builder()
             .seconds(Seconds::Optional)
+            .sloppy_ranges(true)
             .year(Year::Disallowed)
             .fixed_time_rule(FixedTimeRule::NoWildcard)
             .build();
@@ -95,6 +124,10 @@ impl CronPattern {
         let next =
             self.cron.find_next_occurrence(&self.truncate_to_zoned_second(time)?, false).ok()?;
         Some(Time(next.timestamp().as_microsecond()))
+    }
+
+    pub fn times_after(&self, time: Time) -> impl Iterator<Item = Time> {
+        std::iter::successors(self.next_after(time), |due| self.next_after(*due))
     }
 
     /// The latest occurrence of the pattern at or before `time`.

@@ -11,11 +11,12 @@ use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::config_tree::{ConfigTreeNode, sealed_ciphertext};
 use tiebeam_core::job_call_validation::JobCallOptions;
-use tiebeam_core::job_declaration::Params;
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_core::saved_plans::is_redacted_secret;
 use tiebeam_core::schedules::{
     CronRunTrigger, CronScheduleCursors, REASON_PREFIX, SECTION, was_clock_set_back,
 };
+use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
 
 /// A due occurrence of a schedule, for which the master must submit a job.
@@ -34,6 +35,30 @@ impl DueScheduledRun {
     /// under the owner's name would show it to a later account with that name.
     pub fn user(&self) -> &str {
         if self.has_owner { &self.schedule.user } else { "root" }
+    }
+
+    /// The parameters that the schedule holds as secrets, and that its job no longer treats so.
+    ///
+    /// # Errors
+    /// The job would show such a value. Only a plug-in's standard input can hide it.
+    pub fn undeclared_secrets(
+        &self,
+        state: &State,
+        job: &JobDeclaration,
+        params: &Params,
+    ) -> Result<Vec<String>, RpcError> {
+        let declared = job.secret_param_names(state, params);
+        let mut held = self.schedule.params_without_secrets();
+        held.retain(|name, it| is_redacted_secret(it) && !declared.contains(&name.as_str()));
+        match held.keys().find(|name| job.plugin.is_none_or(|it| it.spec.exposes(name))) {
+            Some(name) => {
+                let why =
+                    format!("the schedule holds it as a secret, and {} would show it", job.name);
+                Err(RpcError::invalid(name, why)
+                    .hint("mark it as secret, or add the schedule again"))
+            }
+            None => Ok(held.into_iter().map(|(name, _)| name).collect()),
+        }
     }
 
     /// Builds the options for submitting the scheduled job. `secrets` is the decrypted content of
@@ -158,6 +183,16 @@ impl ScheduleDueTimeCache {
         };
         self.schedules.iter().filter_map(run).collect()
     }
+}
+
+/// The schedule's first due time after `after`. `None` if it is paused or removed.
+pub fn next_due_time(
+    state: &State,
+    name: &str,
+    after: Time,
+    zones: ZoneLookup<'_>,
+) -> Option<Time> {
+    compute_due_time(state.config.get_by_segments(&[SECTION, name])?, after, zones).next
 }
 
 fn compute_due_time(

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::config_path::path;
 use tiebeam_core::deferred_jobs::START_WINDOW_S;
+use tiebeam_core::feature_level::SITE_SAFETY;
 use tiebeam_core::job_call_validation::check_params;
 use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::schedules::SECTION;
@@ -27,7 +28,7 @@ pub(crate) static JOB: Job = Job {
         summary: "Run a job by a cron pattern",
         description: "Each run is a job of yours, so you can schedule only what you may run. A \
             schedule of the same name is replaced. Secret parameters are encrypted. Returns \
-            `{next}`, the first due time in UTC.",
+            `{next, times}`: the first due time in UTC, and the first three.",
         params: &[
             schedule_config::NAME,
             CRON,
@@ -75,7 +76,9 @@ fn parse_scheduled_job(
         return Err(RpcError::invalid("job", "a schedule cannot add schedules"));
     }
     let given = params.get("params").and_then(Value::as_object).cloned().unwrap_or_default();
-    let checked = check_params(&job.declaration, &given).map_err(wrap_as_params_field_error)?;
+    let mut checked = check_params(&job.declaration, &given).map_err(wrap_as_params_field_error)?;
+    // Each run takes the defaults of the plug-in's version at that time.
+    checked.retain(|name, _| given.contains_key(name));
     if json!(checked).to_string().len() > PARAMS_BYTES_MAX {
         return Err(RpcError::invalid("params", "a schedule holds 4 KiB of parameters at most"));
     }
@@ -125,6 +128,11 @@ pub(crate) fn write_schedule(
     let pattern = CronPattern::parse(&schedule.cron, &schedule.zone, &zones)?;
     run.last_change_revision(&path(&[SECTION]));
     let state = run.state();
+    if cron_pattern::has_open_step(&schedule.cron) && state.feature_level < SITE_SAFETY {
+        let why = "a step such as 0/15 needs this version on all nodes; write 0-59/15";
+        return Err(JobError::Declined(why.to_owned()));
+    }
+    cron_pattern::warnings(&schedule.cron).into_iter().for_each(|warning| run.warn(warning));
     let mut others = all_schedules(&state);
     others.retain(|(other, _)| other != name);
     if others.len() >= SCHEDULES_MAX {
@@ -166,5 +174,7 @@ async fn schedule_add(run: Run) -> Result<Value, JobError> {
     if !secrets.is_empty() {
         run.set_secret(&path(&[SECTION, name, SECRETS_KEY]), &Value::Object(secrets))?;
     }
-    Ok(json!({"next": next}))
+    let pattern = CronPattern::parse(when.0, when.1, &|zone| run.clock().time_zone(zone))?;
+    let later = next.into_iter().flat_map(|next| pattern.times_after(next).take(2));
+    Ok(json!({"next": next, "times": Vec::from_iter(next.into_iter().chain(later))}))
 }

@@ -45,7 +45,9 @@ async fn schedule_times(run: Run) -> Result<Value, JobError> {
         &|zone| run.clock().time_zone(zone),
     )?;
     let after = parse_after_time(params)?.unwrap_or_else(|| run.clock().now());
-    let times = std::iter::successors(pattern.next_after(after), |due| pattern.next_after(*due));
+    cron_pattern::warnings(cron_pattern::pattern_param(params))
+        .into_iter()
+        .for_each(|it| run.warn(it));
     let count = usize::try_from(run.int_param("count").unwrap_or(5)).unwrap_or_default();
-    Ok(json!(Vec::from_iter(times.take(count))))
+    Ok(json!(Vec::from_iter(pattern.times_after(after).take(count))))
 }

@@ -1,32 +1,18 @@
 //! Decides from the replicated state which templates need a rollout to their nodes, and which
 //! unconfirmed config changes must be reverted because their rollout failed.
 
-use crate::node_selector::{is_suspended_in_state, nodes_matching_any};
-use serde_json::json;
+use crate::node_selector::is_suspended_in_state;
+use crate::template_changes::input_digests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tiebeam_core::config_path::path;
-use tiebeam_core::file_digest::FileDigest;
 use tiebeam_core::live_job::parse_job_id;
 use tiebeam_core::templates::{ConfigFileTemplateSet, SECTION, all_templates, rollout_lock};
 use tiebeam_core::unconfirmed_changes::UnconfirmedChange;
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::Outcome;
 
-/// The hash of everything that the template's files depend on.
-pub(super) fn template_input_digest(
-    state: &State,
-    name: &str,
-    template: &ConfigFileTemplateSet,
-) -> String {
-    let paths = template.input_config_paths().chain([path(&[SECTION, name])]);
-    let hashes = Vec::from_iter(paths.map(|at| state.config.get(&at).map(|node| node.hash())));
-    let nodes = nodes_matching_any(state, &template.nodes).into_iter().map(|(id, entry)| {
-        let raft_id = state.members.get(&id).map(|member| member.raft_id);
-        json!([raft_id, entry["name"], entry["address"], entry["labels"]])
-    });
-    FileDigest::of(json!([hashes, Vec::from_iter(nodes)]).to_string().as_bytes()).to_string()
-}
+const CHANGED: &str = "the template, its values or its nodes have changed";
 
 /// A rollout that the master should start.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,6 +21,7 @@ pub struct DueTemplateRollout {
     /// The job id of the template's previous rollout, if any. It distinguishes this request from
     /// earlier requests for the same template.
     pub after: Option<Arc<str>>,
+    pub reason: &'static str,
 }
 
 /// A cache of the templates that roll out automatically (`auto: true`), each with the hash of its
@@ -52,30 +39,45 @@ impl AutoRolloutTemplateCache {
         }
         let automatic = all_templates(&state.config).into_iter().filter(|(_, it)| it.auto);
         let with_digest = |(name, template): (String, ConfigFileTemplateSet)| {
-            let digest = template_input_digest(state, &name, &template);
+            let digest = input_digests(state, &name, &template).whole;
             (name, (template, digest))
         };
         self.by_name = automatic.map(with_digest).collect();
     }
 
-    /// Returns the templates that need a rollout and are not locked by a job. A template needs one
-    /// if its inputs have changed since its last rollout, or if a node that the last rollout
-    /// skipped is available again.
+    /// Returns the templates that need a rollout and are not locked by a job. `lacks_files` tells
+    /// for a template and its last rollout whether a node has started without the files since.
     pub fn due_rollouts(
         &self,
         state: &State,
         is_online: impl Fn(u32) -> bool,
+        lacks_files: impl Fn(&str, &str) -> bool,
     ) -> Vec<DueTemplateRollout> {
         let is_back = |node: &u32| is_online(*node) && !is_suspended_in_state(state, *node);
-        let due = |(name, (_, digest)): (&String, &(ConfigFileTemplateSet, String))| {
+        let reason = |name: &str| {
             let last = state.rollouts.get(name);
-            let is_due =
-                last.is_none_or(|last| last.digest != *digest || last.awaited.iter().any(is_back));
-            let is_free = !state.has_lock_conflict(&[rollout_lock(name)]);
-            let after = last.map(|last| last.job.clone());
-            (is_due && is_free).then(|| DueTemplateRollout { template: name.clone(), after })
+            let revision = last.map_or(0, |last| last.revision());
+            if state.retractions_of(name).any(|retraction| retraction.revision > revision) {
+                return Some("a change that brought files was reverted");
+            }
+            let Some(last) = last else { return Some(CHANGED) };
+            let is_changed = self.by_name.get(name).is_some_and(|(_, it)| *it != last.digest);
+            if is_changed || last.awaited.iter().any(is_back) {
+                return Some(CHANGED);
+            }
+            // Inputs that have failed must not reach a service again because a node reboots.
+            (!last.has_failed() && lacks_files(name, &last.job))
+                .then_some("a node has started without a file")
         };
-        self.by_name.iter().filter_map(due).collect()
+        let due = |name: &String| {
+            let reason =
+                reason(name).filter(|_| !state.has_lock_conflict(&[rollout_lock(name)]))?;
+            let after = state.rollouts.get(name).map(|last| last.job.clone());
+            Some(DueTemplateRollout { template: name.clone(), after, reason })
+        };
+        let is_removed = |name: &&String| state.config.get_by_segments(&[SECTION, name]).is_none();
+        let reverted = state.retractions.keys().filter(is_removed);
+        self.by_name.keys().chain(reverted).filter_map(due).collect()
     }
 
     /// Returns the job id of a failed template rollout that depends on `change`, a config change

@@ -1,9 +1,11 @@
 //! The jobs that render the configuration into files on the nodes.
 
 pub mod due_rollouts;
+mod step;
 pub(crate) mod template_apply;
 pub(crate) mod template_list;
 pub(crate) mod template_set;
+pub(crate) mod template_wait;
 
 use serde_json::Value;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
@@ -23,12 +25,14 @@ fn name_param(params: &Params) -> &str {
     params.get(NAME.name).and_then(Value::as_str).unwrap_or_default()
 }
 
+/// A reverted template whose files are still on a node counts as one without nodes and files.
 fn find_template_from_params(
     state: &State,
     params: &Params,
 ) -> Result<ConfigFileTemplateSet, RpcError> {
     let name = name_param(params);
-    find_template(&state.config, name).ok_or_else(|| {
+    let reverted = || state.retractions_of(name).next().map(|_| ConfigFileTemplateSet::default());
+    find_template(&state.config, name).or_else(reverted).ok_or_else(|| {
         let known = all_templates(&state.config);
         RpcError::no_such(NAME.name, "template", name, known.iter().map(|(name, _)| name.as_str()))
     })

@@ -2,32 +2,23 @@
 //! and then install them batch by batch. After a failure, the nodes that have installed new files
 //! restore their old ones.
 
-use super::due_rollouts::template_input_digest;
+use super::step::{Failure, StepResult, run_step};
 use super::{NAME, find_template_from_params, name_param};
-use crate::environment_traits::TemplateRolloutStepRequest;
-use crate::node_batches::{JobResultOnNode, failed_command_last_line};
 use crate::node_selector::{self, format_nodes, nodes_matching_any};
-use crate::{Job, JobError, JobOsCommandRequest, Run};
+use crate::template_changes::{input_digests, result_name, templates_sharing_a_node, warn_by_text};
+use crate::{Job, JobError, Run};
 use futures_util::future::join_all;
-use serde::Deserialize;
 use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
 use tiebeam_core::State;
-use tiebeam_core::device_action_state::DeviceCommandExecutionFlags;
 use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::membership::MemberLiveness;
+use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::rollouts::{PREPARE_LABEL, SCOPE_KEY, TemplateRolloutScope};
 use tiebeam_core::saved_plan_targets::JobTargets;
-use tiebeam_core::templates::{
-    ConfigFileTemplateSet, SCOPE_KEY, SECTION, TemplateRolloutScope, rollout_lock,
-};
-use tiebeam_proto::rollout::{TemplateRolloutStep, TemplateRolloutStepResult};
+use tiebeam_core::templates::{ConfigFileTemplateSet, SECTION, find_template, rollout_lock};
+use tiebeam_proto::rollout::TemplateRolloutStep;
 use tiebeam_proto::{Outcome, RpcError};
-
-const PREPARE_TIMEOUT_S: u64 = 30;
-/// Timeout in seconds for installing a template's files on one node. It covers four commands of 60
-/// s each, 30 s to reach the other nodes, and a margin. The timeout must not interrupt a node that
-/// is restoring its old files after a failed command.
-const INSTALL_TIMEOUT_S: u64 = 330;
-const RESTORE_TIMEOUT_S: u64 = 90;
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -53,7 +44,7 @@ pub(crate) static JOB: Job = Job {
             ),
         ],
         examples: &[r#"{"name": "motd"}"#],
-        locks: |_, params| vec![rollout_lock(name_param(params))],
+        locks,
         state_check: |state, caller, params| targets(state, caller, params).map(drop),
         targets,
         has_preview: true,
@@ -63,11 +54,33 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(template_apply(run)),
 };
 
+/// Templates with the same `reload` on a shared node belong to one service. Their rollouts wait for
+/// each other, so that `batch` holds for the service.
+fn locks(state: &State, params: &Params) -> Vec<JobPathLock> {
+    let name = name_param(params);
+    let mut own = find_template(&state.config, name).unwrap_or_default();
+    let mut reloads = vec![own.reload.clone()];
+    for retraction in state.retractions_of(name) {
+        own.nodes.push(retraction.node.to_string());
+        reloads.push(retraction.reload.clone());
+    }
+    let others = templates_sharing_a_node(state, name, &own).into_iter();
+    let siblings = others.filter(|(_, it)| !it.reload.is_empty() && reloads.contains(&it.reload));
+    let shared = siblings.map(|(sibling, _)| JobPathLock::read(rollout_lock(&sibling).path));
+    [rollout_lock(name)].into_iter().chain(shared).collect()
+}
+
+/// The nodes that the template selects, and those that must take its files back.
+fn concerned_nodes(state: &State, name: &str, template: &ConfigFileTemplateSet) -> BTreeSet<u32> {
+    let retracting = state.retractions_of(name).map(|retraction| retraction.node);
+    nodes_matching_any(state, &template.nodes).into_keys().chain(retracting).collect()
+}
+
 fn targets(state: &State, _: JobCaller<'_>, params: &Params) -> Result<JobTargets, RpcError> {
     let template = find_template_from_params(state, params)?;
-    let own = nodes_matching_any(state, &template.nodes);
+    let own = concerned_nodes(state, name_param(params), &template);
     let mut targets = node_selector::job_targets_from_nodes(state, params, "nodes")?;
-    targets.nodes.retain(|node| own.contains_key(node));
+    targets.nodes.retain(|node| own.contains(node));
     if targets.nodes.is_empty() && params.contains_key("nodes") {
         return Err(RpcError::invalid("nodes", "the template has none of them; see template_list"));
     }
@@ -80,106 +93,11 @@ fn targets(state: &State, _: JobCaller<'_>, params: &Params) -> Result<JobTarget
         .fold(targets.with_config_dependency(state, &[SECTION, name_param(params)]), uses))
 }
 
-/// The failure of one step of a template rollout on one node.
-struct TemplateStepFailure {
-    outcome: Outcome,
-    error: String,
-    /// Whether the step was interrupted, for example by a killed process. A node restores its old
-    /// files by itself after an ordinary failure. An interrupted step cannot do that, so the job
-    /// must request the restore.
-    is_interrupted: bool,
-    /// Whether the node returned a command record for the step. If so, the node is reachable and
-    /// can run a retry or a restore.
-    has_record: bool,
-}
-
-async fn run_step(
-    run: &Run,
-    node: u32,
-    step: TemplateRolloutStep,
-    label: &str,
-) -> Result<TemplateRolloutStepResult, TemplateStepFailure> {
-    let key = format!("{label}-n{node}");
-    let name = name_param(run.params()).to_owned();
-    let request = JobOsCommandRequest {
-        key: key.clone(),
-        node,
-        timeout_s: match step {
-            TemplateRolloutStep::Install => INSTALL_TIMEOUT_S,
-            TemplateRolloutStep::Restore => RESTORE_TIMEOUT_S,
-            _ => PREPARE_TIMEOUT_S,
-        },
-        template: Some(Box::new(TemplateRolloutStepRequest {
-            name,
-            step,
-            force: run.bool_param("force", false),
-        })),
-        terms: DeviceCommandExecutionFlags {
-            restores: step == TemplateRolloutStep::Restore,
-            ..Default::default()
-        },
-        ..JobOsCommandRequest::default()
-    };
-    let ended = run.run_command(request).await;
-    let JobResultOnNode { outcome, error, .. } = JobResultOnNode::from_result(&ended);
-    let Ok(record) = ended else {
-        return Err(TemplateStepFailure {
-            outcome,
-            error,
-            is_interrupted: true,
-            has_record: false,
-        });
-    };
-    let written = run
-        .environment()
-        .commands()
-        .command_program_result(&key)
-        .await
-        .ok()
-        .and_then(|result| result.output);
-    let report = written.and_then(|output| TemplateRolloutStepResult::deserialize(output).ok());
-    if outcome == Outcome::Ok {
-        return Ok(report.unwrap_or_default());
-    }
-    let is_interrupted = report.is_none() && !(record.started.is_none() && record.is_definite());
-    let words = match &report {
-        Some(report) => report.output_of_failed_command(&record.output),
-        None => failed_command_last_line(&record),
-    };
-    let error = report.and_then(|report| report.error).unwrap_or(error);
-    let error = words.map_or(error.clone(), |words| format!("{error}: {words}"));
-    Err(TemplateStepFailure { outcome, error, is_interrupted, has_record: true })
-}
-
-/// Runs a rollout step on a node, and retries once if the step was interrupted, for example by a
-/// killed process or a power loss.
-async fn run_step_with_retry(
-    run: &Run,
-    node: u32,
-    step: TemplateRolloutStep,
-    label: &str,
-) -> Result<TemplateRolloutStepResult, TemplateStepFailure> {
-    match run_step(run, node, step, label).await {
-        Err(failure)
-            if failure.is_interrupted
-                && failure.has_record
-                && failure.outcome != Outcome::Cancelled =>
-        {
-            let again = run_step(run, node, step, &format!("{label}-again")).await;
-            again.map_err(|again| TemplateStepFailure {
-                is_interrupted: true,
-                has_record: true,
-                ..again
-            })
-        }
-        ended => ended,
-    }
-}
-
 #[derive(Default)]
 struct TemplateRolloutResults {
     by_node: Map<String, Value>,
-    failures: Vec<(u32, TemplateStepFailure)>,
+    failures: Vec<(u32, Failure)>,
+    warnings: Vec<(u32, String)>,
 }
 
 impl TemplateRolloutResults {
@@ -187,16 +105,25 @@ impl TemplateRolloutResults {
         self.by_node.insert(node.to_string(), json!({"result": result}));
     }
 
-    fn record_node_report(&mut self, node: u32, report: &TemplateRolloutStepResult) {
-        self.set_node_result(node, if report.is_changed { "changed" } else { "unchanged" });
+    fn record(&mut self, node: u32, ended: StepResult) {
+        match ended {
+            Ok(report) => {
+                self.set_node_result(node, result_name(&report));
+                self.warnings.extend(report.warnings.into_iter().map(|text| (node, text)));
+            }
+            Err(failure) if failure.is_left_out => {
+                self.warnings.push((node, "offline, and left out".to_owned()));
+            }
+            Err(failure) => {
+                let result = json!({"result": "failed", "error": failure.error});
+                self.by_node.insert(node.to_string(), result);
+                self.failures.push((node, failure));
+            }
+        }
     }
 
-    fn record_node_failure(&mut self, node: u32, failure: TemplateStepFailure) {
-        self.by_node.insert(node.to_string(), json!({"result": "failed", "error": failure.error}));
-        self.failures.push((node, failure));
-    }
-
-    fn into_job_result(self) -> Result<Value, JobError> {
+    fn into_job_result(self, run: &Run) -> Result<Value, JobError> {
+        warn_by_text(run, self.warnings);
         let output = Value::Object(self.by_node);
         if self.failures.is_empty() {
             return Ok(output);
@@ -225,10 +152,17 @@ async fn choose_rollout_nodes(
                 && run.cluster().node_state(*node) == MemberLiveness::Online
                 && !node_selector::is_suspended(run, *node)
         };
-        let (nodes, left_out) =
-            nodes_matching_any(&state, &template.nodes).into_keys().partition(is_ready);
-        let digest = template_input_digest(&state, name, template);
-        Ok(TemplateRolloutScope { template: name.to_owned(), digest, nodes, left_out })
+        let concerned = concerned_nodes(&state, name, template);
+        let (nodes, left_out) = concerned.iter().copied().partition(is_ready);
+        let digests = input_digests(&state, name, template);
+        Ok(TemplateRolloutScope {
+            template: name.to_owned(),
+            nodes,
+            left_out,
+            leaving: concerned.into_iter().filter(|it| !digests.by_node.contains_key(it)).collect(),
+            digest: digests.whole,
+            node_digests: digests.by_node,
+        })
     };
     // Memoize a dry run's nodes under "preview" instead of `SCOPE_KEY`. The state machine records
     // any job that memoizes `SCOPE_KEY` as the template's latest rollout, and a dry run must not
@@ -246,35 +180,81 @@ async fn dry_render_on_nodes(
 ) -> Vec<u32> {
     let is_dry_run = run.is_action_dry_run();
     let step = if is_dry_run { TemplateRolloutStep::Diff } else { TemplateRolloutStep::Prepare };
-    let ends = join_all(nodes.iter().map(|node| run_step(run, *node, step, "prepare"))).await;
     let mut pending = Vec::new();
-    for (node, ended) in nodes.iter().copied().zip(ends) {
+    for (node, ended) in run_on_nodes(run, nodes, step, PREPARE_LABEL).await {
         match ended {
-            Err(failure) => results.record_node_failure(node, failure),
             Ok(report) if is_dry_run => {
-                results.record_node_report(node, &report);
-                results.by_node[&node.to_string()]["diff"] = json!(report.diff);
+                let diff = json!(report.diff);
+                results.record(node, Ok(report));
+                results.by_node[&node.to_string()]["diff"] = diff;
             }
             Ok(report) if report.needs_install => pending.push(node),
-            Ok(report) => results.record_node_report(node, &report),
+            ended => results.record(node, ended),
         }
     }
     pending
 }
 
+async fn run_on_nodes(
+    run: &Run,
+    nodes: &[u32],
+    step: TemplateRolloutStep,
+    label: &str,
+) -> Vec<(u32, StepResult)> {
+    let ends = join_all(nodes.iter().map(|node| run_step(run, *node, step, label))).await;
+    nodes.iter().copied().zip(ends).collect()
+}
+
 async fn restore_old_files(run: &Run, changed: &[u32], results: &mut TemplateRolloutResults) {
-    let interrupted = results.failures.iter().filter(|(_, it)| it.is_interrupted && it.has_record);
+    let interrupted = results.failures.iter().filter(|(_, it)| it.is_interrupted);
     let nodes = Vec::from_iter(changed.iter().copied().chain(interrupted.map(|(node, _)| *node)));
-    let restore =
-        |node: &u32| run_step_with_retry(run, *node, TemplateRolloutStep::Restore, "restore");
-    for (node, ended) in nodes.iter().copied().zip(join_all(nodes.iter().map(restore)).await) {
+    for (node, ended) in run_on_nodes(run, &nodes, TemplateRolloutStep::Restore, "restore").await {
         match ended {
             Ok(_) if changed.contains(&node) => results.set_node_result(node, "restored"),
             Ok(_) => {}
             Err(failure) => {
                 let error = format!("its old files may not be in use: {}", failure.error);
-                results.record_node_failure(node, TemplateStepFailure { error, ..failure });
+                results.record(node, Err(Failure { error, ..failure }));
             }
+        }
+    }
+}
+
+/// Whether an earlier rollout of these inputs has ended ok, as is usual for a revert.
+fn has_proven_inputs(state: &State, scope: &TemplateRolloutScope) -> bool {
+    let progress = state.rollouts.get(&scope.template).and_then(|last| last.progress.as_ref());
+    progress.is_some_and(|progress| progress.proven.contains(&scope.digest))
+}
+
+async fn roll_out(
+    run: &Run,
+    nodes: &[u32],
+    batch: usize,
+    is_proven: bool,
+    results: &mut TemplateRolloutResults,
+) {
+    let pending = dry_render_on_nodes(run, nodes, results).await;
+    if !results.failures.is_empty() {
+        return;
+    }
+    let mut changed = Vec::new();
+    for batch in pending.chunks(batch) {
+        run.report_progress(changed.len(), pending.len(), &format_nodes(batch));
+        for (node, ended) in run_on_nodes(run, batch, TemplateRolloutStep::Install, "install").await
+        {
+            changed.extend(ended.as_ref().is_ok_and(|report| report.is_changed).then_some(node));
+            results.record(node, ended);
+        }
+        let may_go_on = match &results.failures[..] {
+            [] => true,
+            // Files that have worked are hardly why a node died, and a revert must get through.
+            [(_, only)] => {
+                is_proven && only.outcome == Outcome::Indeterminate && !only.is_interrupted
+            }
+            _ => false,
+        };
+        if !may_go_on {
+            return restore_old_files(run, &changed, results).await;
         }
     }
 }
@@ -283,36 +263,20 @@ async fn template_apply(run: Run) -> Result<Value, JobError> {
     let template = find_template_from_params(&run.state(), run.params())?;
     let scope = choose_rollout_nodes(&run, &template).await?;
     let mut results = TemplateRolloutResults::default();
-    scope
-        .nodes
-        .iter()
-        .chain(&scope.left_out)
-        .for_each(|node| results.set_node_result(*node, "not_run"));
-    let pending = dry_render_on_nodes(&run, &scope.nodes, &mut results).await;
-    if !results.failures.is_empty() {
-        return results.into_job_result();
+    for node in scope.nodes.iter().chain(&scope.left_out) {
+        results.set_node_result(*node, "not_run");
     }
-    let mut changed = Vec::new();
-    for batch in pending.chunks(template.batch.max(1)) {
-        run.report_progress(changed.len(), pending.len(), &format_nodes(batch));
-        let ends =
-            join_all(batch.iter().map(|node| {
-                run_step_with_retry(&run, *node, TemplateRolloutStep::Install, "install")
-            }))
-            .await;
-        for (node, ended) in batch.iter().copied().zip(ends) {
-            match ended {
-                Err(failure) => results.record_node_failure(node, failure),
-                Ok(report) => {
-                    results.record_node_report(node, &report);
-                    changed.extend(report.is_changed.then_some(node));
-                }
-            }
-        }
-        if !results.failures.is_empty() {
-            restore_old_files(&run, &changed, &mut results).await;
-            break;
+    let only_retracts = |node: &u32| scope.leaving.contains(node) && !run.is_action_dry_run();
+    let (leaving, staying): (Vec<_>, Vec<_>) = scope.nodes.iter().copied().partition(only_retracts);
+    let batch = template.batch.max(1);
+    roll_out(&run, &staying, batch, has_proven_inputs(&run.state(), &scope), &mut results).await;
+    // No failure stops or undoes a retraction, because that would bring a reverted change back.
+    for batch in leaving.chunks(batch) {
+        for (node, ended) in
+            run_on_nodes(&run, batch, TemplateRolloutStep::Install, "retract").await
+        {
+            results.record(node, ended);
         }
     }
-    results.into_job_result()
+    results.into_job_result(&run)
 }

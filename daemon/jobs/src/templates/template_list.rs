@@ -2,8 +2,11 @@
 //! were changed locally on a node (drift).
 
 use crate::node_selector::nodes_matching_any;
+use crate::template_changes::input_digests;
 use crate::{Job, Run};
 use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
+use tiebeam_core::State;
 use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::templates::{ConfigFileTemplateSet, all_templates};
 
@@ -11,9 +14,10 @@ pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "template_list",
         summary: "List the templates, their last rollouts and their drift",
-        description: "Returns `[{name, nodes, reads, files, auto, last, drift}]`. `last` is \
+        description: "Returns `[{name, nodes, reads, files, auto, last, drift, stale}]`. `last` is \
             `{job, outcome, finished}`. `drift` has, by node, the files that somebody has \
-            changed there. `config_get path: templates/NAME` shows a whole template.",
+            changed there. `stale` lists the nodes that no rollout has brought the present \
+            text and values. `config_get path: templates/NAME` shows a whole template.",
         ..super::READ
     },
     run: |run| {
@@ -23,6 +27,21 @@ pub(crate) static JOB: Job = Job {
         Box::pin(async { Ok(rows) })
     },
 };
+
+pub(super) fn stale_nodes(state: &State, name: &str, template: &ConfigFileTemplateSet) -> Vec<u32> {
+    let digests = input_digests(state, name, template);
+    let is_current = |node: &u32, digest: &String| {
+        state.rollouts.get(name).is_some_and(|last| match &last.progress {
+            Some(progress) => progress.installed.get(node) == Some(digest),
+            None => {
+                !last.has_failed() && last.digest == digests.whole && !last.awaited.contains(node)
+            }
+        })
+    };
+    let stale = digests.by_node.iter().filter(|(node, digest)| !is_current(node, digest));
+    let retracting = state.retractions_of(name).map(|retraction| retraction.node);
+    Vec::from_iter(BTreeSet::from_iter(stale.map(|(node, _)| *node).chain(retracting)))
+}
 
 fn describe_template(run: &Run, name: &str, template: &ConfigFileTemplateSet) -> Value {
     let state = run.state();
@@ -42,5 +61,6 @@ fn describe_template(run: &Run, name: &str, template: &ConfigFileTemplateSet) ->
         "auto": template.auto,
         "last": last,
         "drift": Map::from_iter(nodes.iter().filter_map(drift_on)),
+        "stale": stale_nodes(&state, name, template),
     })
 }

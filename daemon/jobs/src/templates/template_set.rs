@@ -3,22 +3,25 @@
 
 use super::{NAME, find_template_from_params, name_param};
 use crate::node_selector::{self, NODES_HELP};
+use crate::template_changes::node_work::dialect;
+use crate::template_changes::{
+    check_files_are_free, dropped_files, warn_that_files_stay, with_config,
+};
 use crate::{Job, JobError, Run, plugin_job_definitions};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::config_path::path;
+use tiebeam_core::feature_level::SITE_SAFETY;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
-use tiebeam_core::templates::{
-    ConfigFileTemplateSet, NodeConfigFileTemplate, SECTION, all_templates,
-};
+use tiebeam_core::raft_proposal::PlannedStateWrite;
+use tiebeam_core::templates::{ConfigFileTemplateSet, NodeConfigFileTemplate, SECTION};
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::{Kind, RpcError};
 
 const FILES_MAX: usize = 16;
 const TEXT_BYTES_MAX: usize = 60 << 10;
-const PARSER_STACK_BYTES: usize = 256 << 20;
 const READABLE_SECTIONS: [&str; 3] = ["app", "nodes", "devices"];
 
 const MODIFY: JobDeclaration = JobDeclaration {
@@ -34,7 +37,8 @@ pub(crate) static SET: Job = Job {
         description: "`tiebeam template set FILE` runs this job. A text is Jinja, and sees `node` \
             and what `reads` names. Paths and commands may have `{node}`, the node's name. The \
             commands run under the node settings `exec`, for 60 s each, and the files must lie \
-            below `files.allow`. Returns the diff.",
+            below `files.allow`. Returns the diff. The plan of a dry run has `rollout`, with each \
+            node's diff or error.",
         params: &[
             NAME,
             Param::mandatory(
@@ -68,12 +72,17 @@ pub(crate) static SET: Job = Job {
                 ParamType::Bool,
                 "roll out after each change of the values (default: true)",
             ),
+            Param::optional(
+                "strict",
+                ParamType::Bool,
+                "false: an undefined value in a filter, list or map only warns (default: true)",
+            ),
         ],
         examples: &[
             r#"{"name": "motd", "files": {"/etc/motd": {"text": "This is {{ node.name }}."}}}"#,
         ],
         precheck: |params| parse_template(params).map(drop),
-        state_check: |state, _, params| check_syntax_and_conflicts(state, params),
+        state_check: |state, _, params| check_template(state, params).map(drop),
         ..MODIFY
     },
     run: |run| Box::pin(async move { template_set(&run) }),
@@ -83,14 +92,20 @@ pub(crate) static REMOVE: Job = Job {
     declaration: JobDeclaration {
         name: "template_remove",
         summary: "Remove a template",
-        description: "Its files stay on the nodes.",
+        description: "Its files stay on the nodes. For a reverted template, this gives up the \
+            files that a node could not take back.",
         params: &[NAME],
         examples: &[r#"{"name": "motd"}"#],
         state_check: |state, _, params| find_template_from_params(state, params).map(drop),
         ..MODIFY
     },
     run: |run| {
-        let removed = run.remove_config(&path(&[SECTION, name_param(run.params())]));
+        let template = name_param(run.params()).to_owned();
+        let at = path(&[SECTION, &template]);
+        if run.state().retractions.contains_key(&template) {
+            run.add_state_write(PlannedStateWrite::DropRetractions { template });
+        }
+        let removed = if run.has_config_path(&at) { run.remove_config(&at) } else { Ok(()) };
         Box::pin(async { removed.map(|()| Value::Null) })
     },
 };
@@ -110,26 +125,6 @@ fn parse_template_file(path: &str, given: &Value) -> Result<NodeConfigFileTempla
         return Err("a text may have 60 KiB; put a larger file into a bucket".to_owned());
     }
     Ok(file)
-}
-
-/// Checks the Jinja syntax of the template's files. The files are parsed but not compiled, because
-/// compiling evaluates constants and can take minutes. The parser runs on its own thread, because a
-/// long expression needs a deep stack.
-fn check_syntax(template: &ConfigFileTemplateSet) -> Result<(), RpcError> {
-    let parse = |(path, file): (&String, &NodeConfigFileTemplate)| {
-        minijinja::machinery::parse(&file.text, path, Default::default()).map(drop).map_err(
-            |error| {
-                let line = error.line().unwrap_or(1);
-                format!("{path}: line {line}: {}", error.detail().unwrap_or("syntax error"))
-            },
-        )
-    };
-    let parsed = std::thread::scope(|scope| {
-        let thread = std::thread::Builder::new().stack_size(PARSER_STACK_BYTES);
-        thread.spawn_scoped(scope, || template.files.iter().try_for_each(parse)).ok()?.join().ok()
-    });
-    let parsed = parsed.unwrap_or_else(|| Err("the texts cannot be parsed".to_owned()));
-    parsed.map_err(|why| RpcError::invalid("files", why))
 }
 
 fn parse_files_param(
@@ -167,6 +162,7 @@ fn parse_template(params: &Params) -> Result<ConfigFileTemplateSet, RpcError> {
         user: params.get("user").and_then(Value::as_str).map(str::to_owned),
         batch: params.get("batch").and_then(Value::as_u64).map_or(1, |batch| batch as usize),
         auto: params.get("auto") != Some(&Value::Bool(false)),
+        strict: params.get("strict") != Some(&Value::Bool(false)),
     };
     if template.files.len() > 1 && template.check.iter().any(|word| word.contains("{staged}")) {
         return Err(RpcError::invalid("check", "`{staged}` needs a template with one file"));
@@ -176,30 +172,36 @@ fn parse_template(params: &Params) -> Result<ConfigFileTemplateSet, RpcError> {
 
 /// Checks the template's syntax, and that no other template writes the same file path on any of its
 /// nodes. These checks are expensive, so they run only after the caller has been authorized.
-fn check_syntax_and_conflicts(state: &State, params: &Params) -> Result<(), RpcError> {
-    let template = parse_template(params)?;
-    check_syntax(&template)?;
-    let nodes = node_selector::job_targets_from_nodes(state, params, "nodes")?.nodes;
-    for (name, other) in all_templates(&state.config) {
-        let others = node_selector::nodes_matching_any(state, &other.nodes);
-        let shares_node = nodes.iter().any(|node| others.contains_key(node));
-        let shared = template.files.keys().find(|path| other.files.contains_key(*path));
-        if let Some(path) = shared.filter(|_| shares_node && name != name_param(params)) {
-            return Err(RpcError::invalid(
-                "files",
-                format!("{path} belongs to the template {name}"),
-            ));
+/// Returns the template to store, and warnings.
+fn check_template(
+    state: &State,
+    params: &Params,
+) -> Result<(ConfigFileTemplateSet, Vec<String>), RpcError> {
+    let mut template = parse_template(params)?;
+    template.strict &= state.feature_level >= SITE_SAFETY;
+    let mut warnings = Vec::new();
+    for (path, file) in &template.files {
+        let found = tiebeam_jinja::check(&file.text, dialect(state, &template));
+        let found = found.map_err(|why| RpcError::invalid("files", format!("{path}: {why}")))?;
+        warnings.extend(found.iter().map(|warning| format!("{path}: {warning}")));
+    }
+    for (key, command) in [("reload", &template.reload), ("verify", &template.verify)] {
+        if command.iter().any(|word| word.contains("{staged}")) {
+            warnings.push(format!("`{{staged}}` is empty in `{key}`; give the file's own path"));
         }
     }
-    Ok(())
+    node_selector::job_targets_from_nodes(state, params, "nodes")?;
+    check_files_are_free(state, name_param(params), &template)
+        .map_err(|why| RpcError::invalid("files", why))?;
+    Ok((template, warnings))
 }
 
 fn template_set(run: &Run) -> Result<Value, JobError> {
     let state = run.state();
     let name = name_param(run.params());
     run.last_change_revision(&path(&[SECTION]));
-    check_syntax_and_conflicts(&state, run.params())?;
-    let template = parse_template(run.params())?;
+    let (template, warnings) = check_template(&state, run.params())?;
+    warnings.into_iter().for_each(|warning| run.warn(warning));
     for plugin in tiebeam_core::plugins::plugin_names(&state.config) {
         let jobs = plugin_job_definitions::jobs_of_plugin(&state.config, &plugin).iter();
         let specs = jobs.filter_map(|job| job.declaration.plugin).map(|job| (&job.name, &job.spec));
@@ -211,5 +213,7 @@ fn template_set(run: &Run) -> Result<Value, JobError> {
         );
     }
     run.set_config(&path(&[SECTION, name]), json!(template))?;
+    let dropped = dropped_files(&state, &with_config(&state, run.config()), name);
+    warn_that_files_stay(run, name, &dropped);
     Ok(json!(run.config_changes()))
 }

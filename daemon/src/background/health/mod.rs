@@ -59,6 +59,7 @@ pub fn node_facts(engine: &Engine, node: u32) -> Value {
         "wall_us": crate::local::wall_clock::wall_now().0,
         "load": load,
         "drifted_files": super::managed_file_drift::drifted_files(),
+        super::managed_file_drift::MISSING_FACT: super::managed_file_drift::missing_at_start(),
         "machine": crate::local::machine_id::machine_uuid_and_addresses(),
         "disk": {"free_bytes": free, "bytes": total, "enough": engine.space.has_enough_space(),
                  "reserve_bytes": engine.space.reserve_bytes()},

@@ -2,7 +2,9 @@
 
 use crate::background::managed_file_drift::drifted_files;
 use crate::engine::Engine;
+use std::collections::BTreeSet;
 use tiebeam_core::State;
+use tiebeam_core::templates::rollout_lock;
 
 fn expiring_token_count(engine: &Engine, state: &State) -> usize {
     let now = engine.proposer.wall_now();
@@ -13,7 +15,7 @@ fn expiring_token_count(engine: &Engine, state: &State) -> usize {
 /// can read the texts, so they name no token.
 pub(super) fn cluster_problems(engine: &Engine, state: &State) -> Vec<(&'static str, String)> {
     let failed = state.rollouts.iter().filter(|(_, last)| last.has_failed());
-    let describe = |(name, last): (&String, &tiebeam_core::templates::LastTemplateRollout)| {
+    let describe = |(name, last): (&String, &tiebeam_core::rollouts::LastTemplateRollout)| {
         let job = &last.job;
         (
             "rollout",
@@ -21,6 +23,17 @@ pub(super) fn cluster_problems(engine: &Engine, state: &State) -> Vec<(&'static 
         )
     };
     let mut problems = Vec::from_iter(failed.map(describe));
+    let is_idle = |name: &&String| !state.has_lock_conflict(&[rollout_lock(name)]);
+    for name in state.retractions.keys().filter(is_idle) {
+        let nodes =
+            BTreeSet::from_iter(state.retractions_of(name).map(|it| state.node_name(it.node)));
+        let nodes = Vec::from_iter(nodes).join(", ");
+        let text = format!(
+            "a revert of the template {name} has not ended on {nodes}. Run \
+             `template_apply name: {name}` when the node is online"
+        );
+        problems.push(("rollout", text));
+    }
     if let count @ 1.. = expiring_token_count(engine, state) {
         let text = format!("API tokens in use that expire within 14 days: {count}. See token_list");
         problems.push(("api_token", text));

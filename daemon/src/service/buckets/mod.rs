@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::bucket_files;
+use tiebeam_jobs::FilePrecondition;
 use tiebeamd_front::bucket_request_types::{
     BucketEndpointErrorResponse, BucketHttpReply, FileBucketHttpOperation,
     IncomingBucketUploadBody, IncomingFileBucketHttpRequest, SILENCE_MAX,
@@ -86,6 +87,8 @@ pub(super) async fn handle_request(
     if !is_open {
         authorization::authorize(&engine, &state, &mut request, bucket).await?;
     }
+    let precondition =
+        FilePrecondition { if_match: request.if_match, if_none_match: request.if_none_match };
     match request.operation {
         _ if path.is_empty() => Ok(downloads::list_buckets(&state)),
         _ if !state.has_bucket(bucket) => Err(no_bucket_error(bucket)),
@@ -98,10 +101,10 @@ pub(super) async fn handle_request(
             downloads::open_file(&engine, &state, &path, limits, request.call.stop).await
         }
         FileBucketHttpOperation::Upload => {
-            upload_and_delete::upload(&engine, request.call, &path, body).await
+            upload_and_delete::upload(&engine, request.call, &path, &precondition, body).await
         }
         FileBucketHttpOperation::Delete => {
-            upload_and_delete::delete(&engine, &request.call, &path).await
+            upload_and_delete::delete(&engine, &request.call, &path, &precondition).await
         }
     }
 }

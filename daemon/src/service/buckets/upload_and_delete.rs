@@ -19,9 +19,11 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::bucket_files::{BucketFileValidationError, FILE_BYTES_MAX, FileDigestAndSize};
+use tiebeam_core::feature_level::SITE_SAFETY;
 use tiebeam_core::file_digest::FileDigest;
+use tiebeam_jobs::FilePrecondition;
 use tiebeam_proto::outcome::UNFINISHED;
-use tiebeam_proto::{ErrorCode, Params, ResultObject, RpcError};
+use tiebeam_proto::{ErrorCode, Outcome, Params, ResultObject, RpcError};
 use tiebeamd_front::bucket_request_types::{
     BucketEndpointErrorResponse, BucketHttpReply, IncomingBucketUploadBody,
 };
@@ -127,6 +129,19 @@ async fn wait_for_master(engine: &Engine) -> Result<(), BucketEndpointErrorRespo
     })
 }
 
+/// Checks a precondition early, and returns it as the parameters by which the job checks it again
+/// under the file's lock. An older master would refuse those parameters.
+fn precondition_params(
+    engine: &Engine,
+    path: &str,
+    precondition: &FilePrecondition,
+) -> Result<Value, BucketEndpointErrorResponse> {
+    let state = engine.applied.state();
+    let failed = |why| BucketEndpointErrorResponse::new(StatusCode::PRECONDITION_FAILED, why);
+    precondition.check(&state, path).map_err(failed)?;
+    Ok(if state.feature_level >= SITE_SAFETY { json!(precondition) } else { json!({}) })
+}
+
 /// Runs `file_put` or `file_delete` on the master, then waits until the reachable members have
 /// updated their copies of the file. Retries use the same request id, so the job runs at most once.
 async fn run_file_job(
@@ -164,10 +179,10 @@ async fn run_file_job(
             )));
         }
         _ => {
-            return Err(BucketEndpointErrorResponse::new(
-                StatusCode::CONFLICT,
-                format!("job {job}: {why}"),
-            ));
+            let is_unmet = result.result_name.eq_ignore_ascii_case(Outcome::Conflict.name());
+            let status =
+                if is_unmet { StatusCode::PRECONDITION_FAILED } else { StatusCode::CONFLICT };
+            return Err(BucketEndpointErrorResponse::new(status, format!("job {job}: {why}")));
         }
     }
     let request = BucketFileSyncRequest { path: path.to_owned(), job };
@@ -181,10 +196,12 @@ pub(super) async fn upload(
     engine: &Arc<Engine>,
     mut call: RpcCallContext,
     path: &str,
+    precondition: &FilePrecondition,
     body: &mut IncomingBucketUploadBody,
 ) -> Result<BucketHttpReply, BucketEndpointErrorResponse> {
     let announced = body.content_length().unwrap_or(0);
     engine.applied.state().check_bucket_upload(path, announced).map_err(file_put_error_to_http)?;
+    let mut params = precondition_params(engine, path, precondition)?;
     if !fetch::has_room_for(engine, announced) {
         return Err(store_error_to_http(FileReplicationError::DiskFull));
     }
@@ -204,7 +221,9 @@ pub(super) async fn upload(
     };
     let content = call.stop.run_until_cancelled(store).await.ok_or_else(stopping_error)??;
     Arc::make_mut(&mut call.facts).bytes = content.bytes;
-    run_file_job(engine, &call, "file_put", path, json!(content)).await.map_err(|error| {
+    params["sha256"] = json!(content.sha256);
+    params["bytes"] = json!(content.bytes);
+    run_file_job(engine, &call, "file_put", path, params).await.map_err(|error| {
         // The `file_put` job may have failed because the bucket changed during the upload, for
         // example because the bucket was deleted. Validate the upload against the current state
         // again. If that fails, its error gives the client a more specific HTTP status than the
@@ -218,6 +237,8 @@ pub(super) async fn delete(
     engine: &Arc<Engine>,
     call: &RpcCallContext,
     path: &str,
+    precondition: &FilePrecondition,
 ) -> Result<BucketHttpReply, BucketEndpointErrorResponse> {
-    run_file_job(engine, call, "file_delete", path, json!({})).await
+    let params = precondition_params(engine, path, precondition)?;
+    run_file_job(engine, call, "file_delete", path, params).await
 }

@@ -26,7 +26,7 @@ impl ConfigDeleteCommand {
             job: "config_delete",
             path: &self.path,
             question: format!("Delete {}?", self.path),
-            options: self.options.into(),
+            options: self.options,
             yes: self.yes,
             base_revision: None,
         };

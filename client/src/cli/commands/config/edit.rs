@@ -48,7 +48,7 @@ impl ConfigEditCommand {
             job: "config_set",
             path: &self.path,
             question: format!("Put this in place of {}?", self.path),
-            options: self.options.into(),
+            options: self.options,
             yes: false,
             base_revision,
         };

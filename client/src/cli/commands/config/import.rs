@@ -52,7 +52,7 @@ impl ConfigImportCommand {
             job: "config_merge",
             path: &path,
             question: format!("Merge this into {path}?"),
-            options: self.options.into(),
+            options: self.options,
             yes: self.yes,
             base_revision: None,
         };

@@ -54,18 +54,41 @@ enum ConfigSubcommand {
 
 /// The options of every subcommand that writes.
 #[derive(clap::Args, Clone, Debug)]
-struct ConfigWriteCliArgs {
+pub(super) struct ConfigWriteCliArgs {
     /// The reason, which is kept in the record
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     /// Revert the change unless `tiebeam confirm` comes in this time: 90s, 5m
     #[arg(long, value_name = "TIME", value_parser = time_parsing::parse_seconds)]
     confirm_within: Option<Duration>,
+    /// Wait for the rollouts of the templates that the change concerns, and fail with them
+    #[arg(long)]
+    wait: bool,
 }
 
-impl From<ConfigWriteCliArgs> for StartOptions {
-    fn from(ConfigWriteCliArgs { reason, confirm_within }: ConfigWriteCliArgs) -> StartOptions {
-        StartOptions { reason, confirm_within, ..StartOptions::default() }
+impl ConfigWriteCliArgs {
+    pub(super) fn start_options(&self, dry_run: bool) -> StartOptions {
+        let ConfigWriteCliArgs { reason, confirm_within, .. } = self.clone();
+        StartOptions { reason, confirm_within, dry_run, ..StartOptions::default() }
+    }
+
+    /// With `--wait`, waits for the change's rollouts and names them on standard error.
+    pub(super) fn wait_for_rollouts(
+        &self,
+        session: &mut CliSession,
+        change: &ResultObject,
+    ) -> Result<CliExitStatus, CliError> {
+        if !self.wait {
+            return Ok(CliExitStatus::Ok);
+        }
+        let waited = session.client()?.wait_for_rollouts(&change.result_jobid)?;
+        session.print_warnings(waited.result_warnings);
+        for (name, end) in waited.result_output.iter().filter_map(Value::as_object).flatten() {
+            if let Some(job) = end["job"].as_str() {
+                session.print_note_to_stderr(&format!("template {name}: rolled out by job {job}"));
+            }
+        }
+        Ok(CliExitStatus::Ok)
     }
 }
 

@@ -2,7 +2,8 @@
 //! subcommands that write share it.
 
 use super::{
-    conflict_error, params_without_nulls, print_new_revision, recheck_dry_run_diff, run_job, set,
+    ConfigWriteCliArgs, conflict_error, params_without_nulls, print_new_revision,
+    recheck_dry_run_diff, run_job, set,
 };
 use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
@@ -13,6 +14,7 @@ use crate::cli::output::output_settings::print_stderr;
 use crate::cli::output::prompt;
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
+use tiebeam_proto::ResultObject;
 
 /// A change that is shown to the user before it is applied.
 pub(super) struct PreviewedConfigChange<'a> {
@@ -22,7 +24,7 @@ pub(super) struct PreviewedConfigChange<'a> {
     pub path: &'a str,
     /// The prompt.
     pub question: String,
-    pub options: StartOptions,
+    pub options: ConfigWriteCliArgs,
     /// Skips the confirmation.
     pub yes: bool,
     /// The revision of the path's last change, as of the time when the user read its value. Set
@@ -44,10 +46,10 @@ impl PreviewedConfigChange<'_> {
             let hint = format!("`tiebeam config log {}` names the change; edit again", self.path);
             return Err(conflict_error(&text, &hint));
         }
-        let diff = &dry_run_diff(session, self.job, params(Value::Null))?;
+        let (planned, diff) = &dry_run(session, self.job, params(Value::Null))?;
         if diff.as_array().is_some_and(Vec::is_empty) {
             session.print_note_to_stderr("nothing to change");
-            return Ok(CliExitStatus::Ok);
+            return self.options.wait_for_rollouts(session, planned);
         }
         let expected = expected_revision(diff, self.path, last_change);
         if !self.yes {
@@ -69,10 +71,10 @@ pub(super) fn confirm_and_run_without_revision(
     job: &str,
     params: Value,
     question: Option<&str>,
-    options: &StartOptions,
+    options: &ConfigWriteCliArgs,
 ) -> Result<CliExitStatus, CliError> {
     if let Some(question) = question {
-        let diff = dry_run_diff(session, job, params.clone())?;
+        let (_, diff) = dry_run(session, job, params.clone())?;
         if !confirm_diff(&diff, question)? {
             return Ok(CliExitStatus::JobFailed);
         }
@@ -81,11 +83,16 @@ pub(super) fn confirm_and_run_without_revision(
     apply_change(session, job, params, options)
 }
 
-/// The diff that a job would make.
-fn dry_run_diff(session: &mut CliSession, job: &str, params: Value) -> Result<Value, CliError> {
+/// The result of a dry run, and the diff that the job would make.
+fn dry_run(
+    session: &mut CliSession,
+    job: &str,
+    params: Value,
+) -> Result<(ResultObject, Value), CliError> {
     let dry = StartOptions { dry_run: true, ..StartOptions::default() };
-    let plan = run_job(session, job, params, &dry)?.result_plan.unwrap_or_default();
-    Ok(plan["diff"].clone())
+    let result = run_job(session, job, params, &dry)?;
+    let diff = result.result_plan.as_ref().map(|plan| plan["diff"].clone());
+    Ok((result, diff.unwrap_or_default()))
 }
 
 fn confirm_diff(diff: &Value, question: &str) -> Result<bool, CliError> {
@@ -98,12 +105,12 @@ fn apply_change(
     session: &mut CliSession,
     job: &str,
     params: Value,
-    options: &StartOptions,
+    options: &ConfigWriteCliArgs,
 ) -> Result<CliExitStatus, CliError> {
-    let result = run_job(session, job, params, options)?;
+    let result = run_job(session, job, params, &options.start_options(false))?;
     session.print_result(&set::render_change_diff(&result, &session.screen))?;
     print_new_revision(session, &result);
-    Ok(CliExitStatus::Ok)
+    options.wait_for_rollouts(session, &result)
 }
 
 /// The revision of the last change at or below a path, or null if `config_log` does not reach back

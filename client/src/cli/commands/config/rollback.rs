@@ -39,7 +39,7 @@ impl ConfigRollbackCommand {
             "config_rollback",
             params,
             question,
-            &self.options.into(),
+            &self.options,
         )
     }
 }

@@ -1,7 +1,6 @@
 //! `tiebeam config set`: sets one value below `app`.
 
 use super::{params_without_nulls, print_new_revision, run_job};
-use crate::StartOptions;
 use crate::cli::args::file_placeholders::{self, CachingArgumentFileReader};
 use crate::cli::args::job_params;
 use crate::cli::output::cli_error::CliError;
@@ -33,7 +32,7 @@ pub struct ConfigSetCommand {
     #[command(flatten)]
     options: super::ConfigWriteCliArgs,
     /// Only show the diff
-    #[arg(long)]
+    #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
 }
 
@@ -54,13 +53,13 @@ impl ConfigSetCommand {
         // Set `value` directly, because null is a valid value and `params_without_nulls` drops
         // nulls.
         params["value"] = value.transpose()?.unwrap_or_default();
-        let options = StartOptions { dry_run: self.dry_run, ..self.options.into() };
+        let options = self.options.start_options(self.dry_run);
         let result = run_job(session, "config_set", params, &options)?;
         session.print_result(&render_change_diff(&result, &session.screen))?;
         if !self.dry_run {
             print_new_revision(session, &result);
         }
-        Ok(CliExitStatus::Ok)
+        self.options.wait_for_rollouts(session, &result)
     }
 }
 

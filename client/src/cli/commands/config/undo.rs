@@ -23,6 +23,9 @@ pub struct ConfigUndoCommand {
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
+    /// Fail and change nothing if a part of the change cannot be undone
+    #[arg(long)]
+    strict: bool,
 }
 
 impl ConfigUndoCommand {
@@ -32,14 +35,11 @@ impl ConfigUndoCommand {
             Err(_) => fetch_job_revision(session, &self.change)?,
         };
         let question = (!self.yes).then_some("Take it back?");
-        let params = params_without_nulls([("revision", json!(revision))]);
-        confirm_and_run_without_revision(
-            session,
-            "config_undo",
-            params,
-            question,
-            &self.options.into(),
-        )
+        let params = params_without_nulls([
+            ("revision", json!(revision)),
+            ("strict", json!(self.strict.then_some(true))),
+        ]);
+        confirm_and_run_without_revision(session, "config_undo", params, question, &self.options)
     }
 }
 

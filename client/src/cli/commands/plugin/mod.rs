@@ -77,6 +77,7 @@ impl RunnableSubcommand for PluginCommand {
             }
             PluginSubcommand::Check { folder } => {
                 let manifest = PluginFolder::read(&folder)?.manifest;
+                session.print_warnings(manifest.warnings());
                 let jobs = Vec::from_iter(manifest.jobs.keys());
                 let found =
                     json!({"name": manifest.name, "version": manifest.version, "jobs": jobs});

@@ -1,0 +1,130 @@
+//! Runs one step of a rollout on one node.
+
+use super::name_param;
+use crate::environment_traits::{OfflineWait, TemplateRolloutStepRequest};
+use crate::node_batches::{JobResultOnNode, failed_command_last_line};
+use crate::{JobError, JobOsCommandRequest, Run};
+use serde::Deserialize;
+use serde_json::Value;
+use std::time::Duration;
+use tiebeam_core::device_action_state::DeviceCommandExecutionFlags;
+use tiebeam_core::feature_level::SITE_SAFETY;
+use tiebeam_proto::Outcome;
+use tiebeam_proto::record::CommandRecord;
+use tiebeam_proto::rollout::{TemplateRolloutStep, TemplateRolloutStepResult};
+
+const PREPARE_TIMEOUT_S: u64 = 30;
+/// Timeout in seconds for installing a template's files on one node. It covers four commands of 60
+/// s each, 30 s to reach the other nodes, and a margin. The timeout must not interrupt a node that
+/// is restoring its old files after a failed command.
+const INSTALL_TIMEOUT_S: u64 = 330;
+const RESTORE_TIMEOUT_S: u64 = 90;
+/// The wait for an offline node whose files are untouched. A new master needs a moment to hear it.
+const SHORT_WAIT: Duration = Duration::from_secs(2);
+/// The wait for an offline node with new files. It covers a restart of the daemon or the network,
+/// and lets the rollout end within 30 s.
+const LONG_WAIT: Duration = Duration::from_secs(20);
+const PREPARE_WAIT: OfflineWait = OfflineWait { before_start: SHORT_WAIT, after_start: SHORT_WAIT };
+const INSTALL_WAIT: OfflineWait = OfflineWait { before_start: SHORT_WAIT, after_start: LONG_WAIT };
+const RESTORE_WAIT: OfflineWait = OfflineWait { before_start: LONG_WAIT, after_start: LONG_WAIT };
+
+pub(super) struct Failure {
+    pub outcome: Outcome,
+    pub error: String,
+    /// Whether the node reported that the step was interrupted, for example by a killed process. A
+    /// node restores its old files by itself after an ordinary failure. An interrupted step cannot
+    /// do that, so the job must request the restore.
+    pub is_interrupted: bool,
+    /// Whether the node is offline and the step has touched no file, so that the rollout can go on.
+    pub is_left_out: bool,
+}
+
+pub(super) type StepResult = Result<TemplateRolloutStepResult, Failure>;
+
+fn request(run: &Run, node: u32, step: TemplateRolloutStep, key: &str) -> JobOsCommandRequest {
+    let (timeout_s, wait) = match step {
+        TemplateRolloutStep::Install => (INSTALL_TIMEOUT_S, &INSTALL_WAIT),
+        TemplateRolloutStep::Restore => (RESTORE_TIMEOUT_S, &RESTORE_WAIT),
+        _ => (PREPARE_TIMEOUT_S, &PREPARE_WAIT),
+    };
+    let name = name_param(run.params()).to_owned();
+    let force = run.bool_param("force", false);
+    // Below that level, State would not note that a skipped node must catch up.
+    let may_skip = run.state().feature_level >= SITE_SAFETY;
+    JobOsCommandRequest {
+        key: key.to_owned(),
+        node,
+        timeout_s,
+        offline_wait: may_skip.then_some(wait),
+        template: Some(Box::new(TemplateRolloutStepRequest { name, step, force })),
+        terms: DeviceCommandExecutionFlags {
+            restores: step == TemplateRolloutStep::Restore,
+            ..Default::default()
+        },
+        ..JobOsCommandRequest::default()
+    }
+}
+
+/// Runs a command, and records if its node went silent. A new master must take the same way through
+/// the job, even if the node has reported meanwhile.
+async fn run_command(run: &Run, request: JobOsCommandRequest) -> Result<CommandRecord, JobError> {
+    let marker = format!("silent/{}", request.key);
+    let command = run.run_command(request);
+    if let Some(Value::String(why)) = run.environment().recorded_value(&marker) {
+        return Err(JobError::Silent(why));
+    }
+    let ended = command.await;
+    if let Err(JobError::Silent(why)) = &ended {
+        run.environment().record_value(&marker, why.as_str().into()).await?;
+    }
+    ended
+}
+
+async fn run_once(run: &Run, node: u32, step: TemplateRolloutStep, label: &str) -> StepResult {
+    let key = format!("{label}-n{node}");
+    let request = request(run, node, step, &key);
+    let may_skip = request.offline_wait.is_some();
+    let ended = run_command(run, request).await;
+    let JobResultOnNode { outcome, error, .. } = JobResultOnNode::from_result(&ended);
+    let only_renders = matches!(step, TemplateRolloutStep::Prepare | TemplateRolloutStep::Diff);
+    let is_untouched = match ended {
+        Err(JobError::NotRun(_)) => step != TemplateRolloutStep::Restore,
+        Err(JobError::Silent(_)) => only_renders,
+        _ => false,
+    };
+    let is_left_out = may_skip && is_untouched;
+    let Ok(record) = ended else {
+        return Err(Failure { outcome, error, is_interrupted: false, is_left_out });
+    };
+    let written = run.environment().commands().command_program_result(&key).await;
+    let written = written.ok().and_then(|result| result.output);
+    let report = written.and_then(|output| TemplateRolloutStepResult::deserialize(output).ok());
+    if outcome == Outcome::Ok {
+        return Ok(report.unwrap_or_default());
+    }
+    let has_started = record.started.is_some() || !record.is_definite();
+    let is_interrupted = report.is_none() && has_started && !only_renders;
+    let words = match &report {
+        Some(report) => report.output_of_failed_command(&record.output),
+        None => failed_command_last_line(&record),
+    };
+    let error = report.and_then(|report| report.error).unwrap_or(error);
+    let error = words.map_or(error.clone(), |words| format!("{error}: {words}"));
+    Err(Failure { outcome, error, is_interrupted, is_left_out })
+}
+
+/// Runs a step, and retries once if it was interrupted, for example by a power loss.
+pub(super) async fn run_step(
+    run: &Run,
+    node: u32,
+    step: TemplateRolloutStep,
+    label: &str,
+) -> StepResult {
+    match run_once(run, node, step, label).await {
+        Err(failure) if failure.is_interrupted && failure.outcome != Outcome::Cancelled => {
+            let again = run_once(run, node, step, &format!("{label}-again")).await;
+            again.map_err(|again| Failure { is_interrupted: true, is_left_out: false, ..again })
+        }
+        ended => ended,
+    }
+}

@@ -1,0 +1,158 @@
+//! `template_wait`: waits for the rollouts that a change has caused, and fails with them.
+
+use super::template_list::stale_nodes;
+use crate::node_selector::format_nodes;
+use crate::template_changes::{
+    changed_templates, input_digests, warn_of_manual_template, with_config,
+};
+use crate::{Job, JobError, Run};
+use serde_json::{Map, Value, json};
+use std::sync::Arc;
+use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode, Param, ParamType};
+use tiebeam_core::templates::{all_templates, find_template, rollout_lock};
+use tiebeam_core::{ConfigPath, State, feature_level, tree_diff};
+use tiebeam_proto::Outcome;
+use tiebeam_proto::record::JobRecord;
+
+const POLL_MS: u64 = 100;
+
+pub(crate) static JOB: Job = Job {
+    declaration: JobDeclaration {
+        name: "template_wait",
+        summary: "Wait for the rollouts of a change, and fail with them",
+        description: "You can wait for each job that you may see. If that job changed nothing, \
+            the last rollouts of the templates that read its path count. Offline nodes and \
+            templates with `auto: false` are not awaited, and get a warning. Returns \
+            `{template: {job, result}}`, where `result` is ok, failed or not_run.",
+        execution: JobExecutionMode::Long,
+        params: &[Param::mandatory("job_id", ParamType::JobId, "the job that made the change")],
+        everyone: true,
+        examples: &[r#"{"job_id": "11.60"}"#],
+        deadline_s: Some(3700),
+        since_level: feature_level::SITE_SAFETY,
+        ..super::READ
+    },
+    run: |run| Box::pin(template_wait(run)),
+};
+
+enum End {
+    /// The files are in place. A removed template may have no last rollout.
+    Ok(Option<Arc<str>>),
+    Failed(Arc<str>),
+    Removed,
+    Manual,
+}
+
+/// The templates that a job concerns, each with whether the job removed it.
+fn concerned_templates(run: &Run, change: &JobRecord) -> Result<Vec<(String, bool)>, JobError> {
+    let state = run.state();
+    let Some(revision) = change.result.result_revision.filter(|_| !change.change.is_empty()) else {
+        let text = |key| change.parameters.get(key).and_then(Value::as_str);
+        let path = text("path").filter(|_| change.name.starts_with("config_"));
+        let named = text("name").filter(|_| &*change.name == "template_set");
+        let mut templates = all_templates(&state.config);
+        templates.retain(|(name, template)| {
+            named == Some(name)
+                || path.is_some_and(|at| template.depends_on_path(&ConfigPath::from_unchecked(at)))
+        });
+        return Ok(templates.into_iter().map(|(name, _)| (name, false)).collect());
+    };
+    let after = with_config(&state, run.history().config_at_revision(revision)?);
+    let before = tree_diff::config_before_changes(&after.config, &change.change, 0)?;
+    let mut removed = all_templates(&before);
+    removed.retain(|(name, _)| find_template(&after.config, name).is_none());
+    let changed = changed_templates(&with_config(&state, before), &after).into_iter();
+    let removed = removed.into_iter().map(|(name, _)| (name, true));
+    Ok(changed.map(|(name, _)| (name, false)).chain(removed).collect())
+}
+
+/// Returns `None` while the template's rollout of this revision is due or runs.
+fn end_of_rollout(state: &State, name: &str, revision: u64, is_removal: bool) -> Option<End> {
+    let last = state.rollouts.get(name);
+    let mut failures = last.into_iter().flat_map(|last| &last.progress).flat_map(|it| &it.failures);
+    if let Some(failure) = failures.find(|failure| failure.revisions.contains(&revision)) {
+        return Some(End::Failed(failure.job.clone()));
+    }
+    let template = find_template(&state.config, name);
+    let is_retracting = state.retractions_of(name).next().is_some();
+    let has_run = last.is_some_and(|last| last.revision() >= revision);
+    match &template {
+        None if !is_removal => return Some(End::Removed),
+        None if !is_retracting => return Some(End::Ok(last.map(|last| last.job.clone()))),
+        Some(template) if !template.auto && !has_run => return Some(End::Manual),
+        _ => {}
+    }
+    let last = last?;
+    let is_current = !state.has_lock_conflict(&[rollout_lock(name)])
+        && state.retractions_of(name).all(|it| it.revision <= last.revision())
+        && template.is_some_and(|it| input_digests(state, name, &it).whole == last.digest);
+    if !has_run && !is_current {
+        return None;
+    }
+    // The failure of a later revision does not count.
+    let has_failed = last.has_failed() && last.revision() <= revision;
+    Some(if has_failed { End::Failed(last.job.clone()) } else { End::Ok(Some(last.job.clone())) })
+}
+
+fn visible_record(run: &Run, job: &str) -> Option<Arc<JobRecord>> {
+    let record = run.history().job_record(job)?;
+    run.caller_job_visibility().can_see_job(&record.user, job).then_some(record)
+}
+
+fn warn_of_rollout(run: &Run, name: &str, job: Option<&str>) {
+    let state = run.environment().latest_state();
+    let template = find_template(&state.config, name).unwrap_or_default();
+    let mut missing = stale_nodes(&state, name, &template);
+    missing.retain(|node| state.rollouts.get(name).is_some_and(|last| last.awaited.contains(node)));
+    if !missing.is_empty() {
+        run.warn(format!("the template {name} has not reached {}", format_nodes(&missing)));
+    }
+    if let Some(record) = job.and_then(|job| visible_record(run, job)) {
+        record.result.result_warnings.iter().for_each(|warning| run.warn(warning));
+    }
+}
+
+async fn template_wait(run: Run) -> Result<Value, JobError> {
+    let id = run.str_param("job_id").unwrap_or_default();
+    let change = visible_record(&run, id).filter(|record| record.outcome == Some(Outcome::Ok));
+    let change = change
+        .ok_or_else(|| JobError::Failed(format!("there is no job {id} of yours that ended ok")))?;
+    let revision = change.result.result_revision.unwrap_or(change.scheduling.base_revision);
+    let mut output = Map::new();
+    let mut errors = Vec::new();
+    for (name, is_removal) in concerned_templates(&run, &change)? {
+        let end = loop {
+            run.ensure_not_stopped()?;
+            match end_of_rollout(&run.environment().latest_state(), &name, revision, is_removal) {
+                Some(end) => break end,
+                None => run.clock().sleep(POLL_MS).await,
+            }
+        };
+        let (result, job) = match end {
+            End::Ok(job) => {
+                warn_of_rollout(&run, &name, job.as_deref());
+                ("ok", job)
+            }
+            End::Manual => {
+                warn_of_manual_template(&run, &name);
+                ("not_run", None)
+            }
+            End::Removed => {
+                errors.push(format!("the template {name} has been reverted or removed"));
+                ("failed", None)
+            }
+            End::Failed(job) => {
+                let why = visible_record(&run, &job).and_then(|it| it.result.result_desc.clone());
+                let why = why.map(|why| format!(": {why}")).unwrap_or_default();
+                errors.push(format!("the rollout {job} of the template {name} failed{why}"));
+                ("failed", Some(job))
+            }
+        };
+        output.insert(name, json!({"job": job, "result": result}));
+    }
+    let output = Value::Object(output);
+    if errors.is_empty() {
+        return Ok(output);
+    }
+    Err(JobError::Partly { outcome: Outcome::Failed, text: errors.join("; "), output })
+}
