@@ -29,6 +29,19 @@ def test_a_denied_write_points_to_writes(cluster):
     assert "`writes`" in cluster.exec("deny_go").description
 
 
+def test_a_schedule_does_not_write_a_secret_that_lost_its_mark(cluster):
+    cluster.output("config_schema_set", path="app/key", schema={"secret": True})
+    params = {"path": "app/key", "value": "hunter2"}
+    cluster.output("schedule_add", name="k", cron="* * * * * *", job="config_set", params=params)
+    cluster.output("schedule_pause", name="k")
+    wait_for("no live run", lambda: not cluster.output("lock_list"))
+    cluster.output("config_schema_set", path="app/key", schema={})
+    cluster.output("schedule_resume", name="k")
+    wait_for("a declined run", lambda: "declined" in str(cluster.output("schedule_list")))
+    cluster.output("schedule_remove", name="k")
+    assert "hunter2" not in str(cluster.client.config_get("app"))
+
+
 def test_what_a_schedule_holds_as_a_secret_stays_one(cluster):
     secret = secrets.token_hex(12)
 

@@ -13,6 +13,7 @@ from lab.templates import open_cluster, shell
 # The command that is held while node 13 dies, the node on which it runs, and the rollout's outcome.
 STEPS = {
     "rendering": (None, 13, "OK"),
+    "rendering_a_bad_value": (None, 13, "FAILED"),
     "before_its_turn": ("check", 11, "OK"),
     "check": ("check", 13, "INDETERMINATE"),
     "reload": ("reload", 13, "INDETERMINATE"),
@@ -20,7 +21,7 @@ STEPS = {
     "after_its_turn": ("check", 14, "OK"),
     "before_its_restore": ("verify", 14, "FAILED"),
 }
-QUICK = [("rendering", 11), ("before_its_turn", 13), ("reload", 11)]
+QUICK = [("rendering_a_bad_value", 11), ("before_its_turn", 13), ("reload", 11)]
 CASES = [
     pytest.param(step, master, marks=[] if (step, master) in QUICK else pytest.mark.long)
     for step in STEPS
@@ -118,3 +119,15 @@ def test_a_schedule_goes_on_and_a_direct_call_waits(site, cluster):
     assert [node["result"] for node in output.values()] == ["ok", "not_run"]
     cluster.node(13).start()
     cluster.result(direct).check()
+
+
+def test_a_schedule_goes_on_after_a_death_in_its_command(site, cluster):
+    begun = site.path(13, "begun")
+    params = {"argv": shell(f"touch {begun}; sleep 200"), "nodes": 13}
+    cluster.output("schedule_add", name="s", cron="*/2 * * * * *", job="command_run", params=params)
+    wait_for("the command", begun.exists)
+    cluster.node(13).kill9()
+    cluster.node(13).kill_commands()
+    wait_for("a later run", lambda: "failed" in str(cluster.output("schedule_list")))
+    cluster.output("schedule_remove", name="s")
+    assert list(cluster.client.history(name="command_run", outcome="indeterminate"))

@@ -114,7 +114,7 @@ fn parse_template_file(path: &str, given: &Value) -> Result<NodeConfigFileTempla
     let is_plain =
         |name: &str| !["", ".", ".."].contains(&name) && !name.contains(char::is_control);
     if !path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_plain)) {
-        return Err("give an absolute path without `.` and `..`".to_owned());
+        return Err("give an absolute path without `.`, `..` and a final `/`".to_owned());
     }
     let file = NodeConfigFileTemplate::deserialize(given)
         .map_err(|_| "give `text`, and perhaps `owner`, `group` and `mode`, each as a string")?;
