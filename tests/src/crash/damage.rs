@@ -132,8 +132,8 @@ pub fn has_first_log_segment(data: &Path) -> bool {
     data.join("log/seg-00000000000000000001").exists()
 }
 
-/// Whether there are two snapshots behind the first one, several log segments, a sealed history
-/// segment and an open one.
+/// Whether there are two snapshots behind the first one, a log segment with records between two
+/// others, a sealed history segment and an open one.
 ///
 /// # Errors
 /// The folder cannot be read.
@@ -142,7 +142,7 @@ pub fn is_complete(data: &Path) -> Result<bool, Failure> {
     let segments = files(&history, "", ".seg")?;
     let sealed = files(&history, "", ".idx")?;
     Ok(snapshot_count(data)? >= 2
-        && files(&data.join("log"), "seg-", "")?.len() >= 3
+        && middle_segment(data).is_ok()
         && !sealed.is_empty()
         && segments.len() > sealed.len()
         && fs::metadata(segments.last().ok_or("no segment")?)?.len() > 1 << 20)
@@ -178,9 +178,10 @@ fn newer_head(file: &File) -> Result<usize, Failure> {
     Ok(usize::from(read_u64(file, HEADS[1] + STAMP)? > read_u64(file, HEADS[0] + STAMP)?))
 }
 
-/// Returns the newest log segment that has records, and their offsets.
-fn log_records(data: &Path) -> Result<(PathBuf, Vec<u64>), Failure> {
-    for path in files(&data.join("log"), "seg-", "")?.into_iter().rev() {
+/// Returns the log segments that have records, oldest first, each with the records' offsets.
+fn used_log_segments(data: &Path) -> Result<Vec<(PathBuf, Vec<u64>)>, Failure> {
+    let mut used = Vec::new();
+    for path in files(&data.join("log"), "seg-", "")? {
         let file = open(&path)?;
         let end = read_u64(&file, HEADS[newer_head(&file)?] + DURABLE_TO)?;
         let mut at = RECORDS_START;
@@ -192,10 +193,15 @@ fn log_records(data: &Path) -> Result<(PathBuf, Vec<u64>), Failure> {
         }
         // The first record only links the segment to the previous one.
         if records.len() > 3 {
-            return Ok((path, records));
+            used.push((path, records));
         }
     }
-    Err("the log has no records".into())
+    Ok(used)
+}
+
+/// Returns the newest log segment that has records, and their offsets.
+fn log_records(data: &Path) -> Result<(PathBuf, Vec<u64>), Failure> {
+    Ok(used_log_segments(data)?.pop().ok_or("the log has no records")?)
 }
 
 enum RecordPosition {
@@ -227,9 +233,16 @@ fn truncate_log(data: &Path) -> Result<(), Failure> {
     Ok(open(&path)?.set_len(records[records.len() / 2])?)
 }
 
-fn delete_middle_segment(data: &Path) -> Result<(), Failure> {
+/// Returns a log segment with records that is neither the first nor the last file.
+fn middle_segment(data: &Path) -> Result<PathBuf, Failure> {
     let all = files(&data.join("log"), "seg-", "")?;
-    Ok(fs::remove_file(&all[all.len() / 2])?)
+    let mut used = used_log_segments(data)?.into_iter().map(|(path, _)| path);
+    let middle = used.find(|path| all.first() < Some(path) && Some(path) < all.last());
+    Ok(middle.ok_or("no log segment in between has records")?)
+}
+
+fn delete_middle_segment(data: &Path) -> Result<(), Failure> {
+    Ok(fs::remove_file(middle_segment(data)?)?)
 }
 
 fn delete_last_segment(data: &Path) -> Result<(), Failure> {

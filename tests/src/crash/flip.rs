@@ -94,7 +94,6 @@ async fn run_cases(options: &Options) -> Result<CorruptionReport, Failure> {
     let mut dice = SplitMixRng::new(options.seed);
     let filled = fill(&mut subject, &mut dice).await;
     let mut ledger = filled.inspect_err(|_| subject.preserve_files())?;
-    subject.kill_all()?;
     let sound = subject.data.clone();
     let mut report = CorruptionReport { jobs: ledger.ends().len(), ..CorruptionReport::default() };
     if !ledger.findings.is_empty() {
@@ -122,39 +121,50 @@ fn copy(from: &Path, to: &Path) -> Result<(), Failure> {
     if copy.status()?.success() { Ok(()) } else { Err("the folder cannot be copied".into()) }
 }
 
-/// Writes until the data directory has every file that the cases damage. Restarts the node between
-/// the two snapshots, to check that the log is still compacted up to the older one.
+/// Writes until the data directory has every file that the cases damage, and kills the node.
+/// Restarts it between the two snapshots, to check that the log is still compacted up to the older
+/// one.
 async fn fill(subject: &mut CrashTestNode, dice: &mut SplitMixRng) -> Result<Ledger, Failure> {
     let mut rpc = subject.rpc()?;
     let mut ledger = Ledger::open(&rpc, subject.marks.clone()).await?;
     let mut written = 0;
     let mut again = false;
-    while !damage::is_complete(&subject.data)? {
-        if written >= VALUES_MAX {
-            return Err(format!("no sealed segment after {written} values").into());
-        }
+    while written < VALUES_MAX {
         for _ in 0..10 {
             write(&rpc, &mut ledger, written, || dice.text(VALUE_BYTES)).await?;
             written += CONCURRENT_CALLS;
         }
-        if !again && damage::snapshot_count(&subject.data)? == 1 {
+        if damage::is_complete(&subject.data)? {
+            wait_for_compaction(&subject.data).await?;
+            for _ in 0..TAIL / CONCURRENT_CALLS {
+                write(&rpc, &mut ledger, written, || "small".to_owned()).await?;
+                written += CONCURRENT_CALLS;
+            }
+            subject.kill_all()?;
+            // Compaction goes on until the node is dead, and may have left too few segments.
+            if damage::is_complete(&subject.data)? {
+                return Ok(ledger);
+            }
+        } else if !again && damage::snapshot_count(&subject.data)? == 1 {
             subject.kill()?;
-            start_until_serving(subject).await?;
-            (rpc, again) = (subject.rpc()?, true);
+        } else {
+            continue;
         }
+        start_until_serving(subject).await?;
+        (rpc, again) = (subject.rpc()?, true);
     }
+    Err(format!("a file that a case damages is missing after {written} values").into())
+}
+
+async fn wait_for_compaction(data: &Path) -> Result<(), Failure> {
     let begun = Instant::now();
-    while damage::has_first_log_segment(&subject.data) {
+    while damage::has_first_log_segment(data) {
         if begun.elapsed() > CUT_WAIT {
             return Err("the log was not cut behind the older snapshot".into());
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    for _ in 0..TAIL / CONCURRENT_CALLS {
-        write(&rpc, &mut ledger, written, || "small".to_owned()).await?;
-        written += CONCURRENT_CALLS;
-    }
-    Ok(ledger)
+    Ok(())
 }
 
 /// Writes a batch of values, each to a different path.
