@@ -5,6 +5,7 @@
 mod checks;
 mod e2e;
 mod full;
+mod parsers;
 mod sim;
 
 /// The simulations spend much of their time in the allocator.

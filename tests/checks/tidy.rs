@@ -83,6 +83,8 @@ const IMPORTS: [(&str, &[&str]); 20] = [
             "tiebeam-jobs",
             "tiebeamd-front",
             "tiebeamd-store",
+            "tiebeamd-postgres",
+            "tiebeamd-probe",
             "tiebeamd",
             "tiebeam",
             TEST_KIT,

@@ -24,7 +24,7 @@ struct ArchivedFile {
 }
 
 #[derive(Deserialize)]
-struct PgBackRestStanzaInfo {
+pub struct PgBackRestStanzaInfo {
     name: String,
     status: PgBackRestStanzaStatus,
     #[serde(default)]
@@ -40,7 +40,10 @@ struct PgBackRestStanzaStatus {
     code: u32,
 }
 
-fn parse_backup(stanza: &PgBackRestStanzaInfo, info: &Value) -> Option<DatabaseBackupCatalogEntry> {
+pub fn parse_backup(
+    stanza: &PgBackRestStanzaInfo,
+    info: &Value,
+) -> Option<DatabaseBackupCatalogEntry> {
     let note = |key: &str| info["annotation"][key].as_str();
     let server = stanza.db.iter().find(|server| server["id"] == info["database"]["id"])?;
     Some(DatabaseBackupCatalogEntry {

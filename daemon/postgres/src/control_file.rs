@@ -15,7 +15,7 @@ pub(crate) const LIMITS: [(&str, &str, &str); 4] = [
 ];
 
 /// The output of `pg_controldata`.
-pub(crate) struct PostgresControlFile(String);
+pub struct PostgresControlFile(pub String);
 
 /// Whether `value` is higher than the PostgreSQL parameter `name` in `parameters`, or than
 /// `default` if that parameter is not set.
@@ -57,11 +57,11 @@ impl PostgresControlFile {
         self.field("max_prepared_xacts setting:").and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
-    pub(crate) fn system_id(&self) -> Option<u64> {
+    pub fn system_id(&self) -> Option<u64> {
         self.field("Database system identifier:")?.parse().ok()
     }
 
-    pub(crate) fn timeline(&self) -> Option<u32> {
+    pub fn timeline(&self) -> Option<u32> {
         self.field("Latest checkpoint's TimeLineID:")?.parse().ok()
     }
 

@@ -32,6 +32,14 @@ mod tablespaces;
 mod timeline_files;
 mod wal_archiver;
 
+// These parsers are public for the mutation test.
+pub use backup_listing::{PgBackRestStanzaInfo, parse_backup};
+pub use control_file::PostgresControlFile;
+pub use pgbackrest::parse_last_error;
+pub use psql_session::{PsqlSessionKind, parse_poll_row, parse_standby_name};
+pub use server_log::login_refusal;
+pub use wal_archiver::timeline_end_positions;
+
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::process::ExitCode;

@@ -81,7 +81,7 @@ fn s3_options(store: &BackupRepositoryConnection, private: &Path) -> PgBackRestO
 
 /// Returns the last error in pgBackRest's output, as one line. pgBackRest's hints, and the HTTP
 /// headers that it prints for a failed request to the backup store, are left out.
-pub(crate) fn parse_last_error(output: &str) -> Option<String> {
+pub fn parse_last_error(output: &str) -> Option<String> {
     // Skip the summary error that some pgBackRest commands print last. It only counts the earlier
     // errors and names no cause.
     let has_cause = |error: &&str| !error.contains("check the log file for details");

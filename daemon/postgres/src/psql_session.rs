@@ -70,7 +70,7 @@ type StatReplicationRow = (String, String, u32, Option<u64>);
 
 /// The JSON that the poll query returns.
 #[derive(Deserialize)]
-struct PostgresPollQueryResult {
+pub struct PostgresPollQueryResult {
     in_recovery: bool,
     lsn: u64,
     primary_wal_file: Option<String>,
@@ -98,7 +98,7 @@ pub(crate) enum PsqlQueryError {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum PsqlSessionKind {
+pub enum PsqlSessionKind {
     Ordinary,
     Replication,
 }
@@ -175,12 +175,30 @@ pub(crate) fn sql_literal(text: &str) -> String {
 
 /// Parses a standby's `application_name`, such as `n12` or `n12.8`. Returns the node id (12) and,
 /// if present, the number (epoch) of the election whose primary the standby follows (8).
-fn parse_standby_name(name: &str) -> Option<(u32, Option<u32>)> {
+pub fn parse_standby_name(name: &str) -> Option<(u32, Option<u32>)> {
     let name = name.strip_prefix('n')?;
     match name.split_once('.') {
         Some((node, epoch)) => Some((node.parse().ok()?, Some(epoch.parse().ok()?))),
         None => Some((name.parse().ok()?, None)),
     }
+}
+
+/// Parses the response to a poll into the query's row and the server's timeline.
+pub fn parse_poll_row(
+    response: &str,
+    kind: PsqlSessionKind,
+    written: &PostgresReplicationSettings,
+) -> Option<(PostgresPollQueryResult, u32)> {
+    let mut lines = response.lines().rev().skip(1);
+    let row: PostgresPollQueryResult = serde_json::from_str(lines.next()?).ok()?;
+    // A promotion can end between `IDENTIFY_SYSTEM` and the query, so a primary's timeline
+    // comes from the query.
+    let timeline = match (kind, row.primary_wal_file.as_ref().filter(|_| !row.in_recovery)) {
+        (_, Some(name)) => u32::from_str_radix(name.get(..8)?, 16).ok()?,
+        (PsqlSessionKind::Replication, None) => lines.next()?.split('|').nth(1)?.parse().ok()?,
+        (PsqlSessionKind::Ordinary, None) => written.upstream?.epoch,
+    };
+    Some((row, timeline))
 }
 
 impl PsqlSession {
@@ -281,17 +299,7 @@ impl PsqlSession {
         response: &str,
         written: &PostgresReplicationSettings,
     ) -> Option<PostgresPollResult> {
-        let mut lines = response.lines().rev().skip(1);
-        let row: PostgresPollQueryResult = serde_json::from_str(lines.next()?).ok()?;
-        // A promotion can end between `IDENTIFY_SYSTEM` and the query, so a primary's timeline
-        // comes from the query.
-        let timeline = match (self.kind, row.primary_wal_file.filter(|_| !row.in_recovery)) {
-            (_, Some(name)) => u32::from_str_radix(name.get(..8)?, 16).ok()?,
-            (PsqlSessionKind::Replication, None) => {
-                lines.next()?.split('|').nth(1)?.parse().ok()?
-            }
-            (PsqlSessionKind::Ordinary, None) => written.upstream?.epoch,
-        };
+        let (row, timeline) = parse_poll_row(response, self.kind, written)?;
         let loaded = row.settings.as_ref().and_then(|text| serde_json::from_str(text).ok());
         let loaded_files = (row.revision, row.settings);
         if let Some(pending_restart) = row.pending_restart {

@@ -32,7 +32,7 @@ pub(crate) fn last_error_line(output: &str) -> Option<String> {
 }
 
 /// The error in `psql`'s output, if a server that runs has refused its login.
-pub(crate) fn login_refusal(output: &str) -> Option<String> {
+pub fn login_refusal(output: &str) -> Option<String> {
     let is_refused = output.contains("connection to server") && output.contains("failed: FATAL:");
     last_error_line(output).filter(|error| is_refused && !error.starts_with("the database system"))
 }

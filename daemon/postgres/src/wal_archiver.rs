@@ -85,7 +85,7 @@ impl WalSegmentArchiveAction {
 
 /// Returns the WAL position at which each timeline in the new primary's history ends. The last one
 /// is `fork`, the position at which it is promoted.
-fn timeline_end_positions(data: &Path, fork: WalPosition) -> Vec<WalPosition> {
+pub fn timeline_end_positions(data: &Path, fork: WalPosition) -> Vec<WalPosition> {
     let history = fs::read_to_string(data.join(timeline_files::history_path(fork.timeline)));
     let parse = |line: &str| {
         let mut fields = line.split_whitespace();

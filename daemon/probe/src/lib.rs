@@ -37,6 +37,10 @@ mod vcenter;
 
 pub use bmc::PAUSE_AFTER_DENIAL;
 
+// These parsers are public for the mutation test.
+pub use image_import::catalog_xml::for_each_root_child;
+pub use slurm::parse_sinfo;
+
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use std::process::ExitCode;
 

@@ -149,7 +149,7 @@ async fn run_scontrol_update(node: &str, update: &[&str]) -> bool {
 }
 
 /// Parses the output of `sinfo`. A node in two partitions is printed twice, but gets one entry.
-fn parse_sinfo(output: &str) -> BTreeMap<String, DeviceCheckReport> {
+pub fn parse_sinfo(output: &str) -> BTreeMap<String, DeviceCheckReport> {
     let node = |record: &str| {
         let [name, state, since, reason] = record.splitn(4, '|').collect::<Vec<_>>()[..] else {
             return None;

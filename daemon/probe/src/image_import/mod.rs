@@ -4,7 +4,7 @@
 //! Every file is copied into the working directory and named by its SHA-256. A file name from a
 //! download source or an archive is never used as a path on this machine.
 
-mod catalog_xml;
+pub mod catalog_xml;
 mod dell_catalog_import;
 mod hpe_fwpkg;
 mod image_source;

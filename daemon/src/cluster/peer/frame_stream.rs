@@ -14,7 +14,7 @@ use super::wire_format::{
     FRAME_BYTES_MAX, HEAD_BYTES, KEEPALIVE, KEEPALIVE_EVERY, PeerConnectionPurpose, SILENT_MAX,
     WRITE_TIMEOUT, decode_header, encode_header,
 };
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, IoSlice};
 use std::sync::Arc;
@@ -232,8 +232,7 @@ where
     }
 }
 
-/// Delivers the complete frames at the front of the buffer, and reserves capacity for the next
-/// read.
+/// Passes the complete frames in the buffer to the handler, and counts them.
 fn deliver_complete_frames(
     shared: &PeerConnectionManagerState,
     link: &PeerLink,
@@ -241,6 +240,25 @@ fn deliver_complete_frames(
 ) -> io::Result<()> {
     let mut frames = 0;
     let mut bytes = 0;
+    take_complete_frames(buffer, |kind, frame| {
+        (frames, bytes) = (frames + 1, bytes + frame.len());
+        shared.service.on_frame(link.id.raft_id, kind, frame);
+    })?;
+    shared.counters.frames_received.fetch_add(frames, Ordering::Relaxed);
+    let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
+    shared.counters.bytes_received.fetch_add(bytes, Ordering::Relaxed);
+    Ok(())
+}
+
+/// Delivers the complete frames at the front of the buffer, and reserves capacity for the next
+/// read.
+///
+/// # Errors
+/// A frame is larger than [`FRAME_BYTES_MAX`].
+pub fn take_complete_frames(
+    buffer: &mut BytesMut,
+    mut deliver: impl FnMut(u8, Bytes),
+) -> io::Result<()> {
     let mut wanted = READ_BYTES_MIN;
     while let Some((length, kind)) = decode_header(buffer) {
         if length > FRAME_BYTES_MAX {
@@ -254,16 +272,12 @@ fn deliver_complete_frames(
         buffer.advance(HEAD_BYTES);
         let frame = buffer.split_to(length);
         if kind != KEEPALIVE {
-            (frames, bytes) = (frames + 1, bytes + length);
-            shared.service.on_frame(link.id.raft_id, kind, frame.freeze());
+            deliver(kind, frame.freeze());
         }
     }
     if buffer.capacity() - buffer.len() < wanted {
         buffer.reserve(wanted.max(READ_BYTES));
     }
-    shared.counters.frames_received.fetch_add(frames, Ordering::Relaxed);
-    let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
-    shared.counters.bytes_received.fetch_add(bytes, Ordering::Relaxed);
     Ok(())
 }
 

@@ -32,6 +32,7 @@ pub(crate) mod tests;
 pub use accept::PeerConnectionAcceptor;
 pub use connection_state::is_same_key_hash;
 pub use dial::PeerDialError;
+pub use frame_stream::take_complete_frames;
 pub use request_transport::PeerTransportError;
 pub use tls::{PeerTlsError, ReloadablePeerTlsConfig};
 pub use wire_format::{FORMAT, FRAME_BYTES_MAX, KEEPALIVE};
