@@ -72,6 +72,11 @@
   # (changes live; TIEBEAMD_FILES_ALLOW)
 #  allow: []
 
+  # Refuse downloads from private buckets while there is no master. Without one, this
+  # node does not learn that a token or a password was revoked.
+  # (changes live; TIEBEAMD_FILES_PRIVATE_NEEDS_MASTER)
+#  private_needs_master: false
+
 #databases:
   # The directories in which volumes are created, by name: {disk1: /srv/tiebeam}.
   # A node without disks takes no database. A disk must be outside the data directory.

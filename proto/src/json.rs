@@ -219,18 +219,20 @@ fn find_limit_violation(text: &[u8], depth: usize) -> Option<(usize, Reason)> {
 /// The smallest number of digits at which an integer may overflow 64 bits.
 const DIGITS_MIN: usize = 19;
 
-/// Whether the number around `at` is an integer that does not fit into 64 bits.
+/// Whether the run of digits around `at` is an integer that does not fit into 64 bits. Only the run
+/// and its neighbours are read, so that a text of many runs takes linear time.
 fn is_integer_overflow(text: &[u8], at: usize) -> bool {
-    let is_part =
-        |byte: &u8| byte.is_ascii_digit() || matches!(byte, b'+' | b'-' | b'.' | b'e' | b'E');
+    let is_other = |byte: &u8| !byte.is_ascii_digit();
     let (before, rest) = text.split_at(at);
-    let begin = before.iter().rposition(|byte| !is_part(byte)).map_or(0, |found| found + 1);
-    let end = at + rest.iter().position(|byte| !is_part(byte)).unwrap_or(rest.len());
+    let begin = before.iter().rposition(is_other).map_or(0, |found| found + 1);
+    let end = at + rest.iter().position(is_other).unwrap_or(rest.len());
+    let byte_before = |at: usize| text.get(at.checked_sub(1)?);
+    let begin = begin - usize::from(matches!(byte_before(begin), Some(b'+' | b'-')));
+    let is_float = [byte_before(begin), text.get(end)]
+        .iter()
+        .any(|byte| matches!(byte, Some(b'.' | b'e' | b'E')));
     let number = text.get(begin..end).and_then(|number| std::str::from_utf8(number).ok());
-    number.is_some_and(|number| {
-        let is_integer = !number.contains(['.', 'e', 'E']);
-        is_integer && number.parse::<i64>().is_err() && number.parse::<u64>().is_err()
-    })
+    !is_float && number.is_some_and(|it| it.parse::<i64>().is_err() && it.parse::<u64>().is_err())
 }
 
 /// Converts a `serde_json` line and column into a byte offset. Both start at 1, and the column

@@ -8,6 +8,8 @@
 //! `workstation` is this machine, with a temporary working and home directory. `checkout` is this
 //! repository. Every command must exit with 0.
 
+mod disaster;
+
 use crate::full::systemd::lock_machines;
 use crate::full::systemd::machine::{DATA, Machine};
 use std::fs;
@@ -165,17 +167,19 @@ impl ManualRunner {
         ended.out
     }
 
-    fn run_page(&mut self, page: &str) {
-        let path = format!("daemon/docs/{page}");
-        let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(&path);
-        let text = fs::read_to_string(file).expect("the page is there");
-        let steps =
-            parse_steps(&text).unwrap_or_else(|line| panic!("{path}:{line} is run nowhere"));
-        assert!(!steps.is_empty(), "{path} has no commands");
+    /// Runs a page or a part of it, and returns what its commands printed.
+    fn run_text(&mut self, page: &str, text: &str) -> String {
+        let steps = parse_steps(text).unwrap_or_else(|line| panic!("{page}:{line} is run nowhere"));
+        assert!(!steps.is_empty(), "{page} has no commands");
+        let mut printed = String::new();
         for step in steps {
             match step {
                 ManualStep::Run { on, script } => {
-                    on.iter().for_each(|on| drop(self.run(on, &script)));
+                    for on in &on {
+                        let output = self.run(on, &script);
+                        print!("{on}$ {}\n{output}", script.trim_end());
+                        printed += &output;
+                    }
                 }
                 ManualStep::Copy { from, to } => {
                     let from = self.local_path(&from);
@@ -189,7 +193,13 @@ impl ManualRunner {
                 }
             }
         }
+        printed
     }
+}
+
+fn read_page(page: &str) -> String {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../daemon/docs").join(page);
+    fs::read_to_string(file).expect("the page is there")
 }
 
 impl Drop for ManualRunner {
@@ -220,7 +230,7 @@ fn run_pages(count: u8, is_cluster: bool, pages: &[&str]) {
     let Some(net) = TestNetwork::new("manual", count) else { return };
     let booted = match is_cluster {
         true => Machine::boot_cluster(&net, count.into(), ""),
-        false => Machine::boot_bare(&net, count.into()),
+        false => Machine::boot_bare(&net, count.into(), &[]),
     };
     let machines = match booted {
         Ok(machines) => machines,
@@ -232,7 +242,7 @@ fn run_pages(count: u8, is_cluster: bool, pages: &[&str]) {
         let ca = world.machine("n11").path(DATA).join("keys/ca.crt");
         fs::copy(ca, world.workstation.join("ca.crt")).expect("it can be copied");
     }
-    pages.iter().for_each(|page| world.run_page(page));
+    pages.iter().for_each(|page| drop(world.run_text(page, &read_page(page))));
 }
 
 #[test]

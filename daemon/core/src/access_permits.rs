@@ -6,6 +6,7 @@
 //! permits is still valid when it applies the log entry, and counts one use of it. Two masters thus
 //! cannot both spend a permit's last use.
 
+use crate::api_tokens::expires_soon;
 use crate::credential_expiry::ClusterAndWallTime;
 use crate::device_action_state::PermitsCoveringJob;
 use crate::replicated_state::State;
@@ -42,6 +43,12 @@ pub struct AccessPermit {
     pub until: Option<Time>,
     /// The number of remaining uses. An action on one device is one use.
     pub uses: Option<u64>,
+    /// The size to which the holder may grow the values at `paths`, all together.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes_max: Option<u64>,
+    /// `None` for a permit from below feature level 20.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created: Option<Time>,
 }
 
 /// The permits of a cluster.
@@ -75,6 +82,12 @@ impl IssuedAccessPermits {
         Ok(())
     }
 
+    pub(crate) fn set_issuer(&mut self, id: u64, user: &str) {
+        if let Some(permit) = self.issued.get_mut(&id) {
+            user.clone_into(&mut permit.by);
+        }
+    }
+
     /// Subtracts one from the remaining uses of the permit `id`, if its uses are limited.
     pub(crate) fn consume_use(&mut self, id: u64) {
         if let Some(AccessPermit { uses: Some(left), .. }) = self.issued.get_mut(&id) {
@@ -88,6 +101,12 @@ impl AccessPermit {
     pub fn is_valid(&self, now: ClusterAndWallTime) -> bool {
         self.uses != Some(0)
             && self.expires_us.is_none_or(|end| now.is_before_expiry(end, self.until))
+    }
+
+    /// Whether this is a permit for paths that gets the warning of an API token.
+    pub fn expires_soon(&self, now: Time) -> bool {
+        let until = self.until.filter(|_| !self.paths.is_empty());
+        until.is_some_and(|until| expires_soon(self.created.unwrap_or_default(), until, now))
     }
 
     /// The configuration path of the user or group that holds the permit, as section and name.

@@ -5,9 +5,12 @@
 //! key.
 
 use crate::credential_expiry::ClusterAndWallTime;
+use crate::feature_level::SITE_SAFETY;
+use crate::live_job::Job;
 use crate::replicated_state::State;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tiebeam_proto::time::Time;
 
@@ -16,6 +19,10 @@ pub const PREFIX: &str = "tba_";
 pub const ID_DIGITS: usize = 12;
 const USE_INTERVAL_US: i64 = 3_600_000_000;
 const EXPIRY_WARNING_US: i64 = 14 * 24 * 3_600_000_000;
+/// The warning must last from one run of a daily program to the next.
+const OVERDUE_WARNING_US: i64 = 26 * 3_600_000_000;
+/// The limit of one user's valid and expired tokens together.
+const KEPT_PER_USER_MAX: usize = 200;
 
 /// The tokens by id.
 pub type ApiTokens = OrdMap<Arc<str>, ApiToken>;
@@ -56,22 +63,46 @@ impl ApiToken {
         self.expires_us.is_none_or(|end| now.is_before_expiry(end, self.until))
     }
 
-    /// Whether a use of the token at `now` should be written to the raft log. That is so if the
-    /// token is unused, or its last recorded use is at least an hour away from `now`.
+    /// Whether a use of the token at `now` should be written to the raft log. That is so for the
+    /// first use, for the first one after the expiry, and else once an hour.
     pub fn should_record_use(&self, now: Time) -> bool {
-        self.last_used.is_none_or(|last| now.0.abs_diff(last.0) >= USE_INTERVAL_US.unsigned_abs())
+        self.last_used.is_none_or(|last| {
+            now.0.abs_diff(last.0) >= USE_INTERVAL_US.unsigned_abs()
+                || self.until.is_some_and(|until| last < until && until <= now)
+        })
     }
 
-    /// Whether the token has been used and expires within 14 days. A token whose whole lifetime is
-    /// at most 14 days never counts, because it is meant to be short-lived.
+    /// Whether the token has been used and expires within 14 days.
     pub fn expires_soon(&self, now: Time) -> bool {
-        let Some(until) = self.until.filter(|_| self.last_used.is_some()) else { return false };
-        until.0.saturating_sub(self.created.0) > EXPIRY_WARNING_US
-            && (0..EXPIRY_WARNING_US).contains(&until.0.saturating_sub(now.0))
+        let until = self.until.filter(|_| self.last_used.is_some());
+        until.is_some_and(|until| expires_soon(self.created, until, now))
+    }
+
+    /// Whether a program still presents the token after its expiry.
+    pub fn is_overdue(&self, now: Time) -> bool {
+        self.until.zip(self.last_used).is_some_and(|(until, last)| {
+            until <= last.min(now) && now.0.saturating_sub(last.0) < OVERDUE_WARNING_US
+        })
     }
 }
 
+/// A credential whose whole lifetime is at most 14 days never counts, because it is meant to be
+/// short-lived.
+pub(crate) fn expires_soon(created: Time, until: Time, now: Time) -> bool {
+    until.0.saturating_sub(created.0) > EXPIRY_WARNING_US
+        && (0..EXPIRY_WARNING_US).contains(&until.0.saturating_sub(now.0))
+}
+
 impl State {
+    /// The jobs that were submitted with this token, and have not begun.
+    pub fn waiting_jobs_of_token(&self, user: &str, name: &str) -> impl Iterator<Item = &Arc<Job>> {
+        let login = format!(" {user} (token {name})");
+        let jobs = self.waiting.iter().chain(&self.deferred).map(|job| &self.jobs[job]);
+        jobs.filter(move |job| {
+            job.record.request.headers.get("authorization").is_some_and(|it| it.ends_with(&login))
+        })
+    }
+
     pub(crate) fn set_api_token_last_used(&mut self, id: &str) {
         let wall = self.wall;
         if let Some(token) = self.api_tokens.get_mut(id) {
@@ -79,11 +110,25 @@ impl State {
         }
     }
 
-    /// Removes the tokens of disabled users, and those that have expired by cluster time.
+    /// Removes the tokens of disabled users, and those that have expired by cluster time. An expired
+    /// token stays while a program may still present it, unless a new one has taken its name.
     pub(crate) fn prune_api_tokens(&mut self) {
         let now = ClusterAndWallTime::from_cluster_time(self.clock_us);
-        let has_ended =
-            |token: &ApiToken| !token.is_valid(now) || !self.is_user_enabled(&token.user);
+        let mut names = BTreeMap::<String, BTreeSet<String>>::new();
+        for token in self.api_tokens.values().filter(|token| token.is_valid(now)) {
+            names.entry(token.user.clone()).or_default().insert(token.name.clone());
+        }
+        let is_recent = |last: Time| self.wall.0.saturating_sub(last.0) < EXPIRY_WARNING_US;
+        let mut keep_expired = |token: &ApiToken| {
+            let names = names.entry(token.user.clone()).or_default();
+            self.feature_level >= SITE_SAFETY
+                && token.last_used.is_some_and(is_recent)
+                && names.len() < KEPT_PER_USER_MAX
+                && names.insert(token.name.clone())
+        };
+        let mut has_ended = |token: &ApiToken| {
+            !self.is_user_enabled(&token.user) || !(token.is_valid(now) || keep_expired(token))
+        };
         let ended = self.api_tokens.iter().filter(|(_, token)| has_ended(token));
         for id in Vec::from_iter(ended.map(|(id, _)| id.clone())) {
             self.api_tokens.remove(&id);

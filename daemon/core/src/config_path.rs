@@ -7,7 +7,9 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Bound;
 
 /// The maximum length of a path in bytes. It allows for 32 segments of ordinary length.
 pub const PATH_BYTES_MAX: usize = 1024;
@@ -149,6 +151,39 @@ impl ConfigPath {
     pub fn covers(&self, other: &ConfigPath) -> bool {
         is_path_prefix(&self.0, &other.0)
     }
+
+    /// Whether one of `paths` covers this path.
+    pub fn is_within(&self, paths: &BTreeSet<ConfigPath>) -> bool {
+        paths.contains(self) || self.ancestors().any(|above| paths.contains(&above))
+    }
+
+    /// The entries of `map` at, above and below this path.
+    pub fn overlaps_in<'a, T>(
+        &'a self,
+        map: &'a BTreeMap<ConfigPath, T>,
+    ) -> impl Iterator<Item = &'a T> {
+        let first = match self.is_root() {
+            true => Bound::Excluded(self.clone()),
+            false => Bound::Included(ConfigPath(format!("{self}/"))),
+        };
+        let later = map.range((first, Bound::Unbounded));
+        let below = later.take_while(|(at, _)| self.covers(at)).map(|(_, entry)| entry);
+        self.ancestors().filter_map(|at| map.get(&at)).chain(map.get(self)).chain(below)
+    }
+
+    /// The paths above this one, from the root down.
+    pub fn ancestors(&self) -> impl Iterator<Item = ConfigPath> {
+        let ends = self.0.match_indices('/').map(|(end, _)| end);
+        let root = (!self.is_root()).then_some(0);
+        root.into_iter().chain(ends).map(|end| ConfigPath::from_unchecked(&self.0[..end]))
+    }
+}
+
+/// The paths that have no ancestor among `paths`.
+pub fn without_descendants(paths: &BTreeSet<ConfigPath>) -> BTreeSet<ConfigPath> {
+    let has_ancestor =
+        |path: &ConfigPath| paths.len() > 1 && path.ancestors().any(|it| paths.contains(&it));
+    paths.iter().filter(|path| !has_ancestor(path)).cloned().collect()
 }
 
 impl fmt::Display for ConfigPath {

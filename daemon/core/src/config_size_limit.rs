@@ -1,7 +1,7 @@
 //! The size limit of the configuration, and the reserve above it.
 //!
-//! The limit for ordinary changes is 4 MiB. Device holds (reservations), cluster members and login
-//! fields may use a reserve above the limit, because they must still be writable when the
+//! The limit for ordinary changes is 4 MiB. Device holds (reservations), cluster members, databases
+//! and login fields may use a reserve above the limit, because they must still be writable when the
 //! configuration is full.
 
 use crate::config_path::ConfigPath;
@@ -18,7 +18,7 @@ pub const FULL_CONFIG_HINT: &str =
 /// The percentage of the size limit from which the configuration's size is reported as a problem.
 pub const WARN_PERCENT: usize = 80;
 
-fn is_allowed_over_size_limit(path: &ConfigPath) -> bool {
+fn is_allowed_over_size_limit(path: &ConfigPath, level: u32) -> bool {
     let names: Vec<_> = path.segments().collect();
     let names: Vec<&str> = names.iter().map(AsRef::as_ref).collect();
     match names[..] {
@@ -26,8 +26,25 @@ fn is_allowed_over_size_limit(path: &ConfigPath) -> bool {
         ["nodes", _, ..] => true,
         ["devices", _, "held" | "pins", ..] => true,
         ["users", _, "login_enabled" | "credential"] => true,
+        _ if level < feature_level::SITE_SAFETY => false,
+        ["databases" | "volumes" | "remote_volumes", _, ..] => true,
+        ["schedules", _, "paused" | "user" | "account"] => true,
+        // Only the schedule of a database's backup has a colon in its name.
+        ["schedules", name, ..] => name.contains(':'),
         _ => false,
     }
+}
+
+/// The largest section, or the largest entry of `app`, with its size. Every user can read a
+/// problem, so no deeper name is given.
+pub fn largest_path(config: &ConfigTree) -> Option<(ConfigPath, usize)> {
+    let largest_below = |at: &ConfigPath| {
+        let children = config.get(at)?.as_map()?.iter();
+        let (name, node) = children.max_by_key(|(_, node)| node.size_bytes())?;
+        Some((at.child(name), node.size_bytes()))
+    };
+    let (section, bytes) = largest_below(&ConfigPath::root())?;
+    if section.as_str() == "app" { largest_below(&section) } else { Some((section, bytes)) }
 }
 
 impl State {
@@ -44,8 +61,8 @@ impl State {
         if bytes <= CONFIG_LIMITS.1 || changed.hash() == config.hash() {
             return Ok(changed);
         }
-        let fits_reserve =
-            is_allowed_over_size_limit(path) && bytes <= CONFIG_LIMITS.1 + CONFIG_RESERVE_BYTES;
+        let fits_reserve = is_allowed_over_size_limit(path, self.feature_level)
+            && bytes <= CONFIG_LIMITS.1 + CONFIG_RESERVE_BYTES;
         if self.feature_level >= feature_level::ACCOUNTS
             && (bytes <= config.size_bytes() || fits_reserve)
         {

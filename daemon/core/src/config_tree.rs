@@ -141,7 +141,7 @@ impl ConfigTreeNode {
         }
     }
 
-    fn size_bytes(&self) -> usize {
+    pub fn size_bytes(&self) -> usize {
         match self {
             ConfigTreeNode::Map(map) => map.bytes,
             ConfigTreeNode::Leaf(leaf) => leaf.bytes,

@@ -10,6 +10,7 @@ use crate::config_tree::{ConfigTree, ConfigTreeNode};
 use crate::replicated_state::UserPasswordCredential;
 use imbl::OrdMap;
 use serde_json::Value;
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tiebeam_proto::record::Change;
@@ -206,17 +207,49 @@ fn check_administrators(
     Ok(())
 }
 
-/// The schemas registered at, above or below `at`, each with its path.
-pub fn overlapping_schemas(tree: &ConfigTree, at: &ConfigPath) -> Vec<(ConfigPath, Value)> {
-    section_entries(tree, "schemas")
-        .into_iter()
-        .filter_map(|(name, node)| Some((ConfigPath::parse(&name).ok()?, node.to_redacted_value())))
-        .filter(|(covered, _)| covered.covers(at) || at.covers(covered))
-        .map(|(covered, text)| {
-            let schema = text.as_str().and_then(|text| serde_json::from_str(text).ok());
-            (covered, schema.unwrap_or(Value::Bool(true)))
-        })
-        .collect()
+/// A schema with the path for which it is registered.
+pub type PathSchema = (ConfigPath, Arc<Value>);
+
+/// Keeps parsed schemas, so that a change of many keys parses each schema once.
+#[derive(Debug, Default)]
+pub struct SchemaCache {
+    section: Option<Arc<ConfigTreeNode>>,
+    by_path: BTreeMap<ConfigPath, StoredSchema>,
+}
+
+#[derive(Debug)]
+struct StoredSchema {
+    covered: ConfigPath,
+    text: Arc<ConfigTreeNode>,
+    parsed: OnceCell<Arc<Value>>,
+}
+
+impl SchemaCache {
+    /// The schemas registered at, above or below `at`, in the order of their paths.
+    pub fn overlapping(&mut self, tree: &ConfigTree, at: &ConfigPath) -> Vec<PathSchema> {
+        let section = tree.get_by_segments(&["schemas"]);
+        if section.map(Arc::as_ptr) != self.section.as_ref().map(Arc::as_ptr) {
+            let stored = section_entries(tree, "schemas").into_iter().filter_map(|(name, text)| {
+                let covered = ConfigPath::parse(&name).ok()?;
+                Some((covered.clone(), StoredSchema { covered, text, parsed: OnceCell::new() }))
+            });
+            *self = SchemaCache { section: section.cloned(), by_path: stored.collect() };
+        }
+        let parsed = |stored: &StoredSchema| {
+            let schema = stored.parsed.get_or_init(|| {
+                let text = stored.text.to_redacted_value();
+                let schema = text.as_str().and_then(|text| serde_json::from_str(text).ok());
+                Arc::new(schema.unwrap_or(Value::Bool(true)))
+            });
+            (stored.covered.clone(), schema.clone())
+        };
+        at.overlaps_in(&self.by_path).map(parsed).collect()
+    }
+}
+
+/// As [`SchemaCache::overlapping`], for a single use.
+pub fn overlapping_schemas(tree: &ConfigTree, at: &ConfigPath) -> Vec<PathSchema> {
+    SchemaCache::default().overlapping(tree, at)
 }
 
 fn has_schemas(tree: &ConfigTree) -> bool {
@@ -232,13 +265,14 @@ fn check_app_section(tree: &ConfigTree, changes: &[Change]) -> Result<(), Config
     if !has_schemas(tree) {
         return Ok(());
     }
+    let mut cache = SchemaCache::default();
     let mut schemas = BTreeMap::new();
     for change in changes {
         let at = ConfigPath::parse(&change.path).unwrap_or_default();
         if at.section() == "schemas" || at.is_root() {
-            schemas.extend(overlapping_schemas(tree, &ConfigPath::root()));
+            schemas.extend(cache.overlapping(tree, &ConfigPath::root()));
         } else if at.section() == "app" {
-            schemas.extend(overlapping_schemas(tree, &at));
+            schemas.extend(cache.overlapping(tree, &at));
         }
     }
     for (covered, schema) in schemas {
@@ -284,17 +318,15 @@ pub fn check_against_schema(
 /// Validates a plaintext secret for the path `place` against the schemas that mark that path as
 /// secret. Call this before encrypting the secret, because nothing can validate it afterwards.
 pub fn check_secret_against_schemas(
-    tree: &ConfigTree,
+    schemas: &[PathSchema],
     place: &ConfigPath,
     secret: &Value,
 ) -> Result<(), ConfigViolation> {
-    for (covered, schema) in overlapping_schemas(tree, place) {
-        let pointer = covered
-            .covers(place)
-            .then(|| secret_schema_pointer(&schema, &covered, place))
-            .flatten();
+    for (covered, schema) in schemas {
+        let pointer =
+            covered.covers(place).then(|| secret_schema_pointer(schema, covered, place)).flatten();
         if let Some(pointer) = pointer {
-            check_subschema(place, &schema, &pointer, secret)?;
+            check_subschema(place, schema, &pointer, secret)?;
         }
     }
     Ok(())
@@ -433,8 +465,9 @@ mod tests {
             (at(&["app", "db", "pin"]), json!(4_711), None),
             (at(&["app", "db", "pin"]), json!("canary"), Some("/properties/pin/type")),
         ] {
-            let found = check_secret_against_schemas(&tree, &place, &secret)
-                .map_err(|wrong| wrong.to_string());
+            let found =
+                check_secret_against_schemas(&overlapping_schemas(&tree, &place), &place, &secret)
+                    .map_err(|wrong| wrong.to_string());
             let text = found.err().unwrap_or_default();
             assert_eq!(text.is_empty(), wrong.is_none(), "{place}: {text}");
             assert!(text.contains(wrong.unwrap_or_default()), "{text}");

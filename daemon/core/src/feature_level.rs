@@ -66,6 +66,9 @@ pub const CHECKPOINTS: u32 = 19;
 /// From this feature level on, a database can have a locale. Templates render as in Ansible, State
 /// knows which inputs each node's files have, and a revert takes files back. Cron patterns may have
 /// `N/STEP`, plug-ins' parameters a default and choices, and changes of files a precondition.
+/// A held database can be restored, and databases use the configuration's reserve. Permits can be
+/// taken over and can limit bytes. An expired token that is in use is kept, and a token's jobs can
+/// be cancelled. A plan binds its devices' wiring, and not the absence of a parent map.
 pub const SITE_SAFETY: u32 = 20;
 
 /// A simulated future feature level, one above the newest real level.

@@ -45,6 +45,7 @@ pub mod path_lock;
 pub mod plugins;
 pub mod public_url;
 pub mod raft_proposal;
+pub mod recovery;
 pub mod replicated_state;
 pub mod rollouts;
 pub mod saved_plan_targets;

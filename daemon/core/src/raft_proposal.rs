@@ -214,6 +214,10 @@ pub enum PlannedStateWrite {
     Retract { template: String, retraction: Box<crate::rollouts::Retraction> },
     /// Leaves the files that a template's rollouts were to take back. From feature level 20 on.
     DropRetractions { template: String },
+    /// Makes `by` the issuer of a permit.
+    PermitTakeOver { id: u64, by: String },
+    /// Cancels the waiting jobs that were submitted with this API token.
+    CancelTokenJobs { user: String, name: String },
 }
 
 /// Describes a generated secret in a job's output, such as a join token. The secret itself is not

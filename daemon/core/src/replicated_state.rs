@@ -231,6 +231,8 @@ pub struct State {
     /// The files that the nodes must still take back, by template.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub retractions: OrdMap<String, Vec<crate::rollouts::Retraction>>,
+    #[serde(default, skip_serializing_if = "crate::recovery::Recovery::is_none")]
+    pub recovery: crate::recovery::Recovery,
     /// The most recent actions on each device.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub acts: OrdMap<Arc<str>, Vec<crate::device_action_state::PastDeviceAction>>,

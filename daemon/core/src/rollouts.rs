@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tiebeam_proto::Outcome;
-use tiebeam_proto::record::CommandRecord;
+use tiebeam_proto::record::{CommandRecord, Mode};
 use tiebeam_proto::time::Time;
 
 const JOB_NAME: &str = "template_apply";
@@ -33,6 +33,9 @@ pub struct TemplateRolloutScope {
     /// The nodes of `nodes` and `left_out` that the template no longer selects. They only retract.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub leaving: Vec<u32>,
+    /// The nodes of `nodes` that come last, and whose failure does not fail the rollout.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub newcomers: Vec<u32>,
     /// For each of the template's nodes, the hash of the inputs of its own files.
     #[serde(default)]
     pub node_digests: BTreeMap<u32, String>,
@@ -64,6 +67,13 @@ pub struct Progress {
     pub failures: Vec<Failure>,
     /// The hashes of the newest inputs whose rollouts ended ok.
     pub proven: Vec<String>,
+    /// The raft ids of the members at the first good rollout, and of later ones that have taken the
+    /// files. All other members are newcomers.
+    #[serde(default)]
+    pub established: BTreeSet<u64>,
+    /// The newcomers that could not take the files.
+    #[serde(default)]
+    pub unable: BTreeSet<u32>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -88,6 +98,16 @@ pub struct Retraction {
     pub user: Option<String>,
 }
 
+impl Job {
+    /// Whether the master has started this job by itself, as a rollout.
+    pub fn is_automatic_rollout(&self) -> bool {
+        let record = &self.record;
+        &*record.name == JOB_NAME
+            && record.request.protocol == "internal"
+            && record.mode == Mode::Immediate
+    }
+}
+
 impl LastTemplateRollout {
     pub fn has_failed(&self) -> bool {
         self.outcome != Outcome::Ok
@@ -106,6 +126,7 @@ fn nodes_with(plan: &JobFunctionResult, results: &[&str]) -> BTreeSet<u32> {
 }
 
 fn progress_after(
+    state: &State,
     last: Option<&LastTemplateRollout>,
     (job, plan): (&Job, &JobFunctionResult),
     scope: &TemplateRolloutScope,
@@ -119,7 +140,16 @@ fn progress_after(
         Some((*node, if done.contains(node) { digest } else { kept? }.clone()))
     });
     let installed = installed.collect();
-    let Progress { mut failures, mut proven, .. } = before;
+    let Progress { mut failures, mut proven, established, mut unable, .. } = before;
+    let is_first = established.is_empty() && plan.outcome == Outcome::Ok;
+    let members = state.members.iter().filter(|(node, member)| {
+        established.contains(&member.raft_id)
+            || plan.outcome == Outcome::Ok && done.contains(node)
+            || is_first && !member.joining
+    });
+    let established = members.map(|(_, member)| member.raft_id).collect();
+    unable.extend(scope.newcomers.iter().filter(|node| failed.contains(node)));
+    unable.retain(|node| scope.node_digests.contains_key(node) && !done.contains(node));
     let digest = scope.digest.clone();
     if plan.outcome != Outcome::Ok {
         let repeated = failures.pop_if(|failure| last.is_some_and(|last| last.job == failure.job));
@@ -132,7 +162,7 @@ fn progress_after(
     }
     failures.drain(..failures.len().saturating_sub(REMEMBERED_MAX));
     proven.drain(..proven.len().saturating_sub(REMEMBERED_MAX));
-    Progress { revision, installed, failures, proven }
+    Progress { revision, installed, failures, proven, established, unable }
 }
 
 impl State {
@@ -147,6 +177,14 @@ impl State {
     pub fn retractions_of(&self, template: &str) -> impl Iterator<Item = &Retraction> {
         let all = self.retractions.get(template).into_iter().flatten();
         all.filter(|retraction| retraction.revision <= self.revision)
+    }
+
+    /// Whether a node has joined after a good rollout of the template, and has yet to take it.
+    pub fn is_newcomer(&self, template: &str, node: u32) -> bool {
+        let progress = self.rollouts.get(template).and_then(|last| last.progress.as_ref());
+        progress.zip(self.members.get(&node)).is_some_and(|(progress, member)| {
+            !progress.established.is_empty() && !progress.established.contains(&member.raft_id)
+        })
     }
 
     fn has_template(&self, name: &str) -> bool {
@@ -240,13 +278,19 @@ impl State {
                 Outcome::Ok => job.sequence,
                 _ => last.map_or(0, |last| last.last_ok),
             },
-            progress: has_progress.then(|| progress_after(last, (job, plan), &scope)),
+            progress: has_progress.then(|| progress_after(self, last, (job, plan), &scope)),
         };
         self.rollouts.insert(scope.template.clone(), rollout);
+        if plan.outcome == Outcome::Ok
+            && job.sequence > self.recovery.job
+            && !job.record.parameters.contains_key("nodes")
+        {
+            self.recovery.held_templates.remove(&scope.template);
+        }
         self.end_retractions((job, plan), &scope);
     }
 
-    /// Forgets the retractions of removed nodes, and the rollouts of removed templates.
+    /// Forgets the retractions of removed nodes, and the rollouts and holds of removed templates.
     pub(crate) fn prune_rollouts(&mut self) {
         let of_members = |(name, mut retractions): (String, Vec<Retraction>)| {
             retractions.retain(|it| self.config.get(&State::node_path(it.node)).is_some());
@@ -254,7 +298,10 @@ impl State {
         };
         self.retractions = self.retractions.clone().into_iter().filter_map(of_members).collect();
         let is_kept = |name: &str| self.has_template(name) || self.retractions.contains_key(name);
+        let held = self.recovery.held_templates.iter().filter(|name| is_kept(name));
+        let held = held.cloned().collect();
         self.rollouts =
             self.rollouts.clone().into_iter().filter(|(name, _)| is_kept(name)).collect();
+        self.recovery.held_templates = held;
     }
 }

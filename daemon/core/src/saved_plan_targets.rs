@@ -12,6 +12,9 @@ pub struct JobTargets {
     pub devices: Vec<String>,
     /// The revision of each configuration entry that defines what the job does, by path.
     pub uses: BTreeMap<String, u64>,
+    /// For each device, a hash of its address, BMC, ssh settings and outlets.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub wiring: BTreeMap<String, String>,
 }
 
 impl JobTargets {

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use tiebeam_proto::record::{Change, JobRecord};
+use tiebeam_proto::record::{Change, ChangeOp, JobRecord};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, RpcError, canonical};
 
@@ -63,11 +63,12 @@ impl DryRunPlanFingerprint {
     }
 
     pub fn from_job_targets(targets: &JobTargets) -> DryRunPlanFingerprint {
-        let nodes = targets.nodes.iter().map(|node| format!("node {node}"));
-        let devices = targets.devices.iter().map(|device| format!("device {device}"));
-        let names = nodes.chain(devices).map(|name| (name, String::new()));
+        let nodes = targets.nodes.iter().map(|node| (format!("node {node}"), String::new()));
+        let devices = targets.devices.iter().map(|device| {
+            (format!("device {device}"), targets.wiring.get(device).cloned().unwrap_or_default())
+        });
         let uses = targets.uses.iter().map(|(path, revision)| (path.clone(), revision.to_string()));
-        DryRunPlanFingerprint(names.chain(uses).collect())
+        DryRunPlanFingerprint(nodes.chain(devices).chain(uses).collect())
     }
 
     /// The fingerprint of a dry run's record. `None` if the record is no saved plan.
@@ -111,7 +112,11 @@ impl SavedPlanRef {
     pub fn check_unchanged(&self, current: &DryRunPlanFingerprint) -> Result<(), String> {
         let expected = &self.expected.0;
         let current = &current.0;
-        let differs = |name: &&String| expected.get(*name) != current.get(*name);
+        // An empty digest binds only the name, as for the devices of a plan from below level 20.
+        let differs = |name: &&String| match (expected.get(*name), current.get(*name)) {
+            (Some(planned), Some(now)) => !planned.is_empty() && planned != now,
+            _ => true,
+        };
         let Some(name) = expected.keys().chain(current.keys()).find(differs) else { return Ok(()) };
         let difference = match (expected.contains_key(name), current.contains_key(name)) {
             (true, true) => format!("{name} has changed"),
@@ -119,6 +124,33 @@ impl SavedPlanRef {
             (false, _) => format!("{name} would be affected too"),
         };
         Err(self.stale_plan_message(&difference))
+    }
+
+    /// Whether the changes differ from the plan only in that somebody else has created a map which
+    /// the plan would have created for them. Outside `app`, such a map can only be a section,
+    /// because an entry that somebody else has made is another object.
+    pub(crate) fn fits_with_existing_parents(&self, changes: &[Change]) -> bool {
+        let mut as_planned = Vec::new();
+        let mut parents = BTreeMap::<ConfigPath, Value>::new();
+        for change in changes {
+            let at = ConfigPath::from_unchecked(&change.path);
+            let may_move = change.op == ChangeOp::Add && (at.section() == "app" || at.depth() == 2);
+            let parent = at.ancestors().find(|it| self.expected.0.contains_key(it.as_str()));
+            let Some(parent) = parent.filter(|_| may_move) else {
+                as_planned.push(change.clone());
+                continue;
+            };
+            let names = at.segments().skip(parent.depth());
+            *names.fold(parents.entry(parent).or_default(), |map, name| &mut map[&*name]) =
+                change.value.clone().unwrap_or_default();
+        }
+        as_planned.extend(parents.into_iter().map(|(at, value)| Change {
+            op: ChangeOp::Add,
+            path: at.to_string(),
+            old: None,
+            value: Some(value),
+        }));
+        DryRunPlanFingerprint::from_config_diff(&as_planned) == self.expected
     }
 
     pub fn stale_plan_message(&self, difference: &str) -> String {

@@ -71,15 +71,16 @@ pub fn was_clock_set_back(after: Time, now: Time) -> bool {
     after.0.saturating_sub(now.0) > CLOCK_CORRECTION_US
 }
 
+pub(crate) fn is_paused(config: &ConfigTree, name: &str) -> bool {
+    let entry = config.get_by_segments(&[SECTION, name]);
+    entry.and_then(|entry| entry.leaf_child_value("paused")?.as_bool()) == Some(true)
+}
+
 impl State {
     /// The number of schedules that are not paused, and whose last run did not end ok.
     pub fn failing_schedule_count(&self) -> usize {
-        let is_paused = |name: &str| {
-            let entry = self.config.get_by_segments(&[SECTION, name]);
-            entry.and_then(|entry| entry.leaf_child_value("paused")?.as_bool()) == Some(true)
-        };
         let failing = self.schedule_cursors.iter().filter(|(_, cursor)| cursor.is_failing);
-        failing.filter(|(name, _)| !is_paused(name)).count()
+        failing.filter(|(name, _)| !is_paused(&self.config, name)).count()
     }
 
     /// Whether the schedule's entry and cursor are unchanged since the master submitted this run.

@@ -14,6 +14,7 @@ use crate::replicated_state::State;
 use crate::schedules;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use tiebeam_proto::record::Change;
 use tiebeam_proto::time::Time;
@@ -86,13 +87,17 @@ impl UnconfirmedChange {
         self.paths.iter().any(has_secret)
     }
 
-    /// The first path of this unconfirmed change that overlaps the path `other`.
-    pub(crate) fn overlapping_path(&self, other: &str) -> Option<&str> {
-        let other = widen_to_whole_schedule(other);
-        self.paths.iter().map(|own| own.path.as_str()).find(|own| {
-            let own = widen_to_whole_schedule(own);
-            own.covers(&other) || other.covers(&own)
-        })
+    /// The first path of this unconfirmed change that overlaps one of `others`, taken in order.
+    pub(crate) fn overlapping_path<'a>(
+        &self,
+        others: impl IntoIterator<Item = &'a str>,
+    ) -> Option<&str> {
+        let mut places = BTreeMap::new();
+        for (place, own) in self.paths.iter().enumerate() {
+            places.entry(widen_to_whole_schedule(&own.path)).or_insert(place);
+        }
+        let first = |other| widen_to_whole_schedule(other).overlaps_in(&places).min().copied();
+        others.into_iter().find_map(first).map(|place| self.paths[place].path.as_str())
     }
 }
 
@@ -130,15 +135,16 @@ pub fn find_irreversible_effect(
         PlannedStateWrite::JoinToken { .. } | PlannedStateWrite::JoinTokenUsed { .. } => {
             Some("a join token")
         }
-        PlannedStateWrite::Permit { .. } | PlannedStateWrite::PermitRevoke { .. } => {
-            Some("a change of permits")
-        }
+        PlannedStateWrite::Permit { .. }
+        | PlannedStateWrite::PermitTakeOver { .. }
+        | PlannedStateWrite::PermitRevoke { .. } => Some("a change of permits"),
         PlannedStateWrite::ApiToken { .. } | PlannedStateWrite::ApiTokenRevoke { .. } => {
             Some("a change of API tokens")
         }
         PlannedStateWrite::File { .. } => Some("a change of a bucket's files"),
         PlannedStateWrite::LockRelease { .. }
         | PlannedStateWrite::DropRetractions { .. }
+        | PlannedStateWrite::CancelTokenJobs { .. }
         | PlannedStateWrite::ClockAccept { .. }
         | PlannedStateWrite::ResolveUnconfirmed { .. } => Some("this job"),
     };

@@ -102,6 +102,13 @@ impl DatabaseHealthView {
             && self.role(node) == PostgresInstanceRole::Stopped
     }
 
+    /// A node that reports data or a running server.
+    pub fn surviving_instance(&self) -> Option<u32> {
+        self.instances.keys().copied().find(|node| {
+            self.status(*node).is_some_and(|it| it.has_data || it.is_diverged || it.pid.is_some())
+        })
+    }
+
     pub fn run_state(&self) -> DatabaseRunState {
         let Some(state) = &self.database.failover else { return DatabaseRunState::Setup };
         if !self.database.config.running {

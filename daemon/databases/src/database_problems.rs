@@ -47,6 +47,17 @@ impl DatabaseHealthView {
         }
     }
 
+    /// The sentence to append for a held database without data. It is empty for any other.
+    pub fn restore_hint(&self) -> String {
+        if !self.database.is_held_after_recovery() || self.surviving_instance().is_some() {
+            return String::new();
+        }
+        let name = &self.database.name;
+        format!(
+            ". If all its disks are lost, run db_restore db_name: {name} time: latest force: true"
+        )
+    }
+
     /// The database's problems, worst first. The messages omit the database's name.
     pub fn problems(&self, cluster: &State) -> Vec<String> {
         let name = &self.database.name;
@@ -57,7 +68,8 @@ impl DatabaseHealthView {
         if state.held {
             problems.push(format!(
                 "it is held since the cluster was recovered or restored; join its nodes again, \
-                 then run db_failover db_name: {name}"
+                 then run db_failover db_name: {name}{}",
+                self.restore_hint()
             ));
         } else if self.run_state() == DatabaseRunState::Startup {
             problems.push(self.describe_outage(cluster, state));
@@ -84,6 +96,11 @@ impl DatabaseHealthView {
         let status = self.status(state.last).filter(|_| state.primary.is_some());
         if status.is_some_and(|status| status.login_error.is_some()) {
             return format!("the state of the primary {primary} is unknown: it refuses its agent");
+        }
+        // PostgreSQL outlives its daemon, so advice to force an election would be harmful here.
+        let is_starting = self.role(state.last) == PostgresInstanceRole::Starting;
+        if state.primary.is_some() && is_starting {
+            return format!("the primary {primary} or its agent is starting");
         }
         match self.primary() {
             Some(_) if self.is_primary_disk_full() => {

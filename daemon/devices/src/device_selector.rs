@@ -1,6 +1,7 @@
 //! Selects devices by names, ranges, groups, labels and makers. `!` excludes.
 
 use crate::hostlist;
+use crate::network_address::is_valid_identifier;
 use crate::registry::DeviceRegistrySection;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -79,15 +80,21 @@ impl<'a> DeviceSelectorResolver<'a> {
         if split_selectors(lists).all(|item| item.starts_with('!')) {
             return Err(RpcError::invalid(self.field, "name some devices, or begin with `all`"));
         }
-        if split_selectors(lists).filter(|item| self.canonical_name(item).is_none()).count()
-            > SELECTORS_MAX
-        {
+        // A permit may name many devices that are deleted, or that this registry leaves out.
+        let is_skipped = |item: &str| {
+            self.skips_unknown
+                && item != "all"
+                && is_valid_identifier(item, 63)
+                && self.canonical_name(item).is_none()
+        };
+        let items = Vec::from_iter(split_selectors(lists).filter(|item| !is_skipped(item)));
+        if items.iter().filter(|item| self.canonical_name(item).is_none()).count() > SELECTORS_MAX {
             let why = format!("give {SELECTORS_MAX} ranges, groups, labels or new names at most");
             return Err(RpcError::invalid(self.field, why));
         }
         let mut chosen = BTreeSet::new();
         let mut excluded = BTreeSet::new();
-        for item in split_selectors(lists) {
+        for item in items {
             match item.strip_prefix('!') {
                 Some(item) => excluded.extend(self.expand_selector(item)?),
                 None => chosen.extend(self.expand_selector(item)?),

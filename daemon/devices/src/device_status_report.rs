@@ -218,16 +218,15 @@ fn build_row(device: &Device, checks: &[DeviceCheckKind], mut finding: DeviceChe
     let mut row: Map<String, Value> = finding.details;
     let mut why = Vec::new();
     let mut bad = 0;
+    let mut wants = BTreeMap::new();
+    for (name, want) in &device.entry.want {
+        wants.entry(DeviceCheckKind::from_name(name)).or_insert(want);
+    }
     for check in checks {
         let mut value = match finding.cells.remove(check).unwrap_or(Ok(Value::Null)) {
             Ok(value) => {
-                let want = device
-                    .entry
-                    .want
-                    .iter()
-                    .find(|(name, _)| DeviceCheckKind::from_name(name) == *check);
-                if let Some((_, want)) =
-                    want.filter(|(_, w)| !value.is_null() && !w.matches(&value))
+                if let Some(want) =
+                    wants.get(check).filter(|w| !value.is_null() && !w.matches(&value))
                 {
                     why.push(format!("{check}: should be {want}"));
                     bad += 1;

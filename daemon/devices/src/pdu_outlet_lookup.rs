@@ -5,6 +5,7 @@ use crate::device_selector::json_array_strings;
 use crate::network_address::ValidatedNetworkAddress;
 use crate::pdu::ResolvedPduOutlet;
 use crate::registry::{DeviceRegistry, find_entry};
+use std::collections::BTreeMap;
 use tiebeam_proto::RpcError;
 
 /// The PDU's name in an outlet name: `pdu7` for `pdu7:12`.
@@ -45,11 +46,20 @@ impl DeviceRegistry {
     /// Whether a device other than `device` is connected to this outlet. Outlets are compared by
     /// their SNMP objects, because an outlet's number can be spelled in several ways.
     pub fn is_outlet_shared(&self, feed: &ResolvedPduOutlet, device: &str) -> bool {
-        let others = self.devices.iter().filter(|(name, _)| *name != device);
-        let outlets = others.flat_map(|(_, entry)| json_array_strings(&entry["outlets"]));
-        let of_unit = outlets.filter(|name| pdu_name(name) == pdu_name(&feed.name));
+        let plugs = self.plugs.get_or_init(|| {
+            let mut plugs = BTreeMap::<_, Vec<_>>::new();
+            for (name, entry) in &self.devices {
+                for outlet in json_array_strings(&entry["outlets"]) {
+                    let plug = (name.clone(), outlet.to_owned());
+                    plugs.entry(pdu_name(outlet).to_owned()).or_default().push(plug);
+                }
+            }
+            plugs
+        });
+        let of_unit = plugs.get(pdu_name(&feed.name)).into_iter().flatten();
         of_unit
-            .filter_map(|name| self.resolve_outlet(name).ok())
+            .filter(|(name, _)| name != device)
+            .filter_map(|(_, outlet)| self.resolve_outlet(outlet).ok())
             .any(|other| other.control == feed.control)
     }
 }

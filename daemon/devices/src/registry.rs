@@ -12,9 +12,10 @@ use crate::vcenter::VcenterSettings;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use tiebeam_core::ConfigTree;
 use tiebeam_core::config_tree::{merge_patch, sealed_ciphertext};
-use tiebeam_proto::RpcError;
+use tiebeam_proto::{RpcError, canonical};
 
 pub use tiebeam_inventory::device_fields::STRING_FIELDS;
 
@@ -41,6 +42,8 @@ pub struct DeviceRegistry {
     pub vcenters: BTreeMap<String, VcenterSettings>,
     /// The remote volumes. They are included because they also refer to credentials.
     pub volumes: BTreeMap<String, RemoteVolumeConfig>,
+    /// For each PDU, the devices on it with their outlets, as of the first lookup.
+    pub(crate) plugs: OnceLock<BTreeMap<String, Vec<(String, String)>>>,
 }
 
 /// Looks up the entry `name`.
@@ -76,18 +79,22 @@ pub fn parse_config_entries<T: DeserializeOwned>(
 impl DeviceRegistry {
     /// Reads the device-related sections of the configuration.
     pub fn from_config(config: &ConfigTree) -> DeviceRegistry {
-        DeviceRegistry::from_config_filtered(config, |_| true)
+        DeviceRegistry::from_config_filtered(config, None)
     }
 
     /// Builds a registry that contains only the device `name`, because parsing a whole fleet would
     /// be slow. If no device has exactly this name, all devices are included, so that a lookup can
     /// still find an alias or suggest a similar name.
     pub fn from_config_for_device(config: &ConfigTree, name: &str) -> DeviceRegistry {
-        let is_own = config.get_by_segments(&["devices", name]).is_some();
-        DeviceRegistry::from_config_filtered(config, |device| !is_own || device == name)
+        let own = config.get_by_segments(&["devices", name]);
+        let only = own.map(|entry| [(name.to_owned(), entry.to_redacted_value())].into());
+        DeviceRegistry::from_config_filtered(config, only)
     }
 
-    fn from_config_filtered(config: &ConfigTree, keeps: impl Fn(&str) -> bool) -> DeviceRegistry {
+    fn from_config_filtered(
+        config: &ConfigTree,
+        only: Option<DeviceRegistrySection>,
+    ) -> DeviceRegistry {
         let nodes = |section: &str| {
             let map = config.get_by_segments(&[section]).and_then(|node| node.as_map());
             map.into_iter().flat_map(|map| map.iter()).map(|(name, node)| (name.to_string(), node))
@@ -107,16 +114,14 @@ impl DeviceRegistry {
             (name, login)
         });
         DeviceRegistry {
-            devices: nodes("devices")
-                .filter(|(name, _)| keeps(name))
-                .map(|(name, node)| (name, node.to_redacted_value()))
-                .collect(),
+            devices: only.unwrap_or_else(|| values("devices")),
             vcenters: parse_config_entries(config, &["vcenters"]),
             volumes: parse_config_entries(config, &["remote_volumes"]),
             profiles: values("profiles"),
             programs: values("programs"),
             advice: values("advice"),
             credentials: credentials.collect(),
+            plugs: OnceLock::new(),
         }
     }
 
@@ -134,6 +139,17 @@ impl DeviceRegistry {
             &layers.into_iter().flatten().fold(json!({}), merge),
         )?
         .into_device(name)
+    }
+
+    /// A hash of the settings that decide which machine an action on this device reaches.
+    ///
+    /// # Errors
+    /// As [`Self::resolve_device`].
+    pub fn wiring_digest(&self, name: &str) -> Result<String, RpcError> {
+        let Device { entry, target } = self.resolve_device(name)?;
+        let outlets = Vec::from_iter(entry.outlets.iter().map(|it| self.resolve_outlet(it).ok()));
+        let wiring = json!([target.address, target.bmc, target.ssh, outlets]);
+        Ok(canonical::hex(&canonical::digest(&wiring)[..8]))
     }
 
     /// The program of this name.

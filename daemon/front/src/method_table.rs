@@ -210,6 +210,11 @@ pub fn login_ended_error() -> RpcError {
         .hint("connect again with a new login")
 }
 
+fn close_with(error: &RpcError) -> Close {
+    let why = serde_json::value::to_raw_value(&error.to_json());
+    why.map_or(Close::None, |why| Close::NotifErr(SubscriptionError::from_json(why)))
+}
+
 async fn forward_events(
     pending: PendingSubscriptionSink,
     mut events: SubscriberEventStream,
@@ -225,11 +230,13 @@ async fn forward_events(
             event = events.next() => event,
         };
         if context.shared.service.login_status(caller) != WebSocketLoginValidity::Valid {
-            let why = serde_json::value::to_raw_value(&login_ended_error().to_json());
-            return why
-                .map_or(Close::None, |why| Close::NotifErr(SubscriptionError::from_json(why)));
+            return close_with(&login_ended_error());
         }
-        let Some(event) = event else { return Close::None };
+        let event = match event {
+            Some(Ok(event)) => event,
+            Some(Err(error)) => return close_with(&error),
+            None => return Close::None,
+        };
         let Ok(event) = serde_json::value::to_raw_value(&event) else { continue };
         if sink.send(event).await.is_err() {
             return Close::None;

@@ -245,8 +245,8 @@ pub struct MasterHostAndName {
 /// The API server pulls the next event only after handing the previous one to the connection, so a
 /// slow subscriber costs no memory here. If the daemon has already discarded events that the
 /// subscriber has not read, the stream yields `{"gap": {"from", "to"}}` and continues. The stream
-/// ends when the subscriber has no right to any further event.
-pub type SubscriberEventStream = BoxStream<'static, Value>;
+/// ends, or yields an error, when the subscriber has no right to any further event.
+pub type SubscriberEventStream = BoxStream<'static, Result<Value, RpcError>>;
 
 /// The operations that the daemon provides to its API server: logins, RPC methods and node status.
 ///

@@ -9,14 +9,16 @@
 use crate::{JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use tiebeam_core::config_tree::{self, SEALED, sealed_secret_digest};
+use tiebeam_core::config_path::without_descendants;
+use tiebeam_core::config_tree::{self, ConfigTreeError, SEALED, sealed_secret_digest};
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::path_lock::JobPathLock;
-use tiebeam_core::{
-    ConfigPath, ConfigTree, State, config_sections, config_transaction, config_validation,
-};
-use tiebeam_proto::limits::VALUE_PATH_BYTES_MAX;
+use tiebeam_core::{ConfigPath, State, config_sections, config_transaction, config_validation};
+use tiebeam_proto::limits::{CONFIG_LIMITS, VALUE_PATH_BYTES_MAX};
 use tiebeam_proto::{ErrorCode, RpcError};
+
+/// An encrypted value has at least its hash, its nonce and its tag.
+const SEALED_BYTES_MIN: usize = 128;
 
 /// The write lock of a job that changes `path`.
 pub(crate) fn path_param_write_lock(_: &State, params: &Params) -> Vec<JobPathLock> {
@@ -39,8 +41,13 @@ pub(crate) fn check_app_path(params: &Params) -> Result<(), RpcError> {
 }
 
 /// The names of the parameters to redact in the job's record. Returns `["value"]` if a schema marks
-/// any part of the value as secret.
-pub(crate) fn params_to_redact(state: &State, params: &Params) -> Vec<&'static str> {
+/// any part of the value as secret. `apply` makes the path's new value from the old and the given
+/// one.
+pub(crate) fn params_to_redact(
+    state: &State,
+    params: &Params,
+    apply: fn(Option<Value>, &Value) -> Value,
+) -> Vec<&'static str> {
     let path = params.get("path").and_then(Value::as_str).map(ConfigPath::parse);
     let (Some(Ok(path)), Some(value)) = (path, params.get("value")) else { return Vec::new() };
     // Also redact the value if this job may have to wait for a job that changes a schema. The new
@@ -50,8 +57,32 @@ pub(crate) fn params_to_redact(state: &State, params: &Params) -> Vec<&'static s
         state.has_lock_conflict(&[JobPathLock::read("schemas")])
             && state.has_lock_conflict(&path_param_write_lock(state, params))
     };
-    let secret = !secret_paths(&state.config, &path, value).is_empty() || may_await_schema();
+    let mut schemas = config_validation::overlapping_schemas(&state.config, &path);
+    schemas.retain(|(_, schema)| has_secret_mark(schema));
+    // A value that fails a schema with secrets may be a secret under a misspelt key.
+    let fails_schema = || {
+        let new = apply(state.config.redacted_value(&path), value);
+        let Ok(config) = state.config.set(&path, &new, 0) else { return true };
+        schemas.iter().any(|(at, schema)| {
+            let value = config.redacted_value(at);
+            value
+                .is_some_and(|it| config_validation::check_against_schema(at, schema, &it).is_err())
+        })
+    };
+    let secret = !paths_marked_by(&schemas, &path, value).is_empty()
+        || may_await_schema()
+        || !schemas.is_empty() && fails_schema();
     if secret { vec!["value"] } else { Vec::new() }
+}
+
+pub(crate) fn has_secret_mark(value: &Value) -> bool {
+    match value {
+        Value::Object(object) => {
+            config_validation::is_secret(value) || object.values().any(has_secret_mark)
+        }
+        Value::Array(list) => list.iter().any(has_secret_mark),
+        _ => false,
+    }
 }
 
 /// Returns a conflict error if the `expect_revision` parameter differs from the config revision of
@@ -92,13 +123,15 @@ pub(crate) fn write_value_sealing_secrets(
     run: &Run,
     path: &ConfigPath,
     value: Value,
+    revealable: &BTreeSet<ConfigPath>,
 ) -> Result<(), JobError> {
     check_path_lengths(path.as_str().len(), &value)?;
     // Add `schemas` to the job's read set, so that a concurrent schema change causes a conflict.
     // Otherwise a field that has just been marked as secret could be stored in plaintext.
     run.last_change_revision(&ConfigPath::root().child("schemas"));
     let config = run.config();
-    let marked = secret_paths(&config, path, &value);
+    let marked = secret_paths(run, path, &value);
+    check_secrets_can_fit(marked.len())?;
     let mut paths = marked.clone();
     collect_secret_commitment_paths(path, &value, &mut paths);
     let mut sealed = Vec::new();
@@ -114,12 +147,12 @@ pub(crate) fn write_value_sealing_secrets(
                 sealed.push((validate_secret_path(&at)?, Some(now), given));
             }
             (Some(_), Some(_)) => return Err(secret_commitment_mismatch_error(&at)),
-            (Some(_), None) if marked.contains(&at) => {
+            (Some(_), None) if marked.binary_search(&at).is_ok() => {
                 return Err(secret_commitment_mismatch_error(&at));
             }
             (Some(_), None) => {}
             (None, _) => {
-                config_validation::check_secret_against_schemas(&config, &at, &given)?;
+                config_validation::check_secret_against_schemas(&run.schemas(&at), &at, &given)?;
                 sealed.push((validate_secret_path(&at)?, None, given));
             }
         }
@@ -132,9 +165,7 @@ pub(crate) fn write_value_sealing_secrets(
                 run.last_change_revision(&at);
                 run.set_config(&at, leaf)?;
             }
-            None if crate::config_path_permits::may_reveal_secret(run, &at) => {
-                run.set_secret(&at, &given)?
-            }
+            None if at.is_within(revealable) => run.set_secret(&at, &given)?,
             // This caller may write the secret but not read it, so create a config revision even if
             // the secret is unchanged. Otherwise the caller could test a guess by writing it: no
             // new revision would mean that the guess was right.
@@ -151,23 +182,32 @@ pub(crate) fn apply_patch(
     at: &ConfigPath,
     patch: &Value,
     keep_nulls: bool,
+    revealable: &BTreeSet<ConfigPath>,
 ) -> Result<(), JobError> {
     let is_map = run.config().get(at).is_some_and(|node| node.as_map().is_some());
     let object = patch.as_object().filter(|_| is_map && secret_commitment_digest(patch).is_none());
     let Some(object) = object else {
         let replacement =
             if keep_nulls { patch.clone() } else { config_tree::merge_patch(None, patch) };
-        return write_value_sealing_secrets(run, at, replacement);
+        return write_value_sealing_secrets(run, at, replacement, revealable);
     };
     for (name, value) in object {
         let below = child_path(at, name)?;
         if keep_nulls || !value.is_null() {
-            apply_patch(run, &below, value, keep_nulls)?;
+            apply_patch(run, &below, value, keep_nulls, revealable)?;
         } else if run.has_config_path(&below) {
             run.remove_config(&below)?;
         }
     }
     Ok(())
+}
+
+/// Refuses too many secrets before the time is spent to check and encrypt each.
+fn check_secrets_can_fit(count: usize) -> Result<(), ConfigTreeError> {
+    match count * SEALED_BYTES_MIN {
+        bytes if bytes > CONFIG_LIMITS.1 => Err(ConfigTreeError::TreeTooLarge(bytes)),
+        _ => Ok(()),
+    }
 }
 
 /// Refuses a value that would create an overlong config path. A diff repeats the full path for
@@ -212,24 +252,27 @@ fn collect_secret_commitment_paths(at: &ConfigPath, value: &Value, out: &mut Vec
 }
 
 /// The paths that schemas would mark as secret if `value` were written at `path`.
-pub(crate) fn secret_paths(
-    config: &ConfigTree,
+pub(crate) fn secret_paths(run: &Run, path: &ConfigPath, value: &Value) -> Vec<ConfigPath> {
+    paths_marked_by(&run.schemas(path), path, value)
+}
+
+/// As [`secret_paths`], by these schemas, which all overlap `path`.
+pub(crate) fn paths_marked_by(
+    schemas: &[config_validation::PathSchema],
     path: &ConfigPath,
     value: &Value,
 ) -> Vec<ConfigPath> {
     let mut paths = Vec::new();
-    for (covered, schema) in config_validation::overlapping_schemas(config, path) {
-        let rebased = value_relative_to_path(&covered, path, value);
-        config_validation::collect_secret_paths(&schema, &rebased, &covered, &mut paths);
+    for (covered, schema) in schemas {
+        let rebased = value_relative_to_path(covered, path, value);
+        config_validation::collect_secret_paths(schema, &rebased, covered, &mut paths);
     }
     outermost_paths(paths)
 }
 
-/// Removes every path that lies below another path in the list.
-pub(crate) fn outermost_paths(places: Vec<ConfigPath>) -> Vec<ConfigPath> {
-    let places: BTreeSet<ConfigPath> = places.into_iter().collect();
-    let covered = |place: &ConfigPath| places.iter().any(|p| p != place && p.covers(place));
-    places.iter().filter(|place| !covered(place)).cloned().collect()
+/// Sorts the paths, and removes each that lies below another.
+fn outermost_paths(places: Vec<ConfigPath>) -> Vec<ConfigPath> {
+    Vec::from_iter(without_descendants(&places.into_iter().collect()))
 }
 
 /// Returns `value`, which is to be written at `path`, as seen from the path `covered`. If `covered`

@@ -1,12 +1,15 @@
 //! Checks path permits, which delegate the right to run config jobs on specific config paths. This
 //! module decides which calls such a permit authorizes, and which values its holder may read.
 
-use crate::Run;
+use crate::{JobError, Run};
 use serde_json::Value;
+use std::collections::BTreeSet;
 use tiebeam_core::access_permits::AccessPermit;
+use tiebeam_core::config_path::without_descendants;
 use tiebeam_core::device_action_state::PermitsCoveringJob;
 use tiebeam_core::job_declaration::{JobCaller, Params};
-use tiebeam_core::{ConfigPath, State};
+use tiebeam_core::unconfirmed_changes::ConfigValueBeforeChange;
+use tiebeam_core::{ConfigPath, ConfigTree, State};
 
 /// The jobs that a permit for config paths can authorize.
 pub(crate) const JOBS: [&str; 8] = [
@@ -58,23 +61,74 @@ pub(crate) fn covering_permits(
 
 /// Returns the config paths on which the caller's permits allow `job`, without paths that lie below
 /// another one. Returns `None` for an administrator, who needs no permit.
-pub(crate) fn permitted_paths(run: &Run, job: &str) -> Option<Vec<ConfigPath>> {
+pub(crate) fn permitted_paths(run: &Run, job: &str) -> Option<BTreeSet<ConfigPath>> {
     let state = run.state();
     if state.may_issue_permits(run.caller()) {
         return None;
     }
     let permits = caller_permits_for_job(job, &state, run.caller_and_time());
     let paths = permits.flat_map(|(_, permit)| paths_of_permit(permit)).collect();
-    Some(crate::app_config_writes::outermost_paths(paths))
+    Some(without_descendants(&paths))
 }
 
-/// Whether the caller may read the plaintext of the secret at this config path, as an administrator
-/// or through a permit with `reveal`.
-pub(crate) fn may_reveal_secret(run: &Run, at: &ConfigPath) -> bool {
+/// The paths whose secrets the caller may read in clear, as an administrator or through a permit
+/// with `reveal`.
+pub(crate) fn revealable_paths(run: &Run) -> BTreeSet<ConfigPath> {
     let state = run.state();
-    let reveals =
-        |permit: &AccessPermit| permit.reveal && paths_of_permit(permit).any(|own| own.covers(at));
-    state.may_issue_permits(run.caller())
-        || caller_permits_for_job("config_get", &state, run.caller_and_time())
-            .any(|(_, permit)| reveals(permit))
+    if state.may_issue_permits(run.caller()) {
+        return [ConfigPath::root()].into();
+    }
+    let permits = caller_permits_for_job("config_get", &state, run.caller_and_time());
+    permits.filter(|(_, it)| it.reveal).flat_map(|(_, it)| paths_of_permit(it)).collect()
+}
+
+/// Declines a job that grows the permit's paths beyond its `bytes_max`. The old values of the
+/// holder's unconfirmed changes count too, because a revert brings them back.
+fn check_size_limit(run: &Run, id: u64, permit: &AccessPermit) -> Result<(), JobError> {
+    let Some(limit) = permit.bytes_max else { return Ok(()) };
+    let state = run.state();
+    let paths = without_descendants(&paths_of_permit(permit).collect());
+    for at in &paths {
+        // Two jobs that each fit must not exceed the limit together.
+        run.last_change_revision(at);
+    }
+    let size_in = |config: &ConfigTree| -> usize {
+        paths.iter().filter_map(|at| config.get(at)).map(|node| node.size_bytes()).sum()
+    };
+    let is_own = |at: &str| ConfigPath::from_unchecked(at).is_within(&paths);
+    let waiting = state.unconfirmed.values().flat_map(|change| &change.paths);
+    let waiting = waiting.filter(|it| is_own(&it.path)).map(|it| match &it.old {
+        ConfigValueBeforeChange::Sealed(value) => value.to_string().len(),
+        ConfigValueBeforeChange::Absent => 0,
+    });
+    let size = size_in(&run.config());
+    let bytes = size + waiting.sum::<usize>();
+    if bytes as u64 <= limit || size <= size_in(&state.config) {
+        return Ok(());
+    }
+    Err(JobError::Declined(format!(
+        "the paths of permit {id} would have {bytes} bytes, and its `bytes_max` is {limit}; \
+         delete values, or ask for a larger permit"
+    )))
+}
+
+/// Checks that each change of a holder's job has a permit with room for it.
+pub(crate) fn check_size_limits(run: &Run, job: &str) -> Result<(), JobError> {
+    let state = run.state();
+    if state.may_issue_permits(run.caller()) {
+        return Ok(());
+    }
+    let permits = caller_permits_for_job(job, &state, run.caller_and_time());
+    let (fitting, full): (Vec<_>, Vec<_>) = permits
+        .map(|(id, permit)| (permit, check_size_limit(run, *id, permit)))
+        .partition(|(_, checked)| checked.is_ok());
+    let roomy = fitting.into_iter().flat_map(|(permit, _)| paths_of_permit(permit)).collect();
+    for (permit, checked) in full {
+        let mut changes = paths_of_permit(permit)
+            .flat_map(|at| tiebeam_core::tree_diff::diff_trees(&state.config, &run.config(), &at));
+        if !changes.all(|change| ConfigPath::from_unchecked(&change.path).is_within(&roomy)) {
+            return checked;
+        }
+    }
+    Ok(())
 }

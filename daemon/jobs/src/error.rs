@@ -126,3 +126,12 @@ impl From<ConfigViolation> for JobError {
 pub(crate) fn invalid_param(field: impl Into<String>, message: impl Into<String>) -> RpcError {
     RpcError::new(ErrorCode::InvalidParameter, message).field(field)
 }
+
+/// Lists the first `named_max` items for a message, and counts the others.
+pub(crate) fn list_some(items: &[impl ToString], named_max: usize) -> String {
+    let named = Vec::from_iter(items.iter().take(named_max).map(ToString::to_string)).join(", ");
+    match items.len().saturating_sub(named_max) {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
+}

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tiebeam_core::config_transaction::ConfigTransaction;
+use tiebeam_core::config_validation::{PathSchema, SchemaCache};
 use tiebeam_core::feature_level;
 use tiebeam_core::job_declaration::{JobCaller, Params};
 use tiebeam_core::membership::MemberChange;
@@ -36,6 +37,7 @@ struct JobRunSharedState {
     draft: Mutex<ConfigTransaction>,
     /// The keys of the commands that this run has requested.
     requested: Mutex<BTreeSet<String>>,
+    schemas: Mutex<SchemaCache>,
     environment: Arc<dyn JobEnvironment>,
 }
 
@@ -51,7 +53,14 @@ impl Run {
         let draft = Mutex::new(ConfigTransaction::new(base));
         let requested = Mutex::default();
         Run {
-            shared: Arc::new(JobRunSharedState { caller, params, draft, requested, environment }),
+            shared: Arc::new(JobRunSharedState {
+                caller,
+                params,
+                draft,
+                requested,
+                schemas: Mutex::default(),
+                environment,
+            }),
         }
     }
 
@@ -253,6 +262,12 @@ impl Run {
     /// add to the read set.
     pub fn config(&self) -> ConfigTree {
         self.lock_config_draft().config().clone()
+    }
+
+    /// The schemas of [`Run::config`] at, above or below a path.
+    pub(crate) fn schemas(&self, path: &ConfigPath) -> Vec<PathSchema> {
+        let mut cache = self.shared.schemas.lock().unwrap_or_else(PoisonError::into_inner);
+        cache.overlapping(&self.config(), path)
     }
 
     /// Puts a value into the configuration.

@@ -1,14 +1,16 @@
 //! Calls a job's function. For an act (a job that acts on nodes or devices), a dry run also records
 //! the job's targets, and a job that applies the saved dry run checks that they are unchanged.
 
-use crate::plugin_job_execution;
 use crate::template_changes::preview::preview_rollouts;
 use crate::{Job, JobError, Run};
+use crate::{config_path_permits, leavers, plugin_job_execution, secret_warnings};
 use serde_json::{Value, json};
+use std::sync::Arc;
 use tiebeam_core::feature_level;
 use tiebeam_core::raft_proposal::JobFunctionResult;
 use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_core::saved_plans::DryRunPlanFingerprint;
+use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Kind;
 
 /// Runs the job, and returns its outcome and the changes that it would make.
@@ -25,6 +27,7 @@ pub async fn run_job_and_build_commit_plan(
             Ok(()) => call_job_function(job, &run, dry_run).await,
             Err(error) => Err(error),
         };
+        let result = result.and_then(|output| review_changes(job, &run).map(|()| output));
         let mut rollout = None;
         if dry_run && result.is_ok() && job.declaration.kind == Kind::Modify {
             rollout = Box::pin(preview_rollouts(&run, job.declaration.name)).await;
@@ -48,6 +51,28 @@ pub async fn run_job_and_build_commit_plan(
     plan
 }
 
+/// Looks at what a job has written. Undo, rollback, revert and plug-ins reach the same sections as
+/// the sections' own jobs, so these rules are not in the jobs.
+fn review_changes(job: &Job, run: &Run) -> Result<(), JobError> {
+    let configs = [run.state().config.clone(), run.config()];
+    let has_changed = |section: &str| {
+        let [old, new] =
+            configs.each_ref().map(|it| it.get_by_segments(&[section]).map(Arc::as_ptr));
+        old != new
+    };
+    if has_changed("app") {
+        config_path_permits::check_size_limits(run, job.declaration.name)?;
+        secret_warnings::warn_of_unmarked_secrets(run);
+    }
+    if has_changed("schemas") {
+        secret_warnings::warn_of_lost_marks(run);
+    }
+    if has_changed("users") {
+        leavers::warn_of_what_stops(run);
+    }
+    Ok(())
+}
+
 async fn call_job_function(job: &Job, run: &Run, dry_run: bool) -> Result<Value, JobError> {
     match job.declaration.plugin {
         Some(installed) => plugin_job_execution::run_plugin_job(run, installed, dry_run).await,
@@ -59,7 +84,14 @@ fn resolve_targets(job: &Job, run: &Run) -> Result<JobTargets, JobError> {
     if let Some(installed) = job.declaration.plugin {
         return plugin_job_execution::plugin_job_targets(run, installed);
     }
-    Ok((job.declaration.targets)(&run.state(), run.caller_and_time(), run.params())?)
+    let state = run.state();
+    let mut targets = (job.declaration.targets)(&state, run.caller_and_time(), run.params())?;
+    if !targets.devices.is_empty() && state.feature_level >= feature_level::SITE_SAFETY {
+        let registry = DeviceRegistry::from_config(&state.config);
+        let wiring = |name: &String| Some((name.clone(), registry.wiring_digest(name).ok()?));
+        targets.wiring = targets.devices.iter().filter_map(wiring).collect();
+    }
+    Ok(targets)
 }
 
 /// Fails with a conflict if the job applies a saved dry run and its targets have changed since.

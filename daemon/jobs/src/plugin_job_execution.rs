@@ -2,6 +2,7 @@
 //! node or only on the first one that is online.
 
 use crate::app_config_writes::{apply_patch, refuse_sealed_secret_key, secret_paths};
+use crate::config_path_permits::revealable_paths;
 use crate::environment_traits::PluginRunRequest;
 use crate::node_batches::{
     JobResultOnNode, RollingNodeBatchLimits, failed_command_last_line, run_in_batches,
@@ -137,7 +138,7 @@ fn apply_plugin_config_patch(
     let patch = Value::Object(patch);
     refuse_sealed_secret_key(&patch)?;
     let root = path(&["app", plugin]);
-    let marked = secret_paths(&run.config(), &root, &patch);
+    let marked = secret_paths(run, &root, &patch);
     for keys in &written.secret_paths {
         let at = keys.iter().fold(root.clone(), |at, key| at.child(key));
         if !marked.iter().any(|secret| secret.covers(&at)) {
@@ -146,7 +147,7 @@ fn apply_plugin_config_patch(
             )));
         }
     }
-    apply_patch(run, &root, &patch, false)
+    apply_patch(run, &root, &patch, false, &revealable_paths(run))
 }
 
 async fn run_on_first_online_node(

@@ -55,7 +55,9 @@ pub fn first_subschema_violation(
     pointer: &str,
     value: &Value,
 ) -> Result<Option<JsonSchemaViolation>, InvalidJsonSchema> {
-    let registry = jsonschema::Registry::new().add(ROOT_SCHEMA_URI, schema);
+    let pruned = prune_to_subschema(schema, pointer);
+    let registry =
+        jsonschema::Registry::new().add(ROOT_SCHEMA_URI, pruned.as_ref().unwrap_or(schema));
     let registry =
         registry.and_then(|registry| registry.prepare()).map_err(|_| InvalidJsonSchema)?;
     let subschema =
@@ -66,6 +68,21 @@ pub fn first_subschema_violation(
         let rule = rule.strip_prefix("/$ref").map_or(rule.clone(), str::to_owned);
         JsonSchemaViolation { value_path: place, rule }
     }))
+}
+
+/// The schema without the subschema's siblings, so that checking each of many subschemas takes
+/// linear time. Returns `None` if the subschema may refer to them.
+fn prune_to_subschema(schema: &Value, pointer: &str) -> Option<Value> {
+    let Some(rest) = pointer.strip_prefix('/') else {
+        return (!schema.to_string().contains("\"$")).then(|| schema.clone());
+    };
+    let (name, rest) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let name = name.replace("~1", "/").replace("~0", "~");
+    let mut pruned = json!({&name: prune_to_subschema(schema.get(&name)?, rest)?});
+    if let Some(draft) = schema.get("$schema") {
+        pruned["$schema"] = draft.clone();
+    }
+    Some(pruned)
 }
 
 fn first_validator_error(

@@ -27,7 +27,7 @@ impl Authenticator {
                 login.caller.expires_us = token.expires_us;
                 Ok(login)
             }
-            (_, account) => {
+            (token, account) => {
                 let user = account.map(|account| account.name).unwrap_or_default();
                 let object = format!("token {id}");
                 self.record_audit_event(
@@ -36,9 +36,9 @@ impl Authenticator {
                     source,
                     Some(&object),
                 );
-                Err(self
-                    .delay_rejection("", &LoginThrottleSubnet::from_source(source), began)
-                    .await)
+                let subnet = LoginThrottleSubnet::from_source(source);
+                let denied = self.delay_rejection("", &subnet, began).await;
+                Err(if token.is_some() { LoginDenied::ExpiredToken } else { denied })
             }
         }
     }

@@ -117,6 +117,9 @@ pub enum LoginDenied {
     /// HTTP 401.
     #[error("the credentials are missing, wrong or expired")]
     Credentials,
+    /// HTTP 401 as well. The secret of an API token was right.
+    #[error("the credentials are missing, wrong or expired")]
+    ExpiredToken,
     /// HTTP 403: the peer of the unix socket is not a user of the cluster.
     #[error("this operating system user is no user of the cluster")]
     NoUser,

@@ -5,7 +5,7 @@
 //! in memory.
 
 use super::ClusterHandle;
-use super::peer_rpc::{self, PeerRpcError, RESPONSE_TIMEOUT};
+use super::peer_rpc::PeerRpcError;
 use bytes::Bytes;
 use std::io;
 use std::time::Duration;
@@ -55,12 +55,10 @@ impl ClusterHandle {
         at: u64,
     ) -> Result<Bytes, PeerRpcError> {
         let path = format!("{}/{at}", wanted.path);
-        let Some(member) = wanted.member else {
-            return self.get_from_any_peer(path, RESPONSE_TIMEOUT).await;
-        };
-        let request = peer_rpc::build_get_request(path);
-        self.request_peer_with_size_limit(member, request, RESPONSE_TIMEOUT, wanted.chunk_bytes)
-            .await
+        match wanted.member {
+            Some(member) => self.get_from_peer(member, path, wanted.chunk_bytes).await,
+            None => self.get_from_any_peer(path).await,
+        }
     }
 
     /// Downloads the bytes of `wanted` that `file` does not have yet, and then verifies the SHA-256

@@ -6,9 +6,12 @@ use bytes::Bytes;
 use http::{Method, Request};
 use http_body_util::{BodyExt, Full, Limited};
 use std::time::Duration;
+use tokio::time::timeout;
 
 /// Timeout for a request that the peer can answer immediately.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A download ends when nothing arrives for this long. Pings find a dead member sooner.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// The size limit of a response. It is large enough for a call's result, a file's content, or a
 /// list of a million blob digests.
 pub const RESPONSE_BYTES_MAX: usize = 128 << 20;
@@ -26,6 +29,8 @@ pub enum PeerRpcError {
     Body(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error("there was no answer in time")]
     Timeout,
+    #[error("timeout: no byte arrived for {} s", SILENCE_MAX.as_secs())]
+    Stalled,
     /// The member responded with an error status.
     #[error("a node answered {status}: {text}")]
     Status { status: u16, text: String },
@@ -64,6 +69,14 @@ where
     Ok(Limited::new(body, bytes_max).collect().await?.to_bytes())
 }
 
+fn body_if_success(status: http::StatusCode, body: Bytes) -> Result<Bytes, PeerRpcError> {
+    if status.is_success() {
+        return Ok(body);
+    }
+    let text = String::from_utf8_lossy(&body).chars().take(200).collect();
+    Err(PeerRpcError::Status { status: status.as_u16(), text })
+}
+
 impl ClusterHandle {
     /// Sends a request to a member and reads the complete response within `limit`.
     ///
@@ -75,34 +88,37 @@ impl ClusterHandle {
         request: Request<Full<Bytes>>,
         limit: Duration,
     ) -> Result<Bytes, PeerRpcError> {
-        self.request_peer_with_size_limit(member, request, limit, RESPONSE_BYTES_MAX).await
-    }
-
-    /// Sends a request to a peer, with a size limit for the response.
-    ///
-    /// # Errors
-    /// As [`Self::request_peer`].
-    pub async fn request_peer_with_size_limit(
-        &self,
-        member: u64,
-        request: Request<Full<Bytes>>,
-        limit: Duration,
-        bytes_max: usize,
-    ) -> Result<Bytes, PeerRpcError> {
         let peers = self.peers().ok_or(PeerRpcError::NoPeers)?;
         let exchange = async {
             let answer = peers.request(member, request).await.map_err(PeerRpcError::Request)?;
             let status = answer.status();
-            let body = read_limited_body(answer.into_body(), bytes_max)
-                .await
-                .map_err(PeerRpcError::Body)?;
-            if status.is_success() {
-                return Ok(body);
-            }
-            let text = String::from_utf8_lossy(&body).chars().take(200).collect();
-            Err(PeerRpcError::Status { status: status.as_u16(), text })
+            let body = read_limited_body(answer.into_body(), RESPONSE_BYTES_MAX).await;
+            body_if_success(status, body.map_err(PeerRpcError::Body)?)
         };
-        tokio::time::timeout(limit, exchange).await.unwrap_or(Err(PeerRpcError::Timeout))
+        timeout(limit, exchange).await.unwrap_or(Err(PeerRpcError::Timeout))
+    }
+
+    /// Sends a GET request to a member, and reads the response for as long as its bytes arrive.
+    ///
+    /// # Errors
+    /// As [`Self::request_peer`].
+    pub async fn get_from_peer(
+        &self,
+        member: u64,
+        path: String,
+        bytes_max: usize,
+    ) -> Result<Bytes, PeerRpcError> {
+        let peers = self.peers().ok_or(PeerRpcError::NoPeers)?;
+        let stalled = |_| PeerRpcError::Stalled;
+        let answer = timeout(SILENCE_MAX, peers.request(member, build_get_request(path))).await;
+        let answer = answer.map_err(stalled)?.map_err(PeerRpcError::Request)?;
+        let status = answer.status();
+        let mut body = Limited::new(answer.into_body(), bytes_max);
+        let mut parts = Vec::new();
+        while let Some(frame) = timeout(SILENCE_MAX, body.frame()).await.map_err(stalled)? {
+            parts.extend(frame.map_err(PeerRpcError::Body)?.into_data().ok());
+        }
+        body_if_success(status, parts.concat().into())
     }
 
     /// The raft ids of the other members, ordered: the master, then online members, then offline
@@ -120,14 +136,10 @@ impl ClusterHandle {
     ///
     /// # Errors
     /// The last member's error, if all fail.
-    pub async fn get_from_any_peer(
-        &self,
-        path: String,
-        limit: Duration,
-    ) -> Result<Bytes, PeerRpcError> {
+    pub async fn get_from_any_peer(&self, path: String) -> Result<Bytes, PeerRpcError> {
         let mut last = PeerRpcError::NoPeers;
         for member in self.other_members() {
-            match self.request_peer(member, build_get_request(path.clone()), limit).await {
+            match self.get_from_peer(member, path.clone(), RESPONSE_BYTES_MAX).await {
                 Ok(body) => return Ok(body),
                 Err(error) => last = error,
             }

@@ -38,6 +38,8 @@ pub struct LocalBucketFileSyncState {
     pub failures: BTreeMap<Arc<str>, BucketFileSyncFailure>,
     /// The reason why `files.folder` cannot be used.
     pub folder_error: Option<String>,
+    /// The folder of the copies that were moved aside, unless it is empty.
+    pub set_aside: Option<std::path::PathBuf>,
 }
 
 impl Default for LocalBucketFileSyncQueue {

@@ -40,14 +40,13 @@ pub async fn store_rehashed_password(engine: &Engine, login: &auth::Authenticate
 
 /// Records the last use of an API token in the replicated state, at most once an hour. The proposal
 /// runs in the background, so the client's call is not delayed.
-pub fn record_api_token_use(engine: &Arc<Engine>, caller: &AuthenticatedCaller) {
-    let AuthMethod::ApiToken { id, .. } = &caller.via else { return };
+pub fn record_api_token_use(engine: &Arc<Engine>, id: String, is_valid: bool) {
     let state = engine.applied.state();
     let token = state.api_tokens.get(id.as_str());
     let is_new = token.is_some_and(|token| token.should_record_use(engine.proposer.wall_now()));
-    if is_new && REPORTED_USES.try_consume(id, 1, 1) {
+    if is_new && REPORTED_USES.try_consume(&format!("{id} {is_valid}"), 1, 1) {
         let engine = engine.clone();
-        let used = Body::TokenUsed(ApiTokenUsedProposal { id: id.clone() });
+        let used = Body::TokenUsed(ApiTokenUsedProposal { id });
         tokio::spawn(async move { propose_via_master(&engine, used).await });
     }
 }

@@ -22,7 +22,7 @@ use std::{
 
 /// Mode bits that a data directory must not have: any access for others, and read or write for the
 /// group. The group may traverse the directory to reach its unix socket.
-const FORBIDDEN_MODE_BITS: u32 = 0o067;
+pub(super) const FORBIDDEN_MODE_BITS: u32 = 0o067;
 
 #[derive(Debug, thiserror::Error)]
 pub enum StartupHardeningError {

@@ -8,6 +8,7 @@ pub mod hardening;
 pub mod keys;
 pub mod logging;
 pub mod machine_id;
+pub mod new_data_dir;
 pub mod node_cert_handshake_checks;
 pub mod node_identity;
 pub mod observation_spool;

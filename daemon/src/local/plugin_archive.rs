@@ -1,6 +1,6 @@
 //! Reads a plug-in's tar archive. It may hold only files and directories, all below its own root.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::Component;
 use tiebeam_proto::plugin::{
@@ -10,9 +10,23 @@ use tiebeam_proto::plugin::{
 
 /// The number of bytes that are read from the start of each file, to inspect its first line.
 const START_BYTES: u64 = 256;
+/// Linux's `NAME_MAX`.
+const NAME_BYTES_MAX: usize = 255;
+/// Linux's `PATH_MAX` of 4,096, less the folder into which a node unpacks the archive.
+const PATH_BYTES_MAX: usize = 3_990;
 
 fn relative_path(entry: &tar::Entry<'_, impl Read>) -> io::Result<String> {
     let path = entry.path()?;
+    if path.as_os_str().len() > PATH_BYTES_MAX
+        || path.iter().any(|name| name.len() > NAME_BYTES_MAX)
+        || entry.path_bytes().contains(&0)
+    {
+        let start = String::from_iter(path.to_string_lossy().chars().take(60));
+        return Err(io::Error::other(format!(
+            "no node can unpack {start:?}: a name may have {NAME_BYTES_MAX} bytes and no NUL, and \
+             a path {PATH_BYTES_MAX} bytes"
+        )));
+    }
     let mut names = Vec::new();
     for component in path.components().filter(|component| *component != Component::CurDir) {
         match (component, component.as_os_str().to_str()) {
@@ -67,9 +81,11 @@ pub fn read_manifest(archive: impl Read) -> Result<PluginManifest, String> {
         Ok(())
     });
     visited.map_err(|error| format!("the archive cannot be used: {error}"))?;
-    let folders = files.keys().flat_map(|path| path.match_indices('/').map(|(at, _)| &path[..at]));
-    if let Some(path) = BTreeSet::from_iter(folders).into_iter().find(|it| files.contains_key(*it))
-    {
+    let is_folder = |path: &&String| {
+        let prefix = format!("{path}/");
+        files.range(prefix.clone()..).next().is_some_and(|(below, _)| below.starts_with(&prefix))
+    };
+    if let Some(path) = files.keys().find(is_folder) {
         return Err(format!("the archive has {path:?} as a file and as a folder"));
     }
     let manifest =

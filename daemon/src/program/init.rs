@@ -3,9 +3,9 @@
 use crate::auth::password::{PasswordError, PasswordService};
 use crate::local::ca::{self, CaError, CertificateAuthority};
 use crate::local::disk_space::DiskSpaceMonitor;
-use crate::local::hardening;
 use crate::local::keys::cluster_key::random_bytes;
 use crate::local::keys::{KeyManagementError, NodeKeys};
+use crate::local::new_data_dir::{self, Creation};
 use crate::local::node_identity::{self, NodeIdentity, NodeIdentityFileError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::local::secret_wrapper::Secret;
@@ -87,8 +87,7 @@ const SOCKET_BYTES_MAX: usize = 107;
 /// Creates a one-node cluster in the data directory.
 ///
 /// # Errors
-/// See [`ClusterInitError`]. Files that were already written stay in the directory, so a second
-/// `init` refuses it.
+/// See [`ClusterInitError`]. A second `init` starts over.
 pub async fn init_cluster(
     options: &ClusterInitOptions,
 ) -> Result<ClusterInitResult, ClusterInitError> {
@@ -97,7 +96,8 @@ pub async fn init_cluster(
     let passwords = PasswordService::new().map_err(ClusterInitError::Password)?;
     let hash = passwords.hash(Arc::new(password)).await.map_err(ClusterInitError::Password)?;
     require_empty_dir(&options.data)?;
-    durable_file::ensure_dir(&options.data, 0o700).map_err(ClusterInitError::Write)?;
+    let creation = Creation::begin(&options.data)
+        .map_err(|error| ClusterInitError::Folder(options.data.clone(), error))?;
     let settings = NodeSettings {
         listen: options.listen,
         advertise: options.advertise.clone(),
@@ -132,6 +132,7 @@ pub async fn init_cluster(
     // Write the node's identity file last, because its presence marks the data directory as fully
     // initialized.
     identity.write_once(&options.data).map_err(ClusterInitError::Identity)?;
+    creation.finish();
     let ca_file = options.data.join(crate::local::keys::FOLDER).join(ca::CA_CERTIFICATE);
     Ok(ClusterInitResult { password: generated, ca_file })
 }
@@ -173,9 +174,9 @@ pub(super) fn check_socket_path(data: &Path) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Checks that a directory is empty or missing.
+/// Checks that a directory has no node and no foreign files.
 pub(crate) fn require_empty_dir(data: &Path) -> Result<(), ClusterInitError> {
-    match hardening::is_empty_dir(data) {
+    match new_data_dir::is_unused(data) {
         Ok(true) => Ok(()),
         Ok(false) => Err(ClusterInitError::NotEmpty(data.to_owned())),
         Err(error) => Err(ClusterInitError::Folder(data.to_owned(), error)),

@@ -18,6 +18,7 @@ pub mod new_node_args;
 pub mod offline_commands;
 pub mod offline_state;
 pub mod recover;
+mod recovery_report;
 pub mod restore;
 pub mod run;
 pub mod startup;

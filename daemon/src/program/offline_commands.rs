@@ -155,6 +155,7 @@ fn recover_as_only_voter(args: &RecoverArguments) -> Result<(), Error> {
         "applied {}; ids and revisions go on at {}; job {}.{} says what was done",
         state.applied, state.revision, identity.node_id, state.last_job
     );
+    super::recovery_report::print(&outcome.before, state);
     println!("next: tiebeamd run --data {}", options.data.display());
     Ok(())
 }
@@ -255,7 +256,9 @@ fn run_restore(args: ClusterRestoreArgs) -> Result<(), Error> {
         state.files.values().filter(|it| store.file_size(&it.sha256.to_string()).is_none());
     if let count @ 1.. = lacking.count() {
         println!("files of buckets that the backup only lists: {count}; upload or delete them");
+        println!("  unless a node still has their copies: `problems` counts those that are lost");
     }
+    super::recovery_report::print(&restored.before, state);
     let which =
         if restored.new_ca { "new CA certificate, for all clients" } else { "CA certificate" };
     println!("{which}: {}", restored.ca_file.display());

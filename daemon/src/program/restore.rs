@@ -10,6 +10,7 @@
 use crate::local::ca::{self, CaError};
 use crate::local::disk_space::DiskSpaceMonitor;
 use crate::local::keys::{ClusterKeyRingHandle, KeyManagementError, NodeKeys};
+use crate::local::new_data_dir::Creation;
 use crate::local::node_identity::{self, NodeIdentity, NodeIdentityFileError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::local::settings::{self, NodeSettings};
@@ -146,6 +147,8 @@ pub struct ClusterRestoreReport {
     pub manifest: archive_format::BackupManifest,
     /// The backup's digest.
     pub digest: String,
+    /// The backup's State.
+    pub before: State,
     /// The initial replicated state of the cluster's new incarnation (generation).
     pub state: State,
     /// Whether there is a new CA, whose certificate clients need.
@@ -157,8 +160,7 @@ pub struct ClusterRestoreReport {
 /// Makes a new node from a backup.
 ///
 /// # Errors
-/// See [`ClusterBackupRestoreError`]. Files that were already written stay in the directory, so a
-/// second run refuses it.
+/// See [`ClusterBackupRestoreError`]. A second run starts over.
 pub fn restore_from_backup(
     options: &ClusterRestoreOptions,
 ) -> Result<ClusterRestoreReport, ClusterBackupRestoreError> {
@@ -177,7 +179,8 @@ pub fn restore_from_backup(
         return Err(ClusterBackupRestoreError::UsedUp(options.node_id));
     }
     let data = &options.data;
-    durable_file::ensure_dir(data, 0o700).map_err(ClusterBackupRestoreError::Write)?;
+    let creation =
+        Creation::begin(data).map_err(|it| ClusterBackupRestoreError::Unpack(data.clone(), it))?;
     let identity = NodeIdentity {
         format: node_identity::FORMAT,
         cluster_id: state.cluster.id.clone(),
@@ -195,6 +198,7 @@ pub fn restore_from_backup(
     extract_history_and_files(data, &backup)?;
     let new = build_restore_params(options, &backup, &state, (&keys, &settings))?;
     let from = parse_chain_head(&backup.manifest.segments_head, backup.manifest.segments_to)?;
+    let before = state.clone();
     let new_records =
         state.reset_to_single_node_cluster(&new).map_err(ClusterBackupRestoreError::Config)?;
     append_and_verify_history(data, from, records.into_iter().chain(new_records), &state)?;
@@ -212,9 +216,10 @@ pub fn restore_from_backup(
     // As in `init`, low disk space is not an error here. The node reports it when it runs.
     DiskSpaceMonitor::new(data).measure_and_adjust_reserve(&settings.disk);
     identity.write_once(data).map_err(ClusterBackupRestoreError::Identity)?;
+    creation.finish();
     let ca_file = data.join(crate::local::keys::FOLDER).join(ca::CA_CERTIFICATE);
     let VerifiedBackup { manifest, digest, .. } = backup;
-    Ok(ClusterRestoreReport { manifest, digest, state, new_ca, ca_file })
+    Ok(ClusterRestoreReport { manifest, digest, before, state, new_ca, ca_file })
 }
 
 fn validate_restore_options(

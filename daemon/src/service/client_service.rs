@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Instant;
 use tiebeam_core::State;
+use tiebeam_core::api_tokens::split_token;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::public_url::WebConsolePublicUrl;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
@@ -47,10 +48,17 @@ pub(super) async fn log_in(
     credentials: RequestCredentials,
     source: LoginSourceAddress,
 ) -> Result<Arc<AuthenticatedCaller>, LoginError> {
-    match engine.auth.login(credentials, &format_request_source(source)).await {
+    let token_id = match &credentials {
+        RequestCredentials::Bearer(text) => split_token(text).map(|(id, _)| id.to_owned()),
+        _ => None,
+    };
+    let login = engine.auth.login(credentials, &format_request_source(source)).await;
+    if let (Some(id), Ok(_) | Err(auth::LoginDenied::ExpiredToken)) = (token_id, &login) {
+        login_validity::record_api_token_use(&engine, id, login.is_ok());
+    }
+    match login {
         Ok(login) => {
             store_rehashed_password(&engine, &login).await;
-            login_validity::record_api_token_use(&engine, &login.caller);
             Ok(Arc::new(login.caller))
         }
         Err(auth::LoginDenied::Busy) => Err(LoginError::NoMaster),

@@ -8,6 +8,7 @@
 use crate::crash_point::crash_point;
 use crate::file_store::read_dir_ignoring_errors;
 use crate::incoming_file::TempFileGuard;
+use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
@@ -57,10 +58,38 @@ impl LocalBucketMirrorDirectory {
         self.0.join(path)
     }
 
+    /// Whether Tiebeam has created the folder.
+    pub fn exists(&self) -> bool {
+        is_non_symlink_directory(&self.0.join(INCOMING))
+    }
+
+    pub fn set_aside_folder(&self) -> PathBuf {
+        self.0.with_file_name("set-aside")
+    }
+
+    /// Moves the chosen copies of all buckets into the subfolder `name` of the set-aside folder.
+    /// Only the daemon's user can enter that, because the copies may be private.
+    pub fn set_aside(&self, name: &str, is_chosen: impl Fn(&str) -> bool) -> io::Result<()> {
+        let entries = read_dir_ignoring_errors(&self.0);
+        let buckets = entries.filter_map(|entry| entry.file_name().into_string().ok());
+        let mut paths = Vec::new();
+        for bucket in buckets.filter(|bucket| bucket != INCOMING && self.has_bucket(bucket)) {
+            self.for_each_copy(&bucket, &mut |path| paths.push(path.to_owned()));
+        }
+        let mut folders = BTreeSet::new();
+        for path in paths.iter().filter(|path| is_chosen(path)) {
+            let target = self.set_aside_folder().join(name).join(path);
+            let parent = target.parent().unwrap_or(&target);
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
+            fs::rename(self.path_of_copy(path), &target)?;
+            folders.insert(parent.to_owned());
+        }
+        folders.iter().try_for_each(|folder| crate::durable_file::sync_folder_io(folder))
+    }
+
     /// Whether this bucket's directory exists, inside a folder that Tiebeam created.
     pub fn has_bucket(&self, name: &str) -> bool {
-        is_non_symlink_directory(&self.0.join(INCOMING))
-            && is_non_symlink_directory(&self.0.join(name))
+        self.exists() && is_non_symlink_directory(&self.0.join(name))
     }
 
     pub fn has_private_bucket(&self, name: &str) -> bool {
@@ -73,7 +102,7 @@ impl LocalBucketMirrorDirectory {
     /// # Errors
     /// The folder has files that Tiebeam did not put there, or the disk failed.
     fn create_or_reject_foreign_dir(&self) -> io::Result<()> {
-        if is_non_symlink_directory(&self.0.join(INCOMING)) {
+        if self.exists() {
             return Ok(());
         }
         if read_dir_ignoring_errors(&self.0).next().is_some() {

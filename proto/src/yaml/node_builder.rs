@@ -10,6 +10,9 @@ use serde_json::{Value, json};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// This many nested anchors may surround a document of the largest size.
+const ANCHOR_COPIES: usize = 4;
+
 /// Reads one document; `None` if there is nothing in it.
 pub(super) fn parse_yaml_document(text: &str) -> Result<Option<Node>, YamlError> {
     let events = Parser::new_from_str(text);
@@ -17,7 +20,13 @@ pub(super) fn parse_yaml_document(text: &str) -> Result<Option<Node>, YamlError>
     // input's size. A remote client cannot use this to exhaust memory, because request bodies are
     // limited to 1 MiB. A larger input is the user's own local file, such as a list of all devices.
     let left = VALUES_MAX.max(text.len() / 8);
-    let mut reader = YamlNodeTreeBuilder { text, events, anchors: BTreeMap::new(), budget: left };
+    let mut reader = YamlNodeTreeBuilder {
+        text,
+        events,
+        anchors: BTreeMap::new(),
+        budget: left,
+        anchor_budget: ANCHOR_COPIES * left,
+    };
     loop {
         match reader.next_event()? {
             (Event::StreamStart | Event::DocumentStart(..), _) => {}
@@ -51,6 +60,8 @@ struct YamlNodeTreeBuilder<'a> {
     anchors: BTreeMap<usize, Node>,
     /// The number of values still allowed. Each use of an alias counts its values again.
     budget: usize,
+    /// The same for anchors, each of which keeps a copy of all that is below it.
+    anchor_budget: usize,
 }
 
 fn span_start(span: &Span) -> Place {
@@ -125,6 +136,9 @@ impl<'a> YamlNodeTreeBuilder<'a> {
         };
         let node = Node { place, content };
         if anchor != 0 {
+            let left = self.anchor_budget.checked_sub(alias_expansion_cost(&node));
+            self.anchor_budget =
+                left.ok_or_else(|| place.error_here("that is too many values in nested anchors"))?;
             self.anchors.insert(anchor, node.clone());
         }
         Ok(node)

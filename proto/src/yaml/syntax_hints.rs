@@ -14,10 +14,13 @@ pub(super) fn guess_syntax_error_cause(text: &str, line: usize) -> Option<&'stat
 
 /// Whether `//` or `/*` follows a comma, a bracket or a quoted string, as in JSON with comments.
 fn has_json_style_comment(line: &str) -> bool {
-    let comments = line.match_indices("//").chain(line.match_indices("/*"));
-    comments.map(|(at, _)| &line[..at]).any(|before| {
-        let is_outside_quotes = before.matches('"').count() % 2 == 0;
-        is_outside_quotes && before.trim_end().ends_with([',', '{', '[', '}', ']', '"'])
+    let mut is_quoted = false;
+    line.match_indices(['"', '/']).any(|(at, found)| {
+        is_quoted ^= found == "\"";
+        let (before, rest) = line.split_at(at);
+        !is_quoted
+            && (rest.starts_with("//") || rest.starts_with("/*"))
+            && before.trim_end().ends_with([',', '{', '[', '}', ']', '"'])
     })
 }
 

@@ -26,7 +26,7 @@ const CLI_LAYERS: [&str; 4] = ["output", "args", "session", "commands"];
 const INDEPENDENT: [&str; 2] = ["auth", "state"];
 
 /// Modules of the jobs crate that every job group may import. Groups must not import each other.
-const SHARED_BY_JOBS: [&str; 19] = [
+const SHARED_BY_JOBS: [&str; 21] = [
     "app_config_writes",
     "backup_store_lookup",
     "data_volume_access",
@@ -46,6 +46,8 @@ const SHARED_BY_JOBS: [&str; 19] = [
     "plugin_job_execution",
     "future_job_names",
     "template_changes",
+    "leavers",
+    "secret_warnings",
 ];
 /// These groups may import `devices`.
 const BUILT_ON_DEVICES: [&str; 2] = ["firmware", "storage"];
@@ -146,7 +148,7 @@ fn daemon_can_import(from: &str, to: &str) -> bool {
 fn jobs_can_import(from: &str, to: &str) -> bool {
     from == LIST_OF_JOBS
         || (to == "devices" && BUILT_ON_DEVICES.contains(&from))
-        || (from, to) == ("database", "schedules")
+        || matches!((from, to), ("database" | "leavers", "schedules"))
         || (SHARED_BY_JOBS.contains(&to) && to != LIST_OF_JOBS)
 }
 

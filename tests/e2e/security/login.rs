@@ -251,6 +251,26 @@ fn token_is_invalidated_by_expiry_logout_or_a_change_of_its_user() {
 }
 
 #[test]
+fn revoking_a_permit_ends_its_subscriptions_with_forbidden() {
+    let node = TestNode::start(Options::default());
+    node.create_user("gina", 3001, "exausers");
+    node.output("permit_issue", json!({"to": "gina", "may": ["config_get"], "paths": ["app/web"]}));
+    let login = Login::Bearer(token(&node, "gina", 600));
+    let filter = json!([{"path": "app/web"}]);
+    let polled = node.call(&login, "subscribe", filter.clone()).expect("a subscription");
+    let mut wire = node.connect();
+    assert_eq!(wire.upgrade(&login).expect("an answer").status, 101);
+    let call = json!({"jsonrpc": "2.0", "id": 1, "method": "subscribe", "params": filter});
+    wire.send_frame(&call.to_string()).expect("it is sent");
+    assert!(wire.read_text_frame().expect("an answer").contains("\"result\""));
+    node.output("permit_revoke", json!({"permit": 1}));
+    let end: Value = serde_json::from_str(&wire.read_text_frame().expect("an end")).expect("JSON");
+    assert_eq!(end["params"]["error"]["code"], -32003, "{end}");
+    let error = node.call(&login, "events", json!([polled, 0])).expect_err("no right");
+    assert_eq!(error["code"], -32003);
+}
+
+#[test]
 fn revoking_a_login_ends_its_websocket_and_long_poll() {
     let node = TestNode::start(Options::default());
     node.create_user("gina", 3001, "exausers");

@@ -56,7 +56,7 @@ impl Machine {
     /// Names the prerequisite that this host lacks.
     pub fn boot() -> Result<Machine, String> {
         let listen = ["--listen", "127.0.0.1:20003"];
-        Machine::boot_with("alone", "--private-network", |tree| tree.init(&listen))
+        Machine::boot_with("alone", &["--private-network"], |tree| tree.init(&listen))
     }
 
     /// Boots a cluster of machines, each in its own namespace of `net`. Appends `settings` to every
@@ -76,7 +76,7 @@ impl Machine {
             let network =
                 format!("--network-namespace-path={}", net.namespace_path(place).display());
             let name = place.to_string();
-            let machine = Machine::boot_with(&name, &network, |tree| {
+            let machine = Machine::boot_with(&name, &[&network], |tree| {
                 if place == 0 {
                     tree.init(&["--listen", &address]);
                     tree.add_settings(settings);
@@ -92,16 +92,21 @@ impl Machine {
         Ok(machines)
     }
 
-    /// Boots machines without a node, each in its own namespace of `net`.
+    /// Boots machines without a node, each in its own namespace of `net`. `options` go to
+    /// `systemd-nspawn`.
     ///
     /// # Errors
     /// Names the prerequisite that this host lacks.
-    pub fn boot_bare(net: &TestNetwork, count: usize) -> Result<Vec<Machine>, String> {
+    pub fn boot_bare(
+        net: &TestNetwork,
+        count: usize,
+        options: &[&str],
+    ) -> Result<Vec<Machine>, String> {
         net.outside(prepare_host)?;
         let boot = |place: usize| {
             let network =
                 format!("--network-namespace-path={}", net.namespace_path(place).display());
-            Machine::boot_with(&place.to_string(), &network, |_| {})
+            Machine::boot_with(&place.to_string(), &[&[&*network], options].concat(), |_| {})
         };
         (0..count).map(boot).collect()
     }
@@ -120,7 +125,7 @@ impl Machine {
 
     fn boot_with(
         place: &str,
-        network: &str,
+        options: &[&str],
         prepare: impl FnOnce(&MachineRootFs),
     ) -> Result<Machine, String> {
         let made = prepare_host()?;
@@ -128,14 +133,15 @@ impl Machine {
         let tree = MachineRootFs::new(&name, &made);
         tree.install();
         prepare(&tree);
-        Machine::start(&name, network, tree)
+        Machine::start(&name, options, tree)
     }
 
-    fn start(name: &str, network: &str, tree: MachineRootFs) -> Result<Machine, String> {
+    fn start(name: &str, options: &[&str], tree: MachineRootFs) -> Result<Machine, String> {
         let console = File::create(tree.folder.join("console.log")).expect("a new file");
         let errors = console.try_clone().expect("a file can be shared");
         let container = command("systemd-nspawn", &["--quiet", "--register=no", "--keep-unit"])
-            .args([network, "--console=pipe", "--boot"])
+            .args(options)
+            .args(["--console=pipe", "--boot"])
             .arg(format!("--machine={name}"))
             .arg("--directory")
             .arg(tree.root())

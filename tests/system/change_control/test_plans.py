@@ -89,3 +89,36 @@ def test_the_plan_of_an_action_runs_nothing_and_outlives_its_master(cluster, tmp
     ended = cluster.cli("apply", stale, check=False)
     assert ended.returncode == 1 and "node 13 would be affected too" in ended.stderr
     assert trace.read_text() == "ran\n"
+
+
+@pytest.mark.parametrize(
+    ("name", "job", "below", "value", "other", "outcome"),
+    [
+        ("leaf", "config_set", "/a/b", 1, "/a/c", "OK"),
+        ("merge", "config_merge", "", {"a": 1, "b": {"c": 2}}, "/b/d", "OK"),
+        ("same", "config_set", "/a", 1, "/a", "CONFLICT"),
+        ("part", "config_merge", "", {"a": 1, "b": 2}, "/b", "CONFLICT"),
+        ("whole", "config_set", "", {"a": 1}, "/b", "CONFLICT"),
+    ],
+)
+def test_a_plan_does_not_bind_a_missing_parent(cluster, name, job, below, value, other, outcome):
+    saved = plan(cluster.client, job, {"path": f"app/new-{name}{below}", "value": value})
+    cluster.client.config_set(f"app/new-{name}{other}", 2)
+    assert cluster.client.exec(job, plan=saved, check=False).name == outcome
+
+
+def test_a_plan_binds_the_wiring_of_its_devices(cluster):
+    cluster.output("device_set", devices="d1", address="planned.invalid")
+    program = {"argv": ["/bin/sh", "-c", ":"], "on": "member", "acts": True}
+    cluster.output("device_define", {"as": program}, what="program", name="nothing")
+    profile = {"what": "profile", "name": "default", "as": {"ssh": {"port": 2222}}}
+    for job, change, outcome in [
+        ("device_set", {"devices": "d1", "address": "other.invalid"}, "CONFLICT"),
+        ("device_set", {"devices": "d1", "bmc": {"address": "bmc.invalid"}}, "CONFLICT"),
+        ("device_define", profile, "CONFLICT"),
+        ("device_set", {"devices": "d1", "labels": {"rack": "a"}}, "OK"),
+    ]:
+        saved = plan(cluster.client, "device_run", {"devices": "d1", "program": "nothing"})
+        cluster.output(job, change)
+        applied = cluster.client.exec("device_run", plan=saved, check=False)
+        assert applied.name == outcome, (change, applied.description)

@@ -115,6 +115,7 @@ def test_recover_touches_no_instance_and_the_newest_data_wins(outdated):
     database.wait("all agents answer", lambda info: all(i["folder"] for i in info["instances"]))
     assert database.postmaster(winner) == postmaster and not database.processes(survivor)
     database.sql("insert into numbers values (2)")
+    assert "runs or has data" in database.exec("db_restore", time="latest", force=True).description
     assert database.exec("db_failover").check().output["to"] != survivor.name
     database.wait_complete()
     wait_for("the survivor is rebuilt", lambda: database.numbers(survivor) == {1, 2})

@@ -1,5 +1,6 @@
 """Restores from a real S3 server, by pgBackRest."""
 
+import itertools
 import time
 from datetime import UTC, datetime, timedelta
 
@@ -99,3 +100,17 @@ def test_a_new_cluster_restores_with_only_the_store(make_site, bucket):
         writers.wait_for_commit()
         site.start_nodes(old)
     assert not writers.lost()
+
+
+def test_a_full_configuration_stops_no_first_backup(make_site):
+    site = make_site(size=1)
+    database = site.create(redundancy=1)
+    site.add_directory_store()
+    numbers = itertools.count()
+    for size in (60_000, 4000, 200, 1):
+        while site.cluster.exec("config_set", path=f"app/hog/{next(numbers)}", value="x" * size).ok:
+            pass
+    assert "The largest path is app/hog" in site.problems()
+    database.back_up()
+    nightly = {"backup_name": "nightly", "backup_volume_name": "depot", "level": 0, "hour": 2}
+    database.exec("db_backup_add_schedule", **nightly).check()

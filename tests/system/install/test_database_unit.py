@@ -2,8 +2,6 @@
 
 import contextlib
 import json
-import re
-import shutil
 import subprocess
 from pathlib import Path
 
@@ -26,25 +24,12 @@ echo $? >/status
 """
 
 
-def copy_postgres(root):
-    """Gives the container, which has no network, this machine's PostgreSQL and its libraries."""
-    programs = postgres_programs()
-    shared = Path("/usr/share/postgresql") / programs.parent.name
-    for folder in (programs.parent, shared, Path("/usr/share/zoneinfo")):
-        if not (inside := root / folder.relative_to("/")).exists():
-            shutil.copytree(folder, inside, symlinks=True)
-    listed = subprocess.check_output(["ldd", programs / "postgres", programs / "psql"], text=True)
-    for library in set(re.findall(r"=> (/\S+)", listed)):
-        inside = root / "usr" / library.removeprefix("/usr").lstrip("/")
-        if not inside.exists():
-            shutil.copy(library, inside)
-    return programs
-
-
 def test_a_restart_of_the_unit_ends_no_session(shared):
     with contextlib.ExitStack() as stack:
         machine = Container(stack, shared)
-        programs = copy_postgres(machine.root)
+        programs = postgres_programs()
+        copy = Path(__file__).parents[2] / "runner/copy-postgres"
+        subprocess.check_call([copy, machine.root, programs])
         machine.run("useradd --system postgres; apt-get install --yes /mnt/1/*.deb")
         place = f"--data {DATA} --node-id 11 --name n11 --listen 127.0.0.11:20003"
         machine.run(f"tiebeamd init {place} --cluster prod")

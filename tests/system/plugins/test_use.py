@@ -166,6 +166,9 @@ def test_a_bad_archive_fails_the_job(cluster):
         (archive_with("/etc/x"), "no path within"),
         (archive_with("x", type=tarfile.SYMTYPE, linkname="/etc"), "a link"),
         (archive_with("ports.py"), "twice"),
+        (archive_with("ports.py/x"), "as a file and as a folder"),
+        (archive_with("x" * 300), "255 bytes"),
+        (archive_with("d/" * 200_000 + "x"), "3990 bytes"),
         (b"no archive" * 100, "no whole"),
     ]:
         request(cluster, cluster.master(), "PUT", "plugins/bad.tar", ADMIN, content=content)

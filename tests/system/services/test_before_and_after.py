@@ -98,3 +98,15 @@ def test_the_nodes_that_are_behind_are_named(site, cluster):
         page = profile.open(cluster.master(), "templates")
         expect(row(page, site.name).get_by_text("12", exact=True)).to_be_visible()
         profile.close()
+
+
+@pytest.mark.parametrize(
+    ("body", "limit"),
+    [
+        ("{% set n.text = n.text ~ n.text %}", "256 MiB"),
+        ("{% for a in range(999) %}{% for b in range(99) %}{% endfor %}{% endfor %}", "20 million"),
+    ],
+)
+def test_a_rollout_past_a_limit_names_it(site, body, limit):
+    text = "{% set n = namespace(text='x') %}{% for i in range(400) %}" + body + "{% endfor %}"
+    assert limit in site.wait(site.set(text)).description

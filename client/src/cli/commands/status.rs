@@ -132,6 +132,12 @@ fn render_cluster_section(cluster: &Value, members: &[Value], screen: &OutputSet
     for problem in cluster["health"]["problems"].as_array().into_iter().flatten() {
         let _ = writeln!(text, "    {}", screen.render_inline(problem));
     }
+    for (node, problems) in cluster["node_problems"].as_object().into_iter().flatten() {
+        for problem in problems.as_array().into_iter().flatten() {
+            let node = screen.escape_to_single_line(node);
+            let _ = writeln!(text, "    node {node}: {}", screen.render_inline(problem));
+        }
+    }
     for change in cluster["unconfirmed"].as_array().into_iter().flatten() {
         let _ =
             writeln!(text, "  {:<9} {}", "pending", describe_unconfirmed_change(change, screen));

@@ -20,6 +20,7 @@ use crate::raft_proposal::{
     FinishJobProposal, JobFunctionResult, JobSubmission, MarkJobsCommittedProposal,
     RaftProposalHeader, SkippedRaftEntryPlaceholder,
 };
+use crate::recovery::Recovery;
 use crate::replicated_state::{Member, State, UserPasswordCredential};
 use crate::unconfirmed_changes::UnconfirmedChange;
 use crate::{schedules, tree_diff};
@@ -101,7 +102,8 @@ impl State {
         new: &ClusterRecoveryParams,
     ) -> Result<Vec<Archived>, ConfigTreeError> {
         let revision = next_id_after_gap(self.revision);
-        let config = self.build_recovered_cluster_config(new, revision)?;
+        let recovery = Recovery::of(self, new.cause == ClusterRecoveryKind::Restored);
+        let config = self.build_recovered_cluster_config(new, &recovery, revision)?;
         let header = RaftProposalHeader { wall: new.wall, elapsed_us: 0, proposer: new.node };
         // Jump the applied log index to the next multiple of `GAP`, so that the indexes of lost log
         // entries are not reused. Event cursors contain a log index. A subscriber with a cursor
@@ -122,6 +124,8 @@ impl State {
         (self.config, self.revision) = (config, revision);
         self.make_node_sole_voter(new, entry.index);
         self.hold_databases_after_recovery();
+        self.recovery = Recovery { job: self.last_job, ..recovery };
+        self.recovery.forget_joined_nodes(&self.config);
         self.prune_rollouts();
         self.drop_plans_and_unsafe_reverts(new);
         self.retain_config_for_archive(revision);
@@ -138,6 +142,7 @@ impl State {
     fn build_recovered_cluster_config(
         &self,
         new: &ClusterRecoveryParams,
+        recovery: &Recovery,
         revision: u64,
     ) -> Result<ConfigTree, ConfigTreeError> {
         let mut config = self.config.clone();
@@ -159,7 +164,7 @@ impl State {
                 "name": new.name,
                 "address": new.address,
                 "role": "voter",
-                "labels": {},
+                "labels": recovery.labels_of(new.node, &new.name),
                 "affinity": 1,
                 "added": new.wall,
             }),
@@ -197,7 +202,7 @@ impl State {
         let is_restored = new.cause == ClusterRecoveryKind::Restored;
         let can_revert = |(_, change): &(u64, UnconfirmedChange)| {
             let resumes_schedule =
-                is_restored && change.overlapping_path(schedules::SECTION).is_some();
+                is_restored && change.overlapping_path([schedules::SECTION]).is_some();
             let lacks_key = new.drop_secrets && change.old_values_contain_secrets();
             !resumes_schedule && !lacks_key
         };
@@ -240,18 +245,22 @@ impl State {
             entry,
             &MarkJobsCommittedProposal { jobs, time, applied, pending: Vec::new() },
         );
-        if new.cause == ClusterRecoveryKind::Recovered {
-            return;
-        }
+        let is_restored = new.cause == ClusterRecoveryKind::Restored;
         for sequence in self.waiting.clone().union(self.deferred.clone()) {
+            let why = if is_restored {
+                "it waited when the backup was made that was restored now"
+            } else if self.jobs[&sequence].is_automatic_rollout() {
+                "rollouts are held after a recovery"
+            } else {
+                continue;
+            };
             let mut job = self.take_waiting_job(sequence);
             job.advance_stage(Move::Refuse, time).expect("a waiting job can be refused");
-            let why = "it waited when the backup was made that was restored now";
             job.set_outcome(Outcome::Cancelled, Some(why.to_owned()));
             entry.add_log_index_to_job_record(&mut job);
             self.archive_job(entry, job.record);
         }
-        for job in self.running.clone() {
+        for job in self.running.clone().into_iter().filter(|_| is_restored) {
             let why = "it ran when the backup was made that was restored now";
             let plan = JobFunctionResult::unsuccessful(self.revision, Outcome::Indeterminate, why);
             self.apply_job_finish(

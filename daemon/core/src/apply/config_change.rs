@@ -4,7 +4,7 @@
 use crate::access_permits::IssuedAccessPermits;
 use crate::api_tokens::{ApiToken, ApiTokens};
 use crate::bucket_files::{self, BucketFileChange};
-use crate::config_path::ConfigPath;
+use crate::config_path::{ConfigPath, without_descendants};
 use crate::config_tree::ConfigTree;
 use crate::config_validation::{self, ConfigViolation};
 use crate::feature_level;
@@ -168,12 +168,7 @@ impl State {
             PlannedStateWrite::CredentialRemove { user } => {
                 pending.credentials.remove(user.as_str());
             }
-            PlannedStateWrite::JoinToken { id, token } => {
-                let expires_us = self.clock_us.saturating_add(token.expires_us);
-                let until = self.wall_clock_expiry(token.expires_us);
-                let token = JoinToken { expires_us, until, ..token.clone() };
-                pending.join_tokens.insert(Arc::from(id.as_str()), token);
-            }
+            PlannedStateWrite::JoinToken { id, token } => self.add_join_token(pending, id, token),
             PlannedStateWrite::JoinTokenUsed { id, key_hash } => {
                 self.use_join_token(pending, id, key_hash).map_err(|why| refused("", why))?;
             }
@@ -191,6 +186,8 @@ impl State {
                 issued.map_err(|why| refused("", why))?;
             }
             PlannedStateWrite::PermitRevoke { id } => drop(pending.permits.issued.remove(id)),
+            PlannedStateWrite::PermitTakeOver { id, by } => pending.permits.set_issuer(*id, by),
+            PlannedStateWrite::CancelTokenJobs { .. } => {}
             PlannedStateWrite::ApiToken { id, token } => self.add_api_token(pending, id, token),
             PlannedStateWrite::ApiTokenRevoke { id } => drop(pending.api_tokens.remove(&**id)),
             PlannedStateWrite::ResolveUnconfirmed { job } => pending.resolved = Some(job.clone()),
@@ -222,6 +219,12 @@ impl State {
             one_time.as_ref().and_then(|(_, lasts)| self.wall_clock_expiry(*lasts));
         let one_time = one_time.map(|(hash, lasts)| (hash, self.clock_us.saturating_add(lasts)));
         UserPasswordCredential { hash, one_time, one_time_until }
+    }
+
+    fn add_join_token(&self, pending: &mut StagedStateChanges, id: &str, token: &JoinToken) {
+        let expires_us = self.clock_us.saturating_add(token.expires_us);
+        let until = self.wall_clock_expiry(token.expires_us);
+        pending.join_tokens.insert(Arc::from(id), JoinToken { expires_us, until, ..token.clone() });
     }
 
     fn add_api_token(&self, pending: &mut StagedStateChanges, id: &str, token: &ApiToken) {
@@ -355,16 +358,6 @@ fn drop_orphan_credentials(pending: &mut StagedStateChanges) {
     for user in gone {
         pending.credentials.remove(&user);
     }
-}
-
-/// The paths that have no ancestor among `paths`.
-fn without_descendants(paths: &BTreeSet<ConfigPath>) -> BTreeSet<ConfigPath> {
-    let has_ancestor = |path: &ConfigPath| {
-        let text = path.as_str();
-        let mut ancestors = text.match_indices('/').map(|(end, _)| &text[..end]);
-        ancestors.any(|ancestor| paths.contains(&ConfigPath::from_unchecked(ancestor)))
-    };
-    paths.iter().filter(|path| !has_ancestor(path)).cloned().collect()
 }
 
 #[cfg(test)]

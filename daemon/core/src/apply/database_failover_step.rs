@@ -45,7 +45,7 @@ impl State {
                 self.databases.insert(id.clone(), seeded);
             }
             (Some(before), DatabaseFailoverStep::Seeded { node, timeline, job })
-                if !is_running && !before.held =>
+                if !is_running && (!before.held || self.may_end_hold(job)) =>
             {
                 let mut seeded = before.after_data_reset(*node, *timeline, job, entry.index);
                 if self.feature_level >= feature_level::BACKUPS {
@@ -71,6 +71,12 @@ impl State {
             (None, _) => return ApplyResult::Stale,
         }
         ApplyResult::Done
+    }
+
+    /// A job from before the recovery has checked a database that was not held.
+    fn may_end_hold(&self, job: &str) -> bool {
+        self.feature_level >= feature_level::SITE_SAFETY
+            && self.live_job(job).is_some_and(|job| job.sequence > self.recovery.job)
     }
 
     fn archive_database_events(

@@ -4,7 +4,9 @@ use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
 use crate::deferred_jobs::EnqueueDeferredJobProposal;
 use crate::live_job::Job;
-use crate::raft_proposal::{CancelJobProposal, JobSubmission, StartWaitingJobProposal};
+use crate::raft_proposal::{
+    CancelJobProposal, JobSubmission, PlannedStateWrite, StartWaitingJobProposal,
+};
 use crate::replicated_state::State;
 use crate::schedules::CronRunTrigger;
 use std::sync::Arc;
@@ -211,6 +213,24 @@ impl State {
         Arc::make_mut(job).cancel.get_or_insert_with(|| cancel.user.clone());
         entry.wake_scheduler_and_agent();
         ApplyResult::Cancel("stopping")
+    }
+
+    pub(super) fn cancel_jobs_of_tokens(
+        &mut self,
+        entry: &mut ApplyContext,
+        writes: &[PlannedStateWrite],
+        by: &str,
+        time: tiebeam_proto::time::Time,
+    ) {
+        for write in writes {
+            if let PlannedStateWrite::CancelTokenJobs { user, name } = write {
+                let jobs = self.waiting_jobs_of_token(user, name).map(|job| job.sequence);
+                for job in Vec::from_iter(jobs) {
+                    let cancel = CancelJobProposal { job, user: by.to_owned(), time, late: false };
+                    self.apply_cancel(entry, &cancel);
+                }
+            }
+        }
     }
 
     /// Moves a running job whose configuration reads are stale to the newest config revision. Any

@@ -2,6 +2,7 @@
 //! job applies, if any, and must not overlap a change that awaits confirmation.
 
 use super::config_change::StagedStateChanges;
+use crate::feature_level::SITE_SAFETY;
 use crate::live_job::Job;
 use crate::raft_proposal::{JobFunctionResult, PlannedStateWrite};
 use crate::replicated_state::State;
@@ -57,6 +58,7 @@ impl State {
         if let Some(saved) = job.plan_to_apply()
             && let Err(why) =
                 saved.check_unchanged(&DryRunPlanFingerprint::from_config_diff(changes))
+            && !(self.feature_level >= SITE_SAFETY && saved.fits_with_existing_parents(changes))
         {
             return Some((Outcome::Conflict, why));
         }
@@ -99,9 +101,10 @@ impl State {
                 _ => None,
             });
         let paths = changes.iter().map(|change| &change.path).chain(idle_writes);
+        paths.clone().next()?;
         let mut others = self.unconfirmed.values().filter(|other| resolved != Some(&*other.job));
         others.find_map(|other| {
-            let path = paths.clone().find_map(|path| other.overlapping_path(path))?;
+            let path = other.overlapping_path(paths.clone().map(String::as_str))?;
             Some(format!(
                 "job {} has changed {path} and waits for a confirmation; run config_confirm or \
                  config_revert for it first",

@@ -183,6 +183,10 @@ impl State {
         if let Some(change) = pending.as_ref().and_then(|tried| tried.file_change.as_ref()) {
             self.apply_bucket_file_change(change, &job.record.job);
         }
+        if pending.is_some() {
+            self.recovery.settle(&self.config, &plan.writes);
+            self.cancel_jobs_of_tokens(entry, &plan.writes, &job.record.user, time);
+        }
         job.set_outcome(plan.outcome, plan.error.clone());
         entry.add_log_index_to_job_record(&mut job);
         let result = &mut job.record_mut().result;

@@ -4,8 +4,10 @@
 use super::bmc_inventory::FirmwareInventoryItem;
 use super::image::matches_any_pattern;
 use crate::device_config::HardwareIdentity;
+use crate::device_selector::glob_matches;
 use crate::probe_protocol::BmcComputerSystem;
 use serde::Deserialize;
+use std::collections::BTreeSet;
 
 /// Patterns for the machines and components that an image is compatible with.
 /// `daemon/docs/firmware.md` has the rules.
@@ -37,7 +39,14 @@ fn is_excluded_by_patterns(patterns: &[String], fact: Option<&String>) -> bool {
 }
 
 fn matches_any_text(patterns: &[String], texts: &[String]) -> bool {
-    texts.iter().any(|text| matches_any_pattern(patterns, text))
+    let plain = |text: &String| text.trim().to_lowercase();
+    let texts = BTreeSet::from_iter(texts.iter().map(plain));
+    patterns.iter().map(plain).any(|pattern| {
+        let head = pattern.split('*').next().unwrap_or_default();
+        let mut candidates =
+            texts.range(head.to_owned()..).take_while(|text| text.starts_with(head));
+        candidates.any(|text| glob_matches(&pattern, text))
+    })
 }
 
 impl FirmwareMatchPatterns {

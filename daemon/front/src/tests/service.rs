@@ -140,8 +140,9 @@ impl DaemonApiService for ServiceDoubleHandle {
                 return Err(RpcError::new(ErrorCode::InvalidArguments, "no such jobs"));
             }
             let events = [json!({"cursor": "7.0", "filter": filter}), json!({"cursor": "8.0"})];
-            let all: SubscriberEventStream =
-                futures_util::stream::iter(events).chain(futures_util::stream::pending()).boxed();
+            let all: SubscriberEventStream = futures_util::stream::iter(events.map(Ok))
+                .chain(futures_util::stream::pending())
+                .boxed();
             Ok(all)
         }
         .boxed()

@@ -125,7 +125,7 @@ async fn node_add(run: Run) -> Result<Value, JobError> {
             "name": name,
             "address": address,
             "role": role,
-            "labels": {},
+            "labels": state.recovery.labels_of(node, name),
             "affinity": 1,
             "added": run.clock().now(),
         }),

@@ -1,10 +1,12 @@
 //! `config_diff`: returns the difference between two revisions.
 
 use super::config_get::config_at_revision;
+use super::old_secrets::Redactor;
 use crate::app_config_writes::secret_commitment_digest;
 use crate::config_path_permits::{covering_permits, permitted_paths};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_core::{ConfigPath, ConfigTree, config_tree, tree_diff};
 
@@ -34,7 +36,15 @@ async fn config_diff(run: Run) -> Result<Value, JobError> {
     let new = normalize_secrets(&config_at_revision(&run, revision("to"))?)?;
     let changes = tree_diff::diff_trees(&old, &new, &ConfigPath::root());
     let Some(paths) = permitted_paths(&run, "config_diff") else { return Ok(json!(changes)) };
-    Ok(json!(Vec::from_iter(paths.iter().flat_map(|at| tree_diff::changes_within(&changes, at)))))
+    let by_path =
+        BTreeMap::from_iter(changes.iter().map(|it| ConfigPath::from_unchecked(&it.path)).zip(0..));
+    let mut own = Vec::new();
+    for at in &paths {
+        for place in BTreeSet::from_iter(at.overlaps_in(&by_path).copied()) {
+            own.extend(tree_diff::changes_within(&changes[place..=place], at));
+        }
+    }
+    Ok(json!(Redactor::new(&run).redact_changes(own)))
 }
 
 /// Replaces each secret in the tree with a leaf that holds only the secret's hash, so that two

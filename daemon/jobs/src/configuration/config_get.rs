@@ -1,5 +1,6 @@
 //! `config_get`: returns the configuration or a part of it, at the current or a retained revision.
 
+use super::old_secrets::Redactor;
 use crate::config_path_permits::covering_permits;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
@@ -56,7 +57,9 @@ async fn config_get(run: Run) -> Result<Value, JobError> {
     let path = run.path_param("path");
     let revision = run.int_param("revision").and_then(|number| u64::try_from(number).ok());
     let value = config_at_revision(&run, revision)?.redacted_value(&path);
-    value.ok_or_else(|| missing_path_error(&path, revision))
+    let mut value = value.ok_or_else(|| missing_path_error(&path, revision))?;
+    Redactor::new(&run).redact(&path, &mut value);
+    Ok(value)
 }
 
 /// The current configuration, or the configuration at a retained revision. An older revision has

@@ -1,5 +1,6 @@
 //! `config_log`: lists revisions with author, time and reason.
 
+use super::old_secrets::Redactor;
 use crate::config_path_permits::{covering_permits, permitted_paths};
 use crate::error::invalid_param;
 use crate::job_affected_resources::is_bookkeeping_job;
@@ -115,6 +116,7 @@ fn config_log(run: &Run, history: &dyn JobHistoryReader) -> Result<Value, JobErr
         ConfigLogSinceParam::Time(first) => query.since = Some(first),
     }
     let is_holder = permitted_paths(run, "config_log").is_some();
+    let redactor = Redactor::new(run);
     let summarize = match (run.bool_param("details", false), run.bool_param("values", false)) {
         (true, _) => crate::job_summary::describe_changes,
         (false, true) => rows::changes,
@@ -125,8 +127,9 @@ fn config_log(run: &Run, history: &dyn JobHistoryReader) -> Result<Value, JobErr
     let coverage = history.scan_config_changes(&query, &mut |found| {
         let record = serde_json::from_slice::<JobRecord>(found.canonical).ok();
         let record = record.filter(|record| lists_bookkeeping || !is_bookkeeping_job(record));
-        let visible =
-            |record| if is_holder { restrict_record_to_path(record, &path) } else { Some(record) };
+        let visible = |record| {
+            if is_holder { restrict_record_to_path(record, &path, &redactor) } else { Some(record) }
+        };
         if let Some(record) = record.and_then(visible) {
             let revision = record.result.result_revision.unwrap_or(0);
             if since.includes(revision, record.stages.finished) {
@@ -149,12 +152,16 @@ fn config_log(run: &Run, history: &dyn JobHistoryReader) -> Result<Value, JobErr
 /// Reduces a job's record to its changes at or below `at`, for a caller whose permit covers only
 /// some paths. If any change is dropped, the job's reason is dropped too, because it may describe
 /// other paths.
-fn restrict_record_to_path(mut record: JobRecord, at: &ConfigPath) -> Option<JobRecord> {
+fn restrict_record_to_path(
+    mut record: JobRecord,
+    at: &ConfigPath,
+    redactor: &Redactor<'_>,
+) -> Option<JobRecord> {
     let changes = tiebeam_core::tree_diff::changes_within(&record.change, at);
     if *changes != *record.change {
         record.reason = None;
     }
-    record.change = changes.into();
+    record.change = redactor.redact_changes(changes).into();
     (!record.change.is_empty()).then_some(record)
 }
 

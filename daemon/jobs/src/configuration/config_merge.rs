@@ -4,10 +4,11 @@ use crate::app_config_writes::{
     apply_patch, check_app_path, check_expected_revision, params_to_redact, path_param_write_lock,
     refuse_sealed_secret_key,
 };
-use crate::config_path_permits::covering_permits;
+use crate::config_path_permits::{covering_permits, revealable_paths};
 use crate::error::invalid_param;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
+use tiebeam_core::config_tree::merge_patch;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_proto::RpcError;
 
@@ -48,7 +49,7 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"path": "app/web", "value": {"port": 8081, "debug": null}}"#],
         locks: path_param_write_lock,
-        extra_secrets: params_to_redact,
+        extra_secrets: |state, params| params_to_redact(state, params, merge_patch),
         precheck: check_params,
         scope: Some(|state, caller, params| {
             covering_permits("config_merge", state, caller, params)
@@ -71,6 +72,6 @@ async fn config_merge(run: Run) -> Result<Value, JobError> {
     refuse_sealed_secret_key(&patch)?;
     check_expected_revision(&run, &path)?;
     let keep = run.str_param("nulls") == Some("keep");
-    apply_patch(&run, &path, &patch, keep)?;
+    apply_patch(&run, &path, &patch, keep, &revealable_paths(&run))?;
     Ok(json!(run.config_changes()))
 }

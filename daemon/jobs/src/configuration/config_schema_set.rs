@@ -1,6 +1,6 @@
 //! `config_schema_set`: sets the JSON Schema of a path below `app`.
 
-use crate::app_config_writes::{check_app_path, child_path};
+use crate::app_config_writes::{check_app_path, child_path, has_secret_mark};
 use crate::error::invalid_param;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -125,14 +125,4 @@ fn has_ignored_secret_mark(wanted: &Value) -> bool {
         "default" | "const" | "enum" | "examples" => false,
         _ => has_secret_mark(below),
     })
-}
-
-fn has_secret_mark(value: &Value) -> bool {
-    match value {
-        Value::Object(object) => {
-            config_validation::is_secret(value) || object.values().any(has_secret_mark)
-        }
-        Value::Array(list) => list.iter().any(has_secret_mark),
-        _ => false,
-    }
 }

@@ -4,7 +4,7 @@ use crate::app_config_writes::{
     check_app_path, check_expected_revision, params_to_redact, path_param_write_lock,
     refuse_sealed_secret_key, write_value_sealing_secrets,
 };
-use crate::config_path_permits::covering_permits;
+use crate::config_path_permits::{covering_permits, revealable_paths};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
@@ -39,7 +39,7 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"path": "app/web/port", "value": 8080}"#],
         locks: path_param_write_lock,
-        extra_secrets: params_to_redact,
+        extra_secrets: |state, params| params_to_redact(state, params, |_, value| value.clone()),
         precheck: check_app_path,
         scope: Some(|state, caller, params| covering_permits("config_set", state, caller, params)),
         ..JobDeclaration::MODIFY
@@ -52,6 +52,6 @@ async fn config_set(run: Run) -> Result<Value, JobError> {
     let value = run.param("value").cloned().unwrap_or(Value::Null);
     refuse_sealed_secret_key(&value)?;
     check_expected_revision(&run, &path)?;
-    write_value_sealing_secrets(&run, &path, value)?;
+    write_value_sealing_secrets(&run, &path, value, &revealable_paths(&run))?;
     Ok(json!(run.config_changes()))
 }

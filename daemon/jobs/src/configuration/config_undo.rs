@@ -10,7 +10,7 @@ use crate::template_changes::{
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeSet;
-use tiebeam_core::config_path::path;
+use tiebeam_core::config_path::{path, without_descendants};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{ConfigPath, config_sections, feature_level, templates, tree_diff};
@@ -63,8 +63,7 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
     let before = tree_diff::config_before_changes(&after, &record.change, 0)?;
     let paths = paths_to_revert(&record.change);
     let permitted = permitted_paths(&run, "config_undo");
-    let is_outside =
-        |own: &Vec<ConfigPath>| !paths.iter().all(|at| own.iter().any(|it| it.covers(at)));
+    let is_outside = |own| !paths.iter().all(|at| at.is_within(own));
     if permitted.as_ref().is_some_and(is_outside) {
         let text = format!("revision {revision} changed paths that your permit does not cover");
         return Err(JobError::Declined(text));
@@ -144,8 +143,7 @@ fn paths_to_revert(changes: &[Change]) -> Vec<ConfigPath> {
         config_sections::sections_allowing_rollback()
             .position(|(section, _)| section == at.section())
     };
-    let inner = |at: &ConfigPath| wanted.iter().any(|other| other != at && other.covers(at));
-    let mut paths: Vec<ConfigPath> = wanted.iter().filter(|at| !inner(at)).cloned().collect();
+    let mut paths = Vec::from_iter(without_descendants(&wanted));
     paths.sort_by_key(order);
     paths
 }

@@ -1,11 +1,13 @@
 //! `config_confirm` and `config_revert`: keep or take back a change that was made with
 //! `confirm_within_s`.
 
+use super::config_schema_set::plaintext_secret_paths;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
+use tiebeam_core::tree_diff::common_ancestor;
 use tiebeam_core::unconfirmed_changes::{
     ConfigValueBeforeChange, UnconfirmedChange, UnconfirmedChangeUndoEntry,
     no_unconfirmed_change_message,
@@ -85,8 +87,22 @@ async fn config_revert(run: Run) -> Result<Value, JobError> {
             ConfigValueBeforeChange::Sealed(value) => run.set_config(&at, value)?,
         }
     }
+    seal_newly_marked_values(&run)?;
     crate::template_changes::retract_files(&run, revision.unwrap_or(run.state().revision));
     Ok(json!(run.config_changes()))
+}
+
+/// A path may have been marked as a secret while its old value waited for the revert.
+fn seal_newly_marked_values(run: &Run) -> Result<(), JobError> {
+    run.last_change_revision(&ConfigPath::root().child("schemas"));
+    let changes = run.config_changes();
+    let changed = ConfigPath::from_unchecked(common_ancestor(&changes));
+    for (covered, schema) in run.schemas(&changed) {
+        for at in plaintext_secret_paths(&run.config(), &covered, &schema) {
+            run.set_secret(&at, &run.get_config(&at).unwrap_or_default())?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether the config path still has the value that the unconfirmed change wrote. Returns false if

@@ -93,7 +93,7 @@ fn strip_newly_secret_fields(
     value: Value,
     left_out: &mut Vec<String>,
 ) -> Option<Value> {
-    let mut places = secret_paths(&run.config(), at, &value);
+    let mut places = secret_paths(run, at, &value);
     places.retain(|place| {
         value_at(&value, at, place).is_some_and(|part| sealed_secret_digest(&part).is_none())
     });

@@ -108,11 +108,10 @@ fn check_backups_deletable(
 ) -> Result<(), JobError> {
     let Some(archive) = chosen.first().map(|backup| &backup.archive) else { return Ok(()) };
     let in_archive = volume.listing.backups.iter().filter(|backup| backup.archive == *archive);
-    let kept = Vec::from_iter(in_archive.filter(|backup| !chosen.contains(backup)));
+    let chosen = BTreeMap::from_iter(chosen.iter().map(|backup| (&backup.label, *backup)));
+    let kept = Vec::from_iter(in_archive.filter(|backup| !chosen.contains_key(&backup.label)));
     for backup in &kept {
-        if let Some(needed) =
-            volume.listing.parent_backup(backup).filter(|prior| chosen.contains(prior))
-        {
+        if let Some(needed) = backup.prior.as_ref().and_then(|prior| chosen.get(prior).copied()) {
             let [needed, backup] = [needed, backup].map(backup_path);
             return Err(JobError::Declined(format!("{backup} builds on {needed}: delete both")));
         }
@@ -135,9 +134,10 @@ async fn plan_deletion(run: &Run) -> Result<BackupStoreOperationPlan, JobError> 
     let database = database_lookup::find_database(&run.state(), run.params())?;
     let node = backup_lookup::find_online_database_node(run, &database)?;
     let volumes = backup_lookup::list_backups_per_volume(run, node, None, None).await?;
+    let by_path = backup_lookup::index_by_path(&volumes);
     let mut by_archive = BTreeMap::new();
     for id in run.list_param("backup_list") {
-        let (volume, backup) = backup_lookup::find_backup(&volumes, &id)?;
+        let (volume, backup) = backup_lookup::find_backup(&by_path, &id)?;
         if backup.database != database.name {
             let why = format!("{id} is a backup of {}, not of {}", backup.database, database.name);
             return Err(JobError::Declined(why));

@@ -6,6 +6,7 @@ use crate::data_volume_access::is_online;
 use crate::{JobError, Run};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
+use std::collections::BTreeMap;
 use tiebeam_databases::backup_catalog::{DatabaseBackupCatalogEntry, DatabaseBackupListing};
 use tiebeam_databases::database_config::ResolvedDatabase;
 use tiebeam_proto::time::Time;
@@ -97,16 +98,26 @@ pub(super) fn parse_command_output<T: DeserializeOwned>(output: &str) -> Result<
         .map_err(|error| JobError::Failed(format!("the command's result cannot be read: {error}")))
 }
 
+type BackupsByPath<'a> =
+    BTreeMap<String, Vec<(&'a RemoteVolumeBackups, &'a DatabaseBackupCatalogEntry)>>;
+
+pub(super) fn index_by_path(volumes: &[RemoteVolumeBackups]) -> BackupsByPath<'_> {
+    let mut by_path = BackupsByPath::new();
+    for (volume, backup) in all_backups(volumes) {
+        by_path.entry(backup_path(backup)).or_default().push((volume, backup));
+    }
+    by_path
+}
+
 /// Finds the backup with this id, which contains a remote volume's id and the backup's path. Only
 /// the path must match, because the backup's id may come from another cluster that numbers its
 /// volumes differently. The volume's id decides only if several volumes have that path.
 pub(super) fn find_backup<'a>(
-    volumes: &'a [RemoteVolumeBackups],
+    backups: &BackupsByPath<'a>,
     id: &str,
 ) -> Result<(&'a RemoteVolumeBackups, &'a DatabaseBackupCatalogEntry), JobError> {
     let words = Vec::from_iter(id.split_whitespace());
-    let named =
-        all_backups(volumes).filter(|(_, backup)| words.contains(&backup_path(backup).as_str()));
+    let named = words.iter().filter_map(|word| backups.get(*word)).flatten().copied();
     let found =
         named.max_by_key(|(volume, _)| words.first() == Some(&volume.id.to_string().as_str()));
     found.ok_or_else(|| {

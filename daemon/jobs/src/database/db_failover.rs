@@ -1,16 +1,15 @@
 //! `db_failover`: manually starts an election of a database's primary, and waits for the winner.
 
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
-use super::{db_create, db_set};
-use crate::database_handle::{JobDatabaseHandle, database_accepts_writes};
+use super::hold;
+use crate::database_handle::database_accepts_writes;
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tiebeam_core::database_failover::{
-    DatabaseFailoverState, DatabaseFailoverStep, FailoverElectionQuorum, SECTION,
+    DatabaseFailoverState, DatabaseFailoverStep, FailoverElectionQuorum,
 };
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
-use tiebeam_databases::database_config::{DatabasePasswords, PASSWORDS_KEY};
 use tiebeam_databases::database_health::DatabaseHealthView;
 
 pub(crate) static JOB: Job = Job {
@@ -92,13 +91,14 @@ async fn plan_election(run: &Run) -> Result<ManualDatabaseFailoverPlan, JobError
     let missing = instances_blocking_election(&health, state, needs);
     if !missing.is_empty() {
         let missing = health.describe_instances(&run.state(), &missing);
-        return Err(JobError::Declined(match is_forced {
+        let why = match is_forced {
             true => format!("no instance of {name} can be elected: {missing}; bring one back"),
             false => format!(
                 "these instances may have the newest commits: {missing}; bring them back, or \
                  accept a loss with force: true"
             ),
-        }));
+        };
+        return Err(JobError::Declined(why + &health.restore_hint()));
     }
     let statuses = health.instances.values().filter_map(|instance| instance.status.as_ref());
     let above = statuses.map(|status| status.data_epoch).max().unwrap_or(0);
@@ -111,25 +111,12 @@ async fn plan_election(run: &Run) -> Result<ManualDatabaseFailoverPlan, JobError
     })
 }
 
-/// Starts a database that is on hold after a recovery or restore of the cluster. A restore without
-/// the cluster's keys loses the stored passwords. In that case a new superuser password is
-/// generated, and the new primary's agent sets it in PostgreSQL.
-async fn start_held_database(database: &JobDatabaseHandle<'_>) -> Result<(), JobError> {
-    let JobDatabaseHandle { run, name, id, .. } = database;
-    let mut change = json!({"set": {"running": true, "stop_immediately": null}});
-    if run.state().config.get_by_segments(&[SECTION, name, PASSWORDS_KEY]).is_none() {
-        let superuser = run.secrets().derive_secret_plaintext(db_create::SUPERUSER_PURPOSE, id)?;
-        change["password"] = json!(DatabasePasswords { admin: None, superuser });
-    }
-    db_set::run_db_set_job(database, "start", change).await
-}
-
 async fn db_failover(run: Run) -> Result<Value, JobError> {
     let database = database_lookup::database_handle_from_params(&run)?;
     let plan: ManualDatabaseFailoverPlan =
         run.memoize_across_reruns("plan", plan_election(&run)).await?;
     if plan.was_held {
-        start_held_database(&database).await?;
+        hold::set_running(&database, true).await?;
     }
     let verb = if plan.needs == FailoverElectionQuorum::Any { "forced" } else { "asked for" };
     let why = format!("{} {verb} an election by job {}", run.caller(), run.job_id());

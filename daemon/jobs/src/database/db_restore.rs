@@ -3,7 +3,7 @@
 use super::backup_lookup::{self, RemoteVolumeBackups};
 use super::data_directory_replacement::{self, DatabaseSeedNode};
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
-use super::db_set;
+use super::{db_set, hold};
 use crate::backup_store_lookup::remote_volume_operation;
 use crate::data_volume_access::DataVolumeNodeRequestSender;
 use crate::database_handle::{JobDatabaseHandle, database_accepts_writes, declined_to_failed};
@@ -18,6 +18,7 @@ use tiebeam_databases::backup_upgrade_node_requests::{
     DatabaseRestoreResult,
 };
 use tiebeam_databases::database_config;
+use tiebeam_databases::database_health::DatabaseHealthView;
 use tiebeam_databases::database_node_requests::{DatabaseNodeOperation, NewPostgresDataDirOptions};
 use tiebeam_databases::wal_archive_state::WalArchiveConfig;
 use tiebeam_proto::RpcError;
@@ -49,7 +50,8 @@ pub(crate) static JOB: Job = Job {
             Param::optional(
                 "force",
                 ParamType::Bool,
-                "also if db_stop could not reach every instance (default: false)",
+                "also if db_stop could not reach every instance, or if the database is held and \
+                 no instance has data (default: false)",
             ),
             TIMEOUT,
         ],
@@ -85,7 +87,12 @@ struct DatabaseRestorePlan {
 
 async fn choose_restore_node(
     database: &JobDatabaseHandle<'_>,
+    is_held: bool,
 ) -> Result<DatabaseSeedNode, JobError> {
+    if is_held {
+        hold::wait_for_empty_instances(database, DatabaseHealthView::has_stopped).await?;
+        return DatabaseSeedNode::choose(database, &database.health().await?);
+    }
     let health = database_lookup::ensure_initialized_and_not_held(database).await?;
     if health.database.config.running || !database.run.bool_param("force", false) {
         database_lookup::ensure_stopped(&health, "db_restore")?;
@@ -196,14 +203,16 @@ fn choose_backup_for_restore_target<'a>(
 async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<DatabaseRestorePlan, JobError> {
     let state = run.state();
     let id = run.str_param("backup_id");
-    let own = database_config::database(&state, source).map(|own| own.config);
+    let own = database_config::database(&state, source);
+    let is_held = own.as_ref().is_some_and(|own| own.is_held_after_recovery());
+    let own = own.map(|own| own.config);
     let own_archive = own.as_ref().and_then(|own| own.archive.as_ref());
     let target = restore_target(run.params())?;
     let needed = own_archive.filter(|_| id.is_none()).map(|archive| &*archive.volume);
     let with_wal_of = id.is_none().then_some(source);
     let volumes = backup_lookup::list_backups_per_volume(run, node, needed, with_wal_of).await?;
     let (volume, backup) = match id {
-        Some(id) => backup_lookup::find_backup(&volumes, id)?,
+        Some(id) => backup_lookup::find_backup(&backup_lookup::index_by_path(&volumes), id)?,
         None => {
             let backups =
                 usable_backups_of_source(&volumes, source, own.as_ref().map(|own| &*own.id))?;
@@ -211,7 +220,13 @@ async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<DatabaseRest
         }
     };
     if let Some(archive) = own_archive.filter(|_| target == DatabaseRecoveryTarget::EndOfArchive) {
-        check_archive_is_current(run, archive, backup)?;
+        if is_held && backup.archive != archive.name {
+            run.warn(
+                "the cluster's backup knows another archive than the newest one: check `until`",
+            );
+        } else {
+            check_archive_is_current(run, archive, backup)?;
+        }
     }
     if backup.confirmed_us.is_none() {
         return Err(JobError::Declined("this backup did not finish, and is not usable".to_owned()));
@@ -233,7 +248,8 @@ async fn db_restore(run: Run) -> Result<Value, JobError> {
     let resolved = database_lookup::find_database(&run.state(), run.params())?;
     let target = restore_target(run.params())?;
     let source = run.str_param("from").unwrap_or(&database.name);
-    let seed = run.memoize_across_reruns("node", choose_restore_node(&database)).await?;
+    let is_held = hold::prepare_restore(&database, &resolved).await?;
+    let seed = run.memoize_across_reruns("node", choose_restore_node(&database, is_held)).await?;
     if target != DatabaseRecoveryTarget::EndOfBackup {
         archive_latest_wal(&run, source).await?;
     }
@@ -253,6 +269,11 @@ async fn db_restore(run: Run) -> Result<Value, JobError> {
     let restore = remote_volume_operation(&volume, restore);
     let output = requester.run_command_for_output("restore", seed.node, restore).await?;
     let restored: DatabaseRestoreResult = backup_lookup::parse_command_output(&output)?;
+    if is_held {
+        // A node may have joined with its data while the backup was read.
+        let check = hold::wait_for_empty_instances(&database, |_, _| true);
+        run.memoize_across_reruns("still-empty", check).await.map_err(declined_to_failed)?;
+    }
     seed.switch_to_new_data_directory(&database, restored.timeline, backup.version).await?;
     let start = json!({"set": {"running": true, "stop_immediately": null}});
     db_set::run_db_set_job(&database, "start", start).await.map_err(declined_to_failed)?;

@@ -26,6 +26,7 @@ pub mod db_start;
 pub mod db_state;
 pub mod db_stop;
 pub mod db_switchover;
+mod hold;
 mod major_upgrade;
 mod node_capacity_checks;
 pub mod node_change_jobs;

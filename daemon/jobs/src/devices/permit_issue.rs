@@ -29,7 +29,7 @@ pub(crate) static JOB: Job = Job {
         summary: "Allow a user or group to run certain jobs on certain devices or paths",
         description: "The holder logs in and sees only these devices or paths. A permit ends \
             when its issuer loses the necessary rights. Returns `{permit, to, may, devices, \
-            by, until, uses}`, and `paths` and `reveal` for a permit with paths.",
+            by, until, uses}`, and `paths`, `reveal` and any `bytes_max` for a permit with paths.",
         params: &[
             Param::mandatory("to", ParamType::Line, "a user, or group:g for a group of users"),
             Param::mandatory("may", ParamType::Lines, MAY_HELP),
@@ -52,6 +52,12 @@ pub(crate) static JOB: Job = Job {
                 "how many devices the holder may run actions on (default: no limit)",
             )
             .with_range(1, 1_000_000),
+            Param::optional(
+                "bytes_max",
+                ParamType::Int,
+                "the size to which the holder may grow all `paths` together (default: no limit)",
+            )
+            .with_minimum(1),
         ],
         examples: &[
             r#"{"to": "bob", "may": ["device_power/cycle"], "devices": "rack=r1", "uses": 3}"#,
@@ -84,6 +90,9 @@ fn parse_path_permit(
     }
     if let Some(name) = ["devices", "uses"].into_iter().find(|name| params.contains_key(*name)) {
         return Err(RpcError::invalid(name, "a permit for `paths` does not have it"));
+    }
+    if permit.bytes_max.is_some() && state.feature_level < feature_level::SITE_SAFETY {
+        return Err(RpcError::not_in_this_version("bytes_max"));
     }
     let jobs = crate::config_path_permits::JOBS;
     if permit.may.is_empty() || !permit.may.iter().all(|may| jobs.contains(&may.as_str())) {
@@ -118,6 +127,7 @@ fn parse_permit(
         by: caller.user.to_owned(),
         expires_us: number("ttl_s").map(|seconds| seconds * 1_000_000),
         uses: number("uses"),
+        bytes_max: number("bytes_max"),
         ..AccessPermit::default()
     };
     if state.config.get_by_segments(&permit.holder_config_path()).is_none() {
@@ -128,6 +138,9 @@ fn parse_permit(
     }
     if shared_params::bool_param(params, "reveal") {
         return Err(RpcError::invalid("reveal", "only a permit for `paths` has it"));
+    }
+    if permit.bytes_max.is_some() {
+        return Err(RpcError::invalid("bytes_max", "only a permit for `paths` has it"));
     }
     let registry = DeviceRegistry::from_config(&state.config);
     let is_known = |may: &String| match may.split_once('/') {
@@ -174,6 +187,7 @@ async fn permit_issue(run: Run) -> Result<Value, JobError> {
     }
     permit.until =
         permit.expires_us.map(|us| Time(run.clock().now().0.saturating_add_unsigned(us)));
+    permit.created = (state.feature_level >= feature_level::SITE_SAFETY).then(|| run.clock().now());
     let id = state.permits.last + 1;
     let output = permit_to_json((&id, &permit));
     run.add_state_write(PlannedStateWrite::Permit { id, permit: Box::new(permit) });

@@ -24,7 +24,7 @@ pub(crate) static JOB: Job = Job {
 
 /// Formats a permit for a job's result.
 pub(super) fn permit_to_json(
-    (id, AccessPermit { to, may, devices, paths, reveal, by, until, uses, .. }): (
+    (id, AccessPermit { to, may, devices, paths, reveal, by, until, uses, bytes_max, .. }): (
         &u64,
         &AccessPermit,
     ),
@@ -36,6 +36,9 @@ pub(super) fn permit_to_json(
     if !paths.is_empty() {
         permit["paths"] = json!(paths);
         permit["reveal"] = json!(reveal);
+    }
+    if let Some(bytes) = bytes_max {
+        permit["bytes_max"] = json!(bytes);
     }
     permit
 }

@@ -68,11 +68,11 @@ type FirmwareResultsByMachine = BTreeMap<String, MachineFirmwareUpdateResult>;
 pub fn caller_permits(run: &Run, devices: &[&String]) -> Option<Vec<u64>> {
     let state = Some(run.environment().latest_state())
         .filter(|state| !state.may_issue_permits(run.caller()))?;
-    let rights = CallerDevicePermits::for_caller(
-        &state,
-        run.caller_and_time(),
-        &DeviceRegistry::from_config(&state.config),
-    );
+    let registry = match devices {
+        [only] => DeviceRegistry::from_config_for_device(&state.config, only),
+        _ => DeviceRegistry::from_config(&state.config),
+    };
+    let rights = CallerDevicePermits::for_caller(&state, run.caller_and_time(), &registry);
     Some(rights.covering_permits(("firmware_update", ""), devices))
 }
 

@@ -13,7 +13,8 @@ pub(crate) static JOB: Job = Job {
         description: "Returns a list of `{job, name, user, locks, state, since}` in job order. \
             `state` is `running`, `waiting` or `in_doubt`. `in_doubt` means that the job \
             ended as `indeterminate`. Such a job holds its locks until the node reports that \
-            its commands have ended, or until `lock_release` releases them.",
+            its commands have ended, or until `lock_release` releases them. Its row has \
+            `commands` in place of `name` and `user`.",
         ..JobDeclaration::READ
     },
     run: |run| Box::pin(lock_list(run)),

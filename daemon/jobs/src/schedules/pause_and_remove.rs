@@ -4,7 +4,7 @@
 use super::schedule_config::{self, accessible_schedule_path};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 
 pub(crate) static PAUSE: Job = Job {
     declaration: JobDeclaration {
@@ -21,6 +21,14 @@ pub(crate) static RESUME: Job = Job {
         name: "schedule_resume",
         summary: "Resume a paused schedule",
         description: "The schedule counts from now, and makes up for no missed run.",
+        params: &[
+            schedule_config::NAME,
+            Param::optional(
+                "take_over",
+                ParamType::Bool,
+                "become its owner, so that it runs with your rights (default: false)",
+            ),
+        ],
         ..schedule_config::MODIFY
     },
     run: |run| Box::pin(set_paused(run, false)),
@@ -37,7 +45,11 @@ pub(crate) static REMOVE: Job = Job {
 };
 
 async fn set_paused(run: Run, is_paused: bool) -> Result<Value, JobError> {
-    run.set_config(&accessible_schedule_path(&run)?.child("paused"), json!(is_paused))?;
+    let at = accessible_schedule_path(&run)?;
+    run.set_config(&at.child("paused"), json!(is_paused))?;
+    if run.bool_param("take_over", false) {
+        schedule_config::give_to_caller(&run, &at)?;
+    }
     Ok(Value::Null)
 }
 

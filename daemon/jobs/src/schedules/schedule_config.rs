@@ -94,7 +94,7 @@ impl ScheduleConfig {
         account_creation_revision(&state.config, &self.user) == Some(self.account)
     }
 
-    pub(super) fn is_owned_by(&self, state: &State, user: &str) -> bool {
+    pub(crate) fn is_owned_by(&self, state: &State, user: &str) -> bool {
         self.user == user && self.owner_account_exists(state)
     }
 
@@ -111,6 +111,13 @@ pub(crate) fn all_schedules(state: &State) -> Vec<(String, ScheduleConfig)> {
     entries
         .filter_map(|(name, entry)| Some((name.to_string(), ScheduleConfig::from_entry(entry)?)))
         .collect()
+}
+
+/// Makes the caller the owner of the schedule at this path.
+pub(crate) fn give_to_caller(run: &Run, at: &ConfigPath) -> Result<(), JobError> {
+    let account = account_creation_revision(&run.state().config, run.caller());
+    run.set_config(&at.child("user"), json!(run.caller()))?;
+    run.set_config(&at.child("account"), json!(account.unwrap_or_default()))
 }
 
 pub(super) fn name_param(params: &Params) -> &str {

@@ -20,9 +20,14 @@ pub(crate) static JOB: Job = Job {
 
 async fn schedule_list(run: Run) -> Result<Value, JobError> {
     let state = run.state();
-    let schedules = all_schedules(&state).into_iter();
-    let visible = schedules.filter(|(_, schedule)| schedule.is_accessible_to(&state, run.caller()));
-    Ok(visible.map(|(name, schedule)| describe_schedule(&run, &name, &schedule)).collect())
+    let mut visible = all_schedules(&state);
+    visible.retain(|(_, schedule)| schedule.is_accessible_to(&state, run.caller()));
+    let mut paused = Vec::from_iter(visible.iter().map(|(name, _)| name.as_str()));
+    paused.retain(|name| state.recovery.paused_schedules.contains(*name));
+    if !paused.is_empty() {
+        run.warn(format!("a restore has paused {}", paused.join(", ")));
+    }
+    Ok(visible.iter().map(|(name, schedule)| describe_schedule(&run, name, schedule)).collect())
 }
 
 fn describe_schedule(run: &Run, name: &str, schedule: &ScheduleConfig) -> Value {

@@ -155,8 +155,10 @@ pub(crate) fn retract_files(run: &Run, since: u64) {
             run.add_state_write(PlannedStateWrite::Retract { template: name.clone(), retraction });
         }
     }
-    for (name, _) in changed_templates(&before, &after).iter().filter(|(_, it)| !it.auto) {
-        warn_of_manual_template(run, name);
+    for (name, template) in changed_templates(&before, &after) {
+        if !template.auto || before.recovery.held_templates.contains(&name) {
+            warn_of_manual_template(run, &name);
+        }
     }
 }
 

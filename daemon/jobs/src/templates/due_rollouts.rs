@@ -1,8 +1,9 @@
 //! Decides from the replicated state which templates need a rollout to their nodes, and which
 //! unconfirmed config changes must be reverted because their rollout failed.
 
-use crate::node_selector::is_suspended_in_state;
+use crate::node_selector::{is_suspended_in_state, nodes_matching_any};
 use crate::template_changes::input_digests;
+use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tiebeam_core::config_path::path;
@@ -22,6 +23,16 @@ pub struct DueTemplateRollout {
     /// earlier requests for the same template.
     pub after: Option<Arc<str>>,
     pub reason: &'static str,
+}
+
+/// The templates that select no node. Health checks call this, so it parses no texts.
+pub fn templates_without_nodes(state: &State) -> Vec<String> {
+    let section = state.config.get_by_segments(&[SECTION]).and_then(|it| it.as_map());
+    let lonely = section.into_iter().flat_map(|it| it.iter()).filter(|(_, entry)| {
+        let selectors = entry.leaf_child_value("nodes").and_then(|it| Vec::deserialize(it).ok());
+        selectors.is_some_and(|selectors| nodes_matching_any(state, &selectors).is_empty())
+    });
+    lonely.map(|(name, _)| name.to_string()).collect()
 }
 
 /// A cache of the templates that roll out automatically (`auto: true`), each with the hash of its
@@ -45,7 +56,7 @@ impl AutoRolloutTemplateCache {
         self.by_name = automatic.map(with_digest).collect();
     }
 
-    /// Returns the templates that need a rollout and are not locked by a job. `lacks_files` tells
+    /// Returns the templates that need a rollout, unless held or locked. `lacks_files` tells
     /// for a template and its last rollout whether a node has started without the files since.
     pub fn due_rollouts(
         &self,
@@ -77,7 +88,8 @@ impl AutoRolloutTemplateCache {
         };
         let is_removed = |name: &&String| state.config.get_by_segments(&[SECTION, name]).is_none();
         let reverted = state.retractions.keys().filter(is_removed);
-        self.by_name.keys().chain(reverted).filter_map(due).collect()
+        let is_free = |name: &&String| !state.recovery.held_templates.contains(*name);
+        self.by_name.keys().chain(reverted).filter(is_free).filter_map(due).collect()
     }
 
     /// Returns the job id of a failed template rollout that depends on `change`, a config change

@@ -104,6 +104,11 @@ async fn run_once(run: &Run, node: u32, step: TemplateRolloutStep, label: &str) 
     }
     let has_started = record.started.is_some() || !record.is_definite();
     let is_interrupted = report.is_none() && has_started && !only_renders;
+    // Rust aborts a process that gets no memory, so that process cannot write a report.
+    if report.is_none() && only_renders && record.output.contains("memory allocation of") {
+        let error = "rendering needs more than 256 MiB of memory".to_owned();
+        return Err(Failure { outcome, error, is_interrupted, is_left_out });
+    }
     let words = match &report {
         Some(report) => report.output_of_failed_command(&record.output),
         None => failed_command_last_line(&record),

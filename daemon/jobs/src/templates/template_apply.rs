@@ -153,10 +153,15 @@ async fn choose_rollout_nodes(
                 && !node_selector::is_suspended(run, *node)
         };
         let concerned = concerned_nodes(&state, name, template);
-        let (nodes, left_out) = concerned.iter().copied().partition(is_ready);
+        let (nodes, left_out): (Vec<_>, _) = concerned.iter().copied().partition(is_ready);
         let digests = input_digests(&state, name, template);
+        let staying = nodes.iter().copied().filter(|node| digests.by_node.contains_key(node));
+        let (newcomers, others): (_, Vec<_>) = staying.partition(|it| state.is_newcomer(name, *it));
+        let is_automatic = run.environment().own_job().is_some_and(|it| it.is_automatic_rollout());
         Ok(TemplateRolloutScope {
             template: name.to_owned(),
+            // Without another node, nothing shows that the files are good.
+            newcomers: if is_automatic && !others.is_empty() { newcomers } else { Vec::new() },
             nodes,
             left_out,
             leaving: concerned.into_iter().filter(|it| !digests.by_node.contains_key(it)).collect(),
@@ -259,6 +264,19 @@ async fn roll_out(
     }
 }
 
+async fn roll_out_to_newcomers(run: &Run, nodes: &[u32], results: &mut TemplateRolloutResults) {
+    for node in nodes {
+        if !results.failures.is_empty() {
+            return;
+        }
+        roll_out(run, &[*node], 1, false, results).await;
+        for (node, failure) in results.failures.extract_if(.., |it| it.1.outcome == Outcome::Failed)
+        {
+            results.warnings.push((node, format!("new, and left out: {}", failure.error)));
+        }
+    }
+}
+
 async fn template_apply(run: Run) -> Result<Value, JobError> {
     let template = find_template_from_params(&run.state(), run.params())?;
     let scope = choose_rollout_nodes(&run, &template).await?;
@@ -266,10 +284,15 @@ async fn template_apply(run: Run) -> Result<Value, JobError> {
     for node in scope.nodes.iter().chain(&scope.left_out) {
         results.set_node_result(*node, "not_run");
     }
+    if results.by_node.is_empty() {
+        run.warn("the template selects no node; see its `nodes`, and node_label");
+    }
     let only_retracts = |node: &u32| scope.leaving.contains(node) && !run.is_action_dry_run();
-    let (leaving, staying): (Vec<_>, Vec<_>) = scope.nodes.iter().copied().partition(only_retracts);
+    let established = scope.nodes.iter().copied().filter(|node| !scope.newcomers.contains(node));
+    let (leaving, staying): (Vec<_>, Vec<_>) = established.partition(only_retracts);
     let batch = template.batch.max(1);
     roll_out(&run, &staying, batch, has_proven_inputs(&run.state(), &scope), &mut results).await;
+    roll_out_to_newcomers(&run, &scope.newcomers, &mut results).await;
     // No failure stops or undoes a retraction, because that would bring a reverted change back.
     for batch in leaving.chunks(batch) {
         for (node, ended) in

@@ -80,6 +80,7 @@ fn end_of_rollout(state: &State, name: &str, revision: u64, is_removal: bool) ->
         None if !is_removal => return Some(End::Removed),
         None if !is_retracting => return Some(End::Ok(last.map(|last| last.job.clone()))),
         Some(template) if !template.auto && !has_run => return Some(End::Manual),
+        _ if state.recovery.held_templates.contains(name) && !has_run => return Some(End::Manual),
         _ => {}
     }
     let last = last?;
@@ -103,7 +104,10 @@ fn warn_of_rollout(run: &Run, name: &str, job: Option<&str>) {
     let state = run.environment().latest_state();
     let template = find_template(&state.config, name).unwrap_or_default();
     let mut missing = stale_nodes(&state, name, &template);
-    missing.retain(|node| state.rollouts.get(name).is_some_and(|last| last.awaited.contains(node)));
+    missing.retain(|node| {
+        state.rollouts.get(name).is_some_and(|last| last.awaited.contains(node))
+            || state.is_newcomer(name, *node)
+    });
     if !missing.is_empty() {
         run.warn(format!("the template {name} has not reached {}", format_nodes(&missing)));
     }

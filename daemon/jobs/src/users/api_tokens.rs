@@ -75,8 +75,19 @@ pub(crate) static REVOKE: Job = Job {
     declaration: JobDeclaration {
         name: "token_revoke",
         summary: "Revoke an API token",
-        description: "Every node refuses the token from then on, and ends its open connections.",
-        params: &[NAME, USER],
+        description: "Each node refuses the token, and ends its connections, as soon as it has this \
+            change. A node that is cut off from the master still serves files to it, unless it \
+            has the setting `files.private_needs_master`. The warnings name the token's waiting \
+            jobs.",
+        params: &[
+            NAME,
+            USER,
+            Param::optional(
+                "cancel_jobs",
+                ParamType::Bool,
+                "cancel the token's jobs that have not begun (default: false)",
+            ),
+        ],
         examples: &[r#"{"username": "alice", "name": "ci"}"#],
         state_check: |state, caller, params| find_token_to_revoke(state, caller, params).map(drop),
         ..BASE
@@ -206,6 +217,13 @@ fn token_create(run: &Run) -> Result<Value, JobError> {
 fn token_list(run: &Run) -> Value {
     let state = run.state();
     let sees_all = state.may_issue_permits(run.caller());
+    let overdue = state.api_tokens.values().filter(|token| token.is_overdue(run.clock().now()));
+    for ApiToken { name, user, .. } in overdue.filter(|it| sees_all || it.user == run.caller()) {
+        run.warn(format!(
+            "the token {name} of {user} has expired, and a program still presents it. Run \
+             token_create with that name, or token_revoke"
+        ));
+    }
     let mut tokens = Vec::from_iter(valid_tokens(&state, run.caller_and_time()));
     tokens.retain(|(_, token)| sees_all || token.user == run.caller());
     tokens.sort_by_key(|(_, token)| (&token.user, &token.name));
@@ -236,6 +254,25 @@ fn token_revoke(run: &Run) -> Result<Value, JobError> {
     let mut schedules = schedules.and_then(|it| it.as_map()).into_iter().flat_map(|it| it.iter());
     if schedules.any(|(_, schedule)| schedule.string_field("user") == Some(&token.user)) {
         run.warn(format!("the schedules of {} go on; see schedule_list", token.user));
+    }
+    let cancels = run.bool_param("cancel_jobs", false);
+    if cancels && state.feature_level < feature_level::SITE_SAFETY {
+        return Err(RpcError::not_in_this_version("cancel_jobs").into());
+    }
+    let jobs = state.waiting_jobs_of_token(&token.user, &token.name).map(|job| &*job.record.job);
+    match Vec::from_iter(jobs).join(", ") {
+        jobs if jobs.is_empty() => {}
+        jobs if cancels => {
+            run.warn(format!("these waiting jobs of the token are cancelled: {jobs}"))
+        }
+        jobs => run.warn(format!(
+            "these waiting jobs of the token will still run: {jobs}. Cancel them, as \
+             `cancel_jobs: true` does"
+        )),
+    }
+    if cancels {
+        let ApiToken { user, name, .. } = token.clone();
+        run.add_state_write(PlannedStateWrite::CancelTokenJobs { user, name });
     }
     run.add_state_write(PlannedStateWrite::ApiTokenRevoke { id: id.to_owned() });
     Ok(describe_token((id, token)))

@@ -1,5 +1,6 @@
 //! `group_delete`: deletes a group.
 
+use crate::error::list_some;
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
@@ -41,10 +42,7 @@ async fn group_delete(run: Run) -> Result<Value, JobError> {
     }
     let members = users::users_in_group(&run.state(), &name);
     if !members.is_empty() {
-        let named: Vec<&str> = members.iter().take(NAMED_MAX).map(String::as_str).collect();
-        let more = members.len().saturating_sub(NAMED_MAX);
-        let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-        let text = format!("the group {name} is in use by {}{more}", named.join(", "));
+        let text = format!("the group {name} is in use by {}", list_some(&members, NAMED_MAX));
         return Err(JobError::Failed(text));
     }
     run.remove_config(&path(&["groups", &name]))?;

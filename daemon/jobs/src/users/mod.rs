@@ -21,6 +21,7 @@ pub mod user_passwd;
 use crate::error::invalid_param;
 use crate::{JobError, Run};
 use serde_json::{Map, Value, json};
+use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::config_path::path;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::path_lock::JobPathLock;
@@ -42,7 +43,11 @@ pub(crate) fn user_path(name: &str) -> ConfigPath {
 /// The write lock of a job that changes one user.
 pub(crate) fn user_write_lock(_: &State, params: &Params) -> Vec<JobPathLock> {
     let name = params.get("username").and_then(Value::as_str).unwrap_or_default();
-    vec![JobPathLock::write(format!("users/{name}"))]
+    let mut locks = vec![JobPathLock::write(format!("users/{name}"))];
+    if params.get(crate::leavers::TAKE_OVER.name) == Some(&Value::Bool(true)) {
+        locks.extend(["permits", tiebeam_core::schedules::SECTION].map(JobPathLock::write));
+    }
+    locks
 }
 
 /// The entries of a top-level config section, such as `users`, by name.
@@ -75,10 +80,10 @@ pub(crate) fn find_user(run: &Run) -> Result<(String, Value), JobError> {
 
 /// Resolves a group's name or id to its name.
 pub(crate) fn resolve_group_name(run: &Run, text: &str) -> Result<String, JobError> {
-    let groups = config_section_entries(&run.state(), "groups");
-    if groups.contains_key(text) {
+    if run.state().config.get_by_segments(&["groups", text]).is_some() {
         return Ok(text.to_owned());
     }
+    let groups = config_section_entries(&run.state(), "groups");
     let id = text.parse::<i64>().ok();
     let found = groups.into_iter().find(|(_, group)| id.is_some_and(|id| group["id"] == id));
     let shown: String = text.chars().take(64).collect();
@@ -91,10 +96,13 @@ pub(crate) fn resolve_group_name(run: &Run, text: &str) -> Result<String, JobErr
 /// commas.
 pub(crate) fn resolve_group_list(run: &Run, param: &str) -> Result<Vec<String>, JobError> {
     let mut names: Vec<String> = Vec::new();
+    let mut seen = BTreeSet::new();
+    let groups = config_section_entries(&run.state(), "groups").into_iter();
+    let by_id = BTreeMap::from_iter(groups.map(|(name, group)| (group["id"].to_string(), name)));
     let given = run.list_param(param);
     for text in given.iter().flat_map(|text| text.split(',')).map(str::trim) {
-        let name = resolve_group_name(run, text)?;
-        if !names.contains(&name) {
+        let name = resolve_group_name(run, by_id.get(text).map_or(text, String::as_str))?;
+        if seen.insert(name.clone()) {
             names.push(name);
         }
     }

@@ -1,7 +1,7 @@
 //! `user_delete`: deletes a user.
 
-use crate::users;
 use crate::{Job, JobError, Run};
+use crate::{leavers, users};
 use serde_json::Value;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_core::raft_proposal::PlannedStateWrite;
@@ -15,8 +15,11 @@ pub(crate) static JOB: Job = Job {
             history keep the user's name. The user's running jobs continue, and waiting jobs \
             are declined. The user root and the last administrator cannot be deleted. To \
             lock a user out but keep the entry, use `user_modify` with `login_enabled: \
-            false`.",
-        params: &[Param::mandatory("username", ParamType::UserName, "the name of the user")],
+            false`. The warnings name the permits, schedules and API tokens concerned.",
+        params: &[
+            Param::mandatory("username", ParamType::UserName, "the name of the user"),
+            leavers::TAKE_OVER,
+        ],
         examples: &[r#"{"username": "alice"}"#],
         locks: users::user_write_lock,
         ..JobDeclaration::MODIFY
@@ -29,6 +32,7 @@ async fn user_delete(run: Run) -> Result<Value, JobError> {
     if name == "root" {
         return Err(JobError::Declined("root is built in and cannot be deleted".to_owned()));
     }
+    leavers::take_over(&run, &name)?;
     run.remove_config(&users::user_path(&name))?;
     run.add_state_write(PlannedStateWrite::CredentialRemove { user: name });
     Ok(Value::Null)

@@ -1,8 +1,8 @@
 //! `user_modify`: changes a user's groups, keys or login.
 
 use crate::error::invalid_param;
-use crate::users;
 use crate::{Job, JobError, Run};
+use crate::{leavers, users};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_proto::RpcError;
@@ -16,7 +16,8 @@ pub(crate) static JOB: Job = Job {
             stored list. Any change revokes the user's bearer tokens immediately. Running \
             jobs continue, and waiting jobs are declined if the user no longer has the right \
             to run them. The last administrator cannot be disabled or removed from exaadm, \
-            and only root can change root. Returns the diff.",
+            and only root can change root. The warnings name the permits, schedules and API \
+            tokens concerned. Returns the diff.",
         params: &[
             Param::mandatory("username", ParamType::UserName, "the name of the user"),
             Param::optional(
@@ -39,6 +40,7 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Lines,
                 "the complete list of public keys, or [] for none",
             ),
+            leavers::TAKE_OVER,
         ],
         examples: &[
             r#"{"username": "alice", "login_enabled": false}"#,
@@ -62,6 +64,7 @@ fn check_has_changes(params: &Params) -> Result<(), RpcError> {
 async fn user_modify(run: Run) -> Result<Value, JobError> {
     let (name, _) = users::find_user(&run)?;
     users::forbid_others_changing_root(&run, &name)?;
+    leavers::take_over(&run, &name)?;
     let at = users::user_path(&name);
     if let Some(group) = run.str_param("group") {
         run.set_config(&at.child("group"), json!(users::resolve_group_name(&run, group)?))?;

@@ -5,6 +5,7 @@
 //! has a copy for local programs. An unlisted path is up to date when it has no such copy.
 
 use super::fetch::{self, FILE_ROUTE, FileReplicationError};
+use super::found_copies;
 use crate::cluster::lock;
 use crate::engine::Engine;
 use crate::engine::bucket_sync_queue::BucketFileSyncFailure;
@@ -59,13 +60,7 @@ fn remove_outdated_copies(
 ) -> io::Result<()> {
     let mut result = Ok(());
     folder.for_each_copy(bucket, &mut |path| {
-        let is_current = state.files.get(path).is_some_and(|file| {
-            engine
-                .file_store
-                .verified
-                .is_intact(&folder.path_of_copy(path), &file.sha256.to_string())
-        });
-        if !is_current && result.is_ok() {
+        if result.is_ok() && !found_copies::is_current(engine, state, folder, path) {
             result = folder.remove_copy(path);
         }
     });
@@ -79,13 +74,20 @@ pub(super) fn sync_bucket_directories(engine: &Engine) -> io::Result<()> {
     let state = engine.applied.state();
     let names = bucket_files::configured_buckets(&state.config).into_iter().map(|(name, _)| name);
     let buckets = Vec::from_iter(names.map(|name| (name.clone(), state.is_public_bucket(&name))));
-    let result = bucket_folder(engine).map_or(Ok(()), |folder| {
+    let result: io::Result<()> = bucket_folder(engine).map_or(Ok(()), |folder| {
+        found_copies::set_unknown_aside(engine, &folder)?;
         for (name, is_public) in &buckets {
             if *is_public && folder.has_private_bucket(name) {
                 remove_outdated_copies(engine, &state, &folder, name)?;
             }
         }
-        folder.reconcile_bucket_directories(&buckets)
+        folder.reconcile_bucket_directories(&buckets)?;
+        // The folder may be new. It must count as checked before it gets its first copy.
+        found_copies::set_unknown_aside(engine, &folder)?;
+        let set_aside = folder.set_aside_folder();
+        let has_entries = set_aside.read_dir().is_ok_and(|mut all| all.next().is_some());
+        engine.pending_files.lock().set_aside = has_entries.then_some(set_aside);
+        Ok(())
     });
     engine.pending_files.lock().folder_error = result.as_ref().err().map(ToString::to_string);
     result
@@ -119,6 +121,7 @@ fn write_bucket_directory_copy(
     }
     let staged = folder.stage_copy(engine.file_store.open(&digest)?)?;
     let _guard = lock(&FOLDER_LOCK);
+    found_copies::set_unknown_aside(engine, folder)?;
     // Install the copy only if the replicated state still lists the file with this content. If the
     // file has changed meanwhile, that change has queued the path for another sync.
     if expected_digest_and_size(engine, path) == Some(content) {
@@ -130,6 +133,7 @@ fn write_bucket_directory_copy(
 
 fn remove_copy(engine: &Engine, folder: &LocalBucketMirrorDirectory, path: &str) -> io::Result<()> {
     let _guard = lock(&FOLDER_LOCK);
+    found_copies::set_unknown_aside(engine, folder)?;
     let is_ours = folder.has_bucket(bucket_files::bucket_of(path));
     match expected_digest_and_size(engine, path) {
         None if is_ours => folder.remove_copy(path),
@@ -142,10 +146,18 @@ async fn fetch_or_remove_file(
     path: &Arc<str>,
 ) -> Result<(), FileReplicationError> {
     let content = expected_digest_and_size(engine, path);
+    let folder = bucket_folder(engine).filter(|_| needs_bucket_directory_copy(path));
+    if let Some((folder, content)) = folder.clone().zip(content) {
+        let engine = engine.clone();
+        let path = path.clone();
+        let take_back = move || found_copies::take_back(&engine, &folder, &path, content);
+        // After a failure the file is fetched from another node.
+        let _ = tokio::task::spawn_blocking(take_back).await;
+    }
     if let Some(content) = content {
         fetch::fetch_file_if_missing(engine, content, FILE_ROUTE, None).await?;
     }
-    let Some(folder) = bucket_folder(engine).filter(|_| needs_bucket_directory_copy(path)) else {
+    let Some(folder) = folder else {
         return Ok(());
     };
     let engine = engine.clone();

@@ -2,6 +2,7 @@
 
 use super::with_file_store;
 use crate::cluster::peer_download::{PeerDownloadError, PeerDownloadRequest};
+use crate::cluster::peer_rpc::PeerRpcError;
 use crate::engine::Engine;
 use std::io;
 use std::time::Duration;
@@ -38,6 +39,8 @@ pub enum FileReplicationError {
     DiskFull,
     #[error("no node that answers has the file")]
     Missing,
+    #[error("the transfer broke off: {}", report::chain(.0))]
+    Interrupted(PeerRpcError),
     #[error("{0}")]
     Write(io::Error),
 }
@@ -119,6 +122,7 @@ pub async fn fetch_file_if_missing(
     // follower cannot tell which members are down.
     members.retain(|member| !engine.is_master() || engine.cluster.is_online(*member));
     members.sort_by_key(|member| Some(*member) != first);
+    let mut failure = FileReplicationError::Missing;
     for member in members {
         let wanted = PeerDownloadRequest {
             member: Some(member),
@@ -136,8 +140,12 @@ pub async fn fetch_file_if_missing(
             }
             Err(PeerDownloadError::Stopped) => return Err(FileReplicationError::DiskFull),
             Err(PeerDownloadError::Write(error)) => return Err(error.into()),
+            Err(PeerDownloadError::Remote {
+                source: source @ (PeerRpcError::Stalled | PeerRpcError::Body(_)),
+                ..
+            }) => failure = FileReplicationError::Interrupted(source),
             Err(error) => tracing::debug!(digest, member, why = report::chain(&error), "no file"),
         }
     }
-    Err(FileReplicationError::Missing)
+    Err(failure)
 }

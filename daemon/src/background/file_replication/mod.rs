@@ -5,6 +5,7 @@ pub mod bucket_scan;
 pub mod bucket_sync;
 pub mod fetch;
 pub mod firmware_images;
+mod found_copies;
 pub mod garbage_collection;
 pub mod upload_replication;
 

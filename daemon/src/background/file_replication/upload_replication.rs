@@ -86,8 +86,9 @@ pub async fn store_on_majority(
                 refusal.reasons.push(format!("on {name}, {}", FileReplicationError::DiskFull));
             }
             Err(error) => {
-                tracing::warn!(name, why = report::chain(&error), "a node did not store a file");
-                refusal.reasons.push(format!("{name} did not take it"));
+                let why = report::chain(&error);
+                tracing::warn!(name, why, "a node did not store a file");
+                refusal.reasons.push(format!("{name} did not take it: {why}"));
             }
         }
     }

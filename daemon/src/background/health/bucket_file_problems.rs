@@ -14,6 +14,13 @@ pub(super) fn local_problems(engine: &Engine) -> Vec<String> {
              `missing` names them; start the other nodes, or upload or delete these files"
         ));
     }
+    if let Some(folder) = &pending.set_aside {
+        problems.push(format!(
+            "{} has files that the cluster does not list, and they may be the last copies. Upload \
+             those that you need with `tiebeam bucket put`, then remove that folder",
+            folder.display()
+        ));
+    }
     let local = pending.failures.values().find_map(|failure| match failure {
         BucketFileSyncFailure::Missing => None,
         BucketFileSyncFailure::Local(why) => Some(why),

@@ -164,8 +164,13 @@ pub fn collect_health_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
             );
         }
     }
-    token_and_template_problems::cluster_problems(engine, &state)
+    if let count @ 1.. = state.recovery.paused_schedules.len() {
+        let remedy = "See schedule_list, and run schedule_resume or schedule_pause for each";
+        add("schedule_paused", format!("schedules that a restore has paused: {count}. {remedy}"));
+    }
+    token_and_template_problems::rollout_problems(&state)
         .into_iter()
+        .chain(token_and_template_problems::expiry_problems(engine, &state))
         .for_each(|(key, text)| add(key, text));
     let holders = state.locks_in_doubt().count();
     if holders > 0 {
@@ -245,9 +250,12 @@ fn config_size_problem(state: &State) -> Option<String> {
     let percent = state.config.size_bytes() * 100 / CONFIG_LIMITS.1;
     (percent >= config_size_limit::WARN_PERCENT).then(|| {
         let mib = CONFIG_LIMITS.1 >> 20;
+        let (path, bytes) = config_size_limit::largest_path(&state.config).unwrap_or_default();
         format!(
-            "the configuration has {percent} % of its {mib} MiB: {}",
-            config_size_limit::FULL_CONFIG_HINT
+            "the configuration has {percent} % of its {mib} MiB: {}. The largest path is {path}, \
+             with {} KiB",
+            config_size_limit::FULL_CONFIG_HINT,
+            bytes >> 10
         )
     })
 }

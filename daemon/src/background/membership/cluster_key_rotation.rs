@@ -7,7 +7,7 @@
 //! Encryption itself is in [`crate::local::keys`].
 
 use crate::cluster::ClusterHandle;
-use crate::cluster::peer_rpc::{self, PeerRpcError};
+use crate::cluster::peer_rpc::PeerRpcError;
 use crate::engine::Engine;
 use crate::local::keys::{ClusterKeyRingHandle, KeyManagementError};
 use crate::local::secret_wrapper::Secret;
@@ -214,5 +214,5 @@ async fn request_serialized_key(
     cluster: &ClusterHandle,
     number: u32,
 ) -> Result<Bytes, PeerRpcError> {
-    cluster.get_from_any_peer(format!("/cluster-key/{number}"), peer_rpc::RESPONSE_TIMEOUT).await
+    cluster.get_from_any_peer(format!("/cluster-key/{number}")).await
 }

@@ -285,11 +285,7 @@ async fn request_batch(
     to: u64,
 ) -> Result<Bytes, PeerRpcError> {
     cluster
-        .request_peer(
-            member,
-            peer_rpc::build_get_request(format!("/history/{from}/{to}")),
-            peer_rpc::RESPONSE_TIMEOUT,
-        )
+        .get_from_peer(member, format!("/history/{from}/{to}"), peer_rpc::RESPONSE_BYTES_MAX)
         .await
 }
 

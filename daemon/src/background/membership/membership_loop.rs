@@ -567,7 +567,7 @@ pub(crate) async fn request_member_status(
 /// Requests the cluster's CA key, which only voters may receive. Any member is asked, because the
 /// master may not have the key yet.
 async fn request_ca_key(cluster: &ClusterHandle) -> Result<Bytes, PeerRpcError> {
-    cluster.get_from_any_peer("/ca-key".to_owned(), peer_rpc::RESPONSE_TIMEOUT).await
+    cluster.get_from_any_peer("/ca-key".to_owned()).await
 }
 
 #[cfg(test)]

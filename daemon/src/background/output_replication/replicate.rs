@@ -402,10 +402,7 @@ async fn request_blob_chunk(
     digest: &str,
     at: u64,
 ) -> Result<Bytes, PeerRpcError> {
-    let request = peer_rpc::build_get_request(format!("/blob/{digest}/{at}"));
-    cluster
-        .request_peer_with_size_limit(member, request, peer_rpc::RESPONSE_TIMEOUT, PIECE_BYTES)
-        .await
+    cluster.get_from_peer(member, format!("/blob/{digest}/{at}"), PIECE_BYTES).await
 }
 
 /// Asks a member to fetch, verify and store one of this node's blobs, with the references `refs`.

@@ -266,7 +266,11 @@ pub fn take_complete_frames(
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         if buffer.len() < HEAD_BYTES + length {
-            wanted = wanted.max(HEAD_BYTES + length - buffer.len());
+            // The length is only a claim, so the buffer at most doubles with the bytes that arrive.
+            let missing = HEAD_BYTES + length - buffer.len();
+            if buffer.capacity() - buffer.len() < READ_BYTES_MIN {
+                wanted = wanted.max(missing.min(buffer.len()));
+            }
             break;
         }
         buffer.advance(HEAD_BYTES);

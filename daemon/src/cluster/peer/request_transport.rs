@@ -26,6 +26,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 /// The interval and the timeout of HTTP/2 pings.
 const PING_EVERY: Duration = Duration::from_secs(2);
 const PING_WAIT: Duration = Duration::from_secs(3);
+/// On a slow link, the server's ping waits behind the file that the server sends.
+const SERVER_PING_WAIT: Duration = Duration::from_secs(30);
 /// The limit of concurrent requests from one member. Each client call that the member forwards
 /// occupies one request for as long as the call waits for its job. The limit is twice the number of
 /// calls that may wait on a node, which leaves room for other requests. Without that room, the
@@ -211,7 +213,7 @@ where
     hyper::server::conn::http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
         .keep_alive_interval(PING_EVERY)
-        .keep_alive_timeout(PING_WAIT)
+        .keep_alive_timeout(SERVER_PING_WAIT)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(FRAME_BYTES)

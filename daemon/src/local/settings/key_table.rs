@@ -147,6 +147,15 @@ pub const KEYS: &[NodeSettingDeclaration] = &[
         ],
     ),
     define_setting_key(
+        "files.private_needs_master",
+        NodeSettingSyntax::Bool,
+        true,
+        &[
+            "Refuse downloads from private buckets while there is no master. Without one, this",
+            "node does not learn that a token or a password was revoked.",
+        ],
+    ),
+    define_setting_key(
         "databases.disks",
         NodeSettingSyntax::Map,
         false,

@@ -291,7 +291,7 @@ mod tests {
             "unix_socket.group" => ("wheel", "wheel"),
             "peer.listen" => ("", "null"),
             "peer.addresses" => ("12=n12:7", "[\"12=n12:7\"]"),
-            "exec.enabled" => ("true", "true"),
+            "exec.enabled" | "files.private_needs_master" => ("true", "true"),
             "unix_socket.remote_root" | "console.enabled" => ("false", "false"),
             "raft.heartbeat_ticks" => ("3", "3"),
             _ => match key.kind {

@@ -247,6 +247,8 @@ pub struct BucketAndTemplateFileSettings {
     pub listen: Option<SocketAddr>,
     /// The directories below which templates may write.
     pub allow: Vec<std::path::PathBuf>,
+    /// Whether this node refuses downloads that need a login while it has no master.
+    pub private_needs_master: bool,
 }
 
 /// The settings file's section `console`: the web console.

@@ -191,6 +191,7 @@ fn prepare_data_dir(data: &Path) -> Result<DataDirLock, ClusterJoinError> {
         durable_file::create_new_file(&marker, text.as_bytes(), 0o600)
             .map_err(ClusterJoinError::Write)?;
     }
+    crate::local::new_data_dir::prepare(data).map_err(failed)?;
     let lock = hardening::lock_data_dir(data).map_err(ClusterJoinError::Lock)?;
     if data.join(node_identity::FILE).exists() {
         return Err(ClusterJoinError::NotEmpty(data.to_owned()));

@@ -20,6 +20,7 @@ mod tests;
 use crate::local::ca::{self, CaError, CertificateAuthority};
 use crate::local::hardening::{self, StartupHardeningError};
 use crate::local::keys::{KeyManagementError, NodeKeys};
+use crate::local::new_data_dir::CHECKED_COPIES;
 use crate::local::node_identity::{self, NodeIdentity, NodeIdentityFileError};
 use crate::local::raft_disk::{FilesystemRaftDisk, SystemRng};
 use crate::local::settings::{NodeSettings, SettingsError};
@@ -139,6 +140,8 @@ pub enum ClusterRecoveryError {
 pub struct ClusterRecoveryResult {
     /// The node's new identity.
     pub identity: NodeIdentity,
+    /// The State before the recovery. It equals `state` if an earlier run had already written that.
+    pub before: State,
     /// The initial replicated state of the cluster's new incarnation (generation).
     pub state: State,
 }
@@ -226,7 +229,8 @@ fn run_only_voter_recovery(
     rotate_keys_and_certificate(data, keys, &identity, options.new_ca)?;
     hook("recover.keys.after")?;
     write_recovery_snapshot(data, &identity, &state, hook)?;
-    finish_recovery(data, identity, state, hook)
+    let finished = finish_recovery(data, identity, state, hook)?;
+    Ok(ClusterRecoveryResult { before: replayed.state, ..finished })
 }
 
 /// Completes the recovery once the new snapshot is durable: rewrites the identity and removes the
@@ -237,12 +241,15 @@ fn finish_recovery(
     state: State,
     hook: RecoveryStepHook<'_>,
 ) -> Result<ClusterRecoveryResult, ClusterRecoveryError> {
+    // The data directory may come from an older image of the machine than the buckets' copies.
+    durable_file::replace_atomically(&data.join(CHECKED_COPIES), b"", 0o600)
+        .map_err(ClusterRecoveryError::Marker)?;
     identity.rewrite(data).map_err(ClusterRecoveryError::Identity)?;
     hook("recover.identity.after")?;
     let marker = data.join(node_identity::RECOVERY_MARKER);
     std::fs::remove_file(&marker).map_err(|error| ClusterRecoveryError::Remove(marker, error))?;
     durable_file::sync_folder(data).map_err(ClusterRecoveryError::Marker)?;
-    Ok(ClusterRecoveryResult { identity, state })
+    Ok(ClusterRecoveryResult { identity, before: state.clone(), state })
 }
 
 /// Fails if the job history has more records than replaying the raft log produces, which means that

@@ -36,18 +36,17 @@ async fn acquire_transfer_permit(
 }
 
 /// Returns the replicated state after a linearizable read, so that a download sees every
-/// acknowledged upload. Without a master, returns this node's local state, so that downloads keep
-/// working without a quorum.
-async fn linearizable_or_local_state(
+/// acknowledged upload. Returns `None` without a master.
+async fn linearizable_state(
     engine: &Engine,
-) -> Result<Arc<State>, BucketEndpointErrorResponse> {
+) -> Result<Option<Arc<State>>, BucketEndpointErrorResponse> {
     for _ in 0..READ_INDEX_ATTEMPTS {
         if engine.cluster.online_leader().is_none() {
-            return Ok(engine.applied.state());
+            return Ok(None);
         }
         let until = tokio::time::Instant::now() + READ_INDEX_WAIT;
         match tokio::time::timeout_at(until, engine.linearizable_state()).await {
-            Ok(Ok(state)) => return Ok(state),
+            Ok(Ok(state)) => return Ok(Some(state)),
             _ => tokio::time::sleep_until(until).await,
         }
     }
@@ -78,13 +77,19 @@ pub(super) async fn handle_request(
         false => bucket_files::check_file_path(&path),
     };
     checked.map_err(|rule| BucketEndpointErrorResponse::new(StatusCode::BAD_REQUEST, rule))?;
-    let state = linearizable_or_local_state(&engine).await?;
+    let newest = linearizable_state(&engine).await?;
+    // The local state keeps downloads working without a quorum.
+    let state = newest.clone().unwrap_or_else(|| engine.applied.state());
     // Two kinds of request need no login. One is a read of a public bucket. The other is a request
     // on the BucketFS port for the list of buckets or for an unknown bucket, because BucketFS
     // clients expect bucket names to be public.
     let is_open = request.is_bucketfs_port && (path.is_empty() || !state.has_bucket(bucket))
         || is_read && state.is_public_bucket(bucket);
     if !is_open {
+        if newest.is_none() && engine.settings.load().files.private_needs_master {
+            let text = "there is no master, and this node has `files.private_needs_master`";
+            return Err(BucketEndpointErrorResponse::unavailable(text));
+        }
         authorization::authorize(&engine, &state, &mut request, bucket).await?;
     }
     let precondition =

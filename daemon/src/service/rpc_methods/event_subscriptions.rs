@@ -85,13 +85,14 @@ fn event_changes_config_path(engine: &Engine, event: &ClusterEvent, path: &Confi
     path.covers(&scope) || scope.covers(path) && is_in_record()
 }
 
-/// The next events to deliver, and the cursor after them.
+/// The next events to deliver, and the cursor after them. Fails if the user may no longer read the
+/// filter's path.
 fn next_event_page(
     engine: &Engine,
     user: &str,
     filter: &SubscriptionFilter,
     at: EventSubscriptionCursor,
-) -> (Vec<Value>, EventSubscriptionCursor) {
+) -> Result<(Vec<Value>, EventSubscriptionCursor), RpcError> {
     let page = engine.applied.events_after(at.cursor, PAGE_SIZE);
     let viewer = engine.job_visibility_for_user(user);
     let mut out = Vec::new();
@@ -101,12 +102,11 @@ fn next_event_page(
     let here = page.gap.map_or(at.cursor, |(_, to)| to);
     let cursor = page.events.last().map_or(here, |event| event.cursor);
     if let Some(path) = &filter.path {
-        if authorize_config_read(engine, user, path, false).is_ok() {
-            let changes =
-                page.events.iter().filter(|event| event_changes_config_path(engine, event, path));
-            out.extend(changes.map(ClusterEvent::to_json));
-        }
-        return (out, EventSubscriptionCursor { cursor, ..at });
+        authorize_config_read(engine, user, path, false)?;
+        let changes =
+            page.events.iter().filter(|event| event_changes_config_path(engine, event, path));
+        out.extend(changes.map(ClusterEvent::to_json));
+        return Ok((out, EventSubscriptionCursor { cursor, ..at }));
     }
     // Every subscriber may see events about nodes, the cluster and its master, because every user
     // can get the same information from the job `node_list`.
@@ -135,7 +135,7 @@ fn next_event_page(
         ancestors.first().into_iter().for_each(|parent| event["whole"] = json!(parent));
         filter.allows_any_of_job_ids(&[job]) || filter.allows_any_of_job_ids(&ancestors)
     });
-    (out, EventSubscriptionCursor { cursor, progress_count: update_count })
+    Ok((out, EventSubscriptionCursor { cursor, progress_count: update_count }))
 }
 
 /// Waits for events and job progress updates that arrive after the watcher was created.
@@ -172,12 +172,15 @@ fn event_stream(
         let mut watcher = EventSubscriptionWatcher::from_now(&engine);
         loop {
             if let Some(event) = ready.pop_front() {
-                return Some((event, (engine, user, filter, at, ready)));
+                return Some((Ok(event), (engine, user, filter, at, ready)));
             }
             if !engine.applied.state().is_user_enabled(&user) {
                 return None;
             }
-            let (events, next) = next_event_page(&engine, &user, &filter, at);
+            let (events, next) = match next_event_page(&engine, &user, &filter, at) {
+                Ok(page) => page,
+                Err(error) => return Some((Err(error), (engine, user, filter, at, ready))),
+            };
             ready.extend(events);
             if next == at && ready.is_empty() {
                 watcher.changed().await?;
@@ -232,7 +235,7 @@ async fn long_poll_events(
     let mut watcher = EventSubscriptionWatcher::from_now(&engine);
     let mut revoked = std::pin::pin!(wait_until_caller_revoked(&engine, &call));
     let mut found = loop {
-        let (found, next) = next_event_page(&engine, user, &filter, at);
+        let (found, next) = next_event_page(&engine, user, &filter, at)?;
         let moved = next != at;
         at = next;
         if !found.is_empty() {

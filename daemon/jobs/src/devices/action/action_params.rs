@@ -196,11 +196,9 @@ pub(super) fn selects_single_device(params: &Params) -> bool {
 }
 
 /// Parses the device registry for a call. A call for one device gets a registry with only that
-/// device, because parsing all devices again for each child job would be slow. A caller who holds a
-/// permit always gets the full registry, which is needed to resolve the permit's selectors.
-fn registry_for_call(state: &State, caller: JobCaller<'_>, params: &Params) -> DeviceRegistry {
-    let has_permit = state.valid_user_permits(caller.user, caller.now).next().is_some();
-    if has_permit || !selects_single_device(params) {
+/// device, because parsing all devices again for each child job would be slow.
+fn registry_for_call(state: &State, params: &Params) -> DeviceRegistry {
+    if !selects_single_device(params) {
         return DeviceRegistry::from_config(&state.config);
     }
     single_device_registry(state, params)
@@ -238,7 +236,7 @@ pub(crate) fn action_permit_scope(
     if !has_permit && !state.may_issue_permits(caller.user) && !selects_single_device(params) {
         return PermitsCoveringJob::default();
     }
-    let registry = registry_for_call(state, caller, params);
+    let registry = registry_for_call(state, params);
     let rights = CallerDevicePermits::for_caller(state, caller, &registry);
     let call = DeviceActionParams::parse(params).ok().filter(|call| call.job == job);
     let Some((call, devices)) =
@@ -262,7 +260,7 @@ fn check_devices_support_action(
     caller: JobCaller<'_>,
     params: &Params,
 ) -> Result<(), RpcError> {
-    let registry = registry_for_call(state, caller, params);
+    let registry = registry_for_call(state, params);
     let registry =
         CallerDevicePermits::for_caller(state, caller, &registry).filter_visible(registry);
     let call = DeviceActionParams::parse(params)?;

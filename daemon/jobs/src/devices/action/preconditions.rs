@@ -117,7 +117,7 @@ pub(crate) fn check_permit_covers_device(
     let rights = CallerDevicePermits::for_caller(
         &state,
         caller,
-        &DeviceRegistry::from_config(&state.config),
+        &DeviceRegistry::from_config_for_device(&state.config, &machine.device.target.name),
     );
     let permits = machine.call.covering_permits(&rights, std::slice::from_ref(machine.device));
     decline_if(permits.is_empty().then(|| "no valid permit covers it any more".to_owned()))

@@ -1,0 +1,50 @@
+//! Hides from a permit's holder the values that were stored in clear at a path which is a secret
+//! now.
+
+use crate::Run;
+use crate::app_config_writes::secret_paths;
+use crate::config_path_permits::revealable_paths;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use tiebeam_core::ConfigPath;
+use tiebeam_core::saved_plans::is_redacted_secret;
+use tiebeam_proto::record::Change;
+
+pub(super) struct Redactor<'a> {
+    run: &'a Run,
+    /// The paths whose old values the caller may read.
+    open: BTreeSet<ConfigPath>,
+}
+
+impl<'a> Redactor<'a> {
+    pub(super) fn new(run: &'a Run) -> Redactor<'a> {
+        let open = match run.state().can_see_all_jobs(run.caller()) {
+            true => [ConfigPath::root()].into(),
+            false => revealable_paths(run),
+        };
+        Redactor { run, open }
+    }
+
+    pub(super) fn redact(&self, at: &ConfigPath, value: &mut Value) {
+        if at.is_within(&self.open) {
+            return;
+        }
+        for secret in secret_paths(self.run, at, value) {
+            let mut names = secret.segments().skip(at.depth());
+            if let Some(part) = names.try_fold(&mut *value, |map, name| map.get_mut(&*name))
+                && !is_redacted_secret(part)
+                && !secret.is_within(&self.open)
+            {
+                *part = json!({"secret": "withheld"});
+            }
+        }
+    }
+
+    pub(super) fn redact_changes(&self, mut changes: Vec<Change>) -> Vec<Change> {
+        for Change { path, old, value, .. } in &mut changes {
+            let at = ConfigPath::from_unchecked(path);
+            [old, value].into_iter().flatten().for_each(|value| self.redact(&at, value));
+        }
+        changes
+    }
+}

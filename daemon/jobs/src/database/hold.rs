@@ -1,0 +1,82 @@
+//! The steps that `db_failover` and `db_restore` take for a database that is held after a recovery
+//! or restore of the cluster.
+
+use super::{db_create, db_set};
+use crate::JobError;
+use crate::data_volume_access::{DataVolumeNodeRequestSender, is_online};
+use crate::database_handle::JobDatabaseHandle;
+use serde_json::json;
+use tiebeam_core::database_failover::SECTION;
+use tiebeam_core::feature_level::SITE_SAFETY;
+use tiebeam_databases::database_config::{DatabasePasswords, PASSWORDS_KEY, ResolvedDatabase};
+use tiebeam_databases::database_health::DatabaseHealthView;
+use tiebeam_databases::database_node_requests::DatabaseNodeOperation;
+
+const REPORT_TIMEOUT_S: u64 = 60;
+
+/// A restore without the cluster's keys loses the stored passwords. In that case a new superuser
+/// password is generated, and the new primary's agent sets it in PostgreSQL.
+pub(super) async fn set_running(
+    database: &JobDatabaseHandle<'_>,
+    running: bool,
+) -> Result<(), JobError> {
+    let JobDatabaseHandle { run, name, id, .. } = database;
+    let mut change = json!({"set": {"running": running, "stop_immediately": null}});
+    if run.state().config.get_by_segments(&[SECTION, name, PASSWORDS_KEY]).is_none() {
+        let superuser = run.secrets().derive_secret_plaintext(db_create::SUPERUSER_PURPOSE, id)?;
+        change["password"] = json!(DatabasePasswords { admin: None, superuser });
+    }
+    db_set::run_db_set_job(database, if running { "start" } else { "stop" }, change).await
+}
+
+/// Waits until `is_ready` holds for each online node, and returns those nodes. Declines the job if
+/// an instance has survived, because its commits may be newer than any backup.
+pub(super) async fn wait_for_empty_instances(
+    database: &JobDatabaseHandle<'_>,
+    is_ready: fn(&DatabaseHealthView, u32) -> bool,
+) -> Result<Vec<u32>, JobError> {
+    let JobDatabaseHandle { run, name, .. } = database;
+    let online = |health: &DatabaseHealthView| {
+        Vec::from_iter(health.instances.keys().copied().filter(|node| is_online(run, *node)))
+    };
+    let is_done = |health: &DatabaseHealthView| match health.surviving_instance() {
+        None => Ok(online(health).into_iter().all(|node| is_ready(health, node))),
+        Some(node) => Err(JobError::Declined(format!(
+            "the instance of {name} on {} runs or has data, which may be newer than any backup: \
+             run db_failover db_name: {name}",
+            database.node_name(node)
+        ))),
+    };
+    let waiter = JobDatabaseHandle::new(run, &database.health().await?.database);
+    let waiter = waiter.with_timeout_s(REPORT_TIMEOUT_S);
+    Ok(online(&waiter.wait_until("heard from its instances", is_done).await?))
+}
+
+/// Prepares the new disks of a held database for a forced `db_restore`. Returns false for any other
+/// restore. The database stays held until it has its new data.
+pub(super) async fn prepare_restore(
+    database: &JobDatabaseHandle<'_>,
+    resolved: &ResolvedDatabase,
+) -> Result<bool, JobError> {
+    let run = database.run;
+    if !run.bool_param("force", false) || run.state().feature_level < SITE_SAFETY {
+        return Ok(false);
+    }
+    let find_nodes = async {
+        if !resolved.is_held_after_recovery() {
+            return Ok(None);
+        }
+        wait_for_empty_instances(database, |health, node| health.status(node).is_some())
+            .await
+            .map(Some)
+    };
+    let Some(nodes) = run.memoize_across_reruns("held", find_nodes).await? else {
+        return Ok(false);
+    };
+    let requester = DataVolumeNodeRequestSender::for_database(run, resolved);
+    for node in nodes {
+        requester.run_command("volume", node, DatabaseNodeOperation::CreateVolume).await?;
+    }
+    set_running(database, false).await?;
+    Ok(true)
+}

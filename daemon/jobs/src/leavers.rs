@@ -1,0 +1,130 @@
+//! What stops when a user is deleted, disabled or demoted, and how an administrator takes it over.
+
+use crate::error::list_some;
+use crate::schedules::schedule_config::{ScheduleConfig, all_schedules, give_to_caller};
+use crate::template_changes::with_config;
+use crate::{JobError, Run};
+use tiebeam_core::access_permits::AccessPermit;
+use tiebeam_core::api_tokens::ApiToken;
+use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::{JobCaller, Param, ParamType};
+use tiebeam_core::raft_proposal::PlannedStateWrite;
+use tiebeam_core::user_name_reuse::account_creation_revision;
+use tiebeam_core::{State, feature_level, schedules};
+use tiebeam_proto::RpcError;
+
+const NAMED_MAX: usize = 100;
+
+pub(crate) const TAKE_OVER: Param = Param::optional(
+    "take_over",
+    ParamType::Bool,
+    "become the issuer of the user's permits and the owner of the user's schedules, which then \
+     run with your rights (default: false)",
+);
+
+/// A permit that a user has issued to herself is left out, because it must end with her rights.
+fn permits_for_others(run: &Run, issuer: &str) -> Vec<(u64, AccessPermit)> {
+    let now = run.caller_and_time().now;
+    let permits = run.state().permits.issued.clone().into_iter();
+    permits.filter(|(_, it)| it.by == issuer && it.to != issuer && it.is_valid(now)).collect()
+}
+
+fn describe_permit((id, permit): &(u64, AccessPermit)) -> String {
+    let objects = [&permit.paths[..], &permit.devices].concat();
+    format!("{id} for {} ({} on {})", permit.to, permit.may.join(" "), list_some(&objects, 3))
+}
+
+fn warn(run: &Run, what: String, items: impl IntoIterator<Item = String>, remedy: &str) {
+    let items = Vec::from_iter(items);
+    if !items.is_empty() {
+        run.warn(format!("{what}: {}{remedy}", list_some(&items, NAMED_MAX)));
+    }
+}
+
+/// Carries out the parameter `take_over`.
+pub(crate) fn take_over(run: &Run, user: &str) -> Result<(), JobError> {
+    let state = run.state();
+    if !run.bool_param(TAKE_OVER.name, false) {
+        return Ok(());
+    }
+    if state.feature_level < feature_level::SITE_SAFETY {
+        return Err(RpcError::not_in_this_version(TAKE_OVER.name).into());
+    }
+    if user == run.caller() {
+        return Err(RpcError::invalid(TAKE_OVER.name, "another administrator must do that").into());
+    }
+    let permits = permits_for_others(run, user);
+    for (id, _) in &permits {
+        let by = run.caller().to_owned();
+        run.add_state_write(PlannedStateWrite::PermitTakeOver { id: *id, by });
+    }
+    run.last_change_revision(&path(&[schedules::SECTION]));
+    let mut owned = all_schedules(&state);
+    owned.retain(|(_, schedule)| schedule.is_owned_by(&state, user));
+    for (name, _) in &owned {
+        give_to_caller(run, &path(&[schedules::SECTION, name]))?;
+    }
+    warn(run, "you take over these permits".into(), permits.iter().map(describe_permit), "");
+    let owned = owned.into_iter().map(|(name, it)| format!("{name} ({})", it.job));
+    warn(run, "you take over these schedules".into(), owned, "");
+    Ok(())
+}
+
+fn may_run(run: &Run, state: &State, schedule: &ScheduleConfig) -> bool {
+    let Some(job) = crate::find_available_job(state, &schedule.job) else { return false };
+    let owner = JobCaller { user: &schedule.user, ..run.caller_and_time() };
+    let params = schedule.params_without_secrets();
+    let needs = crate::rights_with_permit_scope(state, owner, &job.declaration, &params);
+    schedule.is_owned_by(state, owner.user) && state.authorize(owner.user, &needs).is_ok()
+}
+
+fn warn_of_user(run: &Run, after: &State, user: &str) {
+    let before = run.state();
+    let account = |state: &State| account_creation_revision(&state.config, user);
+    let is_locked_out = account(&before) != account(after) || !after.is_user_enabled(user);
+    let is_demoted = before.may_issue_permits(user) && !after.may_issue_permits(user);
+    let now = run.caller_and_time().now;
+    let tokens = |is_wanted: &dyn Fn(&ApiToken) -> bool| {
+        let found = before.api_tokens.values().filter(|it| it.is_valid(now) && is_wanted(it));
+        Vec::from_iter(found.map(|token| format!("{} of {}", token.name, token.user)))
+    };
+    if is_locked_out {
+        let what = "these API tokens end, and no revert or undo brings them back".to_owned();
+        warn(run, what, tokens(&|token| token.user == user), "");
+    }
+    if is_locked_out || is_demoted {
+        let known = tokens(&|token| token.issuer == user && token.user != user);
+        let what = format!("{user} has made these API tokens, which still work");
+        warn(run, what, known, ". Replace them, and run token_revoke");
+    }
+    if (is_locked_out || is_demoted) && !run.bool_param(TAKE_OVER.name, false) {
+        let what = format!("{user} has issued these permits, which end for good");
+        let remedy = ". `take_over: true` of user_modify or user_delete prevents that";
+        warn(run, what, permits_for_others(run, user).iter().map(describe_permit), remedy);
+    }
+    let deferred = before.deferred.iter().map(|job| &before.jobs[job].record);
+    let deferred = deferred.filter(|it| *it.user == *user).map(|it| it.job.to_string());
+    warn(run, format!("these deferred jobs of {user} will be declined"), deferred, "");
+}
+
+/// Warns of what a job's changes of users bring to an end, and of the access that outlasts them.
+pub(crate) fn warn_of_what_stops(run: &Run) {
+    let before = run.state();
+    let after = with_config(&before, run.config());
+    let [Some(old), Some(new)] =
+        [&*before, &after].map(|state| state.config.get_by_segments(&["users"])?.as_map())
+    else {
+        return;
+    };
+    for (user, ..) in old.changed_children(new).into_iter().filter(|(_, old, _)| old.is_some()) {
+        warn_of_user(run, &after, &user);
+    }
+    let stopped = all_schedules(&after).into_iter().filter(|(_, schedule)| {
+        before.user_entry_revision(&schedule.user) != after.user_entry_revision(&schedule.user)
+            && may_run(run, &before, schedule)
+            && !may_run(run, &after, schedule)
+    });
+    let what = "the runs of these schedules will be declined".to_owned();
+    let remedy = ". Keep each by schedule_resume with `take_over: true`, or remove it";
+    warn(run, what, stopped.map(|(name, _)| name), remedy);
+}

@@ -1,0 +1,120 @@
+//! Warns of secrets that are stored in clear, or that will be. No job erases a record, so only the
+//! caller can mend such a leak.
+
+use crate::Run;
+use crate::app_config_writes::{paths_marked_by, secret_paths};
+use crate::error::list_some;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use tiebeam_core::config_path::path;
+use tiebeam_core::config_validation::{PathSchema, overlapping_schemas};
+use tiebeam_core::saved_plans::is_redacted_secret;
+use tiebeam_core::{ConfigPath, tree_diff};
+
+const SECRET_ENDINGS: [&str; 6] = ["password", "passwd", "secret", "token", "apikey", "privatekey"];
+const UNMARKED_NAMED_MAX: usize = 5;
+const LOST_NAMED_MAX: usize = 100;
+
+fn looks_secret(key: &str, value: &Value) -> bool {
+    match value {
+        Value::String(text) if !text.is_empty() => {
+            let key = key.to_ascii_lowercase().replace(['_', '-'], "");
+            SECRET_ENDINGS.iter().any(|ending| key.ends_with(ending))
+                || text.contains("-----BEGIN ") && text.contains("PRIVATE KEY-----")
+        }
+        Value::Array(items) => items.iter().any(|item| looks_secret(key, item)),
+        Value::Object(members) if !is_redacted_secret(value) => {
+            members.iter().any(|(key, member)| looks_secret(key, member))
+        }
+        _ => false,
+    }
+}
+
+/// A list is one value of the configuration, so a secret inside it gives the list's path.
+fn collect_suspects(at: ConfigPath, value: &Value, suspects: &mut Vec<ConfigPath>) {
+    match value.as_object() {
+        Some(_) if is_redacted_secret(value) => {}
+        Some(members) => {
+            members.iter().for_each(|(key, it)| collect_suspects(at.child(key), it, suspects));
+        }
+        None if looks_secret(&at.segments().last().unwrap_or_default(), value) => suspects.push(at),
+        None => {}
+    }
+}
+
+/// Whether the schema says `secret: false` at this path or above it.
+fn is_declared_open((covered, schema): &PathSchema, at: &ConfigPath) -> bool {
+    let mut names = at.segments().skip(covered.depth());
+    let mut parts = std::iter::successors(Some(&**schema), |part| {
+        part["properties"].get(&*names.next()?).or(part.get("additionalProperties"))
+    });
+    covered.covers(at) && parts.any(|part| part["secret"] == false)
+}
+
+pub(crate) fn warn_of_unmarked_secrets(run: &Run) {
+    let config = run.config();
+    let app = path(&["app"]);
+    let mut suspects = Vec::new();
+    for change in tree_diff::diff_trees(&run.state().config, &config, &app) {
+        let Some(value) = &change.value else { continue };
+        let at = ConfigPath::from_unchecked(&change.path);
+        match change.old.as_ref().is_some_and(is_redacted_secret) && value.is_string() {
+            true => suspects.push(at),
+            false => collect_suspects(at, value, &mut suspects),
+        }
+    }
+    suspects.retain(|at| !run.schemas(at).iter().any(|schema| is_declared_open(schema, at)));
+    if !suspects.is_empty() {
+        run.warn(format!(
+            "this looks like a secret, and the history keeps it in clear: {}. Delete it, mark its \
+             path by config_schema_set with `secret: true`, and set a new one. `secret: false` \
+             ends this warning",
+            list_some(&suspects, UNMARKED_NAMED_MAX)
+        ));
+    }
+}
+
+pub(crate) fn warn_of_lost_marks(run: &Run) {
+    let config = run.config();
+    let app = path(&["app"]);
+    let values = config.redacted_value(&app).unwrap_or_default();
+    let marked = BTreeSet::from_iter(secret_paths(run, &app, &values));
+    let mut lost = paths_marked_by(&overlapping_schemas(&run.state().config, &app), &app, &values);
+    lost.retain(|at| !marked.contains(at) && config.get(at).is_some());
+    if !lost.is_empty() {
+        run.warn(format!(
+            "no longer marked as a secret, so the next value would be stored in clear: {}. Keep \
+             `secret: true` in the schema",
+            list_some(&lost, LOST_NAMED_MAX)
+        ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_secret_is_known_by_its_key_or_its_form() {
+        let pem = "-----BEGIN EC PRIVATE KEY-----\nAA==\n-----END EC PRIVATE KEY-----";
+        for (key, value, expected) in [
+            ("DB_Password", json!("x"), true),
+            ("passwd", json!("x"), true),
+            ("clientSecret", json!("x"), true),
+            ("api-key", json!("x"), true),
+            ("ssh_private_key", json!("x"), true),
+            ("token", json!(["x"]), true),
+            ("users", json!([{"name": "a", "password": "x"}]), true),
+            ("blob", json!(pem), true),
+            ("blob", json!(pem.replace("EC PRIVATE", "PUBLIC")), false),
+            ("password", json!(""), false),
+            ("password", json!(true), false),
+            ("password", json!({"secret": "sha256:00"}), false),
+            ("password_file", json!("/etc/x"), false),
+            ("key", json!("x"), false),
+        ] {
+            assert_eq!(looks_secret(key, &value), expected, "{key}: {value}");
+        }
+    }
+}

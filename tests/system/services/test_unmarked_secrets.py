@@ -1,0 +1,91 @@
+"""Secrets that nobody marked, that lose their mark, or that were marked too late."""
+
+import json
+
+import pytest
+
+LEAKED = "typed-in-clear"
+MARKED = {"properties": {"password": {"secret": True}, "port": {}}, "additionalProperties": False}
+
+
+@pytest.fixture(scope="module")
+def cluster(make_module_cluster):
+    return make_module_cluster()
+
+
+def test_a_likely_secret_gets_a_warning_unless_a_schema_decides(cluster):
+    value = {f"n{number}": {"api_key": LEAKED} for number in range(7)} | {"host": "h"}
+    params = {"path": "app/keys", "value": value}
+    for options in ({"dry_run": True}, {}):
+        [warning] = cluster.client.exec("config_merge", params, **options).warnings
+        assert "app/keys/n4/api_key and 2 more" in warning and LEAKED not in warning
+    for is_secret in (True, False):
+        schema = {"properties": {"token": {"secret": is_secret}}}
+        cluster.output("config_schema_set", path=f"app/{is_secret}", schema=schema)
+        assert not cluster.client.config_set(f"app/{is_secret}/token", "t").warnings
+
+
+def test_each_way_to_lose_a_mark_warns(cluster):
+    marked = cluster.exec("config_schema_set", path="app/lost", schema=MARKED).revision
+    cluster.client.config_set("app/lost/password", "first")
+    for job, params, warns in [
+        ("config_schema_set", {"path": "app/lost", "schema": None}, True),
+        ("config_schema_set", {"path": "app/lost", "schema": {"type": "object"}}, True),
+        ("config_schema_set", {"path": "app/lost", "schema": MARKED | {"type": "object"}}, False),
+        ("config_undo", {"revision": marked}, True),
+    ]:
+        warnings = cluster.client.exec(job, params, dry_run=True).warnings
+        assert ("app/lost/password" in str(warnings)) == warns, params
+
+
+def test_a_value_that_fails_a_schema_with_secrets_is_in_no_record(cluster):
+    cluster.output("config_schema_set", path="app/typo", schema=MARKED)
+    for job, path, value in [
+        ("config_set", "app/typo/pasword", LEAKED),
+        ("config_set", "app/typo", {"pasword": LEAKED}),
+        ("config_merge", "app", {"typo": {"pasword": LEAKED}}),
+    ]:
+        ended = cluster.exec(job, path=path, value=value)
+        assert ended.name == "DECLINED"
+        assert LEAKED not in str(cluster.client.call("job_info", [ended.job_id]))
+    valid = cluster.client.config_set("app/typo/port", "plain", dry_run=True)
+    assert cluster.client.call("job_info", [valid.job_id])["parameters"]["value"] == "plain"
+
+
+def test_a_holder_without_reveal_reads_no_old_clear_value(cluster):
+    first = cluster.client.config_set("app/old", {"password": LEAKED, "port": 1}).revision
+    deleted = cluster.exec("config_delete", path="app/old/password").revision
+    cluster.output("config_schema_set", path="app/old", schema=MARKED)
+    reads = [
+        ("config_get", {"path": "app/old", "revision": first}),
+        ("config_get", {"path": "app/old/password", "revision": first}),
+        ("config_diff", {"from": first}),
+        ("config_diff", {"from": first - 1, "to": first}),
+        ("config_log", {"path": "app/old", "values": True}),
+        ("config_log", {"path": "app/old", "details": True}),
+    ]
+    may = [f"config_{job}" for job in ("get", "diff", "log", "blame", "undo")]
+    for name, group in [("trusted", "exausers"), ("reader", "auditor"), ("blind", "exausers")]:
+        holder = cluster.user(name, group)
+        cluster.output("permit_issue", to=name, may=may, paths="app/old", reveal=name == "trusted")
+        for read in reads:
+            assert (LEAKED in json.dumps(holder.exec(*read).output)) == (name != "blind"), read
+    assert holder.exec(*reads[0]).output == {"password": {"secret": "withheld"}, "port": 1}
+    assert LEAKED not in str(holder.exec("config_blame", {"path": "app/old"}).output)
+    assert LEAKED not in str(holder.exec("config_undo", {"revision": deleted}, dry_run=True).plan)
+
+
+def test_a_revert_encrypts_a_value_whose_path_was_marked_meanwhile(cluster):
+    cluster.client.config_set("app/late/password", LEAKED)
+    params = {"path": "app/late/password"}
+    change = cluster.client.exec("config_delete", params, confirm_within_s=3600)
+    cluster.output("config_schema_set", path="app/late", schema=MARKED)
+    assert LEAKED not in str(cluster.output("config_revert", job_id=change.job_id))
+    assert cluster.client.config_get("app/late/password", reveal=True) == LEAKED
+
+
+def test_secrets_that_cannot_fit_are_refused_before_each_is_checked(cluster):
+    schema = {"additionalProperties": {"secret": True, "type": "string"}}
+    cluster.output("config_schema_set", path="app/many", schema=schema)
+    ended = cluster.exec("config_set", path="app/many", value=dict.fromkeys(range(60_000), 1))
+    assert "bytes" in ended.description and "schema" not in ended.description
