@@ -11,6 +11,7 @@ from lab.folders import clear
 # These files start first, so that no worker ends long after the others. Databases and containers
 # take turns with the other files, because they have the most data.
 LONGEST_FILES = [
+    "whole_site/test_site.py",
     "databases/test_backup_faults.py",
     "install/test_debian.py",
     "databases/test_superuser.py",

@@ -110,8 +110,8 @@ impl State {
         }
     }
 
-    /// Removes the tokens of disabled users, and those that have expired by cluster time. An expired
-    /// token stays while a program may still present it, unless a new one has taken its name.
+    /// Removes the tokens of disabled users, and those that have expired by cluster time. One that
+    /// a program may still present stays, unless a new one has taken its name.
     pub(crate) fn prune_api_tokens(&mut self) {
         let now = ClusterAndWallTime::from_cluster_time(self.clock_us);
         let mut names = BTreeMap::<String, BTreeSet<String>>::new();

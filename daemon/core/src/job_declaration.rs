@@ -273,6 +273,9 @@ pub struct JobDeclaration {
     /// Returns the names of further parameters that the current State makes secret, for example
     /// through a schema.
     pub extra_secrets: fn(&State, &Params) -> Vec<&'static str>,
+    /// Returns the names of parameters that may have a secret by mistake. Only the record hides
+    /// them: a schedule does not hold them as secrets.
+    pub suspect_params: fn(&State, &Params) -> Vec<&'static str>,
     /// Further validation, from the parameters alone.
     pub precheck: fn(&Params) -> Result<(), RpcError>,
     /// Validates the parameters against the replicated state, for example to reject an unknown
@@ -335,6 +338,7 @@ impl JobDeclaration {
         deadline_s: None,
         always_recorded: false,
         extra_secrets: no_extra_secrets,
+        suspect_params: no_extra_secrets,
         precheck: no_precheck,
         state_check: |_, _, _| Ok(()),
         scope: None,

@@ -283,6 +283,7 @@ impl State {
         self.rollouts.insert(scope.template.clone(), rollout);
         if plan.outcome == Outcome::Ok
             && job.sequence > self.recovery.job
+            && !nodes_with(plan, &["changed", "unchanged"]).is_empty()
             && !job.record.parameters.contains_key("nodes")
         {
             self.recovery.held_templates.remove(&scope.template);

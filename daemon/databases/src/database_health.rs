@@ -102,10 +102,12 @@ impl DatabaseHealthView {
             && self.role(node) == PostgresInstanceRole::Stopped
     }
 
-    /// A node that reports data or a running server.
+    /// A node that has found data or a running server. An agent that cannot open its directory
+    /// claims data without having looked.
     pub fn surviving_instance(&self) -> Option<u32> {
         self.instances.keys().copied().find(|node| {
-            self.status(*node).is_some_and(|it| it.has_data || it.is_diverged || it.pid.is_some())
+            let opened = self.status(*node).filter(|it| !it.directory.as_os_str().is_empty());
+            opened.is_some_and(|it| it.has_data || it.is_diverged || it.pid.is_some())
         })
     }
 

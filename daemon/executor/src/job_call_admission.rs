@@ -182,7 +182,10 @@ impl<F: FaultInjector> AdmittedJobCall<F> {
         state: &State,
         commit: impl Fn(&str, &[u8]) -> Result<String, E>,
     ) -> Result<RedactedJobParams, E> {
-        let concealed = (self.declaration.extra_secrets)(state, &self.params);
+        let mut concealed = (self.declaration.extra_secrets)(state, &self.params);
+        if concealed.is_empty() {
+            concealed = (self.declaration.suspect_params)(state, &self.params);
+        }
         let mut redacted = RedactedJobParams::default();
         for (name, value) in &self.params {
             let param = self.declaration.find_param(name);

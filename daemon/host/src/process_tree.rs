@@ -119,11 +119,20 @@ impl ProcessTree {
     /// holds the shim, and their OOM score adjustment is reset.
     pub fn detach(&self) {
         let above = self.cgroup.as_ref().and_then(|cgroup| cgroup.parent());
-        for pid in self.running_pids() {
-            let _ = fs::write(format!("/proc/{pid}/oom_score_adj"), "0");
-            if let Some(above) = above {
-                // A process that has ended meanwhile need not be moved.
-                let _ = fs::write(above.join("cgroup.procs"), pid.to_string());
+        let begun = Instant::now();
+        let mut pids = self.running_pids();
+        loop {
+            for pid in pids {
+                let _ = fs::write(format!("/proc/{pid}/oom_score_adj"), "0");
+                if let Some(above) = above {
+                    // A process that has ended meanwhile need not be moved.
+                    let _ = fs::write(above.join("cgroup.procs"), pid.to_string());
+                }
+            }
+            // A child that was forked before its parent moved is still in the cgroup.
+            pids = ProcessTree::from_cgroup(self.cgroup.clone()).running_pids();
+            if pids.is_empty() || begun.elapsed() > KILL_TIMEOUT {
+                return;
             }
         }
     }
@@ -135,7 +144,8 @@ impl ProcessTree {
         let begun = Instant::now();
         remove_cgroup(cgroup);
         while cgroup.exists() && begun.elapsed() < REMOVE_WAIT {
-            self.kill();
+            // Detached processes are still descendants, and must not be killed.
+            ProcessTree::from_cgroup(self.cgroup.clone()).kill();
             std::thread::sleep(POLL_INTERVAL);
             remove_cgroup(cgroup);
         }

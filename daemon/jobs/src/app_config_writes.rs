@@ -13,7 +13,9 @@ use tiebeam_core::config_path::without_descendants;
 use tiebeam_core::config_tree::{self, ConfigTreeError, SEALED, sealed_secret_digest};
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::path_lock::JobPathLock;
-use tiebeam_core::{ConfigPath, State, config_sections, config_transaction, config_validation};
+use tiebeam_core::{
+    ConfigPath, ConfigTree, State, config_sections, config_transaction, config_validation,
+};
 use tiebeam_proto::limits::{CONFIG_LIMITS, VALUE_PATH_BYTES_MAX};
 use tiebeam_proto::{ErrorCode, RpcError};
 
@@ -41,13 +43,8 @@ pub(crate) fn check_app_path(params: &Params) -> Result<(), RpcError> {
 }
 
 /// The names of the parameters to redact in the job's record. Returns `["value"]` if a schema marks
-/// any part of the value as secret. `apply` makes the path's new value from the old and the given
-/// one.
-pub(crate) fn params_to_redact(
-    state: &State,
-    params: &Params,
-    apply: fn(Option<Value>, &Value) -> Value,
-) -> Vec<&'static str> {
+/// any part of the value as secret.
+pub(crate) fn params_to_redact(state: &State, params: &Params) -> Vec<&'static str> {
     let path = params.get("path").and_then(Value::as_str).map(ConfigPath::parse);
     let (Some(Ok(path)), Some(value)) = (path, params.get("value")) else { return Vec::new() };
     // Also redact the value if this job may have to wait for a job that changes a schema. The new
@@ -57,22 +54,30 @@ pub(crate) fn params_to_redact(
         state.has_lock_conflict(&[JobPathLock::read("schemas")])
             && state.has_lock_conflict(&path_param_write_lock(state, params))
     };
+    let schemas = config_validation::overlapping_schemas(&state.config, &path);
+    let secret = !paths_marked_by(&schemas, &path, value).is_empty() || may_await_schema();
+    if secret { vec!["value"] } else { Vec::new() }
+}
+
+/// Returns `["value"]` if the value fails a schema with secrets, because it may be a secret under a
+/// misspelt key. `apply` makes the path's new value from the old and the given one.
+pub(crate) fn suspect_params(
+    state: &State,
+    params: &Params,
+    apply: fn(Option<Value>, &Value) -> Value,
+) -> Vec<&'static str> {
+    let path = params.get("path").and_then(Value::as_str).map(ConfigPath::parse);
+    let (Some(Ok(path)), Some(value)) = (path, params.get("value")) else { return Vec::new() };
     let mut schemas = config_validation::overlapping_schemas(&state.config, &path);
     schemas.retain(|(_, schema)| has_secret_mark(schema));
-    // A value that fails a schema with secrets may be a secret under a misspelt key.
-    let fails_schema = || {
-        let new = apply(state.config.redacted_value(&path), value);
-        let Ok(config) = state.config.set(&path, &new, 0) else { return true };
-        schemas.iter().any(|(at, schema)| {
+    let passes = |config: ConfigTree| {
+        schemas.iter().all(|(at, schema)| {
             let value = config.redacted_value(at);
-            value
-                .is_some_and(|it| config_validation::check_against_schema(at, schema, &it).is_err())
+            value.is_none_or(|it| config_validation::check_against_schema(at, schema, &it).is_ok())
         })
     };
-    let secret = !paths_marked_by(&schemas, &path, value).is_empty()
-        || may_await_schema()
-        || !schemas.is_empty() && fails_schema();
-    if secret { vec!["value"] } else { Vec::new() }
+    let changed = || state.config.set(&path, &apply(state.config.redacted_value(&path), value), 0);
+    if schemas.is_empty() || changed().is_ok_and(passes) { Vec::new() } else { vec!["value"] }
 }
 
 pub(crate) fn has_secret_mark(value: &Value) -> bool {

@@ -4,13 +4,14 @@ use crate::error::list_some;
 use crate::schedules::schedule_config::{ScheduleConfig, all_schedules, give_to_caller};
 use crate::template_changes::with_config;
 use crate::{JobError, Run};
-use tiebeam_core::access_permits::AccessPermit;
+use tiebeam_core::access_permits::{AccessPermit, ISSUERS};
 use tiebeam_core::api_tokens::ApiToken;
 use tiebeam_core::config_path::path;
 use tiebeam_core::job_declaration::{JobCaller, Param, ParamType};
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::user_name_reuse::account_creation_revision;
 use tiebeam_core::{State, feature_level, schedules};
+use tiebeam_devices::device_hold::DeviceHold;
 use tiebeam_proto::RpcError;
 
 const NAMED_MAX: usize = 100;
@@ -61,12 +62,19 @@ pub(crate) fn take_over(run: &Run, user: &str) -> Result<(), JobError> {
     run.last_change_revision(&path(&[schedules::SECTION]));
     let mut owned = all_schedules(&state);
     owned.retain(|(_, schedule)| schedule.is_owned_by(&state, user));
+    // A job that was refused to an ordinary user would succeed with an administrator's rights.
+    let pauses = !state.is_in_any_group(user, ISSUERS);
     for (name, _) in &owned {
-        give_to_caller(run, &path(&[schedules::SECTION, name]))?;
+        let at = path(&[schedules::SECTION, name]);
+        give_to_caller(run, &at)?;
+        if pauses {
+            run.set_config(&at.child("paused"), true.into())?;
+        }
     }
     warn(run, "you take over these permits".into(), permits.iter().map(describe_permit), "");
     let owned = owned.into_iter().map(|(name, it)| format!("{name} ({})", it.job));
-    warn(run, "you take over these schedules".into(), owned, "");
+    let remedy = ". They are paused, because you have more rights: read them, and resume them";
+    warn(run, "you take over these schedules".into(), owned, if pauses { remedy } else { "" });
     Ok(())
 }
 
@@ -76,6 +84,16 @@ fn may_run(run: &Run, state: &State, schedule: &ScheduleConfig) -> bool {
     let params = schedule.params_without_secrets();
     let needs = crate::rights_with_permit_scope(state, owner, &job.declaration, &params);
     schedule.is_owned_by(state, owner.user) && state.authorize(owner.user, &needs).is_ok()
+}
+
+fn devices_held_by(state: &State, user: &str) -> Vec<String> {
+    let devices = state.config.get_by_segments(&["devices"]).and_then(|it| it.as_map());
+    let names = devices.into_iter().flat_map(|it| it.iter()).map(|(name, _)| name.to_string());
+    let is_held = |name: &String| {
+        let hold = DeviceHold::for_device(&state.config, name);
+        hold.is_some_and(|hold| hold.user_hold().is_some_and(|own| own.by == user))
+    };
+    names.filter(is_held).collect()
 }
 
 fn warn_of_user(run: &Run, after: &State, user: &str) {
@@ -96,6 +114,8 @@ fn warn_of_user(run: &Run, after: &State, user: &str) {
         let known = tokens(&|token| token.issuer == user && token.user != user);
         let what = format!("{user} has made these API tokens, which still work");
         warn(run, what, known, ". Replace them, and run token_revoke");
+        let held = devices_held_by(&before, user);
+        warn(run, format!("{user} still holds these devices"), held, ". See device_release");
     }
     if (is_locked_out || is_demoted) && !run.bool_param(TAKE_OVER.name, false) {
         let what = format!("{user} has issued these permits, which end for good");

@@ -38,6 +38,8 @@ pub struct LocalBucketFileSyncState {
     pub failures: BTreeMap<Arc<str>, BucketFileSyncFailure>,
     /// The reason why `files.folder` cannot be used.
     pub folder_error: Option<String>,
+    /// The number of firmware images and installed plug-ins that no responding member has.
+    pub lost_images: usize,
     /// The folder of the copies that were moved aside, unless it is empty.
     pub set_aside: Option<std::path::PathBuf>,
 }

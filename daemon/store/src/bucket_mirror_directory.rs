@@ -11,8 +11,9 @@ use crate::incoming_file::TempFileGuard;
 use std::collections::BTreeSet;
 use std::fs::{self, File, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 /// The subdirectory for copies that are still being written. Its presence also shows that Tiebeam
 /// created the parent directory and may delete files in it.
@@ -59,8 +60,17 @@ impl LocalBucketMirrorDirectory {
     }
 
     /// Whether Tiebeam has created the folder.
-    pub fn exists(&self) -> bool {
+    fn exists(&self) -> bool {
         is_non_symlink_directory(&self.0.join(INCOMING))
+    }
+
+    /// Tells this folder from another at the same path, such as on a disk that is mounted later.
+    /// The device's number is left out, because it can change with a boot.
+    pub fn identity(&self) -> Option<String> {
+        let found = fs::symlink_metadata(self.0.join(INCOMING)).ok()?;
+        let created = found.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+        let created = created.unwrap_or_default().as_nanos();
+        Some(format!("{} {created} {}", found.ino(), self.0.display()))
     }
 
     pub fn set_aside_folder(&self) -> PathBuf {

@@ -37,6 +37,8 @@ def leaver(cluster):
     client.exec("schedule_add", {"name": f"s-{name}", "cron": "@yearly", "job": "config_get"})
     client.exec("token_create", {"username": "admin", "name": f"t-{name}"})
     client.exec("token_create", {"name": "own"})
+    client.exec("device_set", {"devices": f"d-{name}", "address": f"{name}.invalid"})
+    client.exec("device_hold", {"devices": f"d-{name}", "why": "lent"})
     return name, service_client
 
 
@@ -55,7 +57,7 @@ def owner_of(cluster, schedule):
 def test_a_dry_run_names_what_stops_and_take_over_keeps_it(cluster, job, params):
     name, service = leaver(cluster)
     warnings = str(cluster.client.exec(job, params | {"username": name}, dry_run=True).warnings)
-    for words in ("config_set on app/web", f"s-{name}", f"t-{name} of admin"):
+    for words in ("config_set on app/web", f"s-{name}", f"d-{name}", f"t-{name} of admin"):
         assert words in warnings
     assert (f"own of {name}" in warnings) == ("group" not in params)
     warnings = str(cluster.exec(job, params, username=name, take_over=True).check().warnings)
@@ -152,3 +154,11 @@ def test_a_node_can_refuse_private_downloads_without_a_master(make_cluster):
     node.process.send_signal(signal.SIGHUP)
     wait_for("a refusal", lambda: status("private") == 503)
     assert status("public") == 200
+
+
+def test_the_schedule_of_an_ordinary_user_is_taken_over_paused(cluster):
+    name, client = new_user(cluster)
+    trap = {"job": "schedule_remove", "params": {"name": "backup"}}
+    client.exec("schedule_add", trap | {"name": "trap", "cron": "@yearly"})
+    cluster.output("user_delete", username=name, take_over=True)
+    assert cluster.client.config_get("schedules/trap/paused") is True

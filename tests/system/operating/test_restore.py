@@ -6,6 +6,7 @@ import subprocess
 
 from lab.buckets import add_bucket, copy_of, file_settings, problems, put, request, wait_for_copy
 from lab.cluster import PATIENCE, Node, wait_for
+from lab.plugins import install
 from lab.templates import Template, open_cluster
 
 
@@ -42,7 +43,15 @@ def test_a_restore_keeps_the_last_copies_of_files(make_cluster, tiebeamd):
     newer = {"models/changed": b"1", "models/a/new": b"2", "later/new": b"3"}
     for path, content in newer.items():
         put(cluster, node, path, content)
+    # The disk with the copies comes back only after the first start.
+    node.kill9()
+    disk = node.settings["files.folder"].rename(node.folder / "unmounted")
     restore()
+    wait_for("lost files", lambda: "on no node that answers: 2" in problems(cluster, node))
+    node.kill9()
+    shutil.rmtree(node.settings["files.folder"])
+    disk.rename(node.settings["files.folder"])
+    node.start()
     aside = node.settings["files.folder"] / "set-aside"
     wait_for("a problem", lambda: str(aside) in problems(cluster, node))
     wait_for("it is back", lambda: request(cluster, node, "GET", "models/same").is_success)
@@ -93,6 +102,12 @@ def test_a_recovery_holds_rollouts_and_keeps_labels(tiebeamd):
         first.start()
         assert "the template web selects no node" in problems(cluster, first)
         assert both.wait(both.change("two")).output["both"]["result"] == "not_run"
+        web.apply().check()
+        assert "the template web is held" in problems(cluster, first)
+        rollout = {"job": "template_apply", "params": {"name": "both"}}
+        cluster.output("schedule_add", rollout, name="s", cron="* * * * * *")
+        wait_for("a declined run", lambda: "last run of a schedule" in problems(cluster, first))
+        cluster.output("schedule_remove", name="s")
         join_again(cluster, second)
         assert web.row()["nodes"] == [12]
         web.apply().check()
@@ -141,3 +156,12 @@ def test_init_takes_a_new_volume_and_can_be_repeated(tmp_path, tiebeamd):
     (node.data / "creating").touch()
     (node.data / "identity").unlink()
     assert "destroys nothing" in tiebeamd(*init[1:], check=False).stderr
+
+
+def test_a_plugin_whose_archive_is_lost_is_a_problem(make_cluster):
+    cluster = make_cluster()
+    [node] = cluster.nodes
+    install(cluster, "lost", job={"script": "true"})
+    for archive in (node.data / "images").glob("?" * 64):
+        archive.unlink()
+    wait_for("a problem", lambda: "plug-ins that are on no node" in problems(cluster, node))

@@ -100,12 +100,17 @@ def test_a_cancel_restores_every_node(cluster):
 
 
 def test_a_process_that_the_reload_starts_stays(cluster):
+    """The service forks all the time, so it has new children while it is detached."""
     gate, mark = cluster.folder / "service.gate", cluster.folder / "service.mark"
-    service = f"timeout 90 sh -c 'until [ -e {gate} ]; do sleep 0.1; done; touch {mark}'"
-    set_pair(cluster, "stay", nodes=11, reload=["/bin/sh", "-c", f"{service} >/dev/null 2>&1 &"])
-    apply(cluster, "stay", "x").check()
-    gate.touch()
-    wait_for("the service is there", mark.exists)
+    loop = f"until [ -e {gate} ]; do sleep 0.3 & sleep 0.001; done; touch {mark}"
+    reload = f"timeout 90 sh -ec '{loop}' >/dev/null 2>&1 & sleep 0.1"
+    set_pair(cluster, "stay", nodes=11, reload=["/bin/sh", "-c", reload])
+    for value in "xyz":
+        apply(cluster, "stay", value).check()
+        gate.touch()
+        wait_for("the service is there", mark.exists)
+        gate.unlink()
+        mark.unlink()
 
 
 def test_a_dry_run_shows_the_diff_and_writes_nothing(cluster):

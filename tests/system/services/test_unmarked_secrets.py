@@ -82,6 +82,11 @@ def test_a_revert_encrypts_a_value_whose_path_was_marked_meanwhile(cluster):
     cluster.output("config_schema_set", path="app/late", schema=MARKED)
     assert LEAKED not in str(cluster.output("config_revert", job_id=change.job_id))
     assert cluster.client.config_get("app/late/password", reveal=True) == LEAKED
+    unmark = {"path": "app/late", "schema": None}
+    change = cluster.client.exec("config_schema_set", unmark, confirm_within_s=3600)
+    cluster.client.config_set("app/late/password", LEAKED)
+    cluster.output("config_revert", job_id=change.job_id)
+    assert LEAKED not in str(cluster.client.config_get("app/late"))
 
 
 def test_secrets_that_cannot_fit_are_refused_before_each_is_checked(cluster):

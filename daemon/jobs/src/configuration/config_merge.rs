@@ -2,7 +2,7 @@
 
 use crate::app_config_writes::{
     apply_patch, check_app_path, check_expected_revision, params_to_redact, path_param_write_lock,
-    refuse_sealed_secret_key,
+    refuse_sealed_secret_key, suspect_params,
 };
 use crate::config_path_permits::{covering_permits, revealable_paths};
 use crate::error::invalid_param;
@@ -49,7 +49,8 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"path": "app/web", "value": {"port": 8081, "debug": null}}"#],
         locks: path_param_write_lock,
-        extra_secrets: |state, params| params_to_redact(state, params, merge_patch),
+        extra_secrets: params_to_redact,
+        suspect_params: |state, params| suspect_params(state, params, merge_patch),
         precheck: check_params,
         scope: Some(|state, caller, params| {
             covering_permits("config_merge", state, caller, params)

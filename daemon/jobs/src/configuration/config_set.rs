@@ -2,7 +2,7 @@
 
 use crate::app_config_writes::{
     check_app_path, check_expected_revision, params_to_redact, path_param_write_lock,
-    refuse_sealed_secret_key, write_value_sealing_secrets,
+    refuse_sealed_secret_key, suspect_params, write_value_sealing_secrets,
 };
 use crate::config_path_permits::{covering_permits, revealable_paths};
 use crate::{Job, JobError, Run};
@@ -39,7 +39,8 @@ pub(crate) static JOB: Job = Job {
         ],
         examples: &[r#"{"path": "app/web/port", "value": 8080}"#],
         locks: path_param_write_lock,
-        extra_secrets: |state, params| params_to_redact(state, params, |_, value| value.clone()),
+        extra_secrets: params_to_redact,
+        suspect_params: |state, params| suspect_params(state, params, |_, value| value.clone()),
         precheck: check_app_path,
         scope: Some(|state, caller, params| covering_permits("config_set", state, caller, params)),
         ..JobDeclaration::MODIFY

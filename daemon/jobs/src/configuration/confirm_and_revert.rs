@@ -4,10 +4,11 @@
 use super::config_schema_set::plaintext_secret_paths;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use tiebeam_core::config_validation::overlapping_schemas;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
-use tiebeam_core::tree_diff::common_ancestor;
 use tiebeam_core::unconfirmed_changes::{
     ConfigValueBeforeChange, UnconfirmedChange, UnconfirmedChangeUndoEntry,
     no_unconfirmed_change_message,
@@ -92,13 +93,18 @@ async fn config_revert(run: Run) -> Result<Value, JobError> {
     Ok(json!(run.config_changes()))
 }
 
-/// A path may have been marked as a secret while its old value waited for the revert.
+/// A revert can bring a clear value back to a marked path, or a mark back to a clear value.
 fn seal_newly_marked_values(run: &Run) -> Result<(), JobError> {
     run.last_change_revision(&ConfigPath::root().child("schemas"));
-    let changes = run.config_changes();
-    let changed = ConfigPath::from_unchecked(common_ancestor(&changes));
-    for (covered, schema) in run.schemas(&changed) {
-        for at in plaintext_secret_paths(&run.config(), &covered, &schema) {
+    let before = BTreeMap::from_iter(overlapping_schemas(&run.state().config, &ConfigPath::root()));
+    for (covered, schema) in run.schemas(&ConfigPath::root()) {
+        // A value that the revert does not touch may be somebody else's.
+        let was_clear = before.get(&covered).map(|old| {
+            BTreeSet::from_iter(plaintext_secret_paths(&run.state().config, &covered, old))
+        });
+        let mut clear = plaintext_secret_paths(&run.config(), &covered, &schema);
+        clear.retain(|at| was_clear.as_ref().is_none_or(|paths| !paths.contains(at)));
+        for at in clear {
             run.set_secret(&at, &run.get_config(&at).unwrap_or_default())?;
         }
     }

@@ -49,7 +49,14 @@ pub(super) async fn wait_for_empty_instances(
     };
     let waiter = JobDatabaseHandle::new(run, &database.health().await?.database);
     let waiter = waiter.with_timeout_s(REPORT_TIMEOUT_S);
-    Ok(online(&waiter.wait_until("heard from its instances", is_done).await?))
+    match waiter.wait_until("heard from its instances", is_done).await {
+        Err(JobError::Timeout(_)) => {
+            let health = database.health().await?;
+            let instances = health.describe_instances(&run.state(), &online(&health));
+            Err(JobError::Timeout(format!("the instances of {name} are not ready: {instances}")))
+        }
+        waited => Ok(online(&waited?)),
+    }
 }
 
 /// Prepares the new disks of a held database for a forced `db_restore`. Returns false for any other
@@ -73,6 +80,12 @@ pub(super) async fn prepare_restore(
     let Some(nodes) = run.memoize_across_reruns("held", find_nodes).await? else {
         return Ok(false);
     };
+    for node in resolved.instance_nodes().into_iter().filter(|node| !nodes.contains(node)) {
+        run.warn(format!(
+            "{} was not asked. If it returns with newer data, that is set aside for 7 days",
+            database.node_name(node)
+        ));
+    }
     let requester = DataVolumeNodeRequestSender::for_database(run, resolved);
     for node in nodes {
         requester.run_command("volume", node, DatabaseNodeOperation::CreateVolume).await?;

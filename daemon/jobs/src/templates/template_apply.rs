@@ -17,6 +17,7 @@ use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::rollouts::{PREPARE_LABEL, SCOPE_KEY, TemplateRolloutScope};
 use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_core::templates::{ConfigFileTemplateSet, SECTION, find_template, rollout_lock};
+use tiebeam_proto::record::Mode;
 use tiebeam_proto::rollout::TemplateRolloutStep;
 use tiebeam_proto::{Outcome, RpcError};
 
@@ -270,15 +271,33 @@ async fn roll_out_to_newcomers(run: &Run, nodes: &[u32], results: &mut TemplateR
             return;
         }
         roll_out(run, &[*node], 1, false, results).await;
-        for (node, failure) in results.failures.extract_if(.., |it| it.1.outcome == Outcome::Failed)
-        {
+        let is_its_own = |(_, failure): &mut (u32, Failure)| {
+            matches!(failure.outcome, Outcome::Failed | Outcome::Timeout)
+                && run.stop_reason().is_none()
+        };
+        for (node, failure) in results.failures.extract_if(.., is_its_own) {
             results.warnings.push((node, format!("new, and left out: {}", failure.error)));
         }
     }
 }
 
+/// Schedules go on after a recovery, but only an operator may end a hold.
+fn decline_if_held(run: &Run) -> Result<(), JobError> {
+    let name = name_param(run.params());
+    let is_scheduled = run.environment().own_job().is_some_and(|job| {
+        job.record.mode == Mode::Scheduled && !job.recorded.contains_key(SCOPE_KEY)
+    });
+    if is_scheduled && run.state().recovery.held_templates.contains(name) {
+        return Err(JobError::Declined(format!(
+            "the template is held after a restore or recovery: run `template_apply name: {name}`"
+        )));
+    }
+    Ok(())
+}
+
 async fn template_apply(run: Run) -> Result<Value, JobError> {
     let template = find_template_from_params(&run.state(), run.params())?;
+    decline_if_held(&run)?;
     let scope = choose_rollout_nodes(&run, &template).await?;
     let mut results = TemplateRolloutResults::default();
     for node in scope.nodes.iter().chain(&scope.left_out) {

@@ -75,7 +75,7 @@ pub(crate) static REVOKE: Job = Job {
     declaration: JobDeclaration {
         name: "token_revoke",
         summary: "Revoke an API token",
-        description: "Each node refuses the token, and ends its connections, as soon as it has this \
+        description: "Each node refuses the token, and ends its connections, once it has this \
             change. A node that is cut off from the master still serves files to it, unless it \
             has the setting `files.private_needs_master`. The warnings name the token's waiting \
             jobs.",
@@ -266,8 +266,8 @@ fn token_revoke(run: &Run) -> Result<Value, JobError> {
             run.warn(format!("these waiting jobs of the token are cancelled: {jobs}"))
         }
         jobs => run.warn(format!(
-            "these waiting jobs of the token will still run: {jobs}. Cancel them, as \
-             `cancel_jobs: true` does"
+            "these waiting jobs of the token will still run: {jobs}. End each with \
+             `tiebeam cancel`. `cancel_jobs: true` does that with the revocation"
         )),
     }
     if cancels {

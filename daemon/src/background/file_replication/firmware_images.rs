@@ -1,6 +1,6 @@
 //! Fetches the firmware images and plug-ins that the configuration references.
 
-use super::fetch::{self, FILE_ROUTE, IMAGE_ROUTE};
+use super::fetch::{self, FILE_ROUTE, FileReplicationError, IMAGE_ROUTE};
 use super::with_file_store;
 use crate::engine::Engine;
 use crate::local::keys::cluster_key::random_bytes;
@@ -43,6 +43,7 @@ pub async fn run_image_replication(engine: Arc<Engine>) {
         if !engine.cluster.is_caught_up() {
             continue;
         }
+        let mut lost = 0;
         // Fetch the archives of installed plug-ins too. They normally arrive with the other bucket
         // files, but a plug-in can stay installed after its archive has been deleted from the
         // bucket. The bucket sync then no longer fetches it.
@@ -50,13 +51,16 @@ pub async fn run_image_replication(engine: Arc<Engine>) {
             if let Err(error) =
                 fetch::fetch_file_if_missing(&engine, archive, FILE_ROUTE, None).await
             {
+                lost += usize::from(matches!(error, FileReplicationError::Missing));
                 tracing::debug!(%archive.sha256, %error, "no copy of a plug-in is here");
             }
         }
         for (image, about) in images_from_config(&engine.applied.state().config) {
             if let Err(error) = fetch_image_if_missing(&engine, &about.file).await {
                 tracing::debug!(image, %error, "no copy of an image is here");
+                lost += usize::from(matches!(error.downcast(), Ok(FileReplicationError::Missing)));
             }
         }
+        engine.pending_files.lock().lost_images = lost;
     }
 }

@@ -4,7 +4,6 @@ use crate::engine::Engine;
 use crate::local::new_data_dir::CHECKED_COPIES;
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::unix::ffi::OsStrExt;
 use tiebeam_core::State;
 use tiebeam_core::bucket_files::FileDigestAndSize;
 use tiebeamd_store::bucket_mirror_directory::LocalBucketMirrorDirectory;
@@ -29,10 +28,9 @@ pub(super) fn set_unknown_aside(
     folder: &LocalBucketMirrorDirectory,
 ) -> io::Result<()> {
     let marker = engine.data.join(CHECKED_COPIES);
-    let root = folder.path_of_copy("");
-    let root = root.as_os_str().as_bytes();
-    match fs::read(&marker) {
-        Ok(checked) if checked == root => return Ok(()),
+    let Some(identity) = folder.identity() else { return Ok(()) };
+    match fs::read_to_string(&marker) {
+        Ok(checked) if checked == identity => return Ok(()),
         // An older version has made this data directory, and has kept the copies in step.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         _ => {
@@ -41,11 +39,8 @@ pub(super) fn set_unknown_aside(
             folder.set_aside(&now, |path| !is_current(engine, &state, folder, path))?;
         }
     }
-    // A disk that is mounted later may bring copies.
-    if !folder.exists() {
-        return Ok(());
-    }
-    durable_file::replace_atomically(&marker, root, 0o600).map_err(|error| error.source)
+    durable_file::replace_atomically(&marker, identity.as_bytes(), 0o600)
+        .map_err(|error| error.source)
 }
 
 /// Takes a copy into the file store, if it has the listed content and the store lacks that.

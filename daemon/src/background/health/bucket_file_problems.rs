@@ -14,6 +14,12 @@ pub(super) fn local_problems(engine: &Engine) -> Vec<String> {
              `missing` names them; start the other nodes, or upload or delete these files"
         ));
     }
+    if let count @ 1.. = pending.lost_images {
+        problems.push(format!(
+            "firmware images or plug-ins that are on no node that answers: {count}. Start the \
+             other nodes, or run firmware_image_load or `tiebeam plugin add` again"
+        ));
+    }
     if let Some(folder) = &pending.set_aside {
         problems.push(format!(
             "{} has files that the cluster does not list, and they may be the last copies. Upload \
