@@ -1,0 +1,261 @@
+"""What happens to the site. Each event strikes inside its `moment`, and asserts its own rule.
+
+An event begins on a site without problems. The operator and the oracle come after it.
+"""
+
+import shutil
+
+from lab import nginx
+from lab.folders import clear
+from whole_site import operator, oracle
+from whole_site.site import BUCKET, MARKER, eventually
+
+
+def good_value(site, moment, _):
+    with moment:
+        change = site.set_text()
+    site.rollout(change).check()
+    assert not oracle.verdict(site, None, [oracle.rendered])
+
+
+def bad_value(site, moment, _):
+    with moment:
+        assert site.cluster.exec("config_set", path="app/web/port", value="x").name == "DECLINED"
+        change = site.set("app/web/text", 'nginx" refuses "this')
+    assert not site.rollout(change).ok
+    site.wait_for_problem("template", "nginx")
+    for node in site.web_nodes():
+        assert "refuses" not in nginx.site_file(node).read_text()
+    site.rollout(site.set_text()).check()
+
+
+def secret_passes(site, moment, _):
+    """nginx quotes what follows the semicolon, and the schema refuses the misspelt key."""
+    with moment:
+        change = site.set("app/web/password", f"first; {site.unique(MARKER)} last")
+    assert not site.rollout(change).ok
+    misspelt = site.cluster.exec("config_merge", path="app/web", value={"pasword": MARKER})
+    assert misspelt.name == "DECLINED"
+    site.rollout(site.set("app/web/password", site.unique(MARKER))).check()
+
+
+def file_is_there_already(site, moment, dice):
+    """A node with a file made by hand becomes a web node."""
+    node = dice.choice([node for node in site.nodes if node not in site.web_nodes()])
+    name = site.unique("the file made by hand")
+    content = site.ledger.last_copies[name] = f"# {name}\n".encode()
+    nginx.site_file(node).write_bytes(content)
+    with moment:
+        _move_label(site, dice.choice(site.web_nodes()), node)
+    site.wait_for_problem("template", "nginx")
+    assert nginx.site_file(node).read_bytes() == content
+
+
+def labels_change(site, moment, dice):
+    old = dice.choice(site.web_nodes())
+    new = dice.choice([node for node in site.nodes if node not in site.web_nodes()])
+    with moment:
+        _move_label(site, old, new)
+    oracle.settle(site)
+    left_behind = nginx.site_file(old).read_text()
+    site.rollout(site.set_text()).check()
+    assert nginx.site_file(old).read_text() == left_behind
+
+
+def _move_label(site, old, new):
+    site.cluster.output("node_label", nid=old.id, delete=["role"])
+    site.cluster.output("node_label", nid=new.id, set={"role": "web"})
+    site.ledger.web_nodes ^= {old, new}
+
+
+def node_leaves_and_joins(site, moment, _):
+    node = site.learner
+    with moment:
+        site.cluster.output("node_remove", nid=node.id)
+        site.cut_power(node)
+    site.ledger.members.remove(node)
+    _others_go_on(site)
+    operator.join(site, node)
+    site.ledger.members.add(node)
+    if node in site.ledger.web_nodes:
+        site.cluster.output("node_label", nid=node.id, set={"role": "web"})
+    # The node's outdated files must not keep a value from the others.
+    site.rollout(site.set_text()).check()
+    text = site.ledger.values["app/web/text"]
+    files = [nginx.site_file(other) for other in site.web_nodes() if other is not node]
+    assert all(text in file.read_text() for file in files)
+
+
+def node_dies(site, moment, _):
+    with moment as node:
+        site.cut_power(node)
+    site.say(f"    {node.name} is dead")
+    _others_go_on(site)
+    _catches_up(site, node)
+
+
+def master_is_killed(site, moment, _):
+    """Only the daemon dies. Its commands and its database run on."""
+    master = site.cluster.master()
+    with moment:
+        master.kill9()
+    site.say(f"    {master.name} is killed")
+    site.upload()
+    oracle.expect(site, oracle.service, oracle.feed)
+    _catches_up(site, master)
+
+
+def _catches_up(site, node):
+    """The node needs no operator for this."""
+    node.start()
+    oracle.expect(site, oracle.rendered, oracle.served, oracle.copies)
+
+
+def _others_go_on(site):
+    site.set_text()
+    site.upload()
+    oracle.expect(site, oracle.served, oracle.copies, oracle.writer, oracle.service, oracle.feed)
+
+
+def change_is_undone(site, moment, _):
+    port = site.ledger.values["app/web/port"]
+    change = site.set("app/web/port", port + 1)
+    site.rollout(change).check()
+    with moment:
+        site.cluster.output("config_undo", revision=change.revision)
+    site.ledger.values["app/web/port"] = port
+    oracle.expect(site, oracle.served)
+
+
+def confirmation_is_missed(site, moment, _):
+    before = site.ledger.values["app/web/password"]
+    with moment:
+        site.set("app/web/password", site.unique(MARKER), confirm_within_s=3)
+    site.ledger.values["app/web/password"] = before
+    eventually("the revert", lambda: not site.read("cluster_info").get("unconfirmed"))
+    oracle.expect(site, oracle.served, oracle.rendered)
+
+
+def goal_is_not_reached(site, moment, dice):
+    """One nginx is down, so its reload fails."""
+    node = dice.choice(site.web_nodes())
+    with moment:
+        site.stop_nginx(node)
+    assert not site.rollout(site.set_text()).ok
+    site.wait_for_problem("template", "nginx")
+    site.start_nginx(node)
+
+
+def owner_is_deleted(site, moment, _):
+    _replace_owner(site, moment, "user_delete")
+
+
+def owner_is_disabled(site, moment, _):
+    _replace_owner(site, moment, "user_modify", login_enabled=False)
+
+
+def owner_is_demoted(site, moment, _):
+    _replace_owner(site, moment, "user_modify", group="exausers")
+
+
+def _replace_owner(site, moment, job, **params):
+    params["username"] = site.owner
+    site.owner, successor = site.hire()
+    warnings = " ".join(successor.exec(job, params, dry_run=True).warnings)
+    for word in ("permit", "service", "schedule", "ticker"):
+        assert word in warnings, f"the dry run of {job} does not name {word}: {warnings!r}"
+    with moment:
+        successor.exec(job, params | {"take_over": True})
+
+
+def quorum_is_lost(site, moment, _):
+    """The master survives, because only it is sure to have all that was acknowledged."""
+    with site.clients.values_lock:
+        with moment:
+            survivor = site.cluster.master()
+            site.cut_power(*(node for node in site.nodes if node is not survivor))
+            survivor.close()
+        live_files = _live_files(site)
+        # A rollout that was under way goes on, and may finish or take back the survivor's step.
+        # A new one would show in `peers`, which lists the members.
+        del live_files[nginx.site_file(survivor)]
+        operator.recover(site, survivor)
+    _expect_holds(site, live_files)
+
+
+def cluster_is_restored(site, moment, dice):
+    """The machines keep their disks. The backup has no files, so the copies are all there is."""
+    ledger, replaced = site.ledger, site.upload()
+    with site.clients.values_lock:
+        archive, values, files = _back_up(site, with_files=False)
+        site.upload(replaced)
+        _work_on(site)
+        with moment:
+            site.cut_power(*site.nodes)
+        for path, content in ledger.files.items():
+            if content != files.get(path):
+                ledger.last_copies[f"the later file {path}"] = content
+        _restore(site, dice.choice(site.voters), archive, values, files)
+    oracle.expect(site, oracle.last_copies)
+
+    def lost_files():
+        return site.read("file_list", path=BUCKET, missing=True)
+
+    eventually("only the replaced version is lost", lambda: len(lost_files()) == 1)
+    site.upload(replaced)
+
+
+def all_machines_are_lost(site, moment, dice):
+    """Only the backups are left, so commits after the database's backup may be lost."""
+    with site.clients.values_lock:
+        commits = site.ledger.commits.copy()
+        site.database.back_up(level=1)
+        archive, values, files = _back_up(site, with_files=True)
+        _work_on(site)
+        with moment:
+            site.cut_power(*site.nodes)
+        for node in site.nodes:
+            site.stop_nginx(node)
+            shutil.rmtree(node.settings["files.folder"])
+            clear(site.machines.disk(node))
+            clear(node.data)
+            clear(node.folder / "etc")
+            (node.folder / "etc/conf.d").mkdir()
+            site.start_nginx(node)
+        site.ledger.commits, site.ledger.last_copies = commits, {}
+        _restore(site, dice.choice(site.voters), archive, values, files)
+
+
+def _back_up(site, with_files):
+    archive = operator.back_up(site, site.cluster.master(), with_files)
+    return archive, site.ledger.values.copy(), site.ledger.files.copy()
+
+
+def _work_on(site):
+    site.upload()
+    site.set(f"app/notes/{site.unique('later')}", True)
+    site.set_text()
+    oracle.expect(site, oracle.served, oracle.copies)
+
+
+def _restore(site, node, archive, values, files):
+    site.ledger.values = dict.fromkeys(site.ledger.values) | values
+    site.ledger.files = files
+    site.ledger.changes.clear()
+    live_files = _live_files(site)
+    operator.restore(site, node, archive)
+    _expect_holds(site, live_files)
+    site.wait_for_problem("schedules that a restore has paused")
+
+
+def _live_files(site):
+    paths = [node.folder / "etc/peers" for node in site.nodes]
+    paths += map(nginx.site_file, site.nodes)
+    return {path: path.exists() and (path.read_text(), path.stat().st_mtime_ns) for path in paths}
+
+
+def _expect_holds(site, live_files):
+    site.wait_for_problem("template nginx is held", "template_apply")
+    site.wait_for_problem("database", "it is held", "db_failover")
+    changed = live_files.items() - _live_files(site).items()
+    assert not changed, f"a rollout has not waited for the operator: {changed}"
