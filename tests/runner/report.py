@@ -26,7 +26,7 @@ RUST_RESULT = re.compile(
 )
 # A failure may depend on these variables, so the command that repeats it has them.
 VARIABLES = ("TIEBEAM_TESTS", "TIEBEAM_PROFILE", "TIEBEAM_SEED")
-NEW_SEED_GROUPS = ("simulation", "new-seeds", "failover")
+NEW_SEED_GROUPS = ("long-system", "simulation", "new-seeds", "failover")
 
 
 @dataclass

@@ -99,6 +99,7 @@ class Examples:
             "devices": sorted(devices(result)) if devices else [],
             "uses": sorted(uses),
         }
+        acted_on |= {"wiring": acted_on["devices"]} if acted_on["devices"] else {}
         targets = {key: sorted(each) for key, each in planned.plan["targets"].items()}
         self._expect(job, "the list of targets", targets, acted_on)
         self.coverage.applied.add(job)

@@ -122,6 +122,7 @@ def test_a_node_with_the_last_copy_is_not_removed(make_cluster):
     for node in cluster.nodes:
         if node is not keeper:
             stored(node, content).unlink()
+            copy_of(node, "b/x").unlink()
     ended = cluster.exec("node_remove", nid=keeper.id)
     assert (ended.name, "files" in ended.description) == ("DECLINED", True), ended
 
@@ -157,6 +158,7 @@ def test_a_file_that_no_node_has_is_a_problem_until_it_is_uploaded_again(cluster
         node.pause()
     for node in cluster.nodes:
         stored(node, content).unlink()
+        copy_of(node, path).unlink()
     for node in cluster.nodes:
         node.resume()
     master = cluster.master()

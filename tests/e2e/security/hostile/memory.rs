@@ -5,9 +5,9 @@ use super::{assert_healthy, endpoint, nested_json, start_node};
 use serde_json::json;
 use std::io::Write;
 use std::net::TcpStream;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
-use tiebeam_testkit::StopOnDrop;
+use tiebeam_testkit::{StopOnDrop, eventually};
 use tiebeam_tests::raw_connection::RawEndpoint;
 use tiebeam_tests::{Login, TestNode, Wire};
 
@@ -18,6 +18,7 @@ const DURING_KIB: u64 = 256 << 10;
 const AFTER_KIB: u64 = 48 << 10;
 /// Time limit for the node to release its memory.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(20);
+const FLOODS: usize = 16;
 /// Number of idle connections.
 const IDLE: usize = 300;
 /// Number of abandoned TLS handshakes. Each source may have 16 handshakes in progress.
@@ -31,23 +32,28 @@ fn resident_kib(pid: u32) -> u64 {
 }
 
 /// Sends bodies of up to 1 MiB that each stress the node in a different way.
-fn flood(endpoint: &RawEndpoint, login: &Login, number: usize) {
+///
+/// A batch of `rpc.discover` keeps the node's threads busy. On a slow machine, a large body that
+/// arrives meanwhile would miss its 30 s. So all floods wait for each other before that batch.
+fn flood(endpoint: &RawEndpoint, login: &Login, number: usize, uploading: &AtomicUsize) {
     let value = "x".repeat(1_000_000);
     let set = json!({"params": {"path": format!("app/flood/{number}"), "value": value}});
     let bodies = [
         json!({"jsonrpc": "2.0", "id": 1, "method": "job_exec", "params": ["config_set", set]}),
         json!({"jsonrpc": "2.0", "id": 1, "method": "job_list", "params": vec![0; 400_000]}),
-        json!(vec![json!({"jsonrpc": "2.0", "id": 1, "method": "rpc.discover"}); 100]),
         json!(vec![json!({}); 200_000]),
     ];
     let mut wire = endpoint.open().expect("a connection");
-    for body in bodies {
-        let reply = wire.request("POST", "/", login, &[], body.to_string().as_bytes());
-        let status = reply.expect("an answer").status;
-        assert!([200, 503].contains(&status), "{status}");
-    }
-    let reply = wire.request("POST", "/", login, &[], &nested_json(100_000));
-    assert_eq!(reply.expect("an answer").status, 200);
+    let mut post = |body: &[u8], allowed: &[u16]| {
+        let status = wire.request("POST", "/", login, &[], body).expect("an answer").status;
+        assert!(allowed.contains(&status), "{status}");
+    };
+    bodies.iter().for_each(|body| post(body.to_string().as_bytes(), &[200, 503]));
+    post(&nested_json(100_000), &[200]);
+    uploading.fetch_sub(1, Ordering::Relaxed);
+    eventually("all bodies are sent", || (uploading.load(Ordering::Relaxed) == 0).then_some(()));
+    let batch = json!(vec![json!({"jsonrpc": "2.0", "id": 1, "method": "rpc.discover"}); 100]);
+    post(batch.to_string().as_bytes(), &[200, 503]);
 }
 
 fn wait_for_release(node: &TestNode, before: u64) -> u64 {
@@ -72,6 +78,7 @@ fn request_flood_uses_bounded_memory_and_releases_it() {
     }
     let before = resident_kib(pid);
     let most = AtomicU64::new(before);
+    let uploading = &AtomicUsize::new(FLOODS);
     let over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let _stop = StopOnDrop(&over);
@@ -93,11 +100,11 @@ fn request_flood_uses_bounded_memory_and_releases_it() {
         let mut other = endpoint.with_source(new_network()).open().expect("a turn");
         assert!(other.call(&login, "user_state", json!([])).is_ok());
         drop(begun);
-        let floods: Vec<_> = (0..16)
+        let floods: Vec<_> = (0..FLOODS)
             .map(|number| {
                 let endpoint = endpoint.with_source(new_network());
                 let login = &login;
-                scope.spawn(move || flood(&endpoint, login, number))
+                scope.spawn(move || flood(&endpoint, login, number, uploading))
             })
             .collect();
         floods.into_iter().for_each(|one| one.join().expect("the flood is answered"));
