@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 /// Timeout for a request that the peer can answer immediately.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A download ends when nothing arrives for this long. Pings find a dead member sooner.
+/// A download ends when nothing arrives for this long. A silent connection ends sooner.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// The size limit of a response. It is large enough for a call's result, a file's content, or a
 /// list of a million blob digests.
@@ -34,6 +34,13 @@ pub enum PeerRpcError {
     /// The member responded with an error status.
     #[error("a node answered {status}: {text}")]
     Status { status: u16, text: String },
+}
+
+impl PeerRpcError {
+    /// Whether the member was reached, and the connection then ended before the whole answer.
+    pub fn is_cut_off(&self) -> bool {
+        matches!(self, Self::Body(_) | Self::Request(PeerTransportError::Lost { .. }))
+    }
 }
 
 /// Builds a GET request.

@@ -140,10 +140,11 @@ pub async fn fetch_file_if_missing(
             }
             Err(PeerDownloadError::Stopped) => return Err(FileReplicationError::DiskFull),
             Err(PeerDownloadError::Write(error)) => return Err(error.into()),
-            Err(PeerDownloadError::Remote {
-                source: source @ (PeerRpcError::Stalled | PeerRpcError::Body(_)),
-                ..
-            }) => failure = FileReplicationError::Interrupted(source),
+            Err(PeerDownloadError::Remote { source, .. })
+                if source.is_cut_off() || matches!(source, PeerRpcError::Stalled) =>
+            {
+                failure = FileReplicationError::Interrupted(source);
+            }
             Err(error) => tracing::debug!(digest, member, why = report::chain(&error), "no file"),
         }
     }

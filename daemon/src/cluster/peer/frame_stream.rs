@@ -10,9 +10,10 @@ use super::PeerConnectionManagerState;
 use super::connection_state::PeerLink;
 use super::dial::{self, PeerDialError};
 use super::outbox::OutgoingPeerFrame;
+use super::read_timeout::{count_idle_tick_or_time_out, keepalive_timer};
 use super::wire_format::{
-    FRAME_BYTES_MAX, HEAD_BYTES, KEEPALIVE, KEEPALIVE_EVERY, PeerConnectionPurpose, SILENT_MAX,
-    WRITE_TIMEOUT, decode_header, encode_header,
+    FRAME_BYTES_MAX, HEAD_BYTES, KEEPALIVE, PeerConnectionPurpose, WRITE_TIMEOUT, decode_header,
+    encode_header,
 };
 use bytes::{Buf, Bytes, BytesMut};
 use std::hash::{BuildHasher, RandomState};
@@ -22,7 +23,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tiebeam_proto::report;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::time::{Interval, MissedTickBehavior, timeout};
+use tokio::time::timeout;
 
 /// The bounds of the backoff between dial attempts.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -281,23 +282,6 @@ pub fn take_complete_frames(
     }
     if buffer.capacity() - buffer.len() < wanted {
         buffer.reserve(wanted.max(READ_BYTES));
-    }
-    Ok(())
-}
-
-/// Creates the keepalive timer, which does not catch up on missed ticks. A stream counts as dead
-/// after several ticks without received data. If the missed ticks fired in a burst after a pause of
-/// this process, a healthy stream would be declared dead.
-fn keepalive_timer() -> Interval {
-    let mut ticks = tokio::time::interval(KEEPALIVE_EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    ticks
-}
-
-fn count_idle_tick_or_time_out(silent: &mut u32) -> io::Result<()> {
-    *silent += 1;
-    if *silent > SILENT_MAX {
-        return Err(io::Error::new(io::ErrorKind::TimedOut, "nothing came from it"));
     }
     Ok(())
 }

@@ -22,6 +22,7 @@ mod frame_stream;
 mod io_thread;
 mod log_throttle;
 mod outbox;
+mod read_timeout;
 mod request_transport;
 mod tls;
 mod wire_format;

@@ -1,12 +1,13 @@
 //! Requests between members: HTTP/2, one connection per direction that all requests share.
 //!
-//! The client connects on demand and replaces a dead connection, which pings detect within seconds.
+//! The client connects on demand and replaces a connection that is silent for five seconds.
 //! A request that was certainly not sent is retried once on a new connection. Any other failure is
 //! returned, because the member may have acted on the request. The server side passes requests to
 //! the service uninterpreted.
 
 use super::connection_state::PeerLink;
 use super::dial::{self, PeerDialError};
+use super::read_timeout::TimeoutReader;
 use super::wire_format::PeerConnectionPurpose;
 use super::{PeerConnectionManagerState, PeerId, PeerMessageHandler};
 use bytes::Bytes;
@@ -23,11 +24,10 @@ use std::time::{Duration, Instant};
 use tiebeam_proto::limits::WAITING_PER_NODE_MAX;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// The interval and the timeout of HTTP/2 pings.
+/// Pings make an idle member send bytes, so that silence means that the member is lost.
 const PING_EVERY: Duration = Duration::from_secs(2);
-const PING_WAIT: Duration = Duration::from_secs(3);
-/// On a slow link, the server's ping waits behind the file that the server sends.
-const SERVER_PING_WAIT: Duration = Duration::from_secs(30);
+/// On a slow link, a ping or its answer waits behind the file that is being sent.
+const PING_WAIT: Duration = Duration::from_secs(60);
 /// The limit of concurrent requests from one member. Each client call that the member forwards
 /// occupies one request for as long as the call waits for its job. The limit is twice the number of
 /// calls that may wait on a node, which leaves room for other requests. Without that room, the
@@ -169,6 +169,8 @@ async fn get_or_open_connection(
             return Err(PeerTransportError::Dial { node, source });
         }
     };
+    let (reader, writer) = tokio::io::split(stream);
+    let stream = tokio::io::join(TimeoutReader::new(reader), writer);
     let (sender, connection) = hyper::client::conn::http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
         .keep_alive_interval(PING_EVERY)
@@ -213,7 +215,7 @@ where
     hyper::server::conn::http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
         .keep_alive_interval(PING_EVERY)
-        .keep_alive_timeout(SERVER_PING_WAIT)
+        .keep_alive_timeout(PING_WAIT)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(FRAME_BYTES)
