@@ -107,3 +107,9 @@ fn the_check_finds_unknown_names() {
     assert_eq!(warnings, ["line 1: unknown filter `x.uper`", "line 2: unknown test `evn`"]);
     assert!(check("{% include 'a' %}", Dialect::Strict).unwrap_err().contains("`include`"));
 }
+
+#[test]
+fn a_text_with_too_many_instructions_names_the_limit() {
+    let text = "{% for a in range(9999) %}{% for b in range(9999) %}{% endfor %}{% endfor %}";
+    assert!(text_of(text, Dialect::Strict).unwrap_err().contains("20 million"));
+}

@@ -104,7 +104,12 @@ def test_the_nodes_that_are_behind_are_named(site, cluster):
     ("body", "limit"),
     [
         ("{% set n.text = n.text ~ n.text %}", "256 MiB"),
-        ("{% for a in range(999) %}{% for b in range(99) %}{% endfor %}{% endfor %}", "20 million"),
+        # On a crowded machine the 30 seconds for rendering are over first.
+        pytest.param(
+            "{% for a in range(999) %}{% for b in range(99) %}{% endfor %}{% endfor %}",
+            "20 million",
+            marks=[pytest.mark.long, pytest.mark.timed],
+        ),
     ],
 )
 def test_a_rollout_past_a_limit_names_it(site, body, limit):
