@@ -27,8 +27,10 @@ def suspended(cluster):
 
 
 def followers(cluster):
-    master = cluster.master()
-    return [node for node in cluster.nodes if node is not master]
+    """Always the same two, because a voter counts as away for 15 minutes after a failed restart."""
+    master, *others = cluster.nodes
+    wait_for("the change of master", lambda: cluster.exec("master_change", nids=[master.id]).ok)
+    return others
 
 
 def kill(cluster, node):
@@ -111,7 +113,8 @@ def test_a_held_member_cannot_become_another_node(fleet, cluster):
 def test_a_damaged_copy_is_replaced_before_a_bmc_gets_it(fleet, cluster):
     bmc = fleet.machine()
     digest = fleet.client.config_get(f"firmware/images/{fleet.image('PSU', '2.0')}/file/sha256")
-    copies = [node.data / "images" / digest for node in (cluster.master(), *followers(cluster))]
+    others = followers(cluster)
+    copies = [node.data / "images" / digest for node in (cluster.master(), *others)]
     wait_for("three copies", lambda: all(copy.exists() for copy in copies))
     content = copies[0].read_bytes()
     copies[0].write_bytes(content[::-1])
@@ -132,7 +135,6 @@ def test_a_member_is_not_restarted_once_the_others_are_no_majority(fleet, cluste
     assert bmc.host.resets == []
 
 
-# This comes last: its voter counts as away for 15 minutes.
 def test_a_member_that_does_not_come_up_keeps_the_lock_only_for_up_s(fleet, cluster):
     node = followers(cluster)[0]
     bmc = fleet.machine(["BIOS"], ssh=True, device={"node": node.id, "up_s": 2})

@@ -167,6 +167,10 @@ def test_a_reverted_follower_stops_and_says_why(make_cluster):
     for value in range(5):
         assert not cluster.client.config_set("app/x", value).nodes_pending
     node.kill9()
+    # A heartbeat shows the revert. An append that comes before it makes the master fill the log
+    # again. After one unanswered append, the master sends only heartbeats.
+    wait_for("its silence", lambda: cluster.output("node_state")[str(node.id)] == "offline")
+    cluster.client.config_set("app/x", "unanswered")
     revert()
     node.start(wait=False)
     said = last_words(node)
