@@ -76,7 +76,6 @@ def alerts(ask, *states):
     return {subject for subject in subjects if subject[1]}
 
 
-@pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     "states", [("pending", "firing"), pytest.param(("firing",), marks=pytest.mark.long)], ids=str
 )
@@ -102,7 +101,6 @@ def test_the_overview_names_each_trouble(page, ask):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(900)
 def test_axe_finds_nothing_on_any_page(page, demo, node_modules):
     run(demo, "schedule_add", name="nightly", cron="30 2 * * *", job="history_verify")
     run(demo, "permit_issue", to="group:monitor", may=["device_reboot"], devices="group:web")

@@ -285,7 +285,6 @@ def test_a_job_for_tomorrow_waits(page, cluster):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(900)
 def test_every_job_has_a_form_that_admin_may_send(page, cluster):
     refused = {}
     for job in cluster.client.call("job_list", []):

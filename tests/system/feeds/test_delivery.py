@@ -147,7 +147,6 @@ def test_a_feed_that_nobody_takes_for_an_hour_is_a_problem(make_cluster, receive
 
 
 @pytest.mark.long
-@pytest.mark.timeout(900)
 def test_records_that_were_deleted_unsent_are_one_gap(make_cluster, receiver):
     cluster = make_cluster(settings={"history.bytes_max": "64MiB"})
     receiver.status = 503

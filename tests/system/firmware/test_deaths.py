@@ -28,7 +28,7 @@ REQUESTS = ("send", "answer", "restart")
 BETWEEN = tuple(point for point in STEPS if point not in REQUESTS)
 BOTH = [
     pytest.param(BETWEEN, id="between-requests"),
-    pytest.param(REQUESTS, id="in-requests", marks=[pytest.mark.long, pytest.mark.timeout(600)]),
+    pytest.param(REQUESTS, id="in-requests", marks=pytest.mark.long),
 ]
 
 
@@ -114,7 +114,6 @@ def test_one_write_when_a_master_that_acts_is_lost_for_good(site, points):
 
 
 @pytest.mark.long
-@pytest.mark.timeout(600)
 def test_one_write_when_the_shim_is_killed(site):
     # At the other steps no shim runs.
     flashes = standing_at(site, STEPS)

@@ -23,7 +23,7 @@ def build():
     }
 
     def run(folder, umask=0o022, **variables):
-        options = {"env": os.environ | given | variables, "umask": umask, "timeout": 280}
+        options = {"env": os.environ | given | variables, "umask": umask, "timeout": 700}
         printed_by(CHECKOUT / "etc/debian/build", folder, **options)
         return folder
 

@@ -12,7 +12,7 @@ from lab.container import NODE_SETTINGS, Container
 from lab.databases import postgres_programs
 
 # The test may have to wait for debootstrap.
-pytestmark = pytest.mark.timeout(900)
+pytestmark = pytest.mark.timeout(1800)
 
 DATA = "/var/lib/tiebeam"
 SETTINGS = "databases: {disks: {disk1: /srv}}\n" + NODE_SETTINGS

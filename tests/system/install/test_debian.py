@@ -10,7 +10,7 @@ from lab.cluster import wait_for
 from lab.container import NODE_SETTINGS, Container
 
 # The first test waits for the packages and for three boots.
-pytestmark = pytest.mark.timeout(900)
+pytestmark = pytest.mark.timeout(1800)
 
 DATA = "/var/lib/tiebeam"
 SETTINGS = "exec: {enabled: true, allow: [/bin/sh]}\n" + NODE_SETTINGS

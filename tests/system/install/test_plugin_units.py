@@ -9,7 +9,7 @@ from lab.container import NODE_SETTINGS, Container
 from lab.plugins import write_plugin
 
 # The test may have to wait for debootstrap.
-pytestmark = pytest.mark.timeout(900)
+pytestmark = pytest.mark.timeout(1800)
 
 DATA = "/var/lib/tiebeam"
 SETTINGS = "exec: {enabled: true, plugins: [spy]}\n" + NODE_SETTINGS

@@ -60,7 +60,7 @@ class Sushy:
         argv = [need("rf_service_validator"), "-r", f"https://{self.address}", "--authtype=Basic"]
         argv += ["-u", USER, "-p", PASSWORD, "--skipschema", "--schema_directory", schemas]
         argv += ["--payload", "Tree", f"/redfish/v1/{service}"]
-        report = printed_by(*argv, cwd=self.folder, env={})
+        report = printed_by(*argv, cwd=self.folder, env={}, timeout=400)
         counts = re.findall(r"\| +(\d+) +\| +(\d+) +\| +(\d+) ", re.sub("\x1b.*?m", "", report))
         assert counts, report
         return dict(zip(("pass", "warn", "fail"), map(int, counts[-1]), strict=True))
