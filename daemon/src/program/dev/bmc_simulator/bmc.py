@@ -13,6 +13,7 @@ import uuid
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Optional
+from urllib.parse import parse_qsl
 
 from . import wire
 from .host import Host
@@ -60,7 +61,7 @@ class Bmc:
         self.clock_off_s = 0
         # Statuses for the next update requests; None drops the request with its connection.
         self.refusals: list[int | None] = []
-        # Statuses for all requests of a kind: inventory, expand, reset, bmc_reset, delete.
+        # Statuses for all requests of a kind: inventory, expand, reset, bmc_reset, delete, boot.
         self.refuses: dict[str, int] = {}
         # Statuses for all reads of single paths.
         self.unreadable: dict[str, int] = {}
@@ -69,10 +70,12 @@ class Bmc:
         # Statuses for the first requests after each restart of the BMC.
         self.waking: list[int] = []
         self.ignores_expand = False
+        self.log_page_size = 50
 
         # The caller may read these. A write is (target, version), and counts when it begins.
         self.writes: list[tuple[str, str]] = []
         self.posts: list[Json] = []
+        self.patches: list[Json] = []
         self.fetches: list[int | str] = []
         # The paths of all reads, each with its query.
         self.reads: list[tuple[str, str]] = []
@@ -115,6 +118,7 @@ class Bmc:
         send, response: with an update request, before and after it takes the request
         fetch, transfer: before it asks for the image, and before it reads the body
         write, "write BIOS": while it writes any target, or that one
+        override: after it has changed the boot override, before it responds
         restart, boot: before a machine obeys, and while it starts
         post: in the machine's self-test, when the new version shows already
         bmc_boot: while the BMC starts
@@ -139,6 +143,24 @@ class Bmc:
 
     def fail_power_supply(self) -> None:
         self.tree[POWER]["PowerSupplies"][1]["Status"]["Health"] = "Critical"
+
+    @property
+    def event_log(self) -> Json:
+        """The collection of the log's entries, oldest first."""
+        manager = members(self.tree, f"{ROOT}/Managers")[0]
+        return self.tree[f"{manager}/LogServices/Sel/Entries"]
+
+    def log_event(self, message: str, severity: str = "OK", age_s: float = 0) -> Json:
+        """Returns the new entry's resource, which the caller may change."""
+        log = self.event_log
+        number = len(log["Members"]) + 1
+        path = f"{log['@odata.id']}/{number}"
+        entry = {**link(path), "Id": str(number), "Name": f"Entry {number}", "EntryType": "SEL"}
+        entry |= {"Created": self._clock(age_s), "Severity": severity, "Message": message}
+        self.tree[path] = entry
+        log["Members"].append(entry)
+        log["Members@odata.count"] = number
+        return entry
 
     def add_task(self, state: str = "Running", name: str = "Firmware Update") -> Json:
         """Returns the new task's resource, which the caller may change."""
@@ -244,7 +266,11 @@ class Bmc:
             return error_response(401, "No valid login.", **offer)
         if request.method == "GET":
             self.reads.append((request.path, request.query))
-            return self._expanded(await self._get(request.path), request.query)
+            response = self._paged(await self._get(request.path), request)
+            return self._expanded(response, request.query)
+        if request.method == "PATCH":
+            self.patches.append(request.body)
+            return await self._patch(request)
         if request.method == "DELETE":
             return self._delete(request.path)
         ways = (self.tree.get(UPDATES, {}).get(key) for key in PUSH_KEYS)
@@ -293,10 +319,23 @@ class Bmc:
         if (body := self.tree.get(path)) is None:
             return error_response(404, "There is no such resource.")
         if "ManagerType" in body:
-            offset = datetime.timedelta(seconds=self.clock_off_s)
-            now = datetime.datetime.now(datetime.timezone.utc) + offset
-            body["DateTime"] = now.isoformat(timespec="seconds")
+            body["DateTime"] = self._clock()
         return Response(200, body)
+
+    def _clock(self, age_s: float = 0) -> str:
+        offset = datetime.timedelta(seconds=self.clock_off_s - age_s)
+        return (datetime.datetime.now(datetime.timezone.utc) + offset).isoformat(timespec="seconds")
+
+    def _paged(self, response: Response, request: Request) -> Response:
+        body = response.body or {}
+        if not request.path.endswith("/Entries") or "Members" not in body:
+            return response
+        start = int(dict(parse_qsl(request.query)).get("$skip", 0))
+        end = start + self.log_page_size
+        page = body | {"Members": body["Members"][start:end]}
+        if end < len(body["Members"]):
+            page["Members@odata.nextLink"] = f"{request.path}?$skip={end}"
+        return Response(200, page)
 
     def _expanded(self, response: Response, query: str) -> Response:
         if response.status != 200 or not query.startswith("$expand=") or self.ignores_expand:
@@ -311,6 +350,19 @@ class Bmc:
             return response
         resources = [self.tree.get(each["@odata.id"], each) for each in response.body["Members"]]
         return Response(200, response.body | {"Members": resources})
+
+    async def _patch(self, request: Request) -> Response | None:
+        boot = self.tree.get(request.path, {}).get("Boot")
+        if boot is None or list(request.body) != ["Boot"]:
+            return error_response(405, "Only the boot override can be changed.")
+        changes = request.body["Boot"]
+        if unknown := changes.keys() - boot.keys():
+            return error_response(400, f"{min(unknown)} is unknown.")
+        if refused := self._injected_error("boot") or self._check_parameters(boot, changes):
+            return refused
+        boot.update(changes)
+        await self.passes("override")
+        return Response(204)
 
     def _delete(self, path: str) -> Response:
         if path.startswith(SESSIONS):

@@ -42,6 +42,14 @@ CHAT_PORT = 8080
 DELAYS_S = {"boot": 2.0, "write": 1.0, "bmc_boot": 1.0}
 # Without ssh, the cluster sees a reset only if the machine stays silent for 10 seconds.
 RESET_S = 14
+# Each machine's event log: the message, the severity, and the age in seconds.
+EVENTS = [
+    ("The log was cleared.", "OK", 2_600_000),
+    ("Power supply 2 has lost its input.", "Critical", 780_000),
+    ("Power supply 2 has its input again.", "OK", 779_260),
+    ("The inlet temperature is above its warning threshold.", "Warning", 190_000),
+    ("The inlet temperature is normal.", "OK", 187_500),
+]
 
 
 class DemoHost(Host):
@@ -72,6 +80,8 @@ def start_machine(farm: Farm, name: str, model: str | None, address: str, saved:
     else:
         bmc = Bmc(farm, name, tree.generate(f"SN-{name}", {"BMC": "2.4", "BIOS": "1.7"}))
     bmc.delays = DELAYS_S
+    for event in EVENTS:
+        bmc.log_event(*event)
     if name == FAILS_UPDATES:
         bmc.script = Script(fails=dell.MESSAGES["RED007"])
     for target, version in saved.get("versions", {}).items():

@@ -6,6 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from .thread import run_in
+from .tree import NO_OVERRIDE
 
 if TYPE_CHECKING:
     from .bmc import Bmc
@@ -21,6 +22,8 @@ class Host:
         self.resource = bmc.tree[path]
         self.up = self.power == "On"
         self.boots = 0
+        # The source that each boot chose in its self-test, such as "Hdd" or "Pxe".
+        self.boot_sources: list[str] = []
         # Each reset type that was requested, and "ssh" for each reboot by a login.
         self.resets: list[str] = []
         # These reset types are accepted and have no effect.
@@ -84,11 +87,20 @@ class Host:
         if "BootProgress" in self.resource:
             self.resource["BootProgress"] = {"LastState": step}
 
+    def _take_boot_source(self) -> str:
+        boot = self.resource.get("Boot", {})
+        enabled = boot.get("BootSourceOverrideEnabled")
+        source = str(boot.get("BootSourceOverrideTarget"))
+        if enabled == "Once":
+            boot.update(NO_OVERRIDE)
+        return source if enabled in ("Once", "Continuous") and source != "None" else "Hdd"
+
     async def _boot(self, was_off: bool) -> None:
         await self.bmc.passes("boot")
         for update in self.bmc.updates:
             if update.concerns(self):
                 update.restarted(("host", "cold") if was_off else ("host",))
+        self.boot_sources.append(self._take_boot_source())
         await self.bmc.passes("post")
         await self.on_up()
         self.boots += 1

@@ -17,11 +17,13 @@ INVENTORY = f"{UPDATES}/FirmwareInventory"
 TASKS = f"{ROOT}/TaskService/Tasks"
 SESSIONS = f"{ROOT}/SessionService/Sessions"
 MANAGER = f"{ROOT}/Managers/1"
+LOGS = f"{MANAGER}/LogServices"
 CHASSIS = f"{ROOT}/Chassis/1"
 POWER = f"{CHASSIS}/Power"
 
 FIVE_TARGETS = dict.fromkeys(["BMC", "BIOS", "CPLD", "NIC", "PSU"], "1.0")
 RESET_TYPES = ("On", "ForceOff", "GracefulShutdown", "ForceRestart")
+NO_OVERRIDE = {"BootSourceOverrideEnabled": "Disabled", "BootSourceOverrideTarget": "None"}
 
 
 def link(path: str) -> Json:
@@ -86,9 +88,13 @@ def _services() -> Tree:
         f"{ROOT}/Managers": collection([MANAGER]),
         MANAGER: {
             "ManagerType": "BMC",
+            "LogServices": link(LOGS),
             **_healthy(),
             **_action(MANAGER, "Manager.Reset", ResetType=["GracefulRestart"]),
         },
+        LOGS: collection([f"{LOGS}/Sel"]),
+        f"{LOGS}/Sel": {"LogEntryType": "SEL", "Entries": link(f"{LOGS}/Sel/Entries")},
+        f"{LOGS}/Sel/Entries": collection([]),
         f"{ROOT}/Chassis": collection([CHASSIS]),
         CHASSIS: {"ChassisType": "RackMount", "Power": link(POWER), **_healthy()},
         POWER: {"PowerSupplies": [{"Name": f"Power Supply {at}", **_healthy()} for at in (1, 2)]},
@@ -122,6 +128,11 @@ def generate(
             "SerialNumber": serial,
             "UUID": str(uuid.uuid4()),
             "PowerState": "On",
+            "Boot": {
+                **NO_OVERRIDE,
+                "BootSourceOverrideMode": "UEFI",
+                "BootSourceOverrideTarget@Redfish.AllowableValues": ["None", "Pxe", "Hdd"],
+            },
             "BootProgress": {"LastState": "OSRunning"},
             "Links": {"Chassis": [link(CHASSIS)], "ManagedBy": [link(MANAGER)]},
             **_healthy(),
