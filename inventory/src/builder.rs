@@ -4,7 +4,7 @@
 use crate::device_fields::merge_missing_fields;
 use crate::{DeviceLineNumbers, InventoryFormat, ParsedDeviceInventory, hostlist, name_validation};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_proto::limits::CONFIG_LIMITS;
 
 /// Names that a label may not have. They are the names of properties that the `device_trust` job
@@ -25,6 +25,8 @@ pub struct ImportedDeviceListBuilder {
     pub line: usize,
     /// The line number at which each warning first occurred.
     warnings: BTreeMap<String, usize>,
+    /// All groups that the file defines, with or without members.
+    pub groups: BTreeSet<String>,
     mentions: usize,
     bytes: usize,
 }
@@ -42,6 +44,7 @@ impl ImportedDeviceListBuilder {
             inventory,
             line: 1,
             warnings: BTreeMap::new(),
+            groups: BTreeSet::new(),
             mentions: 0,
             bytes: 0,
         }
@@ -165,7 +168,7 @@ impl ImportedDeviceListBuilder {
         self.merge_fields_or_fail(device, &json!({"labels": {label: value}}))
     }
 
-    pub fn finish(mut self) -> InventoryParseResult<ParsedDeviceInventory> {
+    pub fn finish(mut self) -> InventoryParseResult<(ParsedDeviceInventory, BTreeSet<String>)> {
         if self.inventory.devices.is_empty() {
             return Err("the file has no device".to_owned());
         }
@@ -178,6 +181,8 @@ impl ImportedDeviceListBuilder {
         if has_more {
             self.inventory.warnings.push("more was left out than these warnings name".to_owned());
         }
-        Ok(self.inventory)
+        let lists = self.inventory.devices.values().filter_map(|one| one["groups"].as_array());
+        self.groups.extend(lists.flatten().filter_map(Value::as_str).map(str::to_owned));
+        Ok((self.inventory, self.groups))
     }
 }

@@ -79,6 +79,7 @@ pub fn parse_groups_file(
     for key in Vec::from_iter(groups.defined.keys().cloned()) {
         let members = groups.resolve(&key, 0, builder)?;
         builder.line = groups.defined[&key].0;
+        builder.groups.insert(key.1.clone());
         for device in members.iter() {
             builder.get_or_add_device(device)?;
             builder.add_to_group(device, &key.1)?;

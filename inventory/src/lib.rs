@@ -24,7 +24,7 @@ pub use column_mapping::may_hold_secret;
 use builder::ImportedDeviceListBuilder;
 use format_detection::DetectedInventoryFormat;
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use tiebeam_proto::RpcError;
 
@@ -145,6 +145,17 @@ pub fn parse_inventory(
     format: Option<&str>,
     text: &str,
 ) -> Result<ParsedDeviceInventory, RpcError> {
+    Ok(parse_with_groups(format, text)?.0)
+}
+
+/// Like [`parse_inventory`], and also returns the file's groups, including the empty ones.
+///
+/// # Errors
+/// As [`parse_inventory`].
+pub fn parse_with_groups(
+    format: Option<&str>,
+    text: &str,
+) -> Result<(ParsedDeviceInventory, BTreeSet<String>), RpcError> {
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
     let found = format_detection::detect_format(&text);
     let Some(named) = format.map(InventoryFormat::from_name).transpose()? else {
@@ -162,7 +173,7 @@ pub fn parse_inventory(
         let why = format!("the file is {other}, not {named}; {advice}");
         return Err(RpcError::invalid("format", why));
     }
-    let mut inventory =
+    let (mut inventory, groups) =
         parse_as_format(named, &text).map_err(|error| match parse_as_format(other, &text) {
             Ok(_) if other != InventoryFormat::Pdsh => {
                 error.hint(format!("the file looks like {other}; {advice}"))
@@ -172,10 +183,13 @@ pub fn parse_inventory(
     if matches!(other, InventoryFormat::Hosts | InventoryFormat::Csv) {
         inventory.warnings.push(format!("the file is read as {named}, and looks like {other}"));
     }
-    Ok(inventory)
+    Ok((inventory, groups))
 }
 
-fn parse_as_format(format: InventoryFormat, text: &str) -> Result<ParsedDeviceInventory, RpcError> {
+fn parse_as_format(
+    format: InventoryFormat,
+    text: &str,
+) -> Result<(ParsedDeviceInventory, BTreeSet<String>), RpcError> {
     let mut builder = ImportedDeviceListBuilder::new(format);
     let read = match format {
         InventoryFormat::Ansible => ansible::parse_ansible_inventory(text, &mut builder),

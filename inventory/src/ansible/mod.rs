@@ -131,6 +131,8 @@ impl AnsibleInventory {
         builder: &mut ImportedDeviceListBuilder,
     ) -> InventoryParseResult {
         let depths = self.group_depths(builder)?;
+        let own = self.groups.keys().filter(|name| !["all", "ungrouped"].contains(&name.as_str()));
+        builder.groups.extend(own.cloned());
         for (name, host) in &self.hosts {
             let mut groups = Vec::from_iter(self.transitive_groups(host));
             groups.sort_by_key(|group| depths[group]);
@@ -170,6 +172,11 @@ fn modern_variable_name(variable: &str) -> &str {
     }
 }
 
+/// Whether a host has a form that only a rule in ssh's configuration resolves: `jump+host`.
+fn is_ssh_alias(host: &str) -> bool {
+    host.contains(['+', '%', '^', '!'])
+}
+
 fn set_device_variable(
     device: &str,
     variable: &str,
@@ -198,6 +205,9 @@ fn set_device_variable(
         None => "it is a list or a map",
         Some(text) if text.contains("{{") || text.contains("{%") => "templates are not filled in",
         Some(text) if text.starts_with("$ANSIBLE_VAULT") => "it is encrypted",
+        Some(text) if variable == "ansible_host" && is_ssh_alias(text) => {
+            "it is an alias of ssh, and no address; device_set can add one"
+        }
         Some(text) => return field.set_on_device(device, text, builder),
     };
     builder.warn(format!("`{variable:.63}` is left out: {reason}"));

@@ -12,7 +12,8 @@ use crate::cli::session::CliSession;
 use crate::{Error, StartOptions};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_inventory::{ParsedDeviceInventory, hostlist};
+use std::path::Path;
+use tiebeam_inventory::{InventoryFormat, ParsedDeviceInventory, hostlist};
 use tiebeam_proto::limits::BODY_BYTES_MAX;
 
 /// Size limit of an inventory file. The configuration would be full long before a file reaches it.
@@ -34,6 +35,9 @@ pub struct DeviceImportArgs {
     /// Groups to add to each device, separated by commas
     #[arg(long, value_name = "GROUPS", value_delimiter = ',')]
     groups: Vec<String>,
+    /// Remove all other devices from the groups that the file has
+    #[arg(long)]
+    exact_groups: bool,
     /// The reason, which is kept in the record
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
@@ -60,7 +64,7 @@ impl DeviceImportArgs {
         if let [import, file] = words
             && import == "import"
         {
-            let is_file = has_options || file == "-" || std::path::Path::new(file).exists();
+            let is_file = has_options || file == "-" || Path::new(file).exists();
             return Ok((is_file || !is_registered_device("import", session)).then_some(file));
         }
         if has_options || words == ["import"] && !is_registered_device("import", session) {
@@ -74,25 +78,54 @@ impl DeviceImportArgs {
     /// # Errors
     /// The file cannot be read, or the cluster refuses it.
     pub fn run(&self, file: &str, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+        if Path::new(file).is_dir() {
+            let message = format!("{file} is a directory; name one file");
+            return Err(CliError::Usage { message, hint: Some(ansible_advice(file)) });
+        }
         let bytes = file_placeholders::read_file_limited(file, FILE_BYTES_MAX, "an inventory")?;
         let text = tiebeam_inventory::decode_inventory_text(&bytes);
         let text = text.map_err(|why| CliError::usage(format!("{file}: {why}")))?;
+        session.print_warnings(self.unread_variables(file, &text));
         if json!(text).to_string().len() <= CHUNK_BYTES_MAX {
             let params = self.job_params(&text, self.format.as_deref());
             let result =
                 session.client()?.exec("device_import", params, &self.start_options(false))?;
             return result_printer::print_job_result(&result, session);
         }
-        let inventory =
-            tiebeam_inventory::parse_inventory(self.format.as_deref(), &text).map_err(|error| {
-                CliError::Usage { message: format!("{file}: {}", error.message), hint: error.hint }
-            })?;
-        self.import_chunks(inventory, session)
+        let (inventory, groups) =
+            tiebeam_inventory::parse_with_groups(self.format.as_deref(), &text).map_err(
+                |error| CliError::Usage {
+                    message: format!("{file}: {}", error.message),
+                    hint: error.hint,
+                },
+            )?;
+        let groups = groups_file(&inventory.devices, &groups);
+        self.import_chunks(inventory, groups, session)
+    }
+
+    /// Warns of the directories beside an Ansible inventory in which Ansible finds more variables.
+    fn unread_variables(&self, file: &str, text: &str) -> Vec<String> {
+        let is_ansible = || {
+            tiebeam_inventory::parse_inventory(self.format.as_deref(), text)
+                .is_ok_and(|inventory| inventory.format == InventoryFormat::Ansible)
+        };
+        // Only the output of `ansible-inventory --list` has this key, and it is complete.
+        let may_lack_some = file != "-" && !text.contains("\"hostvars\"");
+        let unread = ["host_vars", "group_vars"].into_iter().filter(|name| {
+            may_lack_some && Path::new(file).with_file_name(name).is_dir() && is_ansible()
+        });
+        unread.map(|name| format!("{name}/ is not read; {}", ansible_advice(file))).collect()
     }
 
     fn job_params(&self, text: &str, format: Option<&str>) -> Value {
         let groups = (!self.groups.is_empty()).then_some(&self.groups);
-        json!({"text": text, "format": format, "profile": self.profile, "groups": groups})
+        let mut params =
+            json!({"text": text, "format": format, "profile": self.profile, "groups": groups});
+        // An older daemon does not know this parameter.
+        if self.exact_groups {
+            params["exact_groups"] = json!(true);
+        }
+        params
     }
 
     fn start_options(&self, is_check: bool) -> StartOptions {
@@ -103,16 +136,28 @@ impl DeviceImportArgs {
     fn import_chunks(
         &self,
         inventory: ParsedDeviceInventory,
+        groups: Option<String>,
         session: &mut CliSession,
     ) -> Result<CliExitStatus, CliError> {
         let ParsedDeviceInventory { devices, lines, warnings, .. } = inventory;
         session.print_warnings(warnings);
         let count = devices.len();
-        let pieces = split_into_chunks(devices);
+        let mut pieces = Vec::new();
+        for text in split_into_chunks(devices) {
+            let mut params = self.job_params(&text, Some("yaml"));
+            // A piece says nothing about the groups of the devices in other pieces.
+            params["only"] = json!("all");
+            pieces.push(params);
+        }
+        match groups {
+            Some(text) if text.len() > CHUNK_BYTES_MAX && !self.exact_groups => session
+                .print_warnings(vec!["the groups are too large to find former members".to_owned()]),
+            Some(text) => pieces.push(self.job_params(&text, Some("clustershell"))),
+            None => {}
+        }
         let client = session.client()?;
-        let send = |piece: &str, is_check| {
-            let params = self.job_params(piece, Some("yaml"));
-            client.run("device_import", params, &self.start_options(is_check)).map_err(
+        let send = |piece: &Value, is_check| {
+            client.run("device_import", piece.clone(), &self.start_options(is_check)).map_err(
                 |mut error| {
                     if let Error::Rpc(refusal) = &mut error {
                         refusal.message = lines.prefix_with_device_line(&refusal.message);
@@ -166,6 +211,24 @@ impl DeviceImportArgs {
     }
 }
 
+fn ansible_advice(inventory: &str) -> String {
+    format!("for Ansible, import the output of `ansible-inventory --list -i {inventory}`")
+}
+
+/// All groups in ClusterShell's format, whose ranges make them fit into one request. Returns `None`
+/// if no device has a group.
+fn groups_file(devices: &BTreeMap<String, Value>, groups: &BTreeSet<String>) -> Option<String> {
+    let mut members = BTreeMap::from_iter(groups.iter().map(|name| (name.as_str(), Vec::new())));
+    for (name, fields) in devices {
+        for group in fields["groups"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+            members.entry(group).or_default().push(name.as_str());
+        }
+    }
+    let has_members = members.values().any(|names| !names.is_empty());
+    let lists = members.into_iter().map(|(group, names)| (group, hostlist::compress_names(names)));
+    has_members.then(|| json!({"file": Value::from_iter(lists)}).to_string())
+}
+
 fn is_registered_device(name: &str, session: &mut CliSession) -> bool {
     let params = json!({"devices": name});
     let list = |client: crate::blocking::Client| {
@@ -207,11 +270,16 @@ fn add_chunk_result(results: &mut DeviceNamesByImportResult, output: &Value) {
     for key in ["added", "changed", "kept"] {
         let names = hostlist::expand(output[key].as_str().unwrap_or_default()).unwrap_or_default();
         for name in names {
+            // The last piece may take a device that was kept so far out of a group.
+            if let Some(kept) = results.get_mut("kept").filter(|_| key == "changed") {
+                kept.remove(&name);
+            }
             if !results.values().any(|known| known.contains(&name)) {
                 results.entry(key).or_default().insert(name);
             }
         }
     }
+    results.retain(|_, names| !names.is_empty());
 }
 
 /// Formats the merged results like the output of a single `device_import` job.

@@ -53,6 +53,11 @@ pub(crate) static JOB: Job = Job {
             ),
             Param::optional("profile", ParamType::Line, "the profile for devices that have none"),
             Param::optional("groups", ParamType::Lines, "groups to add to each device"),
+            Param::optional(
+                "exact_groups",
+                ParamType::Bool,
+                "remove all other devices from the groups that the file has (default: false)",
+            ),
         ],
         examples: &[r#"{"format": "hosts", "text": "127.0.0.17 n0017 tc-worker-1\n"}"#],
         // Redact an inventory that may contain passwords, because the job's history record stores
@@ -87,13 +92,38 @@ fn rename_to_registered_name(
     (own.to_owned(), fields)
 }
 
+/// For each group of the file, its registered members that the file does not put there.
+fn former_members(
+    registry: &DeviceRegistry,
+    listed: &[(String, Value)],
+    groups: &BTreeSet<String>,
+    params: &Params,
+) -> BTreeMap<String, Vec<String>> {
+    let mut wanted = BTreeMap::<&String, BTreeSet<&str>>::new();
+    for (name, fields) in listed {
+        wanted.entry(name).or_default().extend(json_array_strings(&fields["groups"]));
+    }
+    let mut former = BTreeMap::<String, Vec<String>>::new();
+    for (name, entry) in &registry.devices {
+        let is_former = |group: &&str| match wanted.get(name) {
+            Some(own) => !own.contains(group),
+            None => !params.contains_key("only"),
+        };
+        let stored = json_array_strings(&entry["groups"]).filter(|group| groups.contains(*group));
+        for group in stored.filter(is_former) {
+            former.entry(group.to_owned()).or_default().push(name.clone());
+        }
+    }
+    former
+}
+
 fn import_devices(
     registry: &mut DeviceRegistry,
     params: &Params,
 ) -> Result<DeviceRegistryEditSummary, RpcError> {
     let format = params.get("format").and_then(Value::as_str);
-    let ParsedDeviceInventory { devices: mut listed, lines, mut warnings, .. } =
-        inventory::parse_inventory(format, shared_params::str_param(params, "text"))?;
+    let (ParsedDeviceInventory { devices: mut listed, lines, mut warnings, .. }, groups) =
+        inventory::parse_with_groups(format, shared_params::str_param(params, "text"))?;
     if params.contains_key("only") {
         let mut selector = DeviceSelectorResolver::new(&listed);
         selector.field = "only";
@@ -110,6 +140,22 @@ fn import_devices(
     };
     let listed = Vec::from_iter(listed.into_iter().map(named));
     let mut names = BTreeSet::new();
+    for (group, members) in former_members(registry, &listed, &groups, params) {
+        if !shared_params::bool_param(params, "exact_groups") {
+            let members = compress_names(members.iter().map(String::as_str));
+            warnings.push(format!(
+                "{members:.300}: stays in the group {group}, unlike in the file; see exact_groups"
+            ));
+            continue;
+        }
+        for name in members {
+            let entry = registry.devices.get_mut(&name);
+            if let Some(Value::Array(own)) = entry.and_then(|entry| entry.get_mut("groups")) {
+                own.retain(|own| *own != group);
+            }
+            names.insert(name);
+        }
+    }
     let mut conflicts = BTreeMap::<String, Vec<String>>::new();
     for (own, fields) in listed {
         for field in merge_missing_fields(registry.devices.entry(own.clone()).or_default(), &fields)
