@@ -1,6 +1,7 @@
 //! Converts a `SoftwareComponent` of Dell's `Catalog.xml` into the fields of an image.
 
 use super::image::FirmwareComponentKind;
+use super::version_ordering::is_at_least;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::config_tree::merge_patch;
@@ -78,6 +79,13 @@ pub struct DellUpdatePackage {
     pub is_tool: bool,
     /// The image's fields, except `file`.
     pub fields: Value,
+    /// The limits in the catalog that `fields` cannot express.
+    pub warnings: Vec<String>,
+}
+
+/// Whether a `SoftwareComponent` is a package that only Linux can install.
+pub fn is_for_linux(component: &XmlElement) -> bool {
+    component.attribute("packageType").starts_with("LL")
 }
 
 /// Parses a catalog's `SoftwareComponent` element; `None` for drivers and for packages that only
@@ -88,6 +96,7 @@ pub fn parse_package(component: &XmlElement) -> Option<DellUpdatePackage> {
     if !["LW64", "LWXP"].contains(&package_type) || !["BIOS", "FRMW", "APAC"].contains(&kind) {
         return None;
     }
+    let (prerequisites, warnings) = parse_dependencies(component);
     Some(DellUpdatePackage {
         name: format!("dell-{}", component.attribute("packageID").to_lowercase()),
         path: component.attribute("path").replace('\\', "/"),
@@ -95,8 +104,25 @@ pub fn parse_package(component: &XmlElement) -> Option<DellUpdatePackage> {
         checksums: parse_checksums(component),
         is_32_bit: package_type == "LWXP",
         is_tool: kind == "APAC",
-        fields: build_image_fields(component),
+        fields: build_image_fields(component, &prerequisites),
+        warnings,
     })
+}
+
+/// The oldest allowed version for each component id, and a warning for each other dependency.
+fn parse_dependencies(component: &XmlElement) -> (BTreeMap<&str, &str>, Vec<String>) {
+    let mut versions = BTreeMap::new();
+    let mut warnings = Vec::new();
+    for dependency in component.find_all("SupportedDevices/Device/Dependency") {
+        let id = dependency.attribute("componentID");
+        let version = dependency.attribute("version");
+        if ["", "0"].contains(&id) || version.is_empty() {
+            warnings.push("a Dependency without componentID or version is ignored".to_owned());
+        } else if versions.get(id).is_none_or(|known: &&str| is_at_least(version, known)) {
+            versions.insert(id, version);
+        }
+    }
+    (versions, warnings)
 }
 
 fn parse_checksums(component: &XmlElement) -> Vec<DellPackageChecksum> {
@@ -118,7 +144,7 @@ fn parse_checksums(component: &XmlElement) -> Vec<DellPackageChecksum> {
     checksums
 }
 
-fn build_image_fields(component: &XmlElement) -> Value {
+fn build_image_fields(component: &XmlElement, prerequisites: &BTreeMap<&str, &str>) -> Value {
     let devices = component.find_all("SupportedDevices/Device");
     let ids = devices.iter().map(|device| device.attribute("componentID"));
     let ids: BTreeSet<&str> = ids.filter(|id| !["", "0"].contains(id)).collect();
@@ -129,6 +155,9 @@ fn build_image_fields(component: &XmlElement) -> Value {
         !component.find_all("SupportedDevices/Device/RollbackInformation").is_empty();
     let keeps_previous =
         has_rollback || !matches!(kind, FirmwareComponentKind::Cpld | FirmwareComponentKind::Other);
+    let updates = component.find_all("FMPWrappers/FMPWrapperInformation/Update");
+    let forbids_rollback =
+        updates.iter().any(|update| ["false", "0"].contains(&update.attribute("rollback")));
     let released = Time::parse(component.attribute("dateTime"));
     let fields = json!({
         "component": kind,
@@ -138,7 +167,8 @@ fn build_image_fields(component: &XmlElement) -> Value {
         "restart": (!is_bmc).then_some("host"),
         "restart_if_staged": (!is_bmc && !needs_restart).then_some(true),
         "evacuate": is_bmc.then_some(false),
-        "bmc_keeps_previous": keeps_previous.then_some(true),
+        "bmc_keeps_previous": (keeps_previous && !forbids_rollback).then_some(true),
+        "needs": (!prerequisites.is_empty()).then(|| json!({"versions": prerequisites})),
     });
     merge_patch(None, &fields)
 }

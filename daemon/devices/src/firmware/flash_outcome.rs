@@ -100,8 +100,17 @@ impl ObservedFirmwareVersion {
         before: &BmcFirmwareInventory,
         now: &BmcFirmwareInventory,
     ) -> Option<ObservedFirmwareVersion> {
+        // An update of the BMC may rename its own item.
+        let renamed = || {
+            let mut added = now.items.iter().filter(|item| {
+                image.matches_version(&item.version)
+                    && before.find_item_by_target(&item.target).is_none()
+            });
+            added.next().filter(|_| added.next().is_none())
+        };
         let version = &now
             .find_item_by_target(target)
+            .or_else(renamed)
             .filter(|item| !means_no_firmware_installed(&item.version))?
             .version;
         if image.matches_version(version) {

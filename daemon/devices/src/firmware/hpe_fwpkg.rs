@@ -2,6 +2,7 @@
 //! is the package's `payload.json`, or a `.json` file beside it. The rules follow HPE's ilorest.
 
 use super::image::{FirmwareComponentKind, FirmwareImageMetadata};
+use super::version_ordering::FirmwareVersionSortKey;
 use crate::device_selector::json_array_strings;
 use serde_json::{Value, json};
 use tiebeam_core::config_tree::merge_patch;
@@ -21,6 +22,8 @@ pub struct HpeFirmwarePackageImage {
     pub member: Option<String>,
     /// The image's fields, except `file`.
     pub fields: Value,
+    /// A limit in the description that `fields` cannot express.
+    pub warning: Option<String>,
 }
 
 /// Looks up a key case-insensitively, because HPE's files vary in the case of their keys.
@@ -103,9 +106,11 @@ fn parse_device_image(all: &Value, device: &Value) -> Result<HpeFirmwarePackageI
     let oldest = [device, all]
         .into_iter()
         .find_map(|one| get_ignore_case(one, "MinimumActiveVersion").as_str());
-    let oldest = oldest.filter(|version| {
-        super::version_ordering::FirmwareVersionSortKey::parse(version).is_some()
-    });
+    let is_ordered = |version: &&str| FirmwareVersionSortKey::parse(version).is_some();
+    let warning = oldest
+        .filter(|version| !is_ordered(version) && !["", "null"].contains(version))
+        .map(|version| format!("MinimumActiveVersion {version} is ignored: it is no number"));
+    let oldest = oldest.filter(is_ordered);
     let wait_s = images
         .iter()
         .filter_map(|image| get_ignore_case(image, "DelayAfterInstallSec").as_u64())
@@ -120,5 +125,5 @@ fn parse_device_image(all: &Value, device: &Value) -> Result<HpeFirmwarePackageI
         "restart": restart,
         "wait_s": wait_s.filter(|seconds| *seconds > 0),
     });
-    Ok(HpeFirmwarePackageImage { member, fields: merge_patch(None, &fields) })
+    Ok(HpeFirmwarePackageImage { member, fields: merge_patch(None, &fields), warning })
 }

@@ -1,7 +1,8 @@
 //! A firmware image: one file and its metadata. `daemon/docs/firmware.md` has the table of fields.
 
+use super::bmc_inventory::FirmwareInventoryItem;
 use super::compatibility::FirmwareMatchPatterns;
-use super::version_ordering::FirmwareVersionSortKey;
+use super::version_ordering::{FirmwareVersionSortKey, is_at_least};
 use crate::device_config::deserialize_fields;
 use crate::device_selector;
 use crate::registry::parse_config_entries;
@@ -16,7 +17,8 @@ use tiebeam_proto::time::Time;
 pub const DEFAULT_TAG: &str = "default";
 
 /// JSON pointers to the image fields whose values must be strings.
-pub const STRING_FIELDS: [&str; 5] = ["/fits", "/needs/from", "/order", "/tags", "/version"];
+pub const STRING_FIELDS: [&str; 6] =
+    ["/fits", "/needs/from", "/needs/versions", "/order", "/tags", "/version"];
 
 /// Images by name.
 pub type FirmwareImagesByName = BTreeMap<String, FirmwareImageMetadata>;
@@ -123,6 +125,21 @@ pub struct FirmwareUpdatePreconditions {
     pub power: Vec<String>,
     /// The oldest version that can be updated directly to this image.
     pub from: Option<String>,
+    /// The oldest version that other firmware of the machine must have, by its software id.
+    pub versions: BTreeMap<String, String>,
+}
+
+impl FirmwareUpdatePreconditions {
+    /// Names the firmware among `items` that must be updated first.
+    pub fn unmet_prerequisite(&self, items: &[FirmwareInventoryItem]) -> Option<String> {
+        items.iter().find_map(|item| {
+            let minimum = item.software_ids().find_map(|id| self.versions.get(id))?;
+            let FirmwareInventoryItem { target, version, .. } = item;
+            (!is_at_least(version, minimum)).then(|| {
+                format!("{target} runs {version}; update it to {minimum} first (needs.versions)")
+            })
+        })
+    }
 }
 
 /// Reads all firmware images from the configuration.
@@ -182,6 +199,18 @@ impl FirmwareImageMetadata {
             return own == theirs;
         }
         version.strip_suffix('*').map_or(version == text, |start| text.starts_with(start))
+    }
+
+    /// Where an operator finds the previous version that the BMC keeps. Only Dell has catalogs.
+    pub fn rollback_place(&self) -> &'static str {
+        if self.catalog.is_some() { "the iDRAC" } else { "the BMC" }
+    }
+
+    /// Whether both images fit the same machines, under the same conditions.
+    pub fn has_same_limits(&self, other: &FirmwareImageMetadata) -> bool {
+        self.fits == other.fits
+            && self.needs == other.needs
+            && self.bmc_keeps_previous == other.bmc_keeps_previous
     }
 
     /// The key by which images are ordered.

@@ -27,6 +27,8 @@ pub struct FirmwareManifestEntry {
     pub file: String,
     /// The image's fields, validated by [`FirmwareImageMetadata::parse`].
     pub fields: Value,
+    /// What the description says, or fails to say, that makes the image fit more than it seems.
+    pub warnings: Vec<String>,
 }
 
 /// Parses a JSON file that contains one firmware image description or a list of them.
@@ -46,15 +48,19 @@ pub fn parse_image_descriptions(bytes: &[u8]) -> Result<Vec<FirmwareManifestEntr
         _ => vec![all],
     };
     let read_one = |mut node: Node| {
-        node.stringify_scalars_at(&["/fits", "/models", "/tags"]);
+        node.stringify_scalars_at(&["/fits", "/model", "/models", "/tag", "/tags"]);
         parse_image_description(node.to_value().map_err(|why| why.to_string())?)
     };
     nodes.into_iter().map(read_one).collect()
 }
 
 fn parse_image_description(given: Value) -> Result<FirmwareManifestEntry, String> {
-    let own =
-        if given["firmwareVersion"].is_null() { given } else { convert_hpe_fas_metadata(&given) };
+    let (own, warnings) = match given {
+        Value::Object(keys) if !given["firmwareVersion"].is_null() => {
+            super::fas_description::convert(keys)
+        }
+        own => (own, Vec::new()),
+    };
     let mut fields = merge_patch(None, &own);
     let map = fields.as_object_mut().filter(|map| map.contains_key("version"));
     let map = map.ok_or("`version` is missing")?;
@@ -66,7 +72,7 @@ fn parse_image_description(given: Value) -> Result<FirmwareManifestEntry, String
     }
     normalise_list_fields(&mut fields);
     FirmwareImageMetadata::parse(&fields).map_err(|error| error.message)?;
-    Ok(FirmwareManifestEntry { name, file, fields })
+    Ok(FirmwareManifestEntry { name, file, fields, warnings })
 }
 
 /// Converts list fields into lists of strings. For example, `ids: 159` becomes `["159"]`, and
@@ -86,39 +92,4 @@ pub fn normalise_list_fields(fields: &mut Value) {
             single => json!([text(single)]),
         };
     }
-}
-
-fn convert_hpe_fas_metadata(given: &Value) -> Value {
-    let filled = |key: &str| given[key].as_str().filter(|text| !text.is_empty());
-    let first = |keys: &[&str]| keys.iter().find_map(|key| given.get(key)).unwrap_or(&Value::Null);
-    let targets = first(&["targets", "target"]);
-    let words = targets.to_string().to_lowercase();
-    let signs =
-        [("bmc", "bmc"), ("ilo", "bmc"), ("bios", "bios"), ("rom", "bios"), ("cpld", "cpld")];
-    let component = signs.iter().find(|(sign, _)| words.contains(sign)).map(|(_, name)| *name);
-    let restart = match (given["needManualReboot"].as_bool(), filled("forceResetType")) {
-        (Some(false), _) | (None, None) => None,
-        _ if component == Some("bmc") => Some("bmc"),
-        (_, Some("PowerCycle" | "ForceOff")) => Some("cold"),
-        _ => Some("host"),
-    };
-    json!({
-        "file": first(&["fileName", "filename"]),
-        "component": component,
-        "version": given["firmwareVersion"],
-        "order": filled("semanticFirmwareVersion"),
-        "tags": given["tags"],
-        "fits": {
-            // Match the maker by prefix, because HPE's metadata says "intel" where a BMC reports
-            // "Intel Corporation".
-            "makers": filled("manufacturer").map(|maker| format!("{maker}*")),
-            "models": given["models"],
-            "ids": first(&["softwareIds", "softwareIDs", "softwareId", "softwareID"]),
-            "targets": targets,
-        },
-        "needs": given.get("allowableDeviceStates").map(|states| json!({"power": states})),
-        "restart": restart,
-        "wait_s": given["waitTimeBeforeManualRebootSeconds"],
-        "settle_s": given["waitTimeAfterRebootSeconds"],
-    })
 }

@@ -3,7 +3,9 @@
 use super::bmc_inventory::FirmwareInventoryItem;
 use super::compatibility::FirmwareMismatchReason;
 use super::image::{DEFAULT_TAG, FirmwareImageMetadata, FirmwareImagesByName};
-use super::version_ordering::{FirmwareVersionSortKey, means_no_firmware_installed};
+use super::version_ordering::{
+    FirmwareVersionSortKey, compare_same_form, means_no_firmware_installed,
+};
 use crate::probe_protocol::BmcComputerSystem;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
@@ -72,6 +74,10 @@ impl<'a> FirmwareImageSelector<'a> {
             self.image_of_running_version().and_then(|(_, running)| running.release_time())
         {
             return Some(released.cmp(&running));
+        }
+        // A replaced part may run firmware that is newer than the whole catalog.
+        if compare_same_form(&image.version, &self.item.version) == Some(Ordering::Less) {
+            return Some(Ordering::Less);
         }
         // The release date of the running version is unknown. Treat the image as newer only if no
         // compatible image was released after it, and otherwise as equal.
@@ -208,7 +214,23 @@ impl<'a> FirmwareImageSelector<'a> {
     /// version after the update. The BMC's copy is then the only way to roll back.
     pub fn bmc_only_rollback_note(self, image: &FirmwareImageMetadata) -> Option<String> {
         let is_only_way = image.bmc_keeps_previous && self.image_of_running_version().is_none();
-        is_only_way.then(|| format!("the BMC keeps {} as its previous version", self.item.version))
+        let version = &self.item.version;
+        let place = image.rollback_place();
+        is_only_way.then(|| {
+            format!("the BMC keeps {version} as its previous version; roll back in {place}")
+        })
+    }
+
+    /// Explains that no stored image leads back to `version`.
+    pub fn missing_rollback_image(self, version: &str) -> String {
+        let missing = format!("no image of {version} is stored");
+        match self.image_of_running_version().filter(|(_, image)| image.bmc_keeps_previous) {
+            Some((_, image)) => format!(
+                "{missing}; if that is the previous version, roll back in {}",
+                image.rollback_place()
+            ),
+            None => missing,
+        }
     }
 
     /// The reason why a compatible image must not be flashed.

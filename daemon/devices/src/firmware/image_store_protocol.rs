@@ -7,7 +7,7 @@ use crate::network_address::ValidatedNetworkAddress;
 use crate::probe_protocol::{BmcComputerSystem, DeviceCredentials};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 /// The maximum size of an image file.
@@ -188,6 +188,19 @@ pub struct FirmwareImportResult {
     /// The packages of a catalog that a dry run would load.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub listed: Vec<FirmwareImportPreviewEntry>,
+    /// Each warning, with the images that it is about.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub warnings: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl FirmwareImportResult {
+    /// Adds warnings about one image. They may quote a foreign file.
+    pub fn warn(&mut self, image: &str, warnings: impl IntoIterator<Item = String>) {
+        for text in warnings {
+            let text = crate::check_result::printable_chars(&text).take(1000).collect();
+            self.warnings.entry(text).or_default().insert(image.to_owned());
+        }
+    }
 }
 
 /// A file in the output of a dry run.

@@ -10,6 +10,7 @@ pub mod bmc_inventory;
 pub mod bmc_task;
 pub mod compatibility;
 pub mod dell_catalog;
+mod fas_description;
 pub mod flash_outcome;
 pub mod hpe_fwpkg;
 pub mod image;

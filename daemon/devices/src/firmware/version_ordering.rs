@@ -1,5 +1,7 @@
 //! Orders firmware version strings. Few makers use semantic versions, but most include numbers.
 
+use std::cmp::Ordering;
+
 /// The sort key of a version: its dotted number and an optional build number.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FirmwareVersionSortKey {
@@ -11,6 +13,30 @@ pub struct FirmwareVersionSortKey {
 /// Whether a reported version string means that no firmware is installed.
 pub fn means_no_firmware_installed(text: &str) -> bool {
     ["", "undefined", "n/a", "na"].contains(&text.trim().to_lowercase().as_str())
+}
+
+/// Orders two versions of one form, such as `DL63` and `DL70`, or `00.1D.7D` and `00.2A.2B`.
+/// Returns `None` for different forms.
+pub fn compare_same_form(left: &str, right: &str) -> Option<Ordering> {
+    let [left, right] = [left, right].map(|text| text.trim().to_uppercase());
+    let shape = |text: &str| text.replace(|c: char| c.is_alphanumeric(), "0");
+    let letters = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
+    if shape(&left) == shape(&right) {
+        return Some(left.cmp(&right));
+    }
+    let key = tiebeam_proto::natural::key;
+    (letters(&left) == letters(&right)).then(|| key(&left).cmp(&key(&right)))
+}
+
+/// Whether `version` is known to be `minimum` or later.
+pub fn is_at_least(version: &str, minimum: &str) -> bool {
+    let by_number = |parse: fn(&str) -> Option<FirmwareVersionSortKey>| {
+        Some(parse(version)?.cmp(&parse(minimum)?))
+    };
+    by_number(FirmwareVersionSortKey::parse_strict)
+        .or_else(|| compare_same_form(version, minimum))
+        .or_else(|| by_number(FirmwareVersionSortKey::parse))
+        .is_some_and(Ordering::is_ge)
 }
 
 /// Splits a string after its leading alphanumeric word.
@@ -61,6 +87,17 @@ impl FirmwareVersionSortKey {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn versions_of_one_form_have_an_order() {
+        let rising = [("DL63", "dl70"), ("00.1D.7D", "00.2A.2B"), ("00.1B.9F", "00.1B.A0")];
+        for (older, newer) in rising.into_iter().chain([("A9", "A10"), ("6.10.80", "7.0.0")]) {
+            assert_eq!(compare_same_form(older, newer), Some(Ordering::Less), "{older}");
+            assert!(is_at_least(newer, older) && !is_at_least(older, newer), "{older}");
+        }
+        assert_eq!(compare_same_form("DL63", "00.1D.7D"), None);
+        assert!(is_at_least("7.0", "7.00.00.00") && !is_at_least("DL63", "1.2"));
+    }
 
     #[test]
     fn a_build_comes_after_none_and_before_the_next_number() {

@@ -22,8 +22,11 @@ use tiebeam_devices::firmware::image_store_protocol::{
     FirmwareImageStoreRequest, FirmwareImportPreviewEntry, FirmwareImportRequest,
     FirmwareImportResult,
 };
+use tiebeam_devices::hostlist::compress_names;
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::{Outcome, RpcError};
+
+const WARNINGS_MAX: usize = 50;
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -260,8 +263,39 @@ fn find_duplicate_image<'a>(
     same.max_by_key(|(other, _)| *other == name).or_else(twin).map(|(name, _)| name)
 }
 
+/// Warns of every fact that limits an image in its source, and will not limit the stored image.
+fn warn_of_lost_limits(run: &Run, loaded: &mut FirmwareImportResult) -> Result<(), JobError> {
+    let stored = images_from_config(&run.state().config);
+    let mut images = std::mem::take(&mut loaded.images);
+    for (name, fields) in &mut images {
+        // A node of an older version cannot read an image with `needs.versions`.
+        if run.state().feature_level < feature_level::SITE_SAFETY
+            && let Some(Value::Object(needs)) = fields.get_mut("needs")
+            && let Some(versions) = needs.remove("versions")
+        {
+            let remedy = "set needs.versions once all nodes are upgraded";
+            loaded.warn(name, [format!("the prerequisite {versions} is ignored; {remedy}")]);
+        }
+        let image = FirmwareImageMetadata::parse(fields)?;
+        let known = stored.get(name).filter(|known| known.file.sha256 == image.file.sha256);
+        if known.is_some_and(|known| !known.has_same_limits(&image)) {
+            let text = "the stored fits, needs or bmc_keeps_previous differ, and stay";
+            loaded.warn(name, [format!("{text}; delete the image and load it again")]);
+        }
+    }
+    loaded.images = images;
+    for (text, names) in loaded.warnings.iter().take(WARNINGS_MAX) {
+        run.warn(format!("{:.300}: {text}", compress_names(names.iter().map(String::as_str))));
+    }
+    if loaded.warnings.len() > WARNINGS_MAX {
+        run.warn("there are more warnings; load fewer files at once to see them");
+    }
+    Ok(())
+}
+
 async fn firmware_image_load(run: Run) -> Result<Value, JobError> {
-    let loaded = run.memoize_across_reruns("loaded", import_and_replicate(&run)).await?;
+    let mut loaded = run.memoize_across_reruns("loaded", import_and_replicate(&run)).await?;
+    warn_of_lost_limits(&run, &mut loaded)?;
     if run.is_action_dry_run() {
         return dry_run_output(loaded);
     }

@@ -29,6 +29,10 @@ pub fn find_image(state: &State, params: &Params) -> Result<FirmwareImageMetadat
 
 /// Rejects image fields that a node with an older version could not read.
 pub fn check_image_fields_supported(state: &State, fields: &Value) -> Result<(), RpcError> {
+    let has_prerequisites = fields.pointer("/needs/versions").is_some();
+    if has_prerequisites && state.feature_level < tiebeam_core::feature_level::SITE_SAFETY {
+        return Err(RpcError::not_in_this_version("needs/versions"));
+    }
     let newer = CATALOG_FIELDS.iter().find(|pointer| fields.pointer(pointer).is_some());
     match newer.filter(|_| state.feature_level < tiebeam_core::feature_level::MAKERS) {
         Some(pointer) => Err(RpcError::not_in_this_version(&pointer[1..])),

@@ -137,17 +137,36 @@ fn plan_device_rows(
                 ),
                 None => row.set_result(
                     FirmwareTargetOutcome::NoImage,
-                    Some(&format!("no image of {version} is stored")),
+                    Some(&choice.missing_rollback_image(version)),
                 ),
             },
         }
         rows.push(row);
     }
+    decline_unmet_prerequisites(images, polled, &mut rows);
     let gone = known.into_iter().flatten().filter(|(target, _)| {
         run.param("targets").is_none() && polled.firmware.find_item_by_target(target).is_none()
     });
     rows.extend(gone.map(|(target, _)| declined_row(target, "the BMC lists this target no more")));
     Ok(rows)
+}
+
+/// Declines each row that needs other firmware, unless an earlier row installs that.
+fn decline_unmet_prerequisites(
+    images: &FirmwareImagesByName,
+    polled: &BmcFirmwarePollResult,
+    rows: &mut [FirmwarePlanRow],
+) {
+    let mut items = polled.firmware.items.clone();
+    rows.sort();
+    for row in rows.iter_mut().filter(|row| row.is_ready()) {
+        let Some(image) = row.image.as_ref().and_then(|name| images.get(name)) else { continue };
+        if let Some(why) = image.needs.unmet_prerequisite(&items) {
+            row.set_result(FirmwareTargetOutcome::Declined, Some(&why));
+        } else if let Some(item) = items.iter_mut().find(|item| item.target == row.target) {
+            item.version.clone_from(&image.version);
+        }
+    }
 }
 
 fn choose_row_image(

@@ -164,9 +164,23 @@ async fn find_failed_power_supply(
     let Some(path) = chassis else { return Ok(None) };
     let chassis = client.get(path).await?;
     let power = get_linked_resource(client, &chassis["Power"]).await?;
-    let failed =
-        power["PowerSupplies"].as_array().into_iter().flatten().position(has_critical_health);
-    Ok(failed.map(|at| format!("power supply {} has failed", at + 1)))
+    let list = |array: &Value| array.as_array().cloned().unwrap_or_default();
+    let mut supplies = list(&power["PowerSupplies"]);
+    let mut redundancy = list(&power["Redundancy"]);
+    // `PowerSubsystem` replaces `Power`, but costs a request for each supply.
+    if supplies.is_empty() {
+        let subsystem = get_linked_resource(client, &chassis["PowerSubsystem"]).await?;
+        for path in collection_member_paths(client, &subsystem["PowerSupplies"]).await? {
+            supplies.push(client.get(&path).await?);
+        }
+        redundancy.extend(list(&subsystem["PowerSupplyRedundancy"]));
+    }
+    if let Some(at) = supplies.iter().position(has_critical_health) {
+        return Ok(Some(format!("power supply {} has failed", at + 1)));
+    }
+    redundancy.retain(|group| group["Status"]["State"] != "Disabled");
+    let is_lost = redundancy.iter().any(has_critical_health);
+    Ok(is_lost.then(|| "its power supply redundancy is lost".to_owned()))
 }
 
 fn clock_ahead_s(manager: &Value) -> Option<i64> {

@@ -8,7 +8,9 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::Path;
-use tiebeam_devices::firmware::dell_catalog::{self, DellPackageChecksum, DellUpdatePackage};
+use tiebeam_devices::firmware::dell_catalog::{
+    self, DellPackageChecksum, DellUpdatePackage, XmlElement,
+};
 use tiebeam_devices::firmware::image::{FirmwareImageFileInfo, FirmwareImageMetadata};
 use tiebeam_devices::firmware::image_store_protocol::{
     DellCatalogImportOptions, FirmwareImportPreviewEntry, FirmwareImportResult,
@@ -18,6 +20,8 @@ use tiebeam_proto::canonical::hex;
 /// Maximum number of images in one import. Each image's metadata is replicated through the raft log
 /// and must fit into the cluster configuration.
 const PACKAGES_MAX: usize = 500;
+const LINUX_ONLY: &str = "its packages are for Linux, and an iDRAC needs those for Windows \
+    (.EXE); export the repository with the Windows bundle";
 
 /// Whether a file in a folder or a zip is a catalog, by its name.
 pub fn is_catalog_name(name: &str) -> bool {
@@ -72,13 +76,10 @@ fn drop_duplicate_packages(packages: &mut Vec<DellUpdatePackage>) {
 
 impl DellFirmwareCatalog<'_> {
     /// Calls `each` for every software component, and returns the catalog's `baseLocation`.
-    fn for_each_component(
-        &self,
-        mut each: impl FnMut(Option<DellUpdatePackage>),
-    ) -> Result<String, String> {
+    fn for_each_component(&self, mut each: impl FnMut(&XmlElement)) -> Result<String, String> {
         let root = catalog_xml::for_each_root_child(self.path, "Manifest", |element| {
             if element.name == "SoftwareComponent" {
-                each(dell_catalog::parse_package(&element));
+                each(&element);
             }
         })?;
         Ok(root.attribute("baseLocation").to_owned())
@@ -91,8 +92,13 @@ impl DellFirmwareCatalog<'_> {
     ) -> Result<(), String> {
         let mut count = 0;
         let mut packages = Vec::new();
-        let base = self.for_each_component(|package| {
+        let mut has_linux = false;
+        let mut has_usable = false;
+        let base = self.for_each_component(|component| {
+            let package = dell_catalog::parse_package(component);
             count += 1;
+            has_linux |= dell_catalog::is_for_linux(component);
+            has_usable |= package.is_some();
             // Collect up to twice `PACKAGES_MAX`. The catalog may list a release as both a 32-bit
             // and a 64-bit package, and the 32-bit one is dropped only afterwards.
             if packages.len() <= 2 * PACKAGES_MAX {
@@ -106,10 +112,14 @@ impl DellFirmwareCatalog<'_> {
             ));
         }
         *loaded.skipped.get_or_insert(0) += count - packages.len() as u64;
+        if has_linux && !has_usable {
+            return Err(LINUX_ONLY.to_owned());
+        }
         for package in packages {
             let file = split_path(&package.path).1.to_owned();
             if selection.is_dry_run {
                 let bytes = package.bytes.unwrap_or(0);
+                loaded.warn(&package.name, package.warnings);
                 loaded.listed.push(FirmwareImportPreviewEntry { image: package.name, file, bytes });
                 continue;
             }
@@ -131,7 +141,7 @@ impl DellFirmwareCatalog<'_> {
         let checksums = [DellPackageChecksum::Sha256(file.sha256.clone()), md5_of(file)?];
         let mut by_checksum = None;
         let mut by_name = None;
-        self.for_each_component(|package| match package {
+        self.for_each_component(|component| match dell_catalog::parse_package(component) {
             Some(package) if package.checksums.iter().any(|sum| checksums.contains(sum)) => {
                 by_checksum = Some(package);
             }
@@ -197,6 +207,7 @@ impl DellFirmwareCatalog<'_> {
             );
         }
         package.fields["catalog"] = json!(self.origin);
+        loaded.warn(&package.name, package.warnings);
         add_image(loaded, package.name, package.fields, file)
     }
 }

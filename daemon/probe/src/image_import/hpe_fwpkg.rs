@@ -60,7 +60,9 @@ pub async fn import_fwpkg(
             }
             _ => file.clone(),
         };
-        add_image(loaded, default_image_name(file, nth, count), payload.fields, &image)?;
+        let name = default_image_name(file, nth, count);
+        loaded.warn(&name, payload.warning);
+        add_image(loaded, name, payload.fields, &image)?;
     }
     Ok(())
 }

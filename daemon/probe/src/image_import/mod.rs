@@ -283,7 +283,10 @@ async fn import_from_json_description(
     file: &FirmwareImageFileInfo,
     loaded: &mut FirmwareImportResult,
 ) -> Result<(), String> {
-    for (image, FirmwareManifestEntry { file, fields, .. }) in parse_description_file(file)? {
+    for (image, FirmwareManifestEntry { file, fields, warnings, .. }) in
+        parse_description_file(file)?
+    {
+        loaded.warn(&image, warnings);
         add_image(
             loaded,
             image,
@@ -302,7 +305,9 @@ fn import_archive(
     // Skip hidden files, because macOS adds a hidden copy of each file to an archive.
     let describes = |name: &str| extension(name) == "json" && !split_path(name).1.starts_with('.');
     for (name, entry) in entries.iter().filter(|(name, entry)| describes(name) || entry.is_err()) {
-        let add_one = |(image, FirmwareManifestEntry { file, fields, .. })| {
+        let add_one = |(image, entry): (String, FirmwareManifestEntry)| {
+            let FirmwareManifestEntry { file, fields, warnings, .. } = entry;
+            loaded.warn(&image, warnings);
             let found =
                 entries.get(&format!("{}{}", split_path(name).0, file.trim_start_matches("./")));
             let found = found.ok_or_else(|| format!("the package lacks {file}"))?;

@@ -6,6 +6,9 @@ use crate::check_result::sanitized_string;
 use crate::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use serde_json::Value;
 
+const RUNNING: [&str; 4] = ["preparing", "downloading", "verifying", "flashing"];
+const FAILURES: [&str; 3] = ["fail", "error", "abort"];
+
 struct AmiVendorProfile;
 
 pub fn detect_ami_profile(
@@ -24,17 +27,17 @@ impl BmcVendorProfile for AmiVendorProfile {
         let status = sanitized_string(
             &service["Oem"]["AMIUpdateService"]["UpdateInformation"]["UpdateStatus"],
         )?;
-        let phase = match status.as_str() {
-            "Completed" => BmcTaskPhase::Done,
-            // The statuses of a running update all contain "ing": Preparing, Downloading,
-            // VerifyingFirmware, Flashing.
-            word if word.contains("ing") => BmcTaskPhase::Running,
+        let words = status.to_lowercase();
+        let has_failed = FAILURES.iter().any(|word| words.contains(word));
+        let phase = match words.as_str() {
+            _ if has_failed => BmcTaskPhase::Failed,
+            "completed" => BmcTaskPhase::Done,
+            _ if RUNNING.iter().any(|word| words.starts_with(word)) => BmcTaskPhase::Running,
             _ => BmcTaskPhase::Failed,
         };
-        // Any unknown status was mapped to `Failed` above. Mark such a failure as unclear, because
-        // AMI does not document which statuses mean failure.
+        // AMI publishes no list of its statuses, so an unknown one may not be a failure.
         Some(BmcTask {
-            is_unclear: phase == BmcTaskPhase::Failed,
+            is_unclear: phase == BmcTaskPhase::Failed && !has_failed,
             ..BmcTask::from_update_service(service, phase, status)
         })
     }

@@ -53,9 +53,9 @@ impl BmcVendorProfile for IloVendorProfile {
         let phase = match word.as_str() {
             "idle" => return None,
             "complete" | "completed" => BmcTaskPhase::Done,
-            // The states of an update in progress all contain "ing": Uploading, Verifying, Writing,
-            // Updating, Progressing and BackingUp.
-            word if word.contains("ing") => BmcTaskPhase::Running,
+            "uploading" | "verifying" | "writing" | "updating" | "progressing" | "backingup" => {
+                BmcTaskPhase::Running
+            }
             _ => BmcTaskPhase::Failed,
         };
         let is_unclear =

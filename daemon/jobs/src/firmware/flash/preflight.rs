@@ -82,7 +82,8 @@ pub async fn run_preflight_checks(
     decline_if(
         preconditions::bmc_refusal_reason(&before.seen, run.params())
             .or(choice.select_image(&request).err())
-            .or(choice.flash_refusal_reason(image, &request)),
+            .or(choice.flash_refusal_reason(image, &request))
+            .or(image.needs.unmet_prerequisite(&before.seen.firmware.items)),
     )?;
     if image.restarts_host() {
         check_restart_allowed(machine, image, &before).await?;

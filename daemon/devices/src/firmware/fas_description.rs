@@ -1,0 +1,66 @@
+//! Converts an image description of HPE's Firmware Action Service into the fields of an image.
+
+use serde_json::{Map, Value, json};
+
+/// Words in a target's name, and the component that each one means. The first match wins.
+const COMPONENTS: [(&str, &str); 5] =
+    [("bmc", "bmc"), ("ilo", "bmc"), ("bios", "bios"), ("rom", "bios"), ("cpld", "cpld")];
+
+/// Returns the fields, and the warnings for whoever loads the image.
+pub fn convert(mut keys: Map<String, Value>) -> (Value, Vec<String>) {
+    keys.retain(|_, value| ![json!(null), json!(""), json!([])].contains(value));
+    let fields = take_fields(&mut keys);
+    let mut warnings = Vec::new();
+    if !keys.is_empty() {
+        let names = Vec::from_iter(keys.keys().map(String::as_str));
+        warnings.push(format!("these keys are ignored: {}", names.join(", ")));
+    }
+    if fields["fits"]["models"].is_null() && fields["fits"]["ids"].is_null() {
+        let text = "without models or softwareIds, it fits every model of its maker";
+        warnings.push(format!("{text}; firmware_image_set can add fits.models"));
+    }
+    (fields, warnings)
+}
+
+/// Removes each key that it uses, so that no other key goes unnoticed.
+fn take_fields(keys: &mut Map<String, Value>) -> Value {
+    // The service ignores the case of keys, and its documents use both singular and plural.
+    let mut take = |spellings: &[&str]| {
+        let find = |name: &&str| keys.keys().find(|key| key.eq_ignore_ascii_case(name)).cloned();
+        let key = spellings.iter().find_map(find);
+        key.and_then(|key| keys.remove(&key)).unwrap_or_default()
+    };
+    let targets = take(&["targets", "target"]);
+    let words = targets.to_string().to_lowercase();
+    let component = COMPONENTS.iter().find(|(word, _)| words.contains(word)).map(|(_, name)| *name);
+    let reset_type = take(&["forceResetType"]);
+    let restart = match (take(&["needManualReboot"]).as_bool(), reset_type.as_str()) {
+        (Some(false), _) | (None, None) => None,
+        _ if component == Some("bmc") => Some("bmc"),
+        (_, Some("PowerCycle" | "ForceOff")) => Some("cold"),
+        _ => Some("host"),
+    };
+    let makers = match take(&["manufacturer"]) {
+        // A description says "intel" where a BMC reports "Intel Corporation".
+        Value::String(maker) => json!(format!("{maker}*")),
+        other => other,
+    };
+    let power = take(&["allowableDeviceStates"]);
+    json!({
+        "file": take(&["fileName"]),
+        "component": component,
+        "version": take(&["firmwareVersion"]),
+        "order": take(&["semanticFirmwareVersion"]).as_str(),
+        "tags": take(&["tags", "tag"]),
+        "fits": {
+            "makers": makers,
+            "models": take(&["models", "model"]),
+            "ids": take(&["softwareIds", "softwareId"]),
+            "targets": targets,
+        },
+        "needs": (!power.is_null()).then(|| json!({"power": power})),
+        "restart": restart,
+        "wait_s": take(&["waitTimeBeforeManualRebootSeconds"]),
+        "settle_s": take(&["waitTimeAfterRebootSeconds"]),
+    })
+}
