@@ -127,6 +127,13 @@ impl ConfigTransaction {
         self.warnings.push(warning.into());
     }
 
+    /// Adds a warning, unless the transaction has it already.
+    pub fn add_new_warning(&mut self, warning: String) {
+        if !self.warnings.contains(&warning) {
+            self.warnings.push(warning);
+        }
+    }
+
     /// The configuration diff of this transaction, at the topmost paths that changed.
     pub fn changes(&self) -> Vec<Change> {
         tree_diff::diff_trees(&self.base.config, &self.config, &ConfigPath::root())

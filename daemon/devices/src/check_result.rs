@@ -62,6 +62,26 @@ pub const DENIED: &str = "the BMC denied the login";
 pub const TRIED_AGAIN: &str = "it has worked, and is tried again";
 
 impl DeviceCheckFailure {
+    /// Whether a BMC answered with the status 503, as many do while they write firmware.
+    pub fn is_unavailable(&self) -> bool {
+        self.why.contains("503 Service Unavailable")
+    }
+
+    /// Whether a failed BMC poll is permanent. Retrying such a poll is pointless, and could send a
+    /// password to the wrong host.
+    pub fn is_permanent(&self) -> bool {
+        match self.fault {
+            // A closed port is not a permanent failure, because a BMC closes its port while it
+            // restarts. Neither is a denied login with a credential that has worked before.
+            DeviceCheckFailureKind::Refused => {
+                !self.why.contains("closed") && !self.why.contains(TRIED_AGAIN)
+            }
+            fault => {
+                matches!(fault, DeviceCheckFailureKind::Changed | DeviceCheckFailureKind::Skipped)
+            }
+        }
+    }
+
     /// Whether a BMC denied the login.
     pub fn is_login_denied(&self) -> bool {
         self.why.starts_with(DENIED)

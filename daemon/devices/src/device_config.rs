@@ -174,12 +174,17 @@ impl HardwareIdentity {
 }
 
 /// Whether a serial number or UUID is a factory placeholder.
-fn is_placeholder_serial(fact: &str) -> bool {
+pub(crate) fn is_placeholder_serial(fact: &str) -> bool {
     let is_repeated = fact.trim_matches(['0', 'f', 'F', 'x', 'X', '-', '.', ' ']).is_empty();
     // Detect placeholder phrases such as "To be filled by O.E.M.", "Default string" and "N/A". They
     // contain a space or a slash, and no digit.
     let is_prose = !fact.contains(|c: char| c.is_ascii_digit()) && fact.contains([' ', '/']);
-    is_repeated || is_prose || fact.contains("123456789") || fact.starts_with("03000200-0400-0500")
+    let is_word = ["na", "none", "null", "unknown", "empty"].contains(&&*fact.to_lowercase());
+    is_repeated
+        || is_prose
+        || is_word
+        || fact.contains("123456789")
+        || fact.starts_with("03000200-0400-0500")
 }
 
 /// The connection settings of a device's BMC.

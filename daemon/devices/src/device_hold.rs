@@ -1,6 +1,7 @@
 //! A hold (reservation) on a device, placed by a user or by a job that has taken the machine out of
 //! service.
 
+use crate::signs_of_life::{Sign, Signs};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use tiebeam_core::{ConfigTree, user_name_reuse};
@@ -27,6 +28,25 @@ pub struct DeviceHold {
     /// job's hold ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub over: Option<Box<DeviceHold>>,
+    /// Whether a user's hold also stops that user.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub strict: bool,
+    /// `None` in a user's hold, and in that of an older version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub before: Option<Baseline>,
+}
+
+/// A machine before its firmware update. It must be as well again before it returns to service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Baseline {
+    pub signs: Signs,
+    pub healthy: bool,
+    /// The checks of the update's parameter `require`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub require: Vec<String>,
+    /// A hash of all firmware versions.
+    pub versions: String,
 }
 
 /// A step that took a machine out of service, and that `device_return` undoes.
@@ -57,6 +77,16 @@ impl DeviceHold {
         Some(hold)
     }
 
+    /// What the machine must be like to return to service.
+    pub fn baseline(&self) -> Baseline {
+        let signs = match self.was.as_deref() {
+            Some("up") => [Sign::Power, Sign::Up].into(),
+            Some("on") => [Sign::Power, Sign::NoSelfTest].into(),
+            _ => [Sign::NoSelfTest].into(),
+        };
+        self.before.clone().unwrap_or(Baseline { signs: Signs(signs), ..Baseline::default() })
+    }
+
     /// The hold that a user placed: either `self`, or the hold that a job's hold temporarily
     /// replaced.
     pub fn user_hold(&self) -> Option<&DeviceHold> {
@@ -65,13 +95,16 @@ impl DeviceHold {
 
     /// Whether a job of this user may act on the device. `parent` is that job's parent job, if any.
     pub fn allows_action(&self, user: &str, parent: Option<&str>) -> bool {
-        self.job.as_deref().map_or(self.by == user, |job| Some(job) == parent)
+        self.job.as_deref().map_or(self.by == user && !self.strict, |job| Some(job) == parent)
     }
 }
 
 impl std::fmt::Display for DeviceHold {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(out, "held by {}: {}", self.by, crate::check_result::sanitize_line(&self.why))?;
+        if self.strict {
+            out.write_str(" (strict)")?;
+        }
         self.job.iter().try_for_each(|job| write!(out, " (job {job})"))
     }
 }

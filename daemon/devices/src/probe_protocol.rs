@@ -194,6 +194,9 @@ pub struct BmcComputerSystem {
     /// action set this field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub starting: Option<String>,
+    /// Whether `BootProgress` says `OSRunning`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_os_running: bool,
     /// The task in which the BMC writes firmware; only for [`DeviceProbeOperation::Machine`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub updating: Option<String>,
@@ -201,6 +204,9 @@ pub struct BmcComputerSystem {
     /// that no firmware update is running.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_told_tasks: bool,
+    /// The reason why the list of tasks could not be read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tasks_failure: Option<DeviceCheckFailure>,
     /// The vendor's model number, in hex. Only [`DeviceProbeOperation::Firmware`] sets `system_id`,
     /// `alias` and `models_share_ids`.
     #[serde(skip_serializing_if = "Option::is_none")]

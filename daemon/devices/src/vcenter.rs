@@ -41,8 +41,18 @@ pub struct VcenterHost {
     pub entering: Option<String>,
     /// The progress of the task that enters maintenance mode, in percent.
     pub progress: Option<u8>,
+    /// The id of the newest task that entered or left maintenance mode. vCenter lists a task for
+    /// about ten minutes.
+    pub last_task: Option<String>,
     /// The error of the newest task that entered or left maintenance mode.
     pub failure: Option<String>,
+}
+
+impl VcenterHost {
+    /// Whether the host is neither in maintenance mode nor on its way there.
+    pub fn is_in_service(&self) -> bool {
+        !self.is_in_maintenance && self.entering.is_none()
+    }
 }
 
 impl DeviceRegistry {

@@ -322,6 +322,11 @@ impl Run {
         self.lock_config_draft().add_warning(text);
     }
 
+    /// Like [`Run::warn`], for a check that a job repeats.
+    pub fn warn_once(&self, text: String) {
+        self.lock_config_draft().add_new_warning(text);
+    }
+
     /// The diff of this run's changes so far.
     pub fn config_changes(&self) -> Vec<Change> {
         self.lock_config_draft().changes()

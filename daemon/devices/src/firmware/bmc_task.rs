@@ -159,6 +159,15 @@ impl BmcTask {
         ["update", "firmware", "flash"].iter().any(|word| words.contains(word))
     }
 
+    /// Whether a task writes BIOS settings now. One that is only queued must not hold up the restart
+    /// for which it waits.
+    pub fn is_running_bios_setup(resource: &Value) -> bool {
+        let words = resource.to_string().to_lowercase();
+        words.contains("bios")
+            && ["config", "setting"].iter().any(|word| words.contains(word))
+            && ["TaskState", "JobState"].iter().any(|key| resource[key] == "Running")
+    }
+
     /// Whether the BMC task is running or waiting for a restart, and so may still write firmware.
     pub fn is_unfinished(&self) -> bool {
         matches!(self.phase, BmcTaskPhase::Running | BmcTaskPhase::Staged)

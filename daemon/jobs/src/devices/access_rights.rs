@@ -69,8 +69,18 @@ impl<'a> CallerDevicePermits<'a> {
     /// The ids of the caller's permits that allow `job` with the action `verb` on all of these
     /// devices.
     pub fn covering_permits(&self, (job, verb): (&str, &str), devices: &[&String]) -> Vec<u64> {
+        let allows = |may: &String| may == job || may.split_once('/') == Some((job, verb));
+        self.permits_where(|may| may.iter().any(allows), devices)
+    }
+
+    /// The ids of the permits that name each of `grants` expressly, and cover all of these devices.
+    pub fn granting_permits(&self, grants: &[&str], devices: &[&String]) -> Vec<u64> {
+        self.permits_where(|may| grants.iter().all(|one| may.iter().any(|own| own == one)), devices)
+    }
+
+    fn permits_where(&self, allows: impl Fn(&[String]) -> bool, devices: &[&String]) -> Vec<u64> {
         let covers = |permit: &AccessPermit, named: &BTreeSet<String>| {
-            permit.may.iter().any(|may| may == job || may.split_once('/') == Some((job, verb)))
+            allows(&permit.may)
                 && devices.iter().all(|device| named.contains(*device))
                 && permit.uses.is_none_or(|uses| uses >= devices.len() as u64)
         };

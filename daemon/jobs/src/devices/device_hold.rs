@@ -28,6 +28,11 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Line,
                 "the explanation shown to users whose jobs are declined",
             ),
+            Param::optional(
+                "strict",
+                ParamType::Bool,
+                "also block your own actions and updates, until device_release (default: false)",
+            ),
         ],
         examples: &[r#"{"devices": "n0017", "why": "on loan"}"#],
         locks: |_, _| vec![JobPathLock::write("devices")],
@@ -35,7 +40,14 @@ pub(crate) static JOB: Job = Job {
             1..=HOLD_WHY_BYTES_MAX => Ok(()),
             _ => Err(RpcError::invalid("why", format!("give 1 to {HOLD_WHY_BYTES_MAX} bytes"))),
         },
-        state_check: shared_params::check_device_selectors,
+        state_check: |state, caller, params| {
+            if shared_params::bool_param(params, "strict")
+                && state.feature_level < feature_level::SITE_SAFETY
+            {
+                return Err(RpcError::not_in_this_version("strict"));
+            }
+            shared_params::check_device_selectors(state, caller, params)
+        },
         since_level: feature_level::ACTS,
         ..JobDeclaration::MODIFY
     },
@@ -52,10 +64,12 @@ async fn device_hold(run: Run) -> Result<Value, JobError> {
         run.params(),
     )? {
         let held = DeviceHold::for_device(&run.state().config, &target.name);
-        if let Some(other) = held.filter(|other| !other.allows_action(&hold.by, None)) {
+        let strict = run.bool_param("strict", held.as_ref().is_some_and(|held| held.strict));
+        if let Some(other) = held.filter(|other| other.job.is_some() || other.by != hold.by) {
             let name = target.name;
             return Err(JobError::Declined(format!("{name} is {other}; see device_release")));
         }
+        let hold = DeviceHold { strict, ..hold.clone() };
         run.set_config(&path(&["devices", &target.name, "held"]), json!(hold))?;
         tally.add_device("held", &target.name);
     }

@@ -27,7 +27,7 @@ pub(crate) static JOB: Job = Job {
             Param::optional(
                 "drain",
                 ParamType::Bool,
-                "drain the machine in Slurm first, and wait for its jobs to end (default: false)",
+                "drain it in Slurm or vCenter first, and wait for its jobs or VMs (default: false)",
             ),
             Param::optional(
                 "drain_s",
@@ -38,7 +38,7 @@ pub(crate) static JOB: Job = Job {
             Param::optional(
                 "resume",
                 ParamType::Bool,
-                "resume the machine in Slurm once it is up (default: false)",
+                "resume the machine in Slurm or vCenter once it is up (default: false)",
             ),
             BATCH,
             STOP_AFTER_FAILURES,

@@ -14,6 +14,7 @@ use tiebeam_core::feature_level;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::device_config::Device;
+use tiebeam_devices::duplicates;
 use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
@@ -21,6 +22,7 @@ use tiebeam_proto::Outcome;
 /// Timeout in seconds for probing all selected devices. It is long enough for a cluster node with
 /// little CPU power to complete TLS and ssh handshakes with ten thousand devices.
 const POLL_TIMEOUT_S: u64 = 900;
+const WARNINGS_MAX: usize = 20;
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -74,6 +76,13 @@ async fn device_trust(run: Run) -> Result<Value, JobError> {
             tally.add_device(if is_new { "pinned" } else { "kept" }, name);
             has_worked = true;
         }
+    }
+    let config = run.config();
+    let mut doubled = duplicates::find_all(&config);
+    doubled.retain(|names| names.iter().any(|name| findings.contains_key(*name)));
+    for names in doubled.into_iter().take(WARNINGS_MAX) {
+        let remedy = "keep one device, and put the other names into its `also`";
+        run.warn(format!("{:.300} are one machine; {remedy}", names.join(", ")));
     }
     if !has_worked {
         let text = format!("no device could be trusted: {}", tally.format_counts());

@@ -1,6 +1,6 @@
 //! `permit_issue`: grants a user or group the right to run specific jobs on devices or paths.
 
-use super::action::action_params::ParsedDeviceAction;
+use super::action::action_params::{MAINTENANCE_GRANT, ParsedDeviceAction};
 use super::permit_list::permit_to_json;
 use super::shared_params::{self, DEVICES};
 use crate::{Job, JobError, Run};
@@ -145,6 +145,7 @@ fn parse_permit(
     let registry = DeviceRegistry::from_config(&state.config);
     let is_known = |may: &String| match may.split_once('/') {
         Some(("device_power", to)) => ParsedDeviceAction::from_power_param(to).is_some(),
+        Some(("device_reboot", _)) => may == MAINTENANCE_GRANT,
         Some(("device_run", program)) => {
             registry.find_device_action_program("may", program).is_ok()
         }

@@ -141,7 +141,7 @@ impl<'a> DeviceRemediationAdviser<'a> {
         hold.iter().for_each(|hold| row["advice"] = json!(hold.to_string()));
         let fitting = self.rules.iter().find(|(rule, _)| rule.filter.matches(row));
         if let Some((rule, record)) =
-            fitting.filter(|_| hold.is_none_or(|h| h.by == self.caller.user))
+            fitting.filter(|_| hold.is_none_or(|h| h.by == self.caller.user && !h.strict))
         {
             row["advice.because"] = json!(rule.filter.describe_tested_values(row));
             row["advice.rule"] = json!(rule.name);

@@ -36,8 +36,17 @@ async fn device_claim(run: Run) -> Result<Value, JobError> {
     let (_, device) = shared_job_params::resolve_device(&run.state(), run.params())?;
     let mut hold = DeviceHold::deserialize(&run.params()["hold"])
         .map_err(|error| JobError::failed(error.to_string()))?;
+    decline_if(preconditions::hold_refusal_reason(
+        &run.state(),
+        &device.target.name,
+        run.caller(),
+    ))?;
     for name in run.list_param("neighbours") {
-        set_hold(&run, &name, DeviceHold { undo: [].into(), was: None, ..hold.clone() })?;
+        set_hold(
+            &run,
+            &name,
+            DeviceHold { undo: [].into(), was: None, before: None, ..hold.clone() },
+        )?;
     }
     let serves = |node: &u32| {
         run.has_config_path(&State::node_path(*node)) && !node_selector::is_suspended(&run, *node)
@@ -56,11 +65,12 @@ fn set_hold(run: &Run, name: &str, mut hold: DeviceHold) -> Result<(), JobError>
     let at = path(&["devices", name]);
     let state = run.state();
     decline_if((!run.has_config_path(&at)).then(|| format!("{name} is not registered any more")))?;
-    decline_if(preconditions::hold_refusal_reason(&state, name, run.caller()))?;
+    decline_if(preconditions::own_hold_refusal_reason(&state, name, run.caller()))?;
     if let Some(earlier) = DeviceHold::for_device(&state.config, name) {
         hold.over = earlier.user_hold().cloned().map(Box::new);
         hold.undo.extend(earlier.undo);
         hold.was = earlier.was.or(hold.was);
+        hold.before = earlier.before.or(hold.before);
     }
     run.set_config(&at.child("held"), json!(hold))
 }

@@ -5,25 +5,27 @@
 //! of the same machine. That update's child jobs need the lock, so holding it would cause a
 //! deadlock. The hold on the machine blocks other device actions instead.
 
+use super::baseline;
 use super::inventory::{self, BmcFirmwarePollResult};
-use super::out_of_service::{self, STALL_POLLS};
-use super::poll_timer::FirmwarePollTimer;
 use super::preconditions;
 use super::shared_job_params::{self, ACT_PARAMS, DEVICE};
 use crate::devices::action::action_context::{DeviceActionContext, EXTERNAL_POLICY};
 use crate::devices::action::action_params::DeviceActionParams;
-use crate::devices::action::{quorum_guard, slurm_drain};
+use crate::devices::action::poll_timer::PollTimer;
+use crate::devices::action::{quorum_guard, slurm_drain, vcenter};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::config_path::path;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::live_job::parse_job_id;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_devices::device_hold::{DeviceEvacuationStep, DeviceHold};
 use tiebeam_devices::firmware::bmc_inventory::FirmwarePollDepth;
 use tiebeam_devices::firmware::flash_outcome::{AGREEING_POLLS, UNRESPONSIVE_POLLS};
 use tiebeam_devices::probe_action_request::{BmcPowerAction, DeviceActionRequest};
+use tiebeam_devices::signs_of_life::Sign;
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -69,6 +71,15 @@ async fn device_return(run: Run) -> Result<Value, JobError> {
     let Some(hold) = current.as_ref().filter(is_requested) else {
         return Ok(json!({"result": "not held"}));
     };
+    // After a restore, people may have done anything to the machine since the hold was placed.
+    let placed_by = run.str_param("after").and_then(parse_job_id);
+    if placed_by.is_some_and(|(_, sequence)| sequence < run.state().recovery.job) {
+        return Err(JobError::Declined(format!(
+            "its hold is older than the cluster's restore; check the machine, then run \
+             `tiebeam exec device_return device: {}`",
+            machine.name()
+        )));
+    }
     let mut versions =
         machine.memoize("rested", wait_for_bmc_idle_and_host_back(&machine, hold, true)).await?;
     if versions.is_none() {
@@ -100,10 +111,6 @@ async fn device_return(run: Run) -> Result<Value, JobError> {
     Ok(json!({"result": "returned", "versions": versions, "undone": undone}))
 }
 
-fn firmware_versions_by_target(status: &BmcFirmwarePollResult) -> Value {
-    Value::from_iter(status.firmware.items.iter().map(|item| (&item.target, item.version.as_str())))
-}
-
 /// Waits until the BMC is idle and the machine is back in its previous state, then returns the
 /// running firmware versions. If `may_start` is set and a machine that was on before the update
 /// stays off, returns `None` so that the caller can power the machine on.
@@ -113,7 +120,7 @@ async fn wait_for_bmc_idle_and_host_back(
     may_start: bool,
 ) -> Result<Option<Value>, JobError> {
     let describe = |why: &str| format!("{}: {why}", machine.name());
-    let wait = FirmwarePollTimer::new(machine);
+    let wait = PollTimer::new(machine);
     while let Some(why) =
         machine.run.environment().latest_state().device_busy_reason(machine.name())
     {
@@ -125,56 +132,57 @@ async fn wait_for_bmc_idle_and_host_back(
         }
         wait.report_progress_and_sleep(0, &describe(&why)).await?;
     }
-    let wait = FirmwarePollTimer::new(machine);
-    let was = hold.was.as_deref();
+    let wait = PollTimer::new(machine);
+    let was_on = hold.baseline().signs.has(Sign::Power);
     loop {
-        let why = match inventory::poll_firmware_status(machine, FirmwarePollDepth::Watch(None))
-            .await?
-        {
+        let why = match inventory::poll_firmware_status(machine, FirmwarePollDepth::Full).await? {
             status if machine.call.is_forced => {
-                return Ok(Some(status.as_ref().map_or(json!({}), firmware_versions_by_target)));
+                return Ok(Some(
+                    status.as_ref().map_or(json!({}), BmcFirmwarePollResult::versions_by_target),
+                ));
             }
-            Err(failure) if inventory::is_permanent_failure(&failure) => {
+            Err(failure) if failure.is_permanent() => {
                 return Err(JobError::Failed(failure.why));
             }
             Err(failure) => failure.to_string(),
-            Ok(status) => {
-                match if was == Some("up") {
-                    status.firmware.busy_reason()
-                } else {
-                    status.busy_reason()
-                } {
-                    Some(why) => why,
-                    None if matches!(was, Some("up" | "on")) && !status.has_power_state("on") => {
-                        if may_start
-                            && status.has_power_state("off")
-                            && wait.has_elapsed_poll_intervals(AGREEING_POLLS)
-                        {
-                            return Ok(None);
-                        }
-                        "its power is not on".to_owned()
-                    }
-                    None if was == Some("up") && !machine.probe_status().await?.is_up() => {
-                        "it is not up".to_owned()
-                    }
-                    None if hold.undo.contains(&DeviceEvacuationStep::Node)
-                        && was != Some("off")
-                        && is_node_offline(machine) =>
-                    {
-                        "its daemon does not answer".to_owned()
-                    }
-                    None if preconditions::may_still_be_flashing(machine, machine.name()) => {
-                        "its update may still go on".to_owned()
-                    }
-                    None => return Ok(Some(firmware_versions_by_target(&status))),
+            Ok(status)
+                if was_on && status.has_power_state("off") && status.busy_reason().is_none() =>
+            {
+                if may_start && wait.has_elapsed_poll_intervals(AGREEING_POLLS) {
+                    return Ok(None);
                 }
+                Sign::Power.absence().to_owned()
             }
+            Ok(status) => match obstacle(machine, hold, &status).await? {
+                Some(why) => why,
+                None => return Ok(Some(status.versions_by_target())),
+            },
         };
         if wait.has_elapsed_poll_intervals(UNRESPONSIVE_POLLS) {
             return Err(JobError::Failed(why));
         }
         wait.report_progress_and_sleep(0, &describe(&why)).await?;
     }
+}
+
+/// The reason why the machine cannot return to service yet.
+async fn obstacle(
+    machine: &DeviceActionContext<'_>,
+    hold: &DeviceHold,
+    polled: &BmcFirmwarePollResult,
+) -> Result<Option<String>, JobError> {
+    let needs_daemon =
+        hold.undo.contains(&DeviceEvacuationStep::Node) && hold.was.as_deref() != Some("off");
+    Ok(if let Some(why) = polled.firmware.busy_reason() {
+        Some(why)
+    } else if let Some(why) = baseline::regression(machine, &hold.baseline(), polled).await? {
+        Some(why)
+    } else if needs_daemon && is_node_offline(machine) {
+        Some("its daemon does not answer".to_owned())
+    } else {
+        preconditions::may_still_be_flashing(machine, machine.name())
+            .then(|| "its update may still go on".to_owned())
+    })
 }
 
 /// Whether the machine is a cluster node whose daemon is not online.
@@ -191,9 +199,7 @@ async fn undo_evacuation_step(
 ) -> Result<bool, JobError> {
     match (step, &machine.device.entry) {
         (DeviceEvacuationStep::Vcenter, entry) if entry.host.is_some() => {
-            machine.memoize("connected", wait_for_vcenter_host(machine, false)).await?;
-            out_of_service::set_maintenance_mode(machine, "exit", false).await?;
-            machine.memoize("exited", wait_for_vcenter_host(machine, true)).await?;
+            vcenter::return_to_service(machine).await?;
             Ok(true)
         }
         (DeviceEvacuationStep::Scheduler, entry) if entry.scheduler.is_some() => {
@@ -209,34 +215,5 @@ async fn undo_evacuation_step(
             Ok(true)
         }
         _ => Err(JobError::Failed(format!("its entry no longer says how to undo {}", json!(step)))),
-    }
-}
-
-/// Waits until vCenter is connected to the host again. If `must_serve` is set, also waits until the
-/// host has left maintenance mode.
-async fn wait_for_vcenter_host(
-    machine: &DeviceActionContext<'_>,
-    must_serve: bool,
-) -> Result<(), JobError> {
-    let wait = FirmwarePollTimer::new(machine);
-    loop {
-        let why = match out_of_service::poll_vcenter_host(machine).await? {
-            Some(Err(failure))
-                if inventory::is_permanent_failure(&failure) || machine.call.is_forced =>
-            {
-                return Err(JobError::Failed(failure.why));
-            }
-            Some(Err(failure)) => failure.why,
-            Some(Ok(host)) if !host.is_connected => "vCenter does not reach the host".to_owned(),
-            Some(Ok(host)) if must_serve && (host.is_in_maintenance || host.entering.is_some()) => {
-                let detail = host.failure.map(|why| format!(": {why}")).unwrap_or_default();
-                format!("vCenter keeps the host in maintenance mode{detail}")
-            }
-            _ => return Ok(()),
-        };
-        if wait.has_elapsed_poll_intervals(STALL_POLLS) || machine.call.is_forced && !must_serve {
-            return Err(JobError::Failed(why));
-        }
-        wait.report_progress_and_sleep(50, &format!("{}: {why}", machine.name())).await?;
     }
 }

@@ -3,8 +3,9 @@
 use super::shared_job_params::{self, DEVICE, LIMIT_S};
 use super::{flash, image_and_plan_lookup, preconditions};
 use crate::Job;
+use crate::devices::action::action_params::machine_locks;
 use tiebeam_core::State;
-use tiebeam_core::device_action_state::{self, ActionOnDevice, PermitsCoveringJob};
+use tiebeam_core::device_action_state::{ActionOnDevice, PermitsCoveringJob};
 use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 
@@ -56,7 +57,7 @@ pub(super) fn device_and_bmc_locks(state: &State, params: &Params) -> Vec<JobPat
         return Vec::new();
     };
     let bmc = device.target.bmc.map(|bmc| JobPathLock::write(format!("bmcs/{}", bmc.address)));
-    [device_action_state::device_action_lock(&device.target.name)].into_iter().chain(bmc).collect()
+    machine_locks(state, &device.target.name).into_iter().chain(bmc).collect()
 }
 
 /// Returns the device that the job affects, with an empty list of permits (delegated rights). The

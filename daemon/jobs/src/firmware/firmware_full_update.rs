@@ -1,9 +1,9 @@
 //! `firmware_full_update`: takes one machine out of service, and updates its firmware targets in
 //! order.
 
-use super::out_of_service;
 use super::plan_rows::FirmwarePlanRow;
 use super::shared_job_params::{self, ACT_PARAMS, DEVICE, LIMIT_S, WEEK_S};
+use super::{baseline, out_of_service};
 use crate::devices::action::action_context::DeviceActionContext;
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use crate::firmware::target_result::FirmwareTargetOutcome;
@@ -64,15 +64,17 @@ struct FirmwareTargetFlashResult {
     /// permit is a delegated right that may have a limited number of uses.
     #[serde(skip_serializing_if = "Option::is_none")]
     permit: Option<u64>,
+    /// The sign of life that did not return after this image.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    not_back: Option<String>,
 }
 
 impl FirmwareTargetFlashResult {
     fn from_record(record: &JobRecord) -> FirmwareTargetFlashResult {
-        let reported = record
-            .result
-            .result_output
-            .as_ref()
-            .and_then(|output| FirmwareTargetOutcome::from_output(output));
+        let output = record.result.result_output.as_deref().unwrap_or(&Value::Null);
+        let reported = FirmwareTargetOutcome::from_output(output);
+        let warnings = &record.result.result_warnings;
+        let warnings = (!warnings.is_empty()).then(|| warnings.join("; "));
         let result = reported.unwrap_or(match record.outcome {
             None => FirmwareTargetOutcome::Running,
             Some(Outcome::Indeterminate) => FirmwareTargetOutcome::Unknown,
@@ -82,7 +84,8 @@ impl FirmwareTargetFlashResult {
         FirmwareTargetFlashResult {
             result,
             job: Some(record.job.to_string()),
-            why: record.result.result_desc.clone(),
+            why: record.result.result_desc.clone().or(warnings),
+            not_back: output["not_back"].as_str().map(str::to_owned),
             permit: record.permit().filter(|_| !record.commands.is_empty()),
         }
     }
@@ -116,28 +119,37 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
     let machine = DeviceActionContext::new(&run, &registry, &ACT_PARAMS, &device);
     let permits =
         machine.current_job()?.needs.scope.iter().flat_map(|scope| scope.permits.clone()).collect();
-    let mut child_options =
-        ChildJobOptions { outlives_parent: true, permits, charged_permit: None };
-    let mut stop = Box::pin(out_of_service::enter_maintenance(&machine, &rows, &child_options))
-        .await
-        .err()
-        .map(|error| {
-            let is_stopped = matches!(error.outcome(), Outcome::Cancelled | Outcome::Timeout);
-            (
-                if is_stopped {
-                    FirmwareTargetOutcome::NotRun
-                } else {
-                    FirmwareTargetOutcome::Declined
-                },
-                error.to_string(),
-            )
-        });
+    let child_options = ChildJobOptions { outlives_parent: true, permits, charged_permit: None };
+    let entered =
+        Box::pin(out_of_service::enter_maintenance(&machine, &rows, &child_options)).await;
+    let results = flash_all(&machine, &rows, entered.as_ref().err(), child_options).await?;
+    let output = combine_target_results(&results)?;
+    let before = entered?.baseline();
+    let verified = machine.memoize("verified", baseline::wait_until_met(&machine, &before));
+    let worse = verified.await.unwrap_or_else(|error| Some(error.to_string()));
+    let Some(why) = worse else { return Ok(output) };
+    let text = format!("it is not as before its update: {why}");
+    Err(JobError::Partly { outcome: Outcome::Failed, text, output })
+}
+
+/// Updates the targets in order. `obstacle` is the reason why the machine is not out of service.
+async fn flash_all<'a>(
+    machine: &DeviceActionContext<'_>,
+    rows: &'a [FirmwarePlanRow],
+    obstacle: Option<&JobError>,
+    mut child_options: ChildJobOptions,
+) -> Result<Vec<(&'a String, FirmwareTargetFlashResult)>, JobError> {
+    let run = machine.run;
+    let mut stop = obstacle.map(|error| match error.outcome() {
+        Outcome::Cancelled | Outcome::Timeout => (FirmwareTargetOutcome::NotRun, error.to_string()),
+        _ => (FirmwareTargetOutcome::Declined, error.to_string()),
+    });
     let mut results = Vec::new();
     let images = images_from_config(&run.state().config);
     // The vendor packages that have failed on this machine. One package updates all matching NIC
     // ports or drives at once, so a failed package is not retried for the remaining targets.
     let mut failed_packages = BTreeSet::new();
-    for row in &rows {
+    for row in rows {
         let text = format!("{}: {} of {} targets done", machine.name(), results.len(), rows.len());
         run.report_progress(results.len(), rows.len(), &text);
         let target_result = match &stop {
@@ -150,16 +162,17 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
                 machine
                     .memoize(
                         &format!("end {}", row.target),
-                        run_flash_child_job(&machine, row, &child_options),
+                        run_flash_child_job(machine, row, &child_options),
                     )
                     .await?
             }
         };
         // Stop after a failed BMC or BIOS update. Also stop if the BMC may still be writing any
         // component.
-        if !target_result.is_up_to_date()
-            && (row.component <= FirmwareComponentKind::Bios
-                || target_result.result == FirmwareTargetOutcome::Unknown)
+        if target_result.not_back.is_some()
+            || !target_result.is_up_to_date()
+                && (row.component <= FirmwareComponentKind::Bios
+                    || target_result.result == FirmwareTargetOutcome::Unknown)
         {
             stop.get_or_insert((
                 FirmwareTargetOutcome::NotRun,
@@ -175,7 +188,7 @@ async fn firmware_full_update(run: Run) -> Result<Value, JobError> {
         child_options.charged_permit = child_options.charged_permit.or(target_result.permit);
         results.push((&row.target, target_result));
     }
-    combine_target_results(&results)
+    Ok(results)
 }
 
 /// Derives the job's outcome and output from the results of its targets.
@@ -183,7 +196,9 @@ fn combine_target_results(
     results: &[(&String, FirmwareTargetFlashResult)],
 ) -> Result<Value, JobError> {
     let output = Value::from_iter(results.iter().map(|(target, end)| (*target, json!(end))));
-    let Some((target, first)) = results.iter().find(|(_, end)| !end.is_up_to_date()) else {
+    let Some((target, first)) =
+        results.iter().find(|(_, end)| !end.is_up_to_date() || end.not_back.is_some())
+    else {
         return Ok(output);
     };
     let has = |result: FirmwareTargetOutcome| results.iter().any(|(_, end)| end.result == result);

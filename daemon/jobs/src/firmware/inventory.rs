@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind, TRIED_AGAIN};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::firmware::bmc_inventory::{
     BmcFirmwareInventory, FirmwareInventoryItem, FirmwarePollDepth,
@@ -58,6 +58,10 @@ impl BmcFirmwarePollResult {
             .map(|step| format!("it is starting ({step})")))
     }
 
+    pub fn versions_by_target(&self) -> serde_json::Value {
+        self.firmware.items.iter().map(|item| (&item.target, item.version.as_str())).collect()
+    }
+
     /// Returns the firmware items that the parameter `targets` selects, or the reason why there are
     /// none.
     pub fn selected_firmware_items(
@@ -82,19 +86,6 @@ impl BmcFirmwarePollResult {
     pub fn unknown_target_message(&self) -> String {
         let known = Vec::from_iter(self.firmware.items.iter().map(|item| item.target.as_str()));
         format!("it has no such target, only {:.400}", known.join(", "))
-    }
-}
-
-/// Whether a failed BMC poll is permanent. Retrying such a poll is pointless, and could send a
-/// password to the wrong host.
-pub fn is_permanent_failure(failure: &DeviceCheckFailure) -> bool {
-    match failure.fault {
-        // A closed port is not a permanent failure, because a BMC closes its port while it
-        // restarts. Neither is a denied login with a credential that has worked before.
-        DeviceCheckFailureKind::Refused => {
-            !failure.why.contains("closed") && !failure.why.contains(TRIED_AGAIN)
-        }
-        fault => matches!(fault, DeviceCheckFailureKind::Changed | DeviceCheckFailureKind::Skipped),
     }
 }
 

@@ -8,6 +8,7 @@
 //!
 //! The keys of memoized values, commands and child jobs are persisted, so they must not change.
 
+mod baseline;
 mod dell_catalog_selection;
 pub mod device_claim;
 pub mod device_repin;
@@ -28,7 +29,6 @@ mod image_replicas;
 mod inventory;
 mod out_of_service;
 mod plan_rows;
-mod poll_timer;
 mod preconditions;
 mod rollout;
 mod shared_bmc;

@@ -12,6 +12,7 @@ use tiebeam_core::job_declaration::Params;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_hold::DeviceHold;
 use tiebeam_devices::device_status_report::DeviceStatusQuery;
+use tiebeam_devices::duplicates;
 use tiebeam_devices::firmware::flash_outcome::UNRESPONSIVE_POLLS;
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
@@ -37,10 +38,23 @@ pub fn health_refusal_reason(polled: &BmcFirmwarePollResult, params: &Params) ->
 /// Describes the hold (reservation) that blocks this user's update, if any. A finished job's hold
 /// does not block the update, because the update takes that hold over.
 pub fn hold_refusal_reason(state: &State, device: &str, user: &str) -> Option<String> {
+    own_hold_refusal_reason(state, device, user).or_else(|| {
+        let others = duplicates::other_names(&state.config, device).into_iter();
+        let mut holds = others.filter_map(|name| DeviceHold::for_device(&state.config, name));
+        let hold = holds.find(|hold| !hold.allows_action(user, None))?;
+        Some(format!("under another name, {device} is {hold}"))
+    })
+}
+
+/// Like `hold_refusal_reason`, without the scan for other names of the machine.
+pub fn own_hold_refusal_reason(state: &State, device: &str, user: &str) -> Option<String> {
     let hold = DeviceHold::for_device(&state.config, device)?;
     let is_live =
         hold.job.as_ref().and_then(|job| state.live_job(job)).is_some_and(|job| !job.has_ended());
-    let other = hold.user_hold().filter(|person| person.by != user).or(is_live.then_some(&hold))?;
+    let other = hold
+        .user_hold()
+        .filter(|person| !person.allows_action(user, None))
+        .or(is_live.then_some(&hold))?;
     Some(format!("{device} is {other}"))
 }
 
@@ -82,9 +96,15 @@ pub fn parse_required_checks(
     registry: &DeviceRegistry,
     params: &Params,
 ) -> Result<Option<DeviceStatusQuery>, RpcError> {
-    let checks = Some(shared_params::string_list_param(params, "require"))
-        .filter(|checks| !checks.is_empty());
-    let query = checks.map(|checks| DeviceStatusQuery::parse(registry, &checks, &Value::Null));
+    parse_checks(registry, &shared_params::string_list_param(params, "require"))
+}
+
+fn parse_checks(
+    registry: &DeviceRegistry,
+    checks: &[String],
+) -> Result<Option<DeviceStatusQuery>, RpcError> {
+    let query =
+        (!checks.is_empty()).then(|| DeviceStatusQuery::parse(registry, checks, &Value::Null));
     query.transpose().map_err(|error| error.field("require"))
 }
 
@@ -94,8 +114,9 @@ pub async fn unmet_requirements(
     run: &Run,
     registry: &DeviceRegistry,
     devices: &[Device],
+    require: &[String],
 ) -> Result<BTreeMap<String, String>, JobError> {
-    let Some(query) = parse_required_checks(registry, run.params())? else {
+    let Some(query) = parse_checks(registry, require)? else {
         return Ok(BTreeMap::new());
     };
     let base = DevicePollRequest {
@@ -121,9 +142,14 @@ pub async fn unmet_requirements(
 
 /// Declines the job if the machine fails a check that the parameter `require` lists.
 pub async fn check_requirements_met(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
-    let unmet =
-        unmet_requirements(machine.run, machine.registry, std::slice::from_ref(machine.device))
-            .await?;
+    let require = machine.run.list_param("require");
+    let unmet = unmet_requirements(
+        machine.run,
+        machine.registry,
+        std::slice::from_ref(machine.device),
+        &require,
+    )
+    .await?;
     machine
         .ensure_not_stopped()
         .and(unmet.into_values().next().map_or(Ok(()), |why| Err(JobError::Declined(why))))

@@ -44,8 +44,25 @@ struct MachineFirmwareUpdateResult {
 
 impl MachineFirmwareUpdateResult {
     fn has_failed(&self) -> bool {
-        self.held.is_some()
-            || self.outcome.is_some_and(|end| !matches!(end, Outcome::Ok | Outcome::Declined))
+        self.held.is_some() || self.outcome.is_some_and(is_failure)
+    }
+}
+
+fn is_failure(outcome: Outcome) -> bool {
+    !matches!(outcome, Outcome::Ok | Outcome::Declined)
+}
+
+/// Gives a ready row the result of its machine's update. `end` is `None` if that never began.
+fn set_row_result(row: &mut FirmwarePlanRow, end: Option<&MachineFirmwareUpdateResult>) {
+    let Some(end) = end else { return row.set_result(FirmwareTargetOutcome::NotRun, None) };
+    let own = &end.targets[&row.target];
+    let why = end.why.as_deref();
+    match (FirmwareTargetOutcome::from_output(own), end.outcome) {
+        (Some(result), _) => row.set_result(result, own["why"].as_str()),
+        (None, None) => row.set_result(FirmwareTargetOutcome::Running, None),
+        (None, Some(Outcome::Declined)) => row.set_result(FirmwareTargetOutcome::Declined, why),
+        (None, Some(Outcome::Indeterminate)) => row.set_result(FirmwareTargetOutcome::Unknown, why),
+        (None, _) => row.set_result(FirmwareTargetOutcome::NotRun, why),
     }
 }
 
@@ -152,6 +169,7 @@ impl FirmwareRollout<'_> {
         };
         let mut live = FuturesUnordered::new();
         let mut new = Vec::new();
+        let mut begun = Vec::from_iter(names.iter().filter(|name| is_recorded("begun", name)));
         // First resume the child jobs that a previous master has started, so that their failures
         // count toward the failure limit before any new child job starts.
         for name in names.iter().rev() {
@@ -162,7 +180,10 @@ impl FirmwareRollout<'_> {
             }
         }
         loop {
-            let failures = outcomes.values().filter(|end| end.has_failed()).count();
+            // A machine counts as soon as its update fails, because its return may take long.
+            begun.retain(|name| !outcomes.contains_key(*name));
+            let failures = outcomes.values().filter(|end| end.has_failed()).count()
+                + begun.iter().filter(|name| is_recorded("failed", name)).count();
             while live.len() < at_once
                 && (failures as i64) < failures_max
                 && self.run.stop_reason().is_none()
@@ -171,6 +192,7 @@ impl FirmwareRollout<'_> {
                     .rposition(|name| !self.awaits_shared_bmc_update(name, names, outcomes))
             {
                 let name = new.remove(at);
+                begun.push(name);
                 match self.decline_if_shared_bmc_failed(name, outcomes) {
                     Some(end) => outcomes.extend([(name.clone(), end)]),
                     None => live.push(self.update_machine(name)),
@@ -279,7 +301,11 @@ impl FirmwareRollout<'_> {
         let end = async {
             self.run.environment().record_value(&format!("begun {name}"), Value::Null).await?;
             let was_drained = self.may_be_drained_externally(name).await?;
-            let end = match self.run.environment().run_child(self.build_child_job(name)).await {
+            let child = self.run.environment().run_child(self.build_child_job(name)).await;
+            if child.as_ref().is_ok_and(|record| record.outcome.is_some_and(is_failure)) {
+                self.run.environment().record_value(&format!("failed {name}"), Value::Null).await?;
+            }
+            let end = match child {
                 Ok(record) => MachineFirmwareUpdateResult {
                     outcome: record.outcome,
                     why: record.result.result_desc.clone(),
@@ -361,24 +387,7 @@ impl FirmwareRollout<'_> {
         let mut results = Vec::new();
         for (name, rows) in &mut self.rows {
             for row in rows.iter_mut().filter(|row| row.is_ready()) {
-                let end = outcomes.get(name);
-                let own = end.map_or(&Value::Null, |end| &end.targets[&row.target]);
-                match (
-                    FirmwareTargetOutcome::from_output(own),
-                    end.map(|end| (end.outcome, end.why.as_deref())),
-                ) {
-                    (Some(result), _) => row.set_result(result, own["why"].as_str()),
-                    (None, Some((None, _))) => row.set_result(FirmwareTargetOutcome::Running, None),
-                    (None, Some((Some(Outcome::Declined), why))) => {
-                        row.set_result(FirmwareTargetOutcome::Declined, why)
-                    }
-                    (None, Some((Some(Outcome::Indeterminate), why))) => {
-                        row.set_result(FirmwareTargetOutcome::Unknown, why)
-                    }
-                    (None, end) => {
-                        row.set_result(FirmwareTargetOutcome::NotRun, end.and_then(|(_, why)| why))
-                    }
-                }
+                set_row_result(row, outcomes.get(name));
                 results.push(row.result);
             }
         }
@@ -391,6 +400,12 @@ impl FirmwareRollout<'_> {
             held: Some(held.clone()),
             ..FirmwareUpdateReport::from_rows(&self.rows)
         };
+        let has_warned = |row: &&Value| row["result"] == "updated" && row["why"].is_string();
+        for row in output.rows.iter().filter(has_warned).take(NAMED_MAX) {
+            let [devices, why] =
+                ["devices", "why"].map(|key| row[key].as_str().unwrap_or_default());
+            self.run.warn(format!("{devices:.300}: {why}"));
+        }
         let are_all =
             |allowed: &[FirmwareTargetOutcome]| results.iter().all(|one| allowed.contains(one));
         // Decide the job's outcome. A machine whose BMC could not be read appears in the plan as
@@ -403,6 +418,7 @@ impl FirmwareRollout<'_> {
         let is_current = results.is_empty() && !self.rows.values().flatten().any(is_refused);
         let is_declined = has(FirmwareTargetOutcome::Declined)
             && !(is_current && has(FirmwareTargetOutcome::Already));
+        let has_failure = outcomes.values().any(MachineFirmwareUpdateResult::has_failed);
         let outcome = match self.run.stop_reason() {
             None if are_all(&[FirmwareTargetOutcome::Declined, FirmwareTargetOutcome::NotRun])
                 && is_declined
@@ -410,7 +426,7 @@ impl FirmwareRollout<'_> {
             {
                 Outcome::Declined
             }
-            _ if results.iter().all(|one| one.is_up_to_date()) && held.is_empty() => {
+            _ if results.iter().all(|one| one.is_up_to_date()) && !has_failure => {
                 return Ok(output);
             }
             _ if results.contains(&FirmwareTargetOutcome::Unknown) => Outcome::Indeterminate,

@@ -9,6 +9,7 @@ use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_selector::DeviceSelectorResolver;
+use tiebeam_devices::duplicates;
 use tiebeam_devices::firmware::image_selection::FirmwareSelectionOptions;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
@@ -62,7 +63,7 @@ const INHERITED: [Param; 9] = [
     Param::optional(
         "require",
         ParamType::Lines,
-        "checks of device_status that must pass before each image and each restart",
+        "checks of device_status that must pass before each image and restart, and at the end",
     ),
     Param::optional(
         "limit_s",
@@ -110,6 +111,7 @@ pub static ACT_PARAMS: DeviceActionParams = DeviceActionParams {
     verb_name: String::new(),
     verb: ParsedDeviceAction::Restart(None),
     is_forced: false,
+    moves_work: false,
 };
 
 /// Builds a child job's parameters from the inheritable entries of `params` and all entries of
@@ -160,7 +162,12 @@ pub fn maintenance_locks(
         .ok()
         .map(|(_, one)| (one.target.name, one.target.bmc))
         .unzip();
-    let names = own.into_iter().chain(shared_params::string_list_param(params, "neighbours"));
+    let others = own.iter().flat_map(|own| duplicates::other_names(&state.config, own));
+    let names = own
+        .iter()
+        .cloned()
+        .chain(others.map(str::to_owned))
+        .chain(shared_params::string_list_param(params, "neighbours"));
     let bmc = bmc.flatten().map(|bmc| on_bmc(format!("firmware/bmcs/{}", bmc.address)));
     names.map(|name| JobPathLock::write(format!("firmware/devices/{name}"))).chain(bmc).collect()
 }

@@ -14,6 +14,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::device_config::Device;
+use tiebeam_devices::duplicates;
 use tiebeam_devices::firmware::image::{
     FirmwareComponentKind, FirmwareImageMetadata, FirmwareImagesByName, images_from_config,
 };
@@ -45,7 +46,10 @@ pub async fn build_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
         devices.retain(|device| known.contains_key(&device.target.name));
     }
     let statuses = inventory::poll_fleet_firmware(run, &registry, &devices).await?;
-    let unmet = preconditions::unmet_requirements(run, &registry, &devices).await?;
+    let unmet =
+        preconditions::unmet_requirements(run, &registry, &devices, &run.list_param("require"))
+            .await?;
+    let doubled = refusals_of_duplicates(run, &devices);
     let mut all = FirmwarePlanRowsByDevice::new();
     let mut shared = BTreeSet::new();
     // Sort the devices that are cluster nodes to the end. The loop below assigns the update of a
@@ -60,7 +64,8 @@ pub async fn build_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
         let mut rows = planned().unwrap_or_else(|why| vec![declined_row(ANY_TARGET, &why)]);
         let of_bmc =
             polled.as_ref().ok().and_then(|seen| preconditions::bmc_refusal_reason(seen, params));
-        if let Some(why) = preconditions::hold_refusal_reason(&state, name, run.caller())
+        if let Some(why) = preconditions::own_hold_refusal_reason(&state, name, run.caller())
+            .or(doubled.get(name).cloned())
             .or(of_bmc)
             .or(unmet.get(name).cloned())
         {
@@ -75,10 +80,53 @@ pub async fn build_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
         all.insert(name.clone(), rows);
     }
     decline_unavailable_images(run, &images, &mut all).await?;
+    warn_of_own_holds(run, &devices, &all);
     warn_of_bmc_clock_and_key_change(run, &devices, &statuses, &all);
     warn_of_undeclared_restarts(run, &images, &devices, &statuses, &all);
     Box::pin(warn_of_active_users(run, &registry, (&devices, &images), &all)).await;
     plan_rows::check_output_size(build_plan_report(run, &all))
+}
+
+/// The reason to decline each device that is one of several names of a machine. Of the selected
+/// names, the plan uses the one that says most about how to take the machine out of service.
+fn refusals_of_duplicates(run: &Run, devices: &[Device]) -> BTreeMap<String, String> {
+    let state = run.state();
+    let selected =
+        BTreeMap::from_iter(devices.iter().map(|one| (one.target.name.as_str(), &one.entry)));
+    let mut refusals = BTreeMap::new();
+    for mut names in duplicates::find_all(&state.config) {
+        names.retain(|name| selected.contains_key(name));
+        names.sort_by_key(|name| {
+            let entry = selected[name];
+            [
+                entry.node.is_none(),
+                entry.host.is_none(),
+                entry.scheduler.is_none(),
+                entry.ssh.is_none(),
+            ]
+        });
+        let Some((first, others)) = names.split_first() else { continue };
+        let held = preconditions::hold_refusal_reason(&state, first, run.caller());
+        refusals.extend(held.map(|why| ((*first).to_owned(), why)));
+        for name in others {
+            refusals.insert((*name).to_owned(), format!("it is the same machine as {first}"));
+        }
+    }
+    refusals
+}
+
+fn warn_of_own_holds(run: &Run, devices: &[Device], all: &FirmwarePlanRowsByDevice) {
+    let held = devices.iter().filter(|Device { entry, target }| {
+        entry.held.as_ref().is_some_and(|hold| hold.user_hold().is_some())
+            && all[&target.name].iter().any(FirmwarePlanRow::is_ready)
+    });
+    let names = compress_names(held.map(|device| device.target.name.as_str()));
+    if !names.is_empty() {
+        let user = run.caller();
+        run.warn(format!(
+            "{names:.300}: held by {user}; only a hold with `strict` stops its holder"
+        ));
+    }
 }
 
 fn snapshot_versions(run: &Run) -> Result<FirmwareSnapshotVersions, JobError> {

@@ -38,10 +38,7 @@ pub async fn read_inventory(
                 .add_oem_system_details(bmc.vendor_detection_resources(), described);
         }
         let profile = bmc.vendor_profile();
-        found.tasks.extend(
-            redfish_tasks::list_update_tasks(client, &bmc).await?.into_iter().map(|(task, _)| task),
-        );
-        found.tasks.extend(profile.parse_update_service_status(&bmc.service));
+        found.tasks.extend(redfish_tasks::list_writes(client, &bmc).await?);
         let systems = collection_member_paths(client, &bmc.root["Systems"]).await?;
         let mut resources = read_installed_firmware(client, &bmc).await?;
         let spare = profile.inactive_item_paths(&bmc.manager, &resources);

@@ -80,11 +80,13 @@ async fn run_system_operation(
         let step =
             step.or(vendor_profiles::detect_profile(resources).current_bios_post_step(&resource));
         system.starting = step.filter(|_| system.power.as_deref() != Some("off"));
+        system.is_os_running = resource["BootProgress"]["LastState"] == "OSRunning";
     }
     if client.conversation.operation == BmcOperation::Identify {
         let task = Box::pin(find_running_update_task(client, &resource)).await;
         system.has_told_tasks =
             task.as_ref().is_ok_and(|running| running.is_some() || !client.has_unreadable_task);
+        system.tasks_failure = task.as_ref().err().cloned();
         system.updating = task.unwrap_or_default();
     }
     let mut report = BmcOperationReport::default();
@@ -114,15 +116,11 @@ async fn find_running_update_task(
     system: &Value,
 ) -> Result<Option<String>, DeviceCheckFailure> {
     let bmc = RedfishUpdateServiceResources::fetch_from_bmc(client, system).await?;
-    for (task, resource) in redfish_tasks::list_update_tasks(client, &bmc).await? {
-        let state = resource["TaskState"].as_str().unwrap_or_default();
-        let has_handed_over = state == "Completed" && task.phase == BmcTaskPhase::Running;
-        if has_handed_over || ["Starting", "Running"].contains(&state) {
-            return Ok(Some(sanitized_string(&resource["Name"]).unwrap_or(task.path)));
-        }
-    }
-    let own = bmc.vendor_profile().parse_update_service_status(&bmc.service);
-    Ok(own.filter(|task| task.phase == BmcTaskPhase::Running).map(|task| task.said))
+    let writes = redfish_tasks::list_writes(client, &bmc).await?;
+    Ok(writes
+        .into_iter()
+        .find(|task| task.phase == BmcTaskPhase::Running)
+        .map(|task| client.conversation.login.mask_secret(&task.said)))
 }
 
 /// Finds the device's system, at its pinned path or otherwise among the systems that the BMC lists.

@@ -395,7 +395,8 @@ impl<'a> RedfishClient<'a> {
         match answer.status() {
             StatusCode::UNAUTHORIZED => Err(self.record_login_denied("")),
             StatusCode::SERVICE_UNAVAILABLE => {
-                Err(DeviceCheckFailureKind::Failed.into_failure("the BMC is busy"))
+                let why = format!("the BMC is busy: {}", self.describe_response(&answer));
+                Err(DeviceCheckFailureKind::Failed.into_failure(why))
             }
             StatusCode::ACCEPTED if answer.body()["TaskState"].is_null() => {
                 Ok(json!({"TaskState": "Running"}))

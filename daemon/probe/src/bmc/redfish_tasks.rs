@@ -5,13 +5,15 @@ use super::redfish::{get_linked_resource, read_collection};
 use super::redfish_client::RedfishClient;
 use super::update_service_discovery::RedfishUpdateServiceResources;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use tiebeam_devices::check_result::{DeviceCheckFailure, sanitized_string};
 use tiebeam_devices::firmware::bmc_inventory::resource_id;
 use tiebeam_devices::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 
-/// Maximum number of tasks or jobs that are read from one Redfish collection, newest first. Each
-/// one costs an HTTP request.
-const TASKS_MAX: usize = 12;
+/// A collection is read, newest first, until so many entries were finished. Each costs a request.
+/// Unfinished ones do not count, because a queue runs its oldest job first.
+const FINISHED_MAX: usize = 12;
+const TASKS_MAX: usize = 256;
 
 /// Reads the task at a path, or otherwise the Redfish job with the same id.
 pub async fn read_task(
@@ -47,33 +49,81 @@ async fn parse_task_following_job_link(
     Ok(job.or(task.map(|task| BmcTask { phase: BmcTaskPhase::Failed, is_unclear: true, ..task })))
 }
 
-/// Lists the BMC's most recent tasks that write firmware, newest first. Each task is paired with
-/// its Redfish JSON.
-pub async fn list_update_tasks(
+/// Lists everything by which a BMC tells of a write to its flash memory, newest first. Power
+/// actions and firmware updates both decide by this list.
+pub async fn list_writes(
     client: &mut RedfishClient<'_>,
     bmc: &RedfishUpdateServiceResources<'_>,
-) -> Result<Vec<(BmcTask, Value)>, DeviceCheckFailure> {
+) -> Result<Vec<BmcTask>, DeviceCheckFailure> {
+    let mut found = Found::default();
     // The root's link to the task service and the service's link to its collection are both named
     // `Tasks`.
     let service = get_linked_resource(client, &bmc.root["Tasks"]).await?;
-    let mut paths = newest_task_paths(client, &service["Tasks"]).await?;
+    found.read_list(client, bmc, &service["Tasks"]).await?;
     for list in bmc.vendor_profile().job_collection_paths(bmc.vendor_detection_resources()) {
-        let mut jobs = newest_task_paths(client, &json!({"@odata.id": list})).await?;
-        if !jobs.is_empty() {
-            jobs.retain(|job| paths.iter().all(|task| resource_id(task) != resource_id(job)));
-            paths.extend(jobs);
+        if found.read_list(client, bmc, &json!({"@odata.id": list})).await? {
             break;
         }
     }
-    let mut tasks = Vec::new();
-    for path in paths {
-        let resource = client.get_task(&path).await?;
-        if BmcTask::is_firmware_update(&resource) {
-            let task = parse_task_following_job_link(client, bmc, &path, &resource).await?;
-            tasks.extend(task.map(|task| (task, resource)));
-        }
+    let mut writes = found.writes;
+    writes.extend(bmc.vendor_profile().parse_update_service_status(&bmc.service));
+    // An open task is more precise: the system may also say this while an image awaits its restart.
+    if bmc.system["Status"]["State"] == "Updating" && !writes.iter().any(BmcTask::is_unfinished) {
+        let message = "the system's state is Updating".to_owned();
+        writes.push(BmcTask::from_update_service(bmc.system, BmcTaskPhase::Running, message));
     }
-    Ok(tasks)
+    Ok(writes)
+}
+
+#[derive(Default)]
+struct Found {
+    writes: Vec<BmcTask>,
+    /// Whether each id that was read is unfinished. A task and its job have the same id.
+    is_open: BTreeMap<String, bool>,
+}
+
+impl Found {
+    /// Returns false if the collection is empty.
+    async fn read_list(
+        &mut self,
+        client: &mut RedfishClient<'_>,
+        bmc: &RedfishUpdateServiceResources<'_>,
+        list: &Value,
+    ) -> Result<bool, DeviceCheckFailure> {
+        let paths = newest_task_paths(client, list).await?;
+        let mut finished = 0;
+        for path in &paths {
+            let id = resource_id(path);
+            if !self.is_open.contains_key(id) {
+                let is_open = self.read_entry(client, bmc, path).await?;
+                self.is_open.insert(id.to_owned(), is_open);
+            }
+            finished += usize::from(!self.is_open[id]);
+            if finished == FINISHED_MAX {
+                break;
+            }
+        }
+        Ok(!paths.is_empty())
+    }
+
+    /// Returns whether the entry is unfinished.
+    async fn read_entry(
+        &mut self,
+        client: &mut RedfishClient<'_>,
+        bmc: &RedfishUpdateServiceResources<'_>,
+        path: &str,
+    ) -> Result<bool, DeviceCheckFailure> {
+        let resource = client.get_task(path).await?;
+        let task = parse_task_following_job_link(client, bmc, path, &resource).await?;
+        let Some(task) = task else { return Ok(false) };
+        let is_open = task.is_unfinished();
+        if BmcTask::is_firmware_update(&resource)
+            || task.phase == BmcTaskPhase::Running && BmcTask::is_running_bios_setup(&resource)
+        {
+            self.writes.push(task);
+        }
+        Ok(is_open)
+    }
 }
 
 async fn newest_task_paths(

@@ -53,11 +53,13 @@ pub async fn set_maintenance_mode(
         };
         action_deadline::ensure_time_left(soap_session::RESPONSE_TIMEOUT.as_secs())?;
         let answer = session.call_method(method, object, arguments).await;
-        print_progress(
-            answer
-                .as_ref()
-                .map_or_else(|failure| failure.why.clone(), |_| format!("sent {method}")),
-        );
+        print_progress(answer.as_ref().map_or_else(
+            |failure| failure.why.clone(),
+            |body| {
+                let task = SoapXmlFragment(body).find_first("returnval").sanitized_text();
+                format!("sent {method} {task}")
+            },
+        ));
         Ok(answer.is_ok())
     };
     let done = done.await;
@@ -157,6 +159,7 @@ async fn fetch_host_details(
         .into_iter()
         .filter(|task| is_kind(task, "maintenancemode"));
     let newest = tasks.max_by_key(|task| task.find_first("queueTime").0).unwrap_or_default();
+    host.last_task = Some(newest.find_first("obj").sanitized_text()).filter(|id| !id.is_empty());
     match newest.find_first("state").0 {
         "queued" | "running" if is_kind(&newest, "entermaintenancemode") => {
             host.entering = Some(newest.find_first("obj").sanitized_text());

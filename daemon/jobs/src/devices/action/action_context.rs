@@ -149,6 +149,18 @@ impl<'a> DeviceActionContext<'a> {
             .map_or(Ok(()), Err)
     }
 
+    /// Adds a warning about this device, once.
+    pub fn warn(&self, text: impl std::fmt::Display) {
+        self.run.warn_once(format!("{}: {text}", self.name()));
+    }
+
+    /// Records that the job ends with `error`. Call this before undoing a step. Otherwise a new
+    /// master could go on as if that step were still in effect.
+    pub async fn give_up(&self, error: &JobError) -> Result<(), JobError> {
+        let ended = async { Ok((error.outcome(), error.to_string())) };
+        self.memoize(GAVE_UP_KEY, ended).await.map(drop)
+    }
+
     /// Cluster time in seconds.
     pub fn now_s(&self) -> u64 {
         self.run.clock().cluster_time_us() / 1_000_000

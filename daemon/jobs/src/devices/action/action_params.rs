@@ -9,15 +9,18 @@ use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType,
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_selector;
 use tiebeam_devices::network_address::is_valid_identifier;
 use tiebeam_devices::probe_action_request::BmcPowerAction;
 use tiebeam_devices::reboot_escalation_step::RebootEscalationStep;
 use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::{device_selector, duplicates};
 use tiebeam_proto::RpcError;
 
 /// The maximum duration of an action in seconds. A drain may wait for Slurm jobs that run for days.
 pub(crate) const DURATION_MAX_S: u64 = 14 * 86_400;
+
+/// What a permit must name for `drain` and `resume` to use vCenter's maintenance mode.
+pub(crate) const MAINTENANCE_GRANT: &str = "device_reboot/maintenance";
 
 /// The `batch` parameter, which limits how many child jobs run at once.
 pub(crate) const BATCH: Param = Param {
@@ -36,7 +39,7 @@ pub(crate) const STOP_AFTER_FAILURES: Param = Param {
 pub(crate) const BUSY: Param = Param::optional(
     "busy",
     ParamType::Bool,
-    "proceed even if the machine has jobs or users (default: false)",
+    "proceed even if the machine has jobs, users or VMs (default: false)",
 );
 /// The `force` parameter. It overrides the daily restart limit and the wait for a busy BMC, but
 /// never the checks that protect other users.
@@ -79,6 +82,8 @@ pub(crate) struct DeviceActionParams {
     pub verb: ParsedDeviceAction,
     /// Whether `force` is given.
     pub is_forced: bool,
+    /// Whether `drain` or `resume` is given.
+    pub moves_work: bool,
 }
 
 impl ParsedDeviceAction {
@@ -133,6 +138,9 @@ impl DeviceActionParams {
             verb_name: word.to_owned(),
             verb,
             is_forced: shared_params::bool_param(params, "force"),
+            moves_work: ["drain", "resume"]
+                .iter()
+                .any(|name| shared_params::bool_param(params, name)),
         })
     }
 
@@ -182,7 +190,16 @@ impl DeviceActionParams {
             return Vec::new();
         }
         let names = Vec::from_iter(devices.iter().map(|device| &device.target.name));
-        rights.covering_permits((self.job, &self.verb_name), &names)
+        let needs_vcenter =
+            |one: &Device| one.entry.host.is_some() && one.entry.scheduler.is_none();
+        let mut grants = Vec::new();
+        if self.moves_work && devices.iter().any(needs_vcenter) {
+            grants.push(MAINTENANCE_GRANT);
+        }
+        match grants.is_empty() {
+            true => rights.covering_permits((self.job, &self.verb_name), &names),
+            false => rights.granting_permits(&grants, &names),
+        }
     }
 }
 
@@ -217,7 +234,13 @@ fn device_action_locks(state: &State, params: &Params) -> Vec<JobPathLock> {
         return Vec::new();
     };
     let bmc = target.bmc.map(|bmc| JobPathLock::read(format!("bmcs/{}", bmc.address)));
-    [device_action_state::device_action_lock(&target.name)].into_iter().chain(bmc).collect()
+    machine_locks(state, &target.name).into_iter().chain(bmc).collect()
+}
+
+/// The locks that keep other actions off a machine, under all of its names.
+pub(crate) fn machine_locks(state: &State, device: &str) -> Vec<JobPathLock> {
+    let names = [device].into_iter().chain(duplicates::other_names(&state.config, device));
+    names.map(device_action_state::device_action_lock).collect()
 }
 
 /// Finds the caller's permits that cover this call of `job`, and the target device if there is only
@@ -268,12 +291,12 @@ fn check_devices_support_action(
     if devices.is_empty() {
         return Err(RpcError::invalid("devices", "no device is left; device_list shows them"));
     }
-    let asks_slurm =
-        shared_params::bool_param(params, "drain") || shared_params::bool_param(params, "resume");
+    let is_upgraded = state.feature_level >= feature_level::SITE_SAFETY;
     for Device { entry, target } in &devices {
+        let can_drain = entry.scheduler.is_some() || entry.host.is_some() && is_upgraded;
         let missing = match () {
             () if call.job == "device_power" && target.bmc.is_none() => "bmc",
-            () if asks_slurm && entry.scheduler.is_none() => "scheduler",
+            () if call.moves_work && !can_drain => "scheduler",
             () => continue,
         };
         let error = RpcError::invalid("devices", format!("{} has no `{missing}`", target.name));

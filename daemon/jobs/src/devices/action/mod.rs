@@ -2,8 +2,9 @@
 //!
 //! `action_params` validates the call. `multi_device` starts a child job for each device, and
 //! `dry_run` previews the action. For one device, `action_context` polls and sends requests,
-//! `preconditions` and `quorum_guard` check the rules, and `slurm_drain` takes the device out of
-//! Slurm. The action itself is in `set_power`, `restart_escalation` or `run_program`.
+//! `preconditions` and `quorum_guard` check the rules, and `slurm_drain` and `maintenance_mode` take
+//! the device out of service. The action itself is in `set_power`, `restart_escalation` or
+//! `run_program`, and `boot_wait` decides whether a machine is back.
 //!
 //! A new master runs the job function again from the start, possibly in a newer version. Every poll
 //! that affects a decision is therefore memoized, and the keys of memoized values and commands must
@@ -12,14 +13,18 @@
 pub(crate) mod action_context;
 pub(crate) mod action_params;
 mod action_result;
+pub(crate) mod boot_wait;
 mod dry_run;
+mod maintenance_mode;
 pub(crate) mod multi_device;
+pub(crate) mod poll_timer;
 pub(crate) mod preconditions;
 pub(crate) mod quorum_guard;
 mod restart_escalation;
 mod run_program;
 mod set_power;
 pub(crate) mod slurm_drain;
+pub(crate) mod vcenter;
 
 pub(crate) use preconditions::restart_limit_reason;
 
@@ -83,8 +88,10 @@ async fn run_single_device_action(
     job_output: &mut DeviceActionOutput,
 ) -> Result<(), JobError> {
     preconditions::check_preconditions_once(machine).await?;
+    let mut resumes_host = false;
     let acted = async {
         slurm_drain::drain_if_requested(machine).await?;
+        resumes_host = Box::pin(maintenance_mode::drain_if_requested(machine)).await?;
         match &machine.call.verb {
             ParsedDeviceAction::SetPower(to) => {
                 set_power::set_power(machine, *to, job_output).await
@@ -98,8 +105,16 @@ async fn run_single_device_action(
         }
     };
     if let Err(error) = Box::pin(acted).await {
-        return slurm_drain::revert_drain(machine, &error).await.and(Err(error));
+        let is_untouched = !machine.current_job()?.has_logged_device_request();
+        if is_untouched && error.outcome() != Outcome::Indeterminate {
+            slurm_drain::revert_drain(machine, &error).await?;
+            Box::pin(maintenance_mode::revert_drain(machine, &error)).await?;
+        }
+        return Err(error);
     }
     quorum_guard::wait_for_node_state(machine).await?;
+    if resumes_host {
+        Box::pin(maintenance_mode::resume(machine)).await?;
+    }
     slurm_drain::resume_in_slurm_if_requested(machine).await
 }

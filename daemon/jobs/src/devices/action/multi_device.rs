@@ -8,9 +8,10 @@ use crate::{JobError, Run};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use tiebeam_core::membership::MemberLiveness;
-use tiebeam_devices::check_result;
 use tiebeam_devices::device_config::Device;
+use tiebeam_devices::{check_result, duplicates};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{Outcome, RpcError, natural};
 
@@ -98,7 +99,14 @@ pub(crate) async fn run_on_many_devices(
     let names =
         |devices: Vec<Device>| Vec::from_iter(devices.into_iter().map(|one| one.target.name));
     let order = async {
-        Ok(<[_; 2]>::from(split_off_cluster_node_devices(run, call, select_devices()?)).map(names))
+        let (others, members) = split_off_cluster_node_devices(run, call, select_devices()?);
+        // Two names of one machine would decline each other if they ran at once.
+        let state = run.state();
+        let doubled = BTreeSet::from_iter(duplicates::find_all(&state.config).concat());
+        let (mut alone, others): (Vec<_>, Vec<_>) =
+            others.into_iter().partition(|one| doubled.contains(one.target.name.as_str()));
+        alone.extend(members);
+        Ok([others, alone].map(names))
     };
     let [others, members] = run.memoize_across_reruns("order", order).await?;
     let count = others.len() + members.len();

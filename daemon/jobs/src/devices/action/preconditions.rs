@@ -2,7 +2,7 @@
 
 use super::action_context::{DeviceActionContext, failed_check_to_job_error};
 use super::action_params::ParsedDeviceAction;
-use super::{quorum_guard, slurm_drain};
+use super::{maintenance_mode, quorum_guard, slurm_drain};
 use crate::JobError;
 use crate::devices::access_rights::CallerDevicePermits;
 use crate::devices::status_advice;
@@ -14,12 +14,15 @@ use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_hold::DeviceHold;
 use tiebeam_devices::device_liveness::DeviceLivenessState;
+use tiebeam_devices::duplicates;
 use tiebeam_devices::probe_protocol::{BmcComputerSystem, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::slurm_node_state;
 
 /// Maximum seconds to wait for a machine that is booting or writing firmware.
 const BMC_BUSY_WAIT_S: u64 = 1800;
+/// Seconds for which a BMC that answers 503 is asked again for its tasks.
+const UNAVAILABLE_WAIT_S: u64 = 60;
 /// A device action checks at its start that the machine has no running jobs or logged-in users. It
 /// repeats that check before its first request to the device if at least this many seconds have
 /// passed since its submission.
@@ -74,7 +77,9 @@ pub(crate) async fn check_preconditions(
 ) -> Result<BmcComputerSystem, JobError> {
     let call = machine.call;
     let environment = machine.run.environment();
-    check_device_not_held(machine)?;
+    if let Some(own) = check_device_not_held(machine)?.filter(|_| call.is_disruptive()) {
+        machine.warn(format!("it is {own}; only a hold with `strict` stops its holder"));
+    }
     call.check_force_has_reason(machine.current_job()?.record.reason.as_deref())?;
     if call.is_restart() && !call.is_forced {
         let why = restart_limit_reason(
@@ -91,17 +96,27 @@ pub(crate) async fn check_preconditions(
 
 /// Declines the job if the device is unregistered or has a hold (reservation) that excludes this
 /// job. Uses the latest configuration, because a hold may have been placed while the job waited.
-pub(crate) fn check_device_not_held(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
+/// Returns a hold that lets the job pass.
+pub(crate) fn check_device_not_held(
+    machine: &DeviceActionContext<'_>,
+) -> Result<Option<DeviceHold>, JobError> {
     let state = machine.run.environment().latest_state();
     let is_gone = state.config.get_by_segments(&["devices", machine.name()]).is_none();
     decline_if(is_gone.then(|| "it is not registered any more".to_owned()))?;
     let job = machine.current_job()?;
-    let hold = DeviceHold::for_device(&state.config, machine.name());
     let parent = job.record.part_of().map(|(parent, _)| parent);
-    decline_if(
-        hold.filter(|hold| !hold.allows_action(machine.run.caller(), parent))
-            .map(|hold| format!("it is {hold}")),
-    )
+    let mut own = None;
+    for name in
+        [machine.name()].into_iter().chain(duplicates::other_names(&state.config, machine.name()))
+    {
+        let Some(hold) = DeviceHold::for_device(&state.config, name) else { continue };
+        if !hold.allows_action(machine.run.caller(), parent) {
+            let place = if name == machine.name() { "" } else { "under another name, " };
+            return Err(JobError::Declined(format!("{place}it is {hold}")));
+        }
+        own = Some(hold);
+    }
+    Ok(own)
 }
 
 /// Checks that one of the caller's permits still covers the device, which may have left the
@@ -133,17 +148,27 @@ async fn check_not_in_use(machine: &DeviceActionContext<'_>) -> Result<(), JobEr
 pub(crate) async fn in_use_reason(
     machine: &DeviceActionContext<'_>,
 ) -> Result<Option<String>, JobError> {
-    let DeviceActionContext { run, registry, call, device, .. } = machine;
+    let DeviceActionContext { run, registry, call, .. } = machine;
     let ends_work = match &call.verb {
         ParsedDeviceAction::Run(program) => {
             registry.find_device_action_program("program", program)?.rekeys
         }
         _ => call.is_disruptive(),
     };
+    if !ends_work || run.bool_param("busy", false) {
+        return Ok(None);
+    }
+    match Box::pin(maintenance_mode::running_vms(machine)).await? {
+        0 => jobs_or_users(machine).await,
+        count => Ok(Some(format!("it is in use: running VMs {count}"))),
+    }
+}
+
+async fn jobs_or_users(machine: &DeviceActionContext<'_>) -> Result<Option<String>, JobError> {
+    let DeviceActionContext { run, device, .. } = machine;
     let has_scheduler = device.entry.scheduler.is_some();
     let can_detect = has_scheduler || device.target.has_liveness_check();
-    if !ends_work || !can_detect || run.bool_param("busy", false) || run.bool_param("drain", false)
-    {
+    if !can_detect || run.bool_param("drain", false) {
         return Ok(None);
     }
     let report = machine
@@ -197,20 +222,27 @@ async fn verify_machine_identity(
     {
         return Err(failed_check_to_job_error(failure));
     }
-    Ok(report.systems.pop().unwrap_or_default())
+    let tasks_failure = report.failures().find(|failure| failure.is_unavailable()).cloned();
+    Ok(report.systems.pop().unwrap_or(BmcComputerSystem { tasks_failure, ..Default::default() }))
 }
 
 /// Waits while the BMC writes firmware or the power-on self-test makes progress. Stops waiting for
 /// a self-test that has stalled for the device's boot timeout (`up_s`), because the restart is
-/// meant to fix that.
-pub(crate) async fn wait_until_bmc_idle(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
+/// meant to fix that. Returns the BMC's last report.
+pub(crate) async fn wait_until_bmc_idle(
+    machine: &DeviceActionContext<'_>,
+) -> Result<BmcComputerSystem, JobError> {
     let began_s = machine.now_s();
     let mut step = None;
     let mut moved_s = began_s;
     let mut task = None;
     loop {
-        let BmcComputerSystem { starting, updating, has_told_tasks, .. } =
-            verify_machine_identity(machine).await?;
+        let system = verify_machine_identity(machine).await?;
+        let BmcComputerSystem { starting, updating, has_told_tasks, tasks_failure, .. } =
+            system.clone();
+        if !machine.call.is_disruptive() || machine.call.is_forced {
+            return Ok(system);
+        }
         // If this poll could not read the BMC's tasks, keep the last known update task, because a
         // BMC often stops responding while it writes firmware.
         task = if has_told_tasks { updating } else { task };
@@ -222,16 +254,30 @@ pub(crate) async fn wait_until_bmc_idle(machine: &DeviceActionContext<'_>) -> Re
             .filter(|_| machine.now_s() < moved_s + machine.device.entry.boot_timeout_s());
         let why = task.as_ref().map(|task| format!("its BMC writes firmware ({task})"));
         let why = why.or(moves.map(|step| format!("it is starting ({step})")));
-        let Some(why) = why.filter(|_| machine.call.is_disruptive() && !machine.call.is_forced)
-        else {
-            return Ok(());
+        let why = match (why, tasks_failure) {
+            (Some(why), _) => why,
+            (None, None) => return Ok(system),
+            (None, Some(failure)) => {
+                let why = format!("its BMC's tasks cannot be read ({})", failure.why);
+                if !failure.is_unavailable() || has_retried_enough(machine).await? {
+                    machine.warn(format!("{why}, so a firmware write would go unnoticed"));
+                    return Ok(system);
+                }
+                why
+            }
         };
         if machine.now_s() >= began_s + BMC_BUSY_WAIT_S {
-            return decline_if(Some(format!("{why}. `force` with a reason passes that")));
+            return Err(JobError::Declined(format!("{why}. `force` with a reason passes that")));
         }
         machine.run.environment().report_progress(0, &format!("{} waits: {why}", machine.name()));
         machine.backoff(began_s).await?;
     }
+}
+
+/// All requests of a job share one wait for a BMC that answers 503.
+async fn has_retried_enough(machine: &DeviceActionContext<'_>) -> Result<bool, JobError> {
+    let since_s = machine.memoize_cluster_time("tasks-unavailable").await?;
+    Ok(machine.now_s() >= since_s + UNAVAILABLE_WAIT_S)
 }
 
 /// Checks the preconditions immediately before a request. Returns the node that is to send it.

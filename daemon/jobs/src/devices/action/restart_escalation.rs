@@ -6,13 +6,16 @@ use super::action_context::{
     RESTORE_POLICY,
 };
 use super::action_result::DeviceActionOutput;
-use super::{preconditions, quorum_guard, set_power};
+use super::{boot_wait, preconditions, quorum_guard, set_power};
 use crate::JobError;
+use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tiebeam_devices::polled_machine_status::{self, MachinePowerAndBootStatus};
 use tiebeam_devices::probe_action_request::{BmcPowerAction, DeviceActionRequest};
+use tiebeam_devices::probe_protocol::BmcComputerSystem;
 use tiebeam_devices::reboot_escalation_step::RebootEscalationStep;
 use tiebeam_devices::restart_detection::{DeviceRestartOutcome, DeviceRestartTracker};
+use tiebeam_devices::signs_of_life::{Sign, Signs};
 
 /// An escalation step whose request may have reached the machine.
 struct AttemptedRebootEscalationStep {
@@ -29,6 +32,15 @@ struct AttemptedRebootEscalationStep {
 /// The outcome of a restart attempt, the status that it is based on, and the cluster time of that
 /// status.
 type RestartOutcomeAndStatus = (DeviceRestartOutcome, MachinePowerAndBootStatus, u64);
+
+/// The machine before the first request. An older version has recorded only the status.
+#[derive(Serialize, Deserialize)]
+struct Before {
+    #[serde(flatten)]
+    status: MachinePowerAndBootStatus,
+    #[serde(default)]
+    signs: Signs,
+}
 
 struct RebootEscalationRunner<'a> {
     machine: &'a DeviceActionContext<'a>,
@@ -47,7 +59,11 @@ pub(super) async fn restart_device(
     machine: &DeviceActionContext<'_>,
     job_output: &mut DeviceActionOutput,
 ) -> Result<(), JobError> {
-    let status = machine.memoize("sight", prepare_outage_and_probe(machine)).await?;
+    let before = async {
+        let (status, system) = prepare_outage_and_probe(machine).await?;
+        Ok(Before { signs: boot_wait::read_signs(machine, &status, &system).await?, status })
+    };
+    let Before { status, signs } = machine.memoize("sight", before).await?;
     let mut escalation = RebootEscalationRunner {
         machine,
         job_output,
@@ -61,7 +77,39 @@ pub(super) async fn restart_device(
         escalation.job_output.result = Some("left off".to_owned());
     }
     escalation.job_output.attempts = escalation.failures;
-    ended
+    ended?;
+    let status = escalation.status;
+    Box::pin(wait_until_back(machine, &signs, &status, job_output)).await
+}
+
+/// Waits for the signs of life that `status`, the last poll of the restart, does not show. A harder
+/// restart would not help a machine that boots, so there is no escalation from here.
+async fn wait_until_back(
+    machine: &DeviceActionContext<'_>,
+    before: &Signs,
+    status: &MachinePowerAndBootStatus,
+    job_output: &mut DeviceActionOutput,
+) -> Result<(), JobError> {
+    if !status.is_responsive() && !before.shows_boot() && !before.has(Sign::Vcenter) {
+        machine.warn("only the power shows that it is up; give it `ssh` or a check `port:N`");
+    }
+    let shown = Signs::from_polls(Some(status), &BmcComputerSystem::default());
+    if before.first_missing(&shown).is_none() {
+        return Ok(());
+    }
+    let began_s = machine.now_s();
+    let wait = async {
+        let missing = boot_wait::wait_for_signs(machine, before).await?;
+        Ok((missing, machine.now_s().saturating_sub(began_s)))
+    };
+    let up_after_s = job_output.up_after_s.take();
+    let (missing, waited_s) = machine.memoize("back", wait).await?;
+    if let Some(sign) = missing {
+        let why = sign.absence();
+        return Err(JobError::Failed(format!("it has restarted, but after up_s {why}")));
+    }
+    job_output.up_after_s = up_after_s.map(|seconds| seconds + waited_s);
+    Ok(())
 }
 
 /// Waits until the BMC is idle, and prepares the cluster for the outage if the machine is one of
@@ -69,14 +117,13 @@ pub(super) async fn restart_device(
 /// during those waits.
 async fn prepare_outage_and_probe(
     machine: &DeviceActionContext<'_>,
-) -> Result<MachinePowerAndBootStatus, JobError> {
-    preconditions::wait_until_bmc_idle(machine).await?;
+) -> Result<(MachinePowerAndBootStatus, BmcComputerSystem), JobError> {
+    let system = preconditions::wait_until_bmc_idle(machine).await?;
     if !machine.current_job()?.has_logged_device_request() {
         quorum_guard::prepare_node_outage(machine).await?;
     }
-    Ok(MachinePowerAndBootStatus::from_report(
-        &machine.probe_until_state_check_runs(&polled_machine_status::CHECKS).await?,
-    ))
+    let report = machine.probe_until_state_check_runs(&polled_machine_status::CHECKS).await?;
+    Ok((MachinePowerAndBootStatus::from_report(&report), system))
 }
 
 impl RebootEscalationRunner<'_> {
@@ -120,7 +167,7 @@ impl RebootEscalationRunner<'_> {
     async fn has_previous_step_worked(&mut self, key: &str) -> Result<bool, JobError> {
         let Some(last) = &self.last else { return Ok(false) };
         let machine = self.machine;
-        let poll = async { Ok((prepare_outage_and_probe(machine).await?, machine.now_s())) };
+        let poll = async { Ok((prepare_outage_and_probe(machine).await?.0, machine.now_s())) };
         let (status, at_s) = machine.memoize(&format!("{key}-sight"), poll).await?;
         let is_back = last.rebuild_restart_tracker(machine, at_s).process_poll(&status, 0)
             == Some(DeviceRestartOutcome::Up);
@@ -168,6 +215,7 @@ impl RebootEscalationRunner<'_> {
         let why = match (verdict, &status.login) {
             (DeviceRestartOutcome::Up, _) => {
                 *self.job_output = attempt.success_output(machine, at_s);
+                self.status = status;
                 return Ok(true);
             }
             (DeviceRestartOutcome::Off, _) => "the power stays off".to_owned(),

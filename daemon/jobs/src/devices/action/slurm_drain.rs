@@ -2,7 +2,7 @@
 
 use super::action_context::{
     DeviceActionContext, DeviceRequestDeliveryStatus, DeviceRequestResult, EXTERNAL_POLICY,
-    GAVE_UP_KEY, RESTORE_POLICY,
+    RESTORE_POLICY,
 };
 use super::action_params::DURATION_MAX_S;
 use super::{preconditions, quorum_guard};
@@ -17,7 +17,6 @@ use tiebeam_devices::probe_action_request::{
 };
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeOperation};
 use tiebeam_devices::slurm_node_state;
-use tiebeam_proto::Outcome;
 
 /// Timeout in seconds for one `sinfo` and one `squeue` together.
 const POLL_TIMEOUT_S: u64 = 20;
@@ -145,12 +144,8 @@ pub(crate) async fn send_drain_request(
     }
 }
 
-/// If the `drain` parameter is set, drains the machine in Slurm and waits for its running jobs to
-/// end.
-pub(crate) async fn drain_if_requested(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
-    if !machine.run.bool_param("drain", false) {
-        return Ok(());
-    }
+/// Returns the time from which `drain_s` counts.
+pub(super) async fn begin_drain(machine: &DeviceActionContext<'_>) -> Result<u64, JobError> {
     let begin = async {
         // Check first that the raft quorum survives if this machine goes down. Otherwise the caller
         // could wait days for the drain, only to have the action refused.
@@ -161,7 +156,29 @@ pub(crate) async fn drain_if_requested(machine: &DeviceActionContext<'_>) -> Res
         quorum_guard::check_databases_stay_writable(machine).await?;
         Ok(machine.now_s())
     };
-    let began_s = machine.memoize("draining", begin).await?;
+    machine.memoize("draining", begin).await
+}
+
+/// Fails once `drain_s` is over.
+pub(super) fn check_drain_time(
+    machine: &DeviceActionContext<'_>,
+    began_s: u64,
+    state: &str,
+) -> Result<(), JobError> {
+    let limit_s = machine.run.int_param("drain_s").map_or(DURATION_MAX_S, i64::unsigned_abs);
+    if machine.now_s() >= began_s + limit_s {
+        return Err(JobError::Timeout(format!("drain_s is over: {state}")));
+    }
+    Ok(())
+}
+
+/// If the `drain` parameter is set, drains the machine in Slurm and waits for its running jobs to
+/// end.
+pub(crate) async fn drain_if_requested(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
+    if !machine.run.bool_param("drain", false) || machine.device.entry.scheduler.is_none() {
+        return Ok(());
+    }
+    let began_s = begin_drain(machine).await?;
     match send_drain_request(machine, "drain", SlurmDrainRequest::Drain).await? {
         DeviceRequestResult { sent: DeviceRequestDeliveryStatus::Complete, .. } => {
             machine
@@ -185,7 +202,6 @@ pub(crate) async fn wait_until_drained(
     began_s: u64,
     check: &(dyn Fn() -> Result<(), JobError> + Sync),
 ) -> Result<(), JobError> {
-    let timeout_s = machine.run.int_param("drain_s").map_or(DURATION_MAX_S, i64::unsigned_abs);
     // Bypass the cache for the first poll, because a cached result may predate the drain.
     let mut max_age_s = 0;
     loop {
@@ -203,9 +219,7 @@ pub(crate) async fn wait_until_drained(
                 Err(failure) => failure.why,
             };
         check()?;
-        if machine.now_s() >= began_s + timeout_s {
-            return Err(JobError::Timeout(format!("drain_s is over: {state}")));
-        }
+        check_drain_time(machine, began_s, &state)?;
         machine
             .run
             .environment()
@@ -220,17 +234,10 @@ pub(crate) async fn revert_drain(
     machine: &DeviceActionContext<'_>,
     error: &JobError,
 ) -> Result<(), JobError> {
-    let job = machine.current_job()?;
-    if job.has_logged_device_request()
-        || job.command_by_key("drain-1").is_none()
-        || error.outcome() == Outcome::Indeterminate
-    {
+    if machine.current_job()?.command_by_key("drain-1").is_none() {
         return Ok(());
     }
-    // Record the failure before lifting the drain. Otherwise a new master could run the job
-    // function again and perform the device action while Slurm is already starting jobs on the
-    // machine.
-    machine.memoize(GAVE_UP_KEY, async { Ok((error.outcome(), error.to_string())) }).await?;
+    machine.give_up(error).await?;
     let answer = send_drain_request(machine, "undrain", SlurmDrainRequest::Undrain).await?;
     if answer.sent != DeviceRequestDeliveryStatus::Complete {
         machine.run.warn(format!("{} is still drained: {}", machine.name(), answer.message));
@@ -242,7 +249,7 @@ pub(crate) async fn revert_drain(
 pub(crate) async fn resume_in_slurm_if_requested(
     machine: &DeviceActionContext<'_>,
 ) -> Result<(), JobError> {
-    if machine.run.bool_param("resume", false) {
+    if machine.run.bool_param("resume", false) && machine.device.entry.scheduler.is_some() {
         resume_in_slurm(machine).await?;
     }
     Ok(())

@@ -1,17 +1,18 @@
 //! Confirms a firmware update: the machine is up again, and three polls report the same version.
 
 use super::super::inventory::BmcFirmwarePollResult;
-use super::super::out_of_service;
-use super::super::poll_timer::FirmwarePollTimer;
 use super::flash_state::FirmwareFlashState;
 use super::restart;
 use crate::JobError;
-use crate::devices::action::quorum_guard;
+use crate::devices::action::action_context::DeviceActionContext;
+use crate::devices::action::poll_timer::PollTimer;
+use crate::devices::action::{boot_wait, quorum_guard};
 use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
 use tiebeam_devices::firmware::flash_outcome::{
     AGREEING_POLLS, ObservedFirmwareVersion, STALE_VERSION_POLLS,
 };
 use tiebeam_devices::probe_action_request::{BmcPowerAction, DeviceActionRequest};
+use tiebeam_devices::signs_of_life::Sign;
 
 /// The running version and the BMC's last message. `None` if the machine stays powered off.
 type PolledFirmwareVersion = Option<(ObservedFirmwareVersion, Option<String>)>;
@@ -46,33 +47,22 @@ pub async fn confirm_version(operation: &FirmwareFlashState<'_>) -> Result<Strin
     }
 }
 
-/// Waits until vCenter reconnects to a restarted ESXi host, at most for the device's boot timeout
-/// (`up_s`). The job cannot test an ssh login on such a host, so it takes the reconnection as the
-/// sign that the host has booted. Without this wait, the next firmware update could request a
-/// shutdown that the booting host ignores.
-pub async fn wait_for_vcenter_reconnect(
-    operation: &FirmwareFlashState<'_>,
-) -> Result<(), JobError> {
-    let machine = operation.machine;
-    if machine.device.entry.host.is_none() || !operation.was_down {
-        return Ok(());
+/// Waits for a restarted machine's signs of life, and returns one that stays away.
+pub async fn wait_until_back(operation: &FirmwareFlashState<'_>) -> Result<Option<Sign>, JobError> {
+    if !operation.image.restarts_host() {
+        return Ok(None);
     }
-    let wait = operation.start_poll_timer();
-    let connected = async {
-        while !wait.has_elapsed_seconds(machine.device.entry.boot_timeout_s())
-            && !out_of_service::poll_vcenter_host(machine)
-                .await?
-                .is_some_and(|host| host.is_ok_and(|host| host.is_connected))
-        {
-            wait.report_progress_and_sleep(
-                95,
-                &format!("{}: vCenter does not reach it yet", machine.name()),
-            )
-            .await?;
-        }
-        Ok(())
-    };
-    machine.memoize("connected", connected).await
+    let DeviceActionContext { run, registry, call, .. } = operation.machine;
+    let device = operation.pinned_device();
+    let machine = DeviceActionContext::new(run, registry, call, &device);
+    let before = &operation.before.signs;
+    let mut awaited = before.clone();
+    // An ESXi host that was off must boot too, because it ignores a shutdown request until then.
+    if device.entry.host.is_some() && operation.was_down {
+        awaited.0.insert(Sign::Vcenter);
+    }
+    let wait = boot_wait::wait_for_signs(&machine, &awaited);
+    Ok(operation.machine.memoize("back", wait).await?.filter(|sign| before.has(*sign)))
 }
 
 fn should_be_powered_on(operation: &FirmwareFlashState<'_>) -> bool {
@@ -86,12 +76,12 @@ async fn unconfirmed_reason(
     polled: &BmcFirmwarePollResult,
 ) -> Result<Option<String>, JobError> {
     if should_be_powered_on(operation) && !polled.has_power_state("on") {
-        return Ok(Some("its power is not on".to_owned()));
+        return Ok(Some(Sign::Power.absence().to_owned()));
     }
     if operation.before.sight.is_up() {
         let status = operation.machine.probe_status().await?;
         if !status.is_up() {
-            return Ok(Some("it is not up".to_owned()));
+            return Ok(Some(Sign::Up.absence().to_owned()));
         }
         if operation.old_boot.is_some() && status.boot == operation.old_boot {
             return Ok(Some("its boot id is the one from before the restart".to_owned()));
@@ -108,7 +98,7 @@ async fn unconfirmed_reason(
 /// dead machine.
 fn fail_if_node_boot_timed_out(
     operation: &FirmwareFlashState<'_>,
-    downtime: FirmwarePollTimer<'_>,
+    downtime: PollTimer<'_>,
     why: &str,
 ) -> Result<(), JobError> {
     let machine = operation.machine;

@@ -1,11 +1,11 @@
 //! The state that the steps of one update share: progress, deadline and polling.
 
 use super::super::inventory::{self, BmcFirmwarePollResult};
-use super::super::poll_timer::FirmwarePollTimer;
 use super::super::shared_job_params::flash_limit_s;
 use super::preflight::DeviceStateBeforeFlash;
 use crate::JobError;
 use crate::devices::action::action_context::{DeviceActionContext, DeviceRequestResult};
+use crate::devices::action::poll_timer::PollTimer;
 use crate::devices::action::{preconditions, quorum_guard};
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use serde_json::json;
@@ -50,6 +50,8 @@ pub struct FirmwareFlashState<'a> {
     pub may_go_down: bool,
     /// The boot id from before the restart. A different id proves that the machine restarted.
     pub old_boot: Option<String>,
+    /// The sign of life that did not return after the restart.
+    pub not_back: Option<&'static str>,
     deadline_s: u64,
 }
 
@@ -84,19 +86,20 @@ impl<'a> FirmwareFlashState<'a> {
             may_be_off: false,
             may_go_down: false,
             old_boot: None,
+            not_back: None,
             deadline_s,
         }
     }
 
     /// Starts a new poll timer.
-    pub fn start_poll_timer(&self) -> FirmwarePollTimer<'a> {
-        FirmwarePollTimer::new(self.machine)
+    pub fn start_poll_timer(&self) -> PollTimer<'a> {
+        PollTimer::new(self.machine)
     }
 
     /// Reports `state` as progress and sleeps until the next poll. Fails if `limit_s` has expired.
     pub async fn sleep_until_next_poll(
         &self,
-        wait: FirmwarePollTimer<'_>,
+        wait: PollTimer<'_>,
         percent: u8,
         state: &str,
     ) -> Result<(), JobError> {
@@ -170,14 +173,19 @@ impl<'a> FirmwareFlashState<'a> {
         device
     }
 
+    /// The device, with the key that its BMC has now.
+    pub fn pinned_device(&self) -> Device {
+        let stored = self.machine.device.target.pins.bmc.clone();
+        self.device_with_bmc_pin(self.accepted_bmc_pin().or(stored))
+    }
+
     /// Polls the BMC, and retries until it responds.
     pub async fn poll_bmc(&self) -> Result<BmcFirmwarePollResult, JobError> {
-        let DeviceActionContext { run, registry, call, device, .. } = self.machine;
+        let DeviceActionContext { run, registry, call, .. } = self.machine;
         let wait = self.start_poll_timer();
         let mut denied = None;
         loop {
-            let pinned = self
-                .device_with_bmc_pin(self.accepted_bmc_pin().or(device.target.pins.bmc.clone()));
+            let pinned = self.pinned_device();
             let machine = DeviceActionContext::new(run, registry, call, &pinned);
             let mut failure = match inventory::poll_firmware_status(
                 &machine,
@@ -201,7 +209,7 @@ impl<'a> FirmwareFlashState<'a> {
                 && !denied
                     .get_or_insert(self.start_poll_timer())
                     .has_elapsed_poll_intervals(STALE_VERSION_POLLS);
-            if inventory::is_permanent_failure(&failure) && !is_starting
+            if failure.is_permanent() && !is_starting
                 || wait.has_elapsed_poll_intervals(UNRESPONSIVE_POLLS)
             {
                 return Err(JobError::Indeterminate(format!("nothing can be read: {failure}")));

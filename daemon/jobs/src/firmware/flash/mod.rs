@@ -44,6 +44,8 @@ struct FirmwareFlashOutput {
 struct FirmwareWriteAttemptsOutput {
     task: Option<String>,
     attempts: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    not_back: Option<&'static str>,
 }
 
 /// The job function of `firmware_flash`.
@@ -74,6 +76,7 @@ pub async fn run_flash_job(run: Run) -> Result<Value, JobError> {
         output.write = Some(FirmwareWriteAttemptsOutput {
             task: operation.task,
             attempts: operation.attempts,
+            not_back: operation.not_back,
         });
         output.to = ended?;
         Ok(FirmwareTargetOutcome::Updated)
@@ -108,7 +111,10 @@ async fn write_restart_and_confirm(
         definite => definite,
     };
     operation.may_write = false;
-    Box::pin(confirm_version::wait_for_vcenter_reconnect(operation)).await?;
+    if let Some(sign) = Box::pin(confirm_version::wait_until_back(operation)).await? {
+        operation.machine.run.warn(format!("it is not back after up_s: {}", sign.absence()));
+        operation.not_back = Some(sign.absence());
+    }
     if let Err(error) = Box::pin(restart::restore_power_state(operation)).await {
         operation.machine.run.warn(error.to_string());
     }

@@ -1,12 +1,12 @@
 //! Checks before flashing: polls the BMC, and declines an image that must not be written.
 
 use super::super::inventory::{self, BmcFirmwarePollResult};
-use super::super::poll_timer::FirmwarePollTimer;
 use super::super::{preconditions, shared_job_params};
 use crate::JobError;
 use crate::devices::action::action_context::DeviceActionContext;
+use crate::devices::action::poll_timer::PollTimer;
 use crate::devices::action::preconditions::{self as acts, decline_if};
-use crate::devices::action::quorum_guard;
+use crate::devices::action::{boot_wait, quorum_guard};
 use serde::{Deserialize, Serialize};
 use tiebeam_devices::firmware::bmc_inventory::{FirmwareInventoryItem, FirmwarePollDepth};
 use tiebeam_devices::firmware::flash_outcome::STALE_VERSION_POLLS;
@@ -17,6 +17,7 @@ use tiebeam_devices::firmware::image_selection::{FirmwareImageSelector, Firmware
 use tiebeam_devices::polled_machine_status::MachinePowerAndBootStatus;
 use tiebeam_devices::probe_protocol::DeviceProbeOperation;
 use tiebeam_devices::reboot_escalation_step::RebootEscalationStep;
+use tiebeam_devices::signs_of_life::Signs;
 
 /// The machine's state before the update. It is persisted, so the fields must stay compatible.
 #[derive(Serialize, Deserialize)]
@@ -26,6 +27,8 @@ pub struct DeviceStateBeforeFlash {
     pub item: FirmwareInventoryItem,
     /// The machine's status, including whether an ssh login works and the boot id.
     pub sight: MachinePowerAndBootStatus,
+    #[serde(default)]
+    pub signs: Signs,
 }
 
 /// Reads the full inventory. An unresponsive BMC is retried for a limited time.
@@ -41,10 +44,8 @@ pub async fn poll_full_inventory(
             };
         // The timeout starts at the first failed poll, so that a single slow poll cannot exhaust
         // the timeout.
-        let wait = *failure_timer.get_or_insert_with(|| FirmwarePollTimer::new(machine));
-        if inventory::is_permanent_failure(&failure)
-            || wait.has_elapsed_poll_intervals(STALE_VERSION_POLLS)
-        {
+        let wait = *failure_timer.get_or_insert_with(|| PollTimer::new(machine));
+        if failure.is_permanent() || wait.has_elapsed_poll_intervals(STALE_VERSION_POLLS) {
             return Err(JobError::Declined(failure.to_string()));
         }
         wait.report_progress_and_sleep(0, &format!("{}: {failure}", machine.name())).await?;
@@ -65,7 +66,9 @@ pub async fn run_preflight_checks(
     let item = find_firmware_target(&seen, run.str_param("target").unwrap_or_default())
         .map_err(JobError::Declined)?
         .clone();
-    let before = DeviceStateBeforeFlash { seen, item, sight: machine.probe_status().await? };
+    let sight = machine.probe_status().await?;
+    let signs = boot_wait::read_signs(machine, &sight, &seen.system).await?;
+    let before = DeviceStateBeforeFlash { seen, item, sight, signs };
     let request = shared_job_params::image_selection_options(run.params());
     let running = &before.item.version;
     if image.matches_version(running) && !request.same {

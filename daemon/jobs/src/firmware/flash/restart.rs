@@ -369,23 +369,29 @@ async fn wait_until_down(
 pub async fn restore_power_state(operation: &FirmwareFlashState<'_>) -> Result<(), JobError> {
     let machine = operation.machine;
     match operation.before.seen.has_power_state("off") {
-        true if operation.was_down => {
-            let answer = send_with_retry(
-                operation,
-                "off",
-                DeviceActionRequest::Power(BmcPowerAction::SoftOff),
-            )
-            .await?;
-            let is_off = answer.sent != DeviceRequestDeliveryStatus::NotSent
-                && machine.memoize("off", wait_until_down(operation, None)).await?;
-            if !is_off {
-                return Err(JobError::Failed(format!("it is left on ({})", answer.message)));
-            }
-            Ok(())
-        }
+        true if operation.was_down => switch_off_again(operation).await,
         false if operation.image.restarts_host() => {
             quorum_guard::wait_for_node_state(machine).await
         }
         _ => Ok(()),
     }
+}
+
+/// A system that is still booting ignores a shutdown request, so that is repeated once.
+async fn switch_off_again(operation: &FirmwareFlashState<'_>) -> Result<(), JobError> {
+    let mut message = String::new();
+    for key in ["off", "off-again"] {
+        let request = DeviceActionRequest::Power(BmcPowerAction::SoftOff);
+        let answer = send_with_retry(operation, key, request).await?;
+        if answer.sent != DeviceRequestDeliveryStatus::NotSent
+            && operation.machine.memoize(key, wait_until_down(operation, None)).await?
+        {
+            return Ok(());
+        }
+        message.clone_from(&answer.message);
+        if answer.sent != DeviceRequestDeliveryStatus::Complete || is_http_4xx_response(&answer) {
+            break;
+        }
+    }
+    Err(JobError::Failed(format!("it is left on ({message})")))
 }

@@ -4,10 +4,10 @@
 //! an upload is repeated only if the BMC certainly did not accept it.
 
 use super::super::image_replicas;
-use super::super::poll_timer::FirmwarePollTimer;
 use super::flash_state::{FirmwareFlashState, parse_update_response};
 use crate::JobError;
 use crate::devices::action::action_context::{DEVICE_POLICY, DeviceRequestDeliveryStatus};
+use crate::devices::action::poll_timer::PollTimer;
 use crate::devices::probe_requests;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -417,7 +417,7 @@ impl InFlightFirmwareWrite {
         &self,
         own_task: Option<&BmcTask>,
         served: Option<FirmwareTransferCompleteness>,
-        quiet: FirmwarePollTimer<'_>,
+        quiet: PollTimer<'_>,
     ) -> Option<FirmwareWriteOutcome> {
         let patience = if served == Some(FirmwareTransferCompleteness::Nothing) {
             FETCH_POLLS

@@ -1,21 +1,24 @@
-//! A timer for the loops that poll a BMC during a firmware update. Timeouts are given in seconds,
+//! A timer for the loops that poll a BMC or vCenter. Timeouts are given in seconds,
 //! or as a multiple of the device's configured poll interval.
 
+use super::action_context::DeviceActionContext;
 use crate::JobError;
-use crate::devices::action::action_context::DeviceActionContext;
+
+/// Number of polls after which a wait that makes no progress is abandoned.
+pub const STALL_POLLS: u32 = 30;
 
 /// An in-memory timer for polling loops. After a failover the new master restarts the timer, which
 /// only lengthens the wait. Hard deadlines are persisted separately.
 #[derive(Clone, Copy)]
-pub struct FirmwarePollTimer<'a> {
+pub struct PollTimer<'a> {
     machine: &'a DeviceActionContext<'a>,
     since_us: u64,
 }
 
-impl<'a> FirmwarePollTimer<'a> {
+impl<'a> PollTimer<'a> {
     /// Starts the timer.
-    pub fn new(machine: &'a DeviceActionContext<'a>) -> FirmwarePollTimer<'a> {
-        FirmwarePollTimer { machine, since_us: machine.run.clock().cluster_time_us() }
+    pub fn new(machine: &'a DeviceActionContext<'a>) -> PollTimer<'a> {
+        PollTimer { machine, since_us: machine.run.clock().cluster_time_us() }
     }
 
     fn elapsed_ms(self) -> u64 {

@@ -1,0 +1,45 @@
+//! Finds machines that are registered under several names, from what `device_trust` has stored.
+
+use crate::device_config::is_placeholder_serial;
+use std::collections::BTreeMap;
+use tiebeam_core::ConfigTree;
+use tiebeam_core::config_tree::ConfigTreeNode;
+
+/// All of these must be equal. Blades may share a serial number and a key, and cloned boards a UUID.
+const FACTS: [(&str, &str); 4] =
+    [("is", "serial"), ("is", "uuid"), ("pins", "bmc"), ("pins", "system")];
+
+fn fact<'a>(entry: &'a ConfigTreeNode, (map, key): (&str, &str)) -> Option<&'a str> {
+    entry.as_map()?.get(map)?.string_field(key)
+}
+
+/// `None` for a device that has neither a real serial number nor a real UUID.
+fn identity(entry: &ConfigTreeNode) -> Option<[Option<&str>; 4]> {
+    let facts = FACTS.map(|path| fact(entry, path));
+    facts[..2].iter().flatten().any(|id| !is_placeholder_serial(id)).then_some(facts)
+}
+
+fn entries(config: &ConfigTree) -> impl Iterator<Item = (&str, &ConfigTreeNode)> {
+    let devices = config.get_by_segments(&["devices"]).and_then(|node| node.as_map());
+    devices.into_iter().flat_map(|map| map.iter()).map(|(name, entry)| (&name[..], &**entry))
+}
+
+/// The other devices that are the same machine. This scans all devices.
+pub fn other_names<'a>(config: &'a ConfigTree, device: &str) -> Vec<&'a str> {
+    let own = config.get_by_segments(&["devices", device]).and_then(|entry| identity(entry));
+    let Some(own) = own else { return Vec::new() };
+    let is_same = |entry| FACTS.into_iter().zip(own).all(|(path, own)| fact(entry, path) == own);
+    let others = entries(config).filter(|(name, entry)| is_same(entry) && *name != device);
+    others.map(|(name, _)| name).collect()
+}
+
+/// The names of each machine that has more than one.
+pub fn find_all(config: &ConfigTree) -> Vec<Vec<&str>> {
+    let mut machines = BTreeMap::<_, Vec<&str>>::new();
+    for (name, entry) in entries(config) {
+        if let Some(identity) = identity(entry) {
+            machines.entry(identity).or_default().push(name);
+        }
+    }
+    machines.into_values().filter(|names| names.len() > 1).collect()
+}

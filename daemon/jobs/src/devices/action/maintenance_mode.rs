@@ -1,0 +1,154 @@
+//! Protects the VMs of an ESXi host from an action: they count as use, `drain` moves them away, and
+//! `resume` lets them come back.
+
+use super::action_context::{
+    DeviceActionContext, DeviceRequestDeliveryStatus, EXTERNAL_POLICY, RESTORE_POLICY,
+};
+use super::action_params::MAINTENANCE_GRANT;
+use super::vcenter::{self, ENTER, EXIT};
+use super::{preconditions, slurm_drain};
+use crate::JobError;
+use crate::devices::access_rights::CallerDevicePermits;
+use tiebeam_core::device_action_state::DAY_US;
+use tiebeam_core::feature_level;
+use tiebeam_devices::vcenter::VcenterHost;
+use tiebeam_proto::record::JobRecord;
+
+/// The key under which a job records whether its `drain` must enter maintenance mode.
+const ENTERS_KEY: &str = "enters-maintenance";
+
+/// Whether the call has `param`, and its caller may use the host's maintenance mode.
+fn is_requested(machine: &DeviceActionContext<'_>, param: &str) -> bool {
+    let DeviceActionContext { run, registry, device, .. } = machine;
+    let state = run.state();
+    let has_grant = || {
+        let rights = CallerDevicePermits::for_caller(&state, run.caller_and_time(), registry);
+        !rights.granting_permits(&[MAINTENANCE_GRANT], &[&device.target.name]).is_empty()
+    };
+    device.entry.host.is_some()
+        && run.bool_param(param, false)
+        && state.feature_level >= feature_level::SITE_SAFETY
+        && (state.may_issue_permits(run.caller()) || has_grant())
+}
+
+async fn poll_or_warn(machine: &DeviceActionContext<'_>) -> Result<Option<VcenterHost>, JobError> {
+    let polled = vcenter::poll_host(machine).await?.transpose();
+    Ok(polled.unwrap_or_else(|failure| {
+        machine.warn(format!("vCenter cannot be asked for its VMs: {}", failure.why));
+        None
+    }))
+}
+
+/// The number of VMs that the action would kill. vCenter goes on listing the VMs of a dead host, so
+/// those do not count.
+pub(super) async fn running_vms(machine: &DeviceActionContext<'_>) -> Result<usize, JobError> {
+    let has_drained = machine.run.environment().recorded_value(ENTERS_KEY).is_some();
+    if !has_drained && is_requested(machine, "drain") {
+        return Ok(0);
+    }
+    let host = poll_or_warn(machine).await?;
+    let serving = host.filter(|host| host.is_connected && !host.is_in_maintenance);
+    let count = serving.map_or(0, |host| host.guests.len());
+    let is_off = count > 0 && machine.probe_status().await?.has_power_state("off");
+    Ok(if is_off { 0 } else { count })
+}
+
+/// Performs `drain`. Returns whether `resume` applies to vCenter. That is decided now, because the
+/// restart may use up the caller's permit.
+pub(super) async fn drain_if_requested(
+    machine: &DeviceActionContext<'_>,
+) -> Result<bool, JobError> {
+    if machine.device.entry.host.is_none() {
+        return Ok(false);
+    }
+    let wishes = async { Ok(["drain", "resume"].map(|param| is_requested(machine, param))) };
+    let [drains, resumes] = machine.memoize("maintenance", wishes).await?;
+    if drains {
+        drain(machine).await?;
+    }
+    Ok(resumes)
+}
+
+async fn drain(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
+    let began_s = slurm_drain::begin_drain(machine).await?;
+    let decide = async {
+        match poll_or_warn(machine).await? {
+            None if machine.device.entry.scheduler.is_none() => {
+                Err(JobError::Declined("it cannot be drained without vCenter".to_owned()))
+            }
+            host => Ok(host.filter(|host| host.is_connected).map(|host| host.is_in_service())),
+        }
+    };
+    let Some(enters) = machine.memoize(ENTERS_KEY, decide).await? else {
+        machine.warn("vCenter does not reach the host, so no VM is moved");
+        return Ok(());
+    };
+    let mut message = String::new();
+    if enters {
+        message = vcenter::set_maintenance_mode(machine, ENTER, EXTERNAL_POLICY).await?.message;
+    }
+    let check = || {
+        preconditions::check_permit_covers_device(machine)?;
+        slurm_drain::check_drain_time(machine, began_s, "it is not in maintenance mode")
+    };
+    machine.memoize("evacuated", vcenter::wait_for_vm_evacuation(machine, &message, &check)).await
+}
+
+/// Leaves the maintenance mode that this job entered.
+pub(super) async fn revert_drain(
+    machine: &DeviceActionContext<'_>,
+    error: &JobError,
+) -> Result<(), JobError> {
+    if machine.current_job()?.command_by_key(ENTER).is_none() {
+        return Ok(());
+    }
+    machine.give_up(error).await?;
+    let answer = vcenter::set_maintenance_mode(machine, EXIT, RESTORE_POLICY).await?;
+    if answer.sent != DeviceRequestDeliveryStatus::Complete {
+        machine.warn(format!("it is still in maintenance mode: {}", answer.message));
+    }
+    Ok(())
+}
+
+/// Ends the host's maintenance mode if a reboot began it.
+pub(super) async fn resume(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
+    let decide = async {
+        let host = poll_or_warn(machine).await?;
+        let is_own = is_own_maintenance(machine, host.as_ref())?;
+        Ok(host.is_none_or(|host| !host.is_in_service()).then_some(is_own))
+    };
+    match machine.memoize("exits-maintenance", decide).await? {
+        Some(true) => vcenter::return_to_service(machine).await?,
+        Some(false) => machine.warn("it is not resumed: no reboot began its maintenance mode"),
+        None => {}
+    }
+    Ok(())
+}
+
+/// vCenter does not say who began a maintenance mode, so the records of the device's actions decide.
+/// Old ones do not count, because a person may have left and entered the mode since.
+fn is_own_maintenance(
+    machine: &DeviceActionContext<'_>,
+    host: Option<&VcenterHost>,
+) -> Result<bool, JobError> {
+    let last_request = |record: &JobRecord| {
+        let is_request = |name: &str| name.starts_with(ENTER) || name.starts_with(EXIT);
+        record.commands.iter().rfind(|command| is_request(&command.name)).cloned()
+    };
+    let state = machine.run.state();
+    let now_us = machine.run.clock().cluster_time_us();
+    let acts = state.past_device_actions(machine.name()).iter().rev();
+    let mut earlier = acts
+        .filter(|act| now_us < act.ended_us + DAY_US)
+        .map_while(|act| machine.run.history().job_record(&act.job));
+    let request = last_request(&machine.current_job()?.record)
+        .or_else(|| earlier.find_map(|record| last_request(&record)));
+    let Some(request) = request.filter(|request| request.name.starts_with(ENTER)) else {
+        return Ok(false);
+    };
+    // The output is `sent METHOD TASK`, unless its node died.
+    let own_task =
+        request.output.strip_prefix("sent ").and_then(|rest| rest.split_whitespace().nth(1));
+    let last_task = host.and_then(|host| host.last_task.as_deref());
+    Ok(own_task.zip(last_task).is_none_or(|(own, last)| own == last))
+}

@@ -1,0 +1,77 @@
+//! Compares a machine after its update with the same machine before, so that an image that harms
+//! one machine reaches no other.
+
+use super::inventory::{self, BmcFirmwarePollResult};
+use super::preconditions;
+use super::shared_job_params;
+use crate::JobError;
+use crate::devices::action::action_context::DeviceActionContext;
+use crate::devices::action::boot_wait;
+use crate::devices::action::poll_timer::PollTimer;
+use tiebeam_devices::device_hold::Baseline;
+use tiebeam_devices::firmware::bmc_inventory::FirmwarePollDepth;
+use tiebeam_devices::polled_machine_status::MachinePowerAndBootStatus;
+use tiebeam_proto::canonical;
+
+fn versions_hash(polled: &BmcFirmwarePollResult) -> String {
+    canonical::hex(&canonical::digest(&polled.versions_by_target())[..8])
+}
+
+pub async fn read(
+    machine: &DeviceActionContext<'_>,
+    polled: &BmcFirmwarePollResult,
+    status: &MachinePowerAndBootStatus,
+) -> Result<Baseline, JobError> {
+    Ok(Baseline {
+        signs: boot_wait::read_signs(machine, status, &polled.system).await?,
+        healthy: polled.firmware.defect.is_none(),
+        require: machine.run.list_param("require"),
+        versions: versions_hash(polled),
+    })
+}
+
+/// Says in what the machine is worse than `before`. `polled` must be a full poll.
+pub async fn regression(
+    machine: &DeviceActionContext<'_>,
+    before: &Baseline,
+    polled: &BmcFirmwarePollResult,
+) -> Result<Option<String>, JobError> {
+    if let Some(sign) = boot_wait::missing_sign(machine, &before.signs, &polled.system).await? {
+        return Ok(Some(sign.absence().to_owned()));
+    }
+    // A fault under the old firmware is not the update's, and keeps no machine out of service.
+    if versions_hash(polled) == before.versions {
+        return Ok(None);
+    }
+    if before.healthy && polled.firmware.defect.is_some() {
+        return Ok(polled.firmware.defect.clone());
+    }
+    let devices = std::slice::from_ref(machine.device);
+    let unmet =
+        preconditions::unmet_requirements(machine.run, machine.registry, devices, &before.require);
+    Ok(unmet.await?.into_values().next())
+}
+
+/// Waits up to `up_s` until the machine is as well as `before`. Returns what stays worse.
+pub async fn wait_until_met(
+    machine: &DeviceActionContext<'_>,
+    before: &Baseline,
+) -> Result<Option<String>, JobError> {
+    // The update may have pinned a new key for the BMC.
+    let state = machine.run.environment().latest_state();
+    let (registry, device) = shared_job_params::resolve_device(&state, machine.run.params())?;
+    let machine = DeviceActionContext::new(machine.run, &registry, machine.call, &device);
+    let wait = PollTimer::new(&machine);
+    loop {
+        let why = match inventory::poll_firmware_status(&machine, FirmwarePollDepth::Full).await? {
+            Ok(polled) => regression(&machine, before, &polled).await?,
+            Err(failure) => Some(failure.to_string()),
+        };
+        match why {
+            Some(why) if !wait.has_elapsed_seconds(device.entry.boot_timeout_s()) => {
+                wait.report_progress_and_sleep(99, &format!("{}: {why}", machine.name())).await?;
+            }
+            why => return Ok(why),
+        }
+    }
+}
