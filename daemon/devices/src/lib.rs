@@ -21,6 +21,7 @@ pub mod device_liveness;
 pub mod device_selector;
 pub mod device_status_report;
 pub mod duplicates;
+pub mod event_log;
 pub mod firmware;
 pub mod network_address;
 pub mod pdu;

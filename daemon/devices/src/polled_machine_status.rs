@@ -60,6 +60,11 @@ impl MachinePowerAndBootStatus {
         self.power.as_deref() == Ok(word)
     }
 
+    /// Whether sshd runs with a host key other than the pinned one.
+    pub fn has_new_host_key(&self) -> bool {
+        self.login.as_ref().is_err_and(|failure| failure.fault == DeviceCheckFailureKind::Changed)
+    }
+
     /// Whether sshd runs but the login or host key is rejected. A restart cannot fix that.
     pub fn is_ssh_login_or_key_rejected(&self) -> bool {
         self.login.as_ref().is_err_and(|failure| match failure.fault {

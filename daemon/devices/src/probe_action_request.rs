@@ -64,9 +64,31 @@ pub enum DeviceActionRequest {
     Update(BmcFirmwareUpdateOperation),
     /// Moves a host into or out of maintenance mode. The action's target is the vCenter.
     Maintenance { host: String, enters: bool },
+    /// Changes the device from which the machine boots next.
+    Boot(BootOverride),
     /// One request to the BMC.
     #[serde(untagged)]
     Power(BmcPowerAction),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BootOverride {
+    /// Boots once from the network. Without `uefi`, Redfish keeps its mode and IPMI asks for UEFI.
+    Network { uefi: Option<bool> },
+    /// Takes back a network boot that is still set.
+    Revert { previous: Option<serde_json::Value> },
+}
+
+/// The output of a [`BootOverride`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct BootOverrideReport {
+    /// The reason why the override may not be as requested.
+    pub failure: Option<String>,
+    /// Redfish's override before the request, if there was one.
+    pub previous: Option<serde_json::Value>,
+    /// Whether the BMC has set the network for every boot instead of one.
+    pub is_permanent: bool,
 }
 
 /// A request to a BMC during a firmware update.
@@ -194,6 +216,7 @@ impl DeviceActionRequest {
             DeviceActionRequest::Ssh => 15,
             DeviceActionRequest::Power(_)
             | DeviceActionRequest::Feed(_)
+            | DeviceActionRequest::Boot(_)
             | DeviceActionRequest::Maintenance { .. } => SEND_WINDOW_S + BMC_RESPONSE_S,
             DeviceActionRequest::Update(update) => SEND_WINDOW_S + update.response_timeout_s(),
             DeviceActionRequest::Cycle { down_s, .. } => {
@@ -221,6 +244,7 @@ impl DeviceActionRequest {
             DeviceActionRequest::Power(_)
             | DeviceActionRequest::Cycle { .. }
             | DeviceActionRequest::Update(_)
+            | DeviceActionRequest::Boot(_)
             | DeviceActionRequest::Maintenance { .. } => {
                 target.bmc.iter().flat_map(|bmc| &bmc.credential).collect()
             }

@@ -7,6 +7,7 @@ use crate::check_kind::DeviceCheckKind;
 use crate::check_result::{DeviceCheckFailure, DeviceCheckResult};
 use crate::device_config::{DeviceConnectionTarget, DeviceTrustPins, HardwareIdentity};
 use crate::device_liveness::DeviceLivenessState;
+use crate::event_log::{self, EventLog};
 use crate::firmware::bmc_inventory::{BmcFirmwareInventory, FirmwarePollDepth};
 use crate::site_program::SiteDefinedDeviceProgram;
 use crate::vcenter::VcenterHost;
@@ -91,6 +92,8 @@ pub enum DeviceProbeOperation {
     Firmware(FirmwarePollDepth),
     /// One host of a vCenter, or all hosts. The target is the vCenter.
     Hosts(Option<String>),
+    /// Reads the newest entries of the BMC's event log.
+    EventLog(event_log::Query),
 }
 
 impl DeviceProbeOperation {
@@ -150,6 +153,9 @@ pub struct DeviceCheckReport {
     /// The answer to [`DeviceProbeOperation::Hosts`].
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<VcenterHost>,
+    /// The answer to [`DeviceProbeOperation::EventLog`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub event_log: Option<EventLog>,
 }
 
 impl DeviceCheckReport {

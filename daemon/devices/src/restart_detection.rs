@@ -35,6 +35,8 @@ pub struct DeviceRestartTracker<'a> {
     /// Whether the power may still be off. If so, a machine that does not respond must be powered
     /// on.
     pub may_be_off: bool,
+    /// Whether the restart may install a new system, which has a new ssh host key.
+    pub may_reinstall: bool,
     /// Seconds from the request until the machine was seen down.
     pub down_after_s: Option<u64>,
     /// The time at which the machine stopped responding, and the number of polls since.
@@ -52,6 +54,7 @@ impl<'a> DeviceRestartTracker<'a> {
             before,
             has_cut_power: false,
             may_be_off: false,
+            may_reinstall: false,
             down_after_s: None,
             silence: None,
         }
@@ -66,7 +69,13 @@ impl<'a> DeviceRestartTracker<'a> {
     ) -> Option<DeviceRestartOutcome> {
         let is_same_boot = self.before.boot.as_ref().zip(status.boot.as_ref()).map(|(a, b)| a == b);
         let is_silent = self.track_unresponsive_polls(status, after_s);
-        if is_silent || status.has_power_state("off") || is_same_boot == Some(false) {
+        let is_reinstalled =
+            self.may_reinstall && status.has_new_host_key() && !self.before.has_new_host_key();
+        if is_silent
+            || is_reinstalled
+            || status.has_power_state("off")
+            || is_same_boot == Some(false)
+        {
             self.down_after_s.get_or_insert(after_s);
         }
         let was_alive = self.is_machine_alive(self.before);
@@ -97,7 +106,7 @@ impl<'a> DeviceRestartTracker<'a> {
     /// Whether the machine is alive, by the strongest signal that the device supports.
     fn is_machine_alive(&self, status: &MachinePowerAndBootStatus) -> bool {
         match (self.device.target.has_liveness_check(), self.before.is_responsive()) {
-            (true, _) => status.is_up(),
+            (true, _) => status.is_up() || self.may_reinstall && status.has_new_host_key(),
             (false, true) => status.is_responsive(),
             (false, false) => status.is_responsive() || status.has_power_state("on"),
         }

@@ -64,6 +64,7 @@ pub static JOBS: &[&Job] = &[
     &crate::nodes::debug_collect::JOB,
     &crate::devices::device_define::JOB,
     &crate::devices::device_discover::JOB,
+    &crate::devices::device_event_log::JOB,
     &crate::devices::device_hold::JOB,
     &crate::devices::device_import::JOB,
     &crate::devices::device_list::JOB,

@@ -55,6 +55,12 @@ async fn execute_request() -> DeviceActionCompletedResult {
             print_progress(serde_json::json!(receipt));
             Ok(receipt.is_accepted() == Some(true))
         }
+        DeviceActionRequest::Boot(change) => {
+            let operation = BmcOperation::Boot(change);
+            let report = bmc::run_operation(&act.target, &act.logins, operation).await?.boot;
+            print_progress(serde_json::json!(report));
+            Ok(report.failure.is_none())
+        }
         DeviceActionRequest::Maintenance { host, enters } => {
             vcenter::set_maintenance_mode(&act.target, &act.logins, host, *enters).await
         }

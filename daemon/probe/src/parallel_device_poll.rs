@@ -78,6 +78,9 @@ impl DevicePollContext {
             DeviceProbeOperation::Firmware(depth) => {
                 Box::pin(self.query_bmc(target, BmcOperation::Inventory(depth))).await
             }
+            DeviceProbeOperation::EventLog(query) => {
+                Box::pin(self.query_bmc(target, BmcOperation::EventLog(query))).await
+            }
             DeviceProbeOperation::Hosts(name) => {
                 let ask =
                     Box::pin(vcenter::query_hosts(target, &self.survey.logins, name.as_deref()));
@@ -106,8 +109,16 @@ impl DevicePollContext {
             self.with_deadline(bmc::run_operation(target, &self.survey.logins, operation)).await;
         let cells =
             [(DeviceCheckKind::Bmc, report.clone().and(check_result::ok_check_result()))].into();
-        let bmc::BmcOperationReport { pins, systems, firmware, .. } = report.unwrap_or_default();
-        DeviceCheckReport { cells, pins, systems, firmware, ..DeviceCheckReport::default() }
+        let bmc::BmcOperationReport { pins, systems, firmware, event_log, .. } =
+            report.unwrap_or_default();
+        DeviceCheckReport {
+            cells,
+            pins,
+            systems,
+            firmware,
+            event_log,
+            ..DeviceCheckReport::default()
+        }
     }
 
     async fn fetch_keys_to_pin(&self, target: &DeviceConnectionTarget) -> DeviceCheckReport {

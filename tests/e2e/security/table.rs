@@ -113,7 +113,7 @@ enum JobAccess {
     OrSelf(&'static str),
 }
 
-const JOBS: [(&str, JobAccess); 163] = [
+const JOBS: [(&str, JobAccess); 164] = [
     ("bucket_add", JobAccess::OrGroups(&["exabfsadm"])),
     ("bucket_delete", JobAccess::OrGroups(&["exabfsadm"])),
     ("bucket_modify", JobAccess::OrGroups(&["exabfsadm"])),
@@ -169,6 +169,7 @@ const JOBS: [(&str, JobAccess); 163] = [
     ("debug_collect", JobAccess::Administrators),
     ("device_define", JobAccess::Administrators),
     ("device_discover", JobAccess::Administrators),
+    ("device_event_log", JobAccess::OrMonitors),
     ("device_hold", JobAccess::Administrators),
     ("device_import", JobAccess::Administrators),
     ("device_list", JobAccess::OrMonitors),

@@ -141,7 +141,9 @@ impl Request {
 
 fn take_effect(site: &mut SimulatedSite, name: &str, step: &DeviceActionRequest) {
     match step {
-        DeviceActionRequest::Update(_) | DeviceActionRequest::Maintenance { .. } => {
+        DeviceActionRequest::Boot(_)
+        | DeviceActionRequest::Update(_)
+        | DeviceActionRequest::Maintenance { .. } => {
             unreachable!("no act updates firmware")
         }
         DeviceActionRequest::Ssh => site.shut_down(name, Booting),

@@ -1,9 +1,10 @@
-// The page of one device: its state and checks, power buttons, fields, firmware and jobs.
+// The page of one device: its state and checks, power buttons, fields, firmware, events and jobs.
 
 import { pageUrl } from "../address.js";
 import { Refusal, backgroundLoader, denialReason, readOrThrow } from "../api.js";
 import { html } from "../lib/lit-html.js";
-import { firmwareSection, firmwareTable, readFirmware } from "../view/firmware.js";
+import { ENTRIES_SHOWN, eventLogTable } from "../view/event-log.js";
+import { bmcSection, firmwareTable, readFirmware } from "../view/firmware.js";
 import { HistoryPager, jobTable, withProgress } from "../view/job-list.js";
 import { escapeInvisible } from "../view/json.js";
 import { renderValue } from "../view/value.js";
@@ -60,6 +61,10 @@ export function device({ rest: name, draw, refresh }) {
   const probe = () => readOrThrow("device_status", { devices: name, max_age_s: 0 });
   const status = backgroundLoader(probe, PROBE_INTERVAL_MS, refresh);
   const firmware = backgroundLoader(() => readFirmware(name), Infinity, draw);
+  const readEvents = async () =>
+    (await readOrThrow("device_event_log", { device: name, limit: ENTRIES_SHOWN })).rows;
+  const events = backgroundLoader(readEvents, Infinity, draw);
+  const eventRows = (/** @type {any[]} */ rows) => eventLogTable(name, rows);
   const jobs = new HistoryPager({ device: name, dry_runs: false, bookkeeping: false }, refresh, 1);
   /** @type {any} */
   let loaded;
@@ -75,7 +80,8 @@ export function device({ rest: name, draw, refresh }) {
         ${card("Checks", row ? checkList(status.value) : html`<p class="dim">Probing …</p>`)}
         ${card("Fields", fieldList(entry))}
       </div>
-      ${entry.bmc ? card("Firmware", firmwareSection(firmware, firmwareRows, draw)) : null}
+      ${entry.bmc ? card("Firmware", bmcSection(firmware, firmwareRows, draw)) : null}
+      ${entry.bmc ? card("Event log", bmcSection(events, eventRows, draw)) : null}
       ${card("Jobs", [
         jobTable(records, "No job has changed it or acted on it."),
         html`<p>
@@ -92,7 +98,7 @@ export function device({ rest: name, draw, refresh }) {
       const { rows } = await readOrThrow("device_list", { devices: name });
       if (rows.length !== 1) throw new Refusal("This page shows one device. Give its name.");
       const [entry] = rows;
-      if (entry.bmc) firmware.startIfDue();
+      if (entry.bmc) for (const loader of [events, firmware]) loader.startIfDue();
       await jobs.load();
       const records = await withProgress(jobs.records.slice(0, JOBS_SHOWN));
       const newest = JSON.stringify([records[0]?.job, records[0]?.outcome]);

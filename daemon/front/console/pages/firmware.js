@@ -2,7 +2,7 @@
 
 import { backgroundLoader, call, denialReason, readIfAllowed } from "../api.js";
 import { html } from "../lib/lit-html.js";
-import { firmwareSection, firmwareTable, readFirmware } from "../view/firmware.js";
+import { bmcSection, firmwareTable, readFirmware } from "../view/firmware.js";
 import { HistoryPager, OpenedJobs, jobTable, withProgress } from "../view/job-list.js";
 import { escapeInvisible } from "../view/json.js";
 import { toTimestamp, time, withZone } from "../view/time.js";
@@ -87,7 +87,7 @@ export function firmware({ draw, refresh }) {
         ${jobButton("Plan an update", "firmware_update", {}, updateDenial)}
         ${jobButton("Load images", "firmware_image_load", {}, loadDenial)}
       </div>
-      ${card("Versions", firmwareSection(versions, versionRows, draw))}
+      ${card("Versions", bmcSection(versions, versionRows, draw))}
       ${card("Pending plans", planTable(plans, updateDenial))}
       ${card("Updates", jobTable(records, "No updates.", opened))}
       ${images && card("Images", imageTable(images))}`;

@@ -62,7 +62,7 @@ export function firmwareTable(rows, denial, hasDevices) {
  * @param {{value?: any[], error?: Error, isLoading: boolean, start: () => unknown}} loader
  * @param {(rows: any[]) => unknown} render @param {() => void} draw
  */
-export function firmwareSection(loader, render, draw) {
+export function bmcSection(loader, render, draw) {
   const readAgain = () => {
     loader.start();
     draw();

@@ -50,10 +50,7 @@ pub(super) async fn start_job_from_post(
         context
             .dispatch_rpc_call("job_start", Params::Positional(vec![call["job"].clone(), kwargs]))
     };
-    let id = match (start(call).await, job_call_for_hold_task(device, task, reason.as_deref())) {
-        // The task named in the request was first tried as a program that the administrator
-        // configured for devices. If there is no such program and the task is `loan` or `return`,
-        // run the built-in job that reserves or releases the device.
+    let id = match (start(call).await, fallback_job_call(device, task, reason.as_deref())) {
         (Err(error), Some(call))
             if error.is_no_such() && error.field.as_deref() == Some("program") =>
         {
@@ -87,15 +84,17 @@ fn job_call_for_task(device: &str, task: &str) -> Value {
     json!({"job": job, "params": params})
 }
 
-/// The job call for the task `loan` or `return`, which places or releases a hold (reservation) on
-/// the device.
-fn job_call_for_hold_task(device: &str, task: &str, reason: Option<&str>) -> Option<Value> {
+/// The built-in job for a task that a site's program of the same name replaces.
+fn fallback_job_call(device: &str, task: &str, reason: Option<&str>) -> Option<Value> {
     match task {
         "loan" => {
             // A hold's reason is limited to one short line. The job's record keeps the full reason.
             let line = reason.and_then(|text| text.trim().lines().next()).unwrap_or("on loan");
             let why = line[..line.floor_char_boundary(HOLD_WHY_BYTES_MAX)].replace('\t', " ");
             Some(json!({"job": "device_hold", "params": {"devices": device, "why": why}}))
+        }
+        "reimage" => {
+            Some(json!({"job": "device_reboot", "params": {"devices": device, "boot": "network"}}))
         }
         "return" | "return_loan" => {
             Some(json!({"job": "device_release", "params": {"devices": device}}))

@@ -82,8 +82,8 @@ pub static ROUTES: [ApiV1Route; 16] = [
     route("/openapi.json", "These routes", ApiRouteAction::OpenApi),
 ];
 
-const TASKS: &str =
-    "ping, status, reboot, ipmi_on, _off, _cycle, _reset, _list, loan, return, or a program";
+const TASKS: &str = "ping, status, reboot, reimage, ipmi_on, _off, _cycle, _reset, _list, loan, \
+    return, or a program";
 
 /// The query parameters of every POST.
 const POST_PARAMETERS: [(&str, &str); 3] =

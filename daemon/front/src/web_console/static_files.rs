@@ -19,7 +19,8 @@ static FILES: &[(&str, &str)] = embedded! {
     "pages/devices.js" "pages/feeds.js" "pages/firmware.js" "pages/job.js" "pages/jobs.js"
     "pages/overview.js" "pages/permits.js" "pages/schedules.js" "pages/start.js"
     "pages/templates.js" "pages/timeline.js"
-    "view/device-health.js" "view/field.js" "view/firmware.js" "view/frame.js" "view/job-counts.js"
+    "view/device-health.js" "view/event-log.js"
+    "view/field.js" "view/firmware.js" "view/frame.js" "view/job-counts.js"
     "view/job-list.js" "view/json.js" "view/output.js" "view/retry.js" "view/terminal.js"
     "view/time.js" "view/unconfirmed.js" "view/value.js" "view/widgets.js"
 };

@@ -44,6 +44,18 @@ pub(crate) static JOB: Job = Job {
             STOP_AFTER_FAILURES,
             BUSY,
             FORCE,
+            Param::optional(
+                "boot",
+                ParamType::Line,
+                "`network` boots once by PXE, which may reinstall the machine",
+            )
+            .with_choices(&["network"]),
+            Param::optional(
+                "boot_mode",
+                ParamType::Line,
+                "with `boot`: uefi or legacy (default: unchanged by Redfish, uefi by IPMI)",
+            )
+            .with_choices(&["uefi", "legacy"]),
         ],
         examples: &[
             r#"{"devices": "n0017"}"#,

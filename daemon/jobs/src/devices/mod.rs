@@ -8,6 +8,7 @@ pub mod credential_remove;
 pub mod credential_set;
 pub mod device_define;
 pub mod device_discover;
+pub mod device_event_log;
 pub mod device_hold;
 pub mod device_import;
 pub mod device_list;

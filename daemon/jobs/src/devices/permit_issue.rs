@@ -1,6 +1,6 @@
 //! `permit_issue`: grants a user or group the right to run specific jobs on devices or paths.
 
-use super::action::action_params::{MAINTENANCE_GRANT, ParsedDeviceAction};
+use super::action::action_params::{MAINTENANCE_GRANT, NETWORK_GRANT, ParsedDeviceAction};
 use super::permit_list::permit_to_json;
 use super::shared_params::{self, DEVICES};
 use crate::{Job, JobError, Run};
@@ -71,12 +71,12 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(permit_issue(run)),
 };
 
-const ACTIONS_HELP: &str =
-    "device_status, device_reboot, device_power[/TO], device_run[/PROGRAM], firmware_update";
+const ACTIONS_HELP: &str = "device_status, device_reboot[/maintenance or /network], \
+    device_power[/TO], device_run[/PROGRAM], firmware_update";
 
-const MAY_HELP: &str = "for devices: device_status, device_reboot, device_power[/TO], \
-    device_run[/PROGRAM], firmware_update; for paths: config_get, config_set, config_merge, \
-    config_delete, config_log, config_diff, config_blame, config_undo";
+const MAY_HELP: &str = "for devices: device_status, device_reboot[/maintenance or /network], \
+    device_power[/TO], device_run[/PROGRAM], firmware_update; for paths: config_get, config_set, \
+    config_merge, config_delete, config_log, config_diff, config_blame, config_undo";
 
 /// Validates the parameters of a permit that covers config paths instead of devices, and adds
 /// `paths` and `reveal` to `permit`.
@@ -145,7 +145,7 @@ fn parse_permit(
     let registry = DeviceRegistry::from_config(&state.config);
     let is_known = |may: &String| match may.split_once('/') {
         Some(("device_power", to)) => ParsedDeviceAction::from_power_param(to).is_some(),
-        Some(("device_reboot", _)) => may == MAINTENANCE_GRANT,
+        Some(("device_reboot", _)) => may == MAINTENANCE_GRANT || may == NETWORK_GRANT,
         Some(("device_run", program)) => {
             registry.find_device_action_program("may", program).is_ok()
         }

@@ -112,6 +112,7 @@ pub static ACT_PARAMS: DeviceActionParams = DeviceActionParams {
     verb: ParsedDeviceAction::Restart(None),
     is_forced: false,
     moves_work: false,
+    boots_network: false,
 };
 
 /// Builds a child job's parameters from the inheritable entries of `params` and all entries of

@@ -12,7 +12,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tiebeam_devices::check_result::{self, DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::{DeviceTrustPins, HardwareIdentity};
-use tiebeam_devices::probe_action_request::BmcPowerAction;
+use tiebeam_devices::event_log::{self, EventLog};
+use tiebeam_devices::probe_action_request::{
+    BMC_RESPONSE_S, BmcPowerAction, BootOverride, BootOverrideReport,
+};
 use tiebeam_devices::probe_protocol::BmcComputerSystem;
 use tokio::net::UdpSocket;
 
@@ -26,6 +29,10 @@ const CIPHERS: [u8; 2] = [17, 3];
 /// The timeout of one `ipmitool` call, as a multiple of the BMC's response timeout (the setting
 /// `bmc.answer_s`). One call needs several round trips.
 const EXCHANGES: u32 = 4;
+/// `ipmitool` asks for every entry of the log, also for those that it does not print.
+const EVENT_LOG_TIMEOUT: Duration = Duration::from_secs(55);
+/// "Set System Boot Options", section 28.12 of IPMI 2.0.
+const SET_BOOT_OPTION: [&str; 3] = ["raw", "0x00", "0x08"];
 
 /// Checks that a BMC responds at `address`.
 pub async fn check_bmc_responds(address: SocketAddr) -> Result<(), DeviceCheckFailure> {
@@ -79,12 +86,72 @@ pub async fn run_operation(
         sent =
             check_result::sanitize_line(&format!("power {word}: {}{}", ended.output, ended.errors));
     }
+    let mut report = BmcOperationReport::default();
+    match conversation.operation {
+        BmcOperation::Boot(change) => {
+            report.boot = change_boot(&conversation, cipher, change).await?
+        }
+        BmcOperation::EventLog(query) => {
+            report.event_log = Some(read_event_log(&conversation, cipher, query).await?)
+        }
+        _ => {}
+    }
     Ok(BmcOperationReport {
         pins: DeviceTrustPins { cipher: Some(cipher), ..DeviceTrustPins::default() },
         systems: vec![system],
         sent,
-        ..BmcOperationReport::default()
+        ..report
     })
+}
+
+/// Sends raw bytes, because `chassis bootdev` drops flags in some versions of `ipmitool`.
+async fn change_boot(
+    conversation: &BmcOperationContext<'_>,
+    cipher: u8,
+    change: &BootOverride,
+) -> Result<BootOverrideReport, DeviceCheckFailure> {
+    action_deadline::ensure_time_left(BMC_RESPONSE_S)?;
+    // The first byte means "valid for one boot", with or without UEFI. The second is the device.
+    let [flags, device] = match change {
+        BootOverride::Network { uefi: Some(false) } => ["0x80", "0x04"],
+        BootOverride::Network { .. } => ["0xa0", "0x04"],
+        BootOverride::Revert { .. } => ["0x00", "0x00"],
+    };
+    if matches!(change, BootOverride::Network { .. }) {
+        // Without this option, the override ends after 60 s, or at a restart that is not by IPMI.
+        // Not every BMC has the option, so its status is ignored.
+        let keep = [&SET_BOOT_OPTION[..], &["0x03", "0x0a"]].concat();
+        run_ipmitool(conversation, cipher, &keep).await?;
+    }
+    let set = [&SET_BOOT_OPTION[..], &["0x05", flags, device, "0x00", "0x00", "0x00"]].concat();
+    let ended = run_ipmitool(conversation, cipher, &set).await?;
+    let failure = (ended.status != Some(0)).then(|| ipmitool_failure(&ended).why);
+    Ok(BootOverrideReport { failure, ..BootOverrideReport::default() })
+}
+
+async fn read_event_log(
+    conversation: &BmcOperationContext<'_>,
+    cipher: u8,
+    query: &event_log::Query,
+) -> Result<EventLog, DeviceCheckFailure> {
+    let log = "SEL".to_owned();
+    if query.log.as_ref().is_some_and(|name| !name.eq_ignore_ascii_case(&log)) {
+        return Err(DeviceCheckFailureKind::Failed.into_failure("`log`: IPMI has only SEL"));
+    }
+    let count = query.limit.to_string();
+    // `elist` would name the sensors, but it writes to a BMC whose list of sensors is empty.
+    let ended = run_ipmitool(conversation, cipher, &["sel", "list", "last", &count]).await?;
+    // `ipmitool` ends with 0 if the BMC fails halfway, and the newest entries are then missing.
+    if ended.status != Some(0) || ended.errors.contains("Get SEL Entry") {
+        return Err(ipmitool_failure(&ended));
+    }
+    let rows = ended.output.lines().rev().filter_map(event_log::Entry::from_ipmitool);
+    Ok(EventLog { logs: vec![log.clone()], log, rows: rows.take(query.limit).collect() })
+}
+
+fn ipmitool_failure(ended: &SubprocessOutput) -> DeviceCheckFailure {
+    let why = if ended.timed_out { "no answer in time" } else { ended.last_error_line() };
+    DeviceCheckFailureKind::Failed.into_failure(format!("ipmitool: {why}"))
 }
 
 async fn run_ipmitool(
@@ -94,8 +161,9 @@ async fn run_ipmitool(
 ) -> Result<SubprocessOutput, DeviceCheckFailure> {
     let BmcOperationContext { address, login, operation: purpose, .. } = conversation;
     // Request the lowest privilege level that suffices, so that a read-only account can still poll.
-    let level = if matches!(purpose, BmcOperation::Switch { .. }) { "OPERATOR" } else { "USER" };
+    let level = if purpose.changes_device() { "OPERATOR" } else { "USER" };
     let mut command = subprocess::new_command("ipmitool");
+    command.env("TZ", "UTC");
     command.args(["-I", "lanplus", "-C", &cipher.to_string(), "-L", level]);
     let wait_s = conversation.bmc.answer_s.unwrap_or(1).max(1);
     command.args(["-N", &wait_s.to_string(), "-R", "2"]);
@@ -105,6 +173,7 @@ async fn run_ipmitool(
     // Allow a multiple of the response timeout, because one `ipmitool` call needs several round
     // trips to log in and run its command.
     let limit = conversation.response_timeout().max(EXCHANGES * Duration::from_secs(wait_s.into()));
+    let limit = if args.starts_with(&["sel"]) { EVENT_LOG_TIMEOUT } else { limit };
     subprocess::run_with_limits(command, limit, OUTPUT_BYTES_MAX).await
 }
 

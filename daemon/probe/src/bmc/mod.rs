@@ -7,7 +7,9 @@ mod image_upload;
 mod ipmi;
 mod login_pacer;
 mod redfish;
+mod redfish_boot;
 mod redfish_client;
+mod redfish_log;
 mod redfish_tasks;
 pub mod tls;
 mod update_service_discovery;
@@ -27,9 +29,11 @@ use tiebeam_devices::check_result::{
 use tiebeam_devices::device_config::{
     BmcConnectionSettings, BmcProtocol, DeviceConnectionTarget, DeviceTrustPins,
 };
+use tiebeam_devices::event_log::{self, EventLog};
 use tiebeam_devices::firmware::bmc_inventory::{BmcFirmwareInventory, FirmwarePollDepth};
 use tiebeam_devices::probe_action_request::{
-    BmcFirmwareUpdateOperation, BmcFirmwareUpdateResponse, BmcPowerAction,
+    BmcFirmwareUpdateOperation, BmcFirmwareUpdateResponse, BmcPowerAction, BootOverride,
+    BootOverrideReport,
 };
 use tiebeam_devices::probe_protocol::{BmcComputerSystem, DeviceCredential, DeviceCredentials};
 
@@ -72,6 +76,19 @@ pub enum BmcOperation<'a> {
     Inventory(&'a FirmwarePollDepth),
     /// Verifies the machine's identity and sends one firmware update request.
     Update(&'a BmcFirmwareUpdateOperation),
+    /// Verifies the machine's identity and changes its next boot device.
+    Boot(&'a BootOverride),
+    /// Verifies the machine's identity and reads its event log.
+    EventLog(&'a event_log::Query),
+}
+
+impl BmcOperation<'_> {
+    fn changes_device(self) -> bool {
+        matches!(
+            self,
+            BmcOperation::Switch { .. } | BmcOperation::Update(_) | BmcOperation::Boot(_)
+        )
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -88,6 +105,10 @@ pub struct BmcOperationReport {
     pub firmware: Option<BmcFirmwareInventory>,
     /// The BMC's response to an update request. Set only by [`BmcOperation::Update`].
     pub receipt: BmcFirmwareUpdateResponse,
+    /// Set only by [`BmcOperation::Boot`].
+    pub boot: BootOverrideReport,
+    /// Set only by [`BmcOperation::EventLog`].
+    pub event_log: Option<EventLog>,
 }
 
 struct BmcOperationContext<'a> {
@@ -171,9 +192,8 @@ pub async fn run_operation(
     // stored a Redfish system path or an IPMI cipher suite for the device, because that job logs in
     // to learn them. It also has if this is a power or update request, because a job sends those
     // only after polling the BMC.
-    memory.logins.is_first_proven = target.pins.system.is_some()
-        || target.pins.cipher.is_some()
-        || matches!(operation, BmcOperation::Switch { .. } | BmcOperation::Update(_));
+    memory.logins.is_first_proven =
+        target.pins.system.is_some() || target.pins.cipher.is_some() || operation.changes_device();
     let mut has_retried = false;
     let report = loop {
         let conversation =

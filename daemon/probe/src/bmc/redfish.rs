@@ -5,7 +5,7 @@ use super::redfish_client::RedfishClient;
 use super::update_service_discovery::RedfishUpdateServiceResources;
 use super::{
     BmcOperation, BmcOperationContext, BmcOperationReport, firmware_inventory,
-    firmware_update_requests, redfish_tasks,
+    firmware_update_requests, redfish_boot, redfish_log, redfish_tasks,
 };
 use crate::action_deadline;
 use serde_json::{Value, json};
@@ -25,7 +25,7 @@ pub const ROOT: &str = "/redfish/v1/";
 /// Maximum number of members of a collection. A server full of disks has 100 firmware items.
 const MEMBERS_MAX: usize = 256;
 /// Maximum number of pages of a collection. This bounds endless chains of links.
-const PAGES_MAX: usize = 64;
+pub const PAGES_MAX: usize = 64;
 /// HTTP statuses after which retrying the same power request is pointless.
 const FINAL_STATUSES: [u16; 10] = [301, 307, 308, 403, 404, 405, 412, 415, 428, 501];
 
@@ -103,6 +103,13 @@ async fn run_system_operation(
             report.receipt =
                 Box::pin(firmware_update_requests::send_update_request(client, &resource, step))
                     .await?
+        }
+        BmcOperation::Boot(change) => {
+            report.boot =
+                Box::pin(redfish_boot::change(client, (&path, &resource), change)).await?;
+        }
+        BmcOperation::EventLog(query) => {
+            report.event_log = Some(Box::pin(redfish_log::read(client, &resource, query)).await?);
         }
         _ => {}
     }
@@ -218,8 +225,7 @@ pub async fn read_collection(
             return Err(DeviceCheckFailureKind::Failed.into_failure(why));
         }
         let mut page = client.get(&path).await?;
-        next = sanitized_string(&page["Members@odata.nextLink"])
-            .or(sanitized_string(&page["@odata.nextLink"]));
+        next = next_page(&page);
         if let Some(Value::Array(members)) = page.get_mut("Members").map(Value::take) {
             entries.extend(members);
         }
@@ -229,6 +235,11 @@ pub async fn read_collection(
     let mut seen = std::collections::BTreeSet::new();
     entries.retain(|entry| seen.insert(entry["@odata.id"].to_string()));
     Ok(entries)
+}
+
+/// The path of the page that follows this page of a collection.
+pub fn next_page(page: &Value) -> Option<String> {
+    sanitized_string(&page["Members@odata.nextLink"]).or(sanitized_string(&page["@odata.nextLink"]))
 }
 
 fn parse_system(path: &str, resource: &Value) -> BmcComputerSystem {

@@ -139,8 +139,11 @@ impl KeyPinnedBmcConnection {
         link: &str,
         RedfishRequestBody { type_and_length: about, body, if_match }: RedfishRequestBody,
     ) -> Result<Response<Value>, DeviceCheckFailure> {
-        let limit =
-            if method == Method::POST { self.timeout.max(ACTION_TIMEOUT) } else { self.timeout };
+        let limit = if matches!(method, Method::POST | Method::PATCH) {
+            self.timeout.max(ACTION_TIMEOUT)
+        } else {
+            self.timeout
+        };
         let path = url_path(link).ok_or_else(|| http_failure("a link is no path"))?;
         let host = self.bmc.address.to_string();
         let mut request =
@@ -341,16 +344,30 @@ impl<'a> RedfishClient<'a> {
         body: &Value,
         etag: Option<&str>,
     ) -> Result<Response<Value>, DeviceCheckFailure> {
+        self.write(Method::POST, path, body, etag).await
+    }
+
+    /// Like [`Self::post`], with any method.
+    pub async fn write(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: &Value,
+        etag: Option<&str>,
+    ) -> Result<Response<Value>, DeviceCheckFailure> {
         let mut path = path.to_owned();
         let mut if_match = None;
         let mut repeats = 0;
         loop {
             let payload = RedfishRequestBody { if_match: if_match.clone(), ..body.into() };
-            let answer = self.link.send(Method::POST, &path, payload).await?;
+            let answer = self.link.send(method.clone(), &path, payload).await?;
             match (answer.status().as_u16(), location_path(&answer)) {
                 _ if repeats > REDIRECTS_MAX => return Ok(answer),
                 (307 | 308, Some(next)) => path = next,
                 (428, _) if if_match.is_none() => if_match = Some(etag.unwrap_or("*").to_owned()),
+                (412, _) if if_match.is_none() && method == Method::PATCH => {
+                    if_match = Some(etag.unwrap_or("*").to_owned());
+                }
                 // Retry with `If-Match: *`. Some BMCs reject even the ETag that they returned for
                 // the resource.
                 (412, _) if if_match.as_deref().is_some_and(|tag| tag != "*") => {

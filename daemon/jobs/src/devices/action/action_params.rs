@@ -21,6 +21,8 @@ pub(crate) const DURATION_MAX_S: u64 = 14 * 86_400;
 
 /// What a permit must name for `drain` and `resume` to use vCenter's maintenance mode.
 pub(crate) const MAINTENANCE_GRANT: &str = "device_reboot/maintenance";
+/// What a permit must name for `boot: network`.
+pub(crate) const NETWORK_GRANT: &str = "device_reboot/network";
 
 /// The `batch` parameter, which limits how many child jobs run at once.
 pub(crate) const BATCH: Param = Param {
@@ -84,6 +86,7 @@ pub(crate) struct DeviceActionParams {
     pub is_forced: bool,
     /// Whether `drain` or `resume` is given.
     pub moves_work: bool,
+    pub boots_network: bool,
 }
 
 impl ParsedDeviceAction {
@@ -138,6 +141,7 @@ impl DeviceActionParams {
             verb_name: word.to_owned(),
             verb,
             is_forced: shared_params::bool_param(params, "force"),
+            boots_network: parse_boot(params)?,
             moves_work: ["drain", "resume"]
                 .iter()
                 .any(|name| shared_params::bool_param(params, name)),
@@ -158,6 +162,10 @@ impl DeviceActionParams {
         matches!(self.verb, ParsedDeviceAction::Restart(_))
     }
 
+    pub fn needs_bmc(&self) -> bool {
+        self.job == "device_power" || self.boots_network
+    }
+
     /// Whether the device action may take a machine down. Only powering on cannot.
     pub fn is_disruptive(&self) -> bool {
         self.verb != ParsedDeviceAction::SetPower(BmcPowerAction::On)
@@ -166,10 +174,13 @@ impl DeviceActionParams {
     /// The escalation steps for restarting a device: the caller's `ladder` if given, otherwise the
     /// device's configured steps.
     pub fn escalation_steps(&self, device: &Device) -> Vec<RebootEscalationStep> {
-        match &self.verb {
+        let mut steps = match &self.verb {
             ParsedDeviceAction::Restart(Some(rungs)) => rungs.clone(),
             _ => device.entry.escalation_steps(),
-        }
+        };
+        // A BMC forgets the boot device when it loses its own power.
+        steps.retain(|step| !self.boots_network || *step != RebootEscalationStep::Outlet);
+        steps
     }
 
     /// The ids of the caller's permits (delegated rights) that allow this action on `devices`.
@@ -192,7 +203,7 @@ impl DeviceActionParams {
         let names = Vec::from_iter(devices.iter().map(|device| &device.target.name));
         let needs_vcenter =
             |one: &Device| one.entry.host.is_some() && one.entry.scheduler.is_none();
-        let mut grants = Vec::new();
+        let mut grants = Vec::from_iter(self.boots_network.then_some(NETWORK_GRANT));
         if self.moves_work && devices.iter().any(needs_vcenter) {
             grants.push(MAINTENANCE_GRANT);
         }
@@ -200,6 +211,16 @@ impl DeviceActionParams {
             true => rights.covering_permits((self.job, &self.verb_name), &names),
             false => rights.granting_permits(&grants, &names),
         }
+    }
+}
+
+fn parse_boot(params: &Params) -> Result<bool, RpcError> {
+    match ["boot", "boot_mode"].map(|name| params.get(name).and_then(|word| word.as_str())) {
+        [None, None] => Ok(false),
+        [Some("network"), None | Some("uefi" | "legacy")] => Ok(true),
+        [Some("network"), _] => Err(RpcError::invalid("boot_mode", "give uefi or legacy")),
+        [None, _] => Err(RpcError::invalid("boot_mode", "give `boot: network`, too")),
+        _ => Err(RpcError::invalid("boot", "give network, or leave it out")),
     }
 }
 
@@ -261,7 +282,13 @@ pub(crate) fn action_permit_scope(
     }
     let registry = registry_for_call(state, params);
     let rights = CallerDevicePermits::for_caller(state, caller, &registry);
-    let call = DeviceActionParams::parse(params).ok().filter(|call| call.job == job);
+    let mut call = DeviceActionParams::parse(params).ok().filter(|call| call.job == job);
+    // The task `reimage` tries the site's program first. Whoever may boot from the network must
+    // learn that there is none, instead of being forbidden to run it.
+    if let Some(call) = call.as_mut().filter(|call| call.verb_name == "reimage") {
+        call.boots_network = registry.find_device_action_program("program", "reimage").is_err()
+            && !rights.granting_permits(&[NETWORK_GRANT], &[]).is_empty();
+    }
     let Some((call, devices)) =
         call.zip(shared_params::selected_devices(&rights.filter_visible(registry), params).ok())
     else {
@@ -292,10 +319,19 @@ fn check_devices_support_action(
         return Err(RpcError::invalid("devices", "no device is left; device_list shows them"));
     }
     let is_upgraded = state.feature_level >= feature_level::SITE_SAFETY;
-    for Device { entry, target } in &devices {
+    if call.boots_network && !is_upgraded {
+        return Err(RpcError::not_in_this_version("boot"));
+    }
+    for device @ Device { entry, target } in &devices {
+        if call.boots_network && call.escalation_steps(device).is_empty() {
+            return Err(RpcError::invalid(
+                "ladder",
+                "a network boot needs a step other than outlet",
+            ));
+        }
         let can_drain = entry.scheduler.is_some() || entry.host.is_some() && is_upgraded;
         let missing = match () {
-            () if call.job == "device_power" && target.bmc.is_none() => "bmc",
+            () if call.needs_bmc() && target.bmc.is_none() => "bmc",
             () if call.moves_work && !can_drain => "scheduler",
             () => continue,
         };

@@ -67,6 +67,7 @@ async fn describe_planned_steps(machine: &DeviceActionContext<'_>) -> Result<Str
         pending_work.map(|work| format!("wait for {work}")),
         quorum_guard::affected_cluster_node(machine).map(|node| format!("alone, as node {node}")),
         (!primaries.is_empty()).then(|| format!("switch over {}", primaries.join(", "))),
+        call.boots_network.then(|| "boot once from the network".to_owned()),
         Some(act),
         run.bool_param("resume", false).then(|| "resume".to_owned()),
     ];

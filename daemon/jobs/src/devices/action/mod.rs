@@ -17,6 +17,7 @@ pub(crate) mod boot_wait;
 mod dry_run;
 mod maintenance_mode;
 pub(crate) mod multi_device;
+mod network_boot;
 pub(crate) mod poll_timer;
 pub(crate) mod preconditions;
 pub(crate) mod quorum_guard;

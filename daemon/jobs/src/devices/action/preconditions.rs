@@ -215,7 +215,7 @@ async fn verify_machine_identity(
     let mut report =
         machine.probe_once(DeviceProbeOperation::Machine, &[DeviceCheckKind::Bmc]).await?;
     quorum_guard::refuse_undeclared_cluster_node(machine, &report)?;
-    let needs_bmc = machine.call.job == "device_power";
+    let needs_bmc = machine.call.needs_bmc();
     if let Some(failure) = report
         .failures()
         .find(|failure| needs_bmc || failure.fault == DeviceCheckFailureKind::Changed)

@@ -6,7 +6,8 @@ use super::action_context::{
     RESTORE_POLICY,
 };
 use super::action_result::DeviceActionOutput;
-use super::{boot_wait, preconditions, quorum_guard, set_power};
+use super::network_boot::NetworkBoot;
+use super::{boot_wait, preconditions, quorum_guard, run_program, set_power};
 use crate::JobError;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -52,6 +53,9 @@ struct RebootEscalationRunner<'a> {
     last: Option<AttemptedRebootEscalationStep>,
     /// Whether the job has cut the power and no later poll has shown that the power is on.
     is_left_off: bool,
+    network_boot: NetworkBoot,
+    /// Whether a network boot may have begun. A further step would interrupt its installer.
+    may_be_installing: bool,
 }
 
 /// Performs `device_reboot`, and `device_power` with reset or cycle.
@@ -63,7 +67,7 @@ pub(super) async fn restart_device(
         let (status, system) = prepare_outage_and_probe(machine).await?;
         Ok(Before { signs: boot_wait::read_signs(machine, &status, &system).await?, status })
     };
-    let Before { status, signs } = machine.memoize("sight", before).await?;
+    let Before { status, mut signs } = machine.memoize("sight", before).await?;
     let mut escalation = RebootEscalationRunner {
         machine,
         job_output,
@@ -71,15 +75,29 @@ pub(super) async fn restart_device(
         status,
         last: None,
         is_left_off: false,
+        network_boot: NetworkBoot::default(),
+        may_be_installing: false,
     };
-    let ended = escalation.try_all_steps().await;
+    let mut ended = escalation.try_all_steps().await;
     if ended.is_err() && escalation.is_left_off {
         escalation.job_output.result = Some("left off".to_owned());
     }
     escalation.job_output.attempts = escalation.failures;
+    let RebootEscalationRunner { status, network_boot, .. } = escalation;
+    if machine.call.boots_network {
+        // Another system runs now, so only the BMC's signs must return.
+        signs.0.retain(|sign| *sign <= Sign::NoSelfTest);
+    }
+    if ended.is_ok() {
+        ended = Box::pin(wait_until_back(machine, &signs, &status, job_output)).await;
+    }
+    let has_booted = ended.as_ref().map(|()| status.is_up() || status.has_new_host_key());
+    Box::pin(network_boot.finish(machine, has_booted)).await?;
     ended?;
-    let status = escalation.status;
-    Box::pin(wait_until_back(machine, &signs, &status, job_output)).await
+    if machine.call.boots_network && status.has_new_host_key() {
+        Box::pin(run_program::repin_host_key(machine, None)).await?;
+    }
+    Ok(())
 }
 
 /// Waits for the signs of life that `status`, the last poll of the restart, does not show. A harder
@@ -144,7 +162,9 @@ impl RebootEscalationRunner<'_> {
             {
                 return Ok(());
             }
-            if self.last.is_some() && self.status.is_ssh_login_or_key_rejected() {
+            if self.may_be_installing
+                || self.last.is_some() && self.status.is_ssh_login_or_key_rejected()
+            {
                 break;
             }
         }
@@ -193,6 +213,9 @@ impl RebootEscalationRunner<'_> {
             0,
             &format!("{}: {}", machine.name(), rung.describe_for_dry_run(machine.device)),
         );
+        if machine.call.boots_network {
+            self.network_boot.set(machine, &key).await?;
+        }
         let answer = machine
             .send_at_most_once(
                 &key,
@@ -232,6 +255,8 @@ impl RebootEscalationRunner<'_> {
             }
         };
         self.record_failure(&attempt.rung, &format!("{why} ({})", answer.message));
+        self.may_be_installing =
+            machine.call.boots_network && verdict == DeviceRestartOutcome::NotUp;
         (self.status, self.last) = (status, Some(attempt));
         Ok(false)
     }
@@ -343,6 +368,7 @@ impl AttemptedRebootEscalationStep {
     ) -> DeviceRestartTracker<'a> {
         let mut watch = DeviceRestartTracker::new(machine.device, &self.before);
         watch.has_cut_power = matches!(self.step, DeviceActionRequest::Cycle { .. });
+        watch.may_reinstall = machine.call.boots_network;
         watch.down_after_s =
             self.recorded_first_seen_down_s(machine).map(|down_s| down_s.saturating_sub(since_s));
         watch

@@ -49,7 +49,7 @@ pub(super) async fn run_device_program(
     }
 }
 
-async fn repin_host_key(
+pub(super) async fn repin_host_key(
     machine: &DeviceActionContext<'_>,
     boot: Option<String>,
 ) -> Result<(), JobError> {

@@ -1,0 +1,113 @@
+//! Sets and reverts a system's boot override by Redfish.
+
+use super::redfish::get_linked_resource;
+use super::redfish_client::RedfishClient;
+use crate::action_deadline;
+use http::Method;
+use serde_json::{Value, json};
+use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::device_selector::json_array_strings;
+use tiebeam_devices::probe_action_request::{BMC_RESPONSE_S, BootOverride, BootOverrideReport};
+
+const ENABLED: &str = "BootSourceOverrideEnabled";
+const TARGET: &str = "BootSourceOverrideTarget";
+const MODE: &str = "BootSourceOverrideMode";
+
+fn is_network(boot: &Value) -> bool {
+    boot[TARGET] == "Pxe" && boot[ENABLED] != "Disabled"
+}
+
+fn settings_link(system: &Value) -> &Value {
+    &system["@Redfish.Settings"]["SettingsObject"]
+}
+
+/// An error means that nothing was sent.
+pub async fn change(
+    client: &mut RedfishClient<'_>,
+    system: (&str, &Value),
+    change: &BootOverride,
+) -> Result<BootOverrideReport, DeviceCheckFailure> {
+    action_deadline::ensure_time_left(BMC_RESPONSE_S)?;
+    match change {
+        BootOverride::Network { uefi } => set_network(client, system, *uefi).await,
+        BootOverride::Revert { previous } => revert(client, system, previous.clone()).await,
+    }
+}
+
+async fn set_network(
+    client: &mut RedfishClient<'_>,
+    (path, system): (&str, &Value),
+    uefi: Option<bool>,
+) -> Result<BootOverrideReport, DeviceCheckFailure> {
+    let boot = &system["Boot"];
+    let allowed =
+        Vec::from_iter(json_array_strings(&boot[format!("{TARGET}@Redfish.AllowableValues")]));
+    if !allowed.is_empty() && !allowed.contains(&"Pxe") {
+        let why = format!("the BMC offers no Pxe, only {}", allowed.join(", "));
+        return Err(DeviceCheckFailureKind::Refused.into_failure(why));
+    }
+    let mut wanted = json!({ENABLED: "Once", TARGET: "Pxe"});
+    // Some BMCs refuse the whole request if it has a mode, even the present one.
+    let mode = uefi.map(|is_uefi| if is_uefi { "UEFI" } else { "Legacy" });
+    let mode = mode.filter(|mode| boot[MODE] != *mode);
+    if let Some(mode) = mode {
+        wanted[MODE] = json!(mode);
+    }
+    let was_set = boot[ENABLED] == "Continuous" || boot[ENABLED] == "Once" && !is_network(boot);
+    let previous = was_set.then(|| json!({ENABLED: boot[ENABLED], TARGET: boot[TARGET]}));
+    let mut report = BootOverrideReport { previous, ..BootOverrideReport::default() };
+    match patch(client, (path, system), wanted).await {
+        Ok(now) if is_network(&now) && mode.is_none_or(|mode| now[MODE] == mode) => {
+            report.is_permanent = now[ENABLED] == "Continuous";
+        }
+        Ok(now) => {
+            let shown = json!([now[TARGET], now[ENABLED], now[MODE]]).to_string();
+            report.failure = Some(format!("the BMC accepts the request, but shows {shown:.200}"));
+        }
+        Err(failure) => report.failure = Some(failure.why),
+    }
+    Ok(report)
+}
+
+async fn revert(
+    client: &mut RedfishClient<'_>,
+    (path, system): (&str, &Value),
+    previous: Option<Value>,
+) -> Result<BootOverrideReport, DeviceCheckFailure> {
+    let pending = get_linked_resource(client, settings_link(system)).await?;
+    // The one boot has replaced a permanent override, which does not come back by itself.
+    let was_permanent = previous.as_ref().is_some_and(|boot| boot[ENABLED] == "Continuous");
+    if !is_network(&system["Boot"]) && !is_network(&pending["Boot"]) && !was_permanent {
+        return Ok(BootOverrideReport::default());
+    }
+    let wanted = previous.unwrap_or(json!({ENABLED: "Disabled"}));
+    let failure = match patch(client, (path, system), wanted.clone()).await {
+        Ok(now) if is_network(&now) && !is_network(&wanted) => Some("the BMC keeps Pxe".to_owned()),
+        patched => patched.err().map(|failure| failure.why),
+    };
+    Ok(BootOverrideReport { failure, ..BootOverrideReport::default() })
+}
+
+/// Writes `Boot` and reads it back, because some BMCs accept values that they do not store.
+async fn patch<'a>(
+    client: &mut RedfishClient<'_>,
+    (mut path, system): (&'a str, &'a Value),
+    boot: Value,
+) -> Result<Value, DeviceCheckFailure> {
+    let body = json!({"Boot": boot});
+    let mut answer =
+        client.write(Method::PATCH, path, &body, system["@odata.etag"].as_str()).await?;
+    // iDRAC 10 takes the change only in the resource for pending settings.
+    if matches!(answer.status().as_u16(), 400 | 405)
+        && let Some(settings) = settings_link(system)["@odata.id"].as_str()
+    {
+        path = settings;
+        let pending = client.get(path).await?;
+        answer = client.write(Method::PATCH, path, &body, pending["@odata.etag"].as_str()).await?;
+    }
+    if !answer.status().is_success() {
+        let why = format!("the BMC answers {}", client.describe_response(&answer));
+        return Err(DeviceCheckFailureKind::Refused.into_failure(why));
+    }
+    Ok(client.get(path).await?["Boot"].clone())
+}
