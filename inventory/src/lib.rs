@@ -18,6 +18,7 @@ pub mod name_validation;
 mod slurm;
 #[cfg(test)]
 mod tests;
+pub mod xname;
 
 pub use column_mapping::may_hold_secret;
 

@@ -46,7 +46,7 @@ const IMPORTS: [(&str, &[&str]); 20] = [
         &["tiebeam-proto", "tiebeam-core", "tiebeam-databases", "tiebeamd-store"],
     ),
     ("tiebeamd-probe", &["tiebeam-proto", "tiebeam-devices"]),
-    ("tiebeamd-front", &["tiebeam-proto"]),
+    ("tiebeamd-front", &["tiebeam-proto", "tiebeam-inventory"]),
     ("tiebeamd-store", &["tiebeam-proto", "tiebeam-history"]),
     ("tiebeamd-host", &["tiebeam-proto", "tiebeam-jinja", "tiebeam-executor", "tiebeamd-store"]),
     (

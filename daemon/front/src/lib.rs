@@ -6,7 +6,7 @@
 //! `tls_config`. `http_connection` runs hyper with the timers of `idle_timeout`. `request_router`
 //! checks `origin_check`, `request_credentials` and `request_body` in a fixed order. `rpc_body`
 //! selects the protocol: `jsonrpc`, `xmlrpc` or `confd_rest`. The other endpoints are in
-//! `websocket`, `api_v1`, `bucket_endpoint` and `status_endpoints`. `rpc_dispatch` and
+//! `websocket`, `api_v1`, `fas`, `bucket_endpoint` and `status_endpoints`. `rpc_dispatch` and
 //! `method_table` pass the call to [`service_trait::DaemonApiService`]. `request_audit_details`
 //! collects the details for the call's record, and `http_response` builds the response.
 //! `graceful_shutdown` stops the server.
@@ -23,6 +23,7 @@ pub mod byte_range;
 pub mod call_memory_limit;
 pub mod confd_rest;
 pub mod connection_limits;
+mod fas;
 pub mod graceful_shutdown;
 pub mod http_connection;
 pub mod http_response;

@@ -10,6 +10,7 @@
 
 use super::api_v1;
 use super::bucket_endpoint;
+use super::fas;
 use super::http_connection::{AcceptedHttpConnection, HttpConnectionEndpointScope};
 use super::http_response::{self, HttpResponse, TIEBEAM_APPLIED};
 use super::join_endpoint;
@@ -42,6 +43,8 @@ enum HttpEndpointKind {
     Rest,
     /// A route of `/api/v1`, with its allowed HTTP methods.
     Facade(&'static str),
+    /// A route of HPE's Firmware Action Service.
+    Fas,
     /// A page, file or session endpoint of the console, with its allowed HTTP methods.
     Console(&'static str),
     /// An RPC call from the web console.
@@ -74,6 +77,7 @@ impl HttpEndpointKind {
             _ if api_v1::is_api_path(path) => {
                 HttpEndpointKind::Facade(api_v1::allowed_methods(path))
             }
+            _ if path.starts_with(fas::PREFIX) => HttpEndpointKind::Fas,
             web_console::RPC => HttpEndpointKind::ConsoleRpc,
             _ => HttpEndpointKind::Console(web_console::allowed_methods(path)?),
         })
@@ -87,6 +91,7 @@ impl HttpEndpointKind {
             | HttpEndpointKind::Join
             | HttpEndpointKind::ConsoleRpc => "POST",
             HttpEndpointKind::WebSocket => "GET",
+            HttpEndpointKind::Fas => "GET, POST, PUT, DELETE",
             HttpEndpointKind::Facade(methods) | HttpEndpointKind::Console(methods) => methods,
             _ => "GET, HEAD",
         }
@@ -200,6 +205,7 @@ async fn route_request(
             let response = Box::pin(api_v1::handle_request(connection, &parts)).await;
             discard_body_and_respond(&parts, body, response).await
         }
+        HttpEndpointKind::Fas => Box::pin(fas::handle_request(connection, parts, body)).await,
         HttpEndpointKind::Join => {
             Box::pin(join_endpoint::handle_join(connection, parts, body)).await
         }

@@ -61,6 +61,7 @@ pub use error::JobError;
 pub use feeds::feed_config as feed;
 pub use files::file_put::FILE_UPLOAD;
 pub use files::precondition::FilePrecondition;
+pub use firmware::live_rows as live_firmware_rows;
 pub use history::reader;
 pub use job_context::Run;
 pub use job_definition::{Job, JobFn};

@@ -113,11 +113,19 @@ pub fn parse_package(component: &XmlElement) -> Option<DellUpdatePackage> {
 fn parse_dependencies(component: &XmlElement) -> (BTreeMap<&str, &str>, Vec<String>) {
     let mut versions = BTreeMap::new();
     let mut warnings = Vec::new();
-    for dependency in component.find_all("SupportedDevices/Device/Dependency") {
+    let devices = component.find_all("SupportedDevices/Device");
+    let children = devices.iter().flat_map(|device| &device.children);
+    for dependency in children.filter(|child| child.name.ends_with("Dependency")) {
         let id = dependency.attribute("componentID");
         let version = dependency.attribute("version");
+        let kind = &dependency.name;
+        let binds_idrac = kind == "Dependency"
+            && dependency.attribute("context") != "OS"
+            && dependency.attribute("componentType") != "DRVR";
         if ["", "0"].contains(&id) || version.is_empty() {
-            warnings.push("a Dependency without componentID or version is ignored".to_owned());
+            warnings.push(format!("a {kind} without componentID or version is ignored"));
+        } else if !binds_idrac {
+            warnings.push(format!("the {kind} on {id} {version} is ignored: no iDRAC needs it"));
         } else if versions.get(id).is_none_or(|known: &&str| is_at_least(version, known)) {
             versions.insert(id, version);
         }

@@ -9,7 +9,14 @@ const COMPONENTS: [(&str, &str); 5] =
 /// Returns the fields, and the warnings for whoever loads the image.
 pub fn convert(mut keys: Map<String, Value>) -> (Value, Vec<String>) {
     keys.retain(|_, value| ![json!(null), json!(""), json!([])].contains(value));
+    let (mut keys, mistyped): (Map<_, _>, Map<_, _>) =
+        keys.into_iter().partition(|(key, value)| match key.to_lowercase().as_str() {
+            "needmanualreboot" => value.is_boolean(),
+            "forceresettype" | "semanticfirmwareversion" => value.is_string(),
+            _ => true,
+        });
     let fields = take_fields(&mut keys);
+    keys.extend(mistyped);
     let mut warnings = Vec::new();
     if !keys.is_empty() {
         let names = Vec::from_iter(keys.keys().map(String::as_str));
@@ -50,7 +57,7 @@ fn take_fields(keys: &mut Map<String, Value>) -> Value {
         "file": take(&["fileName"]),
         "component": component,
         "version": take(&["firmwareVersion"]),
-        "order": take(&["semanticFirmwareVersion"]).as_str(),
+        "order": take(&["semanticFirmwareVersion"]),
         "tags": take(&["tags", "tag"]),
         "fits": {
             "makers": makers,

@@ -20,6 +20,7 @@ pub struct FirmwareSelectionOptions {
     pub no_way_back: bool,
     pub older: bool,
     pub same: bool,
+    pub text_order: bool,
 }
 
 /// The order of an image's version relative to the running version.
@@ -240,6 +241,8 @@ impl<'a> FirmwareImageSelector<'a> {
         request: &FirmwareSelectionOptions,
     ) -> Option<String> {
         let power = self.system.power.clone().unwrap_or_default();
+        let sorts_later = request.text_order
+            && compare_same_form(&image.version, &self.item.version) == Some(Ordering::Greater);
         let why = match self.compare_with_installed(image) {
             _ if self.item.is_fixed => "the BMC cannot update this target",
             _ if !image.needs.power.is_empty() && !image.needs.power.contains(&power) => {
@@ -248,7 +251,7 @@ impl<'a> FirmwareImageSelector<'a> {
             FirmwareVersionComparison::Older if !request.older => {
                 "the image is older; `older: true` allows that"
             }
-            FirmwareVersionComparison::NoOrder if !request.older => {
+            FirmwareVersionComparison::NoOrder if !request.older && !sorts_later => {
                 "the versions have no order; see `older: true`"
             }
             _ if !request.no_way_back

@@ -36,7 +36,7 @@ pub const PREFIX: &str = "/api/v1";
 const V2_PREFIX: &str = "/api/v2";
 
 /// An error response: its HTTP status and the error.
-struct ApiHttpError(StatusCode, RpcError);
+pub(crate) struct ApiHttpError(pub StatusCode, pub RpcError);
 
 impl From<RpcError> for ApiHttpError {
     fn from(error: RpcError) -> ApiHttpError {
@@ -93,18 +93,10 @@ pub async fn handle_request(connection: &AcceptedHttpConnection, parts: &Parts) 
         answer.headers_mut().insert(ALLOW, HeaderValue::from_static(methods));
         return answer;
     }
-    let HttpCredentialParseResult::Login(credentials) =
-        extract_credentials(&parts.headers, &connection.peer)
-    else {
-        return basic_challenge_response(parts);
-    };
-    let caller = match authenticate(connection, parts, credentials).await {
-        Ok(caller) => caller,
+    let context = match log_in(connection, parts).await {
+        Ok(context) => context,
         Err(answer) => return answer,
     };
-    let node_id = connection.shared.service.node_id();
-    let facts = request_facts(API_V1_PROTOCOL, parts, &connection.peer, node_id, Some(&caller), 0);
-    let context = RpcDispatchContext::new(connection, Some(caller), Arc::new(facts));
     let query = ParsedApiQueryString::from_request(parts);
     match serve_route(&context, parts, &query).await {
         Ok(answer) => answer,
@@ -117,6 +109,24 @@ pub async fn handle_request(connection: &AcceptedHttpConnection, parts: &Parts) 
             answer
         }
     }
+}
+
+/// Verifies the request's credentials. Calls in the returned context are forwarded to the master.
+pub(crate) async fn log_in(
+    connection: &AcceptedHttpConnection,
+    parts: &Parts,
+) -> Result<RpcDispatchContext, HttpResponse> {
+    let HttpCredentialParseResult::Login(credentials) =
+        extract_credentials(&parts.headers, &connection.peer)
+    else {
+        return Err(basic_challenge_response(parts));
+    };
+    let caller = authenticate(connection, parts, credentials).await?;
+    let node_id = connection.shared.service.node_id();
+    let bytes = super::request_body::content_length(&parts.headers).unwrap_or(0);
+    let facts =
+        request_facts(API_V1_PROTOCOL, parts, &connection.peer, node_id, Some(&caller), bytes);
+    Ok(RpcDispatchContext::new(connection, Some(caller), Arc::new(facts)))
 }
 
 async fn serve_route(
@@ -166,7 +176,7 @@ async fn serve_route(
 }
 
 /// Runs a read-only job without writing a history record, and returns the job's output.
-async fn run_unrecorded_read_job(
+pub(crate) async fn run_unrecorded_read_job(
     context: &RpcDispatchContext,
     job: &str,
     params: Value,

@@ -17,7 +17,7 @@ pub(crate) static JOB: Job = Job {
             only once, even if a node fails during the job. Returns `{result, from, to, \
             task, attempts}`. Use `firmware_update` to also drain machines and return them \
             to service.",
-        params: &shared_job_params::with_inherited_params::<13>(&[
+        params: &shared_job_params::with_inherited_params::<14>(&[
             DEVICE,
             Param::mandatory(
                 "target",

@@ -24,7 +24,7 @@ pub(crate) static JOB: Job = Job {
         description: "Holds the machine, takes it out of service, and starts a `firmware_flash` \
             job for each row. Afterwards, the master returns the machine to service with \
             `device_return`. Returns `{target: {result, job, why}}`.",
-        params: &shared_job_params::with_inherited_params::<12>(&[
+        params: &shared_job_params::with_inherited_params::<13>(&[
             DEVICE,
             Param::mandatory(
                 "rows",

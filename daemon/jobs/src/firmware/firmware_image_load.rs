@@ -277,8 +277,10 @@ fn warn_of_lost_limits(run: &Run, loaded: &mut FirmwareImportResult) -> Result<(
             loaded.warn(name, [format!("the prerequisite {versions} is ignored; {remedy}")]);
         }
         let image = FirmwareImageMetadata::parse(fields)?;
-        let known = stored.get(name).filter(|known| known.file.sha256 == image.file.sha256);
-        if known.is_some_and(|known| !known.has_same_limits(&image)) {
+        if let Some(name) =
+            find_duplicate_image(name, &image, &stored, &FirmwareImagesByName::new())
+            && !stored[name].has_same_limits(&image)
+        {
             let text = "the stored fits, needs or bmc_keeps_previous differ, and stay";
             loaded.warn(name, [format!("{text}; delete the image and load it again")]);
         }

@@ -1,6 +1,6 @@
 //! `firmware_snapshot_create`: records the installed versions.
 
-use super::{image_and_plan_lookup, inventory, plan_rows, shared_job_params};
+use super::{device_filter, image_and_plan_lookup, plan_rows, shared_job_params};
 use crate::devices::shared_params::{self, DEVICES};
 use crate::{Job, JobError, Run};
 use serde::Serialize;
@@ -36,6 +36,9 @@ pub(crate) static JOB: Job = Job {
                 "seconds until the snapshot is deleted (default: never)",
             )
             .with_range(1, EXPIRY_S_MAX),
+            shared_job_params::TARGETS,
+            device_filter::FILTER,
+            device_filter::FAS_REQUEST,
         ],
         examples: &[r#"{"name": "october", "devices": "all"}"#],
         locks: |_, params| {
@@ -45,7 +48,10 @@ pub(crate) static JOB: Job = Job {
             ))]
         },
         precheck: |params| check_name("name", shared_params::str_param(params, "name")),
-        state_check: shared_params::check_device_selectors,
+        state_check: |state, caller, params| {
+            shared_params::check_device_selectors(state, caller, params)?;
+            device_filter::check(state, &DeviceRegistry::from_config(&state.config), params)
+        },
         targets: crate::devices::shared_params::resolve_targets_default_all,
         ..shared_job_params::ACT
     },
@@ -68,7 +74,7 @@ async fn firmware_snapshot_create(run: Run) -> Result<Value, JobError> {
     let registry = DeviceRegistry::from_config(&state.config);
     let images = images_from_config(&state.config);
     let devices = shared_params::selected_devices(&registry, run.params())?;
-    let statuses = inventory::poll_fleet_firmware(&run, &registry, &devices).await?;
+    let (devices, statuses) = device_filter::poll_matching(&run, &registry, devices).await?;
     let mut all = Vec::new();
     let mut unread = Vec::new();
     for (device, status) in devices.iter().map(|device| device.target.name.as_str()).zip(&statuses)
@@ -77,9 +83,8 @@ async fn firmware_snapshot_create(run: Run) -> Result<Value, JobError> {
             unread.push(device);
             continue;
         };
-        for item in
-            status.firmware.items.iter().filter(|item| !means_no_firmware_installed(&item.version))
-        {
+        let items = status.selected_firmware_items(run.params()).unwrap_or_default();
+        for item in items.into_iter().filter(|item| !means_no_firmware_installed(&item.version)) {
             let image = FirmwareImageSelector { images: &images, system: &status.system, item }
                 .image_for_version(&item.version);
             all.push((
@@ -102,7 +107,8 @@ async fn firmware_snapshot_create(run: Run) -> Result<Value, JobError> {
     });
     let taken = run.clock().now();
     let expires = run.int_param("expires_in_s").map(|seconds| Time(taken.0 + seconds * 1_000_000));
-    let snapshot = json!({"taken": taken, "expires": expires, "targets": targets});
+    let job = run.job_id();
+    let snapshot = json!({"job": job, "taken": taken, "expires": expires, "targets": targets});
     run.set_config(
         &path(&["firmware", "snapshots", name]),
         plan_rows::check_output_size(snapshot)?,

@@ -3,7 +3,7 @@
 use super::image_and_plan_lookup::{self, PLAN_KEY};
 use super::plan_rows::FirmwareUpdateReport;
 use super::shared_job_params::{self, ACT_PARAMS, TAG, TARGETS, WEEK_S};
-use super::{plan_rows, preconditions, rollout, update_planner};
+use super::{device_filter, plan_rows, preconditions, rollout, update_planner};
 use crate::devices::access_rights::{self, CallerDevicePermits};
 use crate::devices::action::action_context::{
     DeviceActionContext, DeviceRequestDeliveryStatus, RESTORE_POLICY,
@@ -34,7 +34,7 @@ pub(crate) static JOB: Job = Job {
             `{plan, summary, counts, rows, next}`. With `plan`, it applies exactly that \
             plan, with one child job per machine, and returns `{plan, summary, counts, rows, \
             held}`.",
-        params: &shared_job_params::with_inherited_params::<20>(&[
+        params: &shared_job_params::with_inherited_params::<23>(&[
             DEVICES_OR_ALL,
             Param::optional(
                 "snapshot",
@@ -72,6 +72,8 @@ pub(crate) static JOB: Job = Job {
                 ParamType::Bool,
                 "run without waiting for other updates (default: false)",
             ),
+            device_filter::FILTER,
+            device_filter::FAS_REQUEST,
         ]),
         examples: &[r#"{"devices": "group:web"}"#, r#"{"plan": "11.57", "batch": "10%"}"#],
         locks: |_, params| {
@@ -134,6 +136,7 @@ fn check_params_against_state(
             registry.find_device_action_program("tell", shared_params::str_param(params, "tell"))
         })
         .transpose()?;
+    device_filter::check(state, &registry, params)?;
     preconditions::parse_required_checks(&registry, params).map(drop)
 }
 

@@ -11,6 +11,7 @@
 mod baseline;
 mod dell_catalog_selection;
 pub mod device_claim;
+mod device_filter;
 pub mod device_repin;
 pub mod device_return;
 pub mod firmware_flash;
@@ -38,3 +39,5 @@ mod update_planner;
 pub mod vcenter_remove;
 pub mod vcenter_set;
 pub mod vcenter_sync;
+
+pub use rollout::live_rows;

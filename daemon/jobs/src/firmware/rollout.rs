@@ -1,6 +1,7 @@
 //! Applies a firmware update plan with one child job for each machine, in a sliding window. Cluster
 //! nodes are updated last.
 
+use super::image_and_plan_lookup::PLAN_KEY;
 use super::plan_rows::{self, FirmwarePlanRow, FirmwarePlanRowsByDevice, FirmwareUpdateReport};
 use super::shared_bmc;
 use super::shared_job_params::{self, ACT_PARAMS, WEEK_S};
@@ -11,12 +12,14 @@ use crate::devices::action::slurm_drain;
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::node_batches::RollingNodeBatchLimits;
+use crate::saved_plan_records::FIRMWARE_UPDATE;
 use crate::{JobError, Run};
 use futures_util::future::{Either, select};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use tiebeam_core::State;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_hold::DeviceHold;
@@ -64,6 +67,25 @@ fn set_row_result(row: &mut FirmwarePlanRow, end: Option<&MachineFirmwareUpdateR
         (None, Some(Outcome::Indeterminate)) => row.set_result(FirmwareTargetOutcome::Unknown, why),
         (None, _) => row.set_result(FirmwareTargetOutcome::NotRun, why),
     }
+}
+
+/// The rows of a running update as they stand now. `None` for another job, and before the plan is
+/// made.
+pub fn live_rows(state: &State, id: &str) -> Option<Vec<Value>> {
+    let job = state.live_job(id).filter(|job| *job.record.name == *FIRMWARE_UPDATE)?;
+    let mut all =
+        FirmwareUpdateReport::deserialize(job.recorded.get(PLAN_KEY)?).ok()?.rows_by_device();
+    for (name, rows) in &mut all {
+        let recorded = |what: &str| job.recorded.get(&*format!("{what} {name}"));
+        if recorded("begun").is_some() {
+            let end = recorded("end").and_then(|end| Deserialize::deserialize(end).ok());
+            let end: MachineFirmwareUpdateResult = end.unwrap_or_default();
+            rows.iter_mut()
+                .filter(|row| row.is_ready())
+                .for_each(|row| set_row_result(row, Some(&end)));
+        }
+    }
+    Some(FirmwareUpdateReport::from_rows(&all).rows)
 }
 
 struct FirmwareRollout<'a> {

@@ -33,7 +33,7 @@ pub const TAG: Param =
     Param::optional("tag", ParamType::Line, "use the images with this tag (default: `default`)");
 
 /// The parameters that `firmware_flash` inherits from its parent jobs.
-const INHERITED: [Param; 9] = [
+const INHERITED: [Param; 10] = [
     Param::optional(
         "no_way_back",
         ParamType::Bool,
@@ -77,6 +77,11 @@ const INHERITED: [Param; 9] = [
         "when the BMC applies the image: restart or now (default: restart)",
     )
     .with_choices(&["restart", "now"]),
+    Param::optional(
+        "text_order",
+        ParamType::Bool,
+        "order versions of one form, such as C27 and C38, as text (default: false)",
+    ),
 ];
 
 /// Appends the `INHERITED` parameters to a job's own parameter list.

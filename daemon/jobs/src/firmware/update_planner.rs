@@ -1,12 +1,12 @@
 //! Builds a firmware update plan from one poll of the BMCs, with a row for each firmware target of
 //! each device.
 
-use super::inventory::{self, BmcFirmwarePollResult};
+use super::inventory::BmcFirmwarePollResult;
 use super::plan_rows::{
     self, ANY_TARGET, FirmwarePlanRow, FirmwarePlanRowsByDevice, FirmwareUpdateReport,
 };
 use super::shared_job_params::{self, WEEK_S};
-use super::{image_and_plan_lookup, image_replicas, preconditions};
+use super::{device_filter, image_and_plan_lookup, image_replicas, preconditions};
 use crate::devices::{access_rights, probe_requests, shared_params};
 use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::{JobError, Run};
@@ -45,7 +45,7 @@ pub async fn build_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
     {
         devices.retain(|device| known.contains_key(&device.target.name));
     }
-    let statuses = inventory::poll_fleet_firmware(run, &registry, &devices).await?;
+    let (devices, statuses) = device_filter::poll_matching(run, &registry, devices).await?;
     let unmet =
         preconditions::unmet_requirements(run, &registry, &devices, &run.list_param("require"))
             .await?;
@@ -211,7 +211,14 @@ fn decline_unmet_prerequisites(
         let Some(image) = row.image.as_ref().and_then(|name| images.get(name)) else { continue };
         if let Some(why) = image.needs.unmet_prerequisite(&items) {
             row.set_result(FirmwareTargetOutcome::Declined, Some(&why));
-        } else if let Some(item) = items.iter_mut().find(|item| item.target == row.target) {
+            continue;
+        }
+        let is_listed = |id| items.iter().any(|item| item.software_ids().any(|own| own == id));
+        if let Some(id) = image.needs.versions.keys().find(|id| !is_listed(*id)) {
+            let note = format!("its prerequisite {id} is not checked: the BMC lists no such id");
+            row.why = Some(Vec::from_iter(row.why.take().into_iter().chain([note])).join("; "));
+        }
+        if let Some(item) = items.iter_mut().find(|item| item.target == row.target) {
             item.version.clone_from(&image.version);
         }
     }

@@ -409,6 +409,9 @@ async fn job_info(
         if !live.is_empty() {
             info["live"] = Value::Object(live);
         }
+        if let Some(rows) = tiebeam_jobs::live_firmware_rows(&state, id) {
+            info["rows"] = json!(rows);
+        }
     }
     child_job_fields::add_parent_fields(&mut info, &record);
     tiebeam_jobs::job_affected_resources::add_subject_fields(&mut info, &record);
