@@ -7,9 +7,6 @@ use serde_json::Value;
 use tiebeam_proto::natural;
 use tiebeam_proto::time::Time;
 
-/// A BMC whose clock is not set yet counts from 1970 or from 2000.
-const FIRST_REAL_YEAR: u32 = 2002;
-
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Query {
     /// The id of a Redfish log service. The default is the log of hardware events.
@@ -67,10 +64,6 @@ impl Entry {
         let message = sanitize_line(&parts.join(": "));
         Some(Entry { id: sanitize_line(id), time, severity: None, message })
     }
-
-    fn real_time(&self) -> Option<Time> {
-        self.time.filter(|time| time.date().0 >= FIRST_REAL_YEAR)
-    }
 }
 
 /// ipmitool 1.8.18 prints `12/29/2026` and `08:15:00`, and 1.8.19 `12/29/26` and `08:15:00 UTC`.
@@ -84,17 +77,24 @@ fn parse_ipmitool_time(date: &str, time: &str) -> Option<Time> {
     Time::parse(&format!("{year}-{month}-{day}T{}Z", time.get(..8)?))
 }
 
-/// Orders Redfish entries, the newest first. Times decide, because ids wrap around in a full log.
-/// An entry without a real time stays after the one with the previous id.
-pub fn newest_first(mut resources: Vec<Value>) -> Vec<Value> {
-    resources.sort_by_cached_key(|resource| natural::key(&Entry::from_redfish(resource).id));
-    let mut time = None;
-    let mut timed = Vec::from_iter(resources.into_iter().map(|resource| {
-        time = Entry::from_redfish(&resource).real_time().or(time);
-        (time, resource)
-    }));
-    timed.sort_by_key(|(time, _)| *time);
-    timed.into_iter().rev().map(|(_, resource)| resource).collect()
+/// By how many neighbours the times rise more often than they fall.
+fn trend(resources: &[Value]) -> i64 {
+    let times = Vec::from_iter(resources.iter().filter_map(|one| Entry::from_redfish(one).time));
+    times.windows(2).map(|pair| pair[1].cmp(&pair[0]) as i64).sum()
+}
+
+/// Orders Redfish entries, the newest first. They are not sorted by time, because a BMC's clock
+/// jumps. The times only choose between the orders of the ids and of the list, and the direction.
+pub fn newest_first(listed: Vec<Value>) -> Vec<Value> {
+    let mut by_id = listed.clone();
+    by_id.sort_by_cached_key(|resource| natural::key(&Entry::from_redfish(resource).id));
+    let mut ordered =
+        if trend(&listed).abs() > trend(&by_id).abs().max(1) { listed } else { by_id };
+    // A single step back is more likely a clock that was reset.
+    if trend(&ordered) >= -1 {
+        ordered.reverse();
+    }
+    ordered
 }
 
 #[cfg(test)]
@@ -119,11 +119,18 @@ mod tests {
     }
 
     #[test]
-    fn the_order_survives_wrapped_ids_and_an_unset_clock() {
-        let log = [("1", 2026), ("2", 1970), ("9", 2024), ("10", 2025)];
-        let log =
-            log.map(|(id, year)| json!({"Id": id, "Created": format!("{year}-01-01T00:00:00")}));
-        let ids = Vec::from_iter(newest_first(log.into()).into_iter().map(|one| one["Id"].clone()));
-        assert_eq!(ids, ["2", "1", "10", "9"]);
+    fn the_order_survives_wrapped_ids_and_a_wrong_clock() {
+        let cases = [
+            ([(98, 2023), (99, 2024), (1, 2025), (2, 2026)], [2, 1, 99, 98]),
+            ([(1, 2036), (2, 2024), (3, 2025), (4, 2026)], [4, 3, 2, 1]),
+            ([(1, 2024), (10, 1970), (2, 2025), (3, 2026)], [10, 3, 2, 1]),
+            ([(1, 2026), (2, 2025), (3, 2024), (4, 2023)], [1, 2, 3, 4]),
+        ];
+        let entry = |(id, year): (u32, u32)| json!({"Id": id.to_string(), "Created": format!("{year}-01-01T00:00:00")});
+        for (log, ids) in cases {
+            let found =
+                newest_first(log.map(entry).into()).into_iter().map(|one| one["Id"].clone());
+            assert_eq!(Vec::from_iter(found), ids.map(|id| id.to_string()));
+        }
     }
 }

@@ -77,7 +77,7 @@ pub enum BootOverride {
     /// Boots once from the network. Without `uefi`, Redfish keeps its mode and IPMI asks for UEFI.
     Network { uefi: Option<bool> },
     /// Takes back a network boot that is still set.
-    Revert { previous: Option<serde_json::Value> },
+    Revert { previous: Option<serde_json::Value>, mode: Option<String> },
 }
 
 /// The output of a [`BootOverride`].
@@ -89,6 +89,10 @@ pub struct BootOverrideReport {
     pub previous: Option<serde_json::Value>,
     /// Whether the BMC has set the network for every boot instead of one.
     pub is_permanent: bool,
+    /// The boot mode that the request has replaced.
+    pub previous_mode: Option<String>,
+    /// Whether a revert has found the one boot from the network still to come.
+    pub was_unused: bool,
 }
 
 /// A request to a BMC during a firmware update.

@@ -30,7 +30,9 @@ pub async fn change(
     action_deadline::ensure_time_left(BMC_RESPONSE_S)?;
     match change {
         BootOverride::Network { uefi } => set_network(client, system, *uefi).await,
-        BootOverride::Revert { previous } => revert(client, system, previous.clone()).await,
+        BootOverride::Revert { previous, mode } => {
+            revert(client, system, previous.clone(), mode.as_deref()).await
+        }
     }
 }
 
@@ -55,7 +57,9 @@ async fn set_network(
     }
     let was_set = boot[ENABLED] == "Continuous" || boot[ENABLED] == "Once" && !is_network(boot);
     let previous = was_set.then(|| json!({ENABLED: boot[ENABLED], TARGET: boot[TARGET]}));
-    let mut report = BootOverrideReport { previous, ..BootOverrideReport::default() };
+    let previous_mode = mode.and(boot[MODE].as_str()).map(str::to_owned);
+    let mut report =
+        BootOverrideReport { previous, previous_mode, ..BootOverrideReport::default() };
     match patch(client, (path, system), wanted).await {
         Ok(now) if is_network(&now) && mode.is_none_or(|mode| now[MODE] == mode) => {
             report.is_permanent = now[ENABLED] == "Continuous";
@@ -73,6 +77,7 @@ async fn revert(
     client: &mut RedfishClient<'_>,
     (path, system): (&str, &Value),
     previous: Option<Value>,
+    mode: Option<&str>,
 ) -> Result<BootOverrideReport, DeviceCheckFailure> {
     let pending = get_linked_resource(client, settings_link(system)).await?;
     // The one boot has replaced a permanent override, which does not come back by itself.
@@ -80,12 +85,22 @@ async fn revert(
     if !is_network(&system["Boot"]) && !is_network(&pending["Boot"]) && !was_permanent {
         return Ok(BootOverrideReport::default());
     }
-    let wanted = previous.unwrap_or(json!({ENABLED: "Disabled"}));
-    let failure = match patch(client, (path, system), wanted.clone()).await {
+    let mut wanted = previous.unwrap_or(json!({ENABLED: "Disabled"}));
+    if let Some(mode) = mode {
+        wanted[MODE] = json!(mode);
+    }
+    let mut patched = patch(client, (path, system), wanted.clone()).await;
+    // Some BMCs demand the mode that others refuse.
+    if patched.is_err() && mode.is_none() && system["Boot"][MODE].is_string() {
+        wanted[MODE] = system["Boot"][MODE].clone();
+        patched = patch(client, (path, system), wanted.clone()).await;
+    }
+    let was_unused = is_network(&system["Boot"]) && system["Boot"][ENABLED] == "Once";
+    let failure = match patched {
         Ok(now) if is_network(&now) && !is_network(&wanted) => Some("the BMC keeps Pxe".to_owned()),
         patched => patched.err().map(|failure| failure.why),
     };
-    Ok(BootOverrideReport { failure, ..BootOverrideReport::default() })
+    Ok(BootOverrideReport { failure, was_unused, ..BootOverrideReport::default() })
 }
 
 /// Writes `Boot` and reads it back, because some BMCs accept values that they do not store.

@@ -53,12 +53,16 @@ async fn list_logs(
     system: &Value,
 ) -> Result<(Vec<String>, Vec<String>), DeviceCheckFailure> {
     let mut bmc = RedfishUpdateServiceResources::fetch_from_bmc(client, system).await?;
-    bmc.read_manager(client).await?;
-    let chassis = get_linked_resource(client, &system["Links"]["Chassis"][0]).await?;
+    // One unreadable list must not hide the logs in the others.
+    let mut error = bmc.read_manager(client).await.err();
+    let chassis =
+        get_linked_resource(client, &system["Links"]["Chassis"][0]).await.unwrap_or_default();
     let mut names = Vec::new();
     let mut paths = Vec::new();
     for (prefix, owner) in [("system", system), ("manager", &bmc.manager), ("chassis", &chassis)] {
-        for path in collection_member_paths(client, &owner["LogServices"]).await? {
+        let listed = collection_member_paths(client, &owner["LogServices"]).await;
+        error = error.or(listed.clone().err());
+        for path in listed.unwrap_or_default() {
             let id = resource_id(&path).to_owned();
             if !paths.contains(&path) {
                 names.push(if names.contains(&id) { format!("{prefix}/{id}") } else { id });
@@ -66,7 +70,7 @@ async fn list_logs(
             }
         }
     }
-    Ok((names, paths))
+    error.filter(|_| names.is_empty()).map_or(Ok((names, paths)), Err)
 }
 
 fn members(page: &Value) -> &[Value] {

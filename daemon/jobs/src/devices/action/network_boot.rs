@@ -57,13 +57,17 @@ impl NetworkBoot {
         machine: &DeviceActionContext<'_>,
         ended: Result<bool, &JobError>,
     ) -> Result<(), JobError> {
-        let Some(BootOverrideReport { previous, is_permanent, .. }) = self.0 else { return Ok(()) };
+        let Some(BootOverrideReport { previous, previous_mode, is_permanent, .. }) = self.0 else {
+            return Ok(());
+        };
         let has_acted = machine.current_job()?.has_logged_device_request();
         match ended {
             Ok(true) => {}
             Ok(false) => {
                 if is_permanent {
                     machine.warn("its BMC has made the network boot Continuous; end that there");
+                } else if let Some(previous) = previous {
+                    machine.warn(format!("its earlier boot override is replaced: {previous}"));
                 }
                 return Ok(());
             }
@@ -71,8 +75,10 @@ impl NetworkBoot {
             Err(error) if error.outcome() == Outcome::Indeterminate && !has_acted => return Ok(()),
             Err(error) => machine.give_up(error).await?,
         }
+        // A system that was installed in the new mode needs that mode to boot.
+        let mode = previous_mode.filter(|_| ended.is_err());
         let request =
-            (DeviceActionRequest::Boot(BootOverride::Revert { previous }), RESTORE_POLICY);
+            (DeviceActionRequest::Boot(BootOverride::Revert { previous, mode }), RESTORE_POLICY);
         let mut why = String::new();
         for nth in 1..=TRIES {
             let key = format!("boot-revert-{nth}");
@@ -80,7 +86,14 @@ impl NetworkBoot {
                 .send_at_most_once(&key, request.clone(), machine.choose_sender_node())
                 .await
             {
-                Ok(answer) if answer.sent == DeviceRequestDeliveryStatus::Complete => return Ok(()),
+                Ok(answer) if answer.sent == DeviceRequestDeliveryStatus::Complete => {
+                    if ended.is_ok() && parse_report(&answer).was_unused {
+                        machine.warn(
+                            "it has not used the network boot, and probably runs from its disk",
+                        );
+                    }
+                    return Ok(());
+                }
                 Ok(answer) => parse_report(&answer).failure.unwrap_or_default(),
                 Err(error) => error.to_string(),
             };
