@@ -48,6 +48,10 @@ def add_machines(site):
         site.image("BIOS", version, name=f"r1-bios-{version}")
     bmcs[0].gate("write")
     bmcs[1].gate("write")
+    for hours in range(12, 2, -1):
+        bmcs[3].log_event("The inlet temperature is normal.", age_s=3600 * hours)
+    bmcs[3].log_event("Fan <b>3</b> is slow.", "Warning", age_s=3600)
+    bmcs[3].log_event("Power supply 2 has lost its input.", "Critical", age_s=60)
     bmcs[4].host.lose_power()
     rules = {
         # A machine on loopback is only `hung` where the system ignores pings.
@@ -96,10 +100,31 @@ def test_axe_finds_nothing_and_tab_reaches_every_control(page, day, node_modules
     if name == "overview":
         # The devices and the other tiles load separately.
         expect(page.locator("main")).to_contain_text("Jobs, 24 h")
+    if name == "device":
+        expect(page.locator("main")).to_contain_text("Power supply 2")
     assert not (found := findings(page, name, node_modules)), found
     for _ in range(page.evaluate(WATCH_FOCUS) + 2):
         page.keyboard.press("Tab")
     assert not page.evaluate("[...unreached].filter((e) => e.isConnected).map((e) => e.outerHTML)")
+
+
+def test_a_device_shows_its_newest_events(page, site):
+    card = page.locator(".card").filter(has=page.get_by_role("heading", name="Event log"))
+    visit(page, "devices/web-04")
+    rows = card.locator("tbody tr")
+    expect(rows).to_have_count(10)
+    expect(rows.nth(0)).to_contain_text(re.compile(r"critical\s*Power supply 2"))
+    expect(rows.nth(1)).to_contain_text("Fan <b>3</b> is slow.")
+    button(card, "Older entries").click()
+    expect(page.get_by_label("device", exact=True)).to_have_value("web-04")
+
+    bmc = next(bmc for bmc in site.farm.bmcs if bmc.name == "web-05")
+    bmc.unreadable[bmc.event_log["@odata.id"]] = 500
+    visit(page, "devices/web-05")
+    expect(card).to_contain_text("500")
+    bmc.unreadable.clear()
+    button(card, "Read again").click()
+    expect(card).to_contain_text("The log is empty.")
 
 
 def test_the_keyboard_alone_logs_in_finds_a_job_and_starts_it(profile, cluster, node_modules):

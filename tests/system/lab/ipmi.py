@@ -2,17 +2,32 @@
 
 import asyncio
 import contextlib
+import os
+import struct
 import subprocess
 import threading
 from pathlib import Path
 
 from .cluster import PATIENCE, need, own_address, wait_for
+from .neighbour import printed_by
 
 USER = "operator"
 PASSWORD = "an-ipmi-secret"
 RELAY_PORT = 20623
 SIMULATOR_PORT = 20624
-COMMANDS = "mc_setbmc 0x20\nmc_add 0x20 0 no-device-sdrs 1 1 1 0x9f 1 1\nmc_enable 0x20\n"
+COMMANDS = """\
+mc_setbmc 0x20
+mc_add 0x20 0 no-device-sdrs 1 1 1 0x9f 1 1
+sel_enable 0x20 1000 0x0a
+mc_enable 0x20
+"""
+# The simulator calls this with `get NAME` or `set NAME VALUE`.
+CHASSIS = """\
+if [ "$1" = get ]; then echo "$2:$(cat "$2")"; exit; fi
+if [ -e "$2.refused" ]; then exit 1; fi
+echo "$3" >"$2"
+echo "$2 $3" >>changes
+"""
 SETTINGS = """\
 name "bmc"
 set_working_mc 0x20
@@ -48,11 +63,40 @@ class Ipmi:
     field = "bmc"
     credential = {"user": USER, "secret": PASSWORD, "ipmi": True}
 
-    def __init__(self):
+    def __init__(self, folder):
+        self.folder = folder
         self.host = own_address()
         self.access = {"kind": "ipmi", "address": f"{self.host}:{RELAY_PORT}"}
         self.loses = lambda packet: False
         self.delay_s = lambda packet: 0
+
+    @property
+    def changes(self):
+        """All that the chassis was told, such as "power 0" or "boot pxe"."""
+        return (self.folder / "changes").read_text().splitlines()
+
+    def refuse(self, setting):
+        (self.folder / f"{setting}.refused").touch()
+
+    def ipmitool(self, *arguments):
+        login = ["-I", "lanplus", "-C", "3", "-N", "30", "-U", USER, "-E"]
+        address = ["-H", self.host, "-p", str(SIMULATOR_PORT)]
+        environment = os.environ | {"IPMI_PASSWORD": PASSWORD}
+        return printed_by(need("ipmitool"), *login, *address, *arguments, env=environment)
+
+    def log_events(self, time, *events):
+        """Sets the log's clock, and adds events of (sensor type, event type, offset).
+
+        IPMI 2.0 has the two commands in sections 31.11 and 31.6, and the record in 32.1.
+        """
+        requests = [struct.pack("<2BI", 0x0A, 0x49, time)]
+        for sensor_type, event_type, offset in events:
+            record = struct.pack("<HBIHB", 0, 0x02, time, 0x20, 0x04)
+            record += bytes([sensor_type, 1, event_type, offset, 0xFF, 0xFF])
+            requests.append(bytes([0x0A, 0x44]) + record)
+        script = self.folder / "events"
+        script.write_text("".join(f"raw {' '.join(map(hex, each))}\n" for each in requests))
+        self.ipmitool("exec", script)
 
 
 class _Port(asyncio.DatagramProtocol):
@@ -98,13 +142,14 @@ def _is_bound(host, port):
 def open_ipmi(folder, key=None):
     """`key` is the BMC key, Kg, of 16 bytes."""
     need("ipmitool")
-    bmc = Ipmi()
+    bmc = Ipmi(folder)
     key_line = f"bmc_key {key.hex()}" if key else ""
     login = {"user": USER, "password": PASSWORD, "key": key_line}
     settings = SETTINGS.format(host=bmc.host, port=SIMULATOR_PORT, folder=folder, **login)
     (folder / "lan.conf").write_text(settings)
     (folder / "commands").write_text(COMMANDS)
-    (folder / "chassis").write_text("echo power:1\n")
+    for name, text in {"chassis": CHASSIS, "power": "1", "boot": "none", "changes": ""}.items():
+        (folder / name).write_text(text)
     argv = [need("ipmi_sim"), "-n", "-c", "lan.conf", "-f", "commands", "-s", folder]
     started, stop = threading.Event(), threading.Event()
     relay = threading.Thread(target=lambda: asyncio.run(_relay(bmc, started, stop)))
