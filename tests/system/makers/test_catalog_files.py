@@ -103,6 +103,20 @@ def test_lw64_comes_before_lwxp_and_llxp_is_never_taken(rack, r750, step):
     assert rack.images()[wide.image]["file"]["name"] == wide.file
 
 
+@pytest.mark.parametrize("params", [{}, {"all": True}], ids=["fitting", "all"])
+def test_a_catalog_for_linux_says_that_an_idrac_needs_the_one_for_windows(rack, r750, params):
+    rack.put(export([Package(BIOS, "1.15.2", package_type="LLXP")]))
+    why = rack.refusal("Catalog.xml", **params)
+    assert "Linux" in why and "Windows" in why and "`models`" not in why, why
+
+
+def test_a_mixed_catalog_for_other_models_does_not_blame_linux(rack, r750):
+    packages = [Package(BIOS, "2.22.2", ["R640"], package_type=kind) for kind in ("LLXP", "LW64")]
+    rack.put(export(packages))
+    why = rack.refusal("Catalog.xml")
+    assert "`models`" in why and "Linux" not in why, why
+
+
 def test_tools_are_loaded_on_request_and_drivers_never(rack, r750):
     bios, tool = Package(BIOS, "1.15.2"), Package(DRIVERS, "23.03.05", component_type="APAC")
     rack.put(export([bios, tool, Package(IDRAC, "9.0", component_type="DRVR")]))

@@ -101,6 +101,24 @@ def test_versions_without_an_order_go_by_date(rack, part, old, new):
     assert column(rack.plan(to=older.image, older=True), bmc) == {part: "ready"}
 
 
+@pytest.mark.parametrize(
+    ("part", "earlier", "offered", "later"),
+    [(PSU, "00.1B.53", "00.1D.7D", "00.2A.2B"), (DISK, "DL61", "DL63", "DL70")],
+    ids=["power supply", "disk"],
+)
+def test_an_old_catalog_downgrades_no_replaced_part(rack, part, earlier, offered, later):
+    bmc = rack.machine(Idrac, parts=[part])
+    load(rack, Package(part, offered))
+    bmc.set_version(part, earlier)
+    assert column(rack.plan(no_way_back=True), bmc) == {part: "ready"}
+    bmc.set_version(part, later)
+    plan = rack.plan(no_way_back=True)
+    assert column(plan, bmc) == {part: "declined"}
+    assert "older" in column(plan, bmc, "why")[part]
+    assert column(rack.status(), bmc, "compared")[part] != "newer"
+    assert column(rack.plan(no_way_back=True, older=True), bmc) == {part: "ready"}
+
+
 def test_a_lower_number_is_older_whatever_its_date(rack):
     bmc = rack.machine(Idrac)
     load(rack, Package(BIOS, "1.7.0"))
@@ -115,6 +133,111 @@ def test_the_idrac_is_the_way_back_for_most_components(rack):
     assert column(plan, bmc) == wanted
     notes = column(plan, bmc, "why")
     assert set(notes) == set(COMPONENTS) and "no_way_back" in notes[CPLD]
+
+
+def with_rollback(part, flag):
+    wrapper = f'<FMPWrapperInformation><Update rollback="{flag}"/></FMPWrapperInformation>'
+    children = f"<FMPWrappers>{wrapper}</FMPWrappers>"
+    return Package(part, "99.0", children=children, device_children="<RollbackInformation/>")
+
+
+@pytest.mark.parametrize("part", [dell.RAID, CPLD])
+def test_a_package_that_denies_a_rollback_needs_another_way_back(rack, part):
+    bmc = rack.machine(Idrac, parts=[part, DISK])
+    load(rack, with_rollback(part, "false"), with_rollback(DISK, "true"))
+    plan = rack.plan()
+    assert column(plan, bmc) == {part: "declined", DISK: "ready"}
+    assert "no_way_back" in column(plan, bmc, "why")[part]
+    assert column(rack.plan(no_way_back=True), bmc)[part] == "ready"
+    load(rack, Package(part, bmc.versions[part]))
+    assert column(rack.plan(), bmc)[part] == "ready"
+
+
+def test_a_rollback_without_an_image_points_to_the_idrac(rack):
+    bmc = rack.machine(Idrac, parts=[BIOS])
+    rack.cluster.output("firmware_snapshot_create", name=rack.name, devices=bmc.name)
+    load(rack, Package(BIOS, "1.15.2"))
+    assert "iDRAC" in column(rack.plan(), bmc, "why")[BIOS]
+    rack.update().check()
+    [row] = rack.plan(snapshot=rack.name).output["rows"]
+    assert row["result"] == "no_image" and "iDRAC" in row["why"], row
+
+
+def needing(part, version, tag="Dependency", more='componentType="FRMW"'):
+    """A BIOS package with a prerequisite."""
+    attributes = f'componentID="{dell.PARTS[part].component}" version="{version}" {more}'
+    element = f'<{tag} {attributes}><Display lang="en">Needed first</Display></{tag}>'
+    return Package(BIOS, "1.15.2", device_children=element)
+
+
+def test_a_package_is_declined_until_its_prerequisite_runs(rack):
+    bmc = rack.machine(Idrac)
+    load(rack, package := needing(IDRAC, "7.00.00.00"))
+    plan = rack.plan()
+    assert column(plan, bmc) == {BIOS: "declined"}
+    why = column(plan, bmc, "why")[BIOS]
+    assert "iDRAC" in why and "7.00.00.00" in why, why
+    assert rack.images()[package.image]["needs"] == {"versions": {"25227": "7.00.00.00"}}
+    flash = rack.flash(bmc, BIOS, image=package.image)
+    flash.start().ends("declined", writes=0, saying="7.00.00.00")
+    for version in ("7.00.00.00", "10.00.00.00"):
+        bmc.set_version(IDRAC, version)
+        assert column(rack.plan(), bmc) == {BIOS: "ready"}
+
+
+def test_the_same_plan_may_install_the_prerequisite_first(rack):
+    bmc = rack.machine(Idrac)
+    load(rack, needing(IDRAC, "7.00.00.00"), Package(IDRAC, "6.10.00.00"))
+    assert column(rack.plan(), bmc) == {IDRAC: "ready", BIOS: "declined"}
+    load(rack, Package(IDRAC, "7.10.30.00"))
+    assert column(rack.plan(targets=[BIOS]), bmc) == {BIOS: "declined"}
+    rack.update().check()
+    assert bmc.writes == [(IDRAC, "7.10.30.00"), (BIOS, "1.15.2")]
+
+
+@pytest.mark.parametrize("part", [BIOS, CPLD], ids=["the package itself", "a later target"])
+def test_a_prerequisite_that_would_come_too_late_does_not_count(rack, part):
+    bmc = rack.machine(Idrac, parts=[BIOS, CPLD])
+    load(rack, needing(part, "1.10.0"), Package(CPLD, "1.10.0"))
+    assert column(rack.plan(no_way_back=True), bmc) == {BIOS: "declined", CPLD: "ready"}
+
+
+def test_the_highest_of_several_prerequisites_for_one_part_counts(rack):
+    bmc = rack.machine(Idrac)
+    elements = [needing(IDRAC, f"{major}.00.00.00").device_children for major in (5, 10, 6)]
+    load(rack, Package(BIOS, "1.15.2", device_children="".join(elements)))
+    assert column(rack.plan(), bmc) == {BIOS: "declined"}
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"tag": "SoftDependency"}, {"more": 'componentType="FRMW" context="OS"'}],
+    ids=["soft", "within the OS"],
+)
+def test_a_dependency_that_does_not_bind_the_idrac_only_warns(rack, options):
+    bmc = rack.machine(Idrac)
+    rack.put(export([needing(IDRAC, "7.00.00.00", **options)]))
+    warnings = rack.cluster.exec("firmware_image_load", rack.call()).check().warnings
+    assert any("ignored" in line for line in warnings), warnings
+    assert column(rack.plan(), bmc) == {BIOS: "ready"}
+
+
+def test_a_prerequisite_that_the_idrac_does_not_list_is_named(rack):
+    bmc = rack.machine(Idrac)
+    load(rack, needing(dell.RAID, "99.0"))
+    plan = rack.plan()
+    notes = [column(plan, bmc, "why")[BIOS], *plan.warnings]
+    assert any(dell.PARTS[dell.RAID].component in note for note in notes), notes
+
+
+def test_a_second_load_warns_if_the_stored_image_lacks_a_prerequisite(rack):
+    load(rack, package := Package(BIOS, "1.15.2"), all=True)
+    call = rack.call(all=True)
+    assert not rack.cluster.exec("firmware_image_load", call).check().warnings
+    package.device_children = needing(IDRAC, "7.00.00.00").device_children
+    rack.put(export([package]))
+    warnings = rack.cluster.exec("firmware_image_load", call).check().warnings
+    assert any(package.image in line and "needs" in line for line in warnings), warnings
 
 
 def test_a_described_image_is_planned_as_on_any_bmc(rack):

@@ -4,8 +4,9 @@ import json
 
 import pytest
 from bmc_simulator.dell import BIOS, DISK, DRIVERS, SLOT_PORTS
+from bmc_simulator.tree import INVENTORY, collection, link
 
-from lab.bmcs import CrayEx, Idrac, Ilo, Xcc, image_bytes
+from lab.bmcs import CrayEx, Idrac, Ilo, Script, Xcc, image_bytes
 from lab.rack import column
 
 
@@ -56,7 +57,37 @@ def test_an_item_without_an_fqdd_keeps_its_name_through_an_update(rack):
     rack.flash(bmc, "Dell OS Driver Pack", image=image).start().ends("updated", writes=1)
 
 
-def load_fas(rack, **fields):
+def renaming(rack, versions):
+    """An update to 9.0 of a BMC that restarts itself, and then lists these items instead."""
+    bmc = rack.machine(targets={"OLD_BMC": "1.0"}, script=Script(restarts_itself=True))
+
+    def rename(target, _):
+        old = bmc.items.pop(target)
+        del bmc.tree[f"{INVENTORY}/{target}"]
+        for name, version in versions.items():
+            path = f"{INVENTORY}/{name}"
+            item = old | link(path) | {"Id": name, "Name": name, "Version": version}
+            bmc.items[name] = bmc.tree[path] = item
+        bmc.tree[INVENTORY] = collection([f"{INVENTORY}/{name}" for name in versions])
+
+    bmc.set_version = rename
+    return rack.flash(bmc, "OLD_BMC", image=rack.image("OLD_BMC", "9.0", "bmc", component="bmc"))
+
+
+def test_an_item_that_its_update_renames_is_found_by_its_version(rack):
+    flash = renaming(rack, {"FW_BMC": "9.0", "FW_Loader": "3.1"})
+    assert flash.start().ends("updated", writes=1)["to"] == "9.0"
+    assert not flash.bmc.count["bmc_resets"]
+
+
+def test_two_new_items_with_the_images_version_prove_no_update(rack):
+    flash = renaming(rack, {"FW_A": "9.0", "FW_B": "9.0"}).start()
+    flash.goes_on(20)
+    flash.bmc.items["FW_B"]["Version"] = "1.0"
+    flash.ends("updated", writes=1)
+
+
+def fas_warnings(rack, **fields):
     """Loads the image `fas`. A field that is None is left out."""
     usual = {"deviceType": "nodeBMC", "manufacturer": "cray", "models": ["WNC"]}
     usual |= {"targets": ["Recovery"], "tags": ["default"], "fileName": "nc.itb"}
@@ -64,8 +95,52 @@ def load_fas(rack, **fields):
     description = {key: value for key, value in (usual | fields).items() if value is not None}
     image = image_bytes("Recovery", "nc.1.7.5")
     rack.put({"fas.json": json.dumps(description).encode(), "nc.itb": image})
-    assert rack.load("fas.json")["added"] == ["fas"]
+    result = rack.cluster.exec("firmware_image_load", rack.call("fas.json")).check()
+    assert result.output["added"] == ["fas"]
+    return result.warnings
+
+
+def load_fas(rack, **fields):
+    fas_warnings(rack, **fields)
     return rack.images()["fas"]
+
+
+@pytest.mark.parametrize(("model", "tag"), [(["WNC"], ["trial"]), ("WNC", "trial")])
+def test_fas_may_say_model_and_tag(rack, model, tag):
+    wnc, cnc = rack.machine(CrayEx), rack.machine(CrayEx, enclosure="CNC")
+    assert not fas_warnings(rack, deviceType=None, models=None, tags=None, model=model, tag=tag)
+    plan = rack.plan(tag="trial", no_way_back=True)
+    assert [column(plan, bmc) for bmc in (wnc, cnc)] == [{"Recovery": "ready"}, {}]
+    assert rack.images()["fas"]["tags"] == ["trial"]
+
+
+def test_an_empty_list_of_fas_does_not_hide_the_other_spelling(rack):
+    assert load_fas(rack, models=[], model="WNC")["fits"].get("models") == ["WNC"]
+
+
+@pytest.mark.parametrize("file", ["fas.json", "corrected.json"])
+def test_a_corrected_description_of_a_known_image_warns(rack, file):
+    load_fas(rack, deviceType=None, models=None)
+    description = json.loads((rack.folder / "fas.json").read_text()) | {"models": ["WNC"]}
+    rack.put({file: json.dumps(description).encode()})
+    result = rack.cluster.exec("firmware_image_load", rack.call(file)).check()
+    assert result.output["known"] == ["fas"]
+    assert any("fits" in line for line in result.warnings), result.warnings
+
+
+def test_each_ignored_key_of_fas_is_named(rack):
+    ignored = " ".join(line for line in fas_warnings(rack, boardRevision="B") if "ignored" in line)
+    assert "deviceType" in ignored and "boardRevision" in ignored and "fileName" not in ignored
+
+
+@pytest.mark.parametrize(
+    ("limits", "warns"),
+    [({}, True), ({"models": [], "softwareIds": []}, True), ({"softwareIds": ["nc:*"]}, False)],
+    ids=["neither", "empty lists", "ids"],
+)
+def test_fas_without_models_and_ids_warns(rack, limits, warns):
+    warnings = fas_warnings(rack, **{"deviceType": None, "models": None} | limits)
+    assert any("model" in line for line in warnings) == warns, warnings
 
 
 def test_fas_may_say_filename_and_target(rack):

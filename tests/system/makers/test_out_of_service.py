@@ -37,7 +37,7 @@ def test_the_next_image_waits_until_vcenter_has_the_host_again(rack, vcenter, es
 
     def waits_for_vcenter():
         info = rack.cluster.client.call("job_info", [flash["records"][0]["job"]])
-        return "vCenter does not reach it yet" in str(info.get("progress"))
+        return "vCenter does not reach the host" in str(info.get("progress"))
 
     wait_for("the wait for vCenter", lambda: waits_for_vcenter() or len(bmc.posts) > 1)
     assert len(bmc.posts) == 1

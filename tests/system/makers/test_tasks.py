@@ -4,6 +4,7 @@ import pytest
 
 from lab.bmcs import Ami, Idrac, Ilo, OpenBmc, Script, Xcc, dell, hpe, openbmc
 from lab.cluster import wait_for
+from lab.rack import column
 
 SIGNATURE = dell.MESSAGES["RED007"]
 RESTART = ["GracefulShutdown", "On"]
@@ -126,6 +127,27 @@ def test_amis_update_service_holds_the_restart_back_while_it_flashes(rack):
     flash.spares_the_host(10)
     writing.open()
     flash.ends("updated", writes=1)
+
+
+def test_a_failure_of_ami_that_mentions_flashing_is_no_running_write(rack):
+    status = "Failed when Flashing Image."
+    bmc = rack.machine(Ami, script=Script(fails=status))
+    flash = rack.flash(bmc, "BIOS")
+    flash.start().ends_by_itself("failed", writes=1, saying=status)
+    assert not bmc.host.resets
+    assert column(rack.plan(no_way_back=True, older=True), bmc) == {"BIOS": "ready"}
+    rack.cluster.output("device_power", devices=bmc.name, to="off")
+    assert bmc.host.resets
+
+
+def test_only_amis_known_running_states_decline_a_plan(rack):
+    bmc = rack.machine(Ami)
+    rack.image("BMC", "13.0")
+    running = ["Preparing", "Downloading", "VerifyingFirmware", "Flashing"]
+    for status in [*running, "Completed", "Flashing failed", "Nothing to do"]:
+        bmc.show("BIOS", status)
+        wanted = "declined" if status in running else "ready"
+        assert column(rack.plan(no_way_back=True), bmc) == {"BMC": wanted}, status
 
 
 @pytest.mark.parametrize(("target", "restart"), [(openbmc.HOST, "host"), (openbmc.BMC, "bmc")])

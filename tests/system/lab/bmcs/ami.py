@@ -30,11 +30,14 @@ class AmiUpdate(Update):
 
     def fail(self, message):
         super().fail(message)
-        self._show_progress("Failed")
+        self._show_progress(message)
 
 
 class Ami(Bmc):
-    """It takes `UpdateComponent` instead of `Targets`, and makes no task."""
+    """It takes `UpdateComponent` instead of `Targets`, and makes no task.
+
+    `Script.fails` becomes the status of its update service.
+    """
 
     update_class = AmiUpdate
 

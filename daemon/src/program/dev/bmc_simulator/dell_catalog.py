@@ -56,6 +56,8 @@ class Package:
     # Attributes of the entry that replace the true ones, and further children.
     attributes: Json = field(default_factory=dict)
     children: str = ""
+    # Further children of the entry's `Device`.
+    device_children: str = ""
     id: str = field(default_factory=lambda: f"K{next(_numbers):04}")
 
     def __post_init__(self) -> None:
@@ -107,7 +109,7 @@ class Package:
             inside += _element("PCIInfo", "", **dict(zip(keys, pci)))
         # A catalog has an id also for the parts whose item says 0.
         component = "111111" if part.component == "0" else part.component
-        return _element("Device", inside, componentID=component, embedded=1)
+        return _element("Device", inside + self.device_children, componentID=component, embedded=1)
 
     def _brand(self) -> str:
         models = ""
