@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use tiebeam_core::ConfigTree;
 use tiebeam_core::config_tree::ConfigTreeNode;
 
-/// All of these must be equal. Blades may share a serial number and a key, and cloned boards a UUID.
+/// All must be equal. Blades may share a serial number and a key, and cloned boards a UUID.
 const FACTS: [(&str, &str); 4] =
     [("is", "serial"), ("is", "uuid"), ("pins", "bmc"), ("pins", "system")];
 
@@ -13,10 +13,10 @@ fn fact<'a>(entry: &'a ConfigTreeNode, (map, key): (&str, &str)) -> Option<&'a s
     entry.as_map()?.get(map)?.string_field(key)
 }
 
-/// `None` for a device that has neither a real serial number nor a real UUID.
+/// `None` for a device without a real serial number.
 fn identity(entry: &ConfigTreeNode) -> Option<[Option<&str>; 4]> {
     let facts = FACTS.map(|path| fact(entry, path));
-    facts[..2].iter().flatten().any(|id| !is_placeholder_serial(id)).then_some(facts)
+    facts[0].is_some_and(|serial| !is_placeholder_serial(serial)).then_some(facts)
 }
 
 fn entries(config: &ConfigTree) -> impl Iterator<Item = (&str, &ConfigTreeNode)> {

@@ -126,7 +126,10 @@ mod tests {
             ([(1, 2024), (10, 1970), (2, 2025), (3, 2026)], [10, 3, 2, 1]),
             ([(1, 2026), (2, 2025), (3, 2024), (4, 2023)], [1, 2, 3, 4]),
         ];
-        let entry = |(id, year): (u32, u32)| json!({"Id": id.to_string(), "Created": format!("{year}-01-01T00:00:00")});
+        let entry = |(id, year): (u32, u32)| {
+            let created = format!("{year}-01-01T00:00:00");
+            json!({"Id": id.to_string(), "Created": created})
+        };
         for (log, ids) in cases {
             let found =
                 newest_first(log.map(entry).into()).into_iter().map(|one| one["Id"].clone());

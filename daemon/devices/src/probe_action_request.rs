@@ -76,6 +76,8 @@ pub enum DeviceActionRequest {
 pub enum BootOverride {
     /// Boots once from the network. Without `uefi`, Redfish keeps its mode and IPMI asks for UEFI.
     Network { uefi: Option<bool> },
+    /// Fails unless a network boot is still set.
+    Verify,
     /// Takes back a network boot that is still set.
     Revert { previous: Option<serde_json::Value>, mode: Option<String> },
 }

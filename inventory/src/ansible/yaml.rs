@@ -65,6 +65,14 @@ fn read_group(
             "hosts" | "hostvars" => {
                 for (host, node) in named_entries(node) {
                     builder.line = host.place.line;
+                    if node.is_some_and(|node| {
+                        map_members(node).is_empty() && !named_entries(node).is_empty()
+                    }) {
+                        builder.warn(
+                            "a host's variables are left out: write them as `name: value`"
+                                .to_owned(),
+                        );
+                    }
                     let variables = node.map(parse_variables).unwrap_or_default();
                     model.add_hosts(&host.text, name, &variables, builder)?;
                 }

@@ -159,7 +159,7 @@ impl BmcTask {
         ["update", "firmware", "flash"].iter().any(|word| words.contains(word))
     }
 
-    /// Whether a task writes BIOS settings now. One that is only queued must not hold up the restart
+    /// Whether a task writes BIOS settings now. One that is only queued must not delay the restart
     /// for which it waits.
     pub fn is_running_bios_setup(resource: &Value) -> bool {
         let words = resource.to_string().to_lowercase();

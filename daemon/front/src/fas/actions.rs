@@ -55,7 +55,6 @@ pub async fn start(calls: &Calls, mut params: Value, batch: Option<&String>) -> 
     params["no_way_back"] = command["restoreNotPossibleOverride"].clone();
     params["same"] = command["overwriteSameImage"].clone();
     if command["overrideDryrun"] == true {
-        request::refuse_empty_filters(&params["fas_request"])?;
         params["unseen"] = json!(true);
         params["batch"] = json!(batch);
         params["limit_s"] = json!(command["timeLimit"].as_u64().map(|s| s.min(TIME_LIMIT_MAX_S)));

@@ -19,6 +19,7 @@ use crate::request_credentials::basic_challenge_response;
 use crate::request_router::{body_error_response, discard_body_and_respond};
 use calls::Calls;
 use http::StatusCode;
+use http::header::{LOCATION, WWW_AUTHENTICATE};
 use http::request::Parts;
 use hyper::body::Incoming;
 use serde_json::{Value, json};
@@ -45,6 +46,9 @@ pub async fn handle_request(
 ) -> HttpResponse {
     let calls = match api_v1::log_in(connection, &parts).await {
         Ok(context) => Calls(context),
+        Err(answer) if answer.status() == StatusCode::UNAUTHORIZED => {
+            return discard_body_and_respond(&parts, body, unauthorized(&answer)).await;
+        }
         Err(answer) => return discard_body_and_respond(&parts, body, answer).await,
     };
     let path = parts.uri.path().trim_start_matches(PREFIX).trim_end_matches('/').to_owned();
@@ -63,21 +67,30 @@ pub async fn handle_request(
     };
     match served {
         Ok(answer) => answer,
-        Err(ApiHttpError(StatusCode::UNAUTHORIZED, _)) => basic_challenge_response(&parts),
-        Err(ApiHttpError(status, error)) => {
-            let document = json!({
-                "type": "about:blank",
-                "title": status.canonical_reason(),
-                "status": status.as_u16(),
-                "detail": error.with_hint(),
-            });
-            http_response::with_body(
-                status,
-                "application/problem+json",
-                document.to_string().into(),
-            )
+        Err(ApiHttpError(StatusCode::UNAUTHORIZED, _)) => {
+            unauthorized(&basic_challenge_response(&parts))
         }
+        Err(ApiHttpError(status, error)) => problem_response(status, &error.with_hint()),
     }
+}
+
+fn problem_response(status: StatusCode, detail: &str) -> HttpResponse {
+    let document = json!({
+        "type": "about:blank",
+        "title": status.canonical_reason(),
+        "status": status.as_u16(),
+        "detail": detail,
+    });
+    http_response::with_body(status, "application/problem+json", document.to_string().into())
+}
+
+/// The service's scripts read every refusal as JSON.
+fn unauthorized(challenge: &HttpResponse) -> HttpResponse {
+    let mut response = problem_response(challenge.status(), "give a valid password or token");
+    for scheme in challenge.headers().get_all(WWW_AUTHENTICATE) {
+        response.headers_mut().append(WWW_AUTHENTICATE, scheme.clone());
+    }
+    response
 }
 
 async fn post(calls: &Calls, path: &[&str], query: &str, body: &[u8]) -> Result<HttpResponse> {
@@ -89,7 +102,13 @@ async fn post(calls: &Calls, path: &[&str], query: &str, body: &[u8]) -> Result<
         }
         _ => return Err(untranslated("POST", path)),
     };
-    Ok(http_response::json(status, &answer))
+    let location = match answer["actionID"].as_str() {
+        Some(id) => format!("{PREFIX}actions/{id}"),
+        None => format!("{PREFIX}snapshots/{}", format::text(&answer["name"])),
+    };
+    let mut response = http_response::json(status, &answer);
+    response.headers_mut().extend(location.parse().ok().map(|value| (LOCATION, value)));
+    Ok(response)
 }
 
 async fn serve(calls: &Calls, method: &str, path: &[&str]) -> Result<HttpResponse> {

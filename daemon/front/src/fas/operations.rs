@@ -22,6 +22,18 @@ const STATES: [&str; 12] = [
 /// A declined row with one of these words lacks an image or a target. Any other is a fault.
 const NO_SOLUTION: [&str; 4] =
     ["`older:", "`no_way_back:", "no such target", "no BMC with Redfish"];
+/// The service always has these keys, and a row has no value for them.
+const EMPTY_KEYS: [&str; 9] = [
+    "softwareId",
+    "fromTag",
+    "toTag",
+    "fromSemanticFirmwareVersion",
+    "toSemanticFirmwareVersion",
+    "fromImageURL",
+    "toImageURL",
+    "refreshTime",
+    "expirationTime",
+];
 
 pub struct Operation<'a> {
     record: &'a Value,
@@ -118,14 +130,16 @@ impl Operation<'_> {
             "deviceType": xname::device_type(&self.device).unwrap_or_default(),
             "manufacturer": text(&device["maker"]),
             "model": text(&device["model"]),
-            "softwareId": "",
             "fromImageID": NIL,
             "toImageID": format::name_id(self.row["image"].as_str()),
-            "toFirmwareVersion": self.row["to"],
+            "toFirmwareVersion": text(&self.row["to"]),
             "blockedBy": [],
         });
         for (name, value) in self.key().as_object().into_iter().flatten() {
             details[name] = value.clone();
+        }
+        for name in EMPTY_KEYS {
+            details[name] = json!("");
         }
         without_nulls(details)
     }

@@ -2,7 +2,7 @@
 //! understood is refused, because leaving it out would select more machines.
 
 use super::calls::Calls;
-use super::format::{NIL, items, text, without_nulls};
+use super::format::{NIL, text, without_nulls};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_inventory::name_validation::is_valid_identifier;
@@ -57,7 +57,13 @@ pub fn parse(keys: Keys, body: &[u8]) -> Result<Value, RpcError> {
         |why: &dyn std::fmt::Display| RpcError::invalid("body", format!("no JSON: {why}"));
     let node = yaml::read_json(&tiebeam_proto::pem::text(body)).map_err(|why| invalid(&why))?;
     match node.to_value().map_err(|why| invalid(&why))? {
-        given @ Value::Object(_) => complete(keys, &given),
+        given @ Value::Object(_) => {
+            let request = complete(keys, &given)?;
+            if request["command"]["overrideDryrun"] == true {
+                refuse_empty_filters(&given)?;
+            }
+            Ok(request)
+        }
         _ => Err(RpcError::invalid("body", "give a JSON object")),
     }
 }
@@ -105,14 +111,16 @@ pub fn parse_query(query: &str, known: &[&str]) -> Result<BTreeMap<String, Strin
     pairs.map(|(key, value)| check_key(&key, known).map(|()| (key, value))).collect()
 }
 
-/// Refuses a filter that has only empty lists. The service reads those as "all", but they usually
-/// come from a script whose search has found nothing.
-pub fn refuse_empty_filters(request: &Value) -> Result<(), RpcError> {
-    for lists in [COMPONENTS.0, TARGETS.0].iter().filter_map(|key| request[key].as_object()) {
-        if let Some(key) = lists.keys().next()
-            && lists.values().flat_map(items).next().is_none()
-        {
-            return Err(RpcError::invalid(key, "the list is empty; leave it out to select all"));
+/// Refuses empty `xnames`, an empty `imageID`, and a filter that has only empty values. The service
+/// reads those as "all", but they usually come from a script whose search has found nothing.
+fn refuse_empty_filters(given: &Value) -> Result<(), RpcError> {
+    let is_empty = |value: &Value| [Value::Null, json!(""), json!([])].contains(value);
+    let filters = [COMPONENTS.0, HARDWARE.0, TARGETS.0, "imageFilter"];
+    for filter in filters.iter().filter_map(|key| given[key].as_object()) {
+        for (key, _) in filter.iter().filter(|(_, value)| is_empty(value)) {
+            if key == "xnames" || key == "imageID" || filter.values().all(is_empty) {
+                return Err(RpcError::invalid(key, "it is empty; leave it out to select all"));
+            }
         }
     }
     Ok(())

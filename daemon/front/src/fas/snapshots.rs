@@ -43,6 +43,8 @@ async fn run_job(calls: &Calls, job: &str, kwargs: Value) -> Result<()> {
     let status = match text(&result["result_name"]) {
         "OK" | "UNFINISHED" => return Ok(()),
         "CONFLICT" => StatusCode::CONFLICT,
+        // The job has read no BMC. Clients would repeat a 502 in vain.
+        _ if job == CREATE => StatusCode::BAD_REQUEST,
         _ => StatusCode::BAD_GATEWAY,
     };
     let reasons = items(&result["result_warnings"]).chain([&result["result_desc"]]);

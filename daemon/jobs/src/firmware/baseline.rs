@@ -26,7 +26,12 @@ pub async fn read(
         signs: boot_wait::read_signs(machine, status, &polled.system).await?,
         healthy: polled.firmware.defect.is_none(),
         require: machine.run.list_param("require"),
-        versions: versions_hash(polled),
+        // With `same`, equal versions do not prove that nothing was written.
+        versions: if machine.run.bool_param("same", false) {
+            String::new()
+        } else {
+            versions_hash(polled)
+        },
     })
 }
 

@@ -115,6 +115,7 @@ async fn change_boot(
     let [flags, device] = match change {
         BootOverride::Network { uefi: Some(false) } => ["0x80", "0x04"],
         BootOverride::Network { .. } => ["0xa0", "0x04"],
+        BootOverride::Verify => return verify_network_boot(conversation, cipher).await,
         BootOverride::Revert { .. } => ["0x00", "0x00"],
     };
     if matches!(change, BootOverride::Network { .. }) {
@@ -126,6 +127,20 @@ async fn change_boot(
     let set = [&SET_BOOT_OPTION[..], &["0x05", flags, device, "0x00", "0x00", "0x00"]].concat();
     let ended = run_ipmitool(conversation, cipher, &set).await?;
     let failure = (ended.status != Some(0)).then(|| ipmitool_failure(&ended).why);
+    Ok(BootOverrideReport { failure, ..BootOverrideReport::default() })
+}
+
+async fn verify_network_boot(
+    conversation: &BmcOperationContext<'_>,
+    cipher: u8,
+) -> Result<BootOverrideReport, DeviceCheckFailure> {
+    let get_boot_flags = ["raw", "0x00", "0x09", "0x05", "0x00", "0x00"];
+    let ended = run_ipmitool(conversation, cipher, &get_boot_flags).await?;
+    let failure = match Vec::from_iter(ended.output.split_whitespace())[..] {
+        _ if ended.status != Some(0) => Some(ipmitool_failure(&ended).why),
+        [_version, _option, "80" | "a0", "04", ..] => None,
+        _ => Some("the BMC no longer shows it".to_owned()),
+    };
     Ok(BootOverrideReport { failure, ..BootOverrideReport::default() })
 }
 

@@ -86,7 +86,10 @@ async fn run_system_operation(
         let task = Box::pin(find_running_update_task(client, &resource)).await;
         system.has_told_tasks =
             task.as_ref().is_ok_and(|running| running.is_some() || !client.has_unreadable_task);
-        system.tasks_failure = task.as_ref().err().cloned();
+        let unreadable =
+            DeviceCheckFailureKind::Refused.into_failure("a task answers with an error");
+        system.tasks_failure =
+            task.clone().err().or((!system.has_told_tasks).then_some(unreadable));
         system.updating = task.unwrap_or_default();
     }
     let mut report = BmcOperationReport::default();

@@ -21,6 +21,14 @@ fn settings_link(system: &Value) -> &Value {
     &system["@Redfish.Settings"]["SettingsObject"]
 }
 
+async fn awaits_network_boot(
+    client: &mut RedfishClient<'_>,
+    system: &Value,
+) -> Result<bool, DeviceCheckFailure> {
+    let pending = get_linked_resource(client, settings_link(system)).await?;
+    Ok(is_network(&system["Boot"]) || is_network(&pending["Boot"]))
+}
+
 /// An error means that nothing was sent.
 pub async fn change(
     client: &mut RedfishClient<'_>,
@@ -30,6 +38,11 @@ pub async fn change(
     action_deadline::ensure_time_left(BMC_RESPONSE_S)?;
     match change {
         BootOverride::Network { uefi } => set_network(client, system, *uefi).await,
+        BootOverride::Verify => {
+            let is_set = awaits_network_boot(client, system.1).await?;
+            let failure = (!is_set).then(|| "the BMC no longer shows it".to_owned());
+            Ok(BootOverrideReport { failure, ..BootOverrideReport::default() })
+        }
         BootOverride::Revert { previous, mode } => {
             revert(client, system, previous.clone(), mode.as_deref()).await
         }
@@ -79,10 +92,9 @@ async fn revert(
     previous: Option<Value>,
     mode: Option<&str>,
 ) -> Result<BootOverrideReport, DeviceCheckFailure> {
-    let pending = get_linked_resource(client, settings_link(system)).await?;
     // The one boot has replaced a permanent override, which does not come back by itself.
     let was_permanent = previous.as_ref().is_some_and(|boot| boot[ENABLED] == "Continuous");
-    if !is_network(&system["Boot"]) && !is_network(&pending["Boot"]) && !was_permanent {
+    if !awaits_network_boot(client, system).await? && !was_permanent {
         return Ok(BootOverrideReport::default());
     }
     let mut wanted = previous.unwrap_or(json!({ENABLED: "Disabled"}));
@@ -120,9 +132,12 @@ async fn patch<'a>(
         let pending = client.get(path).await?;
         answer = client.write(Method::PATCH, path, &body, pending["@odata.etag"].as_str()).await?;
     }
-    if !answer.status().is_success() {
+    let now = client.get(path).await?["Boot"].clone();
+    // Some BMCs store the values, and answer with an error all the same.
+    let is_stored = boot.as_object().into_iter().flatten().all(|(key, value)| now[key] == *value);
+    if !answer.status().is_success() && !is_stored {
         let why = format!("the BMC answers {}", client.describe_response(&answer));
         return Err(DeviceCheckFailureKind::Refused.into_failure(why));
     }
-    Ok(client.get(path).await?["Boot"].clone())
+    Ok(now)
 }

@@ -10,7 +10,8 @@ use tiebeam_devices::event_log::{Entry, EventLog, Query, newest_first};
 use tiebeam_devices::firmware::bmc_inventory::resource_id;
 
 /// The ids that makers give to their log of hardware events, the most telling first.
-const HARDWARE_LOGS: [&str; 6] = ["IML", "PlatformLog", "StandardLog", "SEL", "EventLog", "Log1"];
+const HARDWARE_LOGS: [&str; 7] =
+    ["IML", "PlatformLog", "StandardLog", "SEL", "EventLog", "Log1", "ActiveLog"];
 
 fn failure(why: String) -> DeviceCheckFailure {
     DeviceCheckFailureKind::Failed.into_failure(why)

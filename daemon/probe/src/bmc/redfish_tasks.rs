@@ -56,21 +56,17 @@ pub async fn list_writes(
     bmc: &RedfishUpdateServiceResources<'_>,
 ) -> Result<Vec<BmcTask>, DeviceCheckFailure> {
     let mut found = Found::default();
-    // The root's link to the task service and the service's link to its collection are both named
-    // `Tasks`.
-    let service = get_linked_resource(client, &bmc.root["Tasks"]).await?;
-    found.read_list(client, bmc, &service["Tasks"]).await?;
-    for list in bmc.vendor_profile().job_collection_paths(bmc.vendor_detection_resources()) {
-        if found.read_list(client, bmc, &json!({"@odata.id": list})).await? {
-            break;
-        }
-    }
+    let read = found.read_lists(client, bmc).await;
     let mut writes = found.writes;
     writes.extend(bmc.vendor_profile().parse_update_service_status(&bmc.service));
     // An open task is more precise: the system may also say this while an image awaits its restart.
     if bmc.system["Status"]["State"] == "Updating" && !writes.iter().any(BmcTask::is_unfinished) {
         let message = "the system's state is Updating".to_owned();
         writes.push(BmcTask::from_update_service(bmc.system, BmcTaskPhase::Running, message));
+    }
+    // One running write is reason enough to wait, whatever the unreadable lists hold.
+    if writes.iter().all(|write| write.phase != BmcTaskPhase::Running) {
+        read?;
     }
     Ok(writes)
 }
@@ -83,6 +79,23 @@ struct Found {
 }
 
 impl Found {
+    async fn read_lists(
+        &mut self,
+        client: &mut RedfishClient<'_>,
+        bmc: &RedfishUpdateServiceResources<'_>,
+    ) -> Result<(), DeviceCheckFailure> {
+        // The root's link to the task service and the service's link to its collection are both
+        // named `Tasks`.
+        let service = get_linked_resource(client, &bmc.root["Tasks"]).await?;
+        self.read_list(client, bmc, &service["Tasks"]).await?;
+        for list in bmc.vendor_profile().job_collection_paths(bmc.vendor_detection_resources()) {
+            if self.read_list(client, bmc, &json!({"@odata.id": list})).await? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns false if the collection is empty.
     async fn read_list(
         &mut self,

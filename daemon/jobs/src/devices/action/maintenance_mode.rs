@@ -11,6 +11,7 @@ use crate::JobError;
 use crate::devices::access_rights::CallerDevicePermits;
 use tiebeam_core::device_action_state::DAY_US;
 use tiebeam_core::feature_level;
+use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::vcenter::VcenterHost;
 use tiebeam_proto::record::JobRecord;
 
@@ -19,10 +20,11 @@ const ENTERS_KEY: &str = "enters-maintenance";
 
 /// Whether the call has `param`, and its caller may use the host's maintenance mode.
 fn is_requested(machine: &DeviceActionContext<'_>, param: &str) -> bool {
-    let DeviceActionContext { run, registry, device, .. } = machine;
+    let DeviceActionContext { run, device, .. } = machine;
     let state = run.state();
     let has_grant = || {
-        let rights = CallerDevicePermits::for_caller(&state, run.caller_and_time(), registry);
+        let registry = DeviceRegistry::from_config_for_device(&state.config, machine.name());
+        let rights = CallerDevicePermits::for_caller(&state, run.caller_and_time(), &registry);
         !rights.granting_permits(&[MAINTENANCE_GRANT], &[&device.target.name]).is_empty()
     };
     device.entry.host.is_some()
@@ -125,7 +127,7 @@ pub(super) async fn resume(machine: &DeviceActionContext<'_>) -> Result<(), JobE
     Ok(())
 }
 
-/// vCenter does not say who began a maintenance mode, so the records of the device's actions decide.
+/// vCenter does not say who began a maintenance mode, so the device's job records decide.
 /// Old ones do not count, because a person may have left and entered the mode since.
 fn is_own_maintenance(
     machine: &DeviceActionContext<'_>,

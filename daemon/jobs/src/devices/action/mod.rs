@@ -2,7 +2,7 @@
 //!
 //! `action_params` validates the call. `multi_device` starts a child job for each device, and
 //! `dry_run` previews the action. For one device, `action_context` polls and sends requests,
-//! `preconditions` and `quorum_guard` check the rules, and `slurm_drain` and `maintenance_mode` take
+//! `preconditions` and `quorum_guard` check the rules. `slurm_drain` and `maintenance_mode` take
 //! the device out of service. The action itself is in `set_power`, `restart_escalation` or
 //! `run_program`, and `boot_wait` decides whether a machine is back.
 //!

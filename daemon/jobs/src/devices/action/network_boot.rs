@@ -27,7 +27,23 @@ fn parse_report(answer: &DeviceRequestResult) -> BootOverrideReport {
 pub(super) struct NetworkBoot(Option<BootOverrideReport>);
 
 impl NetworkBoot {
-    /// Sets the override. Each escalation step does so anew, because a BMC may drop it after a time.
+    /// Fails if an earlier step may have used the override, although no poll saw the machine down.
+    /// Another restart would interrupt the installer.
+    pub async fn check_unused(
+        &self,
+        machine: &DeviceActionContext<'_>,
+        step: &str,
+    ) -> Result<(), JobError> {
+        let request = (DeviceActionRequest::Boot(BootOverride::Verify), EXTERNAL_POLICY);
+        let key = format!("{step}-boot-verify");
+        let answer = machine.send_at_most_once(&key, request, machine.choose_sender_node()).await?;
+        let Some(why) = parse_report(&answer).failure else { return Ok(()) };
+        Err(JobError::Indeterminate(format!(
+            "no restart was seen, but the network boot may be used: {why}; look at its console"
+        )))
+    }
+
+    /// Sets the override. Each escalation step renews it, because a BMC may drop it after a time.
     pub async fn set(
         &mut self,
         machine: &DeviceActionContext<'_>,

@@ -214,6 +214,9 @@ impl RebootEscalationRunner<'_> {
             &format!("{}: {}", machine.name(), rung.describe_for_dry_run(machine.device)),
         );
         if machine.call.boots_network {
+            if self.last.is_some() {
+                self.network_boot.check_unused(machine, &key).await?;
+            }
             self.network_boot.set(machine, &key).await?;
         }
         let answer = machine

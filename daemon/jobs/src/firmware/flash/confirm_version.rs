@@ -14,6 +14,9 @@ use tiebeam_devices::firmware::flash_outcome::{
 use tiebeam_devices::probe_action_request::{BmcPowerAction, DeviceActionRequest};
 use tiebeam_devices::signs_of_life::Sign;
 
+/// The key under which a job records the sign of life that has stayed away, if any.
+const BACK_KEY: &str = "back";
+
 /// The running version and the BMC's last message. `None` if the machine stays powered off.
 type PolledFirmwareVersion = Option<(ObservedFirmwareVersion, Option<String>)>;
 
@@ -62,7 +65,7 @@ pub async fn wait_until_back(operation: &FirmwareFlashState<'_>) -> Result<Optio
         awaited.0.insert(Sign::Vcenter);
     }
     let wait = boot_wait::wait_for_signs(&machine, &awaited);
-    Ok(operation.machine.memoize("back", wait).await?.filter(|sign| before.has(*sign)))
+    Ok(operation.machine.memoize(BACK_KEY, wait).await?.filter(|sign| before.has(*sign)))
 }
 
 fn should_be_powered_on(operation: &FirmwareFlashState<'_>) -> bool {
@@ -78,7 +81,8 @@ async fn unconfirmed_reason(
     if should_be_powered_on(operation) && !polled.has_power_state("on") {
         return Ok(Some(Sign::Power.absence().to_owned()));
     }
-    if operation.before.sight.is_up() {
+    let has_given_up = operation.machine.run.environment().recorded_value(BACK_KEY).is_some();
+    if operation.before.sight.is_up() && !has_given_up {
         let status = operation.machine.probe_status().await?;
         if !status.is_up() {
             return Ok(Some(Sign::Up.absence().to_owned()));
@@ -93,22 +97,34 @@ async fn unconfirmed_reason(
     Ok(if is_as_before { polled.firmware.busy_reason() } else { polled.busy_reason() })
 }
 
-/// Fails if a restarted cluster node stays down for longer than its boot timeout (`up_s`). The job
-/// must not wait longer, because it holds the `nodes` lock, which `node_remove` needs to remove a
-/// dead machine.
-fn fail_if_node_boot_timed_out(
+/// Stops waiting for a restarted machine that stays down for longer than `up_s`, if its BMC is idle
+/// and shows the new version. Any other machine may still be applying the image.
+async fn check_boot_time(
     operation: &FirmwareFlashState<'_>,
+    polled: &BmcFirmwarePollResult,
     downtime: PollTimer<'_>,
     why: &str,
 ) -> Result<(), JobError> {
     let machine = operation.machine;
-    let is_late = downtime.has_elapsed_seconds(machine.device.entry.boot_timeout_s());
-    match is_late && operation.was_down && quorum_guard::affected_cluster_node(machine).is_some() {
-        true => {
-            Err(JobError::Indeterminate(format!("it is a cluster node, and up_s is over: {why}")))
-        }
-        false => Ok(()),
+    if !operation.was_down || !downtime.has_elapsed_seconds(machine.device.entry.boot_timeout_s()) {
+        return Ok(());
     }
+    // The job holds the `nodes` lock, which `node_remove` needs to remove a dead machine.
+    if quorum_guard::affected_cluster_node(machine).is_some() {
+        return Err(JobError::Indeterminate(format!(
+            "it is a cluster node, and up_s is over: {why}"
+        )));
+    }
+    let runs = operation.classify_running_version(polled);
+    if why == Sign::Up.absence()
+        && operation.image.restarts_host()
+        && operation.before.signs.has(Sign::Up)
+        && polled.busy_reason().is_none()
+        && matches!(runs, Some(ObservedFirmwareVersion::New(_)))
+    {
+        machine.memoize(BACK_KEY, async { Ok(Some(Sign::Up)) }).await?;
+    }
+    Ok(())
 }
 
 async fn poll_stable_version(
@@ -146,7 +162,7 @@ async fn poll_stable_version(
         }
         let doubt = unconfirmed_reason(operation, &polled).await?;
         match &doubt {
-            Some(why) if !is_writing => fail_if_node_boot_timed_out(operation, downtime, why)?,
+            Some(why) if !is_writing => check_boot_time(operation, &polled, downtime, why).await?,
             _ => downtime = operation.start_poll_timer(),
         }
         let runs = operation.classify_running_version(&polled).filter(|_| doubt.is_none());
