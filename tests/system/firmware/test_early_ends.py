@@ -16,7 +16,10 @@ def test_every_end_has_its_time_and_lets_go_of_its_lock(site, point):
     flash.ends("unknown", writes=1)
     assert site.cluster.client.info(flash.job)["stages"]["finished"]
     gate.open()
-    site.cluster.output("device_power", devices=flash.device, to="on")
+    # The BMC opens its port a moment after the gate.
+    wait_for(
+        "the power", lambda: site.cluster.exec("device_power", devices=flash.device, to="on").ok
+    )
 
 
 def test_after_a_cancel_the_bmc_goes_on_and_the_device_is_held_until_that_is_on_record(site):
