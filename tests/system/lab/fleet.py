@@ -31,6 +31,10 @@ def counts(output):
     return {result: count for result, count in output["counts"].items() if count}
 
 
+def assert_declined(result, words):
+    assert result.name == "DECLINED" and words in result.description, result
+
+
 class Fleet:
     def __init__(self, site):
         self.site, self.cluster, self.client = site, site.cluster, site.cluster.client
@@ -71,6 +75,19 @@ class Fleet:
     def update(self, **params):
         return self.cluster.result(self.begin(**params))
 
+    def goes_on(self, job, bmc, polls=3):
+        """Asserts that the job reads the BMC so many more times without an end."""
+        goal = bmc.count["polls"] + polls
+
+        def has_polled():
+            assert not self.client.finished(job), self.cluster.result(job)
+            return bmc.count["polls"] >= goal
+
+        wait_for(f"{polls} polls of {bmc.name}", has_polled)
+
+    def wait_for_problem(self, words):
+        wait_for(f"a problem with {words}", lambda: words in self.problems(), pause=0.3)
+
     def history(self, **wanted):
         """Records, the oldest first."""
         page = self.client.call("job_history", [wanted | {"limit": 1000}], idempotent=True)
@@ -90,6 +107,16 @@ class Fleet:
                 self.client.cancel(record["job"])
         for bmc in self.bmcs:
             bmc.open_gates()
+
+
+def assert_stopped_at(fleet, job, bad, following):
+    """Asserts that an update has failed at a machine that runs its new BIOS, and is not well."""
+    result = fleet.cluster.result(job)
+    assert result.name == "FAILED" and not following.posts, result
+    rows = unfolded(result.output)
+    assert [rows[bmc.name, "BIOS"] for bmc in (bad, following)] == ["updated", "not_run"], rows
+    assert list(result.output["held"]) == [bad.name] and fleet.site.held(bad.name), result.output
+    return result.output
 
 
 # Whatever ends an update, its machines must come back.
