@@ -203,7 +203,15 @@ def test_parameters_that_do_not_fit_are_refused(site, cluster):
 
 
 @pytest.mark.parametrize(
-    "kind", [WantsEtag, WantsEtagWithoutQuotes, RefusesItsEtag, HasSettings, MakesItContinuous]
+    "kind",
+    [
+        WantsEtag,
+        WantsEtagWithoutQuotes,
+        RefusesItsEtag,
+        HasSettings,
+        MakesItContinuous,
+        ObeysWithError,
+    ],
 )
 def test_an_unusual_bmc_boots_from_the_network_once(site, cluster, kind):
     bmc = machine(site, kind)
@@ -232,9 +240,8 @@ def test_a_system_without_overrides_is_not_restarted(site, cluster):
     assert not bmc.host.resets
 
 
-@pytest.mark.parametrize("kind", [ObeysWithError, ObeysWithoutResponse])
-def test_an_unconfirmed_override_is_used_or_taken_back(site, cluster, kind):
-    bmc = machine(site, kind)
+def test_an_unconfirmed_override_is_used_or_taken_back(site, cluster):
+    bmc = machine(site, ObeysWithoutResponse)
     result = reimage(cluster, bmc.name)
     assert bmc.patches and not bmc.is_armed, result
     assert bmc.host.boot_sources == (["Pxe"] if result.ok else [])
