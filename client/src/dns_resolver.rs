@@ -4,10 +4,10 @@
 //! The IP address of the last successful connection to a host is cached. It is used if a later
 //! lookup is slow or fails.
 
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// The timeout of a lookup. It allows for one dead nameserver and one slow one.
@@ -26,7 +26,7 @@ impl CacheFallbackDnsResolver {
             return Ok(vec![SocketAddr::new(ip, port)]);
         }
         let cached = {
-            let cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let cache = self.0.lock();
             cache.get(&(host.to_owned(), port)).copied()
         };
         let limit = if cached.is_some() { CACHED_TIMEOUT } else { LOOKUP_TIMEOUT };
@@ -44,7 +44,7 @@ impl CacheFallbackDnsResolver {
 
     /// Caches the address at which a connection to `host` succeeded.
     pub(crate) fn cache_working_address(&self, host: &str, address: SocketAddr) {
-        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.0.lock();
         cache.insert((host.to_owned(), address.port()), address);
     }
 }

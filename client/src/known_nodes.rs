@@ -5,8 +5,8 @@
 //! replaces the previously discovered nodes, but never the configured nodes.
 
 use crate::node_address::NodeAddress;
+use parking_lot::Mutex;
 use serde_json::Value;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -37,10 +37,6 @@ impl KnownClusterNodes {
         KnownClusterNodes { configured, discovers, state: Mutex::default() }
     }
 
-    fn lock_state(&self) -> MutexGuard<'_, DiscoveredNodeAddresses> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The configured node addresses.
     pub(crate) fn configured(&self) -> &[NodeAddress] {
         &self.configured
@@ -49,7 +45,7 @@ impl KnownClusterNodes {
     /// The order in which to try nodes: the last known master, the configured nodes, then the
     /// discovered ones, without duplicates.
     pub(crate) fn failover_order(&self) -> Vec<NodeAddress> {
-        let state = self.lock_state();
+        let state = self.state.lock();
         let mut order: Vec<NodeAddress> = Vec::new();
         for address in state.master.iter().chain(&self.configured).chain(&state.discovered) {
             if !order.contains(address) {
@@ -61,18 +57,18 @@ impl KnownClusterNodes {
 
     /// Records the node that responded as master. `None` clears it.
     pub(crate) fn set_master(&self, master: Option<NodeAddress>) {
-        self.lock_state().master = master;
+        self.state.lock().master = master;
     }
 
     /// The master that answered last.
     pub(crate) fn last_known_master(&self) -> Option<NodeAddress> {
-        self.lock_state().master.clone()
+        self.state.lock().master.clone()
     }
 
     /// Whether a discovery is due. If so, restarts the timer, so this returns true once per
     /// [`DISCOVERY_INTERVAL`].
     pub(crate) fn claim_discovery_if_due(&self) -> bool {
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         let due = state.refreshed_at.is_none_or(|at| at.elapsed() >= DISCOVERY_INTERVAL);
         if self.discovers && due {
             state.refreshed_at = Some(Instant::now());
@@ -88,7 +84,7 @@ impl KnownClusterNodes {
             nodes.into_iter().flatten().filter_map(|(_, node)| node["address"].as_str());
         let learned =
             addresses.filter_map(|text| NodeAddress::parse(text).ok()).take(DISCOVERED_MAX);
-        self.lock_state().discovered = learned.collect();
+        self.state.lock().discovered = learned.collect();
     }
 }
 

@@ -16,8 +16,8 @@ use crate::node_address::NodeAddress;
 use crate::secret::Secret;
 use base64::Engine;
 use http::header::HeaderValue;
+use parking_lot::RwLock;
 use serde_json::{Value, json};
-use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 use tiebeam_proto::{ErrorCode, RpcError};
 use tokio::time::Instant;
@@ -133,7 +133,7 @@ impl RetryingRpcSender {
 
     /// Replaces the credentials for all later calls.
     pub(crate) fn set_credentials(&self, credentials: ClientCredentials) {
-        *self.credentials.write().unwrap_or_else(PoisonError::into_inner) = credentials;
+        *self.credentials.write() = credentials;
     }
 
     /// Makes one call and returns its `result`.
@@ -332,7 +332,7 @@ impl RetryingRpcSender {
     }
 
     pub(crate) fn authorization_header(&self) -> Result<Option<HeaderValue>, Error> {
-        let text = match &*self.credentials.read().unwrap_or_else(PoisonError::into_inner) {
+        let text = match &*self.credentials.read() {
             ClientCredentials::None => return Ok(None),
             ClientCredentials::Token(token) => {
                 zeroize::Zeroizing::new(format!("Bearer {}", token.expose()))

@@ -7,8 +7,8 @@ pub mod machine;
 
 use crate::e2e::commands::process_tree::{ProcessTag, TREE_SCRIPT, TREE_SIZE};
 use machine::{DATA, Machine, PASSWORD};
+use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use tiebeam_testkit::eventually;
 use tiebeam_tests::net::TestNetwork;
 use tiebeam_tests::prerequisites::not_run;
@@ -20,7 +20,7 @@ const SECRETS: [&str; 4] = [PASSWORD, "canary-in-stdin", "canary-in-env", "oper-
 /// cgroups, so one test would kill the processes of another.
 pub fn lock_machines() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
-    TURN.lock().unwrap_or_else(PoisonError::into_inner)
+    TURN.lock()
 }
 
 #[test]

@@ -7,9 +7,10 @@
 //! read-only call. A call that changes something always gets its response, because it cannot safely
 //! be repeated.
 
+use parking_lot::Mutex;
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tiebeam_proto::limits::{OPEN_CALLS_BYTES_MAX, SMALL_CALL_BYTES};
 use tiebeam_proto::{ErrorCode, RpcError};
 
@@ -29,10 +30,6 @@ pub struct RpcMemoryQuotaGuard {
 }
 
 impl RpcMemoryQuotaTracker {
-    fn lock_usage_table(&self) -> MutexGuard<'_, HashMap<String, usize>> {
-        self.by_user.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Checks that the memory limits allow a user to start another call. The check always passes if
     /// no memory is currently charged to the user.
     ///
@@ -44,7 +41,7 @@ impl RpcMemoryQuotaTracker {
         if all < user_max {
             return Ok(());
         }
-        let (whose, limit) = match self.lock_usage_table().get(user) {
+        let (whose, limit) = match self.by_user.lock().get(user) {
             Some(own) if *own >= user_max => ("your", user_max),
             Some(_) if all >= all_max => ("all", all_max),
             _ => return Ok(()),
@@ -60,7 +57,7 @@ impl RpcMemoryQuotaTracker {
         if bytes <= SMALL_CALL_BYTES {
             return None;
         }
-        *self.lock_usage_table().entry(user.to_owned()).or_default() += bytes;
+        *self.by_user.lock().entry(user.to_owned()).or_default() += bytes;
         self.total.fetch_add(bytes, Relaxed);
         Some(RpcMemoryQuotaGuard { calls: Arc::clone(self), user: user.to_owned(), bytes })
     }
@@ -69,7 +66,7 @@ impl RpcMemoryQuotaTracker {
 impl Drop for RpcMemoryQuotaGuard {
     fn drop(&mut self) {
         self.calls.total.fetch_sub(self.bytes, Relaxed);
-        let mut by_user = self.calls.lock_usage_table();
+        let mut by_user = self.calls.by_user.lock();
         if let Some(own) = by_user.get_mut(&self.user) {
             *own -= self.bytes;
             if *own == 0 {

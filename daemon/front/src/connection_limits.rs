@@ -6,10 +6,11 @@
 //! that a burst of legitimate clients gets in and a flood from one source delays only that source.
 
 use nix::sys::resource::{Resource, getrlimit};
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use tiebeam_proto::limits::{
     BODIES_BYTES_MAX, CONNECTIONS_MAX, HANDSHAKES_MAX, HANDSHAKES_PER_SOURCE_MAX,
 };
@@ -63,7 +64,7 @@ struct PerIpHandshakeGuard {
 
 impl Drop for PerIpHandshakeGuard {
     fn drop(&mut self) {
-        let mut sources = self.admission.sources.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sources = self.admission.sources.lock();
         if let Some(entry) = sources.get_mut(&self.source) {
             entry.users = entry.users.saturating_sub(1);
             if entry.users == 0 {
@@ -144,7 +145,7 @@ impl ApiConnectionLimiter {
     ) -> (Arc<Semaphore>, PerIpHandshakeGuard) {
         let source = handshake_limit_key(address);
         let turns = {
-            let mut sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut sources = self.sources.lock();
             let entry = sources.entry(source).or_insert_with(|| PerIpHandshakeSemaphore {
                 permits: Arc::new(Semaphore::new(HANDSHAKES_PER_SOURCE_MAX)),
                 users: 0,
@@ -210,7 +211,7 @@ mod tests {
         turns.pop();
         assert!(futures_util::poll!(&mut next).is_ready());
         drop((turns, other));
-        assert!(admission.sources.lock().is_ok_and(|sources| sources.is_empty()));
+        assert!(admission.sources.lock().is_empty());
     }
 
     #[test]

@@ -34,11 +34,6 @@ impl ServerShutdownSignals {
         &self.stop
     }
 
-    /// Whether draining has begun.
-    pub fn is_draining(&self) -> bool {
-        self.stop.is_cancelled()
-    }
-
     /// A new close token for one listener. Cancelling it closes only that listener.
     pub fn new_listener_close_token(&self) -> CancellationToken {
         self.close.child_token()

@@ -9,9 +9,10 @@
 //! client that stops reading becomes idle. `http_connection` creates one `ConnectionIdleTracker`
 //! per connection.
 
+use parking_lot::Mutex;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -43,7 +44,7 @@ impl ConnectionIdleTracker {
     }
 
     fn with_state<T>(&self, change: impl FnOnce(&mut ConnectionIdleTrackerState) -> T) -> T {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         change(&mut state)
     }
 

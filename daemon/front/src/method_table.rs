@@ -20,10 +20,11 @@ use jsonrpsee::core::server::{
 };
 use jsonrpsee::core::{RegisterMethodError, SubscriptionError};
 use jsonrpsee::types::{ErrorObjectOwned, Id, Params as RawParams};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tokio::sync::mpsc;
 
@@ -34,7 +35,7 @@ struct JsonRpcHandlerInput {
 
 impl JsonRpcHandlerInput {
     fn take_params(&self) -> Params {
-        let mut params = self.params.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut params = self.params.lock();
         params.take().unwrap_or_else(Params::none)
     }
 }

@@ -13,9 +13,10 @@ use super::service_trait::{
 };
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use tiebeam_proto::json::{weight, weight_of_members};
 use tiebeam_proto::limits::BATCH_MAX;
 use tiebeam_proto::record::RequestFacts;
@@ -173,7 +174,7 @@ impl RpcDispatchContext {
     /// Counts one call's result against the user's memory limit until the response is serialized.
     fn charge_call_result_memory(&self, bytes: usize) {
         let charge = self.shared.admission.open_calls.track_bytes(self.user_name(), bytes);
-        self.response_charges.lock().unwrap_or_else(PoisonError::into_inner).extend(charge);
+        self.response_charges.lock().extend(charge);
     }
 
     fn user_name(&self) -> &str {
@@ -182,7 +183,7 @@ impl RpcDispatchContext {
 
     /// Counts the response body against the user's memory limit until the client has read it.
     pub fn charge_response_memory(&self, body: &mut HttpResponseBody) {
-        self.response_charges.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.response_charges.lock().clear();
         if let Some(charge) =
             self.shared.admission.open_calls.track_bytes(self.user_name(), body.len())
         {

@@ -58,13 +58,14 @@ use arc_swap::ArcSwap;
 use command_journal::{
     CommandJournalDir, CommandJournalLine, LockedCommandJournal, create_private_dir, list_subdirs,
 };
+use parking_lot::Mutex;
 use rustix::process::Signal;
 use std::{
     collections::BTreeSet,
     fs::{self, OpenOptions},
     os::unix::fs::{MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicUsize},
+    sync::{Arc, atomic::AtomicUsize},
     time::Duration,
 };
 use tiebeamd_store::blobs::CommandOutputBlobStore;
@@ -275,7 +276,7 @@ impl LocalCommandRunner {
         loop {
             let state = self.read_command_state(dir.clone()).await?;
             if state != NodeCommandProcessState::Starting
-                || !self.inner.lock_orphaned_attempts().contains(&dir.folder)
+                || !self.inner.orphans.lock().contains(&dir.folder)
             {
                 return Ok(state);
             }
@@ -478,15 +479,11 @@ impl LocalCommandRunnerInner {
         dir: &CommandJournalDir,
     ) -> Result<(u64, RecoveredCommandState), CommandRunnerError> {
         command_state_resolver::void_orphaned_attempt(dir).inspect_err(|_| {
-            self.lock_orphaned_attempts().insert(dir.folder.clone());
+            self.orphans.lock().insert(dir.folder.clone());
         })?;
         let summary = dir.read_summary()?;
         let epoch = summary.intent.as_ref().map_or(0, |intent| intent.1);
         Ok((epoch, self.command_state_after_restart(dir, &summary)?))
-    }
-
-    fn lock_orphaned_attempts(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
-        self.orphans.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Retries a journal write that failed at startup, for example on a full disk. The write
@@ -495,7 +492,7 @@ impl LocalCommandRunnerInner {
     fn retry_voiding_orphaned_attempt(&self, dir: &CommandJournalDir) {
         // Hold the lock during the journal write, so that a start attempt that this daemon has just
         // made is never withdrawn by mistake.
-        let mut orphans = self.lock_orphaned_attempts();
+        let mut orphans = self.orphans.lock();
         if orphans.contains(&dir.folder)
             && command_state_resolver::void_orphaned_attempt(dir).is_ok()
         {

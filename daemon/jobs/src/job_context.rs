@@ -9,9 +9,10 @@ use crate::environment_traits::{
 use crate::error::JobError;
 use crate::reader::JobHistoryReader;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tiebeam_core::config_transaction::ConfigTransaction;
 use tiebeam_core::config_validation::{PathSchema, SchemaCache};
 use tiebeam_core::feature_level;
@@ -62,14 +63,6 @@ impl Run {
                 environment,
             }),
         }
-    }
-
-    fn lock_config_draft(&self) -> MutexGuard<'_, ConfigTransaction> {
-        self.shared.draft.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lock_requested_command_keys(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.shared.requested.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The user who started the job.
@@ -239,40 +232,40 @@ impl Run {
     /// The replicated state from which this job function started. Reads through this state are not
     /// added to the read set, so a job that writes must read through [`Run::get_config`].
     pub fn state(&self) -> Arc<State> {
-        self.lock_config_draft().base_state().clone()
+        self.shared.draft.lock().base_state().clone()
     }
 
     /// Returns the config value at a path, with secrets replaced by their hashes. Adds the path to
     /// the read set.
     pub fn get_config(&self, path: &ConfigPath) -> Option<Value> {
-        self.lock_config_draft().get(path)
+        self.shared.draft.lock().get(path)
     }
 
     /// Whether a path exists. Adds the path to the read set.
     pub fn has_config_path(&self, path: &ConfigPath) -> bool {
-        self.lock_config_draft().has_path(path)
+        self.shared.draft.lock().has_path(path)
     }
 
     /// Returns the revision of the last change at or below a path. Adds the path to the read set.
     pub fn last_change_revision(&self, path: &ConfigPath) -> Option<u64> {
-        self.lock_config_draft().revision_at(path)
+        self.shared.draft.lock().revision_at(path)
     }
 
     /// The configuration including this job's uncommitted changes, with secrets encrypted. Does not
     /// add to the read set.
     pub fn config(&self) -> ConfigTree {
-        self.lock_config_draft().config().clone()
+        self.shared.draft.lock().config().clone()
     }
 
     /// The schemas of [`Run::config`] at, above or below a path.
     pub(crate) fn schemas(&self, path: &ConfigPath) -> Vec<PathSchema> {
-        let mut cache = self.shared.schemas.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.shared.schemas.lock();
         cache.overlapping(&self.config(), path)
     }
 
     /// Puts a value into the configuration.
     pub fn set_config(&self, path: &ConfigPath, value: Value) -> Result<(), JobError> {
-        Ok(self.lock_config_draft().set(path, value)?)
+        Ok(self.shared.draft.lock().set(path, value)?)
     }
 
     /// Encrypts a secret and stores it in the configuration. An unchanged secret is not encrypted
@@ -303,33 +296,33 @@ impl Run {
 
     /// Removes a path from the configuration.
     pub fn remove_config(&self, path: &ConfigPath) -> Result<(), JobError> {
-        Ok(self.lock_config_draft().remove(path)?)
+        Ok(self.shared.draft.lock().remove(path)?)
     }
 
     /// Adds a write to the part of the replicated state that is outside the configuration tree.
     pub fn add_state_write(&self, write: PlannedStateWrite) {
-        self.lock_config_draft().add_state_write(write);
+        self.shared.draft.lock().add_state_write(write);
     }
 
     /// Adds a membership change, which is committed together with the job's writes. A job can make
     /// only one membership change.
     pub fn plan_membership_change(&self, change: MemberChange) {
-        self.lock_config_draft().set_membership_change(change);
+        self.shared.draft.lock().set_membership_change(change);
     }
 
     /// Adds a warning to the result.
     pub fn warn(&self, text: impl Into<String>) {
-        self.lock_config_draft().add_warning(text);
+        self.shared.draft.lock().add_warning(text);
     }
 
     /// Like [`Run::warn`], for a check that a job repeats.
     pub fn warn_once(&self, text: String) {
-        self.lock_config_draft().add_new_warning(text);
+        self.shared.draft.lock().add_new_warning(text);
     }
 
     /// The diff of this run's changes so far.
     pub fn config_changes(&self) -> Vec<Change> {
-        self.lock_config_draft().changes()
+        self.shared.draft.lock().changes()
     }
 
     /// Generates a secret for the caller, such as a new user's one-time secret, and returns its
@@ -360,7 +353,7 @@ impl Run {
         form: Option<String>,
     ) -> String {
         let derived = self.environment().secrets().derive(purpose, subject);
-        self.lock_config_draft().add_derived_secret(JobOutputSecretRef {
+        self.shared.draft.lock().add_derived_secret(JobOutputSecretRef {
             field: field.to_owned(),
             purpose: purpose.to_owned(),
             subject: subject.to_owned(),
@@ -375,7 +368,7 @@ impl Run {
         &self,
         request: JobOsCommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
-        self.lock_requested_command_keys().insert(request.key.clone());
+        self.shared.requested.lock().insert(request.key.clone());
         self.shared.environment.commands().run_command(request)
     }
 
@@ -405,7 +398,7 @@ impl Run {
             .shared
             .environment
             .commands()
-            .find_command_missed_by_replay(&self.lock_requested_command_keys())
+            .find_command_missed_by_replay(&self.shared.requested.lock())
         {
             None => Ok(()),
             Some(key) => Err(JobError::Indeterminate(format!(
@@ -422,7 +415,7 @@ impl Run {
             Outcome::Ok | Outcome::Failed => self.check_all_commands_replayed().and(result),
             _ => result,
         };
-        let draft = self.lock_config_draft().take();
+        let draft = self.shared.draft.lock().take();
         let validated = result.and_then(|output| {
             draft.validate_writes()?;
             Ok(output)

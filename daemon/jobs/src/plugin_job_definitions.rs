@@ -6,9 +6,9 @@
 use crate::error::JobError;
 use crate::job_definition::Job;
 use crate::{Run, node_batches};
+use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use tiebeam_core::file_digest::FileDigest;
 use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType};
 use tiebeam_core::plugins::{self, InstalledPlugin, InstalledPluginJob, PluginVersionRef};
@@ -108,7 +108,7 @@ fn build_job_definitions(name: &str, entry: InstalledPlugin) -> &'static [Job] {
 /// Returns the job definitions of a plug-in, or an empty slice if the plug-in is not installed.
 pub(crate) fn jobs_of_plugin(config: &ConfigTree, plugin: &str) -> &'static [Job] {
     let Some(archive) = plugins::plugin_archive(config, plugin) else { return &[] };
-    let mut known = JOBS_BY_ARCHIVE.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut known = JOBS_BY_ARCHIVE.lock();
     let declare =
         || plugins::plugin_entry(config, plugin).map(|entry| build_job_definitions(plugin, entry));
     known.entry(archive.sha256).or_insert_with(|| declare().unwrap_or_default())
@@ -143,7 +143,7 @@ pub(crate) fn find_job_by_plugin_version(
     version: &PluginVersionRef,
     name: &str,
 ) -> Option<&'static Job> {
-    let known = JOBS_BY_ARCHIVE.lock().unwrap_or_else(PoisonError::into_inner);
+    let known = JOBS_BY_ARCHIVE.lock();
     known.get(&version.sha256)?.iter().find(|job| job.declaration.name == name)
 }
 

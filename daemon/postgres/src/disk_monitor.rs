@@ -2,11 +2,12 @@
 //!
 //! The monitor has its own thread, because a sync on a failing disk can hang for ever.
 
+use parking_lot::Mutex;
 use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The time after which a disk that has not completed a sync, or a PostgreSQL server that has not
@@ -51,7 +52,7 @@ impl PostgresDiskHealthMonitor {
         std::thread::spawn(move || {
             loop {
                 let result = check_disk(&directory);
-                *shared.lock().unwrap_or_else(PoisonError::into_inner) = result;
+                *shared.lock() = result;
                 std::thread::sleep(Duration::from_secs(1));
             }
         });
@@ -59,7 +60,7 @@ impl PostgresDiskHealthMonitor {
     }
 
     fn latest(&self) -> PostgresDiskCheckResult {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     pub(crate) fn failure(&self) -> Option<String> {

@@ -2,14 +2,14 @@
 
 use crate::bmc::{self, BmcOperation, BmcOperationReport};
 use crate::poll_context::DevicePollContext;
-use crate::result_cache::{ProbeResultCache, lock_ignoring_poison};
+use crate::result_cache::ProbeResultCache;
 use crate::ssh::facts::{self, SshFacts};
 use crate::subprocess::SubprocessOutput;
 use crate::{net, ping, site_program};
 use futures_util::future::{FutureExt, join_all};
+use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Instant;
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::{
@@ -32,7 +32,7 @@ static STATES: Mutex<BTreeMap<String, (Instant, DeviceLivenessState)>> =
 
 /// The time at which a poll last determined the device's state.
 pub fn state_last_determined_at(device: &str) -> Option<Instant> {
-    lock_ignoring_poison(&STATES).get(device).map(|(when, _)| *when)
+    STATES.lock().get(device).map(|(when, _)| *when)
 }
 
 /// Runs the checks of one probe request on one device.
@@ -65,7 +65,7 @@ impl SingleDeviceCheckRunner<'_> {
                 .details
                 .extend(details.into_iter().map(|(key, v)| (format!("{check}.{key}"), v)));
         }
-        let mut states = lock_ignoring_poison(&STATES);
+        let mut states = STATES.lock();
         match state {
             Some(Some(state)) => {
                 states.insert(self.target.name.clone(), (Instant::now(), state));

@@ -1,9 +1,10 @@
 //! Caches the results of device checks, so that many clients asking at once cause only one poll of
 //! a device.
 
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OnceCell;
 use tokio::time::Instant;
@@ -27,12 +28,6 @@ struct ProbeResultCacheSlot<T> {
 
 /// Caches results by the hash of their key.
 pub struct ProbeResultCache<T>(Mutex<BTreeMap<[u8; 32], Arc<ProbeResultCacheSlot<T>>>>);
-
-/// Locks a mutex and ignores poisoning, so that a panic in another task does not make the table
-/// unusable.
-pub fn lock_ignoring_poison<T>(table: &Mutex<T>) -> MutexGuard<'_, T> {
-    table.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 impl<T: Clone> ProbeResultCache<T> {
     /// Creates an empty cache.
@@ -61,7 +56,7 @@ impl<T: Clone> ProbeResultCache<T> {
         key: [u8; 32],
         ProbeCacheAgeLimit { began, max_age }: ProbeCacheAgeLimit,
     ) -> Arc<ProbeResultCacheSlot<T>> {
-        let mut slots = lock_ignoring_poison(&self.0);
+        let mut slots = self.0.lock();
         let is_fresh = |slot: &&Arc<ProbeResultCacheSlot<T>>| match max_age.is_zero() {
             true => slot.began >= began,
             false => slot.result.get().is_none_or(|(ended, _)| *ended + max_age >= began),

@@ -2,7 +2,7 @@
 //! records, console codes and failed joins.
 
 use super::login_throttle::LoginThrottleSubnet;
-use super::{AccessAuditEventKind, Authenticator, lock};
+use super::{AccessAuditEventKind, Authenticator};
 
 impl Authenticator {
     /// Audits a denied call. `object` is the method, job or path.
@@ -31,7 +31,7 @@ impl Authenticator {
     /// Audits a join attempt with a wrong token, and delays it like a wrong password.
     pub async fn audit_and_delay_failed_join(&self, source: &str) {
         self.record_audit_event(AccessAuditEventKind::LoginFailed, "", source, Some("join"));
-        let delay = lock(&self.throttle).record_failure(
+        let delay = self.throttle.lock().record_failure(
             "",
             &LoginThrottleSubnet::from_source(source),
             self.now_ms(),

@@ -7,11 +7,12 @@
 
 use crate::local::keys::KeyManagementError;
 use crate::local::keys::cluster_key::random_bytes;
+use parking_lot::Mutex;
 use ring::hmac;
 use std::{
     collections::{BTreeMap, HashMap},
     future::Future,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 use tokio::sync::OnceCell;
 
@@ -92,12 +93,12 @@ impl VerifiedCredentialCache {
 
     /// Whether `key` is cached and has not expired.
     pub fn contains(&self, key: &LoginCacheKey, now_ms: u64) -> bool {
-        self.lock().expires.get(key).is_some_and(|expires| now_ms < *expires)
+        self.inner.lock().expires.get(key).is_some_and(|expires| now_ms < *expires)
     }
 
     /// Caches `key` for [`TTL_MS`], and evicts the oldest entries if the cache is full.
     pub fn insert(&self, key: LoginCacheKey, now_ms: u64) {
-        self.lock().insert(key, now_ms, self.entries_max);
+        self.inner.lock().insert(key, now_ms, self.entries_max);
     }
 
     /// Returns the cached result, or runs `verify`. Concurrent calls with the same key share one
@@ -116,19 +117,13 @@ impl VerifiedCredentialCache {
         if self.contains(&key, now_ms) {
             return CredentialCacheOutcome::Cached;
         }
-        let cell = Arc::clone(self.lock().in_flight.entry(key).or_default());
+        let cell = Arc::clone(self.inner.lock().in_flight.entry(key).or_default());
         let guard = InFlightLoginVerificationGuard { cache: self, key, cell };
         let result = *guard.cell.get_or_init(verify).await;
         if result == LoginVerificationResult::Right {
             self.insert(key, now_ms);
         }
         CredentialCacheOutcome::Verified(result)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VerifiedCredentialCacheState> {
-        // Nothing panics while holding this lock. If the lock were poisoned anyway, the worst
-        // result would be one extra password hash.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -162,7 +157,7 @@ struct InFlightLoginVerificationGuard<'a> {
 
 impl Drop for InFlightLoginVerificationGuard<'_> {
     fn drop(&mut self) {
-        let mut inner = self.cache.lock();
+        let mut inner = self.cache.inner.lock();
         let ours = inner.in_flight.get(&self.key).is_some_and(|cell| Arc::ptr_eq(cell, &self.cell));
         // Remove the `in_flight` entry if the verification has finished or this is its last caller,
         // so that no later call joins a finished verification. A reference count of 2 means that
@@ -210,7 +205,7 @@ mod tests {
         }
         assert_eq!(verified.load(Ordering::Relaxed), 1);
         assert!(cache.contains(&key, TTL_MS - 1) && !cache.contains(&key, TTL_MS));
-        assert!(cache.lock().in_flight.is_empty());
+        assert!(cache.inner.lock().in_flight.is_empty());
     }
 
     #[tokio::test]
@@ -234,7 +229,7 @@ mod tests {
             follower.await,
             CredentialCacheOutcome::Verified(LoginVerificationResult::Right)
         );
-        assert!(cache.lock().in_flight.is_empty());
+        assert!(cache.inner.lock().in_flight.is_empty());
         let again = cache.get_or_verify(key, 1, || async { LoginVerificationResult::Wrong }).await;
         assert_eq!(again, CredentialCacheOutcome::Cached);
     }
@@ -265,7 +260,7 @@ mod tests {
         let remembered: Vec<_> = keys.iter().map(|key| cache.contains(key, 5)).collect();
         assert_eq!(remembered, [false, false, true, true, true]);
         cache.insert(keys[0], TTL_MS + 10);
-        let inner = cache.lock();
+        let inner = cache.inner.lock();
         assert_eq!((inner.expires.len(), inner.order.len()), (1, 1));
     }
 }

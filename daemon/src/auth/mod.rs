@@ -27,9 +27,10 @@ use audit_event_aggregation::AuditBuffer;
 use bearer_token::{BearerTokenClaims, BearerTokenError};
 use login_cache::{CredentialCacheOutcome, LoginVerificationResult, VerifiedCredentialCache};
 use login_throttle::{LoginThrottle, LoginThrottleSubnet};
+use parking_lot::Mutex;
 use password::{PasswordService, PasswordVerdict};
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
 use tiebeam_core::credential_expiry::ClusterAndWallTime;
@@ -287,7 +288,7 @@ impl Authenticator {
         };
         let follows_failures = self.flush_preceding_login_failures(user, source);
         if verification != CredentialCacheOutcome::Cached || follows_failures {
-            lock(&self.throttle).clear_failures(user, &network);
+            self.throttle.lock().clear_failures(user, &network);
             self.record_audit_event(
                 AccessAuditEventKind::Login,
                 user,
@@ -306,12 +307,12 @@ impl Authenticator {
     /// the same source. If so, writes the audit records of those failures immediately, and ensures
     /// that this login gets a separate audit record, because the password may have been guessed.
     fn flush_preceding_login_failures(&self, user: &str, source: &str) -> bool {
-        let Some(failures) = lock(&self.failures).take_login_failures(user, source) else {
+        let Some(failures) = self.failures.lock().take_login_failures(user, source) else {
             return false;
         };
         self.spool_audit_records(failures);
         let earlier_logins =
-            lock(&self.logins).close_window(AccessAuditEventKind::Login, user, source);
+            self.logins.lock().close_window(AccessAuditEventKind::Login, user, source);
         self.spool_audit_records(earlier_logins);
         true
     }
@@ -334,7 +335,7 @@ impl Authenticator {
         network: &LoginThrottleSubnet,
         began: Instant,
     ) -> LoginDenied {
-        let delay = lock(&self.throttle).record_failure(user, network, self.now_ms());
+        let delay = self.throttle.lock().record_failure(user, network, self.now_ms());
         tokio::time::sleep(delay.saturating_sub(began.elapsed())).await;
         LoginDenied::Credentials
     }
@@ -520,7 +521,7 @@ impl Authenticator {
     pub fn spool_aggregated_audit_records(&self, all: bool) {
         let now_ms = self.now_ms();
         for collection in [&self.logins, &self.failures] {
-            let mut collection = lock(collection);
+            let mut collection = collection.lock();
             let records =
                 if all { collection.drain_all() } else { collection.drain_due_records(now_ms) };
             drop(collection);
@@ -554,7 +555,7 @@ impl Authenticator {
         let is_user = self.users.account_by_name(user).is_some();
         let at = (self.now_ms(), wall_time());
         let context = audit_event_aggregation::AuditEventAggregationOptions { after, is_user };
-        let first = lock(collection).add_event(kind, user, source, object, at, context);
+        let first = collection.lock().add_event(kind, user, source, object, at, context);
         self.spool_audit_records(first.into_iter().collect());
     }
 
@@ -613,7 +614,7 @@ impl<'a> LoginThrottleSlotGuard<'a> {
         network: &'a LoginThrottleSubnet,
     ) -> Option<LoginThrottleSlotGuard<'a>> {
         for _ in 0..SLOT_RETRIES {
-            if lock(throttle).begin_attempt(user, network) {
+            if throttle.lock().begin_attempt(user, network) {
                 return Some(LoginThrottleSlotGuard { throttle, user, network });
             }
             tokio::time::sleep(SLOT_RETRY_DELAY).await;
@@ -624,14 +625,8 @@ impl<'a> LoginThrottleSlotGuard<'a> {
 
 impl Drop for LoginThrottleSlotGuard<'_> {
     fn drop(&mut self) {
-        lock(self.throttle).end_attempt(self.user, self.network);
+        self.throttle.lock().end_attempt(self.user, self.network);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing panics while holding these locks, and the guarded data is valid after every
-    // statement.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The wall clock, for display only.

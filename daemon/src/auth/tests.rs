@@ -47,7 +47,7 @@ impl UserAccountLookup for FakeUserStore {
     }
 
     fn is_token_revoked(&self, id: &str) -> bool {
-        lock(&self.revoked).iter().any(|revoked| revoked == id)
+        self.revoked.lock().iter().any(|revoked| revoked == id)
     }
 
     fn api_token(&self, _: &str) -> Option<tiebeam_core::api_tokens::ApiToken> {
@@ -223,7 +223,7 @@ async fn a_token_is_valid_until_expiry_revocation_or_a_credential_change() {
     users.now_us.store(60_000_000, Ordering::Relaxed);
     assert!(denied(auth.login(bearer(), "10.0.0.8:1").await), "it expired");
     users.now_us.store(0, Ordering::Relaxed);
-    lock(&users.revoked).push(claims.id);
+    users.revoked.lock().push(claims.id);
     assert!(denied(auth.login(bearer(), "10.0.0.8:1").await), "it was ended");
     let foreign = RequestCredentials::Bearer(Zeroizing::new("tb1.1.x.y".to_owned()));
     assert!(denied(auth.login(foreign, "10.0.0.8:1").await));

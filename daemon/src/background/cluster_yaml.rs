@@ -7,11 +7,12 @@
 //! rewritten.
 
 use crate::engine::Engine;
+use parking_lot::Mutex;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
 use tiebeam_core::config_tree::{ConfigMapKey, ConfigMapNode, ConfigTreeNode, Hash};
@@ -238,11 +239,7 @@ async fn publish_cluster_yaml(
     let snapshot = state.clone();
     let cache = cache.clone();
     let written = tokio::task::spawn_blocking(move || {
-        write_revision_files(
-            &directory,
-            &snapshot,
-            &mut cache.lock().unwrap_or_else(PoisonError::into_inner),
-        )
+        write_revision_files(&directory, &snapshot, &mut cache.lock())
     })
     .await;
     match written {

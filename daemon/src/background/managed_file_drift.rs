@@ -1,10 +1,10 @@
 //! Detects manual changes (drift) of the files that templates wrote on this node. It also deletes
 //! this node's records of templates that no longer select it.
 
-use crate::cluster::lock;
 use crate::engine::Engine;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::templates::{SECTION, rollout_lock};
 use tiebeam_jobs::template_changes::node_work::template_on_node;
@@ -24,7 +24,7 @@ static MISSING_AT_START: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::
 /// The next rollout outdates the entry. A file that is deleted later is only drift, because an
 /// operator may have meant that.
 pub fn missing_at_start() -> BTreeMap<String, String> {
-    lock(&MISSING_AT_START).clone()
+    MISSING_AT_START.lock().clone()
 }
 
 /// Returns false if a rollout runs, and the template must be checked later.
@@ -37,14 +37,14 @@ fn check_for_missing_files(engine: &Engine, name: &str) -> bool {
     let mut paths = owned_paths(&engine.data.join(FOLDER).join(name));
     paths.retain(|path| allowed.iter().any(|folder| path.starts_with(folder)) && !path.exists());
     if let Some(last) = state.rollouts.get(name).filter(|_| !paths.is_empty()) {
-        lock(&MISSING_AT_START).insert(name.to_owned(), last.job.to_string());
+        MISSING_AT_START.lock().insert(name.to_owned(), last.job.to_string());
     }
     true
 }
 
 /// The paths that the last scan found changed, by template.
 pub fn drifted_files() -> BTreeMap<String, Vec<String>> {
-    lock(&DRIFTED_FILES).clone()
+    DRIFTED_FILES.lock().clone()
 }
 
 fn scan(engine: &Engine) -> BTreeMap<String, Vec<String>> {
@@ -88,7 +88,7 @@ pub async fn run_drift_scan(engine: Arc<Engine>) {
             (scan(&scanner), names)
         });
         if let Some(Ok((found, names))) = engine.stop.run_until_cancelled(scanned).await {
-            *lock(&DRIFTED_FILES) = found;
+            *DRIFTED_FILES.lock() = found;
             unchecked = names;
         }
     }

@@ -1,8 +1,8 @@
 //! Tracks the calls that wait until the members have applied a change. Waiters are ordered by log
 //! index, so a wakeup visits only the waiters that are due.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use tokio::sync::oneshot;
 
 #[derive(Default)]
@@ -19,7 +19,7 @@ impl ClusterWideApplyWaiters {
     /// higher log index.
     pub fn wait(&self, index: u64) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
-        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.0.lock();
         // Drop the waiters whose callers have timed out, which would otherwise accumulate while a
         // member is stalled. Checking the front of the map is enough. The waiters with the lowest
         // log indexes are the oldest, and all have the same timeout, so they expire first.
@@ -35,7 +35,7 @@ impl ClusterWideApplyWaiters {
     /// Wakes every waiter whose log index is at or below the result of the closure `reached`. The
     /// closure is called only if there are waiters.
     pub fn wake_waiters_up_to(&self, reached: impl FnOnce() -> u64) {
-        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.0.lock();
         if waiting.by_index.is_empty() {
             return;
         }
@@ -75,7 +75,7 @@ mod tests {
         for index in 0..100 {
             drop(commits.wait(index));
         }
-        let remaining = commits.0.lock().map(|waiting| waiting.by_index.len());
-        assert_eq!(remaining.ok(), Some(1));
+        let remaining = commits.0.lock().by_index.len();
+        assert_eq!(remaining, 1);
     }
 }

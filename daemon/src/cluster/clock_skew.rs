@@ -11,8 +11,8 @@
 //! accepted offset until the clock is correct again.
 
 use crate::local::wall_clock::wall_now;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use tiebeam_core::State;
 use tiebeam_core::node_audit_events::CLOCK_SLACK_US;
@@ -48,7 +48,7 @@ impl ClockSkewMonitor {
 
     /// Records the wall clock that a member has just reported, in microseconds.
     pub fn record_reading(&self, node: u32, theirs_us: i64) {
-        lock(&self.baselines_us).insert(node, theirs_us.saturating_sub(self.monotonic_us()));
+        self.baselines_us.lock().insert(node, theirs_us.saturating_sub(self.monotonic_us()));
     }
 
     fn monotonic_us(&self) -> i64 {
@@ -98,7 +98,7 @@ impl ClockSkewMonitor {
     /// Returns each member's clock offset from this node's clock. `own_us` is this node's wall
     /// clock at the instant `started`.
     fn member_offsets_us(&self, state: &State, own_us: i64) -> BTreeMap<u32, i64> {
-        let mut ahead_us = lock(&self.baselines_us).clone();
+        let mut ahead_us = self.baselines_us.lock().clone();
         ahead_us.retain(|node, _| *node != self.own && state.members.contains_key(node));
         ahead_us.values_mut().for_each(|begun_us| *begun_us = begun_us.saturating_sub(own_us));
         ahead_us.insert(self.own, 0);
@@ -108,7 +108,7 @@ impl ClockSkewMonitor {
     /// Logs the warnings if their number has changed.
     pub fn log_changed_warnings(&self, state: &State) {
         let now = self.warnings(state);
-        let mut reported = lock(&self.reported);
+        let mut reported = self.reported.lock();
         // Compare only the counts, because the offsets in the messages keep changing.
         if now.len() != reported.len() {
             now.iter().for_each(|warning| tracing::warn!(warning, "clock"));
@@ -142,13 +142,13 @@ impl ClockSkewMonitor {
         if node == self.own {
             return Some(0);
         }
-        let begun_us = *lock(&self.baselines_us).get(&node)?;
+        let begun_us = *self.baselines_us.lock().get(&node)?;
         Some(wall_now().0.saturating_sub(self.monotonic_us()).saturating_sub(begun_us))
     }
 
     /// Whether enough voters have reported their clocks to judge this node's clock.
     pub fn has_enough_clock_readings(&self, state: &State) -> bool {
-        let heard = lock(&self.baselines_us);
+        let heard = self.baselines_us.lock();
         let known = |(node, _): &(u32, _)| *node == self.own || heard.contains_key(node);
         state.voters().filter(known).count() >= QUORUM.min(state.voters().count())
     }
@@ -162,10 +162,6 @@ struct NodeWithSuspectClock {
 
 /// The prefix of the warning about this node's own clock.
 const OWN_PREFIX: &str = "clock: the wall clock of this node";
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Whether a node's clock offset differs by more than the tolerance both from zero and from the
 /// offset that an operator accepted for the node, if there is one.

@@ -1,9 +1,8 @@
 //! Registry of the API calls that other nodes forwarded and that are waiting on the master. When a
 //! forwarding node shuts down, it cancels its calls here, as a local shutdown would.
 
-use super::lock;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use tiebeam_proto::limits::WAITING_PER_NODE_MAX;
 use tokio_util::sync::CancellationToken;
 
@@ -29,7 +28,7 @@ impl ForwardedCalls {
         number: u64,
         stop: &CancellationToken,
     ) -> Option<ForwardedCallGuard<'_>> {
-        let mut running = lock(&self.running);
+        let mut running = self.running.lock();
         let key = (member, number);
         if number == 0 || running.len() >= WAITING_PER_NODE_MAX || running.contains_key(&key) {
             return None;
@@ -41,7 +40,7 @@ impl ForwardedCalls {
     /// Makes a call that `member` forwarded stop waiting and return at once. Returns false if the
     /// call has already ended or is not registered yet.
     pub fn cancel_call(&self, member: u64, number: u64) -> bool {
-        let found = lock(&self.running).get(&(member, number)).cloned();
+        let found = self.running.lock().get(&(member, number)).cloned();
         // Cancel outside the lock, because it wakes the waiting task.
         found.inspect(CancellationToken::cancel).is_some()
     }
@@ -49,7 +48,7 @@ impl ForwardedCalls {
 
 impl Drop for ForwardedCallGuard<'_> {
     fn drop(&mut self) {
-        lock(&self.calls.running).remove(&self.key);
+        self.calls.running.lock().remove(&self.key);
     }
 }
 
@@ -67,7 +66,7 @@ mod tests {
         assert!(!calls.cancel_call(2, 7) && !stop.is_cancelled(), "another member's call");
         assert!(calls.cancel_call(1, 7) && stop.is_cancelled());
         drop(running);
-        assert!(!calls.cancel_call(1, 7) && lock(&calls.running).is_empty());
+        assert!(!calls.cancel_call(1, 7) && calls.running.lock().is_empty());
     }
 
     #[test]

@@ -29,10 +29,11 @@ use apply_waiters::ClusterWideApplyWaiters;
 use forwarded_call_registry::ForwardedCalls;
 pub use member_progress_report::{DurableHistoryRangesReport, MemberProgressReport};
 use open_snapshot_files::OpenSnapshotFileCache;
+use parking_lot::Mutex;
 use pending_snapshot_offer::SnapshotOfferSlot;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
 use tiebeam_core::change_propagation::{ConfigPropagationStatus, MemberApplyProgress};
@@ -170,10 +171,6 @@ impl Drop for ApplyWaiterCountGuard {
     }
 }
 
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl ClusterHandle {
     /// The current time for checking the expiry of tokens and of permits (temporary rights to act
     /// on devices).
@@ -296,7 +293,7 @@ impl ClusterHandle {
 
     /// A member's last progress report, even if it was sent in an earlier term.
     pub fn last_member_report(&self, raft_id: u64) -> Option<MemberProgressReport> {
-        lock(&self.reports).get(&raft_id).copied()
+        self.reports.lock().get(&raft_id).copied()
     }
 
     /// An online member's last report to this master in its current term.
@@ -318,7 +315,7 @@ impl ClusterHandle {
     /// Stores a member's report and wakes the tasks that wait for it.
     pub fn store_member_report(&self, from: u64, report: MemberProgressReport) {
         let before = {
-            let mut reports = lock(&self.reports);
+            let mut reports = self.reports.lock();
             let report = report.merged_with(reports.get(&from));
             reports.insert(from, report)
         };
@@ -357,7 +354,7 @@ impl ClusterHandle {
     /// Records which cluster key this master lacks, if any, and returns how long it has been
     /// missing.
     pub fn track_missing_cluster_key(&self, missing: Option<u32>) -> Option<Duration> {
-        let mut noted = lock(&self.missing_key);
+        let mut noted = self.missing_key.lock();
         let before = noted.filter(|(number, _)| Some(*number) == missing);
         *noted = missing.map(|number| before.unwrap_or_else(|| (number, Instant::now())));
         noted.map(|(_, since)| since.elapsed())

@@ -1,13 +1,13 @@
 //! Keeps snapshot files open while peers fetch them, so that a download can finish after newer
 //! snapshots have replaced the file.
 
-use super::lock;
 use crate::local::raft_disk::FilesystemRaftDisk;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
 use tiebeam_replica::snapshot::{self, snapshot_path};
@@ -25,7 +25,7 @@ impl OpenSnapshotFileCache {
     /// # Errors
     /// The snapshot is not open, and `path` cannot be opened.
     pub fn get_or_open(&self, index: u64, path: &Path) -> io::Result<Arc<File>> {
-        let mut files = lock(&self.0);
+        let mut files = self.0.lock();
         let file = match files.get(&index) {
             Some((file, _)) => file.clone(),
             None => Arc::new(File::open(path)?),
@@ -36,12 +36,12 @@ impl OpenSnapshotFileCache {
 
     /// Whether the snapshot at `index` is open for a peer's download.
     pub fn is_open(&self, index: u64) -> bool {
-        lock(&self.0).contains_key(&index)
+        self.0.lock().contains_key(&index)
     }
 
     /// Closes the files that have not been requested within `idle_timeout`.
     pub fn close_unused(&self, idle_timeout: Duration) {
-        lock(&self.0).retain(|_, (_, last_used)| last_used.elapsed() < idle_timeout);
+        self.0.lock().retain(|_, (_, last_used)| last_used.elapsed() < idle_timeout);
     }
 }
 

@@ -1,7 +1,6 @@
 //! The snapshot that this node was offered and has to fetch. A newer offer replaces an older one.
 
-use super::lock;
-use std::sync::Mutex;
+use parking_lot::Mutex;
 use tiebeam_replica::RaftLogPosition;
 use tokio::sync::Notify;
 
@@ -16,18 +15,18 @@ pub struct SnapshotOfferSlot {
 impl SnapshotOfferSlot {
     /// Replaces the pending offer.
     pub fn replace_offer(&self, position: RaftLogPosition) {
-        *lock(&self.wanted) = Some(position);
+        *self.wanted.lock() = Some(position);
         self.changed.notify_one();
     }
 
     /// The pending offer, if any.
     pub fn current(&self) -> Option<RaftLogPosition> {
-        *lock(&self.wanted)
+        *self.wanted.lock()
     }
 
     /// Clears an offer that was fetched or abandoned, unless a newer one has replaced it.
     pub fn clear(&self, position: RaftLogPosition) {
-        let mut wanted = lock(&self.wanted);
+        let mut wanted = self.wanted.lock();
         if *wanted == Some(position) {
             *wanted = None;
         }

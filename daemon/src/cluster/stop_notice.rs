@@ -1,8 +1,8 @@
 //! Stop notices. Just before a member's daemon exits, it sends the other members a notice that says
 //! whether it was shut down normally or hit a fatal error.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tiebeam_proto::time::Time;
 
@@ -46,14 +46,14 @@ pub struct PeerStopNotices(Mutex<BTreeMap<u64, (Instant, PeerShutdownNotice)>>);
 impl PeerStopNotices {
     /// Stores a member's stop notice, and drops expired ones.
     pub fn insert(&self, from: u64, notice: PeerShutdownNotice) {
-        let mut notices = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut notices = self.0.lock();
         notices.retain(|_, (at, _)| at.elapsed() < FAILURE_TTL);
         notices.insert(from, (Instant::now(), notice));
     }
 
     /// A member's stop notice, if it is recent.
     pub fn get(&self, member: u64) -> Option<PeerShutdownNotice> {
-        let notices = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let notices = self.0.lock();
         let (at, notice) = notices.get(&member)?;
         let ttl = if notice.why.is_empty() { SHUTDOWN_TTL } else { FAILURE_TTL };
         (at.elapsed() < ttl).then(|| notice.clone())
@@ -62,7 +62,7 @@ impl PeerStopNotices {
     /// Drops the stop notices of members that have restarted. A member has restarted if it made
     /// contact well after sending its notice.
     pub fn remove_stale(&self, silence: impl Fn(u64) -> Duration) {
-        let mut notices = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut notices = self.0.lock();
         notices.retain(|member, (at, _)| {
             at.elapsed() < FAILURE_TTL.min(silence(*member) + SHUTDOWN_TTL)
         });
@@ -70,7 +70,7 @@ impl PeerStopNotices {
 
     /// Removes and returns the notices of members that stopped with a fatal error.
     pub fn take_fatal_error_notices(&self) -> Vec<(u64, PeerShutdownNotice)> {
-        let mut notices = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut notices = self.0.lock();
         let failed = notices.extract_if(.., |_, (_, notice)| !notice.why.is_empty());
         failed.map(|(member, (_, notice))| (member, notice)).collect()
     }

@@ -6,8 +6,8 @@
 //! 9). For an older account, the sequence number of the job that created the account is used.
 
 use super::{Engine, record_lookup};
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use tiebeam_core::live_job::parse_job_id;
 use tiebeam_core::user_name_reuse::{JobVisibilityScope, account_creation_revision};
 
@@ -43,7 +43,7 @@ impl Engine {
         if revision == 1 {
             return 0;
         }
-        let cache = || self.first_jobs.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let cache = || self.first_jobs.0.lock();
         if let Some(first) = cache().get(&revision) {
             return *first;
         }

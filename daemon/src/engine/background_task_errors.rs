@@ -1,8 +1,9 @@
 //! The last errors of background work that the master retries: returning reserved (held) devices to
 //! service, delivering notifications, reverting unconfirmed changes and starting schedules.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 type RetryErrorsByTask = BTreeMap<(&'static str, String), String>;
 
@@ -16,10 +17,6 @@ pub struct LastErrorByTask(Arc<Mutex<RetryErrorsByTask>>);
 pub struct TaskLastErrorHandle(LastErrorByTask, (&'static str, String));
 
 impl LastErrorByTask {
-    fn lock_errors(&self) -> MutexGuard<'_, RetryErrorsByTask> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Creates the handle through which a retrying task records its last error, under the key
     /// `kind` and `subject`. No error is recorded yet.
     pub fn register_task(&self, kind: &'static str, subject: String) -> TaskLastErrorHandle {
@@ -28,7 +25,7 @@ impl LastErrorByTask {
 
     /// The last errors of all retried tasks of one kind, by subject.
     pub fn errors_of_kind(&self, kind: &str) -> BTreeMap<String, String> {
-        let all = self.lock_errors();
+        let all = self.0.lock();
         all.iter()
             .filter(|(key, _)| key.0 == kind)
             .map(|(key, why)| (key.1.clone(), why.clone()))
@@ -39,12 +36,12 @@ impl LastErrorByTask {
 impl TaskLastErrorHandle {
     /// Notes the newest failure.
     pub fn set_error(&self, why: String) {
-        self.0.lock_errors().insert(self.1.clone(), why);
+        self.0.0.lock().insert(self.1.clone(), why);
     }
 }
 
 impl Drop for TaskLastErrorHandle {
     fn drop(&mut self) {
-        self.0.lock_errors().remove(&self.1);
+        self.0.0.lock().remove(&self.1);
     }
 }

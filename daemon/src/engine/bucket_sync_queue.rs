@@ -1,10 +1,10 @@
 //! The queue of bucket files that this node has to sync, because its disk may differ from the
 //! replicated state.
 
-use crate::cluster::lock;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::bucket_files::{self, BucketFiles};
 use tiebeamd_store::keyed_concurrency_limiter::OneTaskPerKeyLimiter;
@@ -57,7 +57,7 @@ impl Default for LocalBucketFileSyncQueue {
 
 impl LocalBucketFileSyncQueue {
     pub fn lock(&self) -> MutexGuard<'_, LocalBucketFileSyncState> {
-        lock(&self.files)
+        self.files.lock()
     }
 
     pub fn queue_paths(&self, paths: impl IntoIterator<Item = Arc<str>>) {

@@ -3,9 +3,9 @@
 //! replicated, so a new master collects them again.
 
 use super::Engine;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
 use tiebeam_databases::agent_protocol::{
@@ -49,19 +49,11 @@ pub struct LatestPostgresInstanceStatuses {
 }
 
 impl LatestPostgresInstanceStatuses {
-    fn lock_local_statuses(
-        &self,
-    ) -> MutexGuard<'_, BTreeMap<String, (PostgresInstanceStatus, Instant)>> {
-        self.local.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Stores the status of one of this node's agents, or removes it.
     pub fn set_local_status(&self, id: &str, status: Option<PostgresInstanceStatus>) {
         let before = match status.clone() {
-            Some(status) => {
-                self.lock_local_statuses().insert(id.to_owned(), (status, Instant::now()))
-            }
-            None => self.lock_local_statuses().remove(id),
+            Some(status) => self.local.lock().insert(id.to_owned(), (status, Instant::now())),
+            None => self.local.lock().remove(id),
         };
         if before.map(|(before, _)| before) != status {
             self.local_version.send_modify(|version| *version += 1);
@@ -71,7 +63,7 @@ impl LatestPostgresInstanceStatuses {
     /// The status of this node's instance of a database, or `None` if it is missing or older than
     /// `STATUS_AGE_MAX`.
     pub fn recent_local_status(&self, id: &str) -> Option<PostgresInstanceStatus> {
-        let (status, received) = self.lock_local_statuses().get(id).cloned()?;
+        let (status, received) = self.local.lock().get(id).cloned()?;
         (received.elapsed() <= STATUS_AGE_MAX).then_some(status)
     }
 
@@ -85,10 +77,7 @@ impl LatestPostgresInstanceStatuses {
             let age_ms = u64::try_from(received.elapsed().as_millis()).unwrap_or(u64::MAX);
             (id.clone(), (status.clone(), age_ms))
         };
-        NodeDatabaseStatuses {
-            version,
-            statuses: self.lock_local_statuses().iter().map(with_age).collect(),
-        }
+        NodeDatabaseStatuses { version, statuses: self.local.lock().iter().map(with_age).collect() }
     }
 
     /// Stores a node's response to the master's poll. Pass `None` when polling of the node begins,

@@ -4,9 +4,9 @@
 //! them to subscriptions.
 
 use crate::state::job_progress::JobProgressUpdate;
+use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tiebeam_core::ConfigPath;
 use tiebeam_core::apply_effects::{ClusterEvent, ClusterEventBody};
@@ -214,10 +214,6 @@ struct PolledEventSubscription {
 }
 
 impl PolledEventSubscriptions {
-    fn table(&self) -> MutexGuard<'_, SubscriptionTable> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds a subscription for this user and returns its id.
     ///
     /// # Errors
@@ -228,7 +224,7 @@ impl PolledEventSubscriptions {
         filter: SubscriptionFilter,
         at: EventSubscriptionCursor,
     ) -> Result<String, RpcError> {
-        let mut table = self.table();
+        let mut table = self.inner.lock();
         table.by_id.retain(|_, subscription| subscription.last_used.elapsed() < IDLE_TIMEOUT);
         if table.by_id.values().filter(|s| s.user == user).count() >= PER_USER_MAX {
             let text = format!("you have {PER_USER_MAX} subscriptions already");
@@ -258,7 +254,7 @@ impl PolledEventSubscriptions {
         user: &str,
         id: &str,
     ) -> Result<(SubscriptionFilter, EventSubscriptionCursor), RpcError> {
-        let mut table = self.table();
+        let mut table = self.inner.lock();
         let found = table.by_id.get_mut(id).filter(|subscription| subscription.user == user);
         let unknown = || {
             RpcError::new(ErrorCode::InvalidArguments, "there is no such subscription")
@@ -272,7 +268,7 @@ impl PolledEventSubscriptions {
 
     /// Stores the position up to which a subscription has been read.
     pub fn advance_cursor(&self, id: &str, at: EventSubscriptionCursor) {
-        if let Some(stored) = self.table().by_id.get_mut(id) {
+        if let Some(stored) = self.inner.lock().by_id.get_mut(id) {
             stored.at = at;
             stored.last_used = Instant::now();
         }
@@ -284,7 +280,7 @@ impl PolledEventSubscriptions {
     /// The user has no subscription with this id.
     pub fn remove(&self, user: &str, id: &str) -> Result<bool, RpcError> {
         self.find(user, id)?;
-        Ok(self.table().by_id.remove(id).is_some())
+        Ok(self.inner.lock().by_id.remove(id).is_some())
     }
 }
 

@@ -3,8 +3,8 @@
 
 use crate::local::keys::cluster_key::random_bytes;
 use crate::local::keys::hash_one_time_secret;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tiebeamd_front::service_trait::RpcCallContext;
 
@@ -28,7 +28,7 @@ pub struct OneTimeBrowserCodes(Mutex<BTreeMap<String, (Instant, OneTimeCodeGrant
 
 impl OneTimeBrowserCodes {
     fn lock_and_prune(&self) -> MutexGuard<'_, BTreeMap<String, (Instant, OneTimeCodeGrant)>> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|_, (end, _)| Instant::now() < *end);
         all
     }

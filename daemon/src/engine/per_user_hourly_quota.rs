@@ -1,7 +1,7 @@
 //! Hourly quotas per user. They are in the master's memory only.
 
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 const WINDOW: Duration = Duration::from_secs(3600);
@@ -23,7 +23,7 @@ impl PerUserHourlyQuota {
     }
 
     fn try_consume_at(&self, now: Instant, user: &str, amount: usize, limit: usize) -> bool {
-        let mut window = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut window = self.0.lock();
         if window.began.is_none_or(|began| now - began >= WINDOW) {
             *window = HourlyUserQuotaUsage { began: Some(now), used: HashMap::new() };
         }

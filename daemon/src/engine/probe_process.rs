@@ -2,12 +2,13 @@
 //! process starts with the first probe request and ends after an idle period. If the process dies,
 //! only the running requests fail.
 
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::probe_protocol::{DevicePollResult, ProbeRequestEnvelope};
@@ -145,7 +146,7 @@ async fn relay_probe_requests(
     let pipes = child.stdin.take().zip(child.stdout.take());
     let (mut input, output) = pipes.ok_or(io::ErrorKind::BrokenPipe)?;
     let replies = Mutex::new(BTreeMap::<u64, oneshot::Sender<DevicePollResult>>::new());
-    let waiting = || replies.lock().unwrap_or_else(PoisonError::into_inner);
+    let waiting = || replies.lock();
     let write = async {
         let mut next = Some(first);
         while let Some((number, line, reply)) = next {

@@ -2,7 +2,8 @@
 //! ([`tiebeam_executor::job_call_admission::ProposedJobLockReservations`]). All calls on this node
 //! share the table. A guard releases a call's locks however the call ends.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_executor::job_call_admission::{self, AdmittedJobCall};
@@ -20,10 +21,6 @@ pub struct InflightLockGuard {
 }
 
 impl InflightJobLockTable {
-    fn table(&self) -> MutexGuard<'_, job_call_admission::ProposedJobLockReservations> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Reserves the locks of a job that is to be submitted and completed by a single raft log entry
     /// (the fast path). Returns `None` if the job cannot be completed that way.
     pub fn try_reserve_locks(
@@ -31,7 +28,7 @@ impl InflightJobLockTable {
         state: &State,
         admitted: &AdmittedJobCall,
     ) -> Option<InflightLockGuard> {
-        let reserved = admitted.try_reserve_single_entry_locks(state, &mut self.table());
+        let reserved = admitted.try_reserve_single_entry_locks(state, &mut self.table.lock());
         reserved.then(|| InflightLockGuard {
             inflight_locks: self.clone(),
             locks: admitted.locks.clone(),
@@ -41,6 +38,6 @@ impl InflightJobLockTable {
 
 impl Drop for InflightLockGuard {
     fn drop(&mut self) {
-        self.inflight_locks.table().release(&self.locks);
+        self.inflight_locks.table.lock().release(&self.locks);
     }
 }

@@ -1,8 +1,8 @@
 //! Results of unrecorded (volatile) read jobs. These jobs have no history record, so their results
 //! stay in this master's memory for 5 minutes. Their job ids are `<node>.v<number>`.
 
+use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tiebeam_proto::ResultObject;
 
@@ -59,13 +59,9 @@ impl ReadJobResultCache {
         }
     }
 
-    fn lock_results(&self) -> MutexGuard<'_, ReadJobCacheState> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Allocates the job id for the next unrecorded (volatile) read.
     pub fn next_id(&self) -> String {
-        let mut stored = self.lock_results();
+        let mut stored = self.inner.lock();
         stored.last += 1;
         format!("{}.v{}", self.node, stored.last)
     }
@@ -79,7 +75,7 @@ impl ReadJobResultCache {
         let user = user.to_owned();
         let id = result.result_jobid.clone();
         let entry = CachedReadJobResult { created: Instant::now(), user, id, json };
-        let mut stored = self.lock_results();
+        let mut stored = self.inner.lock();
         match delivered {
             true => stored.delivered.push_and_evict(entry),
             false => stored.undelivered.push_and_evict(entry),
@@ -88,7 +84,7 @@ impl ReadJobResultCache {
 
     /// Returns the result with this job id, if the result belongs to `user` and has not expired.
     pub fn find(&self, user: &str, id: &str) -> Option<ResultObject> {
-        let stored = self.lock_results();
+        let stored = self.inner.lock();
         let fits = |one: &&CachedReadJobResult| {
             one.id == id && one.user == user && one.created.elapsed() <= RESULT_TTL
         };
@@ -148,7 +144,7 @@ mod tests {
         }
         assert_eq!(results.find("alice", "11.v1"), Some(started));
         assert_eq!(results.find("bob", "11.v1"), None, "it is hers");
-        let stored = results.lock_results();
+        let stored = results.inner.lock();
         assert!(stored.delivered.bytes <= QUEUE_BYTES_MAX, "{}", stored.delivered.bytes);
         let ids: Vec<&str> = stored.delivered.results.iter().map(|one| one.id.as_str()).collect();
         assert_eq!(ids, ["11.v4", "11.v5", "11.v6"], "the newest that fit");

@@ -1,7 +1,8 @@
 //! Limits the calls that wait for jobs, per user and per node.
 
+use parking_lot::Mutex;
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tiebeam_proto::limits::{WAITING_PER_NODE_MAX, WAITING_PER_USER_MAX};
 use tiebeam_proto::{ErrorCode, RpcError};
 
@@ -24,16 +25,12 @@ pub struct JobWaiterPermit {
 }
 
 impl JobWaiterLimiter {
-    fn lock_counts(&self) -> MutexGuard<'_, JobWaiterCounts> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Acquires a permit for one more waiting call of `user`.
     ///
     /// # Errors
     /// `too_busy` if the user's or the node's limit is reached.
     pub fn acquire(self: &Arc<JobWaiterLimiter>, user: &str) -> Result<JobWaiterPermit, RpcError> {
-        let mut counts = self.lock_counts();
+        let mut counts = self.inner.lock();
         let of_user = counts.by_user.get(user).copied().unwrap_or(0);
         if of_user >= WAITING_PER_USER_MAX || counts.all >= WAITING_PER_NODE_MAX {
             let text = match of_user >= WAITING_PER_USER_MAX {
@@ -50,13 +47,13 @@ impl JobWaiterLimiter {
 
     /// The number of waiting calls.
     pub fn waiting_call_count(&self) -> usize {
-        self.lock_counts().all
+        self.inner.lock().all
     }
 }
 
 impl Drop for JobWaiterPermit {
     fn drop(&mut self) {
-        let mut counts = self.waiting.lock_counts();
+        let mut counts = self.waiting.inner.lock();
         counts.all -= 1;
         if let Some(count) = counts.by_user.get_mut(&self.user) {
             *count -= 1;

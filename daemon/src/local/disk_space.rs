@@ -9,9 +9,9 @@
 
 use crate::local::disk_reserve::DiskReserveFile;
 use crate::local::settings::FreeDiskSpaceSettings;
+use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 /// The reserve file, which sets aside disk space for emergencies, is created only if the free space
 /// (counting an existing reserve file as free) is at least this many times the file's size. Without
@@ -77,7 +77,7 @@ impl DiskSpaceMonitor {
             tracing::warn!(free_bytes = free, bound_bytes = bound, enough, "room on the disk");
         }
         let wanted = disk.reserve_bytes.0.min(all / RESERVE_SHARE);
-        let mut state = self.reserve.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.reserve.lock();
         let room = free.saturating_add(state.reserve.bytes());
         let roomy = enough && room >= wanted.saturating_mul(HEADROOM_FACTOR);
         let exhausted = wanted > 0 && free < wanted / 2;

@@ -4,9 +4,10 @@
 //! characters cannot forge a line, because both formats escape them.
 
 use crate::local::settings::{LogFormat, NodeSettings};
+use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::io::Write;
-use std::sync::{Mutex, OnceLock, PoisonError};
+use std::sync::OnceLock;
 use tiebeam_proto::time::Time;
 use tracing_subscriber::fmt;
 use tracing_subscriber::{EnvFilter, reload};
@@ -52,7 +53,7 @@ fn line_timestamp(line: &str) -> Option<Time> {
 
 /// The buffered log lines between `from` and `to`.
 pub fn recent_lines(from: Time, to: Time) -> String {
-    RECENT.lock().unwrap_or_else(PoisonError::into_inner).lines_between(from, to)
+    RECENT.lock().lines_between(from, to)
 }
 
 /// A writer that also copies each line to `RECENT`. The formatter writes one line per call.
@@ -63,7 +64,7 @@ struct RecentLogTeeWriter<W>(W);
 
 impl<W: Write> Write for RecentLogTeeWriter<W> {
     fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
-        RECENT.lock().unwrap_or_else(PoisonError::into_inner).push(line);
+        RECENT.lock().push(line);
         let _ = self.0.write_all(line);
         Ok(line.len())
     }

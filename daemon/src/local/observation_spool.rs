@@ -10,13 +10,14 @@
 
 use super::keys::cluster_key::random_bytes;
 use super::wall_clock::wall_now;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use tiebeam_core::node_audit_events::{
     AuditSpoolCursor, NodeAuditEvent, NodeAuditEventBatch, SpooledAuditEvent,
 };
@@ -107,12 +108,8 @@ impl AuditEventSpool {
             event_added: Notify::new(),
             access_added: Notify::new(),
         };
-        observations.rewrite_file(&mut observations.lock_pending());
+        observations.rewrite_file(&mut observations.pending.lock());
         observations
-    }
-
-    fn lock_pending(&self) -> MutexGuard<'_, UnreplicatedAuditObservations> {
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Appends observations. `after` is the index of the last log entry that this node has applied.
@@ -125,7 +122,7 @@ impl AuditEventSpool {
         let (sender, receiver) = oneshot::channel();
         let has_event = facts.iter().any(|fact| matches!(fact, NodeAuditEvent::Event(_)));
         let has_access = facts.iter().any(|fact| matches!(fact, NodeAuditEvent::Access(_)));
-        let mut pending = self.lock_pending();
+        let mut pending = self.pending.lock();
         let lines: String =
             facts.into_iter().filter_map(|fact| pending.push(after, fact)).collect();
         pending.bytes += lines.len();
@@ -143,7 +140,7 @@ impl AuditEventSpool {
 
     /// The number of the next row. It increases with each stored observation.
     pub fn next_row_number(&self) -> u64 {
-        self.lock_pending().next
+        self.pending.lock().next
     }
 
     /// Resolves when everything that was added is on disk.
@@ -168,14 +165,14 @@ impl AuditEventSpool {
 
     /// The number of pending rows.
     pub fn pending_row_count(&self) -> usize {
-        let pending = self.lock_pending();
+        let pending = self.pending.lock();
         pending.rows.len() + pending.counts.len()
     }
 
     /// The next batch of this node's spooled logins and events to propose to the raft log, or
     /// `None` if none are pending.
     pub fn next_batch(&self, node: u32, after: u64) -> Option<NodeAuditEventBatch> {
-        let mut pending = self.lock_pending();
+        let mut pending = self.pending.lock();
         if pending.rows.is_empty() {
             let counts = std::mem::take(&mut pending.counts).into_values();
             let rows: Vec<NodeAuditEvent> = counts.map(NodeAuditEvent::Access).collect();
@@ -195,7 +192,7 @@ impl AuditEventSpool {
     /// Removes from the spool the observations that the replicated state has already recorded,
     /// according to `cursor`.
     pub fn drop_replicated_rows(&self, cursor: Option<&AuditSpoolCursor>) {
-        let mut pending = self.lock_pending();
+        let mut pending = self.pending.lock();
         let known = cursor.filter(|mark| mark.file == pending.file).map_or(0, |mark| mark.number);
         pending.rows.retain(|row| row.number > known);
         if pending.rows.is_empty() && pending.bytes > BYTES_MAX {
@@ -207,7 +204,7 @@ impl AuditEventSpool {
     /// instead of `next_batch` while some member runs an older version, whose log entries can carry
     /// neither events nor row numbers.
     pub fn next_audit_record_batch(&self) -> Vec<(u64, AuditRecord)> {
-        let pending = self.lock_pending();
+        let pending = self.pending.lock();
         let access = pending.rows.iter().filter_map(|row| match &row.fact {
             NodeAuditEvent::Access(fact) => Some((row.number, fact.clone())),
             NodeAuditEvent::Event(_) => None,
@@ -219,7 +216,7 @@ impl AuditEventSpool {
     /// them. Such a batch is replicated without its row numbers, so the replicated state cannot
     /// tell which rows were recorded. The caller therefore passes the batch back as `reported`.
     pub fn drop_replicated_audit_records(&self, reported: &[(u64, AuditRecord)]) {
-        let mut pending = self.lock_pending();
+        let mut pending = self.pending.lock();
         pending.rows.retain(|row| reported.binary_search_by_key(&row.number, |one| one.0).is_err());
         self.rewrite_file(&mut pending);
     }

@@ -2,11 +2,11 @@
 //! directory for each plug-in job.
 
 use super::plugin_archive::visit_files;
+use parking_lot::Mutex;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use tiebeam_core::live_job::parse_job_id;
 use tiebeamd_host::plugin_run_folder::remove_run_folder;
 use tiebeamd_store::blobs::is_digest;
@@ -69,7 +69,7 @@ impl UnpackedPluginsDirectory {
     /// Unpacks a plug-in archive into a directory that is named after its digest. The files are
     /// written to a staging directory, which is renamed only when all of them are durable.
     pub fn unpack(&self, archive: impl Read, digest: &str) -> io::Result<()> {
-        let _guard = CHANGE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = CHANGE_LOCK.lock();
         let target = self.unpacked_path(digest);
         if target.is_dir() {
             return Ok(());
@@ -101,7 +101,7 @@ impl UnpackedPluginsDirectory {
         is_version_used: impl Fn(&str) -> bool,
         is_job_over: impl Fn(&str) -> bool,
     ) -> io::Result<()> {
-        let _guard = CHANGE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = CHANGE_LOCK.lock();
         let staging = self.unpacked_path(UNPACKING);
         let versions = list_entry_names(&self.files_folder.join(PLUGINS));
         for digest in versions.iter().filter(|name| is_digest(name) && !is_version_used(name)) {

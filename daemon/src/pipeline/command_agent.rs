@@ -10,8 +10,9 @@ use crate::pipeline::plugin_command::{self, NodeCommandSetupError};
 use crate::pipeline::wait_for_job_stop_or_key::wait_for_cluster_key;
 use crate::pipeline::wait_for_job_stop_or_key::wait_for_job_stop;
 use crate::state::task_supervisor;
+use parking_lot::Mutex;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::feature_level;
@@ -36,10 +37,6 @@ const SWEEP_EVERY: Duration = Duration::from_secs(3600);
 /// The agent, shared with the tasks that track commands.
 type SharedTrackedCommands = Arc<Mutex<TrackedNodeCommands>>;
 
-fn lock(agent: &SharedTrackedCommands) -> MutexGuard<'_, TrackedNodeCommands> {
-    agent.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Runs this node's commands until the node stops.
 pub async fn run_command_agent(engine: Arc<Engine>) {
     let agent = Arc::new(Mutex::new(TrackedNodeCommands::new(engine.identity.node_id, NoFaults)));
@@ -47,7 +44,7 @@ pub async fn run_command_agent(engine: Arc<Engine>) {
     loop {
         let caught_up = engine.cluster.is_caught_up();
         let term = engine.role.borrow().term;
-        for tracker in lock(&agent).track_new_commands(&engine.applied.state(), caught_up, term) {
+        for tracker in agent.lock().track_new_commands(&engine.applied.state(), caught_up, term) {
             let task = track_command(engine.clone(), agent.clone(), tracker);
             tokio::spawn(task_supervisor::exit_on_task_panic("command-runner", task));
         }
@@ -84,7 +81,7 @@ async fn track_command(
             None => tracker.begin_stopping(),
         }
     }
-    lock(&agent).untrack(&tracker);
+    agent.lock().untrack(&tracker);
     if engine.applied.state().doubts.contains_key(&tracker.command_id().0) {
         // The job has ended, but the outcome of one of its commands is still unknown. Wake the loop
         // in `run_command_agent`, so that it examines this command again. That loop has skipped the

@@ -10,7 +10,8 @@ use crate::pipeline::proposal_outcome::to_proposal_outcome;
 use crate::pipeline::wait_for_job_stop_or_key::wait_for_cluster_key;
 use crate::state::proposer::ProposeError;
 use crate::state::task_supervisor;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::raft_proposal::{Body, JobFunctionResult};
@@ -32,10 +33,6 @@ const FINAL_GRACE: Duration = Duration::from_millis(250);
 
 /// The scheduler, shared with the tasks that run jobs.
 type SharedScheduler = Arc<Mutex<JobScheduler>>;
-
-fn lock(scheduler: &SharedScheduler) -> MutexGuard<'_, JobScheduler> {
-    scheduler.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Runs the scheduler loop until the node stops.
 pub async fn run_scheduler(engine: Arc<Engine>) {
@@ -80,7 +77,7 @@ fn step_scheduler(engine: &Engine, scheduler: &SharedScheduler) -> JobSchedulerO
         now_us,
         clock_us,
     };
-    lock(scheduler).next_actions(input, &engine.cluster.member_progress_source(leadership.term))
+    scheduler.lock().next_actions(input, &engine.cluster.member_progress_source(leadership.term))
 }
 
 /// Proposes a scheduler action. The proposal's result is ignored, because the scheduler sees the
@@ -111,7 +108,7 @@ fn spawn_job(engine: &Arc<Engine>, scheduler: &SharedScheduler, sequence: u64) {
         if let Some(job) = state.jobs.get(&sequence) {
             run_job_to_end(&engine, &state, job).await;
         }
-        lock(&scheduler).on_job_exit(sequence);
+        scheduler.lock().on_job_exit(sequence);
         engine.applied.notify_work_due();
     }));
 }

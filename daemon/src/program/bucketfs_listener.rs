@@ -1,11 +1,10 @@
 //! The listener that serves the file buckets to BucketFS clients, on the address in the setting
 //! `files.listen`. It moves to the new address when a settings reload changes that setting.
 
-use crate::cluster::lock;
 use crate::engine::Engine;
 use crate::program::daemon_run_error::DaemonRunError;
+use parking_lot::Mutex;
 use std::net::SocketAddr;
-use std::sync::Mutex;
 use tiebeamd_front::{ApiListenerHandle, ApiServer};
 
 #[derive(Default)]
@@ -28,7 +27,7 @@ impl BucketFsHttpListener {
         front: &ApiServer,
     ) -> Result<(), DaemonRunError> {
         let wanted = engine.settings.load().files.listen;
-        let current = lock(&self.0).as_ref().map(|(address, _)| *address);
+        let current = self.0.lock().as_ref().map(|(address, _)| *address);
         if current == wanted {
             return Ok(());
         }
@@ -39,23 +38,23 @@ impl BucketFsHttpListener {
         // If the port stays the same, close the old listener before binding the new one. The two
         // addresses may conflict, for example if one is a wildcard.
         let overlapping = current.filter(|old| wanted.is_some_and(|new| new.port() == old.port()));
-        let old = lock(&self.0).take_if(|_| overlapping.is_some());
+        let old = self.0.lock().take_if(|_| overlapping.is_some());
         if let Some((_, listener)) = old {
             listener.close();
             listener.wait_until_ended().await;
         }
         let new = wanted.map(serve).transpose().inspect_err(|_| {
             if let Some(old) = overlapping {
-                *lock(&self.0) = serve(old).ok();
+                *self.0.lock() = serve(old).ok();
             }
         })?;
         self.close();
-        *lock(&self.0) = new;
+        *self.0.lock() = new;
         Ok(())
     }
 
     pub fn close(&self) {
-        if let Some((_, listener)) = lock(&self.0).take() {
+        if let Some((_, listener)) = self.0.lock().take() {
             listener.close();
         }
     }

@@ -5,9 +5,10 @@
 //! registered per job, so the end of one job does not wake the waiters of others.
 
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 use tiebeam_core::State;
 use tiebeam_core::apply_effects::ClusterEvent;
@@ -80,10 +81,6 @@ fn has_same_watched_cluster_state(one: &State, other: &State) -> bool {
         && SYSTEM_SECTIONS.iter().all(same_section)
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn has_same_buckets_and_files(one: &State, other: &State) -> bool {
     let revision = |state: &State| {
         let section = state.config.get_by_segments(&[tiebeam_core::bucket_files::SECTION]);
@@ -128,7 +125,7 @@ impl AppliedStatePublisher {
         // Hold the lock while reading both the state and the time at which it was published.
         // Otherwise a new state could be published between the two reads. Its clock already
         // includes the time since the previous publication, which would then be counted twice.
-        let published_at = lock(&self.published_at);
+        let published_at = self.published_at.lock();
         let passed = published_at.elapsed().as_micros();
         self.state().clock_us.saturating_add(u64::try_from(passed).unwrap_or(u64::MAX))
     }
@@ -137,7 +134,7 @@ impl AppliedStatePublisher {
     pub fn publish(&self, state: State) {
         let applied = state.applied;
         let before = {
-            let mut published_at = lock(&self.published_at);
+            let mut published_at = self.published_at.lock();
             *published_at = Instant::now();
             self.state.swap(Arc::new(state))
         };
@@ -212,7 +209,7 @@ impl AppliedStatePublisher {
     /// Resolves when the job ends, or immediately if the job has already ended or is unknown.
     pub fn wait_for_job_end(&self, sequence: u64) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
-        let mut waiters = lock(&self.job_waiters);
+        let mut waiters = self.job_waiters.lock();
         let live = self.state().jobs.get(&sequence).is_some_and(|job| !job.has_ended());
         if live {
             let list = waiters.entry(sequence).or_default();
@@ -239,7 +236,7 @@ impl AppliedStatePublisher {
     /// and, if it changed the configuration, again when its wait for the members to apply the
     /// change is over. Returns `None` if the job is not in the replicated state.
     fn register_job_waiter(&self, sequence: u64) -> Option<oneshot::Receiver<()>> {
-        let mut waiters = lock(&self.job_waiters);
+        let mut waiters = self.job_waiters.lock();
         if !self.state().jobs.contains_key(&sequence) {
             return None;
         }
@@ -253,7 +250,7 @@ impl AppliedStatePublisher {
     /// Wakes the waiters of these jobs. Call this after publishing the State in which the jobs
     /// ended or were committed.
     pub fn notify_job_ends(&self, ended: &[u64]) {
-        let mut waiters = lock(&self.job_waiters);
+        let mut waiters = self.job_waiters.lock();
         if waiters.is_empty() {
             return;
         }
@@ -268,7 +265,7 @@ impl AppliedStatePublisher {
     /// if the command has already ended or its job is not running.
     pub fn wait_for_command_end(&self, sequence: u64, key: &str) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
-        let mut waiters = lock(&self.command_waiters);
+        let mut waiters = self.command_waiters.lock();
         let state = self.state();
         let job = state.jobs.get(&sequence).filter(|job| !job.has_ended());
         if job.is_some_and(|job| job.command_by_key(key).is_none_or(|command| !command.ended)) {
@@ -281,7 +278,7 @@ impl AppliedStatePublisher {
 
     /// Wakes the waiters of the `ended` commands and of all commands of `jobs`.
     pub fn notify_command_ends(&self, ended: &[(u64, String)], jobs: &[u64]) {
-        let mut waiters = lock(&self.command_waiters);
+        let mut waiters = self.command_waiters.lock();
         if waiters.is_empty() {
             return;
         }
@@ -300,7 +297,7 @@ impl AppliedStatePublisher {
     /// Appends events, and retains only the newest [`EVENTS_MAX`].
     pub fn push_events(&self, new: Vec<ClusterEvent>) {
         let Some(newest) = new.last().map(|event| event.cursor) else { return };
-        let mut events = lock(&self.events);
+        let mut events = self.events.lock();
         events.list.extend(new);
         let over = events.list.len().saturating_sub(EVENTS_MAX);
         let last = events.list.drain(..over).next_back();
@@ -314,7 +311,7 @@ impl AppliedStatePublisher {
     /// Clears the events after a snapshot at `applied` was installed. Subscribers with older
     /// cursors see a gap.
     pub fn reset_events(&self, applied: u64) {
-        *lock(&self.events) =
+        *self.events.lock() =
             ClusterEventBuffer { dropped_to: (applied, 0), ..ClusterEventBuffer::default() };
         self.newest_event.send_replace((applied, 0));
     }
@@ -331,7 +328,7 @@ impl AppliedStatePublisher {
 
     /// At most `limit` events after `cursor`.
     pub fn events_after(&self, cursor: (u64, u32), limit: usize) -> ClusterEventPage {
-        let events = lock(&self.events);
+        let events = self.events.lock();
         let at = events.list.partition_point(|event| event.cursor <= cursor);
         let page = events.list.iter().skip(at).take(limit).cloned().collect();
         let oldest = events.list.front().map_or(events.dropped_to, |event| event.cursor);
@@ -390,9 +387,9 @@ mod tests {
             let applied = applied.clone();
             async move { applied.wait_until_archived(7).await }
         });
-        eventually_async("the task waits", async || !lock(&applied.job_waiters).is_empty()).await;
+        eventually_async("the task waits", async || !applied.job_waiters.lock().is_empty()).await;
         applied.notify_job_ends(&[7]);
-        eventually_async("the task waits again", async || !lock(&applied.job_waiters).is_empty())
+        eventually_async("the task waits again", async || !applied.job_waiters.lock().is_empty())
             .await;
         assert!(!waits.is_finished(), "its end is not yet its place in the chain");
         state.jobs.remove(&7);
@@ -400,7 +397,7 @@ mod tests {
         applied.notify_job_ends(&[7]);
         waits.await.unwrap();
         applied.wait_until_archived(7).await;
-        assert!(lock(&applied.job_waiters).is_empty());
+        assert!(applied.job_waiters.lock().is_empty());
     }
 
     #[test]

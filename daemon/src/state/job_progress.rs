@@ -3,9 +3,9 @@
 //! Stores the latest update of each job for `job_info`, and the recent updates of all jobs, in
 //! order, for connected subscribers. Running jobs write the updates, and the RPC methods read them.
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::watch;
 
 /// The maximum number of jobs whose latest update is stored.
@@ -45,14 +45,10 @@ struct RecentJobProgress {
 }
 
 impl JobProgressTracker {
-    fn lock_progress_log(&self) -> MutexGuard<'_, RecentJobProgress> {
-        self.progress_log.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records a progress update.
     pub fn record_update(&self, update: JobProgressUpdate) {
         let update = JobProgressUpdate { percent: update.percent.min(100), ..update };
-        let mut progress_log = self.lock_progress_log();
+        let mut progress_log = self.progress_log.lock();
         let last = &mut progress_log.last;
         last.insert(update.job.clone(), (self.total_update_count(), update.clone()));
         if last.len() > JOBS_MAX {
@@ -70,7 +66,7 @@ impl JobProgressTracker {
 
     /// A job's last reported progress.
     pub fn latest_for_job(&self, job: &str) -> Option<(u8, String)> {
-        let progress_log = self.lock_progress_log();
+        let progress_log = self.progress_log.lock();
         let (_, update) = progress_log.last.get(job)?;
         Some((update.percent, update.text.clone()))
     }
@@ -88,7 +84,7 @@ impl JobProgressTracker {
     /// Returns the retained updates that a subscriber has not seen, given that it has seen
     /// `consumed` updates. Also returns the current total count.
     pub fn updates_after(&self, consumed: u64) -> (Vec<JobProgressUpdate>, u64) {
-        let progress_log = self.lock_progress_log();
+        let progress_log = self.progress_log.lock();
         let count = self.total_update_count();
         let new = usize::try_from(count.saturating_sub(consumed)).unwrap_or(usize::MAX);
         let known = progress_log.updates.len().saturating_sub(new);

@@ -3,11 +3,11 @@
 //! Label values come from a fixed set, never from client input.
 
 use crate::state::job_progress::JobProgressTracker;
+use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The label for counting jobs by outcome.
@@ -88,13 +88,13 @@ pub struct ConditionDurationMetric(Mutex<Option<Instant>>);
 impl ConditionDurationMetric {
     /// Records whether the condition holds.
     pub fn set_active(&self, is_active: bool) {
-        let mut since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut since = self.0.lock();
         *since = is_active.then(|| since.unwrap_or_else(Instant::now));
     }
 
     /// The time for which the condition has held, or `None` if it does not hold.
     pub fn active_for(&self) -> Option<Duration> {
-        let since = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let since = *self.0.lock();
         since.map(|since| since.elapsed())
     }
 }
@@ -106,12 +106,12 @@ pub struct LastRetryFailureTime(Mutex<Option<Instant>>);
 impl LastRetryFailureTime {
     /// Records the result of an attempt.
     pub fn record_attempt(&self, has_failed: bool) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = has_failed.then(Instant::now);
+        *self.0.lock() = has_failed.then(Instant::now);
     }
 
     /// The time since the last attempt, if it failed.
     pub fn time_since_failure(&self) -> Option<Duration> {
-        let tried = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let tried = *self.0.lock();
         tried.map(|tried| tried.elapsed())
     }
 }

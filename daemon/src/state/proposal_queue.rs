@@ -3,7 +3,7 @@
 //! round have arrived. Most proposals are therefore queued without waking a thread.
 
 use crate::state::proposer::{PendingProposal, ProposeError};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
 
 /// The maximum size of the queued proposals. It equals raft's limit on uncommitted bytes.
 const BYTES_MAX: usize = 64 << 20;
@@ -23,14 +23,10 @@ struct ProposalQueueState {
 }
 
 impl ProposalQueue {
-    fn lock(&self) -> MutexGuard<'_, ProposalQueueState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Enqueues or rejects a proposal. Returns true if enough proposals are now queued for raft to
     /// replicate them as the next batch.
     pub fn push(&self, proposed: PendingProposal) -> bool {
-        let mut waiting = self.lock();
+        let mut waiting = self.0.lock();
         let bytes = waiting.bytes + proposed.payload.len();
         let refused = match () {
             () if waiting.is_closed => Some(ProposeError::NotMaster),
@@ -52,7 +48,7 @@ impl ProposalQueue {
     /// With `None` nothing is moved. The caller passes `None` while earlier proposals are still
     /// being replicated, so that new ones collect into one batch.
     pub fn drain_into(&self, wanted: Option<usize>, list: &mut Vec<PendingProposal>) {
-        let mut waiting = self.lock();
+        let mut waiting = self.0.lock();
         let queued = waiting.list.len();
         waiting.awaited = wanted.filter(|wanted| queued < *wanted);
         if wanted.is_some_and(|wanted| queued >= wanted) {
@@ -63,7 +59,7 @@ impl ProposalQueue {
 
     /// Closes the queue when the raft thread exits. Queued proposals fail with `NotMaster`.
     pub fn close(&self) {
-        let mut waiting = self.lock();
+        let mut waiting = self.0.lock();
         waiting.is_closed = true;
         for proposed in std::mem::take(&mut waiting.list) {
             let _ = proposed.reply.send(Err(ProposeError::NotMaster));

@@ -239,11 +239,6 @@ impl Proposer {
     pub fn transfer_leadership(&self, to: Option<u64>) {
         self.inbox.enqueue(LocalRaftRequest::Transfer(to));
     }
-
-    /// Asks the raft thread to stop.
-    pub fn stop_raft_thread(&self) {
-        self.inbox.enqueue(LocalRaftRequest::Stop);
-    }
 }
 
 #[cfg(test)]

@@ -10,9 +10,9 @@
 use super::exit_on_panic;
 use super::proposer::LocalRaftRequest;
 use super::raft_thread::{RaftThread, RaftThreadMessage};
+use parking_lot::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 pub struct RaftInbox {
@@ -29,10 +29,6 @@ impl RaftInbox {
         RaftInbox { queue, raft: Mutex::new(None), queued: AtomicUsize::new(0) }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<RaftThread>> {
-        self.raft.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Queues a message for the raft thread. Returns false if that thread has ended.
     pub fn send(&self, message: RaftThreadMessage) -> bool {
         if is_on_a_jobs_path(&message) {
@@ -43,7 +39,7 @@ impl RaftInbox {
 
     /// Handles a message on this thread if possible. Returns false if the raft thread has ended.
     pub fn step_or_send(&self, message: RaftThreadMessage) -> bool {
-        let Ok(mut guard) = self.raft.try_lock() else { return self.send(message) };
+        let Some(mut guard) = self.raft.try_lock() else { return self.send(message) };
         let is_next = self.queued.load(Ordering::Acquire) == 0;
         let Some(raft) = guard.as_mut().filter(|raft| is_next && raft.can_step_without_blocking())
         else {
@@ -58,10 +54,10 @@ impl RaftInbox {
 
     /// Runs the raft thread until a stop request arrives.
     pub(super) fn run_event_loop(&self, raft: RaftThread, queue: &Receiver<RaftThreadMessage>) {
-        *self.lock() = Some(raft);
+        *self.raft.lock() = Some(raft);
         let mut first = None;
         loop {
-            let mut guard = self.lock();
+            let mut guard = self.raft.lock();
             let messages = first.into_iter().chain(queue.try_iter()).inspect(|message| {
                 if is_on_a_jobs_path(message) {
                     self.queued.fetch_sub(1, Ordering::AcqRel);

@@ -1,7 +1,8 @@
 //! Limits concurrent work: one task for each key, and a maximum in total.
 
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tokio::sync::Notify;
 
 #[derive(Debug)]
@@ -27,12 +28,8 @@ impl OneTaskPerKeyLimiter {
         })
     }
 
-    fn in_flight(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.in_flight.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn try_reserve(&self, key: &str) -> bool {
-        let mut in_flight = self.in_flight();
+        let mut in_flight = self.in_flight.lock();
         in_flight.len() < self.concurrent_max && in_flight.insert(key.to_owned())
     }
 
@@ -53,7 +50,7 @@ impl OneTaskPerKeyLimiter {
 
 impl Drop for KeyedLimiterGuard {
     fn drop(&mut self) {
-        self.limiter.in_flight().remove(&self.key);
+        self.limiter.in_flight.lock().remove(&self.key);
         self.limiter.freed.notify_waiters();
     }
 }
@@ -81,6 +78,6 @@ mod tests {
         drop(first);
         again.await.unwrap();
         drop(third);
-        assert_eq!(limiter.in_flight().len(), 0);
+        assert_eq!(limiter.in_flight.lock().len(), 0);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! For a failover, it runs from the old master's last response to the new master's first.
 
-use std::sync::{Mutex, PoisonError};
+use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 
 /// Tracks the acknowledgements of all clients of a load.
@@ -53,6 +53,6 @@ impl DowntimeMeter {
     }
 
     fn with_stats<T>(&self, access: impl FnOnce(&mut AckStats) -> T) -> T {
-        access(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
+        access(&mut self.0.lock())
     }
 }

@@ -3,13 +3,13 @@
 
 use super::{Counts, InjectedBug, Pace, Settings, Summary, run};
 use clap::Args;
+use parking_lot::Mutex;
 use std::fmt;
 use std::fs;
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Default length of a run, in simulated seconds.
@@ -170,7 +170,7 @@ impl Command {
             })
         });
         result?;
-        let sums = sums.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let sums = sums.into_inner();
         let seconds = begin.elapsed().as_secs_f64();
         let ran = sums.ran;
         let failed = sums.failed;
@@ -194,7 +194,7 @@ impl Command {
                 return Ok(());
             }
             let result = run(&self.settings(seed, false)?).result;
-            let mut sums = sums.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut sums = sums.lock();
             sums.ran += 1;
             match result {
                 Ok(summary) => sums.add(&summary),

@@ -9,8 +9,9 @@
 //! extent is cut back to what the snapshot says: what followed is made again by replaying the log.
 
 use super::manifest::{RECORDS_MAX, Range, RangeRequest};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use tiebeam_core::config_tree::Hash;
 use tiebeam_core::{State, state_snapshot};
 use tiebeam_proto::chain::{self, Head};
@@ -62,14 +63,10 @@ type ChainedBytes = (Hash, Arc<[u8]>);
 /// A snapshot's bytes, and its State.
 type Snapshot = (Vec<u8>, State);
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl DecodeCache {
     /// The State in a snapshot.
     pub(super) fn state(&self, body: &[u8]) -> Result<State, String> {
-        let mut states = lock(&self.states);
+        let mut states = self.states.lock();
         if let Some((_, state)) = states.iter().find(|(of, _)| *of == *body) {
             return Ok(state.clone());
         }
@@ -87,7 +84,7 @@ impl DecodeCache {
         (previous, hash): (&Hash, &Hash),
         canonical: &[u8],
     ) -> Option<Arc<[u8]>> {
-        let mut bytes = lock(&self.bytes);
+        let mut bytes = self.bytes.lock();
         let known =
             bytes.get(hash).filter(|(behind, known)| behind == previous && **known == *canonical);
         if let Some((_, known)) = known {
@@ -102,7 +99,7 @@ impl DecodeCache {
     }
 
     fn read(&self, (hash, canonical): &HashedRecord) -> Option<Arc<JobRecord>> {
-        let mut records = lock(&self.records);
+        let mut records = self.records.lock();
         if let Some(known) = records.get(hash) {
             return Some(known.clone());
         }

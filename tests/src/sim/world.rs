@@ -3,11 +3,12 @@
 //! Nothing waits here and nothing is random: hashes, seals and nonces are functions of what they
 //! are made from. The seal hides its content from a search of the disk; it is no cipher.
 
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use tiebeam_core::job_declaration::Params;
 use tiebeam_core::membership::MemberLiveness;
@@ -69,7 +70,7 @@ pub(super) struct LiveJobContext {
 impl LiveJobContext {
     /// The online status of a command's node.
     fn presence(&self, request: &JobOsCommandRequest) -> CommandNodeLiveness {
-        let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut asked = self.asked.lock();
         let since_us = *asked.entry(request.key.clone()).or_insert(self.now_us);
         let online = !self.offline.contains(&request.node);
         CommandNodeLiveness::from_offline_duration(
@@ -115,7 +116,7 @@ pub(super) fn plan(job: &Job, user: &str, params: &Params, world: SimWorld) -> P
     match polled {
         Poll::Ready(result) => PlanOutcome::Ended(Box::new(run.into_plan(result, false))),
         Poll::Pending => {
-            let mut wanted = wanted.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut wanted = wanted.lock();
             PlanOutcome::Waits(std::mem::take(&mut *wanted))
         }
     }
@@ -209,7 +210,7 @@ impl stub::StubCommands for SimWorld {
         let command = (sequence, request.key.as_str());
         let node = live.presence(&request);
         let wants = |wanted| {
-            self.wanted.lock().unwrap_or_else(PoisonError::into_inner).push(wanted);
+            self.wanted.lock().push(wanted);
         };
         match node_command_next_step::next_command_action(
             &self.newest,

@@ -4,7 +4,8 @@
 //! interrupted script leaves a running job that the user must be able to find.
 
 use indicatif::ProgressBar;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Exit status after SIGINT, by shell convention.
@@ -42,34 +43,27 @@ impl CtrlCHandler {
         interrupt
     }
 
-    fn lock_state(&self) -> MutexGuard<'_, CtrlCHandlerState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sets the job id that the handler prints.
     pub fn set_job_id(&self, id: &str) {
-        self.lock_state().job = Some(id.to_owned());
+        self.0.lock().job = Some(id.to_owned());
     }
 
     /// Registers a progress bar, which the handler clears before it prints.
     pub fn set_progress_bar(&self, bar: &ProgressBar) {
-        self.lock_state().bar = Some(bar.clone());
+        self.0.lock().bar = Some(bar.clone());
     }
 
     /// Marks the job as finished, so that the handler prints nothing.
     pub fn mark_finished(&self) {
-        self.lock_state().finished = true;
+        self.0.lock().finished = true;
     }
 
     fn print_running_job_notice(&self) {
         let until = Instant::now() + ID_WAIT;
-        while self.lock_state().job.is_none()
-            && !self.lock_state().finished
-            && Instant::now() < until
-        {
+        while self.0.lock().job.is_none() && !self.0.lock().finished && Instant::now() < until {
             std::thread::sleep(Duration::from_millis(20));
         }
-        let context = self.lock_state();
+        let context = self.0.lock();
         if let Some(bar) = &context.bar {
             bar.finish_and_clear();
         }

@@ -15,13 +15,13 @@ pub mod tls;
 mod update_service_discovery;
 
 use crate::concurrency_limits::with_socket_permit;
-use crate::result_cache::lock_ignoring_poison;
 use crate::{credential_lookup, net};
 use login_pacer::BmcLoginPacer;
 pub use login_pacer::PAUSE_AFTER_DENIAL;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tiebeam_devices::check_result::{
     self, DeviceCheckFailure, DeviceCheckFailureKind, DeviceCheckResult,
@@ -180,7 +180,7 @@ pub async fn run_operation(
         .ok_or_else(|| DeviceCheckFailureKind::Failed.into_failure("the device has no BMC"))?;
     let login = credential_lookup::find_credential(logins, bmc.credential.as_ref())?;
     let address = resolve_address(bmc).await?;
-    let memory = lock_ignoring_poison(&BMC_STATES).entry(address).or_default().clone();
+    let memory = BMC_STATES.lock().entry(address).or_default().clone();
     let requested_at = Instant::now();
     let memory = &mut *memory.lock().await;
     if let Some((_, failure)) =

@@ -9,8 +9,9 @@
 //! deterministic, so that the same calls and seeds produce the same bytes.
 
 use super::{Disk, DiskError, OpenFileHandle, RaftFileOpenMode, Rng};
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// Size of a sector, the unit that a disk writes atomically.
 pub const SECTOR_BYTES: usize = 512;
@@ -233,20 +234,16 @@ impl MemDisk {
         Self::default()
     }
 
-    fn lock(&self) -> MutexGuard<'_, MemDiskState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns an independent copy of the disk, including its unsynced writes.
     pub fn deep_copy(&self) -> MemDisk {
-        let machine = self.lock().clone();
+        let machine = self.state.lock().clone();
         MemDisk { state: Arc::new(Mutex::new(machine)) }
     }
 
     /// Simulates a crash and a restart. Closes all handles, disarms injected faults, and treats
     /// unsynced writes according to `mode`.
     pub fn crash_and_restart(&self, mode: SimulatedCrashMode) {
-        let mut machine = self.lock();
+        let mut machine = self.state.lock();
         machine.handles.clear();
         machine.armed_crash = None;
         machine.calls_left = None;
@@ -281,29 +278,29 @@ impl MemDisk {
 
     /// Crashes the node when `point` is reached for the `nth` time, where 0 is the next time.
     pub fn arm_crash_point(&self, point: &str, nth: u64) {
-        self.lock().armed_crash = Some((point.to_owned(), nth));
+        self.state.lock().armed_crash = Some((point.to_owned(), nth));
     }
 
     /// Stops the node after `calls` more calls that change the disk.
     pub fn crash_after_mutations(&self, calls: u64) {
-        self.lock().calls_left = Some(calls);
+        self.state.lock().calls_left = Some(calls);
     }
 
     /// Makes every sync fail with an I/O error after `successes` more successful ones.
     pub fn fail_sync_after(&self, successes: u64) {
-        self.lock().syncs_until_failure = Some(successes);
+        self.state.lock().syncs_until_failure = Some(successes);
     }
 
     /// Limits the total size of all files. A write beyond the limit fails with
     /// [`DiskError::NoSpace`].
     pub fn set_capacity(&self, bytes_max: Option<u64>) {
-        self.lock().bytes_max = bytes_max;
+        self.state.lock().bytes_max = bytes_max;
     }
 
     /// Durably flips one bit of a file to simulate bit rot. Returns false if the byte does not
     /// exist.
     pub fn flip_bit(&self, path: &str, offset: u64, bit: u8) -> bool {
-        let mut machine = self.lock();
+        let mut machine = self.state.lock();
         let Some(&inode) = machine.names.get(path) else { return false };
         let Some(file) = machine.files.get_mut(&inode) else { return false };
         let offset = offset as usize;
@@ -318,17 +315,17 @@ impl MemDisk {
 
     /// Turns every sync into a successful no-op, to prove that a test detects missing syncs.
     pub fn ignore_syncs(&self) {
-        self.lock().ignores_syncs = true;
+        self.state.lock().ignores_syncs = true;
     }
 
     /// The numbers of disk calls so far.
     pub fn call_counts(&self) -> MemDiskCallCounts {
-        self.lock().calls
+        self.state.lock().calls
     }
 
     /// The current content of a file, including unsynced writes.
     pub fn file_content(&self, path: &str) -> Option<Vec<u8>> {
-        let machine = self.lock();
+        let machine = self.state.lock();
         let inode = machine.names.get(path)?;
         machine.files.get(inode).map(|file| file.bytes.clone())
     }
@@ -336,7 +333,7 @@ impl MemDisk {
     /// Returns the path of the first file whose current content satisfies `predicate`. Does not
     /// copy the content.
     pub fn find_file_by_content(&self, predicate: impl Fn(&[u8]) -> bool) -> Option<String> {
-        let machine = self.lock();
+        let machine = self.state.lock();
         let is_match =
             |inode: &u64| machine.files.get(inode).is_some_and(|file| predicate(&file.bytes));
         machine.names.iter().find(|(_, inode)| is_match(inode)).map(|(path, _)| path.clone())
@@ -349,7 +346,7 @@ impl MemDisk {
         overlap: usize,
         predicate: impl Fn(&[u8]) -> bool,
     ) -> Option<String> {
-        let mut machine = self.lock();
+        let mut machine = self.state.lock();
         let MemDiskState { names, files, .. } = &mut *machine;
         let mut found = None;
         for (path, inode) in names {
@@ -364,7 +361,7 @@ impl MemDisk {
 
     /// Durably creates or replaces a file, as setup for a test.
     pub fn put_file(&self, path: &str, bytes: &[u8]) {
-        let mut machine = self.lock();
+        let mut machine = self.state.lock();
         let inode = match machine.names.get(path) {
             Some(&inode) => inode,
             None => machine.create_file(path),
@@ -380,12 +377,12 @@ impl MemDisk {
 
     /// Paths of all files.
     pub fn paths(&self) -> Vec<String> {
-        self.lock().names.keys().cloned().collect()
+        self.state.lock().names.keys().cloned().collect()
     }
 
     /// The crash point at which the node was stopped, if it was.
     pub fn triggered_crash_point(&self) -> Option<String> {
-        self.lock().crashed.clone()
+        self.state.lock().crashed.clone()
     }
 }
 
@@ -451,7 +448,7 @@ impl MemDiskState {
 
 impl Disk for MemDisk {
     fn list_files(&mut self, folder: &str) -> Result<Vec<String>, DiskError> {
-        let machine = self.lock();
+        let machine = self.state.lock();
         machine.ensure_not_crashed()?;
         let inside = |path: &&String| folder_of(path) == folder;
         let name = |path: &String| path.rsplit('/').next().unwrap_or(path).to_owned();
@@ -459,11 +456,11 @@ impl Disk for MemDisk {
     }
 
     fn create_folder(&mut self, _folder: &str) -> Result<(), DiskError> {
-        self.lock().count_mutation_or_crash()
+        self.state.lock().count_mutation_or_crash()
     }
 
     fn open(&mut self, path: &str, mode: RaftFileOpenMode) -> Result<OpenFileHandle, DiskError> {
-        let mut machine = self.lock();
+        let mut machine = self.state.lock();
         machine.ensure_not_crashed()?;
         let inode = match (machine.names.get(path).copied(), mode) {
             (Some(inode), RaftFileOpenMode::Read | RaftFileOpenMode::Write) => inode,
@@ -481,11 +478,11 @@ impl Disk for MemDisk {
     }
 
     fn close(&mut self, file: OpenFileHandle) {
-        self.lock().handles.remove(&file.0);
+        self.state.lock().handles.remove(&file.0);
     }
 
     fn file_len(&mut self, file: OpenFileHandle) -> Result<u64, DiskError> {
-        let mut machine = self.lock();
+        let mut machine = self.state.lock();
         machine.ensure_not_crashed()?;
         Ok(machine.file_by_handle(file)?.0.bytes.len() as u64)
     }
@@ -496,7 +493,7 @@ impl Disk for MemDisk {
         offset: u64,
         buffer: &mut [u8],
     ) -> Result<usize, DiskError> {
-        let mut machine = self.lock();
+        let mut machine = self.state.lock();
         machine.ensure_not_crashed()?;
         let bytes = &machine.file_by_handle(file)?.0.bytes;
         let start = (offset as usize).min(bytes.len());
@@ -511,7 +508,7 @@ impl Disk for MemDisk {
         offset: u64,
         bytes: &[u8],
     ) -> Result<(), DiskError> {
-        let mut machine = self.lock();
+        let mut machine = self.state.lock();
         machine.count_mutation_or_crash()?;
         machine.check_space(file, offset + bytes.len() as u64)?;
         machine.calls.writes += 1;
@@ -520,7 +517,7 @@ impl Disk for MemDisk {
     }
 
     fn set_len(&mut self, file: OpenFileHandle, len: u64) -> Result<(), DiskError> {
-        let mut machine = self.lock();
+        let mut machine = self.state.lock();
         machine.count_mutation_or_crash()?;
         machine.check_space(file, len)?;
         machine.file_by_handle(file)?.0.set_len(len as usize);
@@ -528,7 +525,7 @@ impl Disk for MemDisk {
     }
 
     fn sync(&mut self, file: OpenFileHandle) -> Result<(), DiskError> {
-        let mut machine = self.lock();
+        let mut machine = self.state.lock();
         machine.count_mutation_or_crash()?;
         machine.calls.syncs += 1;
         let fails = match &mut machine.syncs_until_failure {
@@ -554,7 +551,7 @@ impl Disk for MemDisk {
     }
 
     fn sync_folder(&mut self, folder: &str) -> Result<(), DiskError> {
-        let mut machine = self.lock();
+        let mut machine = self.state.lock();
         machine.count_mutation_or_crash()?;
         machine.calls.folder_syncs += 1;
         let (durable, waiting) = std::mem::take(&mut machine.unsynced_names)
@@ -569,7 +566,7 @@ impl Disk for MemDisk {
     }
 
     fn rename(&mut self, from: &str, to: &str) -> Result<(), DiskError> {
-        let mut machine = self.lock();
+        let mut machine = self.state.lock();
         machine.count_mutation_or_crash()?;
         let Some(inode) = machine.names.remove(from) else {
             return Err(DiskError::NotFound { path: from.to_owned() });
@@ -582,7 +579,7 @@ impl Disk for MemDisk {
     }
 
     fn remove(&mut self, path: &str) -> Result<(), DiskError> {
-        let mut machine = self.lock();
+        let mut machine = self.state.lock();
         machine.count_mutation_or_crash()?;
         if machine.names.remove(path).is_none() {
             return Err(DiskError::NotFound { path: path.to_owned() });
@@ -592,7 +589,7 @@ impl Disk for MemDisk {
     }
 
     fn crash_point(&mut self, point: &'static str) -> Result<(), DiskError> {
-        let mut machine = self.lock();
+        let mut machine = self.state.lock();
         machine.ensure_not_crashed()?;
         if let Some((armed, left)) = &mut machine.armed_crash
             && armed == point
@@ -685,7 +682,7 @@ mod tests {
         disk.write_at(file, 0, b"y").unwrap();
         disk.fail_sync_after(0);
         assert!(disk.sync(file).is_err());
-        disk.lock().syncs_until_failure = None;
+        disk.state.lock().syncs_until_failure = None;
         disk.sync(file).unwrap();
         disk.crash_and_restart(SimulatedCrashMode::KeepAll);
         assert_eq!(disk.file_content("f/b"), Some(b"x".to_vec()));

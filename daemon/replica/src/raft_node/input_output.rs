@@ -267,11 +267,6 @@ impl OutgoingRaftMessage {
             .then(|| self.message.get_snapshot().get_metadata().index)
     }
 
-    /// Number of entries, for metrics.
-    pub fn entry_count(&self) -> usize {
-        self.message.get_entries().len()
-    }
-
     /// Encodes the message for [`RaftNodeInput::Message`]. Call this on the sending thread, to keep
     /// the work off the raft thread.
     pub fn encode(&self) -> Vec<u8> {

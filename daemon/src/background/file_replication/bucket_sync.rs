@@ -6,14 +6,14 @@
 
 use super::fetch::{self, FILE_ROUTE, FileReplicationError};
 use super::found_copies;
-use crate::cluster::lock;
 use crate::engine::Engine;
 use crate::engine::bucket_sync_queue::BucketFileSyncFailure;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::bucket_files::{
@@ -70,7 +70,7 @@ fn remove_outdated_copies(
 /// Creates and removes the buckets' directories, and sets their permissions. This function does
 /// blocking I/O.
 pub(super) fn sync_bucket_directories(engine: &Engine) -> io::Result<()> {
-    let _guard = lock(&FOLDER_LOCK);
+    let _guard = FOLDER_LOCK.lock();
     let state = engine.applied.state();
     let names = bucket_files::configured_buckets(&state.config).into_iter().map(|(name, _)| name);
     let buckets = Vec::from_iter(names.map(|name| (name.clone(), state.is_public_bucket(&name))));
@@ -120,7 +120,7 @@ fn write_bucket_directory_copy(
         return Err(io::Error::other("the disk of files.folder is nearly full"));
     }
     let staged = folder.stage_copy(engine.file_store.open(&digest)?)?;
-    let _guard = lock(&FOLDER_LOCK);
+    let _guard = FOLDER_LOCK.lock();
     found_copies::set_unknown_aside(engine, folder)?;
     // Install the copy only if the replicated state still lists the file with this content. If the
     // file has changed meanwhile, that change has queued the path for another sync.
@@ -132,7 +132,7 @@ fn write_bucket_directory_copy(
 }
 
 fn remove_copy(engine: &Engine, folder: &LocalBucketMirrorDirectory, path: &str) -> io::Result<()> {
-    let _guard = lock(&FOLDER_LOCK);
+    let _guard = FOLDER_LOCK.lock();
     found_copies::set_unknown_aside(engine, folder)?;
     let is_ours = folder.has_bucket(bucket_files::bucket_of(path));
     match expected_digest_and_size(engine, path) {

@@ -292,7 +292,7 @@ async fn request_batch(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::sync::Mutex;
+    use parking_lot::Mutex;
     use tiebeam_proto::chain::{Head, from_text};
     use tiebeam_proto::record::Archived;
     use tiebeam_testkit::eventually_async;
@@ -355,7 +355,7 @@ mod tests {
             let sound = sound.history.clone();
             let liar = liar.history.clone();
             move |ask: HistoryBackfillRequest| -> BoxFuture<'static, _> {
-                asked.lock().unwrap().push(ask);
+                asked.lock().push(ask);
                 let sent = mock_response(ask.turn % 4, &sound, &liar, ask);
                 Box::pin(async move { sent })
             }
@@ -369,7 +369,7 @@ mod tests {
         filling.await.unwrap();
         assert_eq!(thread.history.record(1).unwrap().as_ref(), records.first());
         assert_eq!(thread.history.verify(Default::default()).unwrap().records, 1_500);
-        let asked = asked.lock().unwrap();
+        let asked = asked.lock();
         // After three failures, all requests go to the healthy member. A batch holds about 700
         // records.
         let turns: Vec<_> = asked.iter().map(|ask| ask.turn).collect();

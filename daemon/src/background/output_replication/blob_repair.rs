@@ -13,9 +13,10 @@ use crate::cluster::ClusterHandle;
 use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::engine::Engine;
 use crate::local::poll_timer::next_poll;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tiebeam_core::membership::RaftId;
 use tiebeam_proto::report;
@@ -173,7 +174,7 @@ async fn create_missing_copies(
     missing: &BlobRepairPlan,
     slow_members: &Mutex<BTreeSet<u64>>,
 ) -> bool {
-    let slow = || slow_members.lock().unwrap_or_else(PoisonError::into_inner);
+    let slow = || slow_members.lock();
     let mut members = missing.candidates.clone();
     members.retain(|member| !slow().contains(member));
     let until = Instant::now() + COPY_TIMEOUT;

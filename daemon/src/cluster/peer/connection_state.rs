@@ -10,8 +10,9 @@ use super::request_transport::PeerRequestConnection;
 use super::wire_format::PeerConnectionPurpose;
 use super::{PeerDialTarget, PeerId};
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -112,14 +113,14 @@ impl PeerLink {
     /// recently.
     pub fn dial_addresses(&self) -> Vec<String> {
         let current = self.address.load_full();
-        let worked = self.good_addresses.lock().unwrap_or_else(PoisonError::into_inner);
+        let worked = self.good_addresses.lock();
         let former = worked.iter().rev().filter(|address| **address != *current);
         std::iter::once((*current).clone()).chain(former.take(FORMER_MAX).cloned()).collect()
     }
 
     /// Records that a connection to this address succeeded.
     pub fn record_good_address(&self, address: &str) {
-        let mut worked = self.good_addresses.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut worked = self.good_addresses.lock();
         worked.retain(|former| former != address);
         worked.push(address.to_owned());
         // Keep one more than `FORMER_MAX`, because the newest entry is usually the peer's current
@@ -188,7 +189,7 @@ impl PeerLink {
         &self,
         purpose: PeerConnectionPurpose,
     ) -> IncomingPeerConnectionRegistration {
-        let mut slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.slots.lock();
         slots.retain(|slot| !slot.close.is_cancelled());
         let capacity = match purpose {
             PeerConnectionPurpose::Stream => 1,
@@ -209,7 +210,7 @@ impl PeerLink {
     /// Incoming connections that are open.
     #[cfg(test)]
     pub fn open_connection_count(&self) -> usize {
-        let slots = self.slots.lock().unwrap_or_else(PoisonError::into_inner);
+        let slots = self.slots.lock();
         slots.iter().filter(|slot| !slot.close.is_cancelled()).count()
     }
 }

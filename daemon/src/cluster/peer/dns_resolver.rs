@@ -6,7 +6,6 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::PoisonError;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 
@@ -22,7 +21,7 @@ type PendingDnsLookup = (String, JoinHandle<io::Result<Vec<SocketAddr>>>);
 #[derive(Debug, Default)]
 pub struct PeerDnsResolver {
     pending: tokio::sync::Mutex<Option<PendingDnsLookup>>,
-    last_good: std::sync::Mutex<Option<(String, SocketAddr)>>,
+    last_good: parking_lot::Mutex<Option<(String, SocketAddr)>>,
 }
 
 impl PeerDnsResolver {
@@ -45,12 +44,12 @@ impl PeerDnsResolver {
 
     /// Caches the socket address at which a connection to `address` succeeded.
     pub fn record_success(&self, address: &str, resolved: SocketAddr) {
-        let mut worked = self.last_good.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut worked = self.last_good.lock();
         *worked = Some((address.to_owned(), resolved));
     }
 
     fn cached_address(&self, address: &str) -> Option<SocketAddr> {
-        let worked = self.last_good.lock().unwrap_or_else(PoisonError::into_inner);
+        let worked = self.last_good.lock();
         worked.as_ref().filter(|(name, _)| name == address).map(|(_, number)| *number)
     }
 

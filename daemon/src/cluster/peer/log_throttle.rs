@@ -2,9 +2,9 @@
 //!
 //! The throttle is a bounded map of timestamps. Callers still count the suppressed messages.
 
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The maximum number of tracked keys. Further keys indicate a flood, and are not logged.
@@ -29,7 +29,7 @@ impl<K: Eq + Hash> LogThrottle<K> {
     }
 
     fn allow_at(&self, key: K, now: Instant) -> bool {
-        let mut last_logged = self.last_logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_logged = self.last_logged.lock();
         let recent = |at: &Instant| now.saturating_duration_since(*at) < self.interval;
         if last_logged.get(&key).is_some_and(recent) {
             return false;

@@ -47,11 +47,12 @@ use http_body_util::combinators::BoxBody;
 use hyper::body::Incoming;
 use log_throttle::LogThrottle;
 use outbox::{PeerEnqueueResult, PeerFrameOutbox};
+use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tiebeam_core::membership::RaftId;
 use tokio::runtime::Handle;
@@ -326,7 +327,7 @@ impl PeerConnectionManager {
 
 impl PeerConnectionManagerState {
     fn refresh_links(self: &Arc<Self>) {
-        let _guard = self.refreshing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.refreshing.lock();
         let before = self.links.load_full();
         let mut links = HashMap::new();
         let mut new = Vec::new();

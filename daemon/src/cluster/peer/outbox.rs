@@ -6,7 +6,7 @@
 //! messages would be stale after a reconnect, and raft resends them.
 
 use super::wire_format::FRAME_BYTES_MAX;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// The limit of queued bytes per member: two frames of the maximum size.
@@ -57,10 +57,6 @@ pub struct PeerFrameOutbox {
 }
 
 impl PeerFrameOutbox {
-    fn lock(&self) -> MutexGuard<'_, PeerFrameQueueState> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds a frame.
     pub fn put(&self, kind: u8, bytes: Vec<u8>) -> PeerEnqueueResult {
         self.add(kind, bytes, true)
@@ -74,7 +70,7 @@ impl PeerFrameOutbox {
 
     /// Announces that a frame will follow soon, so that `put_batched` can wait for it.
     pub fn announce_upcoming_frame(&self) {
-        self.lock().announced = true;
+        self.waiting.lock().announced = true;
     }
 
     fn add(&self, kind: u8, bytes: Vec<u8>, at_once: bool) -> PeerEnqueueResult {
@@ -82,7 +78,7 @@ impl PeerFrameOutbox {
             return PeerEnqueueResult::Refused;
         }
         let wakes = {
-            let mut waiting = self.lock();
+            let mut waiting = self.waiting.lock();
             let charge = bytes.len() + FRAME_CHARGE;
             if !waiting.open {
                 return PeerEnqueueResult::Down;
@@ -121,7 +117,7 @@ impl PeerFrameOutbox {
     /// Like [`PeerFrameOutbox::wait_and_take_frames`], but returns 0 instead of waiting if the
     /// queue is empty.
     pub fn try_take(&self, batch: &mut Vec<OutgoingPeerFrame>) -> usize {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         std::mem::swap(&mut waiting.frames, batch);
         waiting.woken = false;
         drop(waiting);
@@ -130,7 +126,7 @@ impl PeerFrameOutbox {
 
     /// Releases the capacity of frames that have been written.
     pub fn release_capacity(&self, bytes: usize) {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         waiting.bytes = waiting.bytes.saturating_sub(bytes);
         if waiting.bytes < BYTES_MAX / 2 {
             waiting.full = false;
@@ -139,17 +135,17 @@ impl PeerFrameOutbox {
 
     /// Starts accepting frames. Called when the stream is up.
     pub fn open(&self) {
-        *self.lock() = PeerFrameQueueState { open: true, ..PeerFrameQueueState::default() };
+        *self.waiting.lock() = PeerFrameQueueState { open: true, ..PeerFrameQueueState::default() };
     }
 
     /// Drops the queued frames because the stream is down, and returns their number.
     pub fn close(&self) -> usize {
-        std::mem::take(&mut *self.lock()).frames.len()
+        std::mem::take(&mut *self.waiting.lock()).frames.len()
     }
 
     /// Whether the stream is up.
     pub fn is_open(&self) -> bool {
-        self.lock().open
+        self.waiting.lock().open
     }
 }
 

@@ -11,11 +11,12 @@ pub use cluster_key::{ClusterKeyRingHandle, hash_one_time_secret};
 
 use crate::local::secret_wrapper::Secret;
 use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
 use std::{
     fs, io,
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
 };
 use tiebeam_core::replicated_state::ClusterKeyStatus;
 use tiebeamd_store::durable_file::{self, DurableFileWriteError};
@@ -245,10 +246,6 @@ impl NodeKeys {
         })
     }
 
-    fn lock_key_files(&self) -> MutexGuard<'_, ()> {
-        self.write_lock.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Checks whether this node has the cluster key that `named` identifies by its version number
     /// and fingerprint. Returns that number if so, otherwise 0.
     pub fn key_number_if_present(&self, named: &ClusterKeyStatus) -> u32 {
@@ -276,7 +273,7 @@ impl NodeKeys {
         data: &Path,
         next: ClusterKeyRingHandle,
     ) -> Result<(), KeyManagementError> {
-        let _guard = self.lock_key_files();
+        let _guard = self.write_lock.lock();
         let path = data.join(FOLDER).join(NEXT_CLUSTER_KEY);
         durable_file::replace_atomically(&path, next.to_text().expose().as_bytes(), 0o600)
             .map_err(KeyManagementError::Write)?;
@@ -294,7 +291,7 @@ impl NodeKeys {
         data: &Path,
         named: &ClusterKeyStatus,
     ) -> Result<bool, KeyManagementError> {
-        let _guard = self.lock_key_files();
+        let _guard = self.write_lock.lock();
         let next = self.next.load_full();
         let Some(next) = next.filter(|next| {
             next.fingerprint(named.number).is_some_and(|print| print == named.print)
@@ -318,7 +315,7 @@ impl NodeKeys {
         data: &Path,
         earlier: &ClusterKeyRingHandle,
     ) -> Result<(), KeyManagementError> {
-        let _guard = self.lock_key_files();
+        let _guard = self.write_lock.lock();
         self.persist_and_use_cluster_keys(data, &earlier.merged_with(&self.cluster)?)
     }
 

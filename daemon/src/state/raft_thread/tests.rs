@@ -2,7 +2,7 @@
 //! thread.
 
 use super::*;
-use std::sync::Mutex;
+use parking_lot::Mutex;
 use std::sync::mpsc::{Receiver, channel, sync_channel};
 use tiebeam_core::raft_proposal::{Body, Proposal, RaftProposalHeader, RaiseFeatureLevelProposal};
 use tiebeam_proto::time::Time;
@@ -23,12 +23,12 @@ impl RaftPeerSender for RecordingOutbox {
     fn announce_upcoming_message(&self, _to: u64) {}
 
     fn send(&self, _to: u64, message: Vec<u8>) -> bool {
-        self.sent.lock().unwrap().push(message);
+        self.sent.lock().push(message);
         true
     }
 
     fn fetch_snapshot(&self, mark: RaftLogPosition) {
-        *self.wanted.lock().unwrap() = Some(mark);
+        *self.wanted.lock() = Some(mark);
     }
 
     fn is_serving_snapshot(&self, index: u64) -> bool {
@@ -115,7 +115,7 @@ impl LeaderLearnerPair {
                 }
             }
         }
-        let answers = std::mem::take(&mut *self.outbox.sent.lock().unwrap());
+        let answers = std::mem::take(&mut *self.outbox.sent.lock());
         for bytes in answers {
             self.step_leader(RaftNodeInput::Message { from: LEARNER, bytes: bytes.into() });
         }
@@ -167,7 +167,7 @@ impl LeaderLearnerPair {
     fn run_until_offer(&mut self) -> RaftLogPosition {
         for _ in 0..50 {
             self.step_leader(RaftNodeInput::Tick);
-            if let Some(mark) = *self.outbox.wanted.lock().unwrap() {
+            if let Some(mark) = *self.outbox.wanted.lock() {
                 return mark;
             }
             assert!(self.flush_log().iter().all(|group| group.reset.is_none()));
@@ -218,7 +218,7 @@ fn the_log_waits_for_a_leaders_snapshot_to_be_durable() {
 fn a_node_answers_its_leader_while_fetching_a_snapshot() {
     let mut pair = LeaderLearnerPair::new();
     let mark = pair.run_until_offer();
-    pair.outbox.sent.lock().unwrap().clear();
+    pair.outbox.sent.lock().clear();
     for _ in 0..20 {
         for output in pair.leader.step(RaftNodeInput::Tick) {
             let RaftNodeOutput::Send(messages) = output else { continue };
@@ -228,7 +228,7 @@ fn a_node_answers_its_leader_while_fetching_a_snapshot() {
             }
         }
     }
-    assert!(!pair.outbox.sent.lock().unwrap().is_empty());
+    assert!(!pair.outbox.sent.lock().is_empty());
     // If no peer has the snapshot, the offer is dropped. The next offer is then accepted, even from
     // the same leader.
     pair.step_thread(RaftThreadMessage::SnapshotMissing(mark));

@@ -17,12 +17,13 @@ use crate::durable_file::{self, DurableFileWriteError};
 use crate::incoming_file::{HashingTempFile, digest_of};
 use crate::keyed_concurrency_limiter::{KeyedLimiterGuard, OneTaskPerKeyLimiter};
 use job_references::JobsReferencingBlob;
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 /// The size of a chunk that is sent to another node.
 pub const PIECE_BYTES: usize = 1 << 20;
@@ -77,8 +78,7 @@ pub struct CommandOutputBlobStore {
 
 #[derive(Debug, Default)]
 struct BlobStoreState {
-    /// Held while a blob is renamed or deleted, or its references change. Poisoning is harmless,
-    /// because the state is in the files and a panic leaves them as a crash would.
+    /// Held while a blob is renamed or deleted, or its references change.
     change_lock: Mutex<()>,
     /// The digests of local command outputs that had too few replicas when their command ended.
     under_replicated: Mutex<BTreeSet<String>>,
@@ -107,22 +107,14 @@ impl CommandOutputBlobStore {
         &self.folder
     }
 
-    fn lock_for_mutation(&self) -> MutexGuard<'_, ()> {
-        self.shared.change_lock.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn lock_under_replicated_set(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.shared.under_replicated.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Marks a blob as under-replicated, so that it is repaired soon.
     pub fn mark_under_replicated(&self, digest: &str) {
-        self.lock_under_replicated_set().insert(digest.to_owned());
+        self.shared.under_replicated.lock().insert(digest.to_owned());
     }
 
     /// Takes the digests that were marked as under-replicated since the last call.
     pub fn take_under_replicated(&self) -> BTreeSet<String> {
-        std::mem::take(&mut self.lock_under_replicated_set())
+        std::mem::take(&mut self.shared.under_replicated.lock())
     }
 
     fn blob_path(&self, digest: &str) -> Result<PathBuf, BlobError> {
@@ -226,7 +218,7 @@ impl CommandOutputBlobStore {
         digest: &str,
         refs: &JobsReferencingBlob,
     ) -> Result<JobsReferencingBlob, BlobError> {
-        let _lock = self.lock_for_mutation();
+        let _lock = self.shared.change_lock.lock();
         self.add_refs_locked(digest, refs)
     }
 
@@ -260,7 +252,7 @@ impl CommandOutputBlobStore {
         is_archived: impl Fn(&str) -> bool,
         head: u64,
     ) -> Result<(), BlobError> {
-        let _lock = self.lock_for_mutation();
+        let _lock = self.shared.change_lock.lock();
         let path = self.refs_path(digest)?;
         let refs = self.read_refs(digest)?;
         let folded = refs.clone().collapse_archived_jobs(is_archived, head);
@@ -280,7 +272,7 @@ impl CommandOutputBlobStore {
         digest: &str,
         refs: &JobsReferencingBlob,
     ) -> Result<Option<JobsReferencingBlob>, BlobError> {
-        let _lock = self.lock_for_mutation();
+        let _lock = self.shared.change_lock.lock();
         self.blob_size(digest).map(|_| self.add_refs_locked(digest, refs)).transpose()
     }
 
@@ -295,7 +287,7 @@ impl CommandOutputBlobStore {
         job: &str,
         source: &Path,
     ) -> Result<bool, BlobError> {
-        let _lock = self.lock_for_mutation();
+        let _lock = self.shared.change_lock.lock();
         if fs::metadata(source).is_ok_and(|found| found.is_file()) {
             self.add_refs_locked(digest, &JobsReferencingBlob::for_job(job))?;
             let target = self.blob_path(digest)?;
@@ -315,7 +307,7 @@ impl CommandOutputBlobStore {
         digest: &str,
         refs: &JobsReferencingBlob,
     ) -> Result<bool, BlobError> {
-        let _lock = self.lock_for_mutation();
+        let _lock = self.shared.change_lock.lock();
         if self.read_refs(digest)? != *refs {
             return Ok(false);
         }
@@ -341,7 +333,7 @@ impl CommandOutputBlobStore {
         if digest_of(&file).map_err(io_error("read", &path))? == digest {
             return Ok(false);
         }
-        let _lock = self.lock_for_mutation();
+        let _lock = self.shared.change_lock.lock();
         let same = |one: &fs::Metadata, other: &fs::Metadata| {
             (one.dev(), one.ino()) == (other.dev(), other.ino())
         };
@@ -379,7 +371,7 @@ impl CommandOutputBlobStore {
             return Err(BlobError::DigestMismatch(incoming.digest()));
         }
         incoming.sync().map_err(io_error("sync", incoming.path()))?;
-        let _lock = self.lock_for_mutation();
+        let _lock = self.shared.change_lock.lock();
         self.add_refs_locked(digest, refs)?;
         fs::rename(incoming.path(), target).map_err(io_error("rename", incoming.path()))?;
         self.sync_directory()

@@ -2,12 +2,12 @@
 //! changed.
 
 use crate::incoming_file::digest_of;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// A cache of whether files match their SHA-256. The key is a hash of a file's device and inode
 /// number. The value is a hash of its ctime, its size, the expected digest and the result of the
@@ -30,12 +30,8 @@ fn hash_check_result_with_metadata(metadata: &Metadata, digest: &str, is_intact:
 }
 
 impl FileDigestCheckCache {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn lookup(&self, metadata: &Metadata, digest: &str) -> Option<bool> {
-        let stored = *self.lock().get(&inode_key(metadata))?;
+        let stored = *self.0.lock().get(&inode_key(metadata))?;
         [true, false]
             .into_iter()
             .find(|it| hash_check_result_with_metadata(metadata, digest, *it) == stored)
@@ -55,7 +51,7 @@ impl FileDigestCheckCache {
         self.lookup(&metadata, digest).unwrap_or_else(|| {
             let Ok(found) = File::open(path).and_then(digest_of) else { return false };
             let is_intact = found == digest;
-            self.lock().insert(
+            self.0.lock().insert(
                 inode_key(&metadata),
                 hash_check_result_with_metadata(&metadata, digest, is_intact),
             );
@@ -68,7 +64,7 @@ impl FileDigestCheckCache {
     /// entry.
     pub fn mark_intact(&self, path: &Path, digest: &str) {
         if let Ok(metadata) = fs::symlink_metadata(path) {
-            self.lock().insert(
+            self.0.lock().insert(
                 inode_key(&metadata),
                 hash_check_result_with_metadata(&metadata, digest, true),
             );
@@ -78,6 +74,6 @@ impl FileDigestCheckCache {
     /// Clears the cache, so that every file is hashed again. This detects disk corruption, which
     /// does not change a file's metadata.
     pub fn clear_cached_results(&self) {
-        self.lock().clear();
+        self.0.lock().clear();
     }
 }

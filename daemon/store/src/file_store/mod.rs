@@ -11,12 +11,12 @@ use crate::blobs::is_digest;
 use crate::crash_point::crash_point;
 use crate::durable_file::{ensure_dir, sync_folder_io};
 use crate::incoming_file::{HashingTempFile, digest_of};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::{self, DirEntry, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 pub const FOLDER: &str = "images";
@@ -71,10 +71,6 @@ impl ContentAddressedFileStore {
         }
     }
 
-    fn lock_gc_candidates(&self) -> MutexGuard<'_, BTreeMap<String, SystemTime>> {
-        self.unreferenced_since.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn file_path(&self, digest: &str) -> io::Result<PathBuf> {
         is_digest(digest)
             .then(|| self.folder.join(digest))
@@ -120,7 +116,7 @@ impl ContentAddressedFileStore {
     /// file is kept if the store already had it before that call, or if someone has since committed
     /// it again or postponed its garbage collection. In those cases another job may need the file.
     pub fn undo_commit(&self, receipt: &FileStoreCommitReceipt) -> io::Result<()> {
-        let unreferenced = self.lock_gc_candidates();
+        let unreferenced = self.unreferenced_since.lock();
         match receipt.is_new && unreferenced.get(&receipt.digest) == Some(&receipt.time) {
             true => fs::remove_file(self.file_path(&receipt.digest)?),
             false => Ok(()),
@@ -129,7 +125,7 @@ impl ContentAddressedFileStore {
 
     fn rename_into_store(&self, from: &Path, digest: String) -> io::Result<FileStoreCommitReceipt> {
         let to = self.file_path(&digest)?;
-        let mut unreferenced = self.lock_gc_candidates();
+        let mut unreferenced = self.unreferenced_since.lock();
         let receipt =
             FileStoreCommitReceipt { digest, is_new: !to.exists(), time: SystemTime::now() };
         unreferenced.insert(receipt.digest.clone(), receipt.time);
@@ -149,7 +145,7 @@ impl ContentAddressedFileStore {
     /// Restarts the grace period after which an unreferenced file is deleted. Call this if a job is
     /// about to reference the file.
     pub fn postpone_garbage_collection(&self, digest: &str) {
-        self.lock_gc_candidates().remove(digest);
+        self.unreferenced_since.lock().remove(digest);
     }
 
     pub fn file_size(&self, digest: &str) -> Option<u64> {
@@ -209,7 +205,7 @@ impl ContentAddressedFileStore {
         let names = read_dir_ignoring_errors(&self.folder)
             .filter_map(|entry| entry.file_name().into_string().ok());
         let names = Vec::from_iter(names.filter(|name| !is_kept(name)));
-        let mut unreferenced = self.lock_gc_candidates();
+        let mut unreferenced = self.unreferenced_since.lock();
         let before = std::mem::take(&mut *unreferenced);
         let since = |name: &String| before.get(name).copied().unwrap_or(now);
         unreferenced.extend(names.iter().map(|name| (name.clone(), since(name))));
@@ -217,7 +213,7 @@ impl ContentAddressedFileStore {
         for name in names {
             // Hold the lock until the file is deleted. Otherwise an upload of the same content
             // could find the file and rely on it just before the deletion.
-            let unreferenced = self.lock_gc_candidates();
+            let unreferenced = self.unreferenced_since.lock();
             match unreferenced.get(&name).filter(|since| is_older_than(**since, grace, now)) {
                 None => {}
                 Some(_) if is_digest(&name) => fs::remove_file(self.folder.join(name))?,

@@ -39,8 +39,8 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, MutexGuard, PoisonError};
 use tiebeam_proto::chain::{self, GENESIS, Hash};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -97,12 +97,6 @@ pub(super) struct FetchedBackfillBatches {
 }
 
 impl HistoryWriterHandle {
-    fn lock_backfill(&self) -> MutexGuard<'_, FetchedBackfillBatches> {
-        // Ignore mutex poisoning. The `.part` files on disk are authoritative, and a panic cannot
-        // leave the in-memory list of batches half updated.
-        self.shared.backfill.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The range of history records to fetch next from a peer: the part of the newest gap in the
     /// history that has not been fetched yet. Returns `None` if nothing is missing. A gap is filled
     /// from its newest record backwards, so `HistoryWriterHandle::backfill` accepts only a batch
@@ -114,7 +108,7 @@ impl HistoryWriterHandle {
     /// # Errors
     /// An I/O error.
     pub fn next_missing_range(&self) -> Result<Option<(u64, u64)>, HistoryError> {
-        let mut filler = self.lock_backfill();
+        let mut filler = self.shared.backfill.lock();
         let wanted = filler.reconcile_and_find_gap(&self.shared);
         self.shared.metrics.collected.store(filler.fetched_record_count(), Relaxed);
         Ok(wanted?.map(|wanted| (wanted.from, wanted.to)))
@@ -131,7 +125,7 @@ impl HistoryWriterHandle {
         batch: &HistoryBackfillBatch,
     ) -> Result<HistoryBackfillStoreOutcome, HistoryError> {
         let metrics = &self.shared.metrics;
-        let mut filler = self.lock_backfill();
+        let mut filler = self.shared.backfill.lock();
         let filled = filler.add_batch(&self.shared, batch);
         metrics.collected.store(filler.fetched_record_count(), Relaxed);
         drop(filler);

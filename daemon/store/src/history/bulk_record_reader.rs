@@ -8,8 +8,9 @@ use super::HistoryError;
 use super::block_format::{FullOrPrunedRecord, HistoryRecordBlock};
 use super::lookup::History;
 use super::segment_reader::{HistoryBlockLocation, HistorySegment};
+use parking_lot::RwLockReadGuard;
 use std::fs::File;
-use std::sync::{Arc, RwLockReadGuard};
+use std::sync::Arc;
 
 /// A reader of history records. It holds the shared lock on the segment files, so no segment is
 /// rewritten while it exists. The thread that owns the reader must not read the history in any

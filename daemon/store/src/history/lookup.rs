@@ -25,10 +25,11 @@ use super::verify::{
 };
 use super::write_queue::{HistoryWriteQueue, QueuedHistoryRecord};
 use super::writer_thread::HistoryMetrics;
+use parking_lot::{Mutex, RwLock};
 use serde::Deserialize;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use tiebeam_history::index_fields::{HistoryRecordIndexFields, JobId};
 use tiebeam_proto::chain::{Hash, Head};
 use tiebeam_proto::record::{Archived, ChainLink};
@@ -126,7 +127,7 @@ impl History {
         &self,
         read: impl FnOnce(&dyn HotIndexStore) -> Result<T, HotIndexError>,
     ) -> Result<T, HistoryError> {
-        let slot = self.shared.hot.read().unwrap_or_else(PoisonError::into_inner);
+        let slot = self.shared.hot.read();
         let hot = slot.as_ref().ok_or(HotIndexError::Disabled);
         hot.and_then(|hot| read(&*hot.index)).map_err(HistoryError::Index)
     }

@@ -8,7 +8,6 @@
 use super::HistoryError;
 use super::lookup::{History, HistorySharedState};
 use super::segment_writer::HistorySegmentWriter;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
 use tiebeam_proto::chain::{Hash, Head};
 
@@ -17,7 +16,7 @@ impl HistorySharedState {
     /// jumps when this node installs a raft snapshot that is newer than its last record, and the
     /// records in between are then missing.
     fn last_skip_target_head(&self) -> Option<Head> {
-        *self.skipped.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.skipped.lock()
     }
 
     /// The records at index `floor` or later that this node lacks, as inclusive ranges, oldest

@@ -25,12 +25,13 @@ use super::segment_set::HistorySegmentSet;
 use super::segment_writer::remove_if_exists;
 use super::write_queue::HistoryWriterCommand;
 use super::{BLOCK_RAW_BYTES, History, HistoryWriterHandle};
+use parking_lot::{Mutex, RwLockWriteGuard};
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError, RwLockWriteGuard};
 use std::time::Duration;
 use tiebeam_history::index_fields::HistoryRecordIndexFields;
 use tiebeam_proto::chain::{GENESIS, Hash};
@@ -76,7 +77,7 @@ impl ReadJobPruneBounds {
     /// The first record of the second hash chain, which covers record digests, and the link before
     /// that record. The index is 0 if there is no such chain.
     pub(super) fn digest_chain_start(&self) -> (u64, Hash) {
-        *self.proof.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.proof.lock()
     }
 
     pub(super) fn is_hidden(&self, record: &Archived) -> bool {
@@ -95,7 +96,7 @@ impl HistoryWriterHandle {
     /// Sets the first record of the second hash chain, which covers record digests, and the link
     /// before that record. From that record on, pruning retains each record's digest.
     pub fn set_digest_chain_start(&self, first: u64, begin: Hash) {
-        let mut proof = self.shared.reads.proof.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut proof = self.shared.reads.proof.lock();
         *proof = (first, begin);
     }
 

@@ -7,10 +7,11 @@
 use super::block_format::{HEADER_BYTES, HistoryBlockHeader, HistoryRecordBlock};
 use super::segment_index::HistorySegmentIndexFile;
 use super::{HistoryError, segment_index_writer, segment_scan};
+use parking_lot::{RwLock, RwLockReadGuard};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 use tiebeam_proto::chain::Hash;
 
 /// A block's offset and its first record.
@@ -73,9 +74,7 @@ impl HistorySegment {
 
     /// Locks the segment's mutable state for reading. Hold the guard only briefly.
     pub(super) fn read_lock_extent(&self) -> RwLockReadGuard<'_, HistorySegmentMetadata> {
-        // Ignore lock poisoning, because the guarded fields are simple values that a panic cannot
-        // leave half updated.
-        self.extent.read().unwrap_or_else(PoisonError::into_inner)
+        self.extent.read()
     }
 
     /// Modifies the segment's mutable state (its size, last record and block locations) under the
@@ -84,7 +83,7 @@ impl HistorySegment {
         &self,
         change: impl FnOnce(&mut HistorySegmentMetadata) -> T,
     ) -> T {
-        change(&mut self.extent.write().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.extent.write())
     }
 
     /// Index of the last record.

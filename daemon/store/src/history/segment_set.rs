@@ -7,9 +7,10 @@
 use super::HistoryError;
 use super::block_format::HistoryRecordBlock;
 use super::segment_reader::HistorySegment;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::collections::VecDeque;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
+use std::sync::Arc;
 use tiebeam_proto::record::Archived;
 
 /// Size of the cache of decompressed blocks. It is small to limit the memory use of an idle daemon.
@@ -38,22 +39,18 @@ impl HistorySegmentSet {
     /// Takes the shared lock that prevents the files of sealed segments from being replaced. Take
     /// it before reading the segment list, and never twice on one thread.
     pub(super) fn lock_files_shared(&self) -> RwLockReadGuard<'_, ()> {
-        self.files.read().unwrap_or_else(PoisonError::into_inner)
+        self.files.read()
     }
 
     /// Takes the exclusive lock on the files of sealed segments, if no reader holds it. This never
     /// waits for the lock, because a waiting writer would block new readers.
     pub(super) fn try_lock_files_exclusive(&self) -> Option<RwLockWriteGuard<'_, ()>> {
-        match self.files.try_write() {
-            Ok(guard) => Some(guard),
-            Err(TryLockError::Poisoned(guard)) => Some(guard.into_inner()),
-            Err(TryLockError::WouldBlock) => None,
-        }
+        self.files.try_write()
     }
 
     /// The segments as they are now, oldest first.
     pub(super) fn segments(&self) -> Vec<Arc<HistorySegment>> {
-        self.segments.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.segments.read().clone()
     }
 
     /// Modifies the segment list. Set `clear_cache` if records may have been removed.
@@ -62,15 +59,15 @@ impl HistorySegmentSet {
         change: impl FnOnce(&mut Vec<Arc<HistorySegment>>),
         clear_cache: bool,
     ) {
-        change(&mut self.segments.write().unwrap_or_else(PoisonError::into_inner));
+        change(&mut self.segments.write());
         if clear_cache {
-            self.cache.lock().unwrap_or_else(PoisonError::into_inner).clear();
+            self.cache.lock().clear();
         }
     }
 
     /// The segment that would hold this record.
     pub(super) fn segment_for_record(&self, index: u64) -> Option<Arc<HistorySegment>> {
-        let segments = self.segments.read().unwrap_or_else(PoisonError::into_inner);
+        let segments = self.segments.read();
         let after = segments.partition_point(|segment| segment.first <= index);
         after.checked_sub(1).and_then(|at| segments.get(at)).cloned()
     }
@@ -110,7 +107,7 @@ impl HistorySegmentSet {
     }
 
     fn contains(&self, segment: &Arc<HistorySegment>) -> bool {
-        let segments = self.segments.read().unwrap_or_else(PoisonError::into_inner);
+        let segments = self.segments.read();
         segments.iter().any(|other| Arc::ptr_eq(other, segment))
     }
 
@@ -121,7 +118,7 @@ impl HistorySegmentSet {
     }
 
     fn cached_block(&self, index: u64) -> Option<Arc<HistoryRecordBlock>> {
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.lock();
         let at = cache.iter().position(|b| b.first <= index && index <= b.last_record_index())?;
         let block = cache.remove(at)?;
         cache.push_front(Arc::clone(&block));
@@ -130,7 +127,7 @@ impl HistorySegmentSet {
 
     /// Puts a block into the cache and drops the least recently used ones over its limit.
     pub(super) fn cache_block(&self, block: Arc<HistoryRecordBlock>) {
-        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.lock();
         if !cache.iter().any(|other| other.first == block.first) {
             cache.push_front(block);
         }

@@ -5,8 +5,9 @@
 //! faster than the disk blocks. Locks are held for a few map operations, never across I/O.
 
 use super::HistoryError;
+use parking_lot::{Condvar, Mutex};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tiebeam_history::index_fields::{HistoryRecordIndexFields, HistoryRecordType, JobId};
 use tiebeam_proto::chain::Head;
@@ -82,10 +83,6 @@ pub(super) struct HistoryWriteQueue {
 }
 
 impl HistoryWriteQueue {
-    fn lock(&self) -> MutexGuard<'_, HistoryWriteQueueState> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Queues a record, blocking while the queue is full.
     pub(super) fn push_record(
         &self,
@@ -93,9 +90,9 @@ impl HistoryWriteQueue {
         fields: HistoryRecordIndexFields,
     ) -> Result<(), HistoryError> {
         let fields = Arc::new(fields);
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         while inner.failed.is_none() && !inner.stopping && inner.is_full() {
-            inner = self.not_full.wait(inner).unwrap_or_else(PoisonError::into_inner);
+            self.not_full.wait(&mut inner);
         }
         inner.ensure_running()?;
         inner.insert(QueuedHistoryRecord { record, fields });
@@ -111,7 +108,7 @@ impl HistoryWriteQueue {
         &self,
         command: HistoryWriterCommand,
     ) -> Result<(), (HistoryWriterCommand, HistoryError)> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if let Err(error) = inner.ensure_running() {
             return Err((command, error));
         }
@@ -128,16 +125,13 @@ impl HistoryWriteQueue {
         wait: Option<Duration>,
         urgent: bool,
     ) -> HistoryWriterWorkBatch {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if !inner.has_work() {
             inner.idle = true;
-            inner = match wait {
-                None => self.work.wait(inner).unwrap_or_else(PoisonError::into_inner),
-                Some(time) => {
-                    let waited = self.work.wait_timeout(inner, time);
-                    waited.unwrap_or_else(PoisonError::into_inner).0
-                }
-            };
+            match wait {
+                None => self.work.wait(&mut inner),
+                Some(time) => _ = self.work.wait_for(&mut inner, time),
+            }
             inner.idle = false;
         }
         let until = Instant::now() + LINGER;
@@ -146,15 +140,14 @@ impl HistoryWriteQueue {
             if left.is_zero() {
                 break;
             }
-            let waited = self.work.wait_timeout(inner, left);
-            inner = waited.unwrap_or_else(PoisonError::into_inner).0;
+            self.work.wait_for(&mut inner, left);
         }
         inner.take_work()
     }
 
     /// Removes the records up to `upto`, which readers can find in the segments.
     pub(super) fn remove_written(&self, upto: u64) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         while let Some(entry) = inner.pending.first_entry().filter(|entry| *entry.key() <= upto) {
             let removed = entry.remove();
             inner.bytes -= removed.record.canonical.len();
@@ -173,19 +166,19 @@ impl HistoryWriteQueue {
     }
 
     pub(super) fn is_stopping(&self) -> bool {
-        self.lock().stopping
+        self.inner.lock().stopping
     }
 
     /// Rejects further records. The thread exits after it has written the queued ones.
     pub(super) fn stop(&self) {
-        self.lock().stopping = true;
+        self.inner.lock().stopping = true;
         self.work.notify_one();
         self.not_full.notify_all();
     }
 
     /// Records that the thread has ended and why, and returns the commands that will never run.
     pub(super) fn mark_failed(&self, reason: Arc<str>) -> Vec<HistoryWriterCommand> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.failed = Some(reason);
         self.not_full.notify_all();
         std::mem::take(&mut inner.commands)
@@ -193,25 +186,25 @@ impl HistoryWriteQueue {
 
     /// The record with this index, if it is queued.
     pub(super) fn queued_record_at(&self, index: u64) -> Option<QueuedHistoryRecord> {
-        self.lock().pending.get(&index).cloned()
+        self.inner.lock().pending.get(&index).cloned()
     }
 
     /// The record of this job, if it is queued.
     pub(super) fn job_record(&self, id: JobId) -> Option<Archived> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         inner.pending.get(inner.jobs.get(&id)?).map(|pending| pending.record.clone())
     }
 
     /// The queued addenda of this job, oldest first.
     pub(super) fn addenda(&self, id: JobId) -> Vec<Archived> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let indices = inner.addenda.range((id, 0)..=(id, u64::MAX));
         indices.filter_map(|(_, index)| Some(inner.pending.get(index)?.record.clone())).collect()
     }
 
     /// The highest queued revision up to `revision`, and its record's index.
     pub(super) fn revision_at_most(&self, revision: u64) -> Option<(u64, u64)> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         inner.revisions.range(..=revision).next_back().map(|(revision, index)| (*revision, *index))
     }
 
@@ -220,24 +213,24 @@ impl HistoryWriteQueue {
         &self,
         last: u64,
     ) -> Vec<(u64, Arc<HistoryRecordIndexFields>)> {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         let range = inner.pending.range(..=last).rev();
         range.map(|(index, pending)| (*index, Arc::clone(&pending.fields))).collect()
     }
 
     /// The index of the newest queued record.
     pub(super) fn newest_index(&self) -> Option<u64> {
-        self.lock().pending.last_key_value().map(|(index, _)| *index)
+        self.inner.lock().pending.last_key_value().map(|(index, _)| *index)
     }
 
     /// The index of the oldest queued record at or after `index`.
     pub(super) fn first_queued_index_from(&self, index: u64) -> Option<u64> {
-        self.lock().pending.range(index..).next().map(|(index, _)| *index)
+        self.inner.lock().pending.range(index..).next().map(|(index, _)| *index)
     }
 
     /// The number and the bytes of queued records.
     pub(super) fn size(&self) -> (usize, usize) {
-        let inner = self.lock();
+        let inner = self.inner.lock();
         (inner.pending.len(), inner.bytes)
     }
 }

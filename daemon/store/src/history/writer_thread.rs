@@ -20,10 +20,11 @@ use super::write_queue::{
     HistorySyncCallback, HistoryWriteQueue, HistoryWriterCommand, HistoryWriterWorkBatch,
 };
 use super::{HistoryError, HistoryStoreOpenOptions};
+use parking_lot::{Mutex, RwLock};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, mpsc};
+use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tiebeam_history::index_fields::HistoryRecordIndexFields;
@@ -416,7 +417,7 @@ impl HistoryWriter {
             Err(error) => return Ok(Err(error)),
         };
         if skipped {
-            *self.shared.skipped.lock().unwrap_or_else(PoisonError::into_inner) = Some(head);
+            *self.shared.skipped.lock() = Some(head);
             self.shared.metrics.written.store(head.index, Relaxed);
             self.shared.metrics.durable.store(head.index, Relaxed);
         }
@@ -476,7 +477,7 @@ impl HistoryWriter {
         if self.index_failed_at.is_some_and(|at| at.elapsed() < INDEX_RETRY_DELAY) {
             return Ok(T::default());
         }
-        let mut slot = self.shared.hot.write().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = self.shared.hot.write();
         let result = slot.as_mut().ok_or(HotIndexError::Disabled).and_then(operation);
         let error = match result {
             Ok(value) => return Ok(value),
@@ -531,7 +532,7 @@ impl HistoryWriter {
     fn maintain_hot_index(&mut self) -> Result<bool, HistoryError> {
         let boundary = self.segments.first_unsealed_record();
         let due = {
-            let slot = self.shared.hot.read().unwrap_or_else(PoisonError::into_inner);
+            let slot = self.shared.hot.read();
             slot.as_ref().is_some_and(|hot| hot.from > 0 && hot.from < boundary)
         };
         let should_rebuild =

@@ -33,13 +33,14 @@ use crate::history::{
     History, HistoryError, HistoryRecordIndexFields, HistoryRecordType, HistoryWriterHandle, JobId,
     RecordWithChainLink,
 };
+use parking_lot::{Condvar, Mutex};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tiebeam_proto::checkpoint::SignedCheckpoint;
@@ -127,9 +128,9 @@ struct JobFileStopSignal {
 impl JobFileStopSignal {
     /// Waits up to `time`, and returns whether a stop was requested.
     fn wait(&self, time: Duration) -> bool {
-        let requested = self.requested.lock().unwrap_or_else(PoisonError::into_inner);
-        let waited = self.changed.wait_timeout_while(requested, time, |asked| !*asked);
-        *waited.unwrap_or_else(PoisonError::into_inner).0
+        let mut requested = self.requested.lock();
+        self.changed.wait_while_for(&mut requested, |asked| !*asked, time);
+        *requested
     }
 }
 
@@ -150,7 +151,7 @@ impl JobFileWriterThread {
 
     /// Stops the thread after its current round. The remaining work is done after the next start.
     pub fn stop(self) {
-        *self.stop_signal.requested.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.stop_signal.requested.lock() = true;
         self.stop_signal.changed.notify_all();
         // A panic of the thread has already been printed and is harmless here.
         let _ = self.join.join();

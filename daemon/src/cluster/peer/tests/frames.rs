@@ -36,7 +36,7 @@ async fn three_members_exchange_frames_in_order_under_load() {
     let count = usize::try_from(FRAMES).expect("small");
     for node in &nodes {
         eventually_async("all frames", async || node.inbox.frame_count() == 2 * count).await;
-        let frames = std::mem::take(&mut *node.inbox.frames.lock().expect("a lock"));
+        let frames = std::mem::take(&mut *node.inbox.frames.lock());
         for from in node.peer_ids() {
             let theirs = frames.iter().filter(|(id, ..)| *id == from);
             let expected = (0..FRAMES).map(|n| (7, Bytes::from(numbered_frame(n))));
@@ -68,7 +68,7 @@ async fn the_largest_frame_arrives_and_a_larger_one_is_not_sent() {
     assert!(one.peers.send(two.id, 1, vec![5; FRAME_BYTES_MAX]));
     assert!(one.peers.send(two.id, 2, Vec::new()));
     eventually_async("two frames", async || two.inbox.frame_count() == 2).await;
-    let frames = two.inbox.frames.lock().expect("a lock");
+    let frames = two.inbox.frames.lock();
     assert!(frames[0].2.len() == FRAME_BYTES_MAX && frames[0].2.iter().all(|byte| *byte == 5));
     assert_eq!(frames[1], (one.id, 2, Bytes::new()));
 }

@@ -106,7 +106,7 @@ impl PeerTestCa {
             .await;
             // Clear the outages from startup, when the first nodes dialled before the last one was
             // listening.
-            node.inbox.unreachable.lock().expect("a lock").clear();
+            node.inbox.unreachable.lock().clear();
         }
         nodes
     }
@@ -123,7 +123,7 @@ impl PeerMembershipSource for FakePeerDirectory {
     }
 
     fn other_members(&self) -> Vec<PeerDialTarget> {
-        self.members.lock().expect("a lock").clone()
+        self.members.lock().clone()
     }
 }
 
@@ -137,21 +137,21 @@ pub struct RecordingPeerService {
 
 impl RecordingPeerService {
     pub fn frame_count(&self) -> usize {
-        self.frames.lock().expect("a lock").len()
+        self.frames.lock().len()
     }
 
     pub fn outages(&self) -> Vec<u64> {
-        self.unreachable.lock().expect("a lock").clone()
+        self.unreachable.lock().clone()
     }
 }
 
 impl PeerMessageHandler for RecordingPeerService {
     fn on_frame(&self, from: u64, kind: u8, frame: Bytes) {
-        self.frames.lock().expect("a lock").push((from, kind, frame));
+        self.frames.lock().push((from, kind, frame));
     }
 
     fn on_unreachable(&self, peer: u64) {
-        self.unreachable.lock().expect("a lock").push(peer);
+        self.unreachable.lock().push(peer);
     }
 
     fn on_request(
@@ -236,7 +236,7 @@ impl RunningPeer {
     }
 
     pub fn set_members(&self, members: Vec<PeerDialTarget>) {
-        *self.member_directory.members.lock().expect("a lock") = members;
+        *self.member_directory.members.lock() = members;
         self.peers.refresh();
     }
 

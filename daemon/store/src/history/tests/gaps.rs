@@ -228,7 +228,7 @@ fn a_filled_segment_without_its_index_file_is_sealed_at_the_start() {
     thread.handle.skip_to(head_at(&records, 400)).unwrap();
     // All existing segments are sealed, and the hot index starts after them.
     eventually("the hot index moves on", || {
-        thread.history.shared.hot.read().unwrap().as_ref().unwrap().from >= 121
+        thread.history.shared.hot.read().as_ref().unwrap().from >= 121
     });
     archive(&thread, &records[400..]);
     fill_all(&thread, &source.history, 300);

@@ -80,7 +80,7 @@ fn a_hot_index_that_fails_at_runtime_is_rebuilt() {
         from: 1,
         rebuild_reason: None,
     };
-    *thread.history.shared.hot.write().unwrap() = Some(broken);
+    *thread.history.shared.hot.write() = Some(broken);
     assert!(matches!(thread.history.job_record("11.7"), Err(HistoryError::Index(_))));
     records.extend(maker.next_jobs(60));
     archive(&thread, &records[60..]);
