@@ -7,6 +7,7 @@ use super::shared_bmc;
 use super::shared_job_params::{self, ACT_PARAMS, WEEK_S};
 use crate::devices::access_rights::CallerDevicePermits;
 use crate::devices::action::action_context::DeviceActionContext;
+use crate::devices::action::child_jobs::{Mark, Rollout, Window};
 use crate::devices::action::multi_device::{CONCURRENCY_MAX, split_off_cluster_node_devices};
 use crate::devices::action::slurm_drain;
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
@@ -14,8 +15,6 @@ use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::node_batches::RollingNodeBatchLimits;
 use crate::saved_plan_records::FIRMWARE_UPDATE;
 use crate::{JobError, Run};
-use futures_util::future::{Either, select};
-use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -76,9 +75,9 @@ pub fn live_rows(state: &State, id: &str) -> Option<Vec<Value>> {
     let mut all =
         FirmwareUpdateReport::deserialize(job.recorded.get(PLAN_KEY)?).ok()?.rows_by_device();
     for (name, rows) in &mut all {
-        let recorded = |what: &str| job.recorded.get(&*format!("{what} {name}"));
-        if recorded("begun").is_some() {
-            let end = recorded("end").and_then(|end| Deserialize::deserialize(end).ok());
+        let recorded = |mark: Mark| job.recorded.get(&*mark.key(name));
+        if recorded(Mark::Begun).is_some() {
+            let end = recorded(Mark::End).and_then(|end| Deserialize::deserialize(end).ok());
             let end: MachineFirmwareUpdateResult = end.unwrap_or_default();
             rows.iter_mut()
                 .filter(|row| row.is_ready())
@@ -171,82 +170,67 @@ pub async fn run_rollout(
     let at_once = run
         .param("batch")
         .map_or(1, |_| RollingNodeBatchLimits::from_params(run, count).size.min(CONCURRENCY_MAX));
-    let mut outcomes = FirmwareResultsByMachine::new();
-    rollout.update_machines(&others, at_once, &mut outcomes).await?;
-    rollout.update_machines(&members, 1, &mut outcomes).await?;
-    rollout.build_update_report(plan, &outcomes)
+    let failures_max = run.int_param("stop_after_failures").unwrap_or(1);
+    let mut window = Window::new(run, &rollout, usize::try_from(failures_max).unwrap_or(0));
+    window.run(&others, at_once).await?;
+    window.run(&members, 1).await?;
+    let ends = window.ends;
+    rollout.build_update_report(plan, &ends)
 }
 
-impl FirmwareRollout<'_> {
-    async fn update_machines(
-        &self,
-        names: &[String],
-        at_once: usize,
-        outcomes: &mut FirmwareResultsByMachine,
-    ) -> Result<(), JobError> {
-        let environment = self.run.environment();
-        let failures_max = self.run.int_param("stop_after_failures").unwrap_or(1);
-        let is_recorded = |what: &str, name: &str| {
-            environment.recorded_value(&format!("{what} {name}")).is_some()
+impl Rollout for FirmwareRollout<'_> {
+    type End = MachineFirmwareUpdateResult;
+    const PROGRESS_MS: Option<u64> = Some(4 * TICK_MS);
+
+    async fn run_child(&self, name: &str) -> Result<Self::End, JobError> {
+        let was_drained = self.may_be_drained_externally(name).await?;
+        let child = self.run.environment().run_child(self.build_child_job(&name.to_owned())).await;
+        if child.as_ref().is_ok_and(|record| record.outcome.is_some_and(is_failure)) {
+            self.run.environment().record_value(&Mark::Failed.key(name), Value::Null).await?;
+        }
+        let end = match child {
+            Ok(record) => MachineFirmwareUpdateResult {
+                outcome: record.outcome,
+                why: record.result.result_desc.clone(),
+                targets: json!(record.result.result_output),
+                held: match self.wait_until_back_in_service(name, &record.job).await? {
+                    None if !was_drained => self.external_drain_reason(name).await,
+                    held => held,
+                },
+            },
+            Err(error) => MachineFirmwareUpdateResult {
+                outcome: Some(error.outcome()),
+                why: Some(error.to_string()),
+                ..MachineFirmwareUpdateResult::default()
+            },
         };
-        let mut live = FuturesUnordered::new();
-        let mut new = Vec::new();
-        let mut begun = Vec::from_iter(names.iter().filter(|name| is_recorded("begun", name)));
-        // First resume the child jobs that a previous master has started, so that their failures
-        // count toward the failure limit before any new child job starts.
-        for name in names.iter().rev() {
-            match (is_recorded("begun", name), is_recorded("end", name)) {
-                (_, true) => outcomes.extend([self.update_machine(name).await?]),
-                (true, _) => live.push(self.update_machine(name)),
-                _ => new.push(name),
-            }
-        }
-        loop {
-            // A machine counts as soon as its update fails, because its return may take long.
-            begun.retain(|name| !outcomes.contains_key(*name));
-            let failures = outcomes.values().filter(|end| end.has_failed()).count()
-                + begun.iter().filter(|name| is_recorded("failed", name)).count();
-            while live.len() < at_once
-                && (failures as i64) < failures_max
-                && self.run.stop_reason().is_none()
-                && let Some(at) = new
-                    .iter()
-                    .rposition(|name| !self.awaits_shared_bmc_update(name, names, outcomes))
-            {
-                let name = new.remove(at);
-                begun.push(name);
-                match self.decline_if_shared_bmc_failed(name, outcomes) {
-                    Some(end) => outcomes.extend([(name.clone(), end)]),
-                    None => live.push(self.update_machine(name)),
-                }
-            }
-            self.report_progress(outcomes.len(), failures)?;
-            let end = match select(live.next(), environment.clock().sleep(4 * TICK_MS)).await {
-                Either::Left((end, _)) => end,
-                // Once the job is stopping, `sleep` returns immediately and this loop would spin.
-                // Wait for the next child job's result instead.
-                Either::Right((_, end)) if self.run.stop_reason().is_some() => end.await,
-                Either::Right(_) => continue,
-            };
-            let Some(end) = end else { return Ok(()) };
-            outcomes.extend([end?]);
-        }
+        self.check_term_unchanged()?;
+        Ok(end)
     }
 
-    /// Whether a blade must wait until another machine in `group` has updated their shared BMC.
-    fn awaits_shared_bmc_update(
-        &self,
-        name: &str,
-        group: &[String],
-        outcomes: &FirmwareResultsByMachine,
-    ) -> bool {
-        self.bmc_updaters
-            .get(name)
-            .is_some_and(|other| !outcomes.contains_key(other) && group.contains(other))
+    fn has_failed(end: &Self::End) -> bool {
+        end.has_failed()
+    }
+
+    fn report_progress(&self, _: usize, done: usize, failures: usize) -> Result<(), JobError> {
+        let environment = self.run.environment();
+        let state = self.run.environment().latest_state();
+        let mut texts = vec![format!("{done} of {} machines done", self.count)];
+        texts.extend((failures > 0).then(|| format!("{failures} failed")));
+        for child in state.live_child_jobs(&self.run.job_id()).take(NAMED_MAX) {
+            let deepest = state.live_child_jobs(&child.record.job).next().unwrap_or(child);
+            texts.extend(environment.history().job_progress_text(&deepest.record.job));
+        }
+        self.check_term_unchanged()
+            .map(|()| self.run.report_progress(done, self.count, &texts.join("; ")))
+    }
+
+    fn predecessor(&self, name: &str) -> Option<&String> {
+        self.bmc_updaters.get(name)
     }
 
     /// Returns a declined result for a blade if the update of its shared BMC did not succeed.
-    fn decline_if_shared_bmc_failed(
+    fn decline(
         &self,
         name: &str,
         outcomes: &FirmwareResultsByMachine,
@@ -264,26 +248,15 @@ impl FirmwareRollout<'_> {
                 ..MachineFirmwareUpdateResult::default()
             })
     }
+}
 
+impl FirmwareRollout<'_> {
     /// Fails if the raft term has changed, because the new master continues the job.
     fn check_term_unchanged(&self) -> Result<(), JobError> {
         if self.run.raft_term() != self.term {
             return Err(JobError::Indeterminate("another master goes on with the job".to_owned()));
         }
         Ok(())
-    }
-
-    fn report_progress(&self, done: usize, failures: usize) -> Result<(), JobError> {
-        let environment = self.run.environment();
-        let state = self.run.environment().latest_state();
-        let mut texts = vec![format!("{done} of {} machines done", self.count)];
-        texts.extend((failures > 0).then(|| format!("{failures} failed")));
-        for child in state.live_child_jobs(&self.run.job_id()).take(NAMED_MAX) {
-            let deepest = state.live_child_jobs(&child.record.job).next().unwrap_or(child);
-            texts.extend(environment.history().job_progress_text(&deepest.record.job));
-        }
-        self.check_term_unchanged()
-            .map(|()| self.run.report_progress(done, self.count, &texts.join("; ")))
     }
 
     fn build_child_job(&self, name: &String) -> ChildJobRequest {
@@ -312,41 +285,6 @@ impl FirmwareRollout<'_> {
             deadline_s: WEEK_S,
             child_options: ChildJobOptions { outlives_parent: true, permits, charged_permit: None },
         }
-    }
-
-    /// Updates one machine. Then waits until the machine is back in service, or until an error
-    /// explains why it is still held (reserved).
-    async fn update_machine(
-        &self,
-        name: &String,
-    ) -> Result<(String, MachineFirmwareUpdateResult), JobError> {
-        let end = async {
-            self.run.environment().record_value(&format!("begun {name}"), Value::Null).await?;
-            let was_drained = self.may_be_drained_externally(name).await?;
-            let child = self.run.environment().run_child(self.build_child_job(name)).await;
-            if child.as_ref().is_ok_and(|record| record.outcome.is_some_and(is_failure)) {
-                self.run.environment().record_value(&format!("failed {name}"), Value::Null).await?;
-            }
-            let end = match child {
-                Ok(record) => MachineFirmwareUpdateResult {
-                    outcome: record.outcome,
-                    why: record.result.result_desc.clone(),
-                    targets: json!(record.result.result_output),
-                    held: match self.wait_until_back_in_service(name, &record.job).await? {
-                        None if !was_drained => self.external_drain_reason(name).await,
-                        held => held,
-                    },
-                },
-                Err(error) => MachineFirmwareUpdateResult {
-                    outcome: Some(error.outcome()),
-                    why: Some(error.to_string()),
-                    ..MachineFirmwareUpdateResult::default()
-                },
-            };
-            self.check_term_unchanged()?;
-            Ok(end)
-        };
-        Ok((name.clone(), self.run.memoize_across_reruns(&format!("end {name}"), end).await?))
     }
 
     /// Queries Slurm for the machine's node status. Returns `None` if the status is unavailable.

@@ -14,6 +14,7 @@ pub(crate) mod action_context;
 pub(crate) mod action_params;
 mod action_result;
 pub(crate) mod boot_wait;
+pub(crate) mod child_jobs;
 mod dry_run;
 mod maintenance_mode;
 pub(crate) mod multi_device;

@@ -2,10 +2,10 @@
 //! Devices that are cluster nodes go last.
 
 use super::action_params::{DURATION_MAX_S, DeviceActionParams};
+use super::child_jobs::{Rollout, Window};
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use crate::node_batches::RollingNodeBatchLimits;
 use crate::{JobError, Run};
-use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -82,9 +82,7 @@ struct MultiDeviceActionRunner<'a> {
     run: &'a Run,
     call: &'a DeviceActionParams,
     count: usize,
-    failures_max: usize,
-    /// The device names and results, in the order in which the child jobs ended.
-    results: Vec<(&'a str, DeviceChildJobResult)>,
+    term: u64,
 }
 
 /// Runs one child job per device. The result of `select_devices` is memoized, because groups and
@@ -118,74 +116,32 @@ pub(crate) async fn run_on_many_devices(
     {
         failures_max = LARGE_RESTART_LIMIT.1;
     }
-    let mut fleet = MultiDeviceActionRunner { run, call, count, failures_max, results: Vec::new() };
-    fleet
-        .run_children_concurrently(
-            &others,
-            run.param("batch").map_or(DEFAULT_CONCURRENCY, |_| size.min(CONCURRENCY_MAX)),
-        )
+    let fleet = MultiDeviceActionRunner { run, call, count, term: run.raft_term() };
+    let mut window = Window::new(run, &fleet, failures_max);
+    window
+        .run(&others, run.param("batch").map_or(DEFAULT_CONCURRENCY, |_| size.min(CONCURRENCY_MAX)))
         .await?;
-    fleet.run_children_concurrently(&members, 1).await?;
-    fleet.merge_results(others.iter().chain(&members))
+    window.run(&members, 1).await?;
+    fleet.merge_results(others.iter().chain(&members), &window)
 }
 
 impl<'a> MultiDeviceActionRunner<'a> {
-    async fn run_children_concurrently(
-        &mut self,
-        names: &'a [String],
-        concurrency: usize,
-    ) -> Result<(), JobError> {
-        // First resume the child jobs that an earlier master started, so that their failures count
-        // toward `failures_max` before any new child starts.
-        let (begun, new): (Vec<_>, Vec<_>) =
-            names.iter().partition(|name| self.was_child_started(name));
-        let mut live = FuturesUnordered::new();
-        let mut new = new.into_iter();
-        for name in begun {
-            let ended = self.run.environment().recorded_value(&child_result_key(name)).is_some();
-            let child = run_child_job(self.run, self.call, name);
-            if ended { self.results.push(child.await?) } else { live.push(child) }
-        }
-        loop {
-            while live.len() < concurrency
-                && self.failure_count() < self.failures_max
-                && self.run.stop_reason().is_none()
-                && let Some(name) = new.next()
-            {
-                live.push(run_child_job(self.run, self.call, name));
-            }
-            let count = self.count;
-            let done = self.results.len();
-            let failed = self.failure_count();
-            let text = format!("{} of {count} at work; {done} done, {failed} failed", live.len());
-            self.run.report_progress(done, count, &text);
-            let Some(end) = live.next().await else { return Ok(()) };
-            self.results.push(end?);
-        }
-    }
-
-    fn was_child_started(&self, name: &str) -> bool {
-        self.run.environment().recorded_value(&child_started_key(name)).is_some()
-    }
-
-    fn failure_count(&self) -> usize {
-        let has_failed = |end: &DeviceChildJobResult| {
-            matches!(end.outcome, Outcome::Failed | Outcome::Indeterminate)
-        };
-        self.results.iter().filter(|(_, end)| has_failed(end)).count()
-    }
-
-    fn merge_results(&self, names: impl Iterator<Item = &'a String>) -> Result<Value, JobError> {
+    fn merge_results(
+        &self,
+        names: impl Iterator<Item = &'a String>,
+        window: &Window<'_, Self>,
+    ) -> Result<Value, JobError> {
+        let results = Vec::from_iter(window.order.iter().map(|name| (name, &window.ends[name])));
         let mut output = Value::from_iter(names.map(|name| (name, json!({"result": "not_run"}))));
-        self.results.iter().for_each(|(name, end)| output[name] = end.output.clone());
-        let mut warnings = self.results.iter().flat_map(|(_, end)| &end.warnings);
+        results.iter().for_each(|(name, end)| output[name] = end.output.clone());
+        let mut warnings = results.iter().flat_map(|(_, end)| &end.warnings);
         warnings.by_ref().take(REPORTED_MAX).for_each(|warning| self.run.warn(warning));
         if let more @ 1.. = warnings.count() {
             self.run.warn(format!("the child jobs have {more} more warnings"));
         }
-        let bad = Vec::from_iter(self.results.iter().filter(|(_, end)| end.outcome != Outcome::Ok));
+        let bad = Vec::from_iter(results.iter().filter(|(_, end)| end.outcome != Outcome::Ok));
         let count_of = |outcome| bad.iter().filter(|(_, end)| end.outcome == outcome).count();
-        let not_run = self.count - self.results.len();
+        let not_run = self.count - results.len();
         let outcome = match self.run.stop_reason() {
             _ if bad.is_empty() && not_run == 0 => return Ok(output),
             _ if count_of(Outcome::Indeterminate) > 0 => Outcome::Indeterminate,
@@ -193,7 +149,7 @@ impl<'a> MultiDeviceActionRunner<'a> {
             None if count_of(Outcome::Declined) == self.count => Outcome::Declined,
             None => Outcome::Failed,
         };
-        let line = |(name, end): &&(&str, DeviceChildJobResult)| {
+        let line = |(name, end): &&(&String, &DeviceChildJobResult)| {
             format!("{name}: {}", end.output["error"].as_str().unwrap_or_default())
         };
         let mut lines = Vec::from_iter(bad.iter().take(REPORTED_MAX).map(line));
@@ -208,44 +164,38 @@ impl<'a> MultiDeviceActionRunner<'a> {
     }
 }
 
-fn child_started_key(name: &str) -> String {
-    format!("begun {name}")
-}
+impl Rollout for MultiDeviceActionRunner<'_> {
+    type End = DeviceChildJobResult;
 
-fn child_result_key(name: &str) -> String {
-    format!("end {name}")
-}
-
-/// Runs the child job for one device, and memoizes its result.
-async fn run_child_job<'a>(
-    run: &Run,
-    call: &DeviceActionParams,
-    name: &'a str,
-) -> Result<(&'a str, DeviceChildJobResult), JobError> {
-    let mut params = run.params().clone();
-    params.retain(|key, _| !["batch", "stop_after_failures"].contains(&key.as_str()));
-    params.insert("devices".to_owned(), json!([name]));
-    let child = ChildJobRequest {
-        job: call.job,
-        params,
-        key: name.to_owned(),
-        deadline_s: DURATION_MAX_S,
-        child_options: ChildJobOptions::default(),
-    };
-    let term = run.raft_term();
-    let environment = run.environment();
-    let end = async {
-        environment.record_value(&child_started_key(name), Value::Null).await?;
-        match environment.run_child(child).await {
+    async fn run_child(&self, name: &str) -> Result<Self::End, JobError> {
+        let mut params = self.run.params().clone();
+        params.retain(|key, _| !["batch", "stop_after_failures"].contains(&key.as_str()));
+        params.insert("devices".to_owned(), json!([name]));
+        let child = ChildJobRequest {
+            job: self.call.job,
+            params,
+            key: name.to_owned(),
+            deadline_s: DURATION_MAX_S,
+            child_options: ChildJobOptions::default(),
+        };
+        match self.run.environment().run_child(child).await {
             Ok(record) => Ok(DeviceChildJobResult::from_record(name, &record)),
-            // The raft term has changed, so this error is not the child job's result and must not
-            // be memoized. The child may still be running, and the next master will wait for it.
-            Err(error) if run.raft_term() != term => Err(error),
+            // After a change of the master, the error is not the child's result.
+            Err(error) if self.run.raft_term() != self.term => Err(error),
             Err(error) => {
                 let output = json!({"result": error.outcome().name(), "error": error.to_string()});
                 Ok(DeviceChildJobResult { outcome: error.outcome(), output, warnings: Vec::new() })
             }
         }
-    };
-    Ok((name, run.memoize_across_reruns(&child_result_key(name), end).await?))
+    }
+
+    fn has_failed(end: &Self::End) -> bool {
+        matches!(end.outcome, Outcome::Failed | Outcome::Indeterminate)
+    }
+
+    fn report_progress(&self, at_work: usize, done: usize, failed: usize) -> Result<(), JobError> {
+        let text = format!("{at_work} of {} at work; {done} done, {failed} failed", self.count);
+        self.run.report_progress(done, self.count, &text);
+        Ok(())
+    }
 }
