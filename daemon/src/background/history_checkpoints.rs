@@ -4,10 +4,8 @@
 //! The master drafts the checkpoint, collects the signatures and proposes the result. It does so on
 //! request, when a checkpoint is due, and before the set of voters changes.
 
-use crate::cluster::peer_rpc::{build_get_request, build_post_request};
-use crate::engine::checkpoint_signer::{
-    HistoryCheckpointSignRequest, own_public_key, sign_checkpoint,
-};
+use crate::cluster::peer_rpc::build_get_request;
+use crate::engine::checkpoint_signer::{HistoryCheckpointSignRequest, own_public_key};
 use crate::engine::{Engine, record_lookup};
 use crate::state::proposer::{ProposalResult, ProposeError};
 use futures_util::StreamExt;
@@ -224,19 +222,10 @@ async fn request_signature(
     request: &HistoryCheckpointSignRequest,
     key: Option<&String>,
 ) -> Result<String, String> {
-    let member = remote_member(engine, state, node)?;
+    remote_member(engine, state, node)?;
     let key = key.ok_or("it did not send its public key")?;
-    let signature = match member {
-        None => sign_checkpoint(engine.clone(), request.clone()).await?,
-        Some(member) => {
-            let body = serde_json::json!(request).to_string();
-            let post = build_post_request("/sign-checkpoint".to_owned(), body);
-            let answer = engine.cluster.request_peer(member, post, SIGNATURE_TIMEOUT).await;
-            let answer = answer.map_err(|error| report::chain(&error))?;
-            let read = serde_json::from_slice::<Result<String, String>>(&answer);
-            read.map_err(|_| "its answer cannot be read")??
-        }
-    };
+    let answer = engine.request(node, request.clone(), SIGNATURE_TIMEOUT).await;
+    let signature = answer.map_err(|error| report::chain(&error))??;
     let is_valid = is_valid_signature(&request.draft, key, &signature);
     is_valid.then_some(signature).ok_or_else(|| "its signature is wrong".to_owned())
 }

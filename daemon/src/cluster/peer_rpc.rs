@@ -21,6 +21,13 @@ pub enum PeerRpcError {
     /// No other member is known.
     #[error("no other node is known")]
     NoPeers,
+    #[error("the node is not in the cluster")]
+    NoMember,
+    /// The request was for this node, which refused it.
+    #[error("{0}")]
+    Local(&'static str),
+    #[error(transparent)]
+    Unreadable(serde_json::Error),
     /// The member was unreachable or did not respond.
     #[error("the request failed")]
     Request(#[source] PeerTransportError),

@@ -8,9 +8,9 @@
 
 use super::controller_job_runner::{self, ControllerJobRequest};
 use crate::background::postgres_agent_supervisor::wait_for_database_change;
-use crate::cluster::peer_rpc;
 use crate::engine::Engine;
 use crate::engine::database_statuses::NodeDatabaseStatuses;
+use crate::engine::peer_request::{PeerRequest, Refusal, Route};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -161,13 +161,13 @@ async fn poll_node_statuses(engine: Arc<Engine>, node: u32) {
     engine.database_statuses.store_node_statuses(node, None);
     let mut known = u64::MAX;
     loop {
-        match request_statuses(&engine, node, known).await {
-            Some(response) => {
+        match engine.request(node, StatusRequest(known), POLL_TIMEOUT).await {
+            Ok(response) => {
                 known = response.version;
                 engine.database_statuses.store_node_statuses(node, Some(response));
                 tokio::time::sleep(POLL_PAUSE).await;
             }
-            None => {
+            Err(_) => {
                 known = u64::MAX;
                 tokio::time::sleep(TICK).await;
             }
@@ -175,12 +175,15 @@ async fn poll_node_statuses(engine: Arc<Engine>, node: u32) {
     }
 }
 
-async fn request_statuses(engine: &Engine, node: u32, known: u64) -> Option<NodeDatabaseStatuses> {
-    if node == engine.identity.node_id {
-        return Some(engine.database_statuses.long_poll_local_statuses(known).await);
+/// A long poll for a node's statuses. It has the version that the sender knows.
+#[derive(serde::Serialize, serde::Deserialize)]
+pub struct StatusRequest(u64);
+
+impl PeerRequest for StatusRequest {
+    const ROUTE: Route = Route::get("database-statuses");
+    type Response = NodeDatabaseStatuses;
+
+    async fn serve(self, engine: &Arc<Engine>) -> Result<Self::Response, Refusal> {
+        Ok(engine.database_statuses.long_poll_local_statuses(self.0).await)
     }
-    let member = engine.applied.state().members.get(&node)?.raft_id;
-    let request = peer_rpc::build_get_request(format!("/database-statuses/{known}"));
-    let response = engine.cluster.request_peer(member, request, POLL_TIMEOUT).await;
-    serde_json::from_slice(&response.ok()?).ok()
 }

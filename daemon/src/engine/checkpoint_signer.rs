@@ -5,6 +5,7 @@
 
 use super::Engine;
 use super::history_scan_permits::run_blocking_with_permit;
+use crate::engine::peer_request::{PeerRequest, Refusal, Route};
 use crate::local::ca;
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, OnceLock};
@@ -66,7 +67,7 @@ pub fn own_public_key(engine: &Engine) -> Result<String, String> {
 ///
 /// # Errors
 /// The reason for a refusal, in words for an operator.
-pub async fn sign_checkpoint(
+async fn sign_checkpoint(
     engine: Arc<Engine>,
     request: HistoryCheckpointSignRequest,
 ) -> Result<String, String> {
@@ -92,4 +93,13 @@ pub async fn sign_checkpoint(
         Ok(canonical::hex(&signature.map_err(|error| report::chain(&error))?))
     };
     run_blocking_with_permit(&COMPUTATION, sign).await.map_err(|error| error.to_string())?
+}
+
+impl PeerRequest for HistoryCheckpointSignRequest {
+    const ROUTE: Route = Route::post("sign-checkpoint").master_only();
+    type Response = Result<String, String>;
+
+    async fn serve(self, engine: &Arc<Engine>) -> Result<Self::Response, Refusal> {
+        Ok(sign_checkpoint(engine.clone(), self).await)
+    }
 }

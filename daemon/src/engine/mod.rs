@@ -18,6 +18,7 @@ pub mod history_scan_permits;
 pub mod login_validity;
 pub mod one_time_browser_codes;
 pub mod paged_history_search;
+pub mod peer_request;
 pub mod per_user_hourly_quota;
 pub mod postgres_child_process;
 pub mod probe_process;

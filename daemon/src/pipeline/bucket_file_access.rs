@@ -1,14 +1,12 @@
 //! Gives jobs access to the bytes of the buckets' files and plug-ins.
 
 use super::job_runtime_services::DaemonJobEnvironment;
+use super::plugin_command::UserRequest;
 use crate::background::file_replication::fetch::{self, FILE_ROUTE};
 use crate::background::file_replication::{upload_replication, with_file_store};
-use crate::cluster::peer_rpc;
-use crate::engine::Engine;
 use crate::engine::bucket_sync_queue::BucketFileSyncFailure;
 use crate::local::plugin_archive;
 use futures_util::future::BoxFuture;
-use serde::de::DeserializeOwned;
 use std::time::Duration;
 use tiebeam_core::bucket_files::FileDigestAndSize;
 use tiebeam_core::file_digest::FileDigest;
@@ -18,20 +16,6 @@ use tiebeam_proto::plugin::{ARCHIVE_BYTES_MAX, PluginManifest};
 
 const ASK_WAIT: Duration = Duration::from_secs(2);
 const FILE_CHECK_WAIT: Duration = Duration::from_secs(10);
-
-/// Sends a GET request to another node and parses the JSON response. Returns `None` if the node is
-/// offline or sends no valid response in time.
-async fn get_json_from_node<T: DeserializeOwned>(
-    engine: &Engine,
-    node: u32,
-    path: String,
-    wait: Duration,
-) -> Option<T> {
-    let member = engine.applied.state().members.get(&node).map(|member| member.raft_id);
-    let member = member.filter(|member| engine.cluster.is_online(*member))?;
-    let answer = engine.cluster.request_peer(member, peer_rpc::build_get_request(path), wait).await;
-    serde_json::from_slice(&answer.ok()?).ok()
-}
 
 impl ReplicatedFileAccessForJobs for DaemonJobEnvironment {
     fn store_on_majority(
@@ -64,11 +48,7 @@ impl ReplicatedFileAccessForJobs for DaemonJobEnvironment {
     fn has_all_files(&self, node: u32) -> BoxFuture<'static, bool> {
         let engine = self.engine.clone();
         Box::pin(async move {
-            if node == engine.identity.node_id {
-                return fetch::has_all_files(&engine).await;
-            }
-            let answer =
-                get_json_from_node(&engine, node, "/has-all-files".to_owned(), FILE_CHECK_WAIT);
+            let answer = engine.request_if_online(node, fetch::HasAllFilesRequest, FILE_CHECK_WAIT);
             answer.await.unwrap_or(false)
         })
     }
@@ -101,11 +81,7 @@ impl ReplicatedFileAccessForJobs for DaemonJobEnvironment {
     ) -> BoxFuture<'static, Result<String, String>> {
         let engine = self.engine.clone();
         Box::pin(async move {
-            if node == engine.identity.node_id {
-                return super::plugin_command::plugin_system_user(&engine, &plugin);
-            }
-            let answer =
-                get_json_from_node(&engine, node, format!("/plugin-user/{plugin}"), ASK_WAIT);
+            let answer = engine.request_if_online(node, UserRequest { plugin }, ASK_WAIT);
             answer.await.ok_or_else(|| "it does not answer".to_owned())?
         })
     }

@@ -2,10 +2,13 @@
 //! and runs read-only queries and commands on a node's database volumes.
 
 use super::job_runtime_services::DaemonJobEnvironment;
-use crate::cluster::peer_rpc::{self, RESPONSE_TIMEOUT};
+use crate::cluster::peer_rpc::PeerRpcError;
+use crate::cluster::peer_rpc::RESPONSE_TIMEOUT;
+use crate::engine::peer_request::{PeerRequest, Refusal, Route};
 use crate::engine::{Engine, postgres_child_process};
 use futures_util::future::BoxFuture;
-use serde_json::{Value, json};
+use serde_json::Value;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tiebeam_core::database_failover::DatabaseFailoverStepProposal;
 use tiebeam_core::raft_proposal::Body;
@@ -95,20 +98,15 @@ async fn propose_step(
 }
 
 async fn send_volume_query_to_node(
-    engine: &Engine,
+    engine: &Arc<Engine>,
     node: u32,
     request: DatabaseNodeRequest,
 ) -> Result<Value, String> {
-    if node == engine.identity.node_id {
-        return run_local_volume_query(engine, request).await;
-    }
-    let member = engine.applied.state().members.get(&node).ok_or("it is no member")?.raft_id;
     let timeout = Duration::from_secs(request.operation.timeout_s()) + RESPONSE_TIMEOUT;
-    let request =
-        peer_rpc::build_post_request("/volume-query".to_owned(), json!(request).to_string());
-    let response = engine.cluster.request_peer(member, request, timeout).await;
-    let response = response.map_err(|error| tiebeam_proto::report::chain(&error))?;
-    serde_json::from_slice(&response).map_err(|error| error.to_string())?
+    engine.request(node, request, timeout).await.map_err(|error| match error {
+        PeerRpcError::NoMember => "it is no member".to_owned(),
+        error => tiebeam_proto::report::chain(&error),
+    })?
 }
 
 /// Runs a read-only request about a database volume on this node, in a `tiebeamd postgres` process.
@@ -116,7 +114,7 @@ async fn send_volume_query_to_node(
 /// # Errors
 /// The request failed, or it is not read-only. A request that changes something must run as a job
 /// command, which is recorded in the raft log.
-pub async fn run_local_volume_query(
+async fn run_local_volume_query(
     engine: &Engine,
     request: DatabaseNodeRequest,
 ) -> Result<Value, String> {
@@ -199,4 +197,13 @@ pub fn prepare_volume_command(
     spec.argv = argv.map(String::from).into();
     spec.env.extend(std::env::var("PATH").map(|path| ("PATH".to_owned(), path)));
     spec.stdin = encode_volume_request_stdin(engine, request, store);
+}
+
+impl PeerRequest for DatabaseNodeRequest {
+    const ROUTE: Route = Route::post("volume-query").master_only();
+    type Response = Result<Value, String>;
+
+    async fn serve(self, engine: &Arc<Engine>) -> Result<Self::Response, Refusal> {
+        Ok(run_local_volume_query(engine, self).await)
+    }
 }

@@ -1,8 +1,11 @@
 //! Enforces the deadline of a request to a device. Just before a node sends such a request, the
 //! node asks the master how much time is left.
 
-use crate::cluster::peer_rpc;
 use crate::engine::Engine;
+use crate::engine::peer_request;
+use crate::engine::peer_request::{PeerRequest, Refusal, Route};
+use http::StatusCode;
+use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_executor::command_agent::CommandId;
 use tiebeam_executor::device_request_expiry::remaining_send_time_us;
@@ -17,7 +20,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The time left for sending a command's device request, in microseconds. Returns `None` if this
 /// node is not the master.
-pub async fn remaining_send_time_if_master(engine: &Engine, command: (u64, &str)) -> Option<u64> {
+async fn remaining_send_time_if_master(engine: &Engine, command: (u64, &str)) -> Option<u64> {
     let state = engine.linearizable_state().await.ok()?;
     engine
         .is_master()
@@ -28,11 +31,8 @@ async fn fetch_remaining_send_time(engine: &Engine, (job, key): &CommandId) -> O
     let Some(master) = engine.cluster.remote_master() else {
         return remaining_send_time_if_master(engine, (*job, key)).await;
     };
-    let question = peer_rpc::build_get_request(format!("/time-left/{job}/{key}"));
-    serde_json::from_slice(
-        &engine.cluster.request_peer(master, question, RESPONSE_TIMEOUT).await.ok()?,
-    )
-    .ok()
+    let request = TimeLeftRequest { job: *job, key: key.to_string() };
+    peer_request::send(&engine.cluster, master, request, RESPONSE_TIMEOUT).await.ok()
 }
 
 /// Asks the master how much time is left for a command that sends a request to a device, and sets
@@ -61,4 +61,29 @@ pub async fn apply_master_deadline(
         }
     }
     Err("no master said how much of its time was left")
+}
+
+#[derive(serde::Serialize, serde::Deserialize)]
+pub struct TimeLeftRequest {
+    job: u64,
+    key: String,
+}
+
+impl PeerRequest for TimeLeftRequest {
+    const ROUTE: Route = Route::get("time-left");
+    type Response = u64;
+
+    async fn serve(self, engine: &Arc<Engine>) -> Result<Self::Response, Refusal> {
+        let left_us = remaining_send_time_if_master(engine, (self.job, &self.key)).await;
+        left_us.ok_or(Refusal(StatusCode::SERVICE_UNAVAILABLE, "this node is not the master"))
+    }
+
+    fn encode(&self) -> String {
+        format!("{}/{}", self.job, self.key)
+    }
+
+    fn decode(text: &str) -> Option<Self> {
+        let (job, key) = text.split_once('/')?;
+        Some(Self { job: job.parse().ok()?, key: key.to_owned() })
+    }
 }

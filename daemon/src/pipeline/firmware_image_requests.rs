@@ -1,12 +1,14 @@
 //! Handles a job's requests to a node's store of firmware images.
 
 use crate::background::file_replication::{firmware_images, with_file_store};
-use crate::cluster::peer_rpc::{self, RESPONSE_TIMEOUT};
+use crate::cluster::peer_rpc::RESPONSE_TIMEOUT;
+use crate::engine::peer_request::{PeerRequest, Refusal, Route};
 use crate::engine::{Engine, probe_process};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_devices::firmware::image_store_protocol::{
     FirmwareImageStoreRequest, FirmwareImportRequest, FirmwareImportResult,
@@ -22,21 +24,14 @@ use tokio::io::AsyncWriteExt;
 /// # Errors
 /// A message that gives the member's error, or says that it did not respond.
 pub async fn send_image_request(
-    engine: &Engine,
+    engine: &Arc<Engine>,
     node: u32,
     image_request: FirmwareImageStoreRequest,
 ) -> Result<Value, String> {
-    if node == engine.identity.node_id {
-        return handle_image_request(engine, image_request).await;
-    }
-    let member =
-        engine.applied.state().members.get(&node).ok_or("the node is not in the cluster")?.raft_id;
     let is_long = matches!(
         image_request,
         FirmwareImageStoreRequest::Load(_) | FirmwareImageStoreRequest::Keep(_)
     );
-    let request =
-        peer_rpc::build_post_request("/errand".to_owned(), json!(image_request).to_string());
     let limit = if is_long { Duration::from_secs(LOAD_S) } else { RESPONSE_TIMEOUT };
     let goes_offline = async {
         while engine.sleep_unless_stopped(Duration::from_secs(1)).await
@@ -44,18 +39,17 @@ pub async fn send_image_request(
         {}
     };
     let answer = tokio::select! {
-        answer = engine.cluster.request_peer(member, request, limit) => answer,
-        () = goes_offline => return Err("it does not answer".to_owned()),
+        answer = engine.request(node, image_request, limit) => answer,
+        () = goes_offline, if node != engine.identity.node_id => return Err("it does not answer".to_owned()),
     };
-    serde_json::from_slice(&answer.map_err(|error| report::chain(&error))?)
-        .map_err(|error| error.to_string())?
+    answer.map_err(|error| report::chain(&error))?
 }
 
 /// Handles a request to this member's image store.
 ///
 /// # Errors
 /// A message that gives the reason for the failure.
-pub async fn handle_image_request(
+async fn handle_image_request(
     engine: &Engine,
     request: FirmwareImageStoreRequest,
 ) -> Result<Value, String> {
@@ -162,4 +156,13 @@ async fn import_images(
         Ok(loaded)
     })
     .await
+}
+
+impl PeerRequest for FirmwareImageStoreRequest {
+    const ROUTE: Route = Route::post("errand").master_only();
+    type Response = Result<Value, String>;
+
+    async fn serve(self, engine: &Arc<Engine>) -> Result<Self::Response, Refusal> {
+        Ok(handle_image_request(engine, self).await)
+    }
 }

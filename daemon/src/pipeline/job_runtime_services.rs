@@ -2,11 +2,13 @@
 //! job functions reach commands, clocks, secrets, the history, the cluster and devices.
 
 use super::child_job;
+use super::daemon_restart_request::RestartRequest;
 use super::leadership_transfer::transfer_leadership;
 use super::node_command_dispatch::{self, log_internal_error};
 use super::propose_job_entries::{memoize_job_value, propose_job_entry};
 use crate::background::health;
 use crate::cluster::master_succession;
+use crate::cluster::peer_rpc::RESPONSE_TIMEOUT;
 use crate::engine::Engine;
 use crate::engine::history_scan_permits::{FULL_SCAN, SCANS, run_blocking_with_permit};
 use crate::engine::{record_lookup, timeline_history_scan};
@@ -443,7 +445,7 @@ impl ClusterAccessForJobs for DaemonJobEnvironment {
     ) -> BoxFuture<'static, Option<DaemonProcessInfo>> {
         let engine = self.engine.clone();
         Box::pin(async move {
-            super::daemon_restart_request::query_or_restart_daemon(&engine, node, ending).await
+            engine.request(node, RestartRequest { ending }, RESPONSE_TIMEOUT).await.ok()
         })
     }
 

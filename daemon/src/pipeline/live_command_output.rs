@@ -6,11 +6,13 @@
 //! skips offline nodes instead of waiting for them. Once the command has ended, the record has both
 //! the head and the tail of the output.
 
-use crate::cluster::ClusterHandle;
-use crate::cluster::peer_rpc::{self, PeerRpcError};
+use crate::cluster::peer_rpc::{self};
 use crate::engine::Engine;
+use crate::engine::peer_request::{PeerRequest, Refusal, Route};
+use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
+use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::live_job::parse_job_id;
 
@@ -44,7 +46,7 @@ pub struct CommandOutputTail {
 
 /// The output tail of each running command of a job, by key. Commands without output, or whose node
 /// does not respond, are omitted.
-pub async fn job_output_tails(engine: &Engine, id: &str) -> Map<String, Value> {
+pub async fn job_output_tails(engine: &Arc<Engine>, id: &str) -> Map<String, Value> {
     let state = engine.applied.state();
     let Some(job) = state.live_job(id).filter(|job| !job.has_ended()) else { return Map::new() };
     let open: Vec<(String, u32)> =
@@ -63,19 +65,11 @@ pub async fn job_output_tails(engine: &Engine, id: &str) -> Map<String, Value> {
 
 /// Fetches one command's output tail from its node, and returns it with the command's key.
 async fn fetch_output_tail(
-    engine: &Engine,
+    engine: &Arc<Engine>,
     node: u32,
     wanted: CommandOutputTailRequest,
 ) -> Option<(String, Value)> {
-    let live = if node == engine.identity.node_id {
-        read_local_output_tail(engine, &wanted).await?
-    } else {
-        let member = engine.applied.state().members.get(&node)?.raft_id;
-        if !engine.cluster.is_online(member) {
-            return None;
-        }
-        request_remote_output_tail(&engine.cluster, member, &wanted, NODE_WAIT).await.ok()?
-    };
+    let live = engine.request_if_online(node, wanted.clone(), NODE_WAIT).await?;
     let CommandOutputTail { output_bytes, output } = live;
     let entry = json!({"node": node, "output_bytes": output_bytes, "output": output});
     (output_bytes > 0).then_some((wanted.key, entry))
@@ -139,20 +133,15 @@ fn decode_utf8_fragment(bytes: &[u8]) -> String {
     String::from_utf8_lossy(aligned.get(..end).unwrap_or_default()).into_owned()
 }
 
-/// Requests a command's output tail from another member.
-async fn request_remote_output_tail(
-    cluster: &ClusterHandle,
-    member: u64,
-    wanted: &CommandOutputTailRequest,
-    limit: Duration,
-) -> Result<CommandOutputTail, PeerRpcError> {
-    let body = serde_json::to_vec(wanted).unwrap_or_default();
-    let request = peer_rpc::build_post_request("/output".to_owned(), body);
-    let response = cluster.request_peer(member, request, limit).await?;
-    serde_json::from_slice(&response).map_err(|_| PeerRpcError::Status {
-        status: 200,
-        text: "the node's response cannot be read".to_owned(),
-    })
+impl PeerRequest for CommandOutputTailRequest {
+    const ROUTE: Route = Route::post("output");
+    type Response = CommandOutputTail;
+
+    async fn serve(self, engine: &Arc<Engine>) -> Result<Self::Response, Refusal> {
+        // The requesting node has checked the caller's rights.
+        let tail = read_local_output_tail(engine, &self).await;
+        tail.ok_or(Refusal(StatusCode::NOT_FOUND, "no such command runs here"))
+    }
 }
 
 #[cfg(test)]

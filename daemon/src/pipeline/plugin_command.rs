@@ -4,10 +4,12 @@ use crate::background::file_replication::fetch::{self, FILE_ROUTE};
 use crate::background::file_replication::with_file_store;
 use crate::engine::Engine;
 use crate::engine::config_secrets::{collect_strings_to_redact, decrypt_secrets_in_place};
+use crate::engine::peer_request::{PeerRequest, Refusal, Route};
 use crate::local::plugin_folder::UnpackedPluginsDirectory;
 use nix::unistd::{Uid, User};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use tiebeam_jobs::environment_traits::PluginRunRequest;
 use tiebeamd_host::plugin_sandbox::{PluginSandboxSpec, is_landlock_available};
 use tiebeamd_host::{CommandProgramOrigin, CommandStartRequest, ProcessSpawnSpec};
@@ -142,4 +144,27 @@ pub(super) async fn prepare(
     });
     start.origin = CommandProgramOrigin::Declared;
     Ok(())
+}
+
+/// Asks as which system user a node runs a plug-in.
+#[derive(serde::Serialize, serde::Deserialize)]
+pub struct UserRequest {
+    pub plugin: String,
+}
+
+impl PeerRequest for UserRequest {
+    const ROUTE: Route = Route::get("plugin-user");
+    type Response = Result<String, String>;
+
+    async fn serve(self, engine: &Arc<Engine>) -> Result<Self::Response, Refusal> {
+        Ok(plugin_system_user(engine, &self.plugin))
+    }
+
+    fn encode(&self) -> String {
+        self.plugin.clone()
+    }
+
+    fn decode(text: &str) -> Option<Self> {
+        Some(Self { plugin: text.to_owned() })
+    }
 }

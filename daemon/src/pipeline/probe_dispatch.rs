@@ -2,8 +2,11 @@
 //! devices. That node decrypts the secrets, and its own settings decide which programs may run.
 
 use super::wait_for_job_stop_or_key::wait_for_cluster_key;
-use crate::cluster::peer_rpc;
+use crate::cluster::peer_rpc::PeerRpcError;
+use crate::engine::peer_request::{PeerRequest, Refusal, Route};
 use crate::engine::{Engine, probe_process};
+use http::StatusCode;
+use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::probe_action_request::{
@@ -23,37 +26,25 @@ use zeroize::Zeroizing;
 /// # Errors
 /// The node is unreachable or could not run the probe request.
 pub async fn probe_from_node(
-    engine: &Engine,
+    engine: &Arc<Engine>,
     node: u32,
     survey: DevicePollRequest,
 ) -> DevicePollResult {
-    if node == engine.identity.node_id {
-        return probe_from_local_node(engine, survey).await;
-    }
-    let failed = |why: String| {
-        DeviceCheckFailureKind::Failed
-            .into_failure(format!("node {node} could not run the probe: {why}"))
-    };
-    let member = engine.applied.state().members.get(&node).map(|member| member.raft_id);
-    let member = member.ok_or_else(|| failed("it is not in the cluster".to_owned()))?;
-    let request = peer_rpc::build_post_request(
-        "/survey".to_owned(),
-        serde_json::to_vec(&survey).unwrap_or_default(),
-    );
     let limit = Duration::from_secs(survey.timeout_s) + probe_process::TIMEOUT_MARGIN;
-    let answer = engine.cluster.request_peer(member, request, limit).await;
-    let answer = answer.map_err(|error| failed(report::chain(&error)))?;
-    serde_json::from_slice(&answer).map_err(|error| failed(error.to_string()))?
+    let why = match engine.request(node, survey, limit).await {
+        Ok(found) => return found,
+        Err(PeerRpcError::NoMember) => "it is not in the cluster".to_owned(),
+        Err(error) => report::chain(&error),
+    };
+    Err(DeviceCheckFailureKind::Failed
+        .into_failure(format!("node {node} could not run the probe: {why}")))
 }
 
 /// Runs a read-only probe request in this node's probe process.
 ///
 /// # Errors
 /// The probe process could not run the request.
-pub async fn probe_from_local_node(
-    engine: &Engine,
-    mut survey: DevicePollRequest,
-) -> DevicePollResult {
+async fn probe_from_local_node(engine: &Engine, mut survey: DevicePollRequest) -> DevicePollResult {
     decrypt_credentials(engine, &mut survey.logins).await;
     let grants = survey
         .programs
@@ -118,4 +109,14 @@ pub async fn prepare_device_action_command(
     // List the passwords explicitly, because the filter that masks secrets in the output would not
     // find them inside the JSON on stdin.
     spec.secrets = act.logins.into_values().map(|login| Zeroizing::new(login.secret)).collect();
+}
+
+impl PeerRequest for DevicePollRequest {
+    const ROUTE: Route = Route::post("survey")
+        .master_only_or(Refusal(StatusCode::FORBIDDEN, "only the master may request probes"));
+    type Response = DevicePollResult;
+
+    async fn serve(self, engine: &Arc<Engine>) -> Result<Self::Response, Refusal> {
+        Ok(probe_from_local_node(engine, self).await)
+    }
 }

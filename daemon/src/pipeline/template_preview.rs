@@ -3,10 +3,11 @@
 
 use super::plugin_command::NodeCommandSetupError::{Failed, Refused};
 use super::template_rollout_command::preview_input;
-use crate::cluster::peer_rpc::build_post_request;
 use crate::engine::Engine;
+use crate::engine::peer_request::{PeerRequest, Refusal, Route};
 use std::io;
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_jobs::environment_traits::NodeWork;
 use tiebeam_proto::rollout::TemplateRolloutStepResult;
@@ -15,7 +16,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::Semaphore;
 use zeroize::Zeroizing;
 
-pub const ROUTE: &str = "template-preview";
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// Each process may take 256 MiB, and every holder of a permit can ask for dry runs.
 static PROCESSES: Semaphore = Semaphore::const_new(2);
@@ -33,7 +34,7 @@ async fn render(engine: &Engine, input: &TemplateRolloutSubprocessInput) -> io::
 }
 
 /// Returns `None` if this node cannot try the template now.
-pub async fn preview_here(engine: &Engine, work: NodeWork) -> Option<TemplateRolloutStepResult> {
+async fn preview_here(engine: &Engine, work: NodeWork) -> Option<TemplateRolloutStepResult> {
     let failure = |why: String| {
         let mut report = TemplateRolloutStepResult::default();
         report.error = Some(why);
@@ -49,26 +50,27 @@ pub async fn preview_here(engine: &Engine, work: NodeWork) -> Option<TemplateRol
 }
 
 pub(super) async fn preview_on(
-    engine: &Engine,
+    engine: &Arc<Engine>,
     node: u32,
     work: NodeWork,
 ) -> Option<TemplateRolloutStepResult> {
-    if node == engine.identity.node_id {
-        return preview_here(engine, work).await;
-    }
-    let member = engine.applied.state().members.get(&node).map(|member| member.raft_id);
-    let member = member.filter(|member| engine.cluster.is_online(*member))?;
-    let request = build_post_request(format!("/{ROUTE}"), serde_json::to_string(&work).ok()?);
     // The dry run holds its job's locks, so a node that goes offline is not awaited.
     let gone = async {
-        while engine.cluster.is_online(member) {
-            tokio::time::sleep(super::node_command_dispatch::POLL_INTERVAL).await;
+        while engine.is_online(node) {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     tokio::select! {
-        answer = engine.cluster.request_peer(member, request, TIMEOUT) => {
-            serde_json::from_slice(&answer.ok()?).ok()?
-        }
+        answer = engine.request_if_online(node, work, TIMEOUT) => answer?,
         () = gone => None,
+    }
+}
+
+impl PeerRequest for NodeWork {
+    const ROUTE: Route = Route::post("template-preview").master_only();
+    type Response = Option<TemplateRolloutStepResult>;
+
+    async fn serve(self, engine: &Arc<Engine>) -> Result<Self::Response, Refusal> {
+        Ok(preview_here(engine, self).await)
     }
 }

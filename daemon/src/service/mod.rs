@@ -14,4 +14,5 @@ pub mod joining;
 pub mod masterless_reads;
 mod peer_file_requests;
 pub mod peer_handler;
+mod peer_requests;
 pub mod rpc_methods;

@@ -1,4 +1,4 @@
-//! Answers the other members' requests for stored files and plug-ins.
+//! Answers the other members' requests for stored files.
 
 use super::peer_handler::{PeerResponse, error_response, plain_response};
 use crate::background::file_replication::fetch::{
@@ -24,12 +24,7 @@ pub(super) async fn route_request(
         (&Method::GET, ["file", digest, at]) => serve_chunk(&engine, FILE_ROUTE, digest, at).await,
         (&Method::POST, ["file-store"]) => fetch_uploaded_file(engine, from, body).await,
         (&Method::POST, ["file-copy"]) => handle_file_sync_request(&engine, body).await,
-        (&Method::GET, ["has-all-files"]) => has_all_files(&engine).await,
-        (&Method::GET, ["plugin-user", plugin]) => {
-            let user = crate::pipeline::plugin_command::plugin_system_user(&engine, plugin);
-            plain_response(StatusCode::OK, serde_json::json!(user).to_string())
-        }
-        _ => error_response(StatusCode::NOT_FOUND, "this version does not know that request"),
+        _ => super::peer_requests::route(&engine, from, route, body).await,
     }
 }
 
@@ -61,10 +56,6 @@ async fn fetch_uploaded_file(engine: Arc<Engine>, from: PeerId, body: &[u8]) -> 
         }
         Err(error) => plain_response(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
     }
-}
-
-async fn has_all_files(engine: &Engine) -> PeerResponse {
-    plain_response(StatusCode::OK, fetch::has_all_files(engine).await.to_string())
 }
 
 async fn handle_file_sync_request(engine: &Arc<Engine>, body: &[u8]) -> PeerResponse {

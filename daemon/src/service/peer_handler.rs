@@ -13,8 +13,7 @@ use crate::cluster::{
     FRAME_STOP_REASON, MemberProgressReport, open_snapshot_files,
 };
 use crate::engine::Engine;
-use crate::engine::checkpoint_signer::{own_public_key, sign_checkpoint};
-use crate::pipeline::template_preview;
+use crate::engine::checkpoint_signer::own_public_key;
 use crate::service::forward_to_master::ForwardedCall;
 use crate::service::forward_to_master::encode_response;
 use crate::state::metrics::LastRetryFailureTime;
@@ -31,7 +30,6 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::{Arc, OnceLock, Weak};
 use tiebeam_core::raft_proposal::{Body, Proposal};
-use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, RpcError};
 use tiebeam_replica::recovery::SNAPSHOT_FOLDER;
 use tiebeam_replica::snapshot::{CHUNK_BYTES, snapshot_path};
@@ -142,10 +140,6 @@ async fn route_peer_request(
         (&Method::POST, ["call"]) => handle_forwarded_call(engine, from, &body).await,
         (&Method::POST, ["call-stop", number]) => stop_forwarded_call(&engine, from, number),
         (&Method::POST, ["propose"]) => handle_proposal(&engine, from, &body).await,
-        (&Method::GET, ["facts"]) => {
-            let facts = crate::background::health::node_facts(&engine, engine.identity.node_id);
-            plain_response(StatusCode::OK, facts.to_string())
-        }
         (&Method::GET, ["snapshot", index, at]) => serve_snapshot_chunk(&engine, index, at).await,
         (&Method::GET, ["history", first, last]) => serve_history_batch(&engine, first, last).await,
         (&Method::GET, ["blobs"]) => list_stored_outputs(&engine).await,
@@ -153,9 +147,6 @@ async fn route_peer_request(
         (&Method::POST, ["blob", digest]) => {
             replicate_command_output(&engine, from, digest, &body).await
         }
-        (&Method::GET, ["debug", from, to]) => serve_debug_bundle(&engine, from, to).await,
-        (&Method::POST, ["output"]) => serve_live_output(&engine, &body).await,
-        (&Method::POST, ["survey"]) => handle_device_probe_request(&engine, from, &body).await,
         (&Method::GET, ["printed", job, key, at]) if engine.cluster.is_following(from.raft_id) => {
             let own = engine.identity.node_id;
             let at = at.parse().unwrap_or(0);
@@ -164,64 +155,15 @@ async fn route_peer_request(
                     .await;
             plain_response(StatusCode::OK, piece.unwrap_or_default())
         }
-        (&Method::POST, ["life"]) if engine.cluster.is_following(from.raft_id) => {
-            let life = crate::pipeline::daemon_restart_request::query_or_restart_local_daemon(
-                &engine,
-                &String::from_utf8_lossy(&body),
-            );
-            plain_response(StatusCode::OK, serde_json::to_vec(&life).unwrap_or_default())
-        }
-        // `/errand` is the path for firmware image requests. It cannot be renamed, because peers
-        // that run a released version use it.
-        (&Method::POST, ["errand"]) => handle_image_request(&engine, from, &body).await,
-        (&Method::GET, ["database-statuses", known]) => {
-            let statuses =
-                engine.database_statuses.long_poll_local_statuses(known.parse().unwrap_or(0)).await;
-            plain_response(StatusCode::OK, serde_json::to_vec(&statuses).unwrap_or_default())
-        }
-        (&Method::POST, ["volume-query"]) => handle_volume_query(&engine, from, &body).await,
-        (&Method::POST, [template_preview::ROUTE]) => handle_preview(&engine, from, &body).await,
         (&Method::GET, ["ping"]) => plain_response(StatusCode::OK, Bytes::new()),
-        (&Method::GET, ["time-left", job, key]) => {
-            serve_device_request_time_left(&engine, job, key).await
-        }
         (&Method::GET, ["public-key"]) => {
             plain_response(StatusCode::OK, own_public_key(&engine).unwrap_or_default())
         }
-        (&Method::POST, ["sign-checkpoint"]) => handle_signature_request(engine, from, &body).await,
         (&Method::GET, ["ca-key"]) => serve_ca_key(&engine, from),
         (&Method::GET, ["cluster-key", number]) => serve_cluster_key(&engine, from, number),
         (&Method::POST, ["certificate"]) => issue_certificate(&engine, from, &body),
         route => peer_file_requests::route_request(engine, from, route, &body).await,
     }
-}
-
-async fn handle_volume_query(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse {
-    let request = serde_json::from_slice(body).ok();
-    let Some(request) = request.filter(|_| engine.cluster.is_following(from.raft_id)) else {
-        return error_response(StatusCode::FORBIDDEN, "only the master may send this request");
-    };
-    let answer =
-        crate::pipeline::database_job_services::run_local_volume_query(engine, request).await;
-    plain_response(StatusCode::OK, serde_json::json!(answer).to_string())
-}
-
-async fn handle_preview(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse {
-    let work = serde_json::from_slice(body).ok();
-    let Some(work) = work.filter(|_| engine.cluster.is_following(from.raft_id)) else {
-        return error_response(StatusCode::FORBIDDEN, "only the master may send this request");
-    };
-    let answer = template_preview::preview_here(engine, work).await;
-    plain_response(StatusCode::OK, serde_json::json!(answer).to_string())
-}
-
-async fn handle_signature_request(engine: Arc<Engine>, from: PeerId, body: &[u8]) -> PeerResponse {
-    let request = serde_json::from_slice(body).ok();
-    let Some(request) = request.filter(|_| engine.cluster.is_following(from.raft_id)) else {
-        return error_response(StatusCode::FORBIDDEN, "only the master may send this request");
-    };
-    let answer = sign_checkpoint(engine, request).await;
-    plain_response(StatusCode::OK, serde_json::json!(answer).to_string())
 }
 
 /// Handles a call that a follower forwarded.
@@ -448,66 +390,6 @@ async fn referencing_jobs_exist(engine: &Engine, refs: &JobsReferencingBlob) -> 
     replicate::are_blob_refs_already_issued(&engine.applied.state(), refs)
 }
 
-/// Serves this node's diagnostic data for the cluster's support archive.
-async fn serve_debug_bundle(engine: &Arc<Engine>, from: &str, to: &str) -> PeerResponse {
-    let (Ok(from), Ok(to)) = (from.parse(), to.parse()) else {
-        return error_response(StatusCode::BAD_REQUEST, "the times are numbers");
-    };
-    let reader = engine.clone();
-    let task = tokio::task::spawn_blocking(move || {
-        let bundle = crate::background::health::support_archive::collect_local_files(
-            &reader,
-            Time(from),
-            Time(to),
-        );
-        serde_json::to_vec(&bundle).unwrap_or_default()
-    });
-    match task.await {
-        Ok(bundle) => plain_response(StatusCode::OK, bundle),
-        Err(_) => error_response(StatusCode::INTERNAL_SERVER_ERROR, "it failed here"),
-    }
-}
-
-/// Serves the output that a running command has printed so far. The requesting node has already
-/// checked the caller's rights.
-async fn serve_live_output(engine: &Engine, body: &[u8]) -> PeerResponse {
-    let Ok(wanted) = serde_json::from_slice(body) else {
-        return error_response(StatusCode::BAD_REQUEST, "the request cannot be read");
-    };
-    match crate::pipeline::live_command_output::read_local_output_tail(engine, &wanted).await {
-        Some(live) => plain_response(StatusCode::OK, serde_json::to_vec(&live).unwrap_or_default()),
-        None => error_response(StatusCode::NOT_FOUND, "no such command runs here"),
-    }
-}
-
-/// Runs a read-only probe request against devices. This node does not check the rights of the user
-/// who asked for the probe. It therefore accepts the request only from the master, which has
-/// checked them.
-async fn handle_device_probe_request(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse {
-    if !engine.cluster.is_following(from.raft_id) {
-        return error_response(StatusCode::FORBIDDEN, "only the master may request probes");
-    }
-    let Ok(survey) = serde_json::from_slice(body) else {
-        return error_response(StatusCode::BAD_REQUEST, "the probe request cannot be read");
-    };
-    let found = crate::pipeline::probe_dispatch::probe_from_local_node(engine, survey).await;
-    plain_response(StatusCode::OK, serde_json::to_vec(&found).unwrap_or_default())
-}
-
-/// Tells a peer that is about to send a request to a device, such as a BMC, how many microseconds
-/// remain until that request expires and must no longer be sent. Only the master can answer.
-async fn serve_device_request_time_left(engine: &Engine, job: &str, key: &str) -> PeerResponse {
-    match crate::pipeline::device_request_deadline::remaining_send_time_if_master(
-        engine,
-        (job.parse().unwrap_or(0), key),
-    )
-    .await
-    {
-        Some(left_us) => plain_response(StatusCode::OK, left_us.to_string()),
-        None => error_response(StatusCode::SERVICE_UNAVAILABLE, "this node is not the master"),
-    }
-}
-
 /// Serves the CA's private key to a voter that does not have it yet.
 fn serve_ca_key(engine: &Engine, from: PeerId) -> PeerResponse {
     let state = engine.applied.state();
@@ -552,21 +434,6 @@ fn issue_certificate(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse
             plain_response(StatusCode::CONFLICT, why)
         }
     }
-}
-
-async fn handle_image_request(engine: &Engine, from: PeerId, body: &[u8]) -> PeerResponse {
-    let request =
-        serde_json::from_slice(body).ok().filter(|_| engine.cluster.is_following(from.raft_id));
-    let Some(request) = request else {
-        return error_response(StatusCode::FORBIDDEN, "only the master may send this request");
-    };
-    plain_response(
-        StatusCode::OK,
-        serde_json::json!(
-            crate::pipeline::firmware_image_requests::handle_image_request(engine, request).await
-        )
-        .to_string(),
-    )
 }
 
 #[cfg(test)]

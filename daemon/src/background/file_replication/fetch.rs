@@ -4,7 +4,9 @@ use super::with_file_store;
 use crate::cluster::peer_download::{PeerDownloadError, PeerDownloadRequest};
 use crate::cluster::peer_rpc::PeerRpcError;
 use crate::engine::Engine;
+use crate::engine::peer_request::{PeerRequest, Refusal, Route};
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::bucket_files::FileDigestAndSize;
 use tiebeam_proto::report;
@@ -149,4 +151,16 @@ pub async fn fetch_file_if_missing(
         }
     }
     Err(failure)
+}
+
+#[derive(serde::Serialize, serde::Deserialize)]
+pub struct HasAllFilesRequest;
+
+impl PeerRequest for HasAllFilesRequest {
+    const ROUTE: Route = Route::get("has-all-files");
+    type Response = bool;
+
+    async fn serve(self, engine: &Arc<Engine>) -> Result<Self::Response, Refusal> {
+        Ok(has_all_files(engine).await)
+    }
 }

@@ -12,8 +12,10 @@ mod token_and_template_problems;
 
 use crate::cluster::master_succession;
 use crate::engine::Engine;
+use crate::engine::peer_request::{PeerRequest, Refusal, Route};
 use crate::state::metrics::BlockedLogCompactionMetrics;
 use serde_json::{Value, json};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tiebeam_core::replicated_state::{HistoryChainEnds, HistoryDigestChainHead, Member};
@@ -373,6 +375,18 @@ fn is_oldest_record_link_valid(engine: &Engine, chain: &HistoryChainEnds) -> boo
     let is_linked = |record: Archived| record.link.previous == text_of(&chain.floor_previous);
     chain.floor_index <= 1
         || engine.history.record(chain.floor_index).is_ok_and(|found| found.is_none_or(is_linked))
+}
+
+#[derive(serde::Serialize, serde::Deserialize)]
+pub struct FactsRequest;
+
+impl PeerRequest for FactsRequest {
+    const ROUTE: Route = Route::get("facts");
+    type Response = Value;
+
+    async fn serve(self, engine: &Arc<Engine>) -> Result<Self::Response, Refusal> {
+        Ok(node_facts(engine, engine.identity.node_id))
+    }
 }
 
 #[cfg(test)]

@@ -11,8 +11,10 @@ use crate::background::health::prometheus_metrics;
 use crate::cluster::ClusterHandle;
 use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::engine::Engine;
+use crate::engine::peer_request::{PeerRequest, Refusal, Route};
 use crate::local::{logging, settings};
 use futures_util::future::join_all;
+use http::StatusCode;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -157,26 +159,6 @@ pub async fn create_support_archive(
     Ok(WrittenSupportArchive { file: path.display().to_string(), bytes, failed })
 }
 
-/// Gets one node's files, locally or from the peer. The error describes why that failed.
-async fn collect_node_files(
-    engine: &Arc<Engine>,
-    node: u32,
-    from: Time,
-    to: Time,
-    limit: Duration,
-) -> Result<NodeDebugFilesByName, String> {
-    if node == engine.identity.node_id {
-        let engine = engine.clone();
-        let bundle =
-            tokio::task::spawn_blocking(move || collect_local_files(&engine, from, to)).await;
-        return bundle.map_err(|_| "it failed here".to_owned());
-    }
-    let member = engine.applied.state().members.get(&node).map(|member| member.raft_id);
-    let member = member.ok_or("the node is not in the cluster")?;
-    let bundle = fetch_peer_files(&engine.cluster, member, (from, to), limit).await;
-    bundle.map_err(|error| tiebeam_proto::report::chain(&error))
-}
-
 #[derive(Debug, thiserror::Error)]
 enum SupportArchiveError {
     #[error("the directory for the archives cannot be created")]
@@ -250,24 +232,44 @@ fn prune_archives(folder: &Path, newest: &Path) {
     }
 }
 
-/// Fetches a member's files for the given period.
-async fn fetch_peer_files(
-    cluster: &ClusterHandle,
-    member: u64,
-    (from, to): (Time, Time),
+/// Gets one node's files, locally or from the peer. The error describes why that failed.
+async fn collect_node_files(
+    engine: &Arc<Engine>,
+    node: u32,
+    from: Time,
+    to: Time,
     limit: Duration,
-) -> Result<NodeDebugFilesByName, PeerRpcError> {
-    let body = cluster
-        .request_peer(
-            member,
-            peer_rpc::build_get_request(format!("/debug/{}/{}", from.0, to.0)),
-            limit,
-        )
-        .await?;
-    serde_json::from_slice(&body).map_err(|_| PeerRpcError::Status {
-        status: 200,
-        text: "the node's response cannot be read".to_owned(),
-    })
+) -> Result<NodeDebugFilesByName, String> {
+    let files = engine.request(node, DebugRequest { from_us: from.0, to_us: to.0 }, limit).await;
+    files.map_err(|error| tiebeam_proto::report::chain(&error))
+}
+
+/// Asks for a node's part of the support archive.
+#[derive(serde::Serialize, serde::Deserialize)]
+pub struct DebugRequest {
+    from_us: i64,
+    to_us: i64,
+}
+
+impl PeerRequest for DebugRequest {
+    const ROUTE: Route = Route::get("debug");
+    type Response = NodeDebugFilesByName;
+
+    async fn serve(self, engine: &Arc<Engine>) -> Result<Self::Response, Refusal> {
+        let engine = engine.clone();
+        let collect = move || collect_local_files(&engine, Time(self.from_us), Time(self.to_us));
+        let files = tokio::task::spawn_blocking(collect).await;
+        files.map_err(|_| Refusal(StatusCode::INTERNAL_SERVER_ERROR, "it failed here"))
+    }
+
+    fn encode(&self) -> String {
+        format!("{}/{}", self.from_us, self.to_us)
+    }
+
+    fn decode(text: &str) -> Option<Self> {
+        let (from, to) = text.split_once('/')?;
+        Some(Self { from_us: from.parse().ok()?, to_us: to.parse().ok()? })
+    }
 }
 
 #[cfg(test)]

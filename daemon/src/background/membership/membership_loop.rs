@@ -8,6 +8,7 @@
 
 use super::cluster_key_rotation;
 use super::leader_affinity::PreferredLeaderHandover;
+use crate::background::health::FactsRequest;
 use crate::cluster::master_succession::{
     affinity_allows_leading, is_caught_up_with_full_history, is_eligible_leader, is_only_voter,
     master_affinity, nodes_config_path, ranked_successors,
@@ -15,6 +16,7 @@ use crate::cluster::master_succession::{
 use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::cluster::{ClusterHandle, MemberProgressReport, open_snapshot_files};
 use crate::engine::Engine;
+use crate::engine::peer_request;
 use crate::local::ca;
 use crate::local::poll_timer::next_poll;
 use crate::state::raft_thread::RaftThreadMessage;
@@ -549,25 +551,18 @@ async fn wait_for_next_status_poll(engine: &Engine) {
     }
 }
 
+/// Requests the cluster's CA key, which only voters may receive. Any member is asked, because the
+/// master may not have the key yet.
+async fn request_ca_key(cluster: &ClusterHandle) -> Result<Bytes, PeerRpcError> {
+    cluster.get_from_any_peer("/ca-key".to_owned()).await
+}
+
 /// Requests a member's status data (facts), such as its version, load and disk space.
 pub(crate) async fn request_member_status(
     cluster: &ClusterHandle,
     member: u64,
 ) -> Result<Value, PeerRpcError> {
-    let body = cluster
-        .request_peer(
-            member,
-            peer_rpc::build_get_request("/facts".to_owned()),
-            peer_rpc::RESPONSE_TIMEOUT,
-        )
-        .await?;
-    Ok(serde_json::from_slice(&body).unwrap_or_default())
-}
-
-/// Requests the cluster's CA key, which only voters may receive. Any member is asked, because the
-/// master may not have the key yet.
-async fn request_ca_key(cluster: &ClusterHandle) -> Result<Bytes, PeerRpcError> {
-    cluster.get_from_any_peer("/ca-key".to_owned()).await
+    peer_request::send(cluster, member, FactsRequest, peer_rpc::RESPONSE_TIMEOUT).await
 }
 
 #[cfg(test)]
