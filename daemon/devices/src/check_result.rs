@@ -60,11 +60,19 @@ pub const DENIED: &str = "the BMC denied the login";
 /// Text that is added to the message about a denied BMC login if the same credential has worked
 /// before. The text tells the operator that the login will be retried after only a short pause.
 pub const TRIED_AGAIN: &str = "it has worked, and is tried again";
+/// The word by which a refusal tells of a closed port or connection, and not of a denied login.
+/// Failures are stored as text, and released versions read this word too.
+pub const CLOSED: &str = "closed";
+const UNAVAILABLE: &str = "503 Service Unavailable";
 
 impl DeviceCheckFailure {
+    pub fn is_closed(&self) -> bool {
+        self.fault == DeviceCheckFailureKind::Refused && self.why.contains(CLOSED)
+    }
+
     /// Whether a BMC answered with the status 503, as many do while they write firmware.
     pub fn is_unavailable(&self) -> bool {
-        self.why.contains("503 Service Unavailable")
+        self.why.contains(UNAVAILABLE)
     }
 
     /// Whether a failed BMC poll is permanent. Retrying such a poll is pointless, and could send a
@@ -73,9 +81,7 @@ impl DeviceCheckFailure {
         match self.fault {
             // A closed port is not a permanent failure, because a BMC closes its port while it
             // restarts. Neither is a denied login with a credential that has worked before.
-            DeviceCheckFailureKind::Refused => {
-                !self.why.contains("closed") && !self.why.contains(TRIED_AGAIN)
-            }
+            DeviceCheckFailureKind::Refused => !self.is_closed() && !self.why.contains(TRIED_AGAIN),
             fault => {
                 matches!(fault, DeviceCheckFailureKind::Changed | DeviceCheckFailureKind::Skipped)
             }

@@ -68,7 +68,7 @@ impl MachinePowerAndBootStatus {
     /// Whether sshd runs but the login or host key is rejected. A restart cannot fix that.
     pub fn is_ssh_login_or_key_rejected(&self) -> bool {
         self.login.as_ref().is_err_and(|failure| match failure.fault {
-            DeviceCheckFailureKind::Refused => !failure.why.contains("closed"),
+            DeviceCheckFailureKind::Refused => !failure.is_closed(),
             fault => fault == DeviceCheckFailureKind::Changed,
         })
     }

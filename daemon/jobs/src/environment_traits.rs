@@ -8,6 +8,7 @@
 pub mod stub;
 
 use crate::error::JobError;
+use crate::node_facts::NodeFacts;
 use crate::reader::HistoryReadFn;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
@@ -454,7 +455,7 @@ pub trait ClusterAccessForJobs: Send + Sync {
     fn master_and_term(&self) -> (u32, u64);
     /// Runtime information about an online node, such as its version, applied raft index, uptime,
     /// load and disk space.
-    fn node_facts(&self, node: u32) -> Value;
+    fn node_facts(&self, node: u32) -> NodeFacts;
     /// Whether a node is online. The result ignores suspension, which is stored in the
     /// configuration.
     fn node_state(&self, node: u32) -> MemberLiveness;
@@ -489,10 +490,8 @@ pub trait ClusterAccessForJobs: Send + Sync {
     ) -> BoxFuture<'static, Option<TemplateRolloutStepResult>>;
     /// Sends a test message through a feed.
     fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>>;
-    /// The error from the master's last attempt at a background task. `kind` selects the task:
-    /// "held" is returning the reserved device named `subject` to service, and "feed" is delivering
-    /// the messages of the notification feed named `subject`.
-    fn last_background_task_error(&self, kind: &str, subject: &str) -> Option<String>;
+    /// The error from the master's last attempt at a background task.
+    fn last_background_task_error(&self, kind: TaskKind, subject: &str) -> Option<String>;
     /// Whether a node has applied nearly the entire log, so that promoting it to voter will not
     /// slow the cluster.
     fn is_caught_up(&self, node: u32) -> bool;
@@ -572,4 +571,16 @@ pub trait ReplicatedFileAccessForJobs: Send + Sync {
     ) -> BoxFuture<'static, Result<String, String>>;
     /// The port on which the master serves bucket files, from its setting `files.listen`.
     fn bucketfs_port(&self) -> Option<u16>;
+}
+
+/// Background work that the master retries. Its subject is a device, a feed or a job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TaskKind {
+    DeviceReturn,
+    Feed,
+    /// A feed that needs a person.
+    StuckFeed,
+    Revert,
+    /// Loading the time zone of schedules, which has no subject.
+    TimeZone,
 }

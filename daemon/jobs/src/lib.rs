@@ -38,6 +38,7 @@ mod job_summary;
 mod jobs;
 mod leavers;
 mod node_batches;
+pub mod node_facts;
 mod node_selector;
 mod nodes;
 mod plugin_job_definitions;

@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tiebeam_devices::check_result::{
-    self, DeviceCheckFailure, DeviceCheckFailureKind, DeviceCheckResult,
+    self, CLOSED, DeviceCheckFailure, DeviceCheckFailureKind, DeviceCheckResult,
 };
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::timeout;
@@ -47,7 +47,7 @@ pub async fn connect_tcp(address: SocketAddr) -> Result<TcpStream, DeviceCheckFa
         let port = address.port();
         match error.kind() {
             ErrorKind::ConnectionRefused => {
-                DeviceCheckFailureKind::Refused.into_failure(format!("port {port} is closed"))
+                DeviceCheckFailureKind::Refused.into_failure(format!("port {port} is {CLOSED}"))
             }
             ErrorKind::TimedOut | ErrorKind::HostUnreachable => {
                 DeviceCheckFailureKind::Silent.into_failure(format!("no answer on port {port}"))

@@ -136,10 +136,7 @@ impl LeadershipTracker {
         if let Ok(Ok(facts)) =
             tokio::time::timeout(CLOCK_WAIT, request_member_status(cluster, before)).await
         {
-            facts["wall_us"]
-                .as_i64()
-                .into_iter()
-                .for_each(|us| cluster.clocks.record_reading(node, us));
+            facts.wall_us.into_iter().for_each(|us| cluster.clocks.record_reading(node, us));
         }
         if let Some(step_us) =
             cluster.clocks.offset_from_node_us(node).filter(|us| us.abs() > CLOCK_SLACK_US)

@@ -2,7 +2,7 @@
 //! this node's records of templates that no longer select it.
 
 use crate::engine::Engine;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +14,6 @@ use tiebeamd_host::managed_files::install_record::{
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
 const START_POLL: Duration = Duration::from_millis(500);
-/// The key of [`missing_at_start`] in a node's status.
-pub const MISSING_FACT: &str = "templates_missing_at_start";
 
 static DRIFTED_FILES: Mutex<BTreeMap<String, Vec<String>>> = Mutex::new(BTreeMap::new());
 static MISSING_AT_START: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());

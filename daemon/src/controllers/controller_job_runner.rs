@@ -8,6 +8,7 @@ use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::live_job::parse_job_id;
+use tiebeam_jobs::environment_traits::TaskKind;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::Mode;
 
@@ -20,7 +21,7 @@ pub(super) struct ControllerJobRequest {
     pub reason: String,
     /// The key under which a failed attempt is reported as a health problem: a kind such as
     /// `revert`, and the affected job or device. With `None`, failures are not reported.
-    pub problem: Option<(&'static str, String)>,
+    pub problem: Option<(TaskKind, String)>,
 }
 
 /// Runs the job repeatedly, with exponential backoff, and never returns. The controller aborts this
@@ -31,7 +32,7 @@ pub(super) async fn repeat_job_until_aborted(engine: Arc<Engine>, job: Controlle
     loop {
         let ended = run_job_as_root(&engine, job.name, &job.params, &job.reason).await;
         if let (Err(why), Some((kind, subject))) = (ended, &job.problem) {
-            let open = || engine.background_task_errors.register_task(kind, subject.clone());
+            let open = || engine.background_task_errors.register_task(*kind, subject.clone());
             retry_error.get_or_insert_with(open).set_error(why);
         }
         tokio::time::sleep(pause).await;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::schedules::RewindSchedulesProposal;
 use tiebeam_core::{Body, State};
+use tiebeam_jobs::environment_traits::TaskKind;
 use tiebeam_jobs::schedules::due_runs::ScheduleDueTimeCache;
 use tiebeam_proto::time::Time;
 
@@ -26,7 +27,8 @@ impl CronController {
         if !self.timer.lacks_time_zone() {
             self.zone_problem = None;
         } else if self.zone_problem.is_none() {
-            let slot = engine.background_task_errors.register_task("time_zone", String::new());
+            let slot =
+                engine.background_task_errors.register_task(TaskKind::TimeZone, String::new());
             slot.set_error(
                 "a schedule does not run, because the master lacks its time zone".into(),
             );

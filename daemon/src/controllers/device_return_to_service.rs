@@ -4,6 +4,7 @@
 use super::controller_job_runner::ControllerJobRequest;
 use serde_json::json;
 use tiebeam_core::State;
+use tiebeam_jobs::environment_traits::TaskKind;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct DeviceReservedByJob {
@@ -30,7 +31,7 @@ impl DeviceReservedByJob {
             name: "device_return",
             params: json!({"device": self.device, "after": self.job}),
             reason: format!("after job {}", self.job),
-            problem: Some(("held", self.device.clone())),
+            problem: Some((TaskKind::DeviceReturn, self.device.clone())),
         }
     }
 }

@@ -2,7 +2,7 @@
 //! its nodes have changed, and for each reverted template whose files are still on the nodes.
 
 use super::controller_job_runner::ControllerJobRequest;
-use crate::background::managed_file_drift::{MISSING_FACT, missing_at_start};
+use crate::background::managed_file_drift::missing_at_start;
 use crate::engine::Engine;
 use serde_json::json;
 use tiebeam_core::State;
@@ -17,8 +17,9 @@ pub(super) fn due_rollouts(
     let is_online = |node| engine.cluster.node_liveness(node) == MemberLiveness::Online;
     let facts = engine.members_facts.load();
     let lacks_files = |template: &str, last_job: &str| {
-        missing_at_start().get(template).is_some_and(|job| job == last_job)
-            || facts.values().any(|node| node[MISSING_FACT][template] == last_job)
+        let own = missing_at_start();
+        let others = facts.values().filter_map(|node| node.templates_missing_at_start.as_ref());
+        others.chain([&own]).any(|missing| missing.get(template).is_some_and(|job| job == last_job))
     };
     templates.due_rollouts(state, is_online, lacks_files)
 }

@@ -6,6 +6,7 @@ use serde_json::json;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::credential_expiry::ClusterAndWallTime;
+use tiebeam_jobs::environment_traits::TaskKind;
 use tiebeam_jobs::templates::due_rollouts::AutoRolloutTemplateCache;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +36,7 @@ impl UnconfirmedChangeDueForRevert {
                 Some(rollout) => format!("the rollout {rollout} of job {} has failed", self.job),
                 None => format!("job {} was not confirmed in time", self.job),
             },
-            problem: Some(("revert", self.job.to_string())),
+            problem: Some((TaskKind::Revert, self.job.to_string())),
         }
     }
 }

@@ -4,8 +4,9 @@
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use tiebeam_jobs::environment_traits::TaskKind;
 
-type RetryErrorsByTask = BTreeMap<(&'static str, String), String>;
+type RetryErrorsByTask = BTreeMap<(TaskKind, String), String>;
 
 /// The last error of each retried task, keyed by the kind of task and its subject, such as a
 /// device.
@@ -14,17 +15,17 @@ pub struct LastErrorByTask(Arc<Mutex<RetryErrorsByTask>>);
 
 /// A handle through which a retrying task records its last error. Dropping the handle removes the
 /// error.
-pub struct TaskLastErrorHandle(LastErrorByTask, (&'static str, String));
+pub struct TaskLastErrorHandle(LastErrorByTask, (TaskKind, String));
 
 impl LastErrorByTask {
     /// Creates the handle through which a retrying task records its last error, under the key
     /// `kind` and `subject`. No error is recorded yet.
-    pub fn register_task(&self, kind: &'static str, subject: String) -> TaskLastErrorHandle {
+    pub fn register_task(&self, kind: TaskKind, subject: String) -> TaskLastErrorHandle {
         TaskLastErrorHandle(self.clone(), (kind, subject))
     }
 
     /// The last errors of all retried tasks of one kind, by subject.
-    pub fn errors_of_kind(&self, kind: &str) -> BTreeMap<String, String> {
+    pub fn errors_of_kind(&self, kind: TaskKind) -> BTreeMap<String, String> {
         let all = self.0.lock();
         all.iter()
             .filter(|(key, _)| key.0 == kind)

@@ -50,6 +50,7 @@ use arc_swap::ArcSwap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tiebeam_core::State;
+use tiebeam_jobs::node_facts::NodeFacts;
 use tiebeamd_front::tls_config::ClientListenerTlsConfig;
 use tiebeamd_host::LocalCommandRunner;
 use tiebeamd_store::history::{History, HistoryWriterHandle};
@@ -72,7 +73,7 @@ pub struct Engine {
     /// This node's view of the other members, and its connections to them.
     pub cluster: Arc<crate::cluster::ClusterHandle>,
     /// The information that each other member last reported about itself, by node id.
-    pub members_facts: ArcSwap<std::collections::BTreeMap<u32, serde_json::Value>>,
+    pub members_facts: ArcSwap<std::collections::BTreeMap<u32, NodeFacts>>,
     /// This node's raft role.
     pub role: watch::Receiver<RaftLeadershipView>,
     /// Read access to the history.

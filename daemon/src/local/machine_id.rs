@@ -1,11 +1,11 @@
 //! Identifies the machine on which this node runs, so that a job can recognise that a managed
 //! device is also a cluster member.
 
-use serde_json::{Value, json};
 use std::net::IpAddr;
+use tiebeam_jobs::node_facts::Machine;
 
 /// The system's UUID and addresses, as far as the daemon's user may read them.
-pub fn machine_uuid_and_addresses() -> Value {
+pub fn machine_uuid_and_addresses() -> Machine {
     let uuid = std::fs::read_to_string("/sys/class/dmi/id/product_uuid").ok();
     let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
     let addresses = interfaces.filter_map(|interface| {
@@ -13,8 +13,9 @@ pub fn machine_uuid_and_addresses() -> Value {
         let v4 = address.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
         v4.or(address.as_sockaddr_in6().map(|v6| v6.ip().into()))
     });
-    let addresses: Vec<IpAddr> = addresses.filter(|ip| !ip.is_loopback()).collect();
+    let addresses = addresses.filter(|ip| !ip.is_loopback()).map(|ip| ip.to_string()).collect();
     // Use an empty string instead of null, which breaks strict XML-RPC clients of `node_info`, such
     // as Ruby's.
-    json!({"uuid": uuid.unwrap_or_default().trim().to_lowercase(), "addresses": addresses})
+    let uuid = Some(uuid.unwrap_or_default().trim().to_lowercase());
+    Machine { uuid, addresses, ..Machine::default() }
 }

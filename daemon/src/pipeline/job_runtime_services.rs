@@ -31,6 +31,7 @@ use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
 use tiebeam_executor::node_command_next_step::{find_unrequested_logged_command, recorded_value};
 use tiebeam_jobs::JobError;
+use tiebeam_jobs::environment_traits::TaskKind;
 use tiebeam_jobs::environment_traits::{
     ChildJobRequest, DaemonProcessInfo, JobEnvironment, JobOsCommandRequest, SupportArchiveRequest,
     WrittenSupportArchive,
@@ -39,6 +40,7 @@ use tiebeam_jobs::environment_traits::{
     ClusterAccessForJobs, CommandAccessForJobs, CryptoOperationsForJobs, DatabaseAccessForJobs,
     DeviceAccessForJobs, HistoryAccessForJobs, JobClock, ReplicatedFileAccessForJobs,
 };
+use tiebeam_jobs::node_facts::NodeFacts;
 use tiebeam_jobs::reader::HistoryReadFn;
 use tiebeam_proto::canonical;
 use tiebeam_proto::checkpoint::SignedCheckpoint;
@@ -386,7 +388,7 @@ impl ClusterAccessForJobs for DaemonJobEnvironment {
         (self.engine.identity.node_id, self.engine.role.borrow().term)
     }
 
-    fn node_facts(&self, node: u32) -> Value {
+    fn node_facts(&self, node: u32) -> NodeFacts {
         health::node_facts(&self.engine, node)
     }
 
@@ -402,7 +404,7 @@ impl ClusterAccessForJobs for DaemonJobEnvironment {
     }
 
     fn node_boot_time(&self, node: u32) -> Option<String> {
-        health::node_facts(&self.engine, node)["booted"].as_str().map(str::to_owned)
+        health::node_facts(&self.engine, node).booted
     }
 
     fn health(&self) -> Value {
@@ -467,7 +469,7 @@ impl ClusterAccessForJobs for DaemonJobEnvironment {
         })
     }
 
-    fn last_background_task_error(&self, kind: &str, subject: &str) -> Option<String> {
+    fn last_background_task_error(&self, kind: TaskKind, subject: &str) -> Option<String> {
         self.engine.background_task_errors.errors_of_kind(kind).remove(subject)
     }
 

@@ -26,7 +26,7 @@ const CLI_LAYERS: [&str; 4] = ["output", "args", "session", "commands"];
 const INDEPENDENT: [&str; 2] = ["auth", "state"];
 
 /// Modules of the jobs crate that every job group may import. Groups must not import each other.
-const SHARED_BY_JOBS: [&str; 21] = [
+const SHARED_BY_JOBS: [&str; 22] = [
     "app_config_writes",
     "backup_store_lookup",
     "data_volume_access",
@@ -39,6 +39,7 @@ const SHARED_BY_JOBS: [&str; 21] = [
     "job_affected_resources",
     "job_summary",
     "node_batches",
+    "node_facts",
     "node_selector",
     "config_path_permits",
     "saved_plan_records",

@@ -29,6 +29,7 @@ use tiebeam_jobs::environment_traits::{
     ClusterAccessForJobs, CommandAccessForJobs, CryptoOperationsForJobs, DeviceAccessForJobs,
     JobClock,
 };
+use tiebeam_jobs::node_facts::NodeFacts;
 use tiebeam_jobs::{JobEnvironment, JobError, JobOsCommandRequest};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
@@ -278,8 +279,8 @@ impl stub::StubCluster for SimulatedJobEnvironment {
         (site.master, site.state.term)
     }
 
-    fn node_facts(&self, _: u32) -> Value {
-        Value::Null
+    fn node_facts(&self, _: u32) -> NodeFacts {
+        NodeFacts::default()
     }
 
     fn node_state(&self, node: u32) -> MemberLiveness {

@@ -25,6 +25,7 @@ use tiebeam_jobs::environment_traits::{
 use tiebeam_jobs::environment_traits::{
     DerivedSecretHashAndNonce, JobOsCommandRequest, SealedSecret,
 };
+use tiebeam_jobs::node_facts::NodeFacts;
 use tiebeam_jobs::{Job, JobError, Run};
 use tiebeam_proto::canonical;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
@@ -318,8 +319,8 @@ impl stub::StubCluster for SimWorld {
         self.master
     }
 
-    fn node_facts(&self, _node: u32) -> Value {
-        json!({})
+    fn node_facts(&self, _node: u32) -> NodeFacts {
+        NodeFacts::default()
     }
 
     fn node_state(&self, _node: u32) -> MemberLiveness {

@@ -1,5 +1,6 @@
 //! Prints child jobs as a tree below their parent job.
 
+use super::job_info::JobInfo;
 use super::output_settings::{OutputSettings, colour_for_status};
 use crate::blocking::Client;
 use crate::error::Error;
@@ -13,42 +14,40 @@ const LISTED_MAX: usize = 100;
 #[derive(Debug, Default)]
 pub struct ChildJobProgressTracker(BTreeMap<String, (usize, String)>);
 
-fn render_child_job(child: &Value, depth: usize, screen: &OutputSettings) -> String {
+fn render_child_job(child: &JobInfo, depth: usize, screen: &OutputSettings) -> String {
     if screen.json {
-        let keys = ["job", "name", "whole", "key", "outcome", "percent", "text"];
-        return screen
-            .escape_text(&format!(
-                "{}\n",
-                Value::from_iter(keys.map(|key| (key, child[key].clone())))
-            ))
-            .into_owned();
+        let JobInfo { job, name, whole, key, outcome, percent, text, .. } = child;
+        let line = json!({"job": job, "name": name, "whole": whole, "key": key,
+            "outcome": outcome, "percent": percent, "text": text});
+        return screen.escape_text(&format!("{line}\n")).into_owned();
     }
-    let text = |value: &Value| {
-        screen.escape_to_single_line(value.as_str().unwrap_or_default()).into_owned()
+    let text = |value: &Option<String>| {
+        screen.escape_to_single_line(value.as_deref().unwrap_or_default()).into_owned()
     };
-    let state = match (text(&child["outcome"]), child["percent"].as_u64()) {
+    let state = match (text(&child.outcome), child.percent) {
         (outcome, Some(percent)) if outcome.is_empty() => {
-            format!("{percent} %: {}", text(&child["text"]))
+            format!("{percent} %: {}", text(&child.text))
         }
-        (outcome, None) if outcome.is_empty() => text(&child["key"]),
+        (outcome, None) if outcome.is_empty() => text(&child.key),
         (outcome, _) => {
             let word = screen.colourize(&outcome, colour_for_status(&outcome));
-            let why = text(&child["result"]["result_desc"]);
-            format!("{}: {word} {why}", text(&child["key"]))
+            let why = text(&child.result.result_desc);
+            format!("{}: {word} {why}", text(&child.key))
         }
     };
     format!(
         "{}{} {} {}\n",
         "  ".repeat(depth),
-        text(&child["job"]),
-        text(&child["name"]),
+        text(&child.job),
+        text(&child.name),
         state.trim_end()
     )
 }
 
-fn running_descendant_jobs(parent: &Value, depth: usize) -> Vec<(usize, &Value)> {
-    let children = parent["parts"].as_array().into_iter().flatten();
-    children
+fn running_descendant_jobs(parent: &JobInfo, depth: usize) -> Vec<(usize, &JobInfo)> {
+    parent
+        .parts
+        .iter()
         .flat_map(|part| {
             [(depth, part)].into_iter().chain(running_descendant_jobs(part, depth + 1))
         })
@@ -67,8 +66,8 @@ impl ChildJobProgressTracker {
         let mut before = std::mem::take(&mut self.0);
         let mut moved = String::new();
         let mut ended = String::new();
-        for (depth, child) in running_descendant_jobs(info, 1) {
-            let id = child["job"].as_str().unwrap_or_default();
+        for (depth, child) in running_descendant_jobs(&JobInfo::read(info), 1) {
+            let id = child.job.as_deref().unwrap_or_default();
             let now = render_child_job(child, depth, screen);
             if before.remove(id).is_none_or(|(_, printed)| printed != now) {
                 moved += &now;
@@ -76,7 +75,7 @@ impl ChildJobProgressTracker {
             self.0.insert(id.to_owned(), (depth, now));
         }
         for (id, (depth, _)) in before.iter().rev() {
-            ended += &render_child_job(&client.info(id)?, *depth, screen);
+            ended += &render_child_job(&JobInfo::read(&client.info(id)?), *depth, screen);
         }
         Ok(ended + &moved)
     }
@@ -84,11 +83,12 @@ impl ChildJobProgressTracker {
 
 /// Renders the child jobs for `show`: the newest finished ones, then the running ones.
 pub fn render_child_jobs(info: &Value, client: &Client, screen: &OutputSettings) -> String {
-    let mut filter = Map::from_iter([("whole".to_owned(), info["job"].clone())]);
+    let info = &JobInfo::read(info);
+    let mut filter = Map::from_iter([("whole".to_owned(), json!(info.job))]);
     filter.insert("limit".to_owned(), json!(1000));
     if !["firmware_", "device_", "node_remove"]
         .iter()
-        .any(|start| info["name"].as_str().is_some_and(|name| name.starts_with(start)))
+        .any(|start| info.name.as_deref().is_some_and(|name| name.starts_with(start)))
     {
         return String::new();
     }
@@ -96,8 +96,9 @@ pub fn render_child_jobs(info: &Value, client: &Client, screen: &OutputSettings)
     // parent's id. Ignore errors, because a master that runs an older version does not support that
     // filter.
     let records = client.history_pages(filter).map_while(Result::ok).flat_map(|page| page.records);
+    let records = records.map(|record| JobInfo::read(&record));
     let mut ended =
-        Vec::from_iter(records.filter(|part| part["outcome"].is_string()).take(LISTED_MAX + 1));
+        Vec::from_iter(records.filter(|part| part.outcome.is_some()).take(LISTED_MAX + 1));
     let more = if ended.len() > LISTED_MAX { "  …\n" } else { "" };
     ended.truncate(LISTED_MAX);
     let all = ended.iter().rev().map(|part| (1, part)).chain(running_descendant_jobs(info, 1));

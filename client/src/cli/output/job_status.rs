@@ -4,6 +4,7 @@
 //! lists the stages reached and the commands started or ended since the last poll.
 //! `command_output_since_last_poll` returns the new output of running commands.
 
+use super::job_info::{Command, JobInfo};
 use super::output_settings::{OutputSettings, TextColour, colour_for_status};
 use serde_json::{Value, json};
 use tiebeam_proto::Stage;
@@ -49,27 +50,27 @@ impl JobStatusChange {
 
 /// The latest stage that has a timestamp in the record.
 pub fn latest_stage(info: &Value) -> Option<Stage> {
-    Stage::ALL.into_iter().rev().find(|stage| info["stages"][stage.name()].is_string())
+    JobInfo::read(info).stage()
 }
 
 /// Summarises a `job_info` response as the job's current status.
 pub fn current_status(info: &Value) -> JobProgressBarStatus {
-    let mut text = info["name"].as_str().unwrap_or_default().to_owned();
-    if let Some(stage) = latest_stage(info) {
+    let info = JobInfo::read(info);
+    let mut text = info.name.clone().unwrap_or_default();
+    if let Some(stage) = info.stage() {
         text.push_str(&format!(" · {}", stage.name()));
     }
-    let commands = info["commands"].as_array().map(Vec::as_slice).unwrap_or_default();
-    let ended = commands.iter().filter(|command| command["result"] != "open").count();
+    let commands = &info.commands;
+    let ended = commands.iter().filter(|command| !command.is_open()).count();
     if ended > 0 {
         text.push_str(&format!(" · {ended} done"));
     }
-    let progress = &info["progress"];
+    let progress = &info.progress;
     let message = progress["text"].as_str().or(progress["message"].as_str());
     if let Some(message) = message.filter(|message| !message.is_empty()) {
         text.push_str(&format!(" · {message}"));
-    } else if let Some(open) = commands.iter().find(|command| command["result"] == "open") {
-        let name = open["name"].as_str().unwrap_or_default();
-        text.push_str(&format!(" · {name} on node {}", open["node"]));
+    } else if let Some(open) = commands.iter().find(|command| command.is_open()) {
+        text.push_str(&format!(" · {} on node {}", open.name, open.node));
     }
     JobProgressBarStatus { fraction: progress_fraction(progress), text }
 }
@@ -86,27 +87,27 @@ fn progress_fraction(progress: &Value) -> Option<f64> {
 /// Compares two `job_info` responses, and returns the stages and command events that only the newer
 /// response has, oldest first.
 pub fn status_changes_since_last_poll(before: &Value, now: &Value) -> Vec<JobStatusChange> {
-    let mut updates = Vec::new();
-    for stage in Stage::ALL {
+    let [before, now] = [before, now].map(JobInfo::read);
+    let reached = |stage: Stage| {
+        let time = now.time_of(stage).filter(|_| before.time_of(stage).is_none())?.clone();
         let name = stage.name();
-        let time = &now["stages"][name];
-        if let (Some(time), true) = (time.as_str(), before["stages"][name].is_null()) {
-            let outcome = now["outcome"].as_str().filter(|_| stage == Stage::Finished);
-            let text = outcome.map_or(name.to_owned(), |outcome| format!("{name}: {outcome}"));
-            let tone = outcome.map_or(TextColour::Plain, colour_for_status);
-            updates.push(JobStatusChange { time: time.to_owned(), kind: "stage", text, tone });
-        }
+        let outcome = now.outcome.as_deref().filter(|_| stage == Stage::Finished);
+        let text = outcome.map_or(name.to_owned(), |outcome| format!("{name}: {outcome}"));
+        let tone = outcome.map_or(TextColour::Plain, colour_for_status);
+        Some(JobStatusChange { time, kind: "stage", text, tone })
+    };
+    // A command ends before its job does, and the sort keeps this order for equal times.
+    let (late, early): (Vec<_>, Vec<_>) = Stage::ALL
+        .into_iter()
+        .partition(|stage| matches!(stage, Stage::Finished | Stage::Committed));
+    let mut updates = Vec::from_iter(early.into_iter().filter_map(reached));
+    for command in &now.commands {
+        let known =
+            before.commands.iter().find(|it| it.name == command.name && it.node == command.node);
+        updates.extend(command_start_and_end_events(known.unwrap_or(&Command::default()), command));
     }
-    for command in now["commands"].as_array().into_iter().flatten() {
-        let same =
-            |other: &&Value| other["name"] == command["name"] && other["node"] == command["node"];
-        let known = before["commands"].as_array().into_iter().flatten().find(same);
-        updates.extend(command_start_and_end_events(known.unwrap_or(&Value::Null), command));
-    }
-    // For equal timestamps, sort the `finished` and `committed` stages last, because a command ends
-    // before its job does.
-    let last = |fact: &JobStatusChange| fact.kind == "stage" && fact.text.starts_with(['f', 'c']);
-    updates.sort_by(|a, b| (&a.time, last(a)).cmp(&(&b.time, last(b))));
+    updates.extend(late.into_iter().filter_map(reached));
+    updates.sort_by(|a, b| a.time.cmp(&b.time));
     updates
 }
 
@@ -114,15 +115,16 @@ pub fn status_changes_since_last_poll(before: &Value, now: &Value) -> Vec<JobSta
 /// of each command's output, so some is missing if a command prints a lot between two polls.
 pub fn command_output_since_last_poll(before: &Value, now: &Value) -> Vec<JobStatusChange> {
     let mut updates = Vec::new();
-    for (key, live) in now["live"].as_object().into_iter().flatten() {
-        let output = live["output"].as_str().unwrap_or_default();
-        let bytes = |live: &Value| live["output_bytes"].as_u64().unwrap_or_default();
-        let grown = bytes(live).saturating_sub(bytes(&before["live"][key]));
+    let [before, now] = [before, now].map(JobInfo::read);
+    for (key, live) in &now.live {
+        let output = &live.output;
+        let known_bytes = before.live.get(key).map_or(0, |known| known.output_bytes);
+        let grown = live.output_bytes.saturating_sub(known_bytes);
         let grown = usize::try_from(grown).unwrap_or(usize::MAX).min(output.len());
         let begin = output.ceil_char_boundary(output.len() - grown);
         let new = output.get(begin..).unwrap_or_default();
         for line in new.lines() {
-            let text = format!("node {}: {line}", live["node"]);
+            let text = format!("node {}: {line}", live.node);
             updates.push(JobStatusChange {
                 time: String::new(),
                 kind: "output",
@@ -134,18 +136,22 @@ pub fn command_output_since_last_poll(before: &Value, now: &Value) -> Vec<JobSta
     updates
 }
 
-fn command_start_and_end_events(before: &Value, now: &Value) -> Vec<JobStatusChange> {
-    let name = now["name"].as_str().unwrap_or_default();
-    let at = format!("{name} on node {}", now["node"]);
-    let mut updates = Vec::new();
-    let mut put = |key: &str, text: String, tone: TextColour| {
-        if let (Some(time), true) = (now[key].as_str(), before[key].is_null()) {
-            updates.push(JobStatusChange { time: time.to_owned(), kind: "command", text, tone });
-        }
+fn command_start_and_end_events(before: &Command, now: &Command) -> Vec<JobStatusChange> {
+    let event = |time: &String, what: &str, tone| {
+        let text = format!("{} on node {} {what}", now.name, now.node);
+        JobStatusChange { time: time.clone(), kind: "command", text, tone }
     };
-    put("started", format!("{at} started"), TextColour::Plain);
-    let result = now["result"].as_str().unwrap_or_default();
-    put("ended", format!("{at} ended: {result}"), colour_for_status(result));
+    let mut updates = Vec::new();
+    if let (None, Some(time)) = (&before.started, &now.started) {
+        updates.push(event(time, "started", TextColour::Plain));
+    }
+    if let (None, Some(time)) = (&before.ended, &now.ended) {
+        updates.push(event(
+            time,
+            &format!("ended: {}", now.result),
+            colour_for_status(&now.result),
+        ));
+    }
     updates
 }
 

@@ -35,15 +35,15 @@ async fn cluster_info(run: Run) -> Result<Value, JobError> {
     for (node, member) in &state.members {
         let role = if member.voter { "voter" } else { "learner" };
         members.insert(node.to_string(), json!(role));
-        let reported = run.cluster().node_facts(*node)["problems"].clone();
+        let facts = run.cluster().node_facts(*node);
         if *node != master
-            && reported.get(0).is_some()
+            && let Some(reported) = facts.problems.filter(|all| !all.is_empty())
             && run.cluster().node_state(*node) == MemberLiveness::Online
         {
-            problems.insert(node.to_string(), reported);
+            problems.insert(node.to_string(), json!(reported));
         }
-        if let Some(version) = run.cluster().node_facts(*node).get("version") {
-            versions.insert(node.to_string(), version.clone());
+        if let Some(version) = facts.version {
+            versions.insert(node.to_string(), json!(version));
         }
     }
     let voters = state.members.values().filter(|member| member.voter).count();

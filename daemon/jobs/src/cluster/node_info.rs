@@ -27,7 +27,7 @@ async fn node_info(run: Run) -> Result<Value, JobError> {
     let members = node_selector::node_config_entries(&run);
     let mut infos: Vec<(u32, Value)> = Vec::new();
     for node in node_selector::nodes_from_param(&run, "nid")? {
-        let mut entry = match run.cluster().node_facts(node) {
+        let mut entry = match json!(run.cluster().node_facts(node)) {
             Value::Object(facts) => facts,
             _ => Map::new(),
         };

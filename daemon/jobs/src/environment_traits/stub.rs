@@ -5,6 +5,8 @@
 //! neither.
 
 use super::*;
+use crate::environment_traits::TaskKind;
+use crate::node_facts::NodeFacts;
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
 
 type StubFuture<T> = BoxFuture<'static, T>;
@@ -162,7 +164,7 @@ stub! {
 stub! {
     StubCluster for ClusterAccessForJobs;
     fn master_and_term(&self) -> (u32, u64) { panic_not_provided("master_and_term") }
-    fn node_facts(&self, node: u32) -> Value { panic_not_provided("node_facts") }
+    fn node_facts(&self, node: u32) -> NodeFacts { panic_not_provided("node_facts") }
     fn node_state(&self, node: u32) -> MemberLiveness { panic_not_provided("node_state") }
     fn heard_from_node_since(&self, node: u32, since_us: u64) -> bool { true }
     fn node_boot_time(&self, node: u32) -> Option<String> { None }
@@ -185,7 +187,7 @@ stub! {
     fn test_feed(&self, name: String) -> StubFuture<Result<(), String>> {
         Box::pin(async { Err(not_provided_error("test_feed").to_string()) })
     }
-    fn last_background_task_error(&self, kind: &str, subject: &str) -> Option<String> { None }
+    fn last_background_task_error(&self, kind: TaskKind, subject: &str) -> Option<String> { None }
     fn is_caught_up(&self, node: u32) -> bool { panic_not_provided("is_caught_up") }
     fn transfer_leadership(&self, to: &[u32]) -> StubFuture<Result<(), JobError>> {
         Box::pin(async { Err(not_provided_error("transfer_leadership")) })

@@ -2,6 +2,7 @@
 //! it has delivered messages.
 
 use super::feed_config::{self, configured_feeds};
+use crate::environment_traits::TaskKind;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
@@ -31,7 +32,7 @@ async fn feed_list(run: Run) -> Result<Value, JobError> {
             "what": state.config.redacted_value(&path(&[SECTION, &name, "what"])),
             "cursor": state.feed_cursor(&name),
             "behind": state.chain.index.saturating_sub(state.feed_cursor(&name)),
-            "error": run.cluster().last_background_task_error("feed", &name),
+            "error": run.cluster().last_background_task_error(TaskKind::Feed, &name),
         })
     });
     Ok(rows.collect())

@@ -10,6 +10,7 @@ use crate::devices::action::action_context::DeviceActionContext;
 use crate::devices::action::child_jobs::{Mark, Rollout, Window};
 use crate::devices::action::multi_device::{CONCURRENCY_MAX, split_off_cluster_node_devices};
 use crate::devices::action::slurm_drain;
+use crate::environment_traits::TaskKind;
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::node_batches::RollingNodeBatchLimits;
@@ -328,8 +329,10 @@ impl FirmwareRollout<'_> {
         {
             let stopped =
                 || self.run.stop_reason().map(|_| format!("device_return follows job {job}"));
-            if let Some(why) =
-                environment.cluster().last_background_task_error("held", name).or_else(stopped)
+            if let Some(why) = environment
+                .cluster()
+                .last_background_task_error(TaskKind::DeviceReturn, name)
+                .or_else(stopped)
             {
                 return Ok(Some(why));
             }

@@ -47,8 +47,8 @@ fn describe_template(run: &Run, name: &str, template: &ConfigFileTemplateSet) ->
     let state = run.state();
     let nodes = Vec::from_iter(nodes_matching_any(&state, &template.nodes).into_keys());
     let drift_on = |node: &u32| {
-        let paths = run.cluster().node_facts(*node)["drifted_files"].get(name).cloned()?;
-        Some((node.to_string(), paths))
+        let paths = run.cluster().node_facts(*node).drifted_files?.remove(name)?;
+        Some((node.to_string(), json!(paths)))
     };
     let last = state.rollouts.get(name);
     let last =

@@ -11,6 +11,7 @@ use crate::environment_traits::{
     HistoryAccessForJobs, JobClock,
 };
 use crate::error::JobError;
+use crate::node_facts::NodeFacts;
 use crate::reader::{
     ConfigChangeQuery, HistoryReadFn, HistoryScanCoverage, JobHistoryReader, RecordVisitor,
     ScannedHistoryRecord, TimelineScanFilter,
@@ -319,8 +320,8 @@ impl stub::StubCluster for FakeJobEnvironment {
         (self.master.load(Relaxed).max(11), 7)
     }
 
-    fn node_facts(&self, node: u32) -> Value {
-        json!({"version": "0.1.0", "applied": 100 + node})
+    fn node_facts(&self, node: u32) -> NodeFacts {
+        serde_json::from_value(json!({"version": "0.1.0", "applied": 100 + node})).unwrap()
     }
 
     fn node_state(&self, node: u32) -> MemberLiveness {

@@ -225,3 +225,16 @@ pub async fn fetch_host_key(target: &DeviceConnectionTarget) -> Result<String, D
     let key = keys.lines().find_map(|line| line.strip_prefix(ALIAS)).filter(|_| has_passed);
     key.map(|key| key.trim().to_owned()).ok_or_else(|| classify_login_failure(&ended))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A reboot escalates after these failures, but not after a denied login.
+    #[test]
+    fn only_a_closed_port_or_connection_counts_as_closed() {
+        let closed = MESSAGES.iter().filter(|(_, kind, why)| kind.into_failure(*why).is_closed());
+        let messages = Vec::from_iter(closed.map(|(message, ..)| *message));
+        assert_eq!(messages, ["Connection refused", "Connection closed", "Connection reset"]);
+    }
+}

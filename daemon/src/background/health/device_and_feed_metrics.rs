@@ -6,6 +6,7 @@ use crate::engine::Engine;
 use crate::engine::probed_device_states::{ProbedDeviceStates, is_in_maintenance};
 use tiebeam_core::State;
 use tiebeam_core::device_action_state::DAY_US;
+use tiebeam_jobs::environment_traits::TaskKind;
 use tiebeam_proto::Outcome;
 
 const STATES: [&str; 5] = ["up", "partly", "off", "hung", "unknown"];
@@ -59,8 +60,8 @@ fn add_firmware_gauges(state: &State, clock_us: u64, gauges: &mut LabelledGauges
 }
 
 fn add_feed_gauges(engine: &Engine, state: &State, gauges: &mut LabelledGauges) {
-    let failing = engine.background_task_errors.errors_of_kind("feed");
-    let stuck = engine.background_task_errors.errors_of_kind("feed_stuck");
+    let failing = engine.background_task_errors.errors_of_kind(TaskKind::Feed);
+    let stuck = engine.background_task_errors.errors_of_kind(TaskKind::StuckFeed);
     for feed in tiebeam_jobs::feed::configured_feeds(state).into_keys() {
         let lag = state.chain.index.saturating_sub(state.feed_cursor(&feed));
         for (name, help, value) in [

@@ -10,6 +10,7 @@ pub mod prometheus_metrics;
 pub mod support_archive;
 mod token_and_template_problems;
 
+use super::managed_file_drift;
 use crate::cluster::master_succession;
 use crate::engine::Engine;
 use crate::engine::peer_request::{PeerRequest, Refusal, Route};
@@ -21,6 +22,8 @@ use std::time::Duration;
 use tiebeam_core::replicated_state::{HistoryChainEnds, HistoryDigestChainHead, Member};
 use tiebeam_core::{State, config_size_limit};
 use tiebeam_jobs::JobError;
+use tiebeam_jobs::environment_traits::TaskKind;
+use tiebeam_jobs::node_facts::NodeFacts;
 use tiebeam_proto::chain::to_text as text_of;
 use tiebeam_proto::limits::CONFIG_LIMITS;
 use tiebeam_proto::record::Archived;
@@ -39,30 +42,24 @@ pub fn boot_time() -> Option<String> {
     Some(Time(seconds.checked_mul(1_000_000)?).to_rfc3339())
 }
 
-/// A node's status as JSON: version, load, disk, history and problems. For another node, returns
-/// the last polled status, or an empty object if that node does not respond.
-pub fn node_facts(engine: &Engine, node: u32) -> Value {
+/// A node's status: version, load, disk, history and problems. For another node, returns
+/// the last polled status, which is empty if that node does not respond.
+pub fn node_facts(engine: &Engine, node: u32) -> NodeFacts {
     if node != engine.identity.node_id {
-        return engine.members_facts.load().get(&node).cloned().unwrap_or_else(|| json!({}));
+        return engine.members_facts.load().get(&node).cloned().unwrap_or_default();
     }
     let state = engine.applied.state();
     let (free, total) = engine.space.free_and_total();
     let (lag_records, lag_bytes) = engine.history_thread.unwritten_count_and_bytes();
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     let load: Vec<f64> = load.split(' ').take(3).filter_map(|text| text.parse().ok()).collect();
-    json!({
-        "version": env!("CARGO_PKG_VERSION"),
+    let shown = json!({
         "feature_level": state.feature_level,
         "applied_index": state.applied,
         "applied_revision": state.revision,
         "published_revision": engine.published.revision(),
         "uptime_s": engine.started.elapsed().as_secs(),
-        "booted": boot_time(),
-        "wall_us": crate::local::wall_clock::wall_now().0,
         "load": load,
-        "drifted_files": super::managed_file_drift::drifted_files(),
-        super::managed_file_drift::MISSING_FACT: super::managed_file_drift::missing_at_start(),
-        "machine": crate::local::machine_id::machine_uuid_and_addresses(),
         "disk": {"free_bytes": free, "bytes": total, "enough": engine.space.has_enough_space(),
                  "reserve_bytes": engine.space.reserve_bytes()},
         "history": {
@@ -80,10 +77,19 @@ pub fn node_facts(engine: &Engine, node: u32) -> Value {
             "lag_records": engine.job_files.lag.load(Relaxed),
             "skipped": engine.job_files.skipped.load(Relaxed),
         },
-        "problems": Vec::from_iter(local_problems(engine).into_iter().map(|one| one.text)),
         "waiting_calls": engine.wait_limits.waiting_call_count(),
         "certificates": super::certificates::served_certificate::describe_certificates(engine),
-    })
+    });
+    NodeFacts {
+        version: Some(env!("CARGO_PKG_VERSION").to_owned()),
+        booted: boot_time(),
+        wall_us: Some(crate::local::wall_clock::wall_now().0),
+        problems: Some(local_problems(engine).into_iter().map(|one| one.text).collect()),
+        machine: Some(crate::local::machine_id::machine_uuid_and_addresses()),
+        drifted_files: Some(managed_file_drift::drifted_files()),
+        templates_missing_at_start: Some(managed_file_drift::missing_at_start()),
+        other: shown.as_object().cloned().unwrap_or_default(),
+    }
 }
 
 /// Describes the problem if this node was removed, or if its peers reject it as a non-member.
@@ -139,19 +145,19 @@ pub fn collect_health_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
         let databases = database_problems::cluster_problems(engine, &state);
         databases.into_iter().for_each(|text| add("database", text));
     }
-    let held = engine.background_task_errors.errors_of_kind("held");
+    let held = engine.background_task_errors.errors_of_kind(TaskKind::DeviceReturn);
     if let Some((first, why)) = held.first_key_value() {
         let names = tiebeam_devices::hostlist::compress_names(held.keys().map(String::as_str));
         add("held", format!("not back in service after an update: {names:.500}. {first}: {why}"));
     }
-    for (feed, why) in engine.background_task_errors.errors_of_kind("feed_stuck") {
+    for (feed, why) in engine.background_task_errors.errors_of_kind(TaskKind::StuckFeed) {
         add("feed", format!("the feed {feed} is stuck: {why}"));
     }
-    for job in engine.background_task_errors.errors_of_kind("revert").keys() {
+    for job in engine.background_task_errors.errors_of_kind(TaskKind::Revert).keys() {
         let remedy = "`tiebeam history` has the reason; remove the cause, or confirm the change";
         add("revert", format!("the revert of job {job} has failed and is retried: {remedy}"));
     }
-    for why in engine.background_task_errors.errors_of_kind("time_zone").values() {
+    for why in engine.background_task_errors.errors_of_kind(TaskKind::TimeZone).values() {
         add("time_zone", format!("{why}: install tzdata"));
     }
     // Report only a count. Every user can read the health problems, so they must not reveal the
@@ -382,7 +388,7 @@ pub struct FactsRequest;
 
 impl PeerRequest for FactsRequest {
     const ROUTE: Route = Route::get("facts");
-    type Response = Value;
+    type Response = NodeFacts;
 
     async fn serve(self, engine: &Arc<Engine>) -> Result<Self::Response, Refusal> {
         Ok(node_facts(engine, engine.identity.node_id))

@@ -8,8 +8,6 @@
 use crate::background::cluster_yaml;
 use crate::background::health;
 use crate::background::health::prometheus_metrics;
-use crate::cluster::ClusterHandle;
-use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::engine::Engine;
 use crate::engine::peer_request::{PeerRequest, Refusal, Route};
 use crate::local::{logging, settings};
@@ -74,7 +72,7 @@ pub fn collect_local_files(engine: &Engine, from: Time, to: Time) -> NodeDebugFi
         "in_doubt": state.doubts.iter().map(|(_, doubt)| doubt.job.clone()).collect::<Vec<_>>(),
     });
     let files = [
-        ("facts.json", pretty(health::node_facts(engine, own))),
+        ("facts.json", pretty(json!(health::node_facts(engine, own)))),
         ("health.json", pretty(health::health_report(engine))),
         ("live.json", pretty(live)),
         ("metrics.txt", prometheus_metrics::render_metrics(engine)),

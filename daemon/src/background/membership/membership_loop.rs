@@ -36,6 +36,7 @@ use tiebeam_core::membership::RaftId;
 use tiebeam_core::membership::{AutomaticMemberStatusChange, MemberChange};
 use tiebeam_core::raft_proposal::{Body, RaiseFeatureLevelProposal};
 use tiebeam_core::replicated_state::Member;
+use tiebeam_jobs::node_facts::NodeFacts;
 use tokio::task::JoinHandle;
 
 /// The loop also polls, because a lost message or an unresponsive member causes no event.
@@ -518,7 +519,7 @@ pub async fn poll_member_statuses(engine: Arc<Engine>) {
             if engine.cluster.is_online(member)
                 && let Ok(found) = request_member_status(&engine.cluster, member).await
             {
-                if let Some(theirs_us) = found["wall_us"].as_i64() {
+                if let Some(theirs_us) = found.wall_us {
                     engine.cluster.clocks.record_reading(node, theirs_us);
                 }
                 facts.insert(node, found);
@@ -561,7 +562,7 @@ async fn request_ca_key(cluster: &ClusterHandle) -> Result<Bytes, PeerRpcError> 
 pub(crate) async fn request_member_status(
     cluster: &ClusterHandle,
     member: u64,
-) -> Result<Value, PeerRpcError> {
+) -> Result<NodeFacts, PeerRpcError> {
     peer_request::send(cluster, member, FactsRequest, peer_rpc::RESPONSE_TIMEOUT).await
 }
 

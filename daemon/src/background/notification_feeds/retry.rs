@@ -4,6 +4,7 @@ use super::delivery_error::{DeliveryErrorKind, NotificationDeliveryError};
 use crate::engine::Engine;
 use crate::engine::background_task_errors::TaskLastErrorHandle;
 use std::time::{Duration, Instant};
+use tiebeam_jobs::environment_traits::TaskKind;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::timeline::Seen;
 use tiebeamd_store::history::HistoryFilter;
@@ -32,8 +33,10 @@ impl FeedFailureStreak {
             feed: feed.to_owned(),
             since: Instant::now(),
             count: 0,
-            error: engine.background_task_errors.register_task("feed", feed.to_owned()),
-            problem: engine.background_task_errors.register_task("feed_stuck", feed.to_owned()),
+            error: engine.background_task_errors.register_task(TaskKind::Feed, feed.to_owned()),
+            problem: engine
+                .background_task_errors
+                .register_task(TaskKind::StuckFeed, feed.to_owned()),
         }
     }
 

@@ -5,13 +5,13 @@ use super::action_context::DeviceActionContext;
 use super::action_params::ParsedDeviceAction;
 use crate::JobError;
 use crate::database_switchover::NodeDatabaseEvacuation;
+use crate::node_facts::Machine;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use tiebeam_core::State;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_selector::json_array_strings;
 use tiebeam_devices::network_address::ValidatedNetworkAddress;
 use tiebeam_devices::probe_protocol::DeviceCheckReport;
 
@@ -60,9 +60,8 @@ pub(crate) fn refuse_undeclared_cluster_node(
         state.members.keys().filter(|node| Some(**node) != named && machine.call.is_disruptive())
     {
         let member = state.config.redacted_value(&State::node_path(*node)).unwrap_or_default();
-        let facts = machine.run.cluster().node_facts(*node);
-        if let Some(sign) =
-            device_attribute_matching_node(machine.device, report, &member, &facts["machine"])
+        let facts = machine.run.cluster().node_facts(*node).machine.unwrap_or_default();
+        if let Some(sign) = device_attribute_matching_node(machine.device, report, &member, &facts)
         {
             return Err(JobError::Declined(format!(
                 "by its {sign} it is a node of this cluster; run device_set with `node: {node}`"
@@ -77,7 +76,7 @@ fn device_attribute_matching_node(
     device: &Device,
     report: &DeviceCheckReport,
     member: &Value,
-    machine: &Value,
+    machine: &Machine,
 ) -> Option<&'static str> {
     let Device { entry, target } = device;
     let mut hosts: Vec<String> = report.addresses.iter().map(ToString::to_string).collect();
@@ -87,9 +86,9 @@ fn device_attribute_matching_node(
     let advertised =
         member["address"].as_str().and_then(|text| ValidatedNetworkAddress::parse(text).ok());
     let mut addresses =
-        json_array_strings(&machine["addresses"]).chain(advertised.iter().map(|a| &*a.host));
+        machine.addresses.iter().map(String::as_str).chain(advertised.iter().map(|a| &*a.host));
     let signs = [
-        (uuid.is_some() && uuid == machine["uuid"].as_str(), "UUID"),
+        (uuid.is_some() && uuid == machine.uuid.as_deref(), "UUID"),
         (addresses.any(is_device), "address"),
         (member["name"].as_str().is_some_and(is_device), "name"),
     ];
