@@ -8,6 +8,7 @@ pub mod background;
 pub mod cluster;
 pub mod controllers;
 pub mod engine;
+pub mod features;
 pub mod local;
 pub mod pipeline;
 pub mod program;

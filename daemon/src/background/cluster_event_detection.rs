@@ -3,8 +3,8 @@
 
 use super::health::{NodeHealthProblem, collect_health_problems};
 use super::leadership_events::{LeadershipTracker, clock_step_event};
-use super::observed_event_sender;
 use crate::engine::Engine;
+use crate::engine::events::spool_event;
 use crate::local::poll_timer::next_poll;
 use crate::local::previous_daemon_exit;
 use crate::local::wall_clock::wall_now;
@@ -37,7 +37,7 @@ pub async fn run_event_detection(engine: Arc<Engine>) {
     loop {
         role.mark_unchanged();
         if let Some(step_us) = clock.detect_step().filter(|_| engine.is_master()) {
-            observed_event_sender::spool_event(&engine, clock_step_event(&engine, step_us));
+            spool_event(&engine, clock_step_event(&engine, step_us));
         }
         leadership.poll_and_record_events(&engine).await;
         // Record on disk that this daemon is still running. The write runs on a blocking thread,
@@ -56,7 +56,7 @@ pub async fn run_event_detection(engine: Arc<Engine>) {
         };
         let current = collect_health_problems(&engine).into_iter().filter(is_own);
         for event in tracker.detect_problem_events(Instant::now(), current.collect()) {
-            observed_event_sender::spool_event(
+            spool_event(
                 &engine,
                 NodeObservedClusterEvent { node: Some(engine.identity.node_id), ..event },
             );

@@ -2,8 +2,9 @@
 //! master can continue the tracking.
 
 use super::membership::membership_loop::request_member_status;
-use super::observed_event_sender;
 use crate::engine::Engine;
+use crate::engine::events::spool_event;
+use crate::engine::events::spool_event_after_index;
 use crate::local::wall_clock::wall_now;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -100,7 +101,7 @@ impl LeadershipTracker {
         if is_master {
             for (member, stop_reason) in engine.cluster.stop_notices.take_fatal_error_notices() {
                 let stopped = new_member_event("stopped", member, "failed", stop_reason.why);
-                observed_event_sender::spool_event_after_index(
+                spool_event_after_index(
                     engine,
                     self.last_applied,
                     NodeObservedClusterEvent { time: stop_reason.time, ..stopped },
@@ -108,7 +109,7 @@ impl LeadershipTracker {
             }
         }
         for event in self.outage_events(engine).into_iter().filter(|_| is_master) {
-            observed_event_sender::spool_event(engine, event);
+            spool_event(engine, event);
         }
         engine.cluster.stop_notices.remove_stale(|member| time_since_contact(engine, member));
         (self.last_leader, self.last_applied) = (role.leader, applied);
@@ -125,7 +126,7 @@ impl LeadershipTracker {
             time,
             ..new_member_event("master", cluster.raft_id, reason, text)
         };
-        observed_event_sender::spool_event_after_index(engine, self.last_applied, master);
+        spool_event_after_index(engine, self.last_applied, master);
         let Some((before, node)) = before.zip(other) else { return };
         if reason == "silent" {
             self.get_or_start_member_outage(engine, before);
@@ -141,7 +142,7 @@ impl LeadershipTracker {
         if let Some(step_us) =
             cluster.clocks.offset_from_node_us(node).filter(|us| us.abs() > CLOCK_SLACK_US)
         {
-            observed_event_sender::spool_event_after_index(
+            spool_event_after_index(
                 engine,
                 applied,
                 NodeObservedClusterEvent { time, ..clock_step_event(engine, step_us) },

@@ -9,7 +9,6 @@ use crate::engine::propose_to_master::propose_via_master;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::feature_level;
-use tiebeam_core::node_audit_events::{NodeAuditEvent, NodeObservedClusterEvent};
 use tiebeam_core::raft_proposal::Body;
 
 /// Repeated logins and denied calls are only counted. At this interval, the counts are turned into
@@ -21,17 +20,6 @@ const BATCH_DELAY: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for a proposed entry to be applied on this node.
 const APPLY_WAIT: Duration = Duration::from_secs(5);
-
-/// Spools an event that this node observes now, and wakes the sender.
-pub fn spool_event(engine: &Engine, event: NodeObservedClusterEvent) {
-    spool_event_after_index(engine, engine.applied.state().applied, event);
-}
-
-/// Queues an event for the history, ordered after the raft log index `after`. Events stay in the
-/// spool file until all members run a version that can store them (feature level 3).
-pub fn spool_event_after_index(engine: &Engine, after: u64, event: NodeObservedClusterEvent) {
-    drop(engine.observations.append_observations(after, vec![NodeAuditEvent::Event(event)]));
-}
 
 /// Proposes this node's spooled events and audit records to the master until the node stops.
 pub async fn run_observation_sender(engine: Arc<Engine>) {

@@ -3,30 +3,21 @@
 
 use super::POLL_INTERVAL;
 use crate::engine::Engine;
+use crate::features::DueJob;
 use crate::pipeline::submit;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::live_job::parse_job_id;
-use tiebeam_jobs::environment_traits::TaskKind;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::Mode;
 
 const FIRST_RETRY: Duration = Duration::from_secs(60);
 const LONGEST_RETRY: Duration = Duration::from_secs(3600);
 
-pub(super) struct ControllerJobRequest {
-    pub name: &'static str,
-    pub params: Value,
-    pub reason: String,
-    /// The key under which a failed attempt is reported as a health problem: a kind such as
-    /// `revert`, and the affected job or device. With `None`, failures are not reported.
-    pub problem: Option<(TaskKind, String)>,
-}
-
 /// Runs the job repeatedly, with exponential backoff, and never returns. The controller aborts this
 /// task once the job has had its effect.
-pub(super) async fn repeat_job_until_aborted(engine: Arc<Engine>, job: ControllerJobRequest) {
+pub(super) async fn repeat_job_until_aborted(engine: Arc<Engine>, job: DueJob) {
     let mut pause = FIRST_RETRY;
     let mut retry_error = None;
     loop {

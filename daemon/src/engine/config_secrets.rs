@@ -1,8 +1,10 @@
 //! Decrypts secrets of the configuration for use on this node.
 
 use super::Engine;
+use crate::local::keys::{ClusterKeyRingHandle, KeyManagementError};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use std::time::Duration;
 use tiebeam_core::{State, config_tree};
 use zeroize::Zeroizing;
 
@@ -60,4 +62,19 @@ pub fn decrypt_secrets_in_place(
     }
     let mut members = value.as_object_mut().into_iter().flat_map(|members| members.values_mut());
     members.try_for_each(|member| decrypt_secrets_in_place(engine, member, texts))
+}
+
+/// Timeout for a missing cluster key to arrive.
+const KEY_WAIT: Duration = Duration::from_secs(10);
+
+/// Waits up to `KEY_WAIT` for the cluster key that decrypts `sealed`. A node that was offline
+/// during a key rotation has to fetch the new key before it can decrypt a command or a job's
+/// parameters.
+pub async fn wait_for_cluster_key(keys: &ClusterKeyRingHandle, sealed: &str) {
+    let until = tokio::time::Instant::now() + KEY_WAIT;
+    while let Err(KeyManagementError::UnknownKey(_)) = keys.open(sealed)
+        && tokio::time::Instant::now() < until
+    {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 }

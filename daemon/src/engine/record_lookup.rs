@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::State;
+use tiebeam_core::live_job::parse_job_id;
 use tiebeam_proto::outcome::UNFINISHED;
 use tiebeam_proto::record::{Archived, JobRecord, TreeRecord};
 use tiebeam_proto::report;
@@ -192,6 +193,14 @@ pub fn render_job_file(engine: &Engine, id: &str, record: &JobRecord) -> Result<
         value["result"] = json!({"result_code": UNFINISHED});
     }
     Ok(jobfile::render(&value, &[], None))
+}
+
+/// Whether the job has been removed from this node's replicated State. Returns false for a job
+/// whose submission this node has not applied yet.
+pub fn is_job_archived(state: &State, job: &str) -> bool {
+    let Some((_, sequence)) = parse_job_id(job) else { return true };
+    let is_known = sequence <= state.last_job;
+    is_known && !state.jobs.contains_key(&sequence) && !state.doubts.contains_key(&sequence)
 }
 
 #[cfg(test)]

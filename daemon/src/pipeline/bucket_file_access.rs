@@ -1,10 +1,10 @@
 //! Gives jobs access to the bytes of the buckets' files and plug-ins.
 
 use super::job_runtime_services::DaemonJobEnvironment;
-use super::plugin_command::UserRequest;
-use crate::background::file_replication::fetch::{self, FILE_ROUTE};
-use crate::background::file_replication::{upload_replication, with_file_store};
 use crate::engine::bucket_sync_queue::BucketFileSyncFailure;
+use crate::features::files::fetch::{self, FILE_ROUTE};
+use crate::features::files::{upload_replication, with_file_store};
+use crate::features::plugins::UserRequest;
 use crate::local::plugin_archive;
 use futures_util::future::BoxFuture;
 use std::time::Duration;

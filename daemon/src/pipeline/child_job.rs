@@ -5,11 +5,11 @@
 //! meantime takes effect. The child's id is recorded in the parent job. Until the id is recorded,
 //! the child is found by a request id that is derived from the key.
 
+use super::job_stop::wait_for_job_stop;
 use super::submit;
 use crate::engine::Engine;
 use crate::pipeline::proposal_outcome::to_proposal_outcome;
 use crate::pipeline::propose_job_entries::memoize_job_value;
-use crate::pipeline::wait_for_job_stop_or_key::wait_for_job_stop;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,13 +2,16 @@
 //! [`tiebeam_executor::command_agent`] with this node's process host, keys and channel to the
 //! master, and makes no decisions itself.
 
+use super::job_stop::wait_for_job_stop;
 use crate::background::output_replication::replicate;
 use crate::engine::Engine;
+use crate::engine::config_secrets::wait_for_cluster_key;
 use crate::engine::propose_to_master::propose_via_master;
+use crate::engine::record_lookup::is_job_archived;
+use crate::features::SetupError;
+use crate::features::databases::volume_requests::prepare_volume_command;
+use crate::features::plugins;
 use crate::local::keys::cluster_key::random_bytes;
-use crate::pipeline::plugin_command::{self, NodeCommandSetupError};
-use crate::pipeline::wait_for_job_stop_or_key::wait_for_cluster_key;
-use crate::pipeline::wait_for_job_stop_or_key::wait_for_job_stop;
 use crate::state::task_supervisor;
 use parking_lot::Mutex;
 use std::path::PathBuf;
@@ -225,23 +228,23 @@ async fn start_command(
     let template = request.template.take();
     let mut start = build_command_start(engine, tracker.job_id(), command, request).await;
     let prepared = match (plugin, template) {
-        (Some(plugin), _) => plugin_command::prepare(engine, *plugin, &mut start).await,
+        (Some(plugin), _) => plugins::prepare(engine, *plugin, &mut start).await,
         (_, Some(template)) => {
-            super::template_rollout_command::prepare(engine, &template, &mut start)
+            crate::features::templates::command::prepare(engine, &template, &mut start)
         }
         (None, None) => Ok(()),
     };
     match prepared {
         Ok(()) => {}
-        Err(NodeCommandSetupError::Refused(why)) => {
+        Err(SetupError::Refused(why)) => {
             return CommandAgentActionResult::StartRefused(why);
         }
-        Err(NodeCommandSetupError::Failed(why)) => {
+        Err(SetupError::Failed(why)) => {
             return CommandAgentActionResult::StartFailed(why);
         }
     }
     if command.terms.expires
-        && let Err(why) = super::device_request_deadline::apply_master_deadline(
+        && let Err(why) = crate::features::devices::request_deadline::apply_master_deadline(
             engine,
             tracker.command_id(),
             &mut start.spec,
@@ -276,11 +279,14 @@ async fn build_command_start(
     spec.leave_running = request.leave;
     let authority = match (request.act, request.volume) {
         (_, Some(operation)) => {
-            super::database_job_services::prepare_volume_command(engine, *operation, &mut spec);
+            prepare_volume_command(engine, *operation, &mut spec);
             CommandProgramOrigin::BuiltIn
         }
         (Some(act), None) => {
-            super::probe_dispatch::prepare_device_action_command(engine, *act, &mut spec).await;
+            crate::features::devices::probe_dispatch::prepare_device_action_command(
+                engine, *act, &mut spec,
+            )
+            .await;
             CommandProgramOrigin::BuiltIn
         }
         (None, None) if request.own => CommandProgramOrigin::Declared,
@@ -340,7 +346,7 @@ fn job_archived_at_us(engine: &Engine, job: &str) -> Option<i64> {
 /// Whether a job has ended in this node's State, and none of its commands has an indeterminate
 /// outcome.
 fn is_job_fully_archived(state: &State, job: &str) -> bool {
-    parse_job_id(job).is_some() && replicate::is_job_archived(state, job)
+    parse_job_id(job).is_some() && is_job_archived(state, job)
 }
 
 #[cfg(test)]

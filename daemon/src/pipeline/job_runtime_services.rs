@@ -3,6 +3,7 @@
 
 use super::child_job;
 use super::daemon_restart_request::RestartRequest;
+use super::job_stop::wait_for_job_stop;
 use super::leadership_transfer::transfer_leadership;
 use super::node_command_dispatch::{self, log_internal_error};
 use super::propose_job_entries::{memoize_job_value, propose_job_entry};
@@ -12,7 +13,6 @@ use crate::cluster::peer_rpc::RESPONSE_TIMEOUT;
 use crate::engine::Engine;
 use crate::engine::history_scan_permits::{FULL_SCAN, SCANS, run_blocking_with_permit};
 use crate::engine::{record_lookup, timeline_history_scan};
-use crate::pipeline::wait_for_job_stop_or_key::wait_for_job_stop;
 use crate::state::job_progress::JobProgressUpdate;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
@@ -457,15 +457,16 @@ impl ClusterAccessForJobs for DaemonJobEnvironment {
         work: tiebeam_jobs::environment_traits::NodeWork,
     ) -> BoxFuture<'static, Option<TemplateRolloutStepResult>> {
         let engine = self.engine.clone();
-        Box::pin(async move { super::template_preview::preview_on(&engine, node, work).await })
+        Box::pin(async move {
+            crate::features::templates::preview::preview_on(&engine, node, work).await
+        })
     }
 
     fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>> {
         let engine = self.engine.clone();
         let job = self.require_side_effects_allowed().map(|live| live.id).unwrap_or_default();
         Box::pin(async move {
-            crate::background::notification_feeds::send_test_notification(&engine, &name, &job)
-                .await
+            crate::features::feeds::send_test_notification(&engine, &name, &job).await
         })
     }
 
@@ -512,7 +513,7 @@ impl DeviceAccessForJobs for DaemonJobEnvironment {
         let is_live = self.facts.live.is_some();
         let pending = self.await_unless_stopped(async move {
             tokio::select! {
-                found = super::probe_dispatch::probe_from_node(&engine, node, survey) => {
+                found = crate::features::devices::probe_dispatch::probe_from_node(&engine, node, survey) => {
                     Some(found)
                 }
                 // On shutdown, abort the device query only if the job exists just in this node's
@@ -533,7 +534,8 @@ impl DeviceAccessForJobs for DaemonJobEnvironment {
     ) -> BoxFuture<'static, Result<Value, String>> {
         let engine = self.engine.clone();
         let done = self.await_unless_stopped(async move {
-            super::firmware_image_requests::send_image_request(&engine, node, request).await
+            crate::features::devices::image_requests::send_image_request(&engine, node, request)
+                .await
         });
         Box::pin(async move { done.await.ok_or("the job was stopped")? })
     }

@@ -9,6 +9,7 @@ use super::job_runtime_services::RunningJobHandle;
 use super::offline_timer::OfflineTimer;
 use super::propose_job_entries::{memoize_job_value, propose_job_entry};
 use crate::engine::Engine;
+use crate::engine::config_secrets::wait_for_cluster_key;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
@@ -105,7 +106,7 @@ pub async fn decrypt_program_result(
     sealed: Option<String>,
 ) -> Result<PluginResultFile, JobError> {
     let Some(sealed) = sealed else { return Ok(PluginResultFile::default()) };
-    super::wait_for_job_stop_or_key::wait_for_cluster_key(&engine.keys.cluster, &sealed).await;
+    wait_for_cluster_key(&engine.keys.cluster, &sealed).await;
     let plain = engine.keys.cluster.open(&sealed);
     let plain = plain.map_err(|error| log_internal_error("open the program's result", &error))?;
     serde_json::from_slice(plain.expose())

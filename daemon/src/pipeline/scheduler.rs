@@ -4,10 +4,10 @@
 use super::job_function_runner;
 use crate::background::history_checkpoints;
 use crate::engine::Engine;
+use crate::engine::config_secrets::wait_for_cluster_key;
 use crate::local::keys::ClusterKeyRingHandle;
 use crate::pipeline::job_runtime_services::{JobExecutionIdentity, RunningJobHandle};
 use crate::pipeline::proposal_outcome::to_proposal_outcome;
-use crate::pipeline::wait_for_job_stop_or_key::wait_for_cluster_key;
 use crate::state::proposer::ProposeError;
 use crate::state::task_supervisor;
 use parking_lot::Mutex;

@@ -2,19 +2,14 @@
 //! loop can exit unnoticed.
 
 use crate::background::certificates::{renewal, served_certificate};
-use crate::background::file_replication::{
-    bucket_scan, bucket_sync, firmware_images, garbage_collection,
-};
-use crate::background::health::database_problems;
 use crate::background::membership::{history_backfill, membership_loop, snapshot_install};
-use crate::background::postgres_agent_supervisor;
 use crate::background::{
     cluster_event_detection, cluster_yaml, disk_space_monitor, history_checkpoints,
-    history_retention, managed_file_drift, notification_feeds, observed_event_sender,
-    output_replication,
+    history_retention, observed_event_sender, output_replication,
 };
-use crate::controllers::{self, database_failover};
+use crate::controllers;
 use crate::engine::Engine;
+use crate::features;
 use crate::pipeline::{command_agent, scheduler};
 use crate::state::raft_thread::RaftThreadMessage;
 use crate::state::task_supervisor;
@@ -62,11 +57,6 @@ pub fn spawn_background_loops(
         ("history-backfill", history_backfill::run_backfill(engine.clone()).boxed()),
         ("snapshot-download", snapshots.boxed()),
         ("output-repair", output_replication::blob_repair::run_blob_repair(engine.clone()).boxed()),
-        ("image-repair", firmware_images::run_image_replication(engine.clone()).boxed()),
-        ("bucket-sync", bucket_sync::run_bucket_sync(engine.clone()).boxed()),
-        ("bucket-scan", bucket_scan::run_bucket_scan(engine.clone()).boxed()),
-        ("drift-scan", managed_file_drift::run_drift_scan(engine.clone()).boxed()),
-        ("file-sweep", garbage_collection::run_file_garbage_collection(engine.clone()).boxed()),
         ("certificate-renewal", renewal::run_renewal_loop(engine.clone()).boxed()),
         (
             "certificate-reload",
@@ -78,13 +68,10 @@ pub fn spawn_background_loops(
         ("disk-space", disk_space_monitor::monitor_disk_space(engine.clone()).boxed()),
         ("retention", history_retention::run_history_retention(engine.clone()).boxed()),
         ("checkpoints", history_checkpoints::run_checkpoint_loop(engine.clone()).boxed()),
-        ("feeds", notification_feeds::run_feeds(engine.clone()).boxed()),
-        ("database-agents", postgres_agent_supervisor::run_database_agents(engine.clone()).boxed()),
-        ("database-failover", database_failover::run_database_failover(engine.clone()).boxed()),
         ("device-probe", controllers::device_probe::run_device_probe(engine.clone()).boxed()),
-        ("volume-scan", database_problems::scan_volume_directories(engine.clone()).boxed()),
     ];
-    for (name, task) in loops {
+    let of_features = features::ALL.iter().flat_map(|feature| feature.tasks(engine));
+    for (name, task) in loops.into_iter().chain(of_features) {
         spawn_supervised(engine, name, task);
     }
 }

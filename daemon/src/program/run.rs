@@ -6,11 +6,12 @@
 //! syncs, and exits with 0.
 
 use crate::background::certificates::served_certificate;
-use crate::background::file_replication::bucket_scan;
 use crate::background::membership::membership_loop;
 use crate::background::observed_event_sender;
 use crate::cluster::master_succession;
 use crate::engine::Engine;
+use crate::engine::events::spool_event;
+use crate::features::files::bucket_scan;
 use crate::local::hardening;
 use crate::local::keys::NodeKeys;
 use crate::local::node_identity::NodeIdentity;
@@ -169,7 +170,7 @@ fn announce_ready(engine: &Arc<Engine>) {
 fn report_clean_shutdown(engine: &Engine) {
     notify_systemd("STOPPING=1");
     previous_daemon_exit::record_clean_stop();
-    observed_event_sender::spool_event(
+    spool_event(
         engine,
         event_about_this_node(engine, "stopped", "stopped", "it was stopped".to_owned()),
     );
@@ -216,10 +217,7 @@ fn record_startup_event(engine: &Arc<Engine>) {
         _ => last.description(),
     };
     let text = format!("version {}, {how}{last_alive}", env!("CARGO_PKG_VERSION"));
-    observed_event_sender::spool_event(
-        engine,
-        event_about_this_node(engine, "started", last.as_str(), text),
-    );
+    spool_event(engine, event_about_this_node(engine, "started", last.as_str(), text));
     let cluster = Arc::downgrade(&engine.cluster);
     crate::state::set_fatal_hook(move |why| {
         cluster.upgrade().map_or(Duration::ZERO, |cluster| cluster.broadcast_fatal_error(why))

@@ -4,11 +4,11 @@
 use crate::auth::Authenticator;
 use crate::background::certificates::served_certificate;
 use crate::background::membership::membership_loop;
-use crate::background::output_replication::replicate;
 use crate::cluster::peer::{PeerConnectionManager, ReloadablePeerTlsConfig};
 use crate::cluster::{ClusterHandle, ClusterRaftSender};
 use crate::engine::Engine;
 use crate::engine::probe_process::DeviceProbeProcessHandle;
+use crate::engine::record_lookup::is_job_archived;
 use crate::engine::replicated_user_directory::ReplicatedUserDirectory;
 use crate::engine::unrecorded_read_results::ReadJobResultCache;
 use crate::local::ca;
@@ -296,7 +296,7 @@ async fn stop_orphaned_commands(engine: Arc<Engine>, commands: Vec<RecoveredComm
 /// returned.
 fn orphaned_commands(state: &State, mut commands: Vec<RecoveredCommand>) -> Vec<RecoveredCommand> {
     commands.retain(|one| {
-        one.state == RecoveredCommandState::Running && replicate::is_job_archived(state, &one.job)
+        one.state == RecoveredCommandState::Running && is_job_archived(state, &one.job)
     });
     commands
 }

@@ -1,9 +1,9 @@
 //! The plain HTTP server on `images.listen`. It serves a firmware image to a BMC only while the
 //! update job's transfer attempt is in progress.
 
-use crate::background::file_replication::with_file_store;
 use crate::engine::Engine;
-use crate::pipeline::firmware_image_requests::transfer_marker_file_name;
+use crate::features::devices::image_requests::transfer_marker_file_name;
+use crate::features::files::with_file_store;
 use bytes::Bytes;
 use futures_util::stream;
 use http::header::RANGE;

@@ -1,12 +1,10 @@
 //! Answers the other members' requests for stored files.
 
 use super::peer_handler::{PeerResponse, error_response, plain_response};
-use crate::background::file_replication::fetch::{
-    self, FILE_ROUTE, FileChunkEndpoint, FileReplicationError, IMAGE_ROUTE,
-};
-use crate::background::file_replication::{upload_replication, with_file_store};
 use crate::cluster::peer::PeerId;
 use crate::engine::Engine;
+use crate::features::files::fetch::{self, ChunkRoute, FILE_ROUTE, FetchError, IMAGE_ROUTE};
+use crate::features::files::{upload_replication, with_file_store};
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use std::sync::Arc;
@@ -28,12 +26,7 @@ pub(super) async fn route_request(
     }
 }
 
-async fn serve_chunk(
-    engine: &Engine,
-    route: FileChunkEndpoint,
-    digest: &str,
-    at: &str,
-) -> PeerResponse {
+async fn serve_chunk(engine: &Engine, route: ChunkRoute, digest: &str, at: &str) -> PeerResponse {
     let digest = digest.to_owned();
     let at = at.parse().unwrap_or(u64::MAX);
     let bytes = route.chunk_bytes as u64;
@@ -51,7 +44,7 @@ async fn fetch_uploaded_file(engine: Arc<Engine>, from: PeerId, body: &[u8]) -> 
     };
     match fetch::fetch_file_if_missing(&engine, content, FILE_ROUTE, Some(from.raft_id)).await {
         Ok(()) => plain_response(StatusCode::OK, Bytes::new()),
-        Err(error @ FileReplicationError::DiskFull) => {
+        Err(error @ FetchError::DiskFull) => {
             plain_response(StatusCode::INSUFFICIENT_STORAGE, error.to_string())
         }
         Err(error) => plain_response(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),

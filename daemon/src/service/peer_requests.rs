@@ -1,18 +1,18 @@
 //! Serves each [`PeerRequest`] at its route.
 
 use super::peer_handler::{PeerResponse, error_response, plain_response};
-use crate::background::file_replication::fetch::HasAllFilesRequest;
 use crate::background::health::FactsRequest;
 use crate::background::health::support_archive::DebugRequest;
 use crate::cluster::peer::PeerId;
-use crate::controllers::database_failover::StatusRequest;
 use crate::engine::Engine;
 use crate::engine::checkpoint_signer::HistoryCheckpointSignRequest;
 use crate::engine::peer_request::{PeerRequest, Refusal, Route};
+use crate::features::databases::failover::StatusRequest;
+use crate::features::devices::request_deadline::TimeLeftRequest;
+use crate::features::files::fetch::HasAllFilesRequest;
+use crate::features::plugins::UserRequest;
 use crate::pipeline::daemon_restart_request::RestartRequest;
-use crate::pipeline::device_request_deadline::TimeLeftRequest;
 use crate::pipeline::live_command_output::CommandOutputTailRequest;
-use crate::pipeline::plugin_command::UserRequest;
 use futures_util::future::BoxFuture;
 use http::{Method, StatusCode};
 use std::sync::Arc;

@@ -8,12 +8,13 @@ use super::workspace::{self, SourceFile};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The daemon's modules, lowest layer first. Each may import only itself and lower layers.
-const DAEMON_LAYERS: [&str; 10] = [
+const DAEMON_LAYERS: [&str; 11] = [
     "local",
     "auth",
     "state",
     "cluster",
     "engine",
+    "features",
     "background",
     "pipeline",
     "controllers",

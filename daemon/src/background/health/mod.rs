@@ -1,19 +1,15 @@
 //! This node's status data (facts) and health problems, for API methods and job functions.
 
-mod bucket_file_problems;
-mod database_metrics;
-pub mod database_problems;
-mod device_and_feed_metrics;
-mod labelled_gauges;
+mod expiry;
 mod node_address_mismatch;
 pub mod prometheus_metrics;
 pub mod support_archive;
-mod token_and_template_problems;
 
-use super::managed_file_drift;
 use crate::cluster::master_succession;
 use crate::engine::Engine;
 use crate::engine::peer_request::{PeerRequest, Refusal, Route};
+use crate::features;
+use crate::features::templates::drift;
 use crate::state::metrics::BlockedLogCompactionMetrics;
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -22,7 +18,6 @@ use std::time::Duration;
 use tiebeam_core::replicated_state::{HistoryChainEnds, HistoryDigestChainHead, Member};
 use tiebeam_core::{State, config_size_limit};
 use tiebeam_jobs::JobError;
-use tiebeam_jobs::environment_traits::TaskKind;
 use tiebeam_jobs::node_facts::NodeFacts;
 use tiebeam_proto::chain::to_text as text_of;
 use tiebeam_proto::limits::CONFIG_LIMITS;
@@ -86,8 +81,8 @@ pub fn node_facts(engine: &Engine, node: u32) -> NodeFacts {
         wall_us: Some(crate::local::wall_clock::wall_now().0),
         problems: Some(local_problems(engine).into_iter().map(|one| one.text).collect()),
         machine: Some(crate::local::machine_id::machine_uuid_and_addresses()),
-        drifted_files: Some(managed_file_drift::drifted_files()),
-        templates_missing_at_start: Some(managed_file_drift::missing_at_start()),
+        drifted_files: Some(drift::drifted_files()),
+        templates_missing_at_start: Some(drift::missing_at_start()),
         other: shown.as_object().cloned().unwrap_or_default(),
     }
 }
@@ -142,44 +137,11 @@ pub fn collect_health_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
         stalled_disk_problems(engine, &state)
             .into_iter()
             .for_each(|text| add("disk_of_a_member", text));
-        let databases = database_problems::cluster_problems(engine, &state);
-        databases.into_iter().for_each(|text| add("database", text));
     }
-    let held = engine.background_task_errors.errors_of_kind(TaskKind::DeviceReturn);
-    if let Some((first, why)) = held.first_key_value() {
-        let names = tiebeam_devices::hostlist::compress_names(held.keys().map(String::as_str));
-        add("held", format!("not back in service after an update: {names:.500}. {first}: {why}"));
+    for feature in features::ALL {
+        feature.problems(engine, &state, &mut add);
     }
-    for (feed, why) in engine.background_task_errors.errors_of_kind(TaskKind::StuckFeed) {
-        add("feed", format!("the feed {feed} is stuck: {why}"));
-    }
-    for job in engine.background_task_errors.errors_of_kind(TaskKind::Revert).keys() {
-        let remedy = "`tiebeam history` has the reason; remove the cause, or confirm the change";
-        add("revert", format!("the revert of job {job} has failed and is retried: {remedy}"));
-    }
-    for why in engine.background_task_errors.errors_of_kind(TaskKind::TimeZone).values() {
-        add("time_zone", format!("{why}: install tzdata"));
-    }
-    // Report only a count. Every user can read the health problems, so they must not reveal the
-    // names of schedules.
-    match state.failing_schedule_count() {
-        0 => {}
-        1 => add("schedule", "the last run of a schedule did not end ok: see schedule_list".into()),
-        count => {
-            add(
-                "schedule",
-                format!("the last runs of {count} schedules did not end ok: see schedule_list"),
-            );
-        }
-    }
-    if let count @ 1.. = state.recovery.paused_schedules.len() {
-        let remedy = "See schedule_list, and run schedule_resume or schedule_pause for each";
-        add("schedule_paused", format!("schedules that a restore has paused: {count}. {remedy}"));
-    }
-    token_and_template_problems::rollout_problems(&state)
-        .into_iter()
-        .chain(token_and_template_problems::expiry_problems(engine, &state))
-        .for_each(|(key, text)| add(key, text));
+    expiry::expiry_problems(engine, &state).into_iter().for_each(|(key, text)| add(key, text));
     let holders = state.locks_in_doubt().count();
     if holders > 0 {
         add("locks_in_doubt", format!("{holders} jobs hold locks in doubt: see lock_list"));
@@ -241,11 +203,9 @@ fn local_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
     node_address_mismatch::address_mismatch_problems(&state, node, &settings)
         .into_iter()
         .for_each(|text| add("address", text));
-    database_problems::local_problems(engine).into_iter().for_each(|text| add("volume", text));
-    bucket_file_problems::local_problems(engine).into_iter().for_each(|text| add("files", text));
-    token_and_template_problems::template_drift_problems()
-        .into_iter()
-        .for_each(|text| add("drift", text));
+    for feature in features::ALL {
+        feature.local_problems(engine, &mut add);
+    }
     if master_succession::is_only_voter(&state, node) {
         for (from, to) in engine.history.gaps(state.chain.floor_index.max(1)) {
             add("history_gap", format!("history: {}", describe_history_gap(from, to, true)));

@@ -2,9 +2,9 @@
 //!
 //! Labels come from bounded sets, such as outcomes and the names of databases.
 
-use super::labelled_gauges::LabelledGauges;
-use super::{database_metrics, device_and_feed_metrics};
 use crate::engine::Engine;
+use crate::engine::gauges::Gauges;
+use crate::features;
 use crate::state::metrics::JobOutcomeMetricLabel;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::counter::Counter;
@@ -45,20 +45,21 @@ pub fn render_metrics(engine: &Engine) -> String {
     }
     let problems = super::health_report(engine)["problems"].as_array().map_or(0, Vec::len);
     let problems = [("problems", "Entries of `problems` on this node", problems as u64)];
-    let gauges =
-        collect_gauges(engine).into_iter().chain(super::bucket_file_problems::gauges(engine));
-    let gauges = gauges.chain(super::token_and_template_problems::gauges(engine));
+    let gauges = collect_gauges(engine).into_iter();
     for (name, help, value) in gauges.chain(problems).chain(certificate_gauges(engine)) {
         let gauge: Gauge = Gauge::default();
         gauge.set(i64::try_from(value).unwrap_or(i64::MAX));
         registry.register(name, help, gauge);
     }
-    let mut labelled = LabelledGauges::default();
+    let mut more = Gauges::default();
     let version = [("version", env!("CARGO_PKG_VERSION"))];
-    labelled.set("build_info", "Always 1; the label has the version", &version, 1);
-    database_metrics::add_database_gauges(engine, &mut labelled);
-    device_and_feed_metrics::add_master_only_gauges(engine, &mut labelled);
-    labelled.register_in(&mut registry);
+    more.set("build_info", "Always 1; the label has the version", &version, 1);
+    let state = engine.applied.state();
+    super::expiry::add_gauges(engine, &state, &mut more);
+    for feature in features::ALL {
+        feature.metrics(engine, &state, &mut more);
+    }
+    more.register_in(&mut registry);
     let mut text = String::new();
     match encode(&mut text, &registry) {
         Ok(()) => text,
@@ -133,22 +134,6 @@ fn collect_gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
             "waiting_calls",
             "Calls that wait for a job",
             count(engine.wait_limits.waiting_call_count()),
-        ),
-        (
-            "unconfirmed_changes",
-            "Changes that wait for a confirmation",
-            count(state.unconfirmed.len()),
-        ),
-        ("schedules", "Schedules, paused ones too", count(state.schedule_cursors.len())),
-        (
-            "schedules_failing",
-            "Schedules whose last run did not end ok",
-            count(state.failing_schedule_count()),
-        ),
-        (
-            "devices_held",
-            "Devices that a user or a job holds",
-            device_and_feed_metrics::held_device_count(&state),
         ),
         ("request_ids", "Idempotency keys kept", count(state.requests.len())),
         ("request_ids_dropped_early", "Keys dropped before 24 h", state.requests.dropped_early),

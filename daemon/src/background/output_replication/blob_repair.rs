@@ -6,12 +6,13 @@
 //! with the lowest raft id does the repair. Deletion never depends on a clock.
 
 use super::replicate::{
-    BlobReplicationDeadlines, HOLDERS, delete_blob_if_corrupt, is_job_archived, online_peers,
-    place_replicas, rank_replica_candidates, request_replica,
+    BlobReplicationDeadlines, HOLDERS, delete_blob_if_corrupt, online_peers, place_replicas,
+    rank_replica_candidates, request_replica,
 };
 use crate::cluster::ClusterHandle;
 use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::engine::Engine;
+use crate::engine::record_lookup::is_job_archived;
 use crate::local::poll_timer::next_poll;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};

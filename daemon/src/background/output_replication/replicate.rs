@@ -9,6 +9,7 @@ use crate::cluster::ClusterHandle;
 use crate::cluster::peer_download::{PeerDownloadError, PeerDownloadRequest};
 use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::engine::Engine;
+use crate::engine::record_lookup::is_job_archived;
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use sha2::{Digest, Sha256};
@@ -376,14 +377,6 @@ pub(super) async fn delete_blob_if_corrupt(engine: &Engine, digest: &str) {
     if let Ok(Err(error)) = removed {
         tracing::warn!(why = report::chain(&error), "an output cannot be read here");
     }
-}
-
-/// Whether the job has been removed from this node's replicated State. Returns false for a job
-/// whose submission this node has not applied yet.
-pub fn is_job_archived(state: &State, job: &str) -> bool {
-    let Some((_, sequence)) = parse_job_id(job) else { return true };
-    let is_known = sequence <= state.last_job;
-    is_known && !state.jobs.contains_key(&sequence) && !state.doubts.contains_key(&sequence)
 }
 
 /// Whether `refs`, the references to a stored command output, names only job ids and history record

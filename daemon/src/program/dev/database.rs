@@ -4,7 +4,7 @@
 use super::admin_client::{DevAdminCallError, DevClusterAdminClient};
 use super::settings_sections::{allow_directory_traversal, append_section, has_section};
 use super::{DevClusterError, io_error};
-use crate::engine::postgres_child_process;
+use crate::features::databases::child_process;
 use crate::local::settings::NodeSettings;
 use serde_json::json;
 use std::fs;
@@ -106,14 +106,9 @@ pub async fn stop_instances(cluster: &Path, id: u32, data: &Path) {
                 DatabaseNodeRequest { disk: DISK.into(), volume: name_of(&volume), operation };
             let timeout_s = request.operation.timeout_s();
             let listen = settings.listen.ip();
-            let input = postgres_child_process::encode_volume_request(
-                &settings.databases,
-                listen,
-                request,
-                None,
-            );
-            if let Err(error) =
-                postgres_child_process::run_volume_request(&program, &input, timeout_s).await
+            let input =
+                child_process::encode_volume_request(&settings.databases, listen, request, None);
+            if let Err(error) = child_process::run_volume_request(&program, &input, timeout_s).await
             {
                 eprintln!("tiebeamd: cannot stop {}: {error}", instance.path().display());
             }

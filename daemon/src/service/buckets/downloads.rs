@@ -1,9 +1,9 @@
 //! Streams listings and files to clients.
 
 use super::{TRANSFERS_MAX, acquire_transfer_permit};
-use crate::background::file_replication::fetch::{self, FILE_ROUTE, FileReplicationError};
-use crate::background::file_replication::with_file_store;
 use crate::engine::Engine;
+use crate::features::files::fetch::{self, FILE_ROUTE, FetchError};
+use crate::features::files::with_file_store;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http::StatusCode;
@@ -102,7 +102,7 @@ pub(super) async fn open_file(
     };
     let opened = stop.run_until_cancelled(open).await.ok_or_else(super::stopping_error)?;
     let file = opened.map_err(|error| match error {
-        FileReplicationError::Missing => BucketEndpointErrorResponse::unavailable(format!(
+        FetchError::Missing => BucketEndpointErrorResponse::unavailable(format!(
             "{path} is listed, but no node that answers has it; start them all, or upload it again"
         )),
         other => BucketEndpointErrorResponse::unavailable(format!(

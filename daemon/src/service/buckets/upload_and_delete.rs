@@ -5,11 +5,11 @@
 //! dies before that, only unreferenced bytes remain, and the periodic file sweep deletes them.
 
 use super::{TRANSFERS_MAX, acquire_transfer_permit, stopping_error};
-use crate::background::file_replication::fetch::{self, FileReplicationError};
-use crate::background::file_replication::upload_replication::{self, BucketFileSyncRequest};
-use crate::background::file_replication::with_file_store;
 use crate::cluster::peer_download::append_chunk;
 use crate::engine::Engine;
+use crate::features::files::fetch::{self, FetchError};
+use crate::features::files::upload_replication::{self, SyncRequest};
+use crate::features::files::with_file_store;
 use crate::pipeline::admission_limits::is_disk_full_error;
 use crate::service::client_service::run_or_forward;
 use bytes::Bytes;
@@ -52,9 +52,9 @@ fn file_put_error_to_http(refusal: BucketFileValidationError) -> BucketEndpointE
     BucketEndpointErrorResponse::new(status, refusal)
 }
 
-fn store_error_to_http(error: impl Into<FileReplicationError>) -> BucketEndpointErrorResponse {
+fn store_error_to_http(error: impl Into<FetchError>) -> BucketEndpointErrorResponse {
     match error.into() {
-        FileReplicationError::DiskFull => BucketEndpointErrorResponse::new(
+        FetchError::DiskFull => BucketEndpointErrorResponse::new(
             StatusCode::INSUFFICIENT_STORAGE,
             "this node's disk has no room for the file; make room, or lower disk.free_bytes_min",
         ),
@@ -102,7 +102,7 @@ async fn receive_upload(
             return Err(file_put_error_to_http(BucketFileValidationError::TooLarge));
         }
         if !fetch::has_room_for(engine, batch.len() as u64) {
-            return Err(store_error_to_http(FileReplicationError::DiskFull));
+            return Err(store_error_to_http(FetchError::DiskFull));
         }
         let (written, next) = tokio::join!(append_chunk(file, batch), read_body_batch(body));
         file = written.map_err(store_error_to_http)?;
@@ -110,7 +110,7 @@ async fn receive_upload(
         crash_point("upload.batch.after");
     }
     let sha256 = FileDigest::parse(&file.digest())
-        .ok_or_else(|| store_error_to_http(FileReplicationError::Missing))?;
+        .ok_or_else(|| store_error_to_http(FetchError::Missing))?;
     let content = FileDigestAndSize { sha256, bytes: file.bytes() };
     let receipt =
         with_file_store(engine, |store| store.commit(file)).await.map_err(store_error_to_http)?;
@@ -185,7 +185,7 @@ async fn run_file_job(
             return Err(BucketEndpointErrorResponse::new(status, format!("job {job}: {why}")));
         }
     }
-    let request = BucketFileSyncRequest { path: path.to_owned(), job };
+    let request = SyncRequest { path: path.to_owned(), job };
     call.stop
         .run_until_cancelled(upload_replication::sync_file_on_online_members(engine, &request))
         .await;
@@ -203,7 +203,7 @@ pub(super) async fn upload(
     engine.applied.state().check_bucket_upload(path, announced).map_err(file_put_error_to_http)?;
     let mut params = precondition_params(engine, path, precondition)?;
     if !fetch::has_room_for(engine, announced) {
-        return Err(store_error_to_http(FileReplicationError::DiskFull));
+        return Err(store_error_to_http(FetchError::DiskFull));
     }
     let store = async {
         wait_for_master(engine).await?;

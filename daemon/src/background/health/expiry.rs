@@ -1,0 +1,42 @@
+//! The problems and metrics of API tokens and permits.
+
+use crate::engine::Engine;
+use crate::engine::gauges::Gauges;
+use tiebeam_core::State;
+use tiebeam_core::api_tokens::ApiToken;
+use tiebeam_proto::time::Time;
+
+fn token_count(engine: &Engine, state: &State, test: fn(&ApiToken, Time) -> bool) -> usize {
+    let now = engine.proposer.wall_now();
+    state.api_tokens.values().filter(|token| test(token, now)).count()
+}
+
+/// The problems of API tokens and permits, each as a key and a text. Every user can read the texts,
+/// so they have only counts.
+pub(super) fn expiry_problems(engine: &Engine, state: &State) -> Vec<(&'static str, String)> {
+    let mut problems = Vec::new();
+    if let count @ 1.. = token_count(engine, state, ApiToken::expires_soon) {
+        let text = format!("API tokens in use that expire within 14 days: {count}. See token_list");
+        problems.push(("api_token", text));
+    }
+    if let count @ 1.. = token_count(engine, state, ApiToken::is_overdue) {
+        let text = format!("expired API tokens that are still presented: {count}. See token_list");
+        problems.push(("api_token_expired", text));
+    }
+    let now = engine.proposer.wall_now();
+    if let count @ 1.. = state.permits.issued.values().filter(|it| it.expires_soon(now)).count() {
+        let text = format!(
+            "permits for paths that expire within 14 days: {count}. See permit_list, issue new \
+             ones, and revoke these"
+        );
+        problems.push(("permit", text));
+    }
+    problems
+}
+
+pub(super) fn add_gauges(engine: &Engine, state: &State, gauges: &mut Gauges) {
+    let count =
+        token_count(engine, state, |token, now| token.expires_soon(now) || token.is_overdue(now));
+    let help = "API tokens that are in use and expire within 14 days";
+    gauges.count("api_tokens_expiring", help, count);
+}

@@ -1,0 +1,77 @@
+//! Reverts a configuration change that was not confirmed before its deadline, or whose template
+//! rollout has failed.
+
+use super::{AddProblem, DueJobs, Feature};
+use crate::engine::Engine;
+use crate::engine::gauges::Gauges;
+use crate::features::DueJob;
+use serde_json::json;
+use std::sync::Arc;
+use tiebeam_core::State;
+use tiebeam_core::credential_expiry::ClusterAndWallTime;
+use tiebeam_jobs::environment_traits::TaskKind;
+use tiebeam_jobs::templates::due_rollouts::AutoRolloutTemplateCache;
+
+pub(super) struct DueRevert {
+    job: Arc<str>,
+    failed_rollout: Option<Arc<str>>,
+}
+
+pub(super) fn changes_to_revert(
+    state: &State,
+    now: ClusterAndWallTime,
+    templates: &AutoRolloutTemplateCache,
+) -> impl Iterator<Item = DueRevert> {
+    state.unconfirmed.values().filter_map(move |change| {
+        let failed_rollout = templates.failed_rollout_for_change(state, change);
+        let is_due = failed_rollout.is_some() || change.remaining_us(now) == 0;
+        is_due.then(|| DueRevert { job: change.job.clone(), failed_rollout })
+    })
+}
+
+impl DueRevert {
+    pub fn to_revert_job(&self) -> DueJob {
+        DueJob {
+            name: "config_revert",
+            key: format!("{} {:?}", self.job, self.failed_rollout),
+            params: json!({"job_id": self.job}),
+            reason: match &self.failed_rollout {
+                Some(rollout) => format!("the rollout {rollout} of job {} has failed", self.job),
+                None => format!("job {} was not confirmed in time", self.job),
+            },
+            problem: Some((TaskKind::Revert, self.job.to_string())),
+        }
+    }
+}
+
+pub struct Confirmations;
+
+impl Feature for Confirmations {
+    fn problems(&self, engine: &Engine, _: &State, add: AddProblem<'_>) {
+        for job in engine.background_task_errors.errors_of_kind(TaskKind::Revert).keys() {
+            let remedy =
+                "`tiebeam history` has the reason; remove the cause, or confirm the change";
+            add("revert", format!("the revert of job {job} has failed and is retried: {remedy}"));
+        }
+    }
+
+    fn metrics(&self, _: &Engine, state: &State, gauges: &mut Gauges) {
+        gauges.count(
+            "unconfirmed_changes",
+            "Changes that wait for a confirmation",
+            state.unconfirmed.len(),
+        );
+    }
+
+    fn due_jobs(&self) -> Option<DueJobs> {
+        let mut templates = AutoRolloutTemplateCache::default();
+        Some(Box::new(move |engine, state, _| {
+            if state.unconfirmed.is_empty() {
+                return Vec::new();
+            }
+            templates.refresh(state);
+            let due = changes_to_revert(state, engine.now_for_expiry(), &templates);
+            due.map(|change| change.to_revert_job()).collect()
+        }))
+    }
+}

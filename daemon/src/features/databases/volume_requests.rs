@@ -1,0 +1,117 @@
+//! Runs queries and commands on a node's database volumes.
+
+use super::child_process;
+use crate::cluster::peer_rpc::PeerRpcError;
+use crate::cluster::peer_rpc::RESPONSE_TIMEOUT;
+use crate::engine::Engine;
+use crate::engine::peer_request::{PeerRequest, Refusal, Route};
+use serde_json::Value;
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_databases::backup_upgrade_node_requests::{
+    BackupRepositoryConnection, DatabaseBackupStoreOperation, DatabaseRestoreOptions,
+};
+use tiebeam_databases::database_node_requests::{DatabaseNodeOperation, DatabaseNodeRequest};
+use tiebeamd_host::ProcessSpawnSpec;
+use zeroize::Zeroizing;
+
+pub async fn send_volume_query_to_node(
+    engine: &Arc<Engine>,
+    node: u32,
+    request: DatabaseNodeRequest,
+) -> Result<Value, String> {
+    let timeout = Duration::from_secs(request.operation.timeout_s()) + RESPONSE_TIMEOUT;
+    engine.request(node, request, timeout).await.map_err(|error| match error {
+        PeerRpcError::NoMember => "it is no member".to_owned(),
+        error => tiebeam_proto::report::chain(&error),
+    })?
+}
+
+/// Runs a read-only request about a database volume on this node, in a `tiebeamd postgres` process.
+///
+/// # Errors
+/// The request failed, or it is not read-only. A request that changes something must run as a job
+/// command, which is recorded in the raft log.
+async fn run_local_volume_query(
+    engine: &Engine,
+    request: DatabaseNodeRequest,
+) -> Result<Value, String> {
+    if !request.operation.is_query() {
+        return Err("this request must be a command".to_owned());
+    }
+    let disk = engine.settings.load().databases.disks.get(&request.disk).cloned();
+    if let Some(disk) = disk.filter(|disk| disk.starts_with(&engine.data)) {
+        return Err(format!(
+            "{} is inside the daemon's data directory, which is closed to PostgreSQL: change \
+             databases.disks",
+            disk.display()
+        ));
+    }
+    let timeout_s = request.operation.timeout_s();
+    let store = backup_store_for_request(engine, &request);
+    let input = encode_volume_request_stdin(engine, request, store);
+    let program = engine.host.daemon_binary_path();
+    let output = child_process::run_volume_request(program, &input, timeout_s).await?;
+    serde_json::from_slice(&output).map_err(|error| error.to_string())
+}
+
+fn backup_store_for_request(
+    engine: &Engine,
+    request: &DatabaseNodeRequest,
+) -> Option<BackupRepositoryConnection> {
+    let DatabaseNodeOperation::Store { remote_volume, .. } = &request.operation else {
+        return None;
+    };
+    child_process::backup_store_with_keys(engine, &engine.applied.state(), remote_volume)
+}
+
+fn encode_volume_request_stdin(
+    engine: &Engine,
+    request: DatabaseNodeRequest,
+    store: Option<BackupRepositoryConnection>,
+) -> Zeroizing<Vec<u8>> {
+    let settings = engine.settings.load();
+    child_process::encode_volume_request(&settings.databases, settings.listen.ip(), request, store)
+}
+
+/// Fills in `spec` so that the command runs `tiebeamd postgres` with the volume request on standard
+/// input.
+pub fn prepare_volume_command(
+    engine: &Engine,
+    mut request: DatabaseNodeRequest,
+    spec: &mut ProcessSpawnSpec,
+) {
+    let password = match &mut request.operation {
+        DatabaseNodeOperation::CreateInstance(options)
+        | DatabaseNodeOperation::Store {
+            operation:
+                DatabaseBackupStoreOperation::Restore(DatabaseRestoreOptions { seed: options, .. }),
+            ..
+        } => {
+            let state = engine.applied.state();
+            let stored =
+                || child_process::decrypt_database_passwords(engine, &state, &options.database);
+            options.admin_password = options.admin_password.clone().or_else(|| stored()?.admin);
+            options.admin_password.clone()
+        }
+        DatabaseNodeOperation::SetAdminPassword(change) => Some(change.password.clone()),
+        _ => None,
+    };
+    let store = backup_store_for_request(engine, &request);
+    let secret_key = store.as_ref().and_then(|store| store.keys.clone()).map(|(_, secret)| secret);
+    spec.secrets = password.into_iter().chain(secret_key).map(Zeroizing::new).collect();
+    let program = engine.host.daemon_binary_path().to_string_lossy();
+    let argv = [&program, tiebeamd_postgres::SUBCOMMAND, tiebeamd_postgres::REQUEST];
+    spec.argv = argv.map(String::from).into();
+    spec.env.extend(std::env::var("PATH").map(|path| ("PATH".to_owned(), path)));
+    spec.stdin = encode_volume_request_stdin(engine, request, store);
+}
+
+impl PeerRequest for DatabaseNodeRequest {
+    const ROUTE: Route = Route::post("volume-query").master_only();
+    type Response = Result<Value, String>;
+
+    async fn serve(self, engine: &Arc<Engine>) -> Result<Self::Response, Refusal> {
+        Ok(run_local_volume_query(engine, self).await)
+    }
+}

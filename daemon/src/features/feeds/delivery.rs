@@ -1,0 +1,255 @@
+//! Delivers one notification to a feed's destination. Errors never include the URL, which may be a
+//! secret.
+
+use super::delivery_error::{self, DeliveryError, DeliveryErrorKind};
+use super::notification::Notification;
+use crate::engine::Engine;
+use crate::local::wall_clock::wall_now;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use ring::hmac;
+use serde_json::{Value, json};
+use std::io;
+use std::path::PathBuf;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+use tiebeam_core::State;
+use tiebeam_core::config_tree::sealed_ciphertext;
+use tiebeam_core::feed_cursor::SECTION;
+use tiebeam_jobs::feed::{NotificationFeedConfig, NotificationFormat, configured_feeds};
+use tiebeamd_probe::http_client;
+use tokio::io::AsyncWriteExt;
+use zeroize::Zeroizing;
+
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
+const ERROR_BODY_TIMEOUT: Duration = Duration::from_secs(2);
+const ERROR_BODY_BYTES_MAX: usize = 4096;
+/// The exit statuses of sendmail for bad data, an unknown user and an unknown host (`sysexits.h`).
+const MAIL_REFUSALS: [i32; 3] = [65, 67, 68];
+
+/// The destination of a feed, with its secrets decrypted.
+pub struct Destination {
+    /// The feed's non-secret settings.
+    pub feed: NotificationFeedConfig,
+    to: Zeroizing<String>,
+    key: Option<hmac::Key>,
+    client: reqwest::Client,
+    file: PathBuf,
+    /// The revision of the feed's entry in the configuration.
+    revision: Option<u64>,
+}
+
+impl Destination {
+    /// Builds the destination of the feed `name` from the current configuration.
+    pub fn from_config(engine: &Engine, name: &str) -> Result<Destination, String> {
+        let state = engine.applied.state();
+        let feed = configured_feeds(&state).remove(name).ok_or("there is no such feed any more")?;
+        let decrypt = |field: &str| {
+            let sealed = state.config.get_by_segments(&[SECTION, name, field])?.to_sealed_value();
+            let opened = engine.keys.cluster.open(sealed_ciphertext(&sealed)?).ok()?;
+            serde_json::from_slice::<String>(opened.expose()).ok().map(Zeroizing::new)
+        };
+        let lost = "`to` or `secret` cannot be read; give it again by feed_set";
+        let key = state.config.get_by_segments(&[SECTION, name, "secret"]).map(|_| {
+            let bytes = decrypt("secret")
+                .and_then(|text| STANDARD.decode(text.strip_prefix("whsec_")?).ok());
+            bytes.map(|bytes| hmac::Key::new(hmac::HMAC_SHA256, &Zeroizing::new(bytes))).ok_or(lost)
+        });
+        let to = decrypt("to").ok_or(lost)?;
+        let key = key.transpose()?;
+        let client = http_client::client_builder(&to, feed.authority.as_deref())?
+            .redirect(reqwest::redirect::Policy::none());
+        let file = engine.data.join(SECTION).join(format!("{name}.jsonl"));
+        Ok(Destination {
+            feed,
+            to,
+            key,
+            client: client.build().map_err(http_client::error_without_url)?,
+            file,
+            revision: feed_config_revision(&state, name),
+        })
+    }
+
+    /// Whether the feed's configuration is unchanged since this destination was built.
+    pub fn is_config_unchanged(&self, state: &State, name: &str) -> bool {
+        self.revision == feed_config_revision(state, name)
+    }
+
+    /// Delivers a message, and returns once the receiver has accepted it.
+    pub(super) async fn deliver(&self, message: &Notification) -> Result<(), DeliveryError> {
+        let sent = async {
+            match self.feed.form {
+                NotificationFormat::Webhook => self.post_webhook(message, json!(message)).await,
+                NotificationFormat::Slack => {
+                    self.post_webhook(message, slack_payload(message)).await
+                }
+                NotificationFormat::Teams => {
+                    self.post_webhook(message, teams_payload(message)).await
+                }
+                NotificationFormat::Mail => sendmail_exit_to_result(self.send_mail(message).await),
+                NotificationFormat::Lines => self
+                    .write_to_file_or_syslog(message)
+                    .await
+                    .map_err(|error| format!("{}: {error}", *self.to).into()),
+            }
+        };
+        tokio::time::timeout(DELIVERY_TIMEOUT, sent)
+            .await
+            .map_err(|_| format!("no answer within {DELIVERY_TIMEOUT:?}"))?
+    }
+
+    async fn post_webhook(&self, message: &Notification, body: Value) -> Result<(), DeliveryError> {
+        let id = &message.id;
+        let body = body.to_string();
+        let now_s = wall_now().0 / 1_000_000;
+        let mut request =
+            self.client.post(self.to.as_str()).header("content-type", "application/json");
+        request = request.header("webhook-id", id).header("webhook-timestamp", now_s);
+        if let Some(key) = &self.key {
+            let signature = hmac::sign(key, format!("{id}.{now_s}.{body}").as_bytes());
+            request =
+                request.header("webhook-signature", format!("v1,{}", STANDARD.encode(signature)));
+        }
+        let response = request.body(body).send().await.map_err(http_client::error_without_url)?;
+        if response.status().is_success() {
+            return Ok(());
+        }
+        Err(self.error_from_response(response, message).await)
+    }
+
+    async fn error_from_response(
+        &self,
+        response: reqwest::Response,
+        message: &Notification,
+    ) -> DeliveryError {
+        let status = response.status();
+        let header = response.headers().get(reqwest::header::RETRY_AFTER);
+        let retry_after = header
+            .and_then(|value| delivery_error::parse_retry_after(value.to_str().ok()?, wall_now()));
+        let kind = DeliveryErrorKind::from_response(status, retry_after);
+        let mut text = format!("the receiver answers {status}");
+        if kind.is_permanent() {
+            let body = read_start_of_body(response).await;
+            let private = Zeroizing::new(format!("{} {}", *self.to, message.data_values_as_text()));
+            let excerpt = delivery_error::body_excerpt(&body, &private);
+            if !excerpt.is_empty() {
+                text = format!("{text}: {excerpt}");
+            }
+        }
+        DeliveryError { kind, text }
+    }
+
+    async fn send_mail(&self, message: &Notification) -> io::Result<ExitStatus> {
+        let recipients = Vec::from_iter(self.to.split(',').map(str::trim));
+        let sender = self.feed.from.as_deref();
+        let text = format_mail(sender, &recipients, message);
+        let path = std::env::var("PATH").map_or("/usr/sbin".to_owned(), |own| own + ":/usr/sbin");
+        let mut command = tokio::process::Command::new("sendmail");
+        command
+            .args(sender.into_iter().flat_map(|sender| ["-f", sender]))
+            .args(["-i", "--"])
+            .args(&recipients)
+            .env_clear()
+            .envs(crate::engine::probe_process::probe_environment())
+            .env("PATH", path);
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true).spawn()?;
+        let written =
+            child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?.write_all(text.as_bytes()).await;
+        let status = child.wait().await?;
+        if status.success() { written.and(Ok(status)) } else { Ok(status) }
+    }
+
+    async fn write_to_file_or_syslog(&self, message: &Notification) -> io::Result<()> {
+        let line = format!("{}\n", json!(message));
+        if *self.to == "syslog" {
+            // Priority 30 is the syslog facility `daemon` with the level `info`.
+            let packet = format!("<30>tiebeam: {line}");
+            return tokio::net::UnixDatagram::unbound()?
+                .send_to(packet.as_bytes(), "/dev/log")
+                .await
+                .map(drop);
+        }
+        tokio::fs::create_dir_all(self.file.with_file_name("")).await?;
+        let mut file =
+            tokio::fs::File::options().create(true).append(true).open(&self.file).await?;
+        let before = file.metadata().await?.len();
+        let written = file.write_all(line.as_bytes()).await.and(file.flush().await);
+        if written.is_err() {
+            // The write failed, so remove any part of the line that reached the file. The retry
+            // would otherwise append the whole line to that fragment.
+            file.set_len(before).await?;
+        }
+        written.and(file.sync_data().await)
+    }
+}
+
+async fn read_start_of_body(mut response: reqwest::Response) -> String {
+    let mut bytes = Vec::new();
+    let read = async {
+        while bytes.len() < ERROR_BODY_BYTES_MAX
+            && let Ok(Some(chunk)) = response.chunk().await
+        {
+            bytes.extend_from_slice(&chunk);
+        }
+    };
+    // Ignore a timeout. The caller reports the HTTP status even if the body never ends.
+    let _ = tokio::time::timeout(ERROR_BODY_TIMEOUT, read).await;
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+fn sendmail_exit_to_result(ended: io::Result<ExitStatus>) -> Result<(), DeliveryError> {
+    let status = ended.map_err(|error| format!("sendmail: {error}"))?;
+    let kind = match status.code() {
+        Some(0) => return Ok(()),
+        Some(code) if MAIL_REFUSALS.contains(&code) => DeliveryErrorKind::Refused,
+        _ => DeliveryErrorKind::Transient,
+    };
+    Err(DeliveryError { kind, text: format!("sendmail: {status}") })
+}
+
+fn feed_config_revision(state: &State, name: &str) -> Option<u64> {
+    state.config.get_by_segments(&[SECTION, name]).map(|entry| entry.revision())
+}
+
+/// Formats a mail for `sendmail`. RFC 5322 limits a line to 998 bytes, so each recipient gets its
+/// own line and the body is quoted-printable.
+fn format_mail(sender: Option<&str>, recipients: &[&str], message: &Notification) -> String {
+    let subject = message.title(|text| text).replace(|c: char| !c.is_ascii(), "?");
+    let body =
+        format!("{}\n{}\n", message.plain_text(), message.console_url()).replace('\n', "\r\n");
+    let lines = [
+        &format!("To: {}", recipients.join(",\n ")),
+        &format!("Subject: {subject}"),
+        "Auto-Submitted: auto-generated",
+        "MIME-Version: 1.0",
+        "Content-Type: text/plain; charset=utf-8",
+        "Content-Transfer-Encoding: quoted-printable",
+        "",
+        &quoted_printable::encode_to_str(body).replace("\r\n", "\n"),
+    ];
+    sender.map(|sender| format!("From: {sender}\n")).unwrap_or_default() + &lines.join("\n")
+}
+
+/// Formats the Slack payload, and escapes user text so that a mention in it cannot notify a whole
+/// channel. Slack interprets `<!channel>`. Mattermost accepts the same format, and interprets
+/// `@channel` and links everywhere except in a code span.
+fn slack_payload(message: &Notification) -> Value {
+    let text = message.text_with_quoted_details(|detail| format!("`{}`", detail.replace('`', "'")));
+    let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
+    json!({"text": format!("{text}\n{}", message.console_url())})
+}
+
+/// Formats the Teams payload as an Adaptive Card. It uses a `TextRun`, which unlike a `TextBlock`
+/// is not parsed as Markdown.
+fn teams_payload(message: &Notification) -> Value {
+    let text = json!({"type": "TextRun", "text": message.plain_text()});
+    let card = json!({
+        "type": "AdaptiveCard",
+        "version": "1.2",
+        "body": [{"type": "RichTextBlock", "inlines": [text]}],
+        "actions": [{"type": "Action.OpenUrl", "title": "Open", "url": message.console_url()}],
+    });
+    let kind = "application/vnd.microsoft.card.adaptive";
+    json!({"type": "message", "attachments": [{"contentType": kind, "content": card}]})
+}

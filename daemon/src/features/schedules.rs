@@ -1,0 +1,45 @@
+//! The problems and metrics of schedules. `controllers::cron` starts their runs.
+
+use super::{AddProblem, Feature};
+use crate::engine::Engine;
+use crate::engine::gauges::Gauges;
+use tiebeam_core::State;
+use tiebeam_jobs::environment_traits::TaskKind;
+
+pub struct Schedules;
+
+impl Feature for Schedules {
+    fn problems(&self, engine: &Engine, state: &State, add: AddProblem<'_>) {
+        for why in engine.background_task_errors.errors_of_kind(TaskKind::TimeZone).values() {
+            add("time_zone", format!("{why}: install tzdata"));
+        }
+        // Report only a count. Every user can read the health problems, so they must not reveal the
+        // names of schedules.
+        match state.failing_schedule_count() {
+            0 => {}
+            1 => add(
+                "schedule",
+                "the last run of a schedule did not end ok: see schedule_list".into(),
+            ),
+            count => {
+                add(
+                    "schedule",
+                    format!("the last runs of {count} schedules did not end ok: see schedule_list"),
+                );
+            }
+        }
+        if let count @ 1.. = state.recovery.paused_schedules.len() {
+            let remedy = "See schedule_list, and run schedule_resume or schedule_pause for each";
+            add(
+                "schedule_paused",
+                format!("schedules that a restore has paused: {count}. {remedy}"),
+            );
+        }
+    }
+
+    fn metrics(&self, _: &Engine, state: &State, gauges: &mut Gauges) {
+        gauges.count("schedules", "Schedules, paused ones too", state.schedule_cursors.len());
+        let failing = state.failing_schedule_count();
+        gauges.count("schedules_failing", "Schedules whose last run did not end ok", failing);
+    }
+}

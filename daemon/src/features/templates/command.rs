@@ -1,0 +1,215 @@
+//! Prepares the command for one step of a template rollout, which renders files from the
+//! configuration on this node. Checks the files and service commands against the node's settings,
+//! and decrypts the values that the template reads.
+
+use crate::engine::Engine;
+use crate::engine::config_secrets::decrypt_secrets_in_place;
+use crate::features::SetupError;
+use nix::unistd::{Gid, Group, Uid, User};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use tiebeam_core::State;
+use tiebeam_core::templates::NodeConfigFileTemplate;
+use tiebeam_executor::job_function_driver::state_visible_to_job;
+use tiebeam_jobs::environment_traits::NodeWork;
+use tiebeam_jobs::environment_traits::TemplateRolloutStepRequest;
+use tiebeam_proto::rollout::TemplateRolloutStep;
+use tiebeamd_host::managed_files::{
+    self, ManagedFileSpec, PostInstallVoterReachabilityCheck, TemplateHookCommand,
+    TemplateRolloutSubprocessInput, install_record,
+};
+use tiebeamd_host::{CommandProgramOrigin, CommandStartRequest};
+use zeroize::Zeroizing;
+
+/// The folder, inside the data directory, for the old versions of files that were overwritten when
+/// a file template was rolled out with the option `force`.
+const REPLACED_FOLDER: &str = "replaced-files";
+
+fn check_target_file_allowed(engine: &Engine, path: &Path) -> Result<(), String> {
+    let folder = path.parent().unwrap_or(path);
+    let shown = path.display();
+    if !engine.settings.load().files.allow.iter().any(|allowed| folder.starts_with(allowed)) {
+        return Err(format!(
+            "this node does not allow the file {shown} (node setting files.allow)"
+        ));
+    }
+    let real = folder.canonicalize().map_err(|error| format!("the folder of {shown}: {error}"))?;
+    if real != folder {
+        return Err(format!("{shown} is behind a link; name the folder {}", real.display()));
+    }
+    match engine.data.canonicalize() {
+        Ok(data) if !real.starts_with(&data) => Ok(()),
+        _ => Err(format!("{shown} is in the node's data directory")),
+    }
+}
+
+fn build_managed_file_spec(
+    engine: &Engine,
+    path: PathBuf,
+    file: &NodeConfigFileTemplate,
+) -> Result<ManagedFileSpec, String> {
+    check_target_file_allowed(engine, &path)?;
+    // To `chown`, the highest id means "no change".
+    let number = |name: &str| name.parse::<u32>().ok().filter(|id| *id != u32::MAX);
+    let find_user = |name: &str| {
+        let by_id = || User::from_uid(number(name)?.into()).ok().flatten();
+        let user = User::from_name(name).ok().flatten().or_else(by_id);
+        let uid = user.as_ref().map(|user| user.uid).or(number(name).map(Uid::from));
+        let uid = uid.ok_or(format!("this node has no user {name:?}"))?;
+        Ok::<_, String>((uid, user.map(|user| user.gid)))
+    };
+    let find_group = |name: &str| {
+        let gid = Group::from_name(name).ok().flatten().map(|group| group.gid);
+        gid.or(number(name).map(Gid::from)).ok_or(format!("this node has no group {name:?}"))
+    };
+    let (uid, primary_gid) = file.owner.as_deref().map(find_user).transpose()?.unzip();
+    let gid = file.group.as_deref().map(find_group).transpose()?;
+    Ok(ManagedFileSpec {
+        path,
+        text: file.text.clone(),
+        uid: uid.unwrap_or_else(Uid::effective).as_raw(),
+        gid: gid.or(primary_gid.flatten()).unwrap_or_else(Gid::effective).as_raw(),
+        mode: file.mode_bits(),
+        adopts_owner: uid.is_none(),
+        adopts_group: gid.is_none(),
+    })
+}
+
+fn build_service_command(
+    engine: &Engine,
+    argv: &[String],
+    user: Option<&String>,
+    node_name: &str,
+) -> Result<Option<TemplateHookCommand>, String> {
+    if argv.is_empty() {
+        return Ok(None);
+    }
+    let argv = Vec::from_iter(argv.iter().map(|word| word.replace("{node}", node_name)));
+    let policy = engine.host.policy();
+    let allowed = policy.authorize_program_as(&argv, user.cloned());
+    let (program, account) = allowed.map_err(|error| error.format_with_sources())?;
+    let search =
+        Vec::from_iter(policy.search.iter().filter_map(|folder| folder.to_str())).join(":");
+    Ok(Some(TemplateHookCommand { program, argv, account, search }))
+}
+
+/// The files to take back. A change is often reverted because this node refused it, so a path that
+/// the node does not allow and has not written is no error.
+fn retracted_files(
+    engine: &Engine,
+    work: &NodeWork,
+    node_name: &str,
+    owned: &[PathBuf],
+) -> Result<BTreeMap<PathBuf, u64>, String> {
+    let mut files = BTreeMap::new();
+    for retraction in &work.retractions {
+        for path in &retraction.paths {
+            let path = PathBuf::from(path.replace("{node}", node_name));
+            match check_target_file_allowed(engine, &path) {
+                Ok(()) => drop(files.entry(path).or_insert(retraction.since)),
+                Err(why) if owned.contains(&path) && path.exists() => return Err(why),
+                Err(_) => {}
+            }
+        }
+    }
+    Ok(files)
+}
+
+fn build_quorum_reachability_check(
+    engine: &Engine,
+    state: &State,
+) -> PostInstallVoterReachabilityCheck {
+    let own = engine.identity.node_id;
+    let others = Vec::from_iter(state.voters().map(|(node, _)| node).filter(|node| *node != own));
+    let address = |node: &u32| {
+        Some(state.config.get(&State::node_path(*node))?.string_field("address")?.to_owned())
+    };
+    let is_voter = others.len() < state.voters().count();
+    let needed = if is_voter { state.voters().count() / 2 } else { 1 };
+    PostInstallVoterReachabilityCheck {
+        addresses: others.iter().filter_map(address).collect(),
+        needed,
+    }
+}
+
+fn absolute(path: PathBuf) -> Result<PathBuf, SetupError> {
+    std::path::absolute(path).map_err(|error| SetupError::Failed(error.to_string()))
+}
+
+/// Builds the input for a preview of `work`, and adds its secrets to `secrets`.
+pub(crate) fn preview_input(
+    engine: &Engine,
+    work: NodeWork,
+    secrets: &mut Vec<Zeroizing<String>>,
+) -> Result<TemplateRolloutSubprocessInput, SetupError> {
+    use SetupError::{Failed, Refused};
+    let name = work.masked_values["node"]["name"].as_str().unwrap_or_default().to_owned();
+    let record_folder = absolute(engine.data.join(install_record::FOLDER).join(&work.name))?;
+    let owned = install_record::owned_paths(&record_folder);
+    let retracted = retracted_files(engine, &work, &name, &owned).map_err(Refused)?;
+    let NodeWork { template, sealed_values: mut values, .. } = work;
+    decrypt_secrets_in_place(engine, &mut values, secrets)
+        .ok_or_else(|| Failed("this node cannot open the template's secrets".to_owned()))?;
+    let file = |(path, file): (&String, _)| {
+        build_managed_file_spec(engine, path.replace("{node}", &name).into(), file)
+    };
+    let service = |argv: &[String]| {
+        build_service_command(engine, argv, template.user.as_ref(), &name).map_err(Refused)
+    };
+    let has_no_files = template.files.is_empty() && owned.is_empty();
+    Ok(TemplateRolloutSubprocessInput {
+        job: String::new(),
+        step: TemplateRolloutStep::Diff,
+        force: false,
+        files: template.files.iter().map(file).collect::<Result<_, _>>().map_err(Refused)?,
+        values,
+        masked_values: work.masked_values,
+        check: service(&template.check)?,
+        reload: if has_no_files { None } else { service(&template.reload)? },
+        verify: service(&template.verify)?,
+        peers: build_quorum_reachability_check(engine, &engine.applied.state()),
+        record_folder,
+        replaced_folder: absolute(engine.data.join(REPLACED_FOLDER))?,
+        result_path: None,
+        dialect: work.dialect,
+        revision: work.revision,
+        retracted,
+        unreported_job: work.unreported_job,
+        siblings: work.siblings,
+    })
+}
+
+pub(crate) fn prepare(
+    engine: &Engine,
+    command: &TemplateRolloutStepRequest,
+    start: &mut CommandStartRequest,
+) -> Result<(), SetupError> {
+    use SetupError::Failed;
+    let state = engine.applied.state();
+    let job = state.live_job(&start.job).ok_or_else(|| Failed("the job has ended".to_owned()))?;
+    let node = engine.identity.node_id;
+    let work = NodeWork::new(&state_visible_to_job(&state, job), &command.name, node);
+    let result_path = engine.host.program_result_path(&start.job, &start.key);
+    let result_path = result_path.map_err(|error| Failed(error.format_with_sources()))?;
+    let request = TemplateRolloutSubprocessInput {
+        job: start.job.clone(),
+        step: command.step,
+        force: command.force,
+        result_path: Some(absolute(result_path)?),
+        ..preview_input(engine, work, &mut start.spec.secrets)?
+    };
+    let spec = &mut start.spec;
+    let program = engine.host.daemon_binary_path().to_string_lossy();
+    spec.argv = [&program, managed_files::SUBCOMMAND].map(String::from).into();
+    spec.stdin = Zeroizing::new(serde_json::to_vec(&request).unwrap_or_default());
+    spec.stdin_is_secret = false;
+    // Leave child processes running when the command ends, because the template's `reload` command
+    // may start a service.
+    spec.leave_running = true;
+    #[cfg(feature = "crash-points")]
+    for name in tiebeamd_store::crash_point::VARIABLES {
+        spec.env.extend(std::env::var(name).map(|value| (name.to_owned(), value)));
+    }
+    start.origin = CommandProgramOrigin::BuiltIn;
+    Ok(())
+}
