@@ -138,6 +138,8 @@ pub struct Param {
     /// JSON pointers to the parts of the parameter's value in which every scalar must be a string.
     pub strings: &'static [&'static str],
     pub allowed: AllowedParamValues,
+    /// Whether the field of the job's struct can hold a value. A plug-in's job has no struct.
+    pub fits_field: Option<fn(&Value) -> bool>,
 }
 
 impl Param {
@@ -156,7 +158,22 @@ impl Param {
             };
         let secrecy = JobParamRedaction::Open;
         let allowed = AllowedParamValues::Any;
-        Param { name, kind, mandatory: false, secrecy, substitutes: &[], about, strings, allowed }
+        Param {
+            name,
+            kind,
+            mandatory: false,
+            secrecy,
+            substitutes: &[],
+            about,
+            strings,
+            allowed,
+            fits_field: None,
+        }
+    }
+
+    #[must_use]
+    pub const fn with_help(self, about: &'static str) -> Param {
+        Param { about, ..self }
     }
 
     /// Sets the bounds of an integer, both included.

@@ -6,6 +6,7 @@
 //! value is written in two steps: first without its secret fields, then each secret in encrypted
 //! form. The list of writes therefore never contains a plaintext secret.
 
+use crate::params::params;
 use crate::{JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -22,15 +23,21 @@ use tiebeam_proto::{ErrorCode, RpcError};
 /// An encrypted value has at least its hash, its nonce and its tag.
 const SEALED_BYTES_MIN: usize = 128;
 
+params! { struct SharedArgs<'a> {
+    path: Option<&'a str> = optional(Path);
+    value: Option<&'a Value> = optional(Object);
+    expect_revision: Option<i64> = optional(Int);
+}}
+
 /// The write lock of a job that changes `path`.
 pub(crate) fn path_param_write_lock(_: &State, params: &Params) -> Vec<JobPathLock> {
-    vec![JobPathLock::write(params.get("path").and_then(Value::as_str).unwrap_or_default())]
+    vec![JobPathLock::write(SharedArgs::read(params).path.unwrap_or_default())]
 }
 
 /// Refuses a path outside the `app` section. The error's hint names the jobs that can change that
 /// path's section.
 pub(crate) fn check_app_path(params: &Params) -> Result<(), RpcError> {
-    let text = params.get("path").and_then(Value::as_str).unwrap_or_default();
+    let text = SharedArgs::read(params).path.unwrap_or_default();
     let path = ConfigPath::parse(text).unwrap_or_default();
     if path.section() == "app" {
         return Ok(());
@@ -45,8 +52,9 @@ pub(crate) fn check_app_path(params: &Params) -> Result<(), RpcError> {
 /// The names of the parameters to redact in the job's record. Returns `["value"]` if a schema marks
 /// any part of the value as secret.
 pub(crate) fn params_to_redact(state: &State, params: &Params) -> Vec<&'static str> {
-    let path = params.get("path").and_then(Value::as_str).map(ConfigPath::parse);
-    let (Some(Ok(path)), Some(value)) = (path, params.get("value")) else { return Vec::new() };
+    let args = SharedArgs::read(params);
+    let path = args.path.map(ConfigPath::parse);
+    let (Some(Ok(path)), Some(value)) = (path, args.value) else { return Vec::new() };
     // Also redact the value if this job may have to wait for a job that changes a schema. The new
     // schema may mark part of the value as secret. Redacting it then would be too late, because the
     // parameters are stored in the job's record at submission.
@@ -66,8 +74,9 @@ pub(crate) fn suspect_params(
     params: &Params,
     apply: fn(Option<Value>, &Value) -> Value,
 ) -> Vec<&'static str> {
-    let path = params.get("path").and_then(Value::as_str).map(ConfigPath::parse);
-    let (Some(Ok(path)), Some(value)) = (path, params.get("value")) else { return Vec::new() };
+    let args = SharedArgs::read(params);
+    let path = args.path.map(ConfigPath::parse);
+    let (Some(Ok(path)), Some(value)) = (path, args.value) else { return Vec::new() };
     let mut schemas = config_validation::overlapping_schemas(&state.config, &path);
     schemas.retain(|(_, schema)| has_secret_mark(schema));
     let passes = |config: ConfigTree| {
@@ -93,7 +102,7 @@ pub(crate) fn has_secret_mark(value: &Value) -> bool {
 /// Returns a conflict error if the `expect_revision` parameter differs from the config revision of
 /// the last change at `path`.
 pub(crate) fn check_expected_revision(run: &Run, path: &ConfigPath) -> Result<(), JobError> {
-    let Some(expected) = run.int_param("expect_revision") else { return Ok(()) };
+    let Some(expected) = SharedArgs::read(run.params()).expect_revision else { return Ok(()) };
     let found = run.last_change_revision(path).unwrap_or(0);
     if u64::try_from(expected) == Ok(found) {
         return Ok(());

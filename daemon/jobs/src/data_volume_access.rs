@@ -1,6 +1,8 @@
 //! Looks up data volumes, and runs operations on them through the nodes. Shared by the `storage`
 //! and `database` jobs.
 
+use crate::params::Strings;
+use crate::params::params;
 use crate::{JobError, JobOsCommandRequest, Run, node_selector};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -17,7 +19,11 @@ use tiebeam_databases::size_units::parse_size;
 use tiebeam_proto::RpcError;
 
 const DEFAULT_OWNER: [u32; 2] = [500, 500];
-const IGNORED: &str = "accepted for ConfD's scripts, and ignored with a warning";
+pub(crate) const IGNORED: Param = Param::optional(
+    "",
+    ParamType::Object,
+    "accepted for ConfD's scripts, and ignored with a warning",
+);
 
 pub(crate) const OWNER: Param = Param::optional(
     "owner",
@@ -25,21 +31,22 @@ pub(crate) const OWNER: Param = Param::optional(
     "a user id and a group id, which are only recorded (default: [500, 500])",
 );
 
-/// Declares a parameter that is accepted and ignored, so that scripts for the legacy ConfD daemon
-/// keep working.
-pub(crate) const fn ignored_legacy_param(name: &'static str) -> Param {
-    Param::optional(name, ParamType::Object, IGNORED)
-}
+params! { struct SharedArgs<'a> {
+    owner: Option<&'a Value> = OWNER;
+    nodes: Strings<'a> = optional(Nodes);
+}}
 
 /// Adds a warning for each parameter that the caller gave and that is declared as ignored.
 pub(crate) fn warn_about_ignored_params(run: &Run, declared: &[Param]) {
-    for param in declared.iter().filter(|p| p.about == IGNORED && run.param(p.name).is_some()) {
+    for param in
+        declared.iter().filter(|p| p.about == IGNORED.about && run.params().contains_key(p.name))
+    {
         run.warn(format!("`{}` is ignored: it has no meaning for PostgreSQL", param.name));
     }
 }
 
 pub(crate) fn owner_param(params: &Params) -> Result<[u32; 2], RpcError> {
-    let Some(given) = params.get("owner").and_then(Value::as_array) else {
+    let Some(given) = SharedArgs::read(params).owner.and_then(Value::as_array) else {
         return Ok(DEFAULT_OWNER);
     };
     let parse = |id: &Value| id.to_string().trim_matches('"').parse().ok();
@@ -49,7 +56,10 @@ pub(crate) fn owner_param(params: &Params) -> Result<[u32; 2], RpcError> {
 }
 
 /// Parses a mandatory size parameter, such as `16 GiB`, into bytes.
-pub(crate) fn size_param(params: &Params, field: &str) -> Result<u64, RpcError> {
+pub(crate) fn size_param(
+    params: &Params,
+    Param { name: field, .. }: Param,
+) -> Result<u64, RpcError> {
     let bytes = params.get(field).and_then(Value::as_str).and_then(parse_size);
     bytes.ok_or_else(|| RpcError::invalid(field, "give a number with a unit, such as 16 GiB"))
 }
@@ -116,7 +126,7 @@ pub(crate) fn find_volume(
 /// The nodes of the parameter `nodes`, in the order given.
 pub(crate) fn nodes_in_given_order(run: &Run) -> Result<Vec<u32>, JobError> {
     let mut nodes = Vec::new();
-    for selector in run.list_param("nodes") {
+    for selector in SharedArgs::read(run.params()).nodes.to_vec() {
         for node in node_selector::nodes_from_selectors(run, "nodes", &vec![selector].into())? {
             if nodes.contains(&node) {
                 return Err(JobError::Declined(format!("`nodes` has node {node} twice")));

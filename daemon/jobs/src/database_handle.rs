@@ -2,6 +2,7 @@
 //! waits for the instances. Jobs on nodes and devices use it too, so it is outside the `database`
 //! module.
 
+use crate::params::params;
 use crate::{JobError, Run};
 use tiebeam_core::database_failover::{DatabaseFailoverStep, DatabaseFailoverStepProposal};
 use tiebeam_databases::database_config::ResolvedDatabase;
@@ -9,6 +10,10 @@ use tiebeam_databases::database_health::{DatabaseHealthView, DatabaseRunState};
 
 const TIMEOUT_DEFAULT_S: u64 = 600;
 const POLL_INTERVAL_MS: u64 = 50;
+
+params! { struct SharedArgs {
+    timeout: Option<u64> = optional(Int);
+}}
 
 pub(crate) struct JobDatabaseHandle<'a> {
     pub run: &'a Run,
@@ -35,7 +40,7 @@ impl<'a> JobDatabaseHandle<'a> {
 
     /// Takes the timeout from the job's parameter `timeout`. 0 means the default.
     pub(crate) fn with_timeout_param(self) -> JobDatabaseHandle<'a> {
-        let given_s = self.run.int_param("timeout").map(i64::unsigned_abs);
+        let given_s = SharedArgs::read(self.run.params()).timeout;
         let timeout_s = given_s.filter(|seconds| *seconds > 0).unwrap_or(self.timeout_s);
         self.with_timeout_s(timeout_s)
     }

@@ -147,37 +147,6 @@ impl Run {
         &self.shared.params
     }
 
-    /// A parameter of any type.
-    pub fn param(&self, name: &str) -> Option<&Value> {
-        self.shared.params.get(name)
-    }
-
-    /// A string parameter.
-    pub fn str_param(&self, name: &str) -> Option<&str> {
-        self.param(name).and_then(Value::as_str)
-    }
-
-    /// An integer parameter.
-    pub fn int_param(&self, name: &str) -> Option<i64> {
-        self.param(name).and_then(Value::as_i64)
-    }
-
-    /// A boolean parameter, or `default` if it was not given.
-    pub fn bool_param(&self, name: &str, default: bool) -> bool {
-        self.param(name).and_then(Value::as_bool).unwrap_or(default)
-    }
-
-    /// The strings of a list parameter. Empty if it was not given.
-    pub fn list_param(&self, name: &str) -> Vec<String> {
-        let list = self.param(name).and_then(Value::as_array).into_iter().flatten();
-        list.filter_map(|value| value.as_str().map(str::to_owned)).collect()
-    }
-
-    /// A path parameter; the root if it was not given.
-    pub fn path_param(&self, name: &str) -> ConfigPath {
-        self.str_param(name).and_then(|text| ConfigPath::parse(text).ok()).unwrap_or_default()
-    }
-
     /// The interface to everything outside the job.
     pub fn environment(&self) -> &dyn JobEnvironment {
         &*self.shared.environment

@@ -74,6 +74,7 @@ fn review_changes(job: &Job, run: &Run) -> Result<(), JobError> {
 }
 
 async fn call_job_function(job: &Job, run: &Run, dry_run: bool) -> Result<Value, JobError> {
+    crate::params::check_readable(&job.declaration, run.params())?;
     match job.declaration.plugin {
         Some(installed) => plugin_job_execution::run_plugin_job(run, installed, dry_run).await,
         None => (job.run)(run.clone()).await,

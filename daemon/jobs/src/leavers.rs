@@ -1,6 +1,7 @@
 //! What stops when a user is deleted, disabled or demoted, and how an administrator takes it over.
 
 use crate::error::list_some;
+use crate::params::params;
 use crate::schedules::schedule_config::{ScheduleConfig, all_schedules, give_to_caller};
 use crate::template_changes::with_config;
 use crate::{JobError, Run};
@@ -22,6 +23,10 @@ pub(crate) const TAKE_OVER: Param = Param::optional(
     "become the issuer of the user's permits and the owner of the user's schedules, which then \
      run with your rights (default: false)",
 );
+
+params! { struct SharedArgs {
+    take_over: bool = TAKE_OVER;
+}}
 
 /// A permit that a user has issued to herself is left out, because it must end with her rights.
 fn permits_for_others(run: &Run, issuer: &str) -> Vec<(u64, AccessPermit)> {
@@ -45,7 +50,7 @@ fn warn(run: &Run, what: String, items: impl IntoIterator<Item = String>, remedy
 /// Carries out the parameter `take_over`.
 pub(crate) fn take_over(run: &Run, user: &str) -> Result<(), JobError> {
     let state = run.state();
-    if !run.bool_param(TAKE_OVER.name, false) {
+    if !SharedArgs::read(run.params()).take_over {
         return Ok(());
     }
     if state.feature_level < feature_level::SITE_SAFETY {
@@ -117,7 +122,7 @@ fn warn_of_user(run: &Run, after: &State, user: &str) {
         let held = devices_held_by(&before, user);
         warn(run, format!("{user} still holds these devices"), held, ". See device_release");
     }
-    if (is_locked_out || is_demoted) && !run.bool_param(TAKE_OVER.name, false) {
+    if (is_locked_out || is_demoted) && !SharedArgs::read(run.params()).take_over {
         let what = format!("{user} has issued these permits, which end for good");
         let remedy = ". `take_over: true` of user_modify or user_delete prevents that";
         warn(run, what, permits_for_others(run, user).iter().map(describe_permit), remedy);

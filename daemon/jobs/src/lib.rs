@@ -41,6 +41,7 @@ mod node_batches;
 pub mod node_facts;
 mod node_selector;
 mod nodes;
+mod params;
 mod plugin_job_definitions;
 mod plugin_job_execution;
 mod plugins;

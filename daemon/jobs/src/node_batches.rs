@@ -5,6 +5,7 @@
 
 use crate::error::invalid_param;
 use crate::node_selector;
+use crate::params::params;
 use crate::{JobError, Run};
 use futures_util::future::{BoxFuture, join_all};
 use serde_json::{Map, Value, json};
@@ -30,9 +31,14 @@ pub(crate) const STOP_AFTER_FAILURES: Param = Param::optional(
 )
 .with_minimum(1);
 
+params! { struct SharedArgs<'a> {
+    batch: Option<&'a str> = BATCH;
+    stop_after_failures: Option<usize> = STOP_AFTER_FAILURES;
+}}
+
 /// Checks [`BATCH`] and [`STOP_AFTER_FAILURES`].
 pub(crate) fn check_batch_params(params: &Params) -> Result<(), RpcError> {
-    let batch = params.get("batch").and_then(Value::as_str);
+    let batch = SharedArgs::read(params).batch;
     if batch.is_some_and(|text| RollingNodeBatchLimits::parse_size(text, 1).is_none()) {
         return Err(invalid_param(
             "batch",
@@ -133,10 +139,9 @@ pub(crate) struct RollingNodeBatchLimits {
 impl RollingNodeBatchLimits {
     /// Reads [`BATCH`] and [`STOP_AFTER_FAILURES`]. By default all nodes run at once.
     pub fn from_params(run: &Run, nodes: usize) -> RollingNodeBatchLimits {
-        let size =
-            run.str_param("batch").and_then(|text| RollingNodeBatchLimits::parse_size(text, nodes));
-        let failures =
-            run.int_param("stop_after_failures").and_then(|most| usize::try_from(most).ok());
+        let args = SharedArgs::read(run.params());
+        let size = args.batch.and_then(|text| RollingNodeBatchLimits::parse_size(text, nodes));
+        let failures = args.stop_after_failures;
         RollingNodeBatchLimits {
             size: size.unwrap_or(usize::MAX),
             failures_max: failures.unwrap_or(usize::MAX),

@@ -9,6 +9,8 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
 use tiebeam_core::config_path::path;
+use tiebeam_core::job_declaration::Param;
+use tiebeam_core::job_declaration::ParamType;
 use tiebeam_core::job_declaration::{JobCaller, Params};
 use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_proto::RpcError;
@@ -19,6 +21,7 @@ const GROUP_PREFIX: &str = "group:";
 pub(crate) const NODES_HELP: &str = "\
     which nodes: an id, a name, `label=value`, `group:g`, `all`, or a \
                                 list of these; all if not given";
+pub(crate) const NODES: Param = Param::optional("nodes", ParamType::Nodes, NODES_HELP);
 /// The help text of a mandatory parameter that selects nodes.
 pub(crate) const REQUIRED_NODES_HELP: &str =
     "which nodes: an id, a name, `label=value`, `group:g`, `all`, or a list of these";
@@ -28,8 +31,11 @@ const GROUP_LABEL: &str = "group";
 
 /// Returns the nodes that the parameter `field` selects, sorted by id. Returns all nodes if the
 /// parameter is absent.
-pub(crate) fn nodes_from_param(run: &Run, field: &str) -> Result<Vec<u32>, JobError> {
-    match run.param(field) {
+pub(crate) fn nodes_from_param(
+    run: &Run,
+    Param { name: field, .. }: Param,
+) -> Result<Vec<u32>, JobError> {
+    match run.params().get(field) {
         Some(wanted) => nodes_from_selectors(run, field, wanted),
         None => Ok(node_config_entries(run).into_keys().collect()),
     }
@@ -51,7 +57,7 @@ pub(crate) fn nodes_from_selectors(
 pub(crate) fn job_targets_from_nodes(
     state: &State,
     params: &Params,
-    field: &str,
+    Param { name: field, .. }: Param,
 ) -> Result<JobTargets, RpcError> {
     let members = node_entries_from_state(state);
     let Some(wanted) = params.get(field) else {
@@ -68,7 +74,7 @@ pub(crate) fn unsuspended_node_targets(
     _: JobCaller<'_>,
     params: &Params,
 ) -> Result<JobTargets, RpcError> {
-    let mut targets = job_targets_from_nodes(state, params, "nodes")?;
+    let mut targets = job_targets_from_nodes(state, params, NODES)?;
     targets.nodes.retain(|node| !is_suspended_in_state(state, *node));
     Ok(targets)
 }
@@ -108,10 +114,10 @@ pub(crate) fn selects_single_node(wanted: Option<&Value>) -> bool {
     only != "all" && !only.contains('=') && !only.starts_with(GROUP_PREFIX)
 }
 
-/// Returns the nodes that the parameter `field` selects, except suspended ones. Warns about the
+/// Returns the nodes that the parameter `nodes` selects, except suspended ones. Warns about the
 /// nodes that it skips.
-pub(crate) fn select_unsuspended_nodes(run: &Run, field: &str) -> Result<Vec<u32>, JobError> {
-    without_suspended(run, nodes_from_param(run, field)?)
+pub(crate) fn select_unsuspended_nodes(run: &Run) -> Result<Vec<u32>, JobError> {
+    without_suspended(run, nodes_from_param(run, NODES)?)
 }
 
 /// Drops the suspended nodes with a warning. Fails if none is left.

@@ -25,7 +25,7 @@ fn selected_plugin_nodes(run: &Run, job: &InstalledPluginJob) -> Result<Vec<u32>
     let selectors = json!(job.spec.node_selectors());
     let declared = node_selector::nodes_from_selectors(run, "nodes", &selectors)
         .map_err(|why| JobError::failed(format!("the plug-in's {why}")))?;
-    let mut nodes = node_selector::nodes_from_param(run, "nodes")?;
+    let mut nodes = node_selector::nodes_from_param(run, node_selector::NODES)?;
     nodes.retain(|node| declared.contains(node));
     if nodes.is_empty() {
         let declared = format_nodes(&declared);

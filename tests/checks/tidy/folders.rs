@@ -27,7 +27,7 @@ const CLI_LAYERS: [&str; 4] = ["output", "args", "session", "commands"];
 const INDEPENDENT: [&str; 2] = ["auth", "state"];
 
 /// Modules of the jobs crate that every job group may import. Groups must not import each other.
-const SHARED_BY_JOBS: [&str; 22] = [
+const SHARED_BY_JOBS: [&str; 23] = [
     "app_config_writes",
     "backup_store_lookup",
     "data_volume_access",
@@ -41,6 +41,7 @@ const SHARED_BY_JOBS: [&str; 22] = [
     "job_summary",
     "node_batches",
     "node_facts",
+    "params",
     "node_selector",
     "config_path_permits",
     "saved_plan_records",

@@ -3,12 +3,26 @@
 use crate::environment_traits::ServerCertificateValidationRequest;
 use crate::error::invalid_param;
 use crate::node_selector;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_proto::RpcError;
+
+params! { struct Args<'a> {
+    /// the private key, in PEM format
+    key: &'a str = mandatory(Text).with_secrecy(JobParamRedaction::Secret);
+    /// the certificate followed by its chain, if any, in PEM format
+    cert: &'a str = mandatory(Text);
+    /// the CA certificate that the chain leads to, in PEM format
+    ca: Option<&'a str> = optional(Text);
+    /// true refuses a certificate whose issuer is missing, and false skips the chain check
+    verify_cert: Option<bool> = optional(Bool);
+    /// accept the certificate even if it does not cover every node's address (default: false)
+    force: bool = optional(Bool);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -21,32 +35,7 @@ pub(crate) static JOB: Job = Job {
             certificate for new connections, and existing connections stay open. The key is \
             encrypted and never shown. Connections between nodes always use the cluster's \
             own certificates. Returns the details of the certificate.",
-        params: &[
-            Param::mandatory("key", ParamType::Text, "the private key, in PEM format")
-                .with_secrecy(JobParamRedaction::Secret),
-            Param::mandatory(
-                "cert",
-                ParamType::Text,
-                "the certificate followed by its chain, if any, in PEM format",
-            ),
-            Param::optional(
-                "ca",
-                ParamType::Text,
-                "the CA certificate that the chain leads to, in PEM format",
-            ),
-            Param::optional(
-                "verify_cert",
-                ParamType::Bool,
-                "true refuses a certificate whose issuer is missing, and false skips the chain \
-                    check",
-            ),
-            Param::optional(
-                "force",
-                ParamType::Bool,
-                "accept the certificate even if it does not cover every node's address (default: \
-                    false)",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"key": "-----BEGIN PRIVATE KEY-----\n…",
                 "cert": "-----BEGIN CERTIFICATE-----\n…"}"#],
         locks: |_, _| vec![JobPathLock::write("ssl")],
@@ -59,8 +48,8 @@ pub(crate) static JOB: Job = Job {
 /// Refuses a private key in `cert` or `ca`. Those are stored and shown in plaintext, and many PEM
 /// files also contain the key.
 fn refuse_private_key_in_cert(params: &Params) -> Result<(), RpcError> {
-    for name in ["cert", "ca"] {
-        let text = params.get(name).and_then(Value::as_str).unwrap_or_default();
+    let args = Args::read(params);
+    for (name, text) in [("cert", args.cert), ("ca", args.ca.unwrap_or_default())] {
         if text.contains("PRIVATE KEY-----") {
             let error = invalid_param(name, format!("`{name}` must not hold a private key"));
             return Err(error.hint("give certificates only; the key goes into `key`"));
@@ -70,14 +59,14 @@ fn refuse_private_key_in_cert(params: &Params) -> Result<(), RpcError> {
 }
 
 async fn cert_update(run: Run) -> Result<Value, JobError> {
-    let text = |name: &str| run.str_param(name).unwrap_or_default().to_owned();
+    let args = Args::read(run.params());
     let input = ServerCertificateValidationRequest {
-        key: text("key"),
-        cert: text("cert"),
-        ca: run.str_param("ca").map(str::to_owned),
+        key: args.key.to_owned(),
+        cert: args.cert.to_owned(),
+        ca: args.ca.map(str::to_owned),
         names: member_hosts(&run),
-        verify: run.params().get("verify_cert").and_then(Value::as_bool),
-        force: run.bool_param("force", false),
+        verify: args.verify_cert,
+        force: args.force,
     };
     let checked = run.secrets().check_certificate(&input)?;
     checked.warnings.into_iter().for_each(|warning| run.warn(warning));

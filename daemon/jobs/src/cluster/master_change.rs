@@ -2,10 +2,16 @@
 
 use crate::cluster::membership_checks;
 use crate::node_selector;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::live_job::parse_job_id;
+
+params! { struct Args<'a> {
+    /// the nodes that may become the master (default: any voter)
+    nids: Option<&'a Value> = optional(Nodes);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -18,15 +24,11 @@ pub(crate) static JOB: Job = Job {
             if a candidate is already the master. A node with a higher affinity \
             automatically becomes the master again, so lower its affinity before \
             maintenance. Returns `{master, was}`.",
-        params: &[Param::optional(
-            "nids",
-            ParamType::Nodes,
-            "the nodes that may become the master (default: any voter)",
-        )],
+        params: Args::PARAMS,
         examples: &[r#"{"nids": [12]}"#, r#"{}"#],
         deadline_s: Some(60),
         targets: |state, _, params| {
-            crate::node_selector::job_targets_from_nodes(state, params, "nids")
+            crate::node_selector::job_targets_from_nodes(state, params, Args::nids)
         },
         ..JobDeclaration::ACT
     },
@@ -54,7 +56,7 @@ async fn master_change(run: Run) -> Result<Value, JobError> {
 
 /// The voters that may become the master, in the caller's order.
 fn master_candidates(run: &Run) -> Result<Vec<u32>, JobError> {
-    let Some(selectors) = run.param("nids").and_then(Value::as_array) else {
+    let Some(selectors) = Args::read(run.params()).nids.and_then(Value::as_array) else {
         return match run.state().voters().count() {
             1 => Err(JobError::failed("there is no other voter")),
             _ => Ok(Vec::new()),

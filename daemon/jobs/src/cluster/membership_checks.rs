@@ -4,8 +4,10 @@
 //! limited in number, and a majority must stay online. The state machine decides whether a change
 //! is possible, and this module decides whether it is safe. This module writes no replicated state.
 
+use super::node_add;
 use crate::error::invalid_param;
 use crate::node_selector;
+use crate::params::params;
 use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -47,7 +49,7 @@ pub(crate) fn membership_lock(_: &State, _: &Params) -> Vec<JobPathLock> {
 /// Resolves `nid` to exactly one node. Adds the node entries to the job's read set.
 pub(crate) fn resolve_single_node(run: &Run) -> Result<u32, JobError> {
     run.get_config(&path(&["nodes"]));
-    match node_selector::nodes_from_param(run, "nid")?.as_slice() {
+    match node_selector::nodes_from_param(run, NODE_PARAM)?.as_slice() {
         [node] => Ok(*node),
         many => Err(JobError::Failed(format!(
             "this would change {}: nodes are changed one after the other, by a job each",
@@ -187,23 +189,30 @@ fn is_host_port(text: &str) -> bool {
     host_fits && port.parse::<u16>().is_ok_and(|port| port != 0)
 }
 
+params! { struct NodeArgs<'a> {
+    name: Option<&'a str> = node_add::Args::name;
+    address: Option<&'a str> = node_add::Args::address;
+    priv_net: Option<&'a str> = node_add::Args::priv_net;
+    role: Option<&'a str> = node_add::Args::role;
+}}
+
 /// Validates the `name`, `address` and `role` parameters, if present.
 pub(crate) fn check_node_params(params: &Params) -> Result<(), RpcError> {
-    let text = |name: &str| params.get(name).and_then(Value::as_str);
-    if text("name").is_some_and(|name| !is_node_name(name)) {
+    let args = NodeArgs::read(params);
+    if args.name.is_some_and(|name| !is_node_name(name)) {
         return Err(invalid_param(
             "name",
             "`name` must have 1 to 63 letters, digits, dots or dashes",
         ));
     }
-    for name in ["address", PRIV_NET.name] {
-        if text(name).is_some_and(|address| !is_host_port(address)) {
+    for (name, address) in [("address", args.address), ("priv_net", args.priv_net)] {
+        if address.is_some_and(|address| !is_host_port(address)) {
             let must = format!("`{name}` must be HOST:PORT, as others reach the node");
             let hint = "for example 10.0.0.12:20003 or [fd00::12]:20003";
             return Err(invalid_param(name, must).hint(hint));
         }
     }
-    if text("role").is_some_and(|role| !["voter", "learner"].contains(&role)) {
+    if args.role.is_some_and(|role| !["voter", "learner"].contains(&role)) {
         return Err(invalid_param("role", "`role` must be voter or learner"));
     }
     Ok(())

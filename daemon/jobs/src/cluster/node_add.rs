@@ -5,6 +5,7 @@
 //! join endpoint, which checks tokens.
 
 use crate::cluster::membership_checks;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -29,6 +30,14 @@ const ROLE: Param =
     Param::optional("role", ParamType::Line, "voter or learner (default: the role in the token)")
         .with_choices(&["voter", "learner"]);
 
+params! { struct Args<'a> {
+    nid: Option<i64> = NID;
+    name: &'a str = NAME, default "";
+    address: &'a str = ADDRESS.with_alternative_params(&["priv_net"]), default "";
+    priv_net: Option<&'a str> = membership_checks::PRIV_NET;
+    role: Option<&'a str> = ROLE;
+}}
+
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "node_add",
@@ -41,13 +50,7 @@ pub(crate) static JOB: Job = Job {
             to vote once it has caught up. Unless a role is given, joining nodes become \
             voters until there are 3, and further nodes stay learners. Returns `{nid, \
             role}`.",
-        params: &[
-            NID,
-            NAME,
-            ADDRESS.with_alternative_params(&["priv_net"]),
-            membership_checks::PRIV_NET,
-            ROLE,
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"nid": 14, "name": "n14", "address": "127.0.0.14:20003"}"#],
         deadline_s: Some(60),
         locks: membership_checks::membership_lock,
@@ -57,22 +60,22 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(node_add(run)),
 };
 
+params! { struct NodeJoinArgs<'a> {
+    nid: Option<i64> = NID;
+    name: &'a str = NAME;
+    address: &'a str = ADDRESS;
+    role: Option<&'a str> = ROLE;
+    /// the id of the token that was presented
+    token_id: Option<&'a str> = mandatory(Line);
+    /// the SHA-256 hash of the node's public key
+    key_hash: Option<&'a str> = mandatory(Line);
+}}
+
 /// The variant of `node_add` that the join endpoint runs. It also takes the token id and the node's
 /// key hash.
 pub static NODE_JOIN: Job = Job {
     declaration: JobDeclaration {
-        params: &[
-            NID,
-            NAME,
-            ADDRESS,
-            ROLE,
-            Param::mandatory("token_id", ParamType::Line, "the id of the token that was presented"),
-            Param::mandatory(
-                "key_hash",
-                ParamType::Line,
-                "the SHA-256 hash of the node's public key",
-            ),
-        ],
+        params: NodeJoinArgs::PARAMS,
         examples: &[r#"{"nid": 14, "name": "n14", "address": "127.0.0.14:20003",
             "token_id": "0a1b2c3d4e5f", "key_hash": "sha256:00"}"#],
         ..JOB.declaration
@@ -85,9 +88,9 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 }
 
 async fn node_add(run: Run) -> Result<Value, JobError> {
+    let args = NodeJoinArgs::read(run.params());
     let state = run.state();
-    let (Some(token_id), Some(key_hash)) = (run.str_param("token_id"), run.str_param("key_hash"))
-    else {
+    let (Some(token_id), Some(key_hash)) = (args.token_id, args.key_hash) else {
         return Err(JobError::failed(
             "no node has presented a token: make one with node_token and run `tiebeamd join` on \
              the new machine, which starts this job by itself",
@@ -113,8 +116,8 @@ async fn node_add(run: Run) -> Result<Value, JobError> {
     if state.members.values().any(|member| member.key_hash == key_hash) {
         return Err(JobError::failed("another node has this key; a node makes its own"));
     }
-    let name = run.str_param("name").unwrap_or("");
-    let address = run.str_param("address").unwrap_or("");
+    let name = Args::read(run.params()).name;
+    let address = Args::read(run.params()).address;
     membership_checks::check_node_field_unique(&entries, node, "name", name)?;
     membership_checks::check_node_field_unique(&entries, node, "address", address)?;
     let role = choose_role(&run, token, &entries)?;
@@ -159,7 +162,7 @@ fn choose_node_id(
     token: &JoinToken,
     entries: &BTreeMap<u32, Value>,
 ) -> Result<u32, JobError> {
-    let asked = run.int_param("nid").and_then(|nid| u32::try_from(nid).ok());
+    let asked = Args::read(run.params()).nid.and_then(|nid| u32::try_from(nid).ok());
     if let (Some(asked), Some(meant)) = (asked, token.node)
         && asked != meant
     {
@@ -180,7 +183,7 @@ fn choose_role(
     entries: &BTreeMap<u32, Value>,
 ) -> Result<&'static str, JobError> {
     let voters = membership_checks::count_configured_voters(entries);
-    let asked = run.str_param("role").map(str::to_owned);
+    let asked = Args::read(run.params()).role.map(str::to_owned);
     let role = match (asked, token.role.clone()) {
         (Some(asked), Some(meant)) if asked != meant => {
             return Err(JobError::Declined(format!("the token is for a {meant}")));

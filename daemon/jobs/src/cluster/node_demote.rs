@@ -1,11 +1,17 @@
 //! `node_demote`: makes a voter a learner.
 
 use crate::cluster::membership_checks;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{JobDeclaration, Param};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::membership::MemberChange;
+
+params! { struct Args<'a> {
+    /// the id or name of the voter
+    nid: &'a Value = membership_checks::NODE_PARAM;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -16,12 +22,12 @@ pub(crate) static JOB: Job = Job {
             but no longer votes. The job is refused if too few of the remaining voters \
             respond to form a quorum. If the node is the master, another voter takes over \
             first. Returns `{nid, voters}`.",
-        params: &[Param { about: "the id or name of the voter", ..membership_checks::NODE_PARAM }],
+        params: Args::PARAMS,
         examples: &[r#"{"nid": 13}"#],
         deadline_s: Some(60),
         locks: membership_checks::membership_lock,
         targets: |state, _, params| {
-            crate::node_selector::job_targets_from_nodes(state, params, "nid")
+            crate::node_selector::job_targets_from_nodes(state, params, Args::nid)
         },
         ..JobDeclaration::ACT
     },

@@ -2,9 +2,14 @@
 
 use super::node_state::node_state_name;
 use crate::node_selector;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
+
+params! { struct Args<'a> {
+    nid: &'a Value = mandatory(Nodes).with_help(node_selector::REQUIRED_NODES_HELP);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -16,7 +21,7 @@ pub(crate) static JOB: Job = Job {
             version, uptime, load, disk and certificate expiry. For an offline node, these \
             are the last known values. For several nodes, it returns one entry per node, by \
             id.",
-        params: &[Param::mandatory("nid", ParamType::Nodes, node_selector::REQUIRED_NODES_HELP)],
+        params: Args::PARAMS,
         examples: &[r#"{"nid": 11}"#, r#"{"nid": ["n11", "n12"]}"#],
         ..JobDeclaration::READ
     },
@@ -26,7 +31,7 @@ pub(crate) static JOB: Job = Job {
 async fn node_info(run: Run) -> Result<Value, JobError> {
     let members = node_selector::node_config_entries(&run);
     let mut infos: Vec<(u32, Value)> = Vec::new();
-    for node in node_selector::nodes_from_param(&run, "nid")? {
+    for node in node_selector::nodes_from_param(&run, Args::nid)? {
         let mut entry = match json!(run.cluster().node_facts(node)) {
             Value::Object(facts) => facts,
             _ => Map::new(),

@@ -2,16 +2,26 @@
 
 use crate::cluster::membership_checks;
 use crate::error::invalid_param;
+use crate::params::Strings;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_proto::RpcError;
 
 /// Maximum number of labels per node.
 const LABELS_MAX: usize = 64;
 /// Maximum length in bytes of a label's name, and of its value.
 const BYTES_MAX: usize = 63;
+
+params! { struct Args<'a> {
+    nid: &'a Value = membership_checks::NODE_PARAM;
+    /// the labels to set, such as {rack: a}
+    set: Option<&'a Params> = optional(Dict).with_string_only_pointers(&[""]);
+    /// the names of the labels to delete, such as [rack]
+    delete: Strings<'a> = optional(Lines);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -23,16 +33,7 @@ pub(crate) static JOB: Job = Job {
             `group:db` and `group:web` select the node. A value is a single line. Numbers \
             and booleans are stored as strings. Deleting a label that does not exist is not \
             an error. Returns the node's labels.",
-        params: &[
-            membership_checks::NODE_PARAM,
-            Param::optional("set", ParamType::Dict, "the labels to set, such as {rack: a}")
-                .with_string_only_pointers(&[""]),
-            Param::optional(
-                "delete",
-                ParamType::Lines,
-                "the names of the labels to delete, such as [rack]",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[
             r#"{"nid": 12, "set": {"rack": "b", "slot": 7}}"#,
             r#"{"nid": 13, "set": {"group": "db,web"}}"#,
@@ -46,9 +47,8 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
-    let labels = params.get("set").and_then(Value::as_object);
-    let deleted = params.get("delete").and_then(Value::as_array);
-    if labels.is_none_or(|map| map.is_empty()) && deleted.is_none_or(|list| list.is_empty()) {
+    let Args { set: labels, delete, .. } = Args::read(params);
+    if labels.is_none_or(|map| map.is_empty()) && delete.is_empty() {
         return Err(
             invalid_param("set", "there is nothing to change").hint("give `set` or `delete`")
         );
@@ -85,13 +85,14 @@ fn parse_label_value(value: &Value) -> Option<String> {
 }
 
 async fn node_label(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let node = membership_checks::resolve_single_node(&run)?;
     let at = State::node_path(node).child("labels");
-    let set = run.param("set").and_then(Value::as_object).cloned().unwrap_or_default();
+    let set = args.set.cloned().unwrap_or_default();
     for (name, value) in set {
         run.set_config(&at.child(&name), json!(parse_label_value(&value)))?;
     }
-    for name in run.list_param("delete") {
+    for name in args.delete.to_vec() {
         let label = at.child(&name);
         if run.has_config_path(&label) {
             run.remove_config(&label)?;

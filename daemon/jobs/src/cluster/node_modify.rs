@@ -2,15 +2,25 @@
 
 use crate::cluster::membership_checks;
 use crate::error::invalid_param;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_proto::RpcError;
 
 /// The largest affinity (priority as master). Affinity only ranks a handful of nodes, so a small
 /// range is enough.
 const AFFINITY_MAX: i64 = 1000;
+
+params! { struct Args<'a> {
+    nid: &'a Value = membership_checks::NODE_PARAM;
+    /// the node's priority as master, 0 to 1000; with 0 it never becomes the master
+    affinity: Option<i64> = optional(Int).with_range(0, AFFINITY_MAX);
+    /// the HOST:PORT at which clients and other nodes reach the node
+    address: Option<&'a str> = optional(Line).with_alternative_params(&["priv_net"]);
+    priv_net: Option<&'a str> = membership_checks::PRIV_NET;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -25,22 +35,7 @@ pub(crate) static JOB: Job = Job {
             other nodes reach the node. Before you change it, edit the node's settings file \
             so that it listens there, and make sure that its certificate covers the host. \
             Returns the node's entry.",
-        params: &[
-            membership_checks::NODE_PARAM,
-            Param::optional(
-                "affinity",
-                ParamType::Int,
-                "the node's priority as master, 0 to 1000; with 0 it never becomes the master",
-            )
-            .with_range(0, AFFINITY_MAX),
-            Param::optional(
-                "address",
-                ParamType::Line,
-                "the HOST:PORT at which clients and other nodes reach the node",
-            )
-            .with_alternative_params(&["priv_net"]),
-            membership_checks::PRIV_NET,
-        ],
+        params: Args::PARAMS,
         examples: &[
             r#"{"nid": 13, "affinity": 0}"#,
             r#"{"nid": "n12", "address": "10.0.0.12:20003"}"#,
@@ -53,7 +48,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
-    if !["affinity", "address", "priv_net"].iter().any(|name| params.contains_key(*name)) {
+    if let Args { affinity: None, address: None, priv_net: None, .. } = Args::read(params) {
         let error = invalid_param("affinity", "there is nothing to change");
         return Err(error.hint("give `affinity` or `address`"));
     }
@@ -61,10 +56,11 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 }
 
 async fn node_modify(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let node = membership_checks::resolve_single_node(&run)?;
     let entries = membership_checks::read_and_track_node_entries(&run);
     let at = State::node_path(node);
-    if let Some(affinity) = run.int_param("affinity") {
+    if let Some(affinity) = args.affinity {
         let can_be_master = |(id, entry): (&u32, &Value)| {
             *id != node && entry["role"] == "voter" && entry["affinity"] != 0
         };
@@ -74,7 +70,7 @@ async fn node_modify(run: Run) -> Result<Value, JobError> {
         }
         run.set_config(&at.child("affinity"), json!(affinity))?;
     }
-    if let Some(address) = run.str_param("address").or_else(|| run.str_param("priv_net")) {
+    if let Some(address) = args.address.or(args.priv_net) {
         membership_checks::check_node_field_unique(&entries, node, "address", address)?;
         run.set_config(&at.child("address"), json!(address))?;
     }

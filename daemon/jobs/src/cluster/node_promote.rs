@@ -1,10 +1,11 @@
 //! `node_promote`: makes a learner a voter.
 
 use crate::cluster::membership_checks;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{JobDeclaration, Param};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::membership::MemberChange;
 use tiebeam_core::membership::MemberLiveness;
 
@@ -12,6 +13,11 @@ use tiebeam_core::membership::MemberLiveness;
 const POLL_EVERY_MS: u64 = 200;
 /// Number of polls before the job gives up, which amounts to one minute.
 const POLLS_MAX: u32 = 300;
+
+params! { struct Args<'a> {
+    /// the id or name of the learner
+    nid: &'a Value = membership_checks::NODE_PARAM;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -22,15 +28,12 @@ pub(crate) static JOB: Job = Job {
             with the master, and the job waits up to a minute for that. A cluster has at \
             most 7 voters. An odd number is best, because an even number tolerates no more \
             failures than one voter fewer. Returns `{nid, voters}`.",
-        params: &[Param {
-            about: "the id or name of the learner",
-            ..membership_checks::NODE_PARAM
-        }],
+        params: Args::PARAMS,
         examples: &[r#"{"nid": 13}"#],
         deadline_s: Some(120),
         locks: membership_checks::membership_lock,
         targets: |state, _, params| {
-            crate::node_selector::job_targets_from_nodes(state, params, "nid")
+            crate::node_selector::job_targets_from_nodes(state, params, Args::nid)
         },
         ..JobDeclaration::ACT
     },

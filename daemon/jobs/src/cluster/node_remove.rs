@@ -9,10 +9,11 @@ use crate::database_switchover::NodeDatabaseEvacuation;
 use crate::environment_traits::ChildJobRequest;
 use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits};
 use crate::node_selector;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_core::membership::MemberChange;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
@@ -23,6 +24,14 @@ use tiebeam_proto::Outcome;
 const ORDER_KEY: &str = "order";
 /// Seconds that one removal may take.
 const CHILD_DEADLINE_S: u64 = 60;
+
+params! { struct Args<'a> {
+    nid: Option<&'a Value> = membership_checks::NODE_PARAM
+        .with_help(node_selector::REQUIRED_NODES_HELP);
+    /// remove the node even if too few voters would remain, if they still lack files, or if it has
+    /// an instance of a database; a primary switches over first if it can (default: false)
+    force: bool = optional(Bool);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -42,16 +51,7 @@ pub(crate) static JOB: Job = Job {
             is not removed, when it is cancelled, or at its deadline. Nodes that were \
             removed stay removed. Returns `{result, job, voters}` for each node, with \
             `not_run` for nodes that were not tried.",
-        params: &[
-            Param { about: node_selector::REQUIRED_NODES_HELP, ..membership_checks::NODE_PARAM },
-            Param::optional(
-                "force",
-                ParamType::Bool,
-                "remove the node even if too few voters would remain, if they still lack files, \
-                 or if it has an instance of a database; a primary switches over first if it can \
-                 (default: false)",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[
             r#"{"nid": 13}"#,
             r#"{"nid": ["n12"], "force": true}"#,
@@ -60,7 +60,7 @@ pub(crate) static JOB: Job = Job {
         deadline_s: Some(900),
         locks,
         targets: |state, _, params| {
-            crate::node_selector::job_targets_from_nodes(state, params, "nid")
+            crate::node_selector::job_targets_from_nodes(state, params, Args::nid)
         },
         ..JobDeclaration::ACT
     },
@@ -70,20 +70,22 @@ pub(crate) static JOB: Job = Job {
 /// Takes the membership lock only for a single node. For several nodes the child jobs take that
 /// lock, so the parent job must not hold it.
 fn locks(state: &State, params: &Params) -> Vec<JobPathLock> {
-    match node_selector::selects_single_node(params.get("nid")) {
+    match node_selector::selects_single_node(Args::read(params).nid) {
         true => membership_checks::membership_lock(state, params),
         false => Vec::new(),
     }
 }
 
 async fn node_remove(run: Run) -> Result<Value, JobError> {
-    match node_selector::selects_single_node(run.param("nid")) {
+    let args = Args::read(run.params());
+    match node_selector::selects_single_node(args.nid) {
         true => remove_single_node(&run).await,
         false => remove_multiple_nodes(&run).await,
     }
 }
 
 async fn remove_single_node(run: &Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let node = membership_checks::resolve_single_node(run)?;
     let role = membership_checks::find_member(run, node)?;
     check_no_database_instances(run, node)?;
@@ -91,11 +93,11 @@ async fn remove_single_node(run: &Run) -> Result<Value, JobError> {
     if role.voter {
         voters -= 1;
         membership_checks::check_not_last_voter(run, node)?;
-        if !run.bool_param("force", false) {
+        if !args.force {
             membership_checks::check_quorum_without_node(run, node).await?;
         }
     }
-    if !run.bool_param("force", false) {
+    if !args.force {
         membership_checks::check_bucket_copies_remain(run, node).await?;
     }
     NodeDatabaseEvacuation { run, node, stops_instances: true, remedy: None }
@@ -121,7 +123,7 @@ fn check_no_database_instances(run: &Run, node: u32) -> Result<(), JobError> {
     let state = run.environment().latest_state();
     let mut databases = tiebeam_databases::database_config::databases(&state).into_values();
     match databases.find(|database| database.instance_nodes().contains(&node)) {
-        Some(database) if !run.bool_param("force", false) => Err(JobError::Declined(format!(
+        Some(database) if !Args::read(run.params()).force => Err(JobError::Declined(format!(
             "node {node} has an instance of the database {}, which may be needed for its newest \
              commits: use db_suspend_nodes first, or give force: true",
             database.name
@@ -131,7 +133,7 @@ fn check_no_database_instances(run: &Run, node: u32) -> Result<(), JobError> {
 }
 
 async fn remove_multiple_nodes(run: &Run) -> Result<Value, JobError> {
-    let force = run.bool_param("force", false);
+    let force = Args::read(run.params()).force;
     let nodes = memoized_removal_order(run, force).await?;
     let one_by_one = RollingNodeBatchLimits { size: 1, failures_max: 1 };
     node_batches::run_in_batches(run, &nodes, one_by_one, |node| {
@@ -146,7 +148,7 @@ async fn remove_multiple_nodes(run: &Run) -> Result<Value, JobError> {
 /// and the master and the online nodes have changed.
 async fn memoized_removal_order(run: &Run, force: bool) -> Result<Vec<u32>, JobError> {
     let order = async {
-        let nodes = removal_order(run, node_selector::nodes_from_param(run, "nid")?);
+        let nodes = removal_order(run, node_selector::nodes_from_param(run, Args::nid)?);
         nodes.iter().try_for_each(|node| check_no_database_instances(run, *node))?;
         check_quorum_after_removals(run, &nodes, force).await.and(Ok(nodes))
     };

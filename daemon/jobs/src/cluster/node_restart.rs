@@ -7,10 +7,11 @@
 use super::membership_checks;
 use crate::database_switchover::NodeDatabaseEvacuation;
 use crate::environment_traits::DaemonProcessInfo;
+use crate::params::params;
 use crate::{Job, JobError, Run, node_selector};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_proto::Outcome;
 
@@ -18,6 +19,15 @@ const POLL_MS: u64 = 200;
 /// Number of polls for contact with the other voters before the job is declined. Polling is needed
 /// because a newly elected master has not heard from any node yet.
 const CONTACT_POLLS: u32 = 25;
+
+params! { struct Args<'a> {
+    /// the nodes to restart: ids, names, `label=value` or `all`
+    nodes: &'a Value = mandatory(Nodes);
+    /// seconds to wait for each node to be ready again (default: 300)
+    timeout_s: Option<i64> = optional(Int).with_range(1, 3600);
+    /// false leaves primaries where they are, and ends no session (default: true)
+    switchover: bool = optional(Bool), default true;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -30,29 +40,12 @@ pub(crate) static JOB: Job = Job {
             primary switches over before its node restarts, and the job is declined if no \
             standby can take over. Returns \
             `{node: {result, version}}`.",
-        params: &[
-            Param::mandatory(
-                "nodes",
-                ParamType::Nodes,
-                "the nodes to restart: ids, names, `label=value` or `all`",
-            ),
-            Param::optional(
-                "timeout_s",
-                ParamType::Int,
-                "seconds to wait for each node to be ready again (default: 300)",
-            )
-            .with_range(1, 3600),
-            Param::optional(
-                "switchover",
-                ParamType::Bool,
-                "false leaves primaries where they are, and ends no session (default: true)",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"nodes": "all"}"#],
         locks: membership_checks::membership_lock,
         since_level: feature_level::FEEDS,
         targets: |state, _, params| {
-            crate::node_selector::job_targets_from_nodes(state, params, "nodes")
+            crate::node_selector::job_targets_from_nodes(state, params, Args::nodes)
         },
         ..JobDeclaration::ACT
     },
@@ -87,7 +80,7 @@ async fn node_restart(run: Run) -> Result<Value, JobError> {
 
 /// The nodes in restart order, each with the id of its current daemon instance.
 async fn daemons_in_restart_order(run: &Run) -> Result<Vec<(u32, String)>, JobError> {
-    let mut nodes = node_selector::nodes_from_param(run, "nodes")?;
+    let mut nodes = node_selector::nodes_from_param(run, Args::nodes)?;
     let mut runs = Vec::new();
     nodes.sort_by_key(|node| *node == run.master_node_id());
     for node in nodes {
@@ -116,7 +109,7 @@ async fn daemons_in_restart_order(run: &Run) -> Result<Vec<(u32, String)>, JobEr
 fn database_evacuation_for_restart(run: &Run, node: u32) -> Option<NodeDatabaseEvacuation<'_>> {
     let remedy = Some("give switchover: false; PostgreSQL runs on without its daemon");
     let databases = NodeDatabaseEvacuation { run, node, stops_instances: false, remedy };
-    run.bool_param("switchover", true).then_some(databases)
+    Args::read(run.params()).switchover.then_some(databases)
 }
 
 /// Waits briefly until the other voters form an online majority, and declines otherwise. The check
@@ -155,7 +148,7 @@ async fn restart_node(run: &Run, node: u32, old: &str, next: &[u32]) -> Result<S
             Ok(environment.clock().cluster_time_us())
         })
         .await?;
-    let timeout_s = run.int_param("timeout_s").map_or(300, i64::unsigned_abs);
+    let timeout_s = Args::read(run.params()).timeout_s.map_or(300, i64::unsigned_abs);
     while run.raft_term() == term
         && environment.clock().cluster_time_us() < began_us + timeout_s * 1_000_000
     {

@@ -2,9 +2,15 @@
 
 use crate::cluster::membership_checks;
 use crate::cluster::node_suspend::set_suspended;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{JobDeclaration, Param};
+use tiebeam_core::job_declaration::JobDeclaration;
+
+params! { struct Args<'a> {
+    /// the nodes to resume: ids, names, `label=value`, `group:g` or `all`
+    nid: &'a Value = membership_checks::NODE_PARAM;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -13,10 +19,7 @@ pub(crate) static JOB: Job = Job {
         summary: "Let nodes run commands again",
         description: "Reverses `node_suspend`. Returns `{suspended: [node]}`, the nodes that are \
             still suspended.",
-        params: &[Param {
-            about: "the nodes to resume: ids, names, `label=value`, `group:g` or `all`",
-            ..membership_checks::NODE_PARAM
-        }],
+        params: Args::PARAMS,
         examples: &[r#"{"nid": 12}"#, r#"{"nid": "all"}"#],
         locks: membership_checks::membership_lock,
         ..JobDeclaration::MODIFY

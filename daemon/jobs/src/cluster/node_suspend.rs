@@ -2,11 +2,17 @@
 
 use crate::cluster::membership_checks;
 use crate::node_selector;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, Param};
+use tiebeam_core::job_declaration::JobDeclaration;
+
+params! { struct Args<'a> {
+    /// the nodes to suspend: ids, names, `label=value`, `group:g` or `all`
+    nid: &'a Value = membership_checks::NODE_PARAM;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -17,10 +23,7 @@ pub(crate) static JOB: Job = Job {
             Jobs skip it with a warning. It stays in the cluster, and votes and serves \
             requests as before. Commands that are already running continue. Returns \
             `{suspended: [node]}`, the list of all suspended nodes.",
-        params: &[Param {
-            about: "the nodes to suspend: ids, names, `label=value`, `group:g` or `all`",
-            ..membership_checks::NODE_PARAM
-        }],
+        params: Args::PARAMS,
         examples: &[r#"{"nid": 12}"#, r#"{"nid": ["n12", "rack=b"]}"#],
         locks: membership_checks::membership_lock,
         ..JobDeclaration::MODIFY
@@ -36,7 +39,7 @@ async fn node_suspend(run: Run) -> Result<Value, JobError> {
 /// `node_resume`.
 pub(crate) fn set_suspended(run: &Run, suspended: bool) -> Result<Value, JobError> {
     run.get_config(&path(&["nodes"]));
-    for node in node_selector::nodes_from_param(run, "nid")? {
+    for node in node_selector::nodes_from_param(run, Args::nid)? {
         let at = State::node_path(node).child("suspended");
         match node_selector::is_suspended(run, node) {
             false if suspended => run.set_config(&at, json!(true))?,

@@ -1,10 +1,11 @@
 //! `node_token`: creates a token with which one node may join.
 
 use crate::cluster::membership_checks;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_core::membership::JoinToken;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_proto::RpcError;
@@ -23,6 +24,15 @@ const FINGERPRINT_DIGITS: usize = 32;
 /// The number of hex digits in a join token's id.
 const ID_DIGITS: usize = 12;
 
+params! { struct Args<'a> {
+    /// voter or learner (default: voter until there are 3 voters, then learner)
+    role: Option<&'a str> = optional(Line).with_choices(&["voter", "learner"]);
+    /// seconds for which the token is valid, at most 604800 (default: 3600)
+    ttl_s: u64 = optional(Int).with_range(1, TTL_S_MAX.cast_signed()), default DEFAULT_TTL_S;
+    /// the id that the node must have (default: any id)
+    nid: Option<i64> = optional(Int).with_range(1, membership_checks::NODE_ID_MAX);
+}}
+
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "node_token",
@@ -34,26 +44,7 @@ pub(crate) static JOB: Job = Job {
             once before it expires. It contains the fingerprint of the cluster's CA \
             certificate, so that the node can verify which cluster it joins. The join runs \
             as a `node_add` job in your name.",
-        params: &[
-            Param::optional(
-                "role",
-                ParamType::Line,
-                "voter or learner (default: voter until there are 3 voters, then learner)",
-            )
-            .with_choices(&["voter", "learner"]),
-            Param::optional(
-                "ttl_s",
-                ParamType::Int,
-                "seconds for which the token is valid, at most 604800 (default: 3600)",
-            )
-            .with_range(1, TTL_S_MAX.cast_signed()),
-            Param::optional(
-                "nid",
-                ParamType::Int,
-                "the id that the node must have (default: any id)",
-            )
-            .with_range(1, membership_checks::NODE_ID_MAX),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{}"#, r#"{"nid": 14, "role": "learner", "ttl_s": 600}"#],
         precheck: check_params,
         ..JobDeclaration::MODIFY
@@ -66,8 +57,9 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 }
 
 async fn node_token(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let state = run.state();
-    let node = run.int_param("nid").and_then(|nid| u32::try_from(nid).ok());
+    let node = args.nid.and_then(|nid| u32::try_from(nid).ok());
     if let Some(node) = node.filter(|node| state.members.contains_key(node)) {
         let text = format!(
             "node {node} is a member already: take another nid; if it is lost for good, \
@@ -85,12 +77,11 @@ async fn node_token(run: Run) -> Result<Value, JobError> {
     let form = format!("tbj1.{id}.{{}}.{fingerprint}");
     let hash = run.derive_formatted_output_secret("token", "join", &id, &form);
     run.derive_formatted_output_secret("join", "join", &id, &join_command_line(&run, node, &form));
-    let ttl_s =
-        run.int_param("ttl_s").and_then(|ttl| u64::try_from(ttl).ok()).unwrap_or(DEFAULT_TTL_S);
+    let ttl_s = args.ttl_s;
     let token = JoinToken {
         hash,
         issuer: run.caller().to_owned(),
-        role: run.str_param("role").map(str::to_owned),
+        role: args.role.map(str::to_owned),
         node,
         expires_us: ttl_s.saturating_mul(1_000_000),
         ..JoinToken::default()

@@ -1,7 +1,7 @@
 //! `node_wait_offline`: waits until nodes are offline.
 
 use crate::cluster::membership_checks;
-use crate::cluster::node_wait_ready::{PARAMS, wait_for_nodes};
+use crate::cluster::node_wait_ready::{Args, wait_for_nodes};
 use crate::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
@@ -17,7 +17,7 @@ pub(crate) static JOB: Job = Job {
             timeout. Returns `{offline: [node], pending: [node]}`. If a node still responds \
             after `timeout` seconds, the outcome is `timeout`.",
         execution: JobExecutionMode::Long,
-        params: PARAMS,
+        params: Args::PARAMS,
         examples: &[r#"{"nids": 13}"#, r#"{"nids": ["n13"], "timeout": 5}"#],
         deadline_s: Some(3700),
         ..JobDeclaration::READ
@@ -26,8 +26,11 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn node_wait_offline(run: Run) -> Result<Value, JobError> {
-    membership_checks::wait_until_any_online(&run, &node_selector::nodes_from_param(&run, "nids")?)
-        .await;
+    membership_checks::wait_until_any_online(
+        &run,
+        &node_selector::nodes_from_param(&run, Args::nids)?,
+    )
+    .await;
     wait_for_nodes(&run, "offline", |run, node| {
         run.cluster().node_state(node) == MemberLiveness::Offline
     })

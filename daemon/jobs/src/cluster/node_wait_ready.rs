@@ -1,10 +1,11 @@
 //! `node_wait_ready`: waits until nodes are ready.
 
 use crate::node_selector;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode, Param, ParamType};
+use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode};
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_proto::Outcome;
 
@@ -13,16 +14,13 @@ const POLL_EVERY_MS: u64 = 200;
 /// Default timeout in seconds.
 const TIMEOUT_S: u64 = 60;
 
-/// The parameters of `node_wait_ready` and `node_wait_offline`.
-pub(crate) const PARAMS: &[Param] = &[
-    Param::mandatory(
-        "nids",
-        ParamType::Nodes,
-        "the nodes to wait for: ids, names, `label=value`, `group:g` or `all`",
-    ),
-    Param::optional("timeout", ParamType::Int, "seconds to wait, 1 to 3600 (default: 60)")
-        .with_range(1, 3600),
-];
+// The parameters of `node_wait_ready` and `node_wait_offline`.
+params! { struct Args<'a> {
+    /// the nodes to wait for: ids, names, `label=value`, `group:g` or `all`
+    nids: &'a Value = mandatory(Nodes);
+    /// seconds to wait, 1 to 3600 (default: 60)
+    timeout: Option<u64> = optional(Int).with_range(1, 3600);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -34,7 +32,7 @@ pub(crate) static JOB: Job = Job {
             pending: [node]}`. If a node is not ready after `timeout` seconds, the outcome \
             is `timeout`.",
         execution: JobExecutionMode::Long,
-        params: PARAMS,
+        params: Args::PARAMS,
         examples: &[r#"{"nids": "all"}"#, r#"{"nids": [11, 12], "timeout": 5}"#],
         deadline_s: Some(3700),
         ..JobDeclaration::READ
@@ -62,8 +60,8 @@ pub(crate) async fn wait_for_nodes(
     state_name: &str,
     condition: impl Fn(&Run, u32) -> bool,
 ) -> Result<Value, JobError> {
-    let nodes = node_selector::nodes_from_param(run, "nids")?;
-    let timeout_s = run.int_param("timeout").and_then(|timeout| u64::try_from(timeout).ok());
+    let nodes = node_selector::nodes_from_param(run, Args::nids)?;
+    let timeout_s = Args::read(run.params()).timeout;
     let polls = timeout_s.unwrap_or(TIMEOUT_S).saturating_mul(1000) / POLL_EVERY_MS;
     for _ in 0..polls {
         if nodes.iter().all(|node| condition(run, *node)) {

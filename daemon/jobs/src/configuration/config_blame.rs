@@ -1,15 +1,21 @@
 //! `config_blame`: names the job that wrote each value.
 
 use crate::config_path_permits::covering_permits;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::ConfigPath;
 use tiebeam_core::config_tree::ConfigTreeNode;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 
 /// Maximum number of values in the job's output, which is limited because the history stores it.
 const VALUES_MAX: usize = 5_000;
+
+params! { struct Args {
+    /// the path to show, such as app/web, or an empty string for everything
+    path: ConfigPath = mandatory(Path);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -19,11 +25,7 @@ pub(crate) static JOB: Job = Job {
         description: "Returns `{path: {revision, job, user, time}}` for each value at or below \
             `path`. Values from revision 1 were created by `init` and have no job. For a \
             revision that is no longer in the history, only the number is known.",
-        params: &[Param::mandatory(
-            "path",
-            ParamType::Path,
-            "the path to show, such as app/web, or an empty string for everything",
-        )],
+        params: Args::PARAMS,
         examples: &[r#"{"path": "app/web"}"#, r#"{"path": "users/alice"}"#],
         scope: Some(|state, caller, params| {
             covering_permits("config_blame", state, caller, params)
@@ -34,7 +36,8 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn config_blame(run: Run) -> Result<Value, JobError> {
-    let path = run.path_param("path");
+    let args = Args::read(run.params());
+    let path = args.path;
     let state = run.state();
     let Some(node) = state.config.get(&path) else {
         return Err(JobError::Failed(format!("there is nothing at {path}")));

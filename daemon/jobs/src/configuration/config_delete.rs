@@ -2,9 +2,18 @@
 
 use crate::app_config_writes::{check_app_path, check_expected_revision, path_param_write_lock};
 use crate::config_path_permits::covering_permits;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::ConfigPath;
+use tiebeam_core::job_declaration::JobDeclaration;
+
+params! { struct Args {
+    /// the path to delete, below `app`, such as app/web/port
+    path: ConfigPath = mandatory(Path);
+    /// the expected revision of the last change at or below the path
+    expect_revision: Option<i64> = optional(Int);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -16,18 +25,7 @@ pub(crate) static JOB: Job = Job {
             warning. With `expect_revision`, the job ends in `conflict` unless the last \
             change at or below the path was in that revision. `config_rollback` restores \
             what was deleted, except secrets. Returns the diff.",
-        params: &[
-            Param::mandatory(
-                "path",
-                ParamType::Path,
-                "the path to delete, below `app`, such as app/web/port",
-            ),
-            Param::optional(
-                "expect_revision",
-                ParamType::Int,
-                "the expected revision of the last change at or below the path",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"path": "app/web/port"}"#],
         locks: path_param_write_lock,
         precheck: check_app_path,
@@ -40,7 +38,8 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn config_delete(run: Run) -> Result<Value, JobError> {
-    let path = run.path_param("path");
+    let args = Args::read(run.params());
+    let path = args.path;
     check_expected_revision(&run, &path)?;
     if !run.has_config_path(&path) {
         run.warn(format!("there was nothing at {path}"));

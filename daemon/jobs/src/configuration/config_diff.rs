@@ -4,11 +4,19 @@ use super::config_get::config_at_revision;
 use super::old_secrets::Redactor;
 use crate::app_config_writes::secret_commitment_digest;
 use crate::config_path_permits::{covering_permits, permitted_paths};
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::{ConfigPath, ConfigTree, config_tree, tree_diff};
+
+params! { struct Args {
+    /// the earlier revision
+    from: Option<u64> = mandatory(Int).with_minimum(1);
+    /// the later revision (default: the newest)
+    to: Option<u64> = optional(Int).with_minimum(1);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -18,11 +26,7 @@ pub(crate) static JOB: Job = Job {
         description: "Returns the changes from revision `from` to revision `to` as a list of \
             `{op, path, old, value}`. `op` is add, remove or replace. A map that was added \
             or removed is a single entry. A secret is shown as its commitment (a hash).",
-        params: &[
-            Param::mandatory("from", ParamType::Int, "the earlier revision").with_minimum(1),
-            Param::optional("to", ParamType::Int, "the later revision (default: the newest)")
-                .with_minimum(1),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"from": 17}"#, r#"{"from": 17, "to": 20}"#],
         scope: Some(|state, caller, params| covering_permits("config_diff", state, caller, params)),
         ..JobDeclaration::READ
@@ -31,9 +35,9 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn config_diff(run: Run) -> Result<Value, JobError> {
-    let revision = |name: &str| run.int_param(name).and_then(|number| u64::try_from(number).ok());
-    let old = normalize_secrets(&config_at_revision(&run, revision("from"))?)?;
-    let new = normalize_secrets(&config_at_revision(&run, revision("to"))?)?;
+    let args = Args::read(run.params());
+    let old = normalize_secrets(&config_at_revision(&run, args.from)?)?;
+    let new = normalize_secrets(&config_at_revision(&run, args.to)?)?;
     let changes = tree_diff::diff_trees(&old, &new, &ConfigPath::root());
     let Some(paths) = permitted_paths(&run, "config_diff") else { return Ok(json!(changes)) };
     let by_path =

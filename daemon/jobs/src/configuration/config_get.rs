@@ -2,11 +2,21 @@
 
 use super::old_secrets::Redactor;
 use crate::config_path_permits::covering_permits;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_core::{ConfigPath, ConfigTree};
 use tiebeam_proto::RpcError;
+
+params! { struct Args {
+    /// the path to show, such as app/web (default: everything)
+    path: ConfigPath = optional(Path);
+    /// a revision that is still kept (default: the newest)
+    revision: Option<u64> = optional(Int).with_minimum(1);
+    /// return the secrets below `app` in clear; only job_exec does so (default: false)
+    reveal: bool = optional(Bool);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -17,24 +27,7 @@ pub(crate) static JOB: Job = Job {
             it was at `revision`. A secret appears as `{\"secret\": \"sha256:…\"}`. This is \
             its commitment: a hash that changes when the secret changes and reveals nothing \
             else. Password hashes are not in the configuration.",
-        params: &[
-            Param::optional(
-                "path",
-                ParamType::Path,
-                "the path to show, such as app/web (default: everything)",
-            ),
-            Param::optional(
-                "revision",
-                ParamType::Int,
-                "a revision that is still kept (default: the newest)",
-            )
-            .with_minimum(1),
-            Param::optional(
-                "reveal",
-                ParamType::Bool,
-                "return the secrets below `app` in clear; only job_exec does so (default: false)",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &["{}", r#"{"path": "app/web", "revision": 17}"#],
         precheck: check_params,
         scope: Some(|state, caller, params| covering_permits("config_get", state, caller, params)),
@@ -44,7 +37,8 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
-    if params.get("reveal") == Some(&Value::Bool(true)) && params.contains_key("revision") {
+    let args = Args::read(params);
+    if args.reveal && args.revision.is_some() {
         return Err(RpcError::invalid(
             "reveal",
             "old revisions have no secrets; leave out `revision`",
@@ -54,8 +48,9 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 }
 
 async fn config_get(run: Run) -> Result<Value, JobError> {
-    let path = run.path_param("path");
-    let revision = run.int_param("revision").and_then(|number| u64::try_from(number).ok());
+    let args = Args::read(run.params());
+    let path = args.path;
+    let revision = args.revision;
     let value = config_at_revision(&run, revision)?.redacted_value(&path);
     let mut value = value.ok_or_else(|| missing_path_error(&path, revision))?;
     Redactor::new(&run).redact(&path, &mut value);

@@ -4,11 +4,12 @@ use super::old_secrets::Redactor;
 use crate::config_path_permits::{covering_permits, permitted_paths};
 use crate::error::invalid_param;
 use crate::job_affected_resources::is_bookkeeping_job;
+use crate::params::params;
 use crate::reader::{ConfigChangeQuery, HistoryScanCoverage, JobHistoryReader};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::ops::ControlFlow;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::record::{Change, ChangeOp, JobRecord};
 use tiebeam_proto::timeline::rows;
@@ -16,6 +17,23 @@ use tiebeam_proto::{RpcError, time::Time};
 
 /// Maximum number of changes that a summary lists.
 const SUMMARY_PATHS: usize = 3;
+
+params! { struct Args<'a> {
+    /// list only changes to this path, such as app/web
+    path: ConfigPath = optional(Path);
+    /// the earliest revision to list, or an RFC 3339 time
+    since: Option<&'a str> = optional(IntOrLine);
+    /// the maximum number of entries, 1 to 1000 (default: 50)
+    limit: usize = optional(Int).with_range(1, 1000), default 50;
+    /// include old and new values in each summary (default: false)
+    values: bool = optional(Bool);
+    /// list only revisions before this one
+    before: Option<i64> = optional(Int).with_minimum(1);
+    /// like `values`, but maps are named and not quoted as JSON (default: false)
+    details: bool = optional(Bool);
+    /// also list changes that only track a job's work, such as its holds (default: true)
+    bookkeeping: bool = optional(Bool), default true;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -26,41 +44,7 @@ pub(crate) static JOB: Job = Job {
             With `path`, it lists only changes at, above or below that path. Revision 1 was \
             created by `init`. Pass an entry's `job` to `job_info` to see the whole record, \
             or use `config_diff` to see the whole change.",
-        params: &[
-            Param::optional(
-                "path",
-                ParamType::Path,
-                "list only changes to this path, such as app/web",
-            ),
-            Param::optional(
-                "since",
-                ParamType::IntOrLine,
-                "the earliest revision to list, or an RFC 3339 time",
-            ),
-            Param::optional(
-                "limit",
-                ParamType::Int,
-                "the maximum number of entries, 1 to 1000 (default: 50)",
-            )
-            .with_range(1, 1000),
-            Param::optional(
-                "values",
-                ParamType::Bool,
-                "include old and new values in each summary (default: false)",
-            ),
-            Param::optional("before", ParamType::Int, "list only revisions before this one")
-                .with_minimum(1),
-            Param::optional(
-                "details",
-                ParamType::Bool,
-                "like `values`, but maps are named and not quoted as JSON (default: false)",
-            ),
-            Param::optional(
-                "bookkeeping",
-                ParamType::Bool,
-                "also list changes that only track a job's work, such as its holds (default: true)",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &["{}", r#"{"path": "users", "since": "2026-11-01T00:00:00Z", "limit": 10}"#],
         precheck: check_params,
         scope: Some(|state, caller, params| covering_permits("config_log", state, caller, params)),
@@ -90,7 +74,7 @@ impl ConfigLogSinceParam {
 }
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
-    let since = params.get("since").and_then(Value::as_str);
+    let since = Args::read(params).since;
     if since.is_some_and(|text| ConfigLogSinceParam::parse(text).is_none()) {
         let error = invalid_param("since", "`since` must be a revision or an RFC 3339 time");
         return Err(error.hint("for example 17 or 2026-11-20T04:00:00Z"));
@@ -99,13 +83,12 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 }
 
 fn config_log(run: &Run, history: &dyn JobHistoryReader) -> Result<Value, JobError> {
-    let path = run.path_param("path");
-    let limit = run.int_param("limit").and_then(|n| usize::try_from(n).ok()).unwrap_or(50);
-    let since = run
-        .str_param("since")
-        .and_then(ConfigLogSinceParam::parse)
-        .unwrap_or(ConfigLogSinceParam::Revision(0));
-    let before = run.int_param("before").map(|revision| revision.unsigned_abs() - 1);
+    let args = Args::read(run.params());
+    let path = args.path;
+    let limit = args.limit;
+    let since =
+        args.since.and_then(ConfigLogSinceParam::parse).unwrap_or(ConfigLogSinceParam::Revision(0));
+    let before = args.before.map(|revision| revision.unsigned_abs() - 1);
     let mut query = ConfigChangeQuery {
         path: path.clone(),
         last_revision: run.state().config.revision_at(&path).into_iter().chain(before).min(),
@@ -117,12 +100,12 @@ fn config_log(run: &Run, history: &dyn JobHistoryReader) -> Result<Value, JobErr
     }
     let is_holder = permitted_paths(run, "config_log").is_some();
     let redactor = Redactor::new(run);
-    let summarize = match (run.bool_param("details", false), run.bool_param("values", false)) {
+    let summarize = match (args.details, args.values) {
         (true, _) => crate::job_summary::describe_changes,
         (false, true) => rows::changes,
         (false, false) => summarize_changes,
     };
-    let lists_bookkeeping = run.bool_param("bookkeeping", true);
+    let lists_bookkeeping = args.bookkeeping;
     let mut lines: Vec<Value> = Vec::new();
     let coverage = history.scan_config_changes(&query, &mut |found| {
         let record = serde_json::from_slice::<JobRecord>(found.canonical).ok();

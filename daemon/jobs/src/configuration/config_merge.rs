@@ -6,11 +6,25 @@ use crate::app_config_writes::{
 };
 use crate::config_path_permits::{covering_permits, revealable_paths};
 use crate::error::invalid_param;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
+use tiebeam_core::ConfigPath;
 use tiebeam_core::config_tree::merge_patch;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_proto::RpcError;
+
+params! { struct Args<'a> {
+    /// the path to merge into, below `app`, such as app/web
+    path: ConfigPath = mandatory(Path);
+    /// the map to merge, in which a null value removes its key
+    value: Option<&'a Value> = mandatory(Dict);
+    /// the expected revision of the last change at or below the path, or 0 if the path must not
+    /// exist
+    expect_revision: Option<i64> = optional(Int);
+    /// what a null does: `remove` removes the key, and `keep` stores the null as a value
+    nulls: Option<&'a str> = optional(Line);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -23,30 +37,7 @@ pub(crate) static JOB: Job = Job {
             last change at or below the path was in that revision (0 means that the path \
             must not exist). With `nulls: keep`, a null is stored like any other value, as \
             in an imported file. Returns the diff.",
-        params: &[
-            Param::mandatory(
-                "path",
-                ParamType::Path,
-                "the path to merge into, below `app`, such as app/web",
-            ),
-            Param::mandatory(
-                "value",
-                ParamType::Dict,
-                "the map to merge, in which a null value removes its key",
-            ),
-            Param::optional(
-                "expect_revision",
-                ParamType::Int,
-                "the expected revision of the last change at or below the path, or 0 if the path \
-                    must not exist",
-            ),
-            Param::optional(
-                "nulls",
-                ParamType::Line,
-                "what a null does: `remove` removes the key, and `keep` stores the null as a \
-                    value",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"path": "app/web", "value": {"port": 8081, "debug": null}}"#],
         locks: path_param_write_lock,
         extra_secrets: params_to_redact,
@@ -61,18 +52,19 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
-    match params.get("nulls").and_then(Value::as_str) {
+    match Args::read(params).nulls {
         None | Some("keep" | "remove") => check_app_path(params),
         Some(_) => Err(invalid_param("nulls", "`nulls` must be keep or remove")),
     }
 }
 
 async fn config_merge(run: Run) -> Result<Value, JobError> {
-    let path = run.path_param("path");
-    let patch = run.param("value").cloned().unwrap_or(Value::Null);
+    let args = Args::read(run.params());
+    let path = args.path;
+    let patch = args.value.cloned().unwrap_or(Value::Null);
     refuse_sealed_secret_key(&patch)?;
     check_expected_revision(&run, &path)?;
-    let keep = run.str_param("nulls") == Some("keep");
+    let keep = args.nulls == Some("keep");
     apply_patch(&run, &path, &patch, keep, &revealable_paths(&run))?;
     Ok(json!(run.config_changes()))
 }

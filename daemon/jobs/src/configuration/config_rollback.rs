@@ -5,14 +5,22 @@
 use super::rollback_writes::{self, missing_rights_reason};
 use crate::configuration::rollback_rules;
 use crate::error::invalid_param;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::config_path::path;
 use tiebeam_core::config_sections::{self, ConfigRollbackRule, SECTIONS};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::{ErrorCode, RpcError};
+
+params! { struct Args {
+    /// the revision to restore, as listed by config_log
+    revision: Option<u64> = mandatory(Int).with_minimum(1);
+    /// restore only this path, such as app/web, users/alice or settings
+    path: ConfigPath = optional(Path);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -26,19 +34,7 @@ pub(crate) static JOB: Job = Job {
             cluster's identity are not changed. A section is restored only if the caller may \
             use that section's jobs. The warnings list what was left out. Use `dry_run` to \
             see the diff first. Returns the diff.",
-        params: &[
-            Param::mandatory(
-                "revision",
-                ParamType::Int,
-                "the revision to restore, as listed by config_log",
-            )
-            .with_minimum(1),
-            Param::optional(
-                "path",
-                ParamType::Path,
-                "restore only this path, such as app/web, users/alice or settings",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"revision": 17, "path": "app/web"}"#, r#"{"revision": 17}"#],
         locks,
         precheck: check_params,
@@ -51,7 +47,8 @@ pub(crate) static JOB: Job = Job {
 /// have to wait for every running job that holds a lock, such as a slow service restart. All other
 /// changes would be blocked during that wait.
 fn locks(_: &State, params: &Params) -> Vec<JobPathLock> {
-    match params.get("path").and_then(Value::as_str).unwrap_or_default() {
+    let args = Args::read(params);
+    match args.path.as_str() {
         "" => config_sections::sections_allowing_rollback()
             .map(|(section, _)| JobPathLock::write(section))
             .collect(),
@@ -60,7 +57,8 @@ fn locks(_: &State, params: &Params) -> Vec<JobPathLock> {
 }
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
-    let text = params.get("path").and_then(Value::as_str).unwrap_or_default();
+    let args = Args::read(params);
+    let text = args.path.as_str();
     let path = ConfigPath::parse(text).unwrap_or_default();
     let names: Vec<_> = path.segments().collect();
     let rollback = config_sections::find_section(path.section()).map(|section| section.rollback);
@@ -92,8 +90,9 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 }
 
 async fn config_rollback(run: Run) -> Result<Value, JobError> {
-    let wanted = run.path_param("path");
-    let revision = run.int_param("revision").and_then(|n| u64::try_from(n).ok());
+    let args = Args::read(run.params());
+    let wanted = args.path;
+    let revision = args.revision;
     let old = super::config_get::redacted_config_at_revision(&run, revision)?;
     let mut skipped = Vec::new();
     for (section, jobs) in config_sections::sections_allowing_rollback() {

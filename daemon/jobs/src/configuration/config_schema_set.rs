@@ -2,14 +2,22 @@
 
 use crate::app_config_writes::{check_app_path, child_path, has_secret_mark};
 use crate::error::invalid_param;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::config_tree::sealed_secret_digest;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{ConfigPath, ConfigTree, config_validation};
 use tiebeam_proto::RpcError;
+
+params! { struct Args<'a> {
+    /// the path that the schema applies to, below `app`, such as app/web
+    path: ConfigPath = mandatory(Path);
+    /// a JSON Schema, or null to remove the current one
+    schema: Option<&'a Value> = mandatory(Object);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -25,26 +33,15 @@ pub(crate) static JOB: Job = Job {
             path that holds a plaintext value cannot be marked, because the history contains \
             that value. Delete the value with `config_delete`, mark the path, and then set a \
             new secret. Returns the diff.",
-        params: &[
-            Param::mandatory(
-                "path",
-                ParamType::Path,
-                "the path that the schema applies to, below `app`, such as app/web",
-            ),
-            Param::mandatory(
-                "schema",
-                ParamType::Object,
-                "a JSON Schema, or null to remove the current one",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[
             r#"{"path": "app/web", "schema": {"type": "object", "properties":
                 {"port": {"type": "integer"}, "password": {"type": "string", "secret": true}}}}"#,
             r#"{"path": "app/web", "schema": null}"#,
         ],
         locks: |_, params| {
-            let covered = params.get("path").and_then(Value::as_str).unwrap_or_default();
-            vec![JobPathLock::read(covered), JobPathLock::write("schemas")]
+            let covered = Args::read(params).path;
+            vec![JobPathLock::read(covered.as_str()), JobPathLock::write("schemas")]
         },
         precheck: check_params,
         ..JobDeclaration::MODIFY
@@ -54,16 +51,17 @@ pub(crate) static JOB: Job = Job {
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
     check_app_path(params)?;
-    match params.get("schema") {
+    match Args::read(params).schema {
         Some(Value::Null | Value::Bool(_) | Value::Object(_)) | None => Ok(()),
         Some(_) => Err(invalid_param("schema", "`schema` must be a JSON Schema (a map) or null")),
     }
 }
 
 async fn config_schema_set(run: Run) -> Result<Value, JobError> {
-    let covered = run.path_param("path");
+    let args = Args::read(run.params());
+    let covered = args.path;
     let schema_path = child_path(&path(&["schemas"]), covered.as_str())?;
-    let wanted = run.param("schema").cloned().unwrap_or(Value::Null);
+    let wanted = args.schema.cloned().unwrap_or(Value::Null);
     if wanted.is_null() {
         if run.has_config_path(&schema_path) {
             run.remove_config(&schema_path)?;

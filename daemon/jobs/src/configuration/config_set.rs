@@ -5,9 +5,21 @@ use crate::app_config_writes::{
     refuse_sealed_secret_key, suspect_params, write_value_sealing_secrets,
 };
 use crate::config_path_permits::{covering_permits, revealable_paths};
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::ConfigPath;
+use tiebeam_core::job_declaration::JobDeclaration;
+
+params! { struct Args<'a> {
+    /// the path to set, below `app`, such as app/web/port
+    path: ConfigPath = mandatory(Path);
+    /// any value: 80, true, a string, a list or a map
+    value: Option<&'a Value> = mandatory(Object);
+    /// the expected revision of the last change at or below the path, or 0 if the path must not
+    /// exist
+    expect_revision: Option<i64> = optional(Int);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -19,24 +31,7 @@ pub(crate) static JOB: Job = Job {
             the path was in that revision (0 means that the path must not exist). Values \
             that a schema marks as secret are encrypted. A secret is left unchanged if you \
             pass its commitment, the hash that `config_get` shows. Returns the diff.",
-        params: &[
-            Param::mandatory(
-                "path",
-                ParamType::Path,
-                "the path to set, below `app`, such as app/web/port",
-            ),
-            Param::mandatory(
-                "value",
-                ParamType::Object,
-                "any value: 80, true, a string, a list or a map",
-            ),
-            Param::optional(
-                "expect_revision",
-                ParamType::Int,
-                "the expected revision of the last change at or below the path, or 0 if the path \
-                    must not exist",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"path": "app/web/port", "value": 8080}"#],
         locks: path_param_write_lock,
         extra_secrets: params_to_redact,
@@ -49,8 +44,9 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn config_set(run: Run) -> Result<Value, JobError> {
-    let path = run.path_param("path");
-    let value = run.param("value").cloned().unwrap_or(Value::Null);
+    let args = Args::read(run.params());
+    let path = args.path;
+    let value = args.value.cloned().unwrap_or(Value::Null);
     refuse_sealed_secret_key(&value)?;
     check_expected_revision(&run, &path)?;
     write_value_sealing_secrets(&run, &path, value, &revealable_paths(&run))?;

@@ -4,6 +4,7 @@ use super::config_get::redacted_config_at_revision;
 use super::rollback_writes::{self, missing_rights_reason};
 use crate::config_path_permits::{covering_permits, permitted_paths};
 use crate::configuration::rollback_rules;
+use crate::params::params;
 use crate::template_changes::{
     changed_templates, check_files_are_free, retract_files, with_config,
 };
@@ -11,10 +12,17 @@ use crate::{Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use tiebeam_core::config_path::{path, without_descendants};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{ConfigPath, config_sections, feature_level, templates, tree_diff};
 use tiebeam_proto::record::Change;
+
+params! { struct Args {
+    /// the revision to undo, as listed by config_log
+    revision: u64 = mandatory(Int).with_minimum(1);
+    /// fail and change nothing if an item cannot be restored (default: false)
+    strict: bool = optional(Bool);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -26,19 +34,7 @@ pub(crate) static JOB: Job = Job {
             nothing. It restores templates, and what `config_rollback` restores. The \
             warnings list all other items. Nodes and the cluster's identity are not changed. Use \
             `dry_run` to see the diff first. Returns the diff.",
-        params: &[
-            Param::mandatory(
-                "revision",
-                ParamType::Int,
-                "the revision to undo, as listed by config_log",
-            )
-            .with_minimum(1),
-            Param::optional(
-                "strict",
-                ParamType::Bool,
-                "fail and change nothing if an item cannot be restored (default: false)",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"revision": 17}"#],
         locks: |_, _| {
             config_sections::sections_allowing_rollback()
@@ -53,8 +49,8 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn config_undo(run: Run) -> Result<Value, JobError> {
-    let revision =
-        run.int_param("revision").and_then(|n| u64::try_from(n).ok()).unwrap_or_default();
+    let args = Args::read(run.params());
+    let revision = args.revision;
     let after = redacted_config_at_revision(&run, Some(revision))?;
     let Some(record) = run.history().record_of_revision(revision)? else {
         let text = format!("no job made revision {revision}, so nothing can be taken back");
@@ -92,7 +88,7 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
             &mut left_out,
         )?;
     }
-    if run.bool_param("strict", false) && !left_out.is_empty() {
+    if args.strict && !left_out.is_empty() {
         return Err(JobError::Failed(format!("nothing was changed: {}", left_out.join("; "))));
     }
     if record.change.iter().any(|change| change.path.starts_with(templates::SECTION)) {

@@ -1,11 +1,21 @@
 //! `config_wait`: waits until nodes have written a config revision to their `config/cluster.yaml`.
 
 use crate::node_selector;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode, Param, ParamType};
+use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode};
 use tiebeam_proto::Outcome;
+
+params! { struct Args<'a> {
+    /// the revision to wait for, as returned in result_revision
+    revision: u64 = mandatory(Int).with_minimum(1), default 1;
+    /// the nodes to wait for (default: all)
+    nodes: Option<&'a Value> = optional(Nodes);
+    /// seconds to wait, 1 to 3600 (default: 30)
+    timeout_s: u64 = optional(Int).with_range(1, 3600), default 30;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -17,21 +27,7 @@ pub(crate) static JOB: Job = Job {
             that read it. Returns `{published: [node], pending: [node]}`. If a node has not \
             published the revision after `timeout_s` seconds, the outcome is `timeout`.",
         execution: JobExecutionMode::Long,
-        params: &[
-            Param::mandatory(
-                "revision",
-                ParamType::Int,
-                "the revision to wait for, as returned in result_revision",
-            )
-            .with_minimum(1),
-            Param::optional("nodes", ParamType::Nodes, "the nodes to wait for (default: all)"),
-            Param::optional(
-                "timeout_s",
-                ParamType::Int,
-                "seconds to wait, 1 to 3600 (default: 30)",
-            )
-            .with_range(1, 3600),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"revision": 18}"#, r#"{"revision": 18, "nodes": [11], "timeout_s": 5}"#],
         deadline_s: Some(3700),
         ..JobDeclaration::READ
@@ -40,10 +36,10 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn config_wait(run: Run) -> Result<Value, JobError> {
-    let number = |name: &str| run.int_param(name).and_then(|number| u64::try_from(number).ok());
-    let revision = number("revision").unwrap_or(1);
-    let timeout_s = number("timeout_s").unwrap_or(30);
-    let nodes = node_selector::nodes_from_param(&run, "nodes")?;
+    let args = Args::read(run.params());
+    let revision = args.revision;
+    let timeout_s = args.timeout_s;
+    let nodes = node_selector::nodes_from_param(&run, Args::nodes)?;
     let waits = nodes
         .iter()
         .map(|node| run.cluster().wait_for_config_published(*node, revision, timeout_s));

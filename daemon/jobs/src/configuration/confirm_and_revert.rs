@@ -2,11 +2,12 @@
 //! `confirm_within_s`.
 
 use super::config_schema_set::plaintext_secret_paths;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::config_validation::overlapping_schemas;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::unconfirmed_changes::{
@@ -15,12 +16,17 @@ use tiebeam_core::unconfirmed_changes::{
 };
 use tiebeam_core::{ConfigPath, feature_level};
 
+params! { struct Args<'a> {
+    /// the job that made the change
+    job_id: &'a str = mandatory(JobId);
+}}
+
 /// The declaration that `config_confirm` and `config_revert` share. Neither job requires a group
 /// membership, because the unconfirmed change may have removed its own author's rights. The job
 /// functions instead check that the caller is that author or an administrator.
 const DECLARATION: JobDeclaration = JobDeclaration {
     group: "configuration",
-    params: &[Param::mandatory("job_id", ParamType::JobId, "the job that made the change")],
+    params: Args::PARAMS,
     everyone: true,
     examples: &[r#"{"job_id": "11.60"}"#],
     since_level: feature_level::CHANGE_CONTROL,
@@ -56,7 +62,7 @@ pub(crate) static REVERT: Job = Job {
 };
 
 fn job_id(params: &Params) -> &str {
-    params.get("job_id").and_then(Value::as_str).unwrap_or_default()
+    Args::read(params).job_id
 }
 
 /// Finds the unconfirmed change that `job_id` names, and stops the countdown to its automatic

@@ -1,12 +1,18 @@
 //! `general_settings`: changes the cluster-wide settings.
 
 use crate::error::invalid_param;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::general_settings::{ClusterSettingDeclaration, ClusterSettingError};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_proto::RpcError;
+
+params! { struct Args<'a> {
+    /// the settings to change, such as {jobs: {commit_wait_ms: 500}}
+    changes: Option<&'a Params> = mandatory(Dict);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -17,11 +23,7 @@ pub(crate) static JOB: Job = Job {
             the default. If any key or value is invalid, the job changes nothing and the \
             error names it. `settings_list` shows every setting with its type, limits and \
             default. Changes take effect on every node without a restart. Returns the diff.",
-        params: &[Param::mandatory(
-            "changes",
-            ParamType::Dict,
-            "the settings to change, such as {jobs: {commit_wait_ms: 500}}",
-        )],
+        params: Args::PARAMS,
         examples: &[
             r#"{"changes": {"jobs": {"commit_wait_ms": 500, "deadline_s": 120}}}"#,
             r#"{"changes": {"jobs": {"commit_wait_ms": null}}}"#,
@@ -45,7 +47,7 @@ fn parse_setting_changes(
     params: &Params,
 ) -> Result<Vec<(&'static ClusterSettingDeclaration, Value)>, RpcError> {
     let mut wanted = Vec::new();
-    let sections = params.get("changes").and_then(Value::as_object).into_iter().flatten();
+    let sections = Args::read(params).changes.into_iter().flatten();
     for (section, keys) in sections {
         let field = format!("changes.{}", sanitize_key(section));
         let Some(keys) = keys.as_object() else {

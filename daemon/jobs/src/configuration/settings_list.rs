@@ -1,12 +1,19 @@
 //! `settings_list`: lists the general settings.
 
 use crate::error::invalid_param;
+use crate::params::Strings;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::general_settings::SETTINGS;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_proto::RpcError;
+
+params! { struct Args<'a> {
+    /// list only these sections, such as [jobs, ssl]
+    sections: Strings<'a> = optional(Lines);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -16,11 +23,7 @@ pub(crate) static JOB: Job = Job {
         description: "Returns `{section: {key: {value, default, type, allowed, description}}}`. \
             Use `general_settings` to change them. The settings of a single node, such as \
             the address it listens on, are in that node's settings file.",
-        params: &[Param::optional(
-            "sections",
-            ParamType::Lines,
-            "list only these sections, such as [jobs, ssl]",
-        )],
+        params: Args::PARAMS,
         examples: &["{}", r#"{"sections": ["jobs"]}"#],
         precheck: check_params,
         ..JobDeclaration::READ
@@ -29,8 +32,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
-    let wanted = params.get("sections").and_then(Value::as_array).into_iter().flatten();
-    for section in wanted.filter_map(Value::as_str) {
+    for section in Args::read(params).sections.iter() {
         if SETTINGS.iter().all(|setting| setting.section != section) {
             let mut known: Vec<&str> = SETTINGS.iter().map(|setting| setting.section).collect();
             known.dedup();
@@ -42,8 +44,9 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 }
 
 async fn settings_list(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let state = run.state();
-    let wanted = run.list_param("sections");
+    let wanted = args.sections.to_vec();
     let mut listed: BTreeMap<&str, Map<String, Value>> = BTreeMap::new();
     for setting in &SETTINGS {
         if wanted.is_empty() || wanted.iter().any(|section| section == setting.section) {

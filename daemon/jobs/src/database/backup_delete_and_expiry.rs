@@ -5,15 +5,25 @@ use super::backup_lookup::{self, RemoteVolumeBackups, backup_path};
 use super::backup_params::{self, VOLUME_ID, VOLUME_NAME, resolve_backup_volume};
 use super::database_lookup::{self, DB_NAME};
 use crate::backup_store_lookup::{SECTION, backup_store_client, remote_volume_operation};
+use crate::params::Strings;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_databases::backup_catalog::DatabaseBackupCatalogEntry;
 use tiebeam_databases::backup_upgrade_node_requests::DatabaseBackupStoreOperation;
 use tiebeam_databases::database_config;
+
+params! { struct DeleteArgs<'a> {
+    db_name: &'a str = DB_NAME;
+    /// the ids from db_backup_list
+    backup_list: Strings<'a> = mandatory(Lines);
+    /// also those of an earlier or another cluster's database of this name
+    force: bool = optional(Bool);
+}}
 
 pub(crate) static DELETE: Job = Job {
     declaration: JobDeclaration {
@@ -22,15 +32,7 @@ pub(crate) static DELETE: Job = Job {
         description: "Also removes the WAL that only they need. This cannot be undone. The job is \
             declined for a backup that another one builds on, and for the last backup of the \
             archive that is in use.",
-        params: &[
-            DB_NAME,
-            Param::mandatory("backup_list", ParamType::Lines, "the ids from db_backup_list"),
-            Param::optional(
-                "force",
-                ParamType::Bool,
-                "also those of an earlier or another cluster's database of this name",
-            ),
-        ],
+        params: DeleteArgs::PARAMS,
         examples: &[r#"{"db_name": "shop",
             "backup_list": ["10000 shop/id_7/level_0/node_0/backup_202611210200 shop"]}"#],
         ..backup_params::ACT
@@ -38,29 +40,25 @@ pub(crate) static DELETE: Job = Job {
     run: |run| Box::pin(async move { run_backup_store_plan(&run, plan_deletion(&run)).await }),
 };
 
+params! { struct ChangeExpirationArgs<'a> {
+    backup_volume_name: Option<&'a str> = VOLUME_NAME;
+    backup_volume_id: Option<i64> = VOLUME_ID;
+    /// the start of the backups' `path`, such as shop/id_7/level_0
+    backup_files: &'a str = mandatory(Line);
+    /// a time in UTC such as 2027-05-14 05:00:00, a duration, or empty for never
+    expire_time: &'a str = mandatory(IntOrLine);
+}}
+
 pub(crate) static CHANGE_EXPIRATION: Job = Job {
     declaration: JobDeclaration {
         name: "db_backup_change_expiration",
         summary: "Change when backups expire",
         description: "A backup that has expired is removed by the database's next backup.",
-        params: &[
-            VOLUME_NAME,
-            VOLUME_ID,
-            Param::mandatory(
-                "backup_files",
-                ParamType::Line,
-                "the start of the backups' `path`, such as shop/id_7/level_0",
-            ),
-            Param::mandatory(
-                "expire_time",
-                ParamType::IntOrLine,
-                "a time in UTC such as 2027-05-14 05:00:00, a duration, or empty for never",
-            ),
-        ],
+        params: ChangeExpirationArgs::PARAMS,
         examples: &[r#"{"backup_volume_name": "depot", "backup_files": "shop/id_7/level_0",
             "expire_time": "2027-05-14 05:00:00"}"#],
         locks: |_, params| {
-            let files = params.get("backup_files").and_then(Value::as_str).unwrap_or_default();
+            let files = ChangeExpirationArgs::read(params).backup_files;
             vec![backup_params::backups_lock(files.split('/').next().unwrap_or_default())]
         },
         precheck: backup_params::check_expiry_params,
@@ -131,18 +129,19 @@ fn check_backups_deletable(
 }
 
 async fn plan_deletion(run: &Run) -> Result<BackupStoreOperationPlan, JobError> {
+    let args = DeleteArgs::read(run.params());
     let database = database_lookup::find_database(&run.state(), run.params())?;
     let node = backup_lookup::find_online_database_node(run, &database)?;
     let volumes = backup_lookup::list_backups_per_volume(run, node, None, None).await?;
     let by_path = backup_lookup::index_by_path(&volumes);
     let mut by_archive = BTreeMap::new();
-    for id in run.list_param("backup_list") {
+    for id in args.backup_list.to_vec() {
         let (volume, backup) = backup_lookup::find_backup(&by_path, &id)?;
         if backup.database != database.name {
             let why = format!("{id} is a backup of {}, not of {}", backup.database, database.name);
             return Err(JobError::Declined(why));
         }
-        if backup.database_id != database.config.id && !run.bool_param("force", false) {
+        if backup.database_id != database.config.id && !args.force {
             return Err(JobError::Declined(format!(
                 "{id} is of another database of this name, which may still use it: give force"
             )));
@@ -166,8 +165,12 @@ async fn plan_backup_expiry_change(run: &Run) -> Result<BackupStoreOperationPlan
     let node = crate::backup_store_lookup::choose_pgbackrest_node(run);
     let volume = resolve_backup_volume(&run.state(), run.params())?;
     let volume = backup_lookup::list_backups_on_volume(run, node, volume, None).await?;
-    let expires_s = backup_params::parse_expiry_s(run.params(), "expire_time", run.clock().now())?;
-    let files = run.str_param("backup_files").unwrap_or_default().trim_end_matches('/');
+    let expires_s = backup_params::parse_expiry_s(
+        run.params(),
+        ChangeExpirationArgs::expire_time,
+        run.clock().now(),
+    )?;
+    let files = ChangeExpirationArgs::read(run.params()).backup_files.trim_end_matches('/');
     let is_named = |one: &&DatabaseBackupCatalogEntry| {
         format!("{}/", backup_path(one)).starts_with(&format!("{files}/"))
     };

@@ -82,7 +82,7 @@ fn parse_duration_s(text: &str) -> Option<i64> {
 /// expires. Returns `None` if the backup never expires.
 pub(super) fn parse_expiry_s(
     params: &Params,
-    field: &str,
+    Param { name: field, .. }: Param,
     now: Time,
 ) -> Result<Option<i64>, RpcError> {
     let text = params.get(field).and_then(Value::as_str).unwrap_or_default().trim();
@@ -109,8 +109,8 @@ pub(super) fn parse_expiry_s(
 }
 
 pub(super) fn check_expiry_params(params: &Params) -> Result<(), RpcError> {
-    parse_expiry_s(params, "expire", Time(0))?;
-    parse_expiry_s(params, "expire_time", Time(0)).map(drop)
+    parse_expiry_s(params, EXPIRE, Time(0))?;
+    parse_expiry_s(params, super::db_backup_start::Args::expire_time, Time(0)).map(drop)
 }
 
 #[cfg(test)]
@@ -121,7 +121,7 @@ mod tests {
     fn an_expiry_is_a_duration_or_a_time() {
         let parse = |text: &str| {
             let params = Params::from_iter([("expire".to_owned(), text.into())]);
-            parse_expiry_s(&params, "expire", Time(100_000_000)).map_err(|error| error.field)
+            parse_expiry_s(&params, EXPIRE, Time(100_000_000)).map_err(|error| error.field)
         };
         assert_eq!(parse(" "), Ok(None));
         for (text, expiry_s) in [

@@ -5,6 +5,7 @@
 use super::backup_params::{self, EXPIRE, LEVEL, VOLUME_ID, VOLUME_NAME, resolve_backup_volume};
 use super::database_lookup::{self, DB_NAME, database_name};
 use super::db_backup_start;
+use crate::params::params;
 use crate::schedules::cron_pattern::{self, UTC, ZONE};
 use crate::schedules::schedule_add::write_schedule;
 use crate::schedules::schedule_config::{ScheduleConfig, all_schedules};
@@ -25,24 +26,14 @@ const WEEKDAYS: [&str; 7] =
     ["sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"];
 
 /// The fields of a cron pattern, in its order.
-const CRON_FIELDS: [Param; 5] = [
-    Param::optional("minute", ParamType::IntOrLine, "as in cron (at first: 0)"),
-    Param::optional("hour", ParamType::IntOrLine, "as in cron (at first: *)"),
-    Param::optional("day", ParamType::IntOrLine, "as in cron (at first: *)"),
-    Param::optional("month", ParamType::IntOrLine, "as in cron (at first: *)"),
-    Param::optional("weekday", ParamType::IntOrLine, "as in cron; 0 is Sunday (at first: *)"),
-];
+const CRON_FIELDS: [Param; 5] = [MINUTE, HOUR, DAY, MONTH, WEEKDAY];
+const MINUTE: Param = Param::optional("minute", ParamType::IntOrLine, "as in cron (at first: 0)");
+const HOUR: Param = Param::optional("hour", ParamType::IntOrLine, "as in cron (at first: *)");
+const DAY: Param = Param::optional("day", ParamType::IntOrLine, "as in cron (at first: *)");
+const MONTH: Param = Param::optional("month", ParamType::IntOrLine, "as in cron (at first: *)");
+const WEEKDAY: Param =
+    Param::optional("weekday", ParamType::IntOrLine, "as in cron; 0 is Sunday (at first: *)");
 const ENABLED: Param = Param::optional("enabled", ParamType::Bool, "false pauses the schedule");
-
-const fn schedule_params(is_new: bool) -> [Param; 13] {
-    let [minute, hour, day, month, weekday] = CRON_FIELDS;
-    let volume = Param { mandatory: is_new, ..VOLUME_NAME };
-    let level = Param { mandatory: is_new, ..LEVEL };
-    [
-        DB_NAME, NAME, volume, VOLUME_ID, level, EXPIRE, minute, hour, day, month, weekday, ZONE,
-        ENABLED,
-    ]
-}
 
 const MODIFY: JobDeclaration = JobDeclaration {
     kind: JobDeclaration::MODIFY.kind,
@@ -51,13 +42,29 @@ const MODIFY: JobDeclaration = JobDeclaration {
     ..backup_params::READ
 };
 
+params! { struct AddArgs<'a> {
+    db_name: &'a str = DB_NAME;
+    backup_name: &'a str = NAME;
+    backup_volume_name: Option<&'a str> = VOLUME_NAME;
+    backup_volume_id: Option<i64> = VOLUME_ID;
+    level: i64 = LEVEL;
+    expire: Option<&'a str> = EXPIRE;
+    minute: Option<&'a str> = MINUTE;
+    hour: Option<&'a str> = HOUR;
+    day: Option<&'a str> = DAY;
+    month: Option<&'a str> = MONTH;
+    weekday: Option<&'a str> = WEEKDAY;
+    zone: Option<&'a str> = ZONE;
+    enabled: Option<bool> = ENABLED;
+}}
+
 pub(crate) static ADD: Job = Job {
     declaration: JobDeclaration {
         name: "db_backup_add_schedule",
         summary: "Back a database up by a schedule",
         description: "The backups run as jobs of yours, and `schedule_list` shows them. All \
             schedules of a database use one remote volume. Returns `{next}`, the first due time.",
-        params: &schedule_params(true),
+        params: AddArgs::PARAMS,
         examples: &[r#"{"db_name": "shop", "backup_name": "full", "backup_volume_name": "depot",
             "level": 0, "expire": "2w", "hour": 2, "weekday": 0}"#],
         ..MODIFY
@@ -65,12 +72,28 @@ pub(crate) static ADD: Job = Job {
     run: |run| Box::pin(add_schedule(run)),
 };
 
+params! { struct ChangeArgs<'a> {
+    db_name: &'a str = DB_NAME;
+    backup_name: &'a str = NAME;
+    backup_volume_name: Option<&'a str> = Param { mandatory: false, ..VOLUME_NAME };
+    backup_volume_id: Option<i64> = VOLUME_ID;
+    level: Option<i64> = Param { mandatory: false, ..LEVEL };
+    expire: Option<&'a str> = EXPIRE;
+    minute: Option<&'a str> = MINUTE;
+    hour: Option<&'a str> = HOUR;
+    day: Option<&'a str> = DAY;
+    month: Option<&'a str> = MONTH;
+    weekday: Option<&'a str> = WEEKDAY;
+    zone: Option<&'a str> = ZONE;
+    enabled: Option<bool> = ENABLED;
+}}
+
 pub(crate) static CHANGE: Job = Job {
     declaration: JobDeclaration {
         name: "db_backup_modify_schedule",
         summary: "Change a backup schedule",
         description: "What you leave out stays. The backups then run as jobs of yours.",
-        params: &schedule_params(false),
+        params: ChangeArgs::PARAMS,
         examples: &[r#"{"db_name": "shop", "backup_name": "full", "hour": 3}"#],
         ..MODIFY
     },
@@ -79,12 +102,17 @@ pub(crate) static CHANGE: Job = Job {
     },
 };
 
+params! { struct RemoveArgs<'a> {
+    db_name: &'a str = DB_NAME;
+    backup_name: &'a str = NAME;
+}}
+
 pub(crate) static REMOVE: Job = Job {
     declaration: JobDeclaration {
         name: "db_backup_remove_schedule",
         summary: "Remove a backup schedule",
         description: "The backups stay, and the database goes on archiving its WAL.",
-        params: &[DB_NAME, NAME],
+        params: RemoveArgs::PARAMS,
         examples: &[r#"{"db_name": "shop", "backup_name": "full"}"#],
         ..MODIFY
     },
@@ -92,7 +120,7 @@ pub(crate) static REMOVE: Job = Job {
 };
 
 fn backup_name(params: &Params) -> &str {
-    params.get(NAME.name).and_then(Value::as_str).unwrap_or_default()
+    AddArgs::read(params).backup_name
 }
 
 fn schedule_name(database: &str, backup_name: &str) -> String {
@@ -163,13 +191,14 @@ fn find_requested_schedule(run: &Run) -> Result<ScheduleConfig, JobError> {
 fn write_backup_schedule(run: &Run, old: Option<ScheduleConfig>) -> Result<Value, JobError> {
     let state = run.state();
     let given = run.params();
+    let args = ChangeArgs::read(given);
     let database = database_lookup::find_database(&state, given)?.name;
     run.has_config_path(&path(&["databases", &database, "id"]));
     let mut params = old.as_ref().map(ScheduleConfig::params_without_secrets).unwrap_or_default();
     for name in [DB_NAME.name, LEVEL.name, EXPIRE.name] {
         params.extend(given.get(name).map(|value| (name.to_owned(), value.clone())));
     }
-    if given.contains_key(VOLUME_NAME.name) || given.contains_key(VOLUME_ID.name) {
+    if args.backup_volume_name.is_some() || args.backup_volume_id.is_some() {
         params.insert(VOLUME_NAME.name.to_owned(), json!(resolve_backup_volume(&state, given)?.0));
     }
     // Require all backup schedules of a database to use the same remote volume. A database archives
@@ -184,10 +213,10 @@ fn write_backup_schedule(run: &Run, old: Option<ScheduleConfig>) -> Result<Value
     }
     let cron = override_cron_fields(old.as_ref().map_or(DEFAULT_CRON, |old| &old.cron), given);
     cron_pattern::check_pattern(&cron)?;
-    let zone = run.str_param(ZONE.name).or(old.as_ref().map(|old| &*old.zone)).unwrap_or(UTC);
+    let zone = args.zone.or(old.as_ref().map(|old| &*old.zone)).unwrap_or(UTC);
     let job = db_backup_start::JOB.declaration.name;
     let schedule = ScheduleConfig {
-        paused: !run.bool_param(ENABLED.name, old.as_ref().is_none_or(|old| !old.paused)),
+        paused: !args.enabled.unwrap_or(old.as_ref().is_none_or(|old| !old.paused)),
         ..ScheduleConfig::new_owned_by_caller(run, (&cron, zone), job, &params)
     };
     let next = write_schedule(run, &schedule_name(&database, backup_name(given)), &schedule)?;

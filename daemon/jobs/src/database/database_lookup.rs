@@ -1,9 +1,11 @@
 //! Finds the database that a job names, and declines the job if the database is in the wrong state
 //! for it.
 
+use super::db_configure;
+use super::node_change_jobs;
 use crate::database_handle::JobDatabaseHandle;
+use crate::params::params;
 use crate::{JobError, Run};
-use serde_json::Value;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::saved_plan_targets::JobTargets;
@@ -24,10 +26,14 @@ pub(super) const TIMEOUT: Param = Param::optional(
 )
 .with_range(0, TIMEOUT_MAX_S);
 
+params! { struct Args<'a> {
+    db_name: &'a str = DB_NAME;
+}}
+
 /// The defaults for a job that reads one database.
 pub(super) const READ: JobDeclaration = JobDeclaration {
     group: "database",
-    params: &[DB_NAME],
+    params: Args::PARAMS,
     groups: &["root", "exaadm", "exadbadm"],
     examples: &[r#"{"db_name": "shop"}"#],
     state_check: |state, _, params| find_database(state, params).map(drop),
@@ -45,13 +51,17 @@ pub(super) const ACT: JobDeclaration = JobDeclaration {
     targets: |state, _, params| {
         let database = find_database(state, params)?;
         let mut nodes = database.instance_nodes();
-        if params.contains_key("node_list") {
+        if node_change_jobs::WithNodeListArgs::read(params).node_list.is_some() {
             // Ignore a selector that cannot be resolved. `node_list` may hold the id of a node that
             // has left the cluster, which the job function accepts.
-            let named = crate::node_selector::job_targets_from_nodes(state, params, "node_list");
+            let named = crate::node_selector::job_targets_from_nodes(
+                state,
+                params,
+                node_change_jobs::WithNodeListArgs::node_list,
+            );
             nodes.extend(named.unwrap_or_default().nodes);
         }
-        if params.contains_key("num_new_nodes") {
+        if node_change_jobs::EnlargeArgs::read(params).num_new_nodes.is_some() {
             nodes.extend(&database.config.reserve);
         }
         let targets = JobTargets::from_nodes(nodes);
@@ -70,8 +80,14 @@ pub(super) const RESTART: JobDeclaration = JobDeclaration {
     ..CHANGE
 };
 
+params! { struct SharedArgs<'a> {
+    force: bool = optional(Bool);
+    mem_size: Option<&'a str> = db_configure::Args::mem_size;
+    password: Option<&'a str> = db_configure::Args::password;
+}}
+
 pub(super) fn database_name(params: &Params) -> &str {
-    params.get("db_name").and_then(Value::as_str).unwrap_or_default()
+    Args::read(params).db_name
 }
 
 pub(super) fn find_database(state: &State, params: &Params) -> Result<ResolvedDatabase, RpcError> {

@@ -3,10 +3,17 @@
 use super::backup_lookup::{self, RemoteVolumeBackups, format_time};
 use super::backup_params;
 use super::database_lookup::{self, DB_NAME};
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_databases::backup_catalog::DatabaseBackupCatalogEntry;
+
+params! { struct Args<'a> {
+    db_name: &'a str = DB_NAME;
+    /// those of other databases too
+    show_foreign: bool = optional(Bool);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -16,23 +23,20 @@ pub(crate) static JOB: Job = Job {
             Returns `[{bid, dependencies, error, expire, expired, id, level, path, system, \
             timestamp, ts, usable, usage, volume}]`, oldest first. `error` is true if a page has a \
             wrong checksum. Times are in UTC.",
-        params: &[
-            DB_NAME,
-            Param::optional("show_foreign", ParamType::Bool, "those of other databases too"),
-        ],
+        params: Args::PARAMS,
         ..backup_params::READ
     },
     run: |run| Box::pin(db_backup_list(run)),
 };
 
 async fn db_backup_list(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let database = database_lookup::find_database(&run.state(), run.params())?;
     let node = backup_lookup::find_online_database_node(&run, &database)?;
     let own_volume = database.config.archive.as_ref().map(|archive| archive.volume.as_str());
     let volumes = backup_lookup::list_backups_per_volume(&run, node, own_volume, None).await?;
     let mut backups = Vec::from_iter(backup_lookup::all_backups(&volumes));
-    backups
-        .retain(|(_, one)| one.database == database.name || run.bool_param("show_foreign", false));
+    backups.retain(|(_, one)| one.database == database.name || args.show_foreign);
     backups.sort_by_key(|(_, backup)| (backup.started_s, backup.bid));
     let now_s = run.clock().now().0 / 1_000_000;
     Ok(backups.into_iter().map(|(volume, backup)| describe_backup(volume, backup, now_s)).collect())

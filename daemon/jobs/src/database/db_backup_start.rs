@@ -6,10 +6,11 @@ use super::{backup_lookup, db_set, rolling_restart};
 use crate::backup_store_lookup::{list_stored_backups, remote_volume_operation};
 use crate::data_volume_access::{DataVolumeNodeRequestSender, is_online};
 use crate::database_handle::{JobDatabaseHandle, declined_to_failed};
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::live_job::parse_job_id;
 use tiebeam_databases::backup_catalog::DatabaseBackupCatalogEntry;
 use tiebeam_databases::backup_upgrade_node_requests::{
@@ -18,6 +19,16 @@ use tiebeam_databases::backup_upgrade_node_requests::{
 use tiebeam_databases::database_config::{BackupDamage, ResolvedDatabase};
 use tiebeam_databases::wal_archive_state::WalArchiveConfig;
 
+params! { struct Args<'a> {
+    db_name: &'a str = DB_NAME;
+    backup_volume_name: Option<&'a str> = VOLUME_NAME;
+    backup_volume_id: Option<i64> = VOLUME_ID;
+    level: Option<i64> = LEVEL;
+    expire: Option<&'a str> = EXPIRE.with_alternative_params(&["expire_time"]);
+    /// the same as `expire`
+    expire_time: Option<&'a str> = optional(IntOrLine);
+}}
+
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "db_backup_start",
@@ -25,14 +36,7 @@ pub(crate) static JOB: Job = Job {
         description: "The first backup is full, and from then on the database archives its WAL to \
             that volume. The job then removes the backups that have expired and are not needed. \
             The newest backup without damage always stays. Returns `{id}` when the backup is done.",
-        params: &[
-            DB_NAME,
-            VOLUME_NAME,
-            VOLUME_ID,
-            LEVEL,
-            EXPIRE.with_alternative_params(&["expire_time"]),
-            Param::optional("expire_time", ParamType::IntOrLine, "the same as `expire`"),
-        ],
+        params: Args::PARAMS,
         examples: &[
             r#"{"db_name": "shop", "backup_volume_name": "depot", "level": 0, "expire": "2w"}"#,
         ],
@@ -73,7 +77,8 @@ async fn plan_backup(database: &JobDatabaseHandle<'_>) -> Result<DatabaseBackupP
         WalArchiveConfig { volume, name, base: state.base, previous_backup_end_s, ended: None }
     });
     let now = run.clock().now();
-    let expiry_field = if run.param("expire").is_some() { "expire" } else { "expire_time" };
+    let expiry_field =
+        if Args::read(run.params()).expire.is_some() { Args::expire } else { Args::expire_time };
     let options = DatabaseBackupOptions {
         instance: resolved.into(),
         archive: archive.name.clone(),
@@ -81,7 +86,7 @@ async fn plan_backup(database: &JobDatabaseHandle<'_>) -> Result<DatabaseBackupP
         database_id: database.id.clone(),
         epoch: state.epoch,
         bid: parse_job_id(&run.job_id()).map_or(0, |(_, sequence)| sequence),
-        level: run.int_param(LEVEL.name).and_then(|level| level.try_into().ok()).unwrap_or(0),
+        level: Args::read(run.params()).level.and_then(|level| level.try_into().ok()).unwrap_or(0),
         expires_s: backup_params::parse_expiry_s(run.params(), expiry_field, now)?,
         // Pass the time 0 if the master's clock may be wrong. No backup then counts as expired, so
         // a wrong clock cannot cause a deletion.

@@ -6,12 +6,14 @@ use super::rolling_restart::{self, DatabaseRollingRestart};
 use super::{db_set, major_upgrade, node_capacity_checks};
 use crate::data_volume_access::{self, DataVolumeNodeRequestSender};
 use crate::database_handle::{JobDatabaseHandle, declined_to_failed};
+use crate::params::Strings;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType};
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction};
 use tiebeam_databases::database_config::{DatabaseConfig, ResolvedDatabase};
 use tiebeam_databases::database_health::DatabaseHealthView;
 use tiebeam_databases::database_node_requests::{
@@ -19,6 +21,33 @@ use tiebeam_databases::database_node_requests::{
 };
 use tiebeam_databases::size_units::format_size;
 use tiebeam_proto::RpcError;
+
+params! { struct Args<'a> {
+    db_name: &'a str = DB_NAME;
+    /// all parameters, as name=value
+    params: Option<Strings<'a>> = optional(Lines);
+    /// parameters to set, as name=value
+    params_add: Option<Strings<'a>> = optional(Lines);
+    /// names of parameters to remove
+    params_delete: Strings<'a> = optional(Lines);
+    /// the memory of each instance
+    mem_size: Option<&'a str> = optional(IntOrLine);
+    /// the port; the database must be stopped
+    port: Option<i64> = optional(Int).with_range(1024, 65535);
+    /// admin's password; the database must run
+    password: Option<&'a str> = optional(Line).with_secrecy(JobParamRedaction::Password);
+    /// commits wait while there is no standby
+    strict: Option<bool> = optional(Bool);
+    /// seconds for which a node is offline before a reserve replaces it
+    volume_move_delay: Option<u64> = optional(Int).with_range(0, i32::MAX as i64);
+    /// a user id and a group id, which are only recorded
+    owner: Option<&'a Value> = data_volume_access::OWNER;
+    /// restart as db_restart does, if a parameter needs it (default: false)
+    restart: bool = optional(Bool);
+    /// a newer major version of PostgreSQL; the database must be stopped
+    version: Option<&'a str> = optional(IntOrLine);
+    timeout: Option<i64> = TIMEOUT;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -29,46 +58,15 @@ pub(crate) static JOB: Job = Job {
             the parameters that wait for `db_restart`. A dry run makes all checks. With \
             `version` it runs `pg_upgrade --check`, also on a running database, and returns \
             `{from, to, check, needs}`.",
-        params: &[
-            DB_NAME,
-            Param::optional("params", ParamType::Lines, "all parameters, as name=value"),
-            Param::optional("params_add", ParamType::Lines, "parameters to set, as name=value"),
-            Param::optional("params_delete", ParamType::Lines, "names of parameters to remove"),
-            Param::optional("mem_size", ParamType::IntOrLine, "the memory of each instance"),
-            Param::optional("port", ParamType::Int, "the port; the database must be stopped")
-                .with_range(1024, 65535),
-            Param::optional("password", ParamType::Line, "admin's password; the database must run")
-                .with_secrecy(JobParamRedaction::Password),
-            Param::optional("strict", ParamType::Bool, "commits wait while there is no standby"),
-            Param::optional(
-                "volume_move_delay",
-                ParamType::Int,
-                "seconds for which a node is offline before a reserve replaces it",
-            )
-            .with_range(0, i32::MAX as i64),
-            Param {
-                about: "a user id and a group id, which are only recorded",
-                ..data_volume_access::OWNER
-            },
-            Param::optional(
-                "restart",
-                ParamType::Bool,
-                "restart as db_restart does, if a parameter needs it (default: false)",
-            ),
-            Param::optional(
-                "version",
-                ParamType::IntOrLine,
-                "a newer major version of PostgreSQL; the database must be stopped",
-            ),
-            TIMEOUT,
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"db_name": "shop", "params_add": "max_connections=200", "restart": true}"#],
         precheck: |params| {
             major_upgrade::version_param(params)?;
             parameter_checks::check_common_params(params)
         },
         state_check: |state, _, params| {
-            if params.contains_key("version") && state.feature_level < feature_level::BACKUPS {
+            if Args::read(params).version.is_some() && state.feature_level < feature_level::BACKUPS
+            {
                 return Err(RpcError::not_in_this_version("version"));
             }
             database_lookup::find_database(state, params).map(drop)
@@ -95,16 +93,17 @@ struct DatabaseReconfigurationPlan {
 /// Returns `old` with the requested memory, owner, port, `strict` and `volume_move_delay`.
 /// PostgreSQL's own parameters are merged separately.
 fn requested_config(run: &Run, old: &DatabaseConfig) -> Result<DatabaseConfig, JobError> {
+    let args = Args::read(run.params());
     let mut new = old.clone();
-    if run.param("mem_size").is_some() {
-        new.memory = format_size(data_volume_access::size_param(run.params(), "mem_size")?);
+    if args.mem_size.is_some() {
+        new.memory = format_size(data_volume_access::size_param(run.params(), Args::mem_size)?);
     }
-    if run.param("owner").is_some() {
+    if args.owner.is_some() {
         new.owner = data_volume_access::owner_param(run.params())?;
     }
-    new.port = run.int_param("port").and_then(|port| port.try_into().ok()).unwrap_or(old.port);
-    new.strict = run.bool_param("strict", old.strict);
-    let delay_s = run.int_param("volume_move_delay").map(i64::unsigned_abs);
+    new.port = args.port.and_then(|port| port.try_into().ok()).unwrap_or(old.port);
+    new.strict = args.strict.unwrap_or(old.strict);
+    let delay_s = args.volume_move_delay;
     new.volume_move_delay = delay_s.unwrap_or(old.volume_move_delay);
     Ok(new)
 }
@@ -115,11 +114,13 @@ async fn merge_postgres_parameters(
     warnings: &mut Vec<String>,
 ) -> Result<BTreeMap<String, String>, JobError> {
     let run = check.requester.run;
-    let mut parameters = match run.param("params") {
-        Some(_) => check.validate_parameters("params", warnings).await?,
+    let mut parameters = match Args::read(run.params()).params {
+        Some(_) => check.validate_parameters(Args::params, warnings).await?,
         None => old.parameters.clone(),
     };
-    for entry in run.list_param("params_delete").iter().flat_map(|text| text.split_whitespace()) {
+    for entry in
+        Args::read(run.params()).params_delete.iter().flat_map(|text| text.split_whitespace())
+    {
         let (name, _) = entry.split_once('=').unwrap_or((entry, ""));
         let name = name.trim_start_matches('-').to_ascii_lowercase();
         // Deleting a parameter that is not set causes a warning instead of an error, so that a
@@ -128,7 +129,7 @@ async fn merge_postgres_parameters(
             warnings.push(format!("`params_delete`: {name} is not set"));
         }
     }
-    parameters.extend(check.validate_parameters("params_add", warnings).await?);
+    parameters.extend(check.validate_parameters(Args::params_add, warnings).await?);
     Ok(parameters)
 }
 
@@ -183,7 +184,7 @@ async fn plan_change(
     // replicating. Require replicating standbys before enabling the setting. Also require them for
     // a password change while the setting is on, because that change is itself a transaction that
     // would block.
-    let password = run.param("password");
+    let password = Args::read(run.params()).password;
     let needs_standby = new.strict && (!old.strict || password.is_some());
     if needs_standby && old.running && !health.has_streaming_quorum() {
         let why = database.describe_health(&health);
@@ -212,7 +213,7 @@ async fn plan_change(
 async fn set_password(database: &JobDatabaseHandle<'_>, primary: u32) -> Result<(), JobError> {
     let run = database.run;
     let resolved = database_lookup::find_database(&run.state(), run.params())?;
-    let password = run.str_param("password").unwrap_or_default();
+    let password = Args::read(run.params()).password.unwrap_or_default();
     let change = DatabaseNodeOperation::SetAdminPassword(DatabaseOwnerPasswordChange {
         version: resolved.config.version,
         port: resolved.config.port,
@@ -225,6 +226,7 @@ async fn set_password(database: &JobDatabaseHandle<'_>, primary: u32) -> Result<
 }
 
 async fn db_configure(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let database = database_lookup::database_handle_from_params(&run)?;
     if let Some(version) = major_upgrade::version_param(run.params())? {
         return major_upgrade::upgrade(&database, version).await;
@@ -239,8 +241,7 @@ async fn db_configure(run: Run) -> Result<Value, JobError> {
         set_password(&database, primary).await.map_err(declined_to_failed)?;
     }
     let mut health = rolling_restart::wait_for_config_reload(&database).await?;
-    let is_needed =
-        run.bool_param("restart", false) && !health.parameter_names_pending_restart().is_empty();
+    let is_needed = args.restart && !health.parameter_names_pending_restart().is_empty();
     if run.memoize_across_reruns("restart", async { Ok(is_needed) }).await? {
         health = DatabaseRollingRestart { database: &database, fallback: &change.fallback }
             .run()

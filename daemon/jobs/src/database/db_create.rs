@@ -3,13 +3,15 @@
 use super::database_lookup::{self, database_name};
 use super::db_create_checks::{self, NewDatabasePlan, VOLUME_FIELDS};
 use super::db_set;
-use crate::data_volume_access::{self, DataVolumeNodeRequestSender, ignored_legacy_param};
+use crate::data_volume_access::{self, DataVolumeNodeRequestSender, IGNORED};
 use crate::database_handle::JobDatabaseHandle;
+use crate::params::Strings;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::database_failover::DatabaseFailoverStep;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType};
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_databases::database_config::{
     DatabasePasswords, INSTANCES_MAX, ResolvedDatabase, directories_lock_path,
@@ -21,6 +23,41 @@ use tiebeam_proto::RpcError;
 const ADMIN_PURPOSE: &str = "database admin";
 pub(super) const SUPERUSER_PURPOSE: &str = "database superuser";
 
+params! { struct Args<'a> {
+    /// up to 63 letters, digits, _ and -
+    db_name: &'a str = mandatory(Line);
+    /// the volume for the data
+    data_volume_name: Option<&'a str> = mandatory(Line)
+        .with_alternative_params(&["data_volume_id"]);
+    /// the volume's id
+    data_volume_id: Option<i64> = optional(Int);
+    /// the active nodes, then the reserves; the first node is the first primary
+    nodes: Option<&'a Value> = mandatory(Nodes);
+    /// the number of instances, 1 to 5
+    num_active_nodes: Option<i64> = mandatory(Int).with_range(1, INSTANCES_MAX as i64);
+    /// the memory of each instance, such as 16 GiB; a quarter is shared_buffers
+    mem_size: &'a str = mandatory(IntOrLine);
+    /// PostgreSQL's major version (default: the newest that all nodes have)
+    version: Option<&'a str> = optional(IntOrLine);
+    /// the port (default: the first free from 8563)
+    port: Option<i64> = optional(Int).with_range(1024, 65535);
+    /// PostgreSQL's parameters, as name=value
+    params: Option<Strings<'a>> = optional(Lines);
+    /// the locale for sorting and for case, such as C.utf8 (default: C)
+    locale: Option<&'a str> = optional(Line);
+    /// admin's password (default: a new one)
+    password: Option<&'a str> = optional(Line).with_secrecy(JobParamRedaction::Password);
+    /// commits wait while there is no standby (default: false)
+    strict: bool = optional(Bool);
+    /// start the database (default: true)
+    auto_start: bool = optional(Bool), default true;
+    /// seconds for which a node is offline before a reserve replaces it (default: 600)
+    volume_move_delay: Option<i64> = optional(Int).with_range(0, i32::MAX as i64);
+    owner: Option<&'a Value> = data_volume_access::OWNER;
+    cluster: Option<&'a Value> = IGNORED;
+    enable_auditing: Option<&'a Value> = IGNORED;
+}}
+
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "db_create",
@@ -29,60 +66,15 @@ pub(crate) static JOB: Job = Job {
             takes writes and all standbys have caught up. Returns `{connect, password, port, \
             version}`. `connect` is the URI for the role `admin`. `password` is shown only to the \
             caller and only for a few minutes, and is null if you gave one.",
-        params: &[
-            Param::mandatory("db_name", ParamType::Line, "up to 63 letters, digits, _ and -"),
-            Param::mandatory("data_volume_name", ParamType::Line, "the volume for the data")
-                .with_alternative_params(&["data_volume_id"]),
-            Param::optional("data_volume_id", ParamType::Int, "the volume's id"),
-            Param::mandatory(
-                "nodes",
-                ParamType::Nodes,
-                "the active nodes, then the reserves; the first node is the first primary",
-            ),
-            Param::mandatory("num_active_nodes", ParamType::Int, "the number of instances, 1 to 5")
-                .with_range(1, INSTANCES_MAX as i64),
-            Param::mandatory(
-                "mem_size",
-                ParamType::IntOrLine,
-                "the memory of each instance, such as 16 GiB; a quarter is shared_buffers",
-            ),
-            Param::optional(
-                "version",
-                ParamType::IntOrLine,
-                "PostgreSQL's major version (default: the newest that all nodes have)",
-            ),
-            Param::optional("port", ParamType::Int, "the port (default: the first free from 8563)")
-                .with_range(1024, 65535),
-            Param::optional("params", ParamType::Lines, "PostgreSQL's parameters, as name=value"),
-            Param::optional(
-                "locale",
-                ParamType::Line,
-                "the locale for sorting and for case, such as C.utf8 (default: C)",
-            ),
-            Param::optional("password", ParamType::Line, "admin's password (default: a new one)")
-                .with_secrecy(JobParamRedaction::Password),
-            Param::optional(
-                "strict",
-                ParamType::Bool,
-                "commits wait while there is no standby (default: false)",
-            ),
-            Param::optional("auto_start", ParamType::Bool, "start the database (default: true)"),
-            Param::optional(
-                "volume_move_delay",
-                ParamType::Int,
-                "seconds for which a node is offline before a reserve replaces it (default: 600)",
-            )
-            .with_range(0, i32::MAX as i64),
-            data_volume_access::OWNER,
-            ignored_legacy_param("cluster"),
-            ignored_legacy_param("enable_auditing"),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"db_name": "shop", "data_volume_name": "pg", "nodes": [11, 12, 13],
             "num_active_nodes": 3, "mem_size": "16 GiB"}"#],
         locks: |_, params| vec![JobPathLock::write(directories_lock_path(database_name(params)))],
         precheck: db_create_checks::check_params,
         state_check: |state, _, params| {
-            if params.contains_key("locale") && state.feature_level < feature_level::SITE_SAFETY {
+            if Args::read(params).locale.is_some()
+                && state.feature_level < feature_level::SITE_SAFETY
+            {
                 return Err(RpcError::not_in_this_version("locale"));
             }
             db_create_checks::check_database_name(state, params)?;
@@ -90,9 +82,9 @@ pub(crate) static JOB: Job = Job {
         },
         targets: |state, _, params| {
             let mut targets = data_volume_access::volume_job_targets(state, params, VOLUME_FIELDS)?;
-            if params.contains_key("nodes") {
+            if Args::read(params).nodes.is_some() {
                 targets.nodes =
-                    crate::node_selector::job_targets_from_nodes(state, params, "nodes")?.nodes;
+                    crate::node_selector::job_targets_from_nodes(state, params, Args::nodes)?.nodes;
             }
             Ok(targets)
         },
@@ -102,6 +94,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn db_create(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let name = database_name(run.params());
     let (volume_name, volume) =
         data_volume_access::find_volume(&run.state(), run.params(), VOLUME_FIELDS)?;
@@ -112,7 +105,7 @@ async fn db_create(run: Run) -> Result<Value, JobError> {
     data_volume_access::warn_about_ignored_params(&run, JOB.declaration.params);
     plan.warnings.iter().for_each(|warning| run.warn(warning));
     let id = plan.config.id.as_str();
-    let admin_password = match run.str_param("password") {
+    let admin_password = match args.password {
         Some(given) => given.to_owned(),
         None => run.secrets().derive_secret_plaintext(ADMIN_PURPOSE, id)?,
     };
@@ -146,7 +139,7 @@ async fn db_create(run: Run) -> Result<Value, JobError> {
     let seeded = DatabaseFailoverStep::Seeded { node: first, timeline: 1, job: run.job_id() };
     handle.propose_step(0, seeded).await?;
     let health = wait_for_instances(&handle).await?;
-    if run.param("password").is_none() {
+    if args.password.is_none() {
         run.derive_output_secret("password", ADMIN_PURPOSE, id);
     }
     Ok(json!({

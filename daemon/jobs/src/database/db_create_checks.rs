@@ -2,12 +2,12 @@
 //! created.
 
 use super::database_lookup::database_name;
+use super::db_create;
 use super::node_capacity_checks;
 use super::parameter_checks::{self, PostgresParameterValidator};
 use crate::data_volume_access::{self, DataVolumeNodeRequestSender};
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use tiebeam_core::State;
@@ -17,7 +17,8 @@ use tiebeam_databases::database_node_requests::VERSION_MIN;
 use tiebeam_databases::size_units::format_size;
 use tiebeam_proto::RpcError;
 
-pub(super) const VOLUME_FIELDS: [&str; 2] = ["data_volume_name", "data_volume_id"];
+pub(super) const VOLUME_FIELDS: [&str; 2] =
+    [db_create::Args::data_volume_name.name, db_create::Args::data_volume_id.name];
 const DATABASES_MAX: usize = 32;
 /// The range from which a new database gets its port if none is given. 8563 is the default port of
 /// the legacy ConfD daemon.
@@ -48,7 +49,7 @@ enum RequestedPostgresVersion {
 }
 
 fn requested_version(params: &Params) -> Result<RequestedPostgresVersion, RpcError> {
-    let Some(text) = params.get("version").and_then(Value::as_str) else {
+    let Some(text) = db_create::Args::read(params).version else {
         return Ok(RequestedPostgresVersion::Newest);
     };
     let numbers: Option<Vec<u32>> = text.split('.').map(|part| part.parse().ok()).collect();
@@ -62,7 +63,7 @@ fn requested_version(params: &Params) -> Result<RequestedPostgresVersion, RpcErr
 pub(super) fn check_params(params: &Params) -> Result<(), RpcError> {
     requested_version(params)?;
     let is_in_name = |letter: char| letter.is_ascii_alphanumeric() || "_.@-".contains(letter);
-    let locale = params.get("locale").and_then(Value::as_str);
+    let locale = db_create::Args::read(params).locale;
     if locale.is_some_and(|name| name.is_empty() || !name.chars().all(is_in_name)) {
         return Err(RpcError::invalid("locale", "give a name from `locale -a`, such as C.utf8"));
     }
@@ -90,8 +91,9 @@ fn requested_config(
     volume_name: &str,
     volume: &DatabaseVolumeConfig,
 ) -> Result<DatabaseConfig, JobError> {
+    let args = db_create::Args::read(run.params());
     let mut active = data_volume_access::nodes_in_given_order(run)?;
-    let count = run.int_param("num_active_nodes").and_then(|n| n.try_into().ok()).unwrap_or(1);
+    let count = args.num_active_nodes.and_then(|n| n.try_into().ok()).unwrap_or(1);
     if count > active.len() {
         return Err(JobError::Declined(format!(
             "`num_active_nodes` is {count}, and `nodes` has {}: add nodes, or lower it",
@@ -102,14 +104,17 @@ fn requested_config(
     let config = DatabaseConfig {
         id: tiebeam_proto::canonical::hex(&id[..4]),
         volume: volume_name.to_owned(),
-        memory: format_size(data_volume_access::size_param(run.params(), "mem_size")?),
-        running: run.bool_param("auto_start", true),
-        strict: run.bool_param("strict", false),
-        locale: run.str_param("locale").map(str::to_owned),
+        memory: format_size(data_volume_access::size_param(
+            run.params(),
+            db_create::Args::mem_size,
+        )?),
+        running: args.auto_start,
+        strict: args.strict,
+        locale: args.locale.map(str::to_owned),
         reserve: active.split_off(count),
         active,
         owner: data_volume_access::owner_param(run.params())?,
-        volume_move_delay: run.int_param("volume_move_delay").map_or(600, i64::unsigned_abs),
+        volume_move_delay: args.volume_move_delay.map_or(600, i64::unsigned_abs),
         ..DatabaseConfig::default()
     };
     config.validate_strict_replication(volume.redundancy).map_err(JobError::Declined)?;
@@ -126,7 +131,8 @@ pub(super) async fn plan_new_database(
     check_database_name(&run.state(), run.params())?;
     let config = requested_config(run, requester.volume, volume)?;
     let nodes = config.all_configured_nodes();
-    let given_port = run.int_param("port").and_then(|port| u16::try_from(port).ok());
+    let given_port =
+        db_create::Args::read(run.params()).port.and_then(|port| u16::try_from(port).ok());
     let ports = given_port.map_or_else(|| DEFAULT_PORTS.collect(), |port| vec![port]);
     let mut plan = NewDatabasePlan { config, ports, ..NewDatabasePlan::default() };
     let mut versions = BTreeMap::new();
@@ -155,7 +161,8 @@ pub(super) async fn plan_new_database(
     }
     let first = nodes.first().copied().unwrap_or_default();
     let check = PostgresParameterValidator { requester, node: first, version: plan.config.version };
-    plan.config.parameters = check.validate_parameters("params", &mut plan.warnings).await?;
+    plan.config.parameters =
+        check.validate_parameters(db_create::Args::params, &mut plan.warnings).await?;
     if plan.config.active.len() == 1 && volume.redundancy > 1 {
         plan.warnings.push("with one active node there is no standby and no failover".to_owned());
     } else if plan.config.active.len() > 1 && volume.redundancy == 1 {

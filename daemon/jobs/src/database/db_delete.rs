@@ -4,15 +4,22 @@ use super::database_lookup::{self, DB_NAME, database_name};
 use super::db_set;
 use crate::data_volume_access::{self, DataVolumeNodeRequestSender};
 use crate::database_handle::JobDatabaseHandle;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tiebeam_core::database_failover::DatabaseFailoverStep;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_databases::database_config::directories_lock_path;
 use tiebeam_databases::database_health::DatabaseRunState;
 use tiebeam_databases::database_node_requests::DatabaseNodeOperation;
+
+params! { struct Args<'a> {
+    db_name: &'a str = DB_NAME;
+    /// also if db_stop could not reach every instance, or if the database is held (default: false)
+    force: bool = optional(Bool);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -21,15 +28,7 @@ pub(crate) static JOB: Job = Job {
         description: "Removes every instance's directory and the backup schedules, but no backup. \
             This cannot be undone. An offline node \
             keeps its directory, and lists it under `problems` when it is back.",
-        params: &[
-            DB_NAME,
-            Param::optional(
-                "force",
-                ParamType::Bool,
-                "also if db_stop could not reach every instance, or if the database is held \
-                 (default: false)",
-            ),
-        ],
+        params: Args::PARAMS,
         locks: |_, params| vec![JobPathLock::write(directories_lock_path(database_name(params)))],
         ..database_lookup::ACT
     },
@@ -54,7 +53,7 @@ async fn plan_deletion(run: &Run) -> Result<DatabaseDeletionPlan, JobError> {
         if !can_be_forced {
             return Err(JobError::Declined(format!("{name} is not stopped: use db_stop first")));
         }
-        if !run.bool_param("force", false) {
+        if !Args::read(run.params()).force {
             let nodes = Vec::from_iter(health.instances.keys().copied());
             return Err(JobError::Declined(format!(
                 "{name} may still take writes ({}): wait for db_stop, or give force: true",
@@ -69,6 +68,7 @@ async fn plan_deletion(run: &Run) -> Result<DatabaseDeletionPlan, JobError> {
 }
 
 async fn db_delete(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let database = database_lookup::find_database(&run.state(), run.params())?;
     let handle = JobDatabaseHandle::new(&run, &database);
     let plan: DatabaseDeletionPlan = run.memoize_across_reruns("plan", plan_deletion(&run)).await?;
@@ -82,7 +82,7 @@ async fn db_delete(run: Run) -> Result<Value, JobError> {
     for node in plan.online {
         let remove = DatabaseNodeOperation::RemoveInstance { directory: directory.clone() };
         match requester.run_command("remove", node, remove).await {
-            Err(JobError::Failed(why)) if run.bool_param("force", false) => run.warn(why),
+            Err(JobError::Failed(why)) if args.force => run.warn(why),
             result => result?,
         }
     }

@@ -3,14 +3,23 @@
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::hold;
 use crate::database_handle::database_accepts_writes;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tiebeam_core::database_failover::{
     DatabaseFailoverState, DatabaseFailoverStep, FailoverElectionQuorum,
 };
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_databases::database_health::DatabaseHealthView;
+
+params! { struct Args<'a> {
+    db_name: &'a str = DB_NAME;
+    /// elect among the instances that report within 10 s; this can lose commits, and all other
+    /// instances are set aside and copied anew (default: false)
+    force: bool = optional(Bool);
+    timeout: Option<i64> = TIMEOUT;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -20,16 +29,7 @@ pub(crate) static JOB: Job = Job {
             old primary. The job is declined if an instance that may have the newest commits is \
             missing. After `tiebeamd recover` or `restore`, this job releases the held database \
             and starts it. Returns `{from, to}`.",
-        params: &[
-            DB_NAME,
-            Param::optional(
-                "force",
-                ParamType::Bool,
-                "elect among the instances that report within 10 s; this can lose commits, and \
-                 all other instances are set aside and copied anew (default: false)",
-            ),
-            TIMEOUT,
-        ],
+        params: Args::PARAMS,
         ..database_lookup::ACT
     },
     run: |run| Box::pin(db_failover(run)),
@@ -82,7 +82,7 @@ async fn plan_election(run: &Run) -> Result<ManualDatabaseFailoverPlan, JobError
     let Some(state) = health.database.failover.as_ref().filter(is_started) else {
         return Err(JobError::Declined(format!("{name} is stopped: use db_start")));
     };
-    let is_forced = run.bool_param("force", false);
+    let is_forced = Args::read(run.params()).force;
     let needs = match (is_forced, state.held) {
         (true, _) => FailoverElectionQuorum::Any,
         (false, true) => FailoverElectionQuorum::All,

@@ -4,10 +4,16 @@ use super::data_directory_replacement::{self, DatabaseSeedNode};
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use crate::data_volume_access::DataVolumeNodeRequestSender;
 use crate::database_handle::JobDatabaseHandle;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_databases::database_node_requests::{DatabaseNodeOperation, NewPostgresDataDirOptions};
+
+params! { struct Args<'a> {
+    db_name: &'a str = DB_NAME;
+    timeout: Option<i64> = TIMEOUT;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -16,7 +22,7 @@ pub(crate) static JOB: Job = Job {
         description: "Nodes, port, parameters and the password that Tiebeam last gave to `admin` \
             stay, and the database stays stopped. Each instance keeps its old data directory for \
             7 days.",
-        params: &[DB_NAME, TIMEOUT],
+        params: Args::PARAMS,
         ..data_directory_replacement::DECLARATION
     },
     run: |run| Box::pin(db_reset(run)),

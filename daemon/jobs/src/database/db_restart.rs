@@ -2,9 +2,15 @@
 
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::rolling_restart::{self, DatabaseRollingRestart};
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job_declaration::JobDeclaration;
+
+params! { struct Args<'a> {
+    db_name: &'a str = DB_NAME;
+    timeout: Option<i64> = TIMEOUT;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -13,7 +19,7 @@ pub(crate) static JOB: Job = Job {
         description: "Restarts each standby, and then switches over, which ends all sessions. A \
             database without a standby restarts in place. If an instance does not start, the job \
             stops there, and sets the pending parameters back to the values in force.",
-        params: &[DB_NAME, TIMEOUT],
+        params: Args::PARAMS,
         ..database_lookup::RESTART
     },
     run: |run| Box::pin(db_restart(run)),

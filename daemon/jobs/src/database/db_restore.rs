@@ -7,11 +7,12 @@ use super::{db_set, hold};
 use crate::backup_store_lookup::remote_volume_operation;
 use crate::data_volume_access::DataVolumeNodeRequestSender;
 use crate::database_handle::{JobDatabaseHandle, database_accepts_writes, declined_to_failed};
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_databases::backup_catalog::{DatabaseBackupCatalogEntry, restorable_ranges_us};
 use tiebeam_databases::backup_upgrade_node_requests::{
     DatabaseBackupStoreOperation, DatabaseRecoveryTarget, DatabaseRestoreOptions,
@@ -24,6 +25,22 @@ use tiebeam_databases::wal_archive_state::WalArchiveConfig;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
 
+params! { struct Args<'a> {
+    db_name: &'a str = DB_NAME;
+    /// an id from db_backup_list
+    backup_id: Option<&'a str> = mandatory(Line).with_alternative_params(&["time"]);
+    /// a time with its zone, such as 2026-11-21T14:01:59+01:00, or latest
+    time: Option<&'a str> = optional(Line);
+    /// with `time`: the database whose backups are used (default: db_name)
+    from: Option<&'a str> = optional(Line);
+    /// ConfD's types all do the same
+    restore_type: Option<&'a str> = optional(Line);
+    /// also if db_stop could not reach every instance, or if the database is held and no instance
+    /// has data (default: false)
+    force: bool = optional(Bool);
+    timeout: Option<i64> = TIMEOUT;
+}}
+
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "db_restore",
@@ -32,29 +49,7 @@ pub(crate) static JOB: Job = Job {
             nodes, parameters and the password of `admin`, and then starts. Each instance keeps \
             its old data directory for 7 days, and a failure leaves it in use. Returns `{until}`, \
             the time of the last commit that was restored.",
-        params: &[
-            DB_NAME,
-            Param::mandatory("backup_id", ParamType::Line, "an id from db_backup_list")
-                .with_alternative_params(&["time"]),
-            Param::optional(
-                "time",
-                ParamType::Line,
-                "a time with its zone, such as 2026-11-21T14:01:59+01:00, or latest",
-            ),
-            Param::optional(
-                "from",
-                ParamType::Line,
-                "with `time`: the database whose backups are used (default: db_name)",
-            ),
-            Param::optional("restore_type", ParamType::Line, "ConfD's types all do the same"),
-            Param::optional(
-                "force",
-                ParamType::Bool,
-                "also if db_stop could not reach every instance, or if the database is held and \
-                 no instance has data (default: false)",
-            ),
-            TIMEOUT,
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"db_name": "shop", "time": "2026-11-21T14:01:59+01:00"}"#],
         precheck: |params| restore_target(params).map(drop),
         since_level: feature_level::BACKUPS,
@@ -64,8 +59,9 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn restore_target(params: &Params) -> Result<DatabaseRecoveryTarget, RpcError> {
-    match params.get("time").and_then(Value::as_str) {
-        None if params.contains_key("from") => {
+    let args = Args::read(params);
+    match args.time {
+        None if args.from.is_some() => {
             Err(RpcError::invalid("from", "`backup_id` names its database: leave `from` out"))
         }
         None => Ok(DatabaseRecoveryTarget::EndOfBackup),
@@ -94,7 +90,7 @@ async fn choose_restore_node(
         return DatabaseSeedNode::choose(database, &database.health().await?);
     }
     let health = database_lookup::ensure_initialized_and_not_held(database).await?;
-    if health.database.config.running || !database.run.bool_param("force", false) {
+    if health.database.config.running || !Args::read(database.run.params()).force {
         database_lookup::ensure_stopped(&health, "db_restore")?;
     }
     DatabaseSeedNode::choose(database, &health)
@@ -202,7 +198,7 @@ fn choose_backup_for_restore_target<'a>(
 
 async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<DatabaseRestorePlan, JobError> {
     let state = run.state();
-    let id = run.str_param("backup_id");
+    let id = Args::read(run.params()).backup_id;
     let own = database_config::database(&state, source);
     let is_held = own.as_ref().is_some_and(|own| own.is_held_after_recovery());
     let own = own.map(|own| own.config);
@@ -244,10 +240,11 @@ async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<DatabaseRest
 }
 
 async fn db_restore(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let database = database_lookup::database_handle_from_params(&run)?;
     let resolved = database_lookup::find_database(&run.state(), run.params())?;
     let target = restore_target(run.params())?;
-    let source = run.str_param("from").unwrap_or(&database.name);
+    let source = args.from.unwrap_or(&database.name);
     let is_held = hold::prepare_restore(&database, &resolved).await?;
     let seed = run.memoize_across_reruns("node", choose_restore_node(&database, is_held)).await?;
     if target != DatabaseRecoveryTarget::EndOfBackup {

@@ -5,11 +5,13 @@ use super::database_lookup::{self, DB_NAME};
 use super::node_capacity_checks::database_using_port;
 use crate::database_handle::JobDatabaseHandle;
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::database_failover::SECTION;
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType};
+use tiebeam_core::job_declaration::Params;
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_databases::database_config::{
     self, ADMIN_PASSWORD_KEY, DatabaseConfig, PASSWORDS_KEY, VOLUMES_SECTION,
@@ -17,22 +19,30 @@ use tiebeam_databases::database_config::{
 
 const NODE_FIELDS: [&str; 4] = ["active", "reserve", "suspended", "vacancies"];
 
+params! { struct Args<'a> {
+    db_name: &'a str = DB_NAME;
+    /// the database's id
+    id: &'a str = mandatory(Line);
+    /// the entry of a new database
+    create: Option<&'a Value> = optional(Dict);
+    /// the ports that a new database may take
+    ports: Option<&'a Value> = optional(List);
+    /// fields to set; null removes a field
+    set: Option<&'a Params> = optional(Dict);
+    /// fields that must have these values
+    expect: Option<&'a Params> = optional(Dict);
+    /// a new password, which is sealed
+    admin_password: Option<&'a str> = optional(Line).with_secrecy(JobParamRedaction::Password);
+    /// whether to remove the entry
+    remove: bool = optional(Bool);
+    /// the passwords, which are sealed
+    password: Option<&'a Value> = optional(Dict).with_secrecy(JobParamRedaction::Password);
+}}
+
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "db_set",
-        params: &[
-            DB_NAME,
-            Param::mandatory("id", ParamType::Line, "the database's id"),
-            Param::optional("create", ParamType::Dict, "the entry of a new database"),
-            Param::optional("ports", ParamType::List, "the ports that a new database may take"),
-            Param::optional("set", ParamType::Dict, "fields to set; null removes a field"),
-            Param::optional("expect", ParamType::Dict, "fields that must have these values"),
-            Param::optional("admin_password", ParamType::Line, "a new password, which is sealed")
-                .with_secrecy(JobParamRedaction::Password),
-            Param::optional("remove", ParamType::Bool, "whether to remove the entry"),
-            Param::optional("password", ParamType::Dict, "the passwords, which are sealed")
-                .with_secrecy(JobParamRedaction::Password),
-        ],
+        params: Args::PARAMS,
         kind: JobDeclaration::MODIFY.kind,
         locks: |_, _| vec![JobPathLock::write(SECTION), JobPathLock::read(VOLUMES_SECTION)],
         state_check: |_, _, _| Ok(()),
@@ -95,7 +105,7 @@ fn check_concurrent_changes(run: &Run, expected: &Map<String, Value>) -> Result<
     if let Some((field, _)) = expected.iter().find(|(field, old)| fields.get(*field) != Some(old)) {
         return Err(JobError::Conflict(format!("another job has changed `{field}`: try again")));
     }
-    fields.extend(run.param("set").and_then(Value::as_object).cloned().unwrap_or_default());
+    fields.extend(Args::read(run.params()).set.cloned().unwrap_or_default());
     let new: DatabaseConfig =
         serde_json::from_value(fields.into()).map_err(|e| JobError::failed(e.to_string()))?;
     let mut others = database_config::databases(&run.state());
@@ -111,19 +121,20 @@ fn port_taken_error() -> JobError {
 }
 
 async fn db_set(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let name = database_lookup::database_name(run.params());
     let at = path(&[SECTION, name]);
-    if let Some(entry) = run.param("create") {
+    if let Some(entry) = args.create {
         let config = serde_json::from_value(entry.clone());
         let config = config.map_err(|error| JobError::failed(error.to_string()))?;
         run.set_config(&at, json!(recheck_and_assign_port(&run, config)?))?;
-    } else if run.get_config(&at.child("id")).as_ref() != run.param("id") {
+    } else if run.get_config(&at.child("id")) != Some(json!(args.id)) {
         return Err(JobError::Conflict(format!("{name} was deleted meanwhile")));
     }
-    if let Some(expected) = run.param("expect").and_then(Value::as_object) {
+    if let Some(expected) = args.expect {
         check_concurrent_changes(&run, expected)?;
     }
-    for (field, value) in run.param("set").and_then(Value::as_object).into_iter().flatten() {
+    for (field, value) in args.set.into_iter().flatten() {
         let field = at.child(field);
         if !value.is_null() {
             run.set_config(&field, value.clone())?;
@@ -131,13 +142,13 @@ async fn db_set(run: Run) -> Result<Value, JobError> {
             run.remove_config(&field)?;
         }
     }
-    if let Some(passwords) = run.param("password") {
+    if let Some(passwords) = args.password {
         run.set_secret(&at.child(PASSWORDS_KEY), passwords)?;
     }
-    if let Some(password) = run.param("admin_password") {
-        run.set_secret(&at.child(ADMIN_PASSWORD_KEY), password)?;
+    if let Some(password) = args.admin_password {
+        run.set_secret(&at.child(ADMIN_PASSWORD_KEY), &json!(password))?;
     }
-    if run.bool_param("remove", false) {
+    if args.remove {
         run.remove_config(&at)?;
         run.last_change_revision(&path(&[tiebeam_core::schedules::SECTION]));
         for backup_name in backup_schedules(&run.state(), name).keys() {
@@ -159,7 +170,7 @@ fn recheck_and_assign_port(run: &Run, config: DatabaseConfig) -> Result<Database
     }
     let others = database_config::databases(&state);
     let nodes = config.all_configured_nodes();
-    let ports = run.param("ports").and_then(Value::as_array).into_iter().flatten();
+    let ports = Args::read(run.params()).ports.and_then(Value::as_array).into_iter().flatten();
     let mut ports = ports.filter_map(|port| u16::try_from(port.as_u64()?).ok());
     let is_free = |port: &u16| database_using_port(&others, &nodes, *port).is_none();
     Ok(DatabaseConfig { port: ports.find(is_free).ok_or_else(port_taken_error)?, ..config })

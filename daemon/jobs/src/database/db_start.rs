@@ -3,9 +3,15 @@
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::db_set;
 use crate::database_handle::database_accepts_writes;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job_declaration::JobDeclaration;
+
+params! { struct Args<'a> {
+    db_name: &'a str = DB_NAME;
+    timeout: Option<i64> = TIMEOUT;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -13,7 +19,7 @@ pub(crate) static JOB: Job = Job {
         summary: "Start a database",
         description: "Ends when the database takes writes, at once if it does already. An offline \
             node causes a warning, unless the election needs it.",
-        params: &[DB_NAME, TIMEOUT],
+        params: Args::PARAMS,
         ..database_lookup::ACT
     },
     run: |run| Box::pin(db_start(run)),

@@ -3,11 +3,19 @@
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::db_set;
 use crate::database_handle::ensure_desired_run_state;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::database_health::{DatabaseHealthView, DatabaseRunState};
+
+params! { struct Args<'a> {
+    db_name: &'a str = DB_NAME;
+    timeout: Option<i64> = TIMEOUT;
+    /// skip the checkpoint; the next start replays the WAL (default: false)
+    force: bool = optional(Bool);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -16,15 +24,7 @@ pub(crate) static JOB: Job = Job {
         description: "Stops the primary and then the standbys, which ends all sessions and \
             empties unlogged tables. An offline node causes a warning, unless its instance could \
             still acknowledge commits. Then the job waits for it.",
-        params: &[
-            DB_NAME,
-            TIMEOUT,
-            Param::optional(
-                "force",
-                ParamType::Bool,
-                "skip the checkpoint; the next start replays the WAL (default: false)",
-            ),
-        ],
+        params: Args::PARAMS,
         ..database_lookup::ACT
     },
     run: |run| Box::pin(db_stop(run)),
@@ -43,9 +43,10 @@ fn has_stopped(health: &DatabaseHealthView) -> Result<bool, JobError> {
 }
 
 async fn db_stop(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let database = database_lookup::database_handle_from_params(&run)?;
     database_lookup::ensure_initialized_and_not_held(&database).await?;
-    let immediately = run.bool_param("force", false).then_some(true);
+    let immediately = args.force.then_some(true);
     let change = json!({"set": {"running": false, "stop_immediately": immediately}});
     db_set::run_db_set_job(&database, "stop", change).await?;
     let health = database.wait_until("stopped", has_stopped).await?;

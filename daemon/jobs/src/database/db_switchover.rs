@@ -3,10 +3,18 @@
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use crate::database_handle::JobDatabaseHandle;
 use crate::database_switchover::PostgresRestartRequest;
+use crate::params::params;
 use crate::{Job, JobError, Run, node_selector};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_databases::database_health::DatabaseHealthView;
+
+params! { struct Args<'a> {
+    db_name: &'a str = DB_NAME;
+    /// the node of the new primary (default: the standby with the least lag)
+    to: Option<&'a Value> = optional(Nodes);
+    timeout: Option<i64> = TIMEOUT;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -15,15 +23,7 @@ pub(crate) static JOB: Job = Job {
         description: "Shuts the primary down cleanly, which ends its sessions, and starts it again \
             as a standby. No commit is lost, whatever the redundancy. The job is declined unless \
             the new primary streams, and fails if another instance wins. Returns `{from, to}`.",
-        params: &[
-            DB_NAME,
-            Param::optional(
-                "to",
-                ParamType::Nodes,
-                "the node of the new primary (default: the standby with the least lag)",
-            ),
-            TIMEOUT,
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"db_name": "shop", "to": "n12"}"#],
         ..database_lookup::RESTART
     },
@@ -55,10 +55,10 @@ async fn plan_requested_switchover(
     let health = database_lookup::ensure_initialized_and_not_held(database).await?;
     let primary = database_lookup::require_running_primary(database, &health)?;
     let active = &health.database.config.active;
-    if database.run.param("to").is_none() {
+    if Args::read(database.run.params()).to.is_none() {
         return plan_switchover(database, &health, active.clone());
     }
-    let mut allowed = node_selector::nodes_from_param(database.run, "to")?;
+    let mut allowed = node_selector::nodes_from_param(database.run, Args::to)?;
     allowed.retain(|node| *node != primary && active.contains(node));
     if allowed.is_empty() {
         let standbys = active.iter().filter(|node| **node != primary);

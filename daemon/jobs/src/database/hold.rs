@@ -1,6 +1,7 @@
 //! The steps that `db_failover` and `db_restore` take for a database that is held after a recovery
 //! or restore of the cluster.
 
+use super::database_lookup;
 use super::{db_create, db_set};
 use crate::JobError;
 use crate::data_volume_access::{DataVolumeNodeRequestSender, is_online};
@@ -66,7 +67,9 @@ pub(super) async fn prepare_restore(
     resolved: &ResolvedDatabase,
 ) -> Result<bool, JobError> {
     let run = database.run;
-    if !run.bool_param("force", false) || run.state().feature_level < SITE_SAFETY {
+    if !database_lookup::SharedArgs::read(run.params()).force
+        || run.state().feature_level < SITE_SAFETY
+    {
         return Ok(false);
     }
     let find_nodes = async {

@@ -2,6 +2,7 @@
 
 use super::data_directory_replacement::{self, DatabaseSeedNode};
 use super::database_lookup;
+use super::db_configure;
 use crate::data_volume_access::DataVolumeNodeRequestSender;
 use crate::database_handle::JobDatabaseHandle;
 use crate::{JobError, Run};
@@ -20,7 +21,7 @@ use tiebeam_proto::RpcError;
 
 /// The version to upgrade to, if the job has one.
 pub(super) fn version_param(params: &Params) -> Result<Option<u32>, RpcError> {
-    let Some(text) = params.get("version").and_then(Value::as_str) else { return Ok(None) };
+    let Some(text) = db_configure::Args::read(params).version else { return Ok(None) };
     let is_beside = |name: &&String| !["db_name", "version", "timeout"].contains(&name.as_str());
     if let Some(other) = params.keys().find(is_beside) {
         return Err(RpcError::invalid("version", format!("change `{other}` by a call of its own")));

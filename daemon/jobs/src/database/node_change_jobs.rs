@@ -4,15 +4,24 @@ use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::db_set;
 use super::node_change_plan::{DatabaseNodeChangeKind, DatabaseNodeChangePlan, plan_change};
 use crate::data_volume_access::DataVolumeNodeRequestSender;
+use crate::params::Strings;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_databases::database_config::INSTANCES_MAX;
 use tiebeam_databases::database_health::DatabaseHealthView;
 use tiebeam_databases::database_node_requests::DatabaseNodeOperation;
 
+params! { struct WithNodeListArgs<'a> {
+    db_name: &'a str = DB_NAME;
+    /// the nodes
+    node_list: Option<Strings<'a>> = mandatory(Nodes);
+    timeout: Option<i64> = TIMEOUT;
+}}
+
 const WITH_NODE_LIST: JobDeclaration = JobDeclaration {
-    params: &[DB_NAME, Param::mandatory("node_list", ParamType::Nodes, "the nodes"), TIMEOUT],
+    params: WithNodeListArgs::PARAMS,
     examples: &[r#"{"db_name": "shop", "node_list": [13]}"#],
     ..database_lookup::CHANGE
 };
@@ -64,18 +73,20 @@ pub(crate) static RESUME: Job = Job {
     run: |run| Box::pin(change_nodes(run, DatabaseNodeChangeKind::Resume)),
 };
 
+params! { struct EnlargeArgs<'a> {
+    db_name: &'a str = DB_NAME;
+    /// the number of reserves to take
+    num_new_nodes: Option<i64> = mandatory(Int).with_range(1, INSTANCES_MAX as i64 - 1);
+    timeout: Option<i64> = TIMEOUT;
+}}
+
 pub(crate) static ENLARGE: Job = Job {
     declaration: JobDeclaration {
         name: "db_enlarge",
         summary: "Make reserve nodes of a database active",
         description: "Each new node copies the primary, and becomes a standby. The job ends when \
             all have caught up.",
-        params: &[
-            DB_NAME,
-            Param::mandatory("num_new_nodes", ParamType::Int, "the number of reserves to take")
-                .with_range(1, INSTANCES_MAX as i64 - 1),
-            TIMEOUT,
-        ],
+        params: EnlargeArgs::PARAMS,
         examples: &[r#"{"db_name": "shop", "num_new_nodes": 1}"#],
 
         ..database_lookup::CHANGE

@@ -1,6 +1,7 @@
 //! Computes a database's new lists of active, reserve and suspended nodes, and checks that the
 //! database's health allows the change.
 
+use super::node_change_jobs;
 use super::{database_lookup, db_switchover, node_capacity_checks};
 use crate::data_volume_access::{self, DataVolumeNodeRequestSender};
 use crate::database_handle::JobDatabaseHandle;
@@ -51,7 +52,11 @@ impl DatabaseNodeChangePlanner<'_> {
         let run = self.database.run;
         let listed = self.change.old.all_configured_nodes();
         let mut nodes = Vec::new();
-        for selector in run.list_param("node_list") {
+        for selector in node_change_jobs::WithNodeListArgs::read(run.params())
+            .node_list
+            .unwrap_or_default()
+            .to_vec()
+        {
             let selected = match selector.parse().ok().filter(|node| listed.contains(node)) {
                 Some(node) => vec![node],
                 None => node_selector::nodes_from_selectors(run, "node_list", &[selector].into())?,
@@ -175,7 +180,9 @@ impl DatabaseNodeChangePlanner<'_> {
     }
 
     fn activate_reserve_nodes(&mut self) -> Result<(), JobError> {
-        let count = self.database.run.int_param("num_new_nodes").unwrap_or(1) as usize;
+        let count = node_change_jobs::EnlargeArgs::read(self.database.run.params())
+            .num_new_nodes
+            .unwrap_or(1) as usize;
         let DatabaseNodeChangePlan { old, new, .. } = &mut self.change;
         if old.active.len() + count > INSTANCES_MAX {
             return Err(JobError::Declined(format!(

@@ -1,10 +1,12 @@
 //! Checks the job parameters that `db_create` and `db_configure` share, and lets PostgreSQL check
 //! its own parameters.
 
+use super::database_lookup;
 use crate::JobError;
 use crate::data_volume_access::{self, DataVolumeNodeRequestSender};
 use serde_json::Value;
 use std::collections::BTreeMap;
+use tiebeam_core::job_declaration::Param;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_databases::database_node_requests::DatabaseNodeOperation;
 use tiebeam_databases::server_parameters::{PostgresParameterValue, parse_parameters};
@@ -13,22 +15,23 @@ use tiebeam_proto::RpcError;
 const MEMORY_BYTES_MIN: u64 = 64 << 20;
 
 pub(super) fn check_common_params(params: &Params) -> Result<(), RpcError> {
-    if params.contains_key("mem_size")
-        && data_volume_access::size_param(params, "mem_size")? < MEMORY_BYTES_MIN
+    if database_lookup::SharedArgs::read(params).mem_size.is_some()
+        && data_volume_access::size_param(params, super::db_configure::Args::mem_size)?
+            < MEMORY_BYTES_MIN
     {
         return Err(RpcError::invalid("mem_size", "a database needs at least 64 MiB"));
     }
-    if params.get("password").is_some_and(|password| password == "") {
+    if database_lookup::SharedArgs::read(params).password == Some("") {
         return Err(RpcError::invalid("password", "it is empty; give one, or leave it out"));
     }
     data_volume_access::owner_param(params)?;
-    parse_postgres_parameters(params, "params")?;
-    parse_postgres_parameters(params, "params_add").map(drop)
+    parse_postgres_parameters(params, super::db_configure::Args::params)?;
+    parse_postgres_parameters(params, super::db_configure::Args::params_add).map(drop)
 }
 
 fn parse_postgres_parameters(
     params: &Params,
-    field: &str,
+    Param { name: field, .. }: Param,
 ) -> Result<BTreeMap<String, PostgresParameterValue>, RpcError> {
     let entries = params.get(field).and_then(Value::as_array).into_iter().flatten();
     let entries = Vec::from_iter(entries.filter_map(Value::as_str).map(str::to_owned));
@@ -43,16 +46,17 @@ pub(super) struct PostgresParameterValidator<'a> {
 }
 
 impl PostgresParameterValidator<'_> {
-    /// Validates and returns the PostgreSQL parameters in the job parameter `field`. An unknown
+    /// Validates and returns the PostgreSQL parameters in the job parameter `param`. An unknown
     /// parameter with a leading dash, as in legacy Exasol scripts, is dropped with a warning. Any
     /// other parameter that PostgreSQL refuses declines the job.
     pub(super) async fn validate_parameters(
         &self,
-        field: &str,
+        param: Param,
         warnings: &mut Vec<String>,
     ) -> Result<BTreeMap<String, String>, JobError> {
         let PostgresParameterValidator { requester, node, version } = *self;
-        let given = parse_postgres_parameters(requester.run.params(), field)?;
+        let field = param.name;
+        let given = parse_postgres_parameters(requester.run.params(), param)?;
         let values = given.iter().map(|(name, given)| (name.clone(), given.value.clone()));
         let mut parameters = BTreeMap::from_iter(values);
         if parameters.is_empty() {

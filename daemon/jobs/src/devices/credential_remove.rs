@@ -1,13 +1,18 @@
 //! `credential_remove`: deletes a credential.
 
 use super::registry_edit::{self, DeviceRegistryEditSummary};
-use super::shared_params;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::RpcError;
+
+params! { struct Args<'a> {
+    /// the name of the credential
+    name: &'a str = mandatory(Line);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -16,7 +21,7 @@ pub(crate) static JOB: Job = Job {
         summary: "Delete a credential for BMCs, ssh or programs",
         description: "Fails if a device, profile or program refers to the credential. A rollback \
             cannot restore the secret.",
-        params: &[Param::mandatory("name", ParamType::Line, "the name of the credential")],
+        params: Args::PARAMS,
         examples: &[r#"{"name": "bmc-old"}"#],
         state_check: |state, _, params| registry_edit::check_edit(state, params, remove_credential),
         ..registry_edit::DECLARATION
@@ -28,7 +33,7 @@ fn remove_credential(
     registry: &mut DeviceRegistry,
     params: &Params,
 ) -> Result<DeviceRegistryEditSummary, RpcError> {
-    let name = shared_params::str_param(params, "name");
+    let name = Args::read(params).name;
     find_entry(&registry.credentials, ("name", "credential"), name)?;
     registry.credentials.remove(name);
     registry_edit::check_no_dangling_references(registry)?;
@@ -36,7 +41,8 @@ fn remove_credential(
 }
 
 async fn credential_remove(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     registry_edit::edit_copy_and_track_reads(&run, remove_credential)?;
-    run.remove_config(&path(&["credentials", shared_params::str_param(run.params(), "name")]))?;
+    run.remove_config(&path(&["credentials", args.name]))?;
     Ok(Value::Null)
 }

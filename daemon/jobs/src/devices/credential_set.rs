@@ -1,11 +1,11 @@
 //! `credential_set`: stores a credential for BMCs, ssh or programs.
 
 use super::registry_edit::{self, DeviceRegistryEditSummary};
-use super::shared_params;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Params};
 use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::probe_protocol::DeviceCredential;
 use tiebeam_devices::registry::DeviceRegistry;
@@ -13,6 +13,17 @@ use tiebeam_proto::RpcError;
 
 /// Maximum lengths in bytes of a user name and a password in IPMI 2.0.
 const IPMI_BYTES_MAX: (usize, usize) = (16, 20);
+
+params! { struct Args<'a> {
+    /// the name that devices and profiles use
+    name: &'a str = mandatory(Line);
+    /// the user on the BMC or device
+    user: &'a str = mandatory(Line);
+    /// a password, or a private key for ssh
+    secret: &'a str = mandatory(Text).with_secrecy(JobParamRedaction::Password);
+    /// allow use with IPMI, where passwords can be guessed (default: false)
+    ipmi: bool = optional(Bool);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -22,17 +33,7 @@ pub(crate) static JOB: Job = Job {
         description: "The secret is encrypted before it is logged, and no job shows it again. \
             Nodes try an updated credential immediately, even on BMCs that denied the old \
             one.",
-        params: &[
-            Param::mandatory("name", ParamType::Line, "the name that devices and profiles use"),
-            Param::mandatory("user", ParamType::Line, "the user on the BMC or device"),
-            Param::mandatory("secret", ParamType::Text, "a password, or a private key for ssh")
-                .with_secrecy(JobParamRedaction::Password),
-            Param::optional(
-                "ipmi",
-                ParamType::Bool,
-                "allow use with IPMI, where passwords can be guessed (default: false)",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"name": "bmc-old", "user": "ops", "secret": "wonderland-9"}"#],
         state_check: |state, _, params| registry_edit::check_edit(state, params, set_credential),
         ..registry_edit::DECLARATION
@@ -44,9 +45,8 @@ fn set_credential(
     registry: &mut DeviceRegistry,
     params: &Params,
 ) -> Result<DeviceRegistryEditSummary, RpcError> {
-    let [name, user, secret] =
-        ["name", "user", "secret"].map(|key| shared_params::str_param(params, key));
-    let ipmi = params.get("ipmi") == Some(&Value::Bool(true));
+    let Args { name, user, secret, .. } = Args::read(params);
+    let ipmi = Args::read(params).ipmi;
     check_name("name", name)?;
     if user.is_empty() || user.contains(':') || (ipmi && user.len() > IPMI_BYTES_MAX.0) {
         return Err(RpcError::invalid(
@@ -64,14 +64,12 @@ fn set_credential(
 }
 
 async fn credential_set(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     registry_edit::edit_copy_and_track_reads(&run, set_credential)?;
-    let at = path(&["credentials", shared_params::str_param(run.params(), "name")]);
-    run.set_config(
-        &at,
-        json!({"user": run.str_param("user"), "ipmi": run.bool_param("ipmi", false)}),
-    )?;
+    let at = path(&["credentials", args.name]);
+    run.set_config(&at, json!({"user": args.user, "ipmi": args.ipmi}))?;
     // Rewrite the secret even if it is unchanged. Nodes pause their logins after a BMC has rejected
     // a credential, and the new config revision makes them try again at once.
-    run.set_secret_even_if_unchanged(&at.child("secret"), &json!(run.str_param("secret")))?;
+    run.set_secret_even_if_unchanged(&at.child("secret"), &json!(args.secret))?;
     Ok(Value::Null)
 }

@@ -1,7 +1,8 @@
 //! `device_define`: stores a device profile, a program or an advice rule.
 
 use super::registry_edit::{self, DeviceRegistryEditSummary};
-use super::{shared_params, status_advice};
+use super::status_advice;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
@@ -15,6 +16,14 @@ pub(super) const WHAT_PARAM: Param =
     Param::mandatory("what", ParamType::Line, "the kind of definition: profile, program or advice")
         .with_choices(&["profile", "program", "advice"]);
 
+params! { struct Args<'a> {
+    what: &'a str = WHAT_PARAM;
+    /// the name of the definition: letters, digits, `-` and `_`
+    name: &'a str = mandatory(Line);
+    /// the fields of the definition
+    r#as: Option<&'a Value> = mandatory(Dict).with_string_only_pointers(&STRING_FIELDS);
+}}
+
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "device_define",
@@ -25,16 +34,7 @@ pub(crate) static JOB: Job = Job {
             program has the form `{argv, on, reads, timeout_s, credential, acts, rekeys}`. \
             It is a check for `device_status` or, with `acts`, an action for `device_run`. \
             An advice rule has the form `{when, do, with}` or `{when, say}`.",
-        params: &[
-            WHAT_PARAM,
-            Param::mandatory(
-                "name",
-                ParamType::Line,
-                "the name of the definition: letters, digits, `-` and `_`",
-            ),
-            Param::mandatory("as", ParamType::Dict, "the fields of the definition")
-                .with_string_only_pointers(&STRING_FIELDS),
-        ],
+        params: Args::PARAMS,
         examples: &[
             r#"{"what": "profile", "name": "r750", "as": {"ssh": {"user": "root"}}}"#,
             r#"{"what": "program", "name": "ib", "as": {"argv": ["check_ib"], "on": "device"}}"#,
@@ -47,7 +47,7 @@ pub(crate) static JOB: Job = Job {
 
 /// The config section that stores the kind of definition given in the `what` parameter.
 pub(super) fn definition_section(params: &Params) -> Result<&'static str, RpcError> {
-    match shared_params::str_param(params, "what") {
+    match Args::read(params).what {
         "profile" => Ok("profiles"),
         "advice" => Ok("advice"),
         "program" => Ok("programs"),
@@ -68,9 +68,10 @@ fn store_definition(
     registry: &mut DeviceRegistry,
     params: &Params,
 ) -> Result<DeviceRegistryEditSummary, RpcError> {
-    let name = shared_params::str_param(params, "name");
+    let args = Args::read(params);
+    let name = args.name;
     check_name("name", name)?;
-    let mut fields = params.get("as").cloned().unwrap_or_default();
+    let mut fields = args.r#as.cloned().unwrap_or_default();
     stringify_scalars(&mut fields);
     if definition_section(params)? == "advice" {
         status_advice::recommended_action_params(

@@ -3,11 +3,13 @@
 use super::register_discovered::{DeviceDiscoveryOutput, DiscoveredRedfishSystem};
 use super::result_summary::MultiDeviceResultSummary;
 use super::{probe_requests, register_discovered, shared_params};
+use crate::params::Strings;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::check_kind::DeviceCheckKind;
@@ -28,6 +30,25 @@ const CREDENTIALS_MAX: usize = 3;
 /// requests.
 const ADDRESS_TIMEOUT_S: u64 = 120;
 
+params! { struct Args<'a> {
+    /// up to 4096 addresses to scan: names, or ranges such as 10.2.0.0/24 or 10.2.0.[1-40]
+    addresses: Strings<'a> = mandatory(Lines);
+    /// up to three credentials, in the order in which to try them
+    credentials: Strings<'a> = mandatory(Lines);
+    /// register the new machines and pin their keys (default: false)
+    add: bool = optional(Bool);
+    /// the profile for the added devices
+    profile: Option<&'a str> = optional(Line);
+    /// the name pattern for added devices, with {ip} or {serial} (default: bmc-{ip})
+    names: Option<&'a str> = optional(Line);
+    /// the port for addresses that have none (default: 443)
+    port: Option<i64> = optional(Int).with_range(1, 65_535);
+    /// how many addresses to probe at once (default: 20)
+    at_once: Option<i64> = optional(Int).with_range(1, 128);
+    /// the nodes that can reach the network (default: the master)
+    via: Strings<'a> = optional(Nodes);
+}}
+
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "device_discover",
@@ -37,47 +58,7 @@ pub(crate) static JOB: Job = Job {
             never to a pinned BMC whose key has changed. Returns the host lists `{found, \
             refused, changed, silent, failed, why, summary}`, and `systems` with one row per \
             computer.",
-        params: &[
-            Param::mandatory(
-                "addresses",
-                ParamType::Lines,
-                "up to 4096 addresses to scan: names, or ranges such as 10.2.0.0/24 or \
-                    10.2.0.[1-40]",
-            ),
-            Param::mandatory(
-                "credentials",
-                ParamType::Lines,
-                "up to three credentials, in the order in which to try them",
-            ),
-            Param::optional(
-                "add",
-                ParamType::Bool,
-                "register the new machines and pin their keys (default: false)",
-            ),
-            Param::optional("profile", ParamType::Line, "the profile for the added devices"),
-            Param::optional(
-                "names",
-                ParamType::Line,
-                "the name pattern for added devices, with {ip} or {serial} (default: bmc-{ip})",
-            ),
-            Param::optional(
-                "port",
-                ParamType::Int,
-                "the port for addresses that have none (default: 443)",
-            )
-            .with_range(1, 65_535),
-            Param::optional(
-                "at_once",
-                ParamType::Int,
-                "how many addresses to probe at once (default: 20)",
-            )
-            .with_range(1, 128),
-            Param::optional(
-                "via",
-                ParamType::Nodes,
-                "the nodes that can reach the network (default: the master)",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"addresses": "127.0.0.[1-2]", "credentials": ["bmc-a"]}"#],
         state_check: |state, _, params| check_params(state, params),
         since_level: feature_level::DEVICES,
@@ -87,35 +68,25 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn parse_addresses(params: &Params) -> Result<Vec<ValidatedNetworkAddress>, RpcError> {
-    let all =
-        network_address::expand_addresses(&shared_params::string_list_param(params, "addresses"));
+    let all = network_address::expand_addresses(&Args::read(params).addresses.to_vec());
     let all = all.map_err(|why| RpcError::invalid("addresses", why))?;
-    let port = params.get("port").and_then(|port| u16::try_from(port.as_u64()?).ok());
+    let port = Args::read(params).port.and_then(|port| u16::try_from(port).ok());
     Ok(all.into_iter().map(|address| address.with_default_port(port)).collect())
 }
 
 fn check_params(state: &State, params: &Params) -> Result<(), RpcError> {
+    let args = Args::read(params);
     parse_addresses(params)?;
-    let names = shared_params::string_list_param(params, "credentials");
+    let names = args.credentials.to_vec();
     if !(1..=CREDENTIALS_MAX).contains(&names.len()) {
         return Err(RpcError::invalid("credentials", "name one to three: BMCs lock accounts"));
     }
     let DeviceRegistry { credentials: stored, profiles, .. } =
         DeviceRegistry::from_config(&state.config);
-    params
-        .get("profile")
-        .map(|_| {
-            find_entry(
-                &profiles,
-                ("profile", "profile"),
-                shared_params::str_param(params, "profile"),
-            )
-        })
+    args.profile
+        .map(|profile| find_entry(&profiles, ("profile", "profile"), profile))
         .transpose()?;
-    match (
-        shared_params::bool_param(params, "add"),
-        ["profile", "names"].into_iter().find(|key| params.contains_key(*key)),
-    ) {
+    match (args.add, args.profile.and(Some("profile")).or(args.names.and(Some("names")))) {
         (true, _) if state.feature_level < feature_level::FIRMWARE => {
             return Err(RpcError::not_in_this_version("add"));
         }
@@ -128,7 +99,8 @@ fn check_params(state: &State, params: &Params) -> Result<(), RpcError> {
 }
 
 async fn device_discover(run: Run) -> Result<Value, JobError> {
-    if !run.bool_param("add", false) {
+    let args = Args::read(run.params());
+    if !args.add {
         return Ok(json!(scan_addresses(run).await?));
     }
     // Memoize the scan's result, because the job function runs again if the device registry changes
@@ -141,10 +113,11 @@ async fn device_discover(run: Run) -> Result<Value, JobError> {
 }
 
 async fn scan_addresses(run: Run) -> Result<DeviceDiscoveryOutput, JobError> {
+    let args = Args::read(run.params());
     let registry = DeviceRegistry::from_config(&run.state().config);
     let devices = devices_with_resolved_ips(&run, &registry).await?;
     let addresses = parse_addresses(run.params())?;
-    let credentials = run.list_param("credentials");
+    let credentials = args.credentials.to_vec();
     let count = addresses.len();
     let logins = registry.credentials_by_names(&credentials);
     let question = DeviceProbeOperation::Discover(credentials);
@@ -154,7 +127,7 @@ async fn scan_addresses(run: Run) -> Result<DeviceDiscoveryOutput, JobError> {
         timeout_s: ADDRESS_TIMEOUT_S,
         ..DevicePollRequest::default()
     };
-    let at_once = run.int_param("at_once").and_then(|number| number.try_into().ok()).unwrap_or(20);
+    let at_once = args.at_once.and_then(|number| number.try_into().ok()).unwrap_or(20);
     let probes = addresses
         .into_iter()
         .map(|address| probe_address(&run, &base, build_probe_target(address, &devices)));
@@ -227,7 +200,7 @@ async fn probe_address(
 ) -> Result<BTreeMap<String, DeviceCheckReport>, JobError> {
     let survey =
         DevicePollRequest { targets: vec![(target, vec![DeviceCheckKind::Bmc])], ..base.clone() };
-    probe_requests::send_probe_request(run, &run.list_param("via"), survey)
+    probe_requests::send_probe_request(run, &Args::read(run.params()).via.to_vec(), survey)
         .await
         .map_err(|failure| JobError::Failed(failure.why))
 }

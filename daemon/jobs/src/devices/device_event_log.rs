@@ -1,9 +1,10 @@
 //! `device_event_log`: reads the event log of a device's BMC.
 
-use super::{access_rights, probe_requests, shared_params};
+use super::{access_rights, probe_requests};
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Params};
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::device_config::Device;
@@ -13,6 +14,15 @@ use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
 
+params! { struct Args<'a> {
+    /// the device's name
+    device: Option<&'a str> = mandatory(Line);
+    /// the number of entries (default: 50)
+    limit: Option<i64> = optional(Int).with_range(1, 200);
+    /// one of the result's `logs` (default: the log of hardware events)
+    log: Option<&'a str> = optional(Line);
+}}
+
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "device_event_log",
@@ -20,16 +30,7 @@ pub(crate) static JOB: Job = Job {
         summary: "Read the event log of a device's BMC, newest entries first",
         description: "Changes nothing. Returns `{columns, rows, log, logs}`, where each row is \
             `{time, severity, message, id}`. Times are by the BMC's clock.",
-        params: &[
-            Param::mandatory("device", ParamType::Line, "the device's name"),
-            Param::optional("limit", ParamType::Int, "the number of entries (default: 50)")
-                .with_range(1, 200),
-            Param::optional(
-                "log",
-                ParamType::Line,
-                "one of the result's `logs` (default: the log of hardware events)",
-            ),
-        ],
+        params: Args::PARAMS,
         groups: access_rights::VIEWER_GROUPS,
         examples: &[r#"{"device": "n0017", "limit": 10}"#],
         state_check: |state, caller, params| find_device(state, caller, params).map(drop),
@@ -46,7 +47,7 @@ fn find_device(
     params: &Params,
 ) -> Result<(DeviceRegistry, Device), RpcError> {
     let registry = access_rights::visible_registry(state, caller);
-    let name = shared_params::str_param(params, "device");
+    let name = Args::read(params).device.unwrap_or_default();
     let name = DeviceSelectorResolver::new(&registry.devices).canonical_name(name).unwrap_or(name);
     let device = registry.resolve_device(name).map_err(|error| error.field("device"))?;
     if device.target.bmc.is_none() {
@@ -57,10 +58,11 @@ fn find_device(
 }
 
 async fn device_event_log(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let (registry, device) = find_device(&run.state(), run.caller_and_time(), run.params())?;
     let question = DeviceProbeOperation::EventLog(Query {
-        log: run.str_param("log").map(str::to_owned),
-        limit: run.int_param("limit").and_then(|limit| limit.try_into().ok()).unwrap_or(50),
+        log: args.log.map(str::to_owned),
+        limit: args.limit.and_then(|limit| limit.try_into().ok()).unwrap_or(50),
     });
     let timeout_s = question.timeout_s();
     let request = DevicePollRequest { question, timeout_s, ..DevicePollRequest::default() };

@@ -2,17 +2,27 @@
 
 use super::result_summary::MultiDeviceResultSummary;
 use super::shared_params::{self, DEVICES};
+use crate::params::Strings;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_hold::DeviceHold;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::limits::HOLD_WHY_BYTES_MAX;
+
+params! { struct Args<'a> {
+    devices: Strings<'a> = DEVICES;
+    /// the explanation shown to users whose jobs are declined
+    why: &'a str = mandatory(Line);
+    /// also block your own actions and updates, until device_release (default: false)
+    strict: Option<bool> = optional(Bool);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -21,27 +31,15 @@ pub(crate) static JOB: Job = Job {
         summary: "Block other users' actions on devices",
         description: "A job that is already running starts no further escalation step. `force` \
             does not override a hold. Returns the host lists `{held, summary}`.",
-        params: &[
-            DEVICES,
-            Param::mandatory(
-                "why",
-                ParamType::Line,
-                "the explanation shown to users whose jobs are declined",
-            ),
-            Param::optional(
-                "strict",
-                ParamType::Bool,
-                "also block your own actions and updates, until device_release (default: false)",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"devices": "n0017", "why": "on loan"}"#],
         locks: |_, _| vec![JobPathLock::write("devices")],
-        precheck: |params| match shared_params::str_param(params, "why").trim().len() {
+        precheck: |params| match Args::read(params).why.trim().len() {
             1..=HOLD_WHY_BYTES_MAX => Ok(()),
             _ => Err(RpcError::invalid("why", format!("give 1 to {HOLD_WHY_BYTES_MAX} bytes"))),
         },
         state_check: |state, caller, params| {
-            if shared_params::bool_param(params, "strict")
+            if Args::read(params).strict == Some(true)
                 && state.feature_level < feature_level::SITE_SAFETY
             {
                 return Err(RpcError::not_in_this_version("strict"));
@@ -55,8 +53,9 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn device_hold(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     run.last_change_revision(&path(&["devices"]));
-    let why = shared_params::str_param(run.params(), "why").trim().to_owned();
+    let why = args.why.trim().to_owned();
     let hold = DeviceHold { by: run.caller().to_owned(), why, ..DeviceHold::default() };
     let mut tally = MultiDeviceResultSummary::default();
     for Device { target, .. } in shared_params::selected_devices(
@@ -64,7 +63,7 @@ async fn device_hold(run: Run) -> Result<Value, JobError> {
         run.params(),
     )? {
         let held = DeviceHold::for_device(&run.state().config, &target.name);
-        let strict = run.bool_param("strict", held.as_ref().is_some_and(|held| held.strict));
+        let strict = args.strict.unwrap_or(held.as_ref().is_some_and(|held| held.strict));
         if let Some(other) = held.filter(|other| other.job.is_some() || other.by != hold.by) {
             let name = target.name;
             return Err(JobError::Declined(format!("{name} is {other}; see device_release")));

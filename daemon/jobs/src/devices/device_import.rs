@@ -1,11 +1,12 @@
 //! `device_import`: registers the machines of an inventory file.
 
 use super::registry_edit::{self, DeviceRegistryEditSummary};
-use super::shared_params;
 use crate::Job;
+use crate::params::Strings;
+use crate::params::params;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_devices::device_selector::{DeviceSelectorResolver, json_array_strings};
 use tiebeam_devices::hostlist::compress_names;
 use tiebeam_devices::inventory::{
@@ -13,6 +14,23 @@ use tiebeam_devices::inventory::{
 };
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
+
+params! { struct Args<'a> {
+    /// ansible, clustershell, csv, genders, hosts, pdsh, slurm or yaml (default: detected
+    /// automatically)
+    format: Option<&'a str> = optional(Line)
+        .with_choices(&["ansible", "clustershell", "csv", "genders", "hosts", "pdsh", "slurm", "yaml"]);
+    /// the content of the file, written as '{< FILE}' on the command line
+    text: &'a str = mandatory(Text);
+    /// which of the file's devices to import, in the syntax of `devices` (default: all)
+    only: Option<Strings<'a>> = optional(Lines);
+    /// the profile for devices that have none
+    profile: Option<&'a str> = optional(Line);
+    /// groups to add to each device
+    groups: Option<Strings<'a>> = optional(Lines);
+    /// remove all other devices from the groups that the file has (default: false)
+    exact_groups: bool = optional(Bool);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -24,50 +42,12 @@ pub(crate) static JOB: Job = Job {
             nothing. If the file differs from a stored value, the job keeps the stored value \
             and gives a warning. Returns the host lists `{added, changed, kept, summary}`. \
             `tiebeam devices import FILE` also accepts large files and other encodings.",
-        params: &[
-            Param::optional(
-                "format",
-                ParamType::Line,
-                "ansible, clustershell, csv, genders, hosts, pdsh, slurm or yaml (default: \
-                    detected automatically)",
-            )
-            .with_choices(&[
-                "ansible",
-                "clustershell",
-                "csv",
-                "genders",
-                "hosts",
-                "pdsh",
-                "slurm",
-                "yaml",
-            ]),
-            Param::mandatory(
-                "text",
-                ParamType::Text,
-                "the content of the file, written as '{< FILE}' on the command line",
-            ),
-            Param::optional(
-                "only",
-                ParamType::Lines,
-                "which of the file's devices to import, in the syntax of `devices` (default: all)",
-            ),
-            Param::optional("profile", ParamType::Line, "the profile for devices that have none"),
-            Param::optional("groups", ParamType::Lines, "groups to add to each device"),
-            Param::optional(
-                "exact_groups",
-                ParamType::Bool,
-                "remove all other devices from the groups that the file has (default: false)",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"format": "hosts", "text": "127.0.0.17 n0017 tc-worker-1\n"}"#],
         // Redact an inventory that may contain passwords, because the job's history record stores
         // its parameters.
         extra_secrets: |_, params| {
-            if inventory::may_hold_secret(shared_params::str_param(params, "text")) {
-                vec!["text"]
-            } else {
-                vec![]
-            }
+            if inventory::may_hold_secret(Args::read(params).text) { vec!["text"] } else { vec![] }
         },
         state_check: |state, _, params| registry_edit::check_edit(state, params, import_devices),
         ..registry_edit::DECLARATION
@@ -107,7 +87,7 @@ fn former_members(
     for (name, entry) in &registry.devices {
         let is_former = |group: &&str| match wanted.get(name) {
             Some(own) => !own.contains(group),
-            None => !params.contains_key("only"),
+            None => Args::read(params).only.is_none(),
         };
         let stored = json_array_strings(&entry["groups"]).filter(|group| groups.contains(*group));
         for group in stored.filter(is_former) {
@@ -121,17 +101,17 @@ fn import_devices(
     registry: &mut DeviceRegistry,
     params: &Params,
 ) -> Result<DeviceRegistryEditSummary, RpcError> {
-    let format = params.get("format").and_then(Value::as_str);
+    let args = Args::read(params);
+    let format = args.format;
     let (ParsedDeviceInventory { devices: mut listed, lines, mut warnings, .. }, groups) =
-        inventory::parse_with_groups(format, shared_params::str_param(params, "text"))?;
-    if params.contains_key("only") {
+        inventory::parse_with_groups(format, args.text)?;
+    if args.only.is_some() {
         let mut selector = DeviceSelectorResolver::new(&listed);
         selector.field = "only";
-        let wanted =
-            selector.select_device_names(&shared_params::string_list_param(params, "only"))?;
+        let wanted = selector.select_device_names(&args.only.unwrap_or_default().to_vec())?;
         listed.retain(|name, _| wanted.contains(name));
     }
-    let shared = json!({"profile": params.get("profile"), "groups": params.get("groups")});
+    let shared = json!({"profile": args.profile, "groups": args.groups});
     registry_edit::check_config_size_limit(listed.len(), &shared)?;
     let known = DeviceSelectorResolver::new(&registry.devices);
     let named = |(name, mut fields): (String, Value)| {
@@ -141,7 +121,7 @@ fn import_devices(
     let listed = Vec::from_iter(listed.into_iter().map(named));
     let mut names = BTreeSet::new();
     for (group, members) in former_members(registry, &listed, &groups, params) {
-        if !shared_params::bool_param(params, "exact_groups") {
+        if !args.exact_groups {
             let members = compress_names(members.iter().map(String::as_str));
             warnings.push(format!(
                 "{members:.300}: stays in the group {group}, unlike in the file; see exact_groups"

@@ -2,14 +2,22 @@
 
 use super::access_rights::{self, VIEWER_GROUPS};
 use super::shared_params::{self, DEVICES_OR_ALL};
+use crate::params::Strings;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::hostlist::compress_names;
 use tiebeam_proto::RpcError;
+
+params! { struct Args<'a> {
+    devices: Option<Strings<'a>> = DEVICES_OR_ALL;
+    /// list by device or by group (default: device)
+    by: Option<&'a str> = optional(Line).with_choices(&["device", "group"]);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -18,14 +26,10 @@ pub(crate) static JOB: Job = Job {
         summary: "List the registered devices, or their groups",
         description: "Reads the registry without contacting any machine. Returns `{columns, \
             rows}` with flat rows.",
-        params: &[
-            DEVICES_OR_ALL,
-            Param::optional("by", ParamType::Line, "list by device or by group (default: device)")
-                .with_choices(&["device", "group"]),
-        ],
+        params: Args::PARAMS,
         groups: VIEWER_GROUPS,
         examples: &["{}", r#"{"by": "group"}"#],
-        precheck: |params| match shared_params::str_param(params, "by") {
+        precheck: |params| match Args::read(params).by.unwrap_or_default() {
             "" | "device" | "group" => Ok(()),
             _ => Err(RpcError::invalid("by", "give device or group")),
         },
@@ -38,11 +42,12 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn device_list(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let devices = shared_params::selected_devices(
         &access_rights::visible_registry(&run.state(), run.caller_and_time()),
         run.params(),
     )?;
-    if run.str_param("by") == Some("group") {
+    if args.by == Some("group") {
         return Ok(build_group_table(&devices));
     }
     let columns = ["device", "address", "bmc", "profile", "groups", "maker", "model", "serial"];

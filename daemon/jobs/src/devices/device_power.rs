@@ -4,7 +4,19 @@ use super::action;
 use super::action::action_params::{self, BATCH, BUSY, FORCE, STOP_AFTER_FAILURES};
 use super::shared_params::DEVICES;
 use crate::Job;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use crate::params::Strings;
+use crate::params::params;
+use tiebeam_core::job_declaration::JobDeclaration;
+
+params! { struct Args<'a> {
+    devices: Strings<'a> = DEVICES;
+    /// the power action: on, off, soft_off, reset or cycle
+    to: &'a str = mandatory(Line).with_choices(&["on", "off", "soft_off", "reset", "cycle"]);
+    batch: Option<&'a str> = BATCH;
+    stop_after_failures: Option<i64> = STOP_AFTER_FAILURES;
+    busy: Option<bool> = BUSY;
+    force: Option<bool> = FORCE;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -15,19 +27,7 @@ pub(crate) static JOB: Job = Job {
             These two and `on` succeed once the BMC reports the requested power state. \
             `reset` and `cycle` succeed once probes have seen the machine go down and come \
             back. The rules of `device_reboot` apply. Returns `{device: {result, by, …}}`.",
-        params: &[
-            DEVICES,
-            Param::mandatory(
-                "to",
-                ParamType::Line,
-                "the power action: on, off, soft_off, reset or cycle",
-            )
-            .with_choices(&["on", "off", "soft_off", "reset", "cycle"]),
-            BATCH,
-            STOP_AFTER_FAILURES,
-            BUSY,
-            FORCE,
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"devices": "n0300", "to": "on"}"#],
         scope: Some(|state, caller, params| {
             action_params::action_permit_scope("device_power", state, caller, params)

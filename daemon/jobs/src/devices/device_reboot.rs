@@ -4,7 +4,29 @@ use super::action;
 use super::action::action_params::{self, BATCH, BUSY, FORCE, STOP_AFTER_FAILURES};
 use super::shared_params::DEVICES;
 use crate::Job;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use crate::params::Strings;
+use crate::params::params;
+use tiebeam_core::job_declaration::JobDeclaration;
+
+params! { struct Args<'a> {
+    devices: Strings<'a> = DEVICES;
+    /// the escalation steps to try, from ssh, reset, cycle, outlet, program:NAME and tell
+    ladder: Option<Strings<'a>> = optional(Lines);
+    /// drain it in Slurm or vCenter first, and wait for its jobs or VMs (default: false)
+    drain: Option<bool> = optional(Bool);
+    /// seconds that a drain may take (default: 14 days)
+    drain_s: Option<i64> = optional(Int).with_range(1, action_params::DURATION_MAX_S.cast_signed());
+    /// resume the machine in Slurm or vCenter once it is up (default: false)
+    resume: Option<bool> = optional(Bool);
+    batch: Option<&'a str> = BATCH;
+    stop_after_failures: Option<i64> = STOP_AFTER_FAILURES;
+    busy: Option<bool> = BUSY;
+    force: Option<bool> = FORCE;
+    /// `network` boots once by PXE, which may reinstall the machine
+    boot: Option<&'a str> = optional(Line).with_choices(&["network"]);
+    /// with `boot`: uefi or legacy (default: unchanged by Redfish, uefi by IPMI)
+    boot_mode: Option<&'a str> = optional(Line).with_choices(&["uefi", "legacy"]);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -16,47 +38,7 @@ pub(crate) static JOB: Job = Job {
             devices, each gets its own child job. Cluster nodes are restarted last, and \
             never so that the cluster loses its majority. A dry run reports what would be \
             tried. Returns `{device: {result, by, down_after_s, up_after_s, attempts}}`.",
-        params: &[
-            DEVICES,
-            Param::optional(
-                "ladder",
-                ParamType::Lines,
-                "the escalation steps to try, from ssh, reset, cycle, outlet, program:NAME and \
-                    tell",
-            ),
-            Param::optional(
-                "drain",
-                ParamType::Bool,
-                "drain it in Slurm or vCenter first, and wait for its jobs or VMs (default: false)",
-            ),
-            Param::optional(
-                "drain_s",
-                ParamType::Int,
-                "seconds that a drain may take (default: 14 days)",
-            )
-            .with_range(1, action_params::DURATION_MAX_S.cast_signed()),
-            Param::optional(
-                "resume",
-                ParamType::Bool,
-                "resume the machine in Slurm or vCenter once it is up (default: false)",
-            ),
-            BATCH,
-            STOP_AFTER_FAILURES,
-            BUSY,
-            FORCE,
-            Param::optional(
-                "boot",
-                ParamType::Line,
-                "`network` boots once by PXE, which may reinstall the machine",
-            )
-            .with_choices(&["network"]),
-            Param::optional(
-                "boot_mode",
-                ParamType::Line,
-                "with `boot`: uefi or legacy (default: unchanged by Redfish, uefi by IPMI)",
-            )
-            .with_choices(&["uefi", "legacy"]),
-        ],
+        params: Args::PARAMS,
         examples: &[
             r#"{"devices": "n0017"}"#,
             r#"{"devices": "group:compute", "drain": true, "resume": true, "batch": "5%"}"#,

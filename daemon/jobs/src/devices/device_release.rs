@@ -2,6 +2,8 @@
 
 use super::result_summary::MultiDeviceResultSummary;
 use super::shared_params::{self, DEVICES};
+use crate::params::Strings;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::config_path::path;
@@ -10,6 +12,10 @@ use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_devices::registry::DeviceRegistry;
 
+params! { struct Args<'a> {
+    devices: Strings<'a> = DEVICES;
+}}
+
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "device_release",
@@ -17,7 +23,7 @@ pub(crate) static JOB: Job = Job {
         summary: "Release the holds on devices",
         description: "Releases the holds of other users as well as your own. Returns the host \
             lists `{released, kept, summary}`.",
-        params: &[DEVICES],
+        params: Args::PARAMS,
         examples: &[r#"{"devices": "n0017"}"#],
         locks: |_, _| vec![JobPathLock::write("devices")],
         state_check: shared_params::check_device_selectors,

@@ -3,10 +3,16 @@
 use super::registry_edit::{self, DeviceRegistryEditSummary};
 use super::shared_params::{self, DEVICES};
 use crate::Job;
+use crate::params::Strings;
+use crate::params::params;
 use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
+
+params! { struct Args<'a> {
+    devices: Strings<'a> = DEVICES;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -15,7 +21,7 @@ pub(crate) static JOB: Job = Job {
         summary: "Remove devices from the registry",
         description: "The machines themselves are not affected. Older revisions keep their \
             entries, and `device_import` can restore them. Returns `{removed, summary}`.",
-        params: &[DEVICES],
+        params: Args::PARAMS,
         examples: &[r#"{"devices": "n[0003-0004]"}"#],
         state_check: |state, _, params| registry_edit::check_edit(state, params, remove_devices),
         ..registry_edit::DECLARATION

@@ -4,7 +4,19 @@ use super::action;
 use super::action::action_params::{self, BATCH, BUSY, FORCE, STOP_AFTER_FAILURES};
 use super::shared_params::DEVICES;
 use crate::Job;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use crate::params::Strings;
+use crate::params::params;
+use tiebeam_core::job_declaration::JobDeclaration;
+
+params! { struct Args<'a> {
+    devices: Strings<'a> = DEVICES;
+    /// the name of the program
+    program: &'a str = mandatory(Line);
+    batch: Option<&'a str> = BATCH;
+    stop_after_failures: Option<i64> = STOP_AFTER_FAILURES;
+    busy: Option<bool> = BUSY;
+    force: Option<bool> = FORCE;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -13,14 +25,7 @@ pub(crate) static JOB: Job = Job {
         summary: "Run a program for devices, such as a reimage, loan or return",
         description: "The program must have been defined by `device_define` with `acts: true`. \
             Exit status 0 means success. Returns `{device: {result, by, output}}`.",
-        params: &[
-            DEVICES,
-            Param::mandatory("program", ParamType::Line, "the name of the program"),
-            BATCH,
-            STOP_AFTER_FAILURES,
-            BUSY,
-            FORCE,
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"devices": "n0017", "program": "reimage"}"#],
         scope: Some(|state, caller, params| {
             action_params::action_permit_scope("device_run", state, caller, params)

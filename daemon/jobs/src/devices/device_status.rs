@@ -4,10 +4,12 @@ use super::access_rights::{self, VIEWER_GROUPS};
 use super::probe_requests;
 use super::shared_params::{self, DEVICES_OR_ALL};
 use super::status_advice::{self, DeviceRemediationAdviser};
+use crate::params::Strings;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Params};
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::DeviceCheckFailure;
@@ -22,6 +24,19 @@ use tiebeam_proto::limits::{PROBE_MAX_AGE_S_MAX, PROBE_TIMEOUT_S_MAX};
 /// Default timeout in seconds for a device probe that needs neither an ssh login nor a program.
 const QUICK_TIMEOUT_S: i64 = 20;
 
+params! { struct Args<'a> {
+    devices: Option<Strings<'a>> = DEVICES_OR_ALL;
+    /// the checks to run: state, echo, port:N, bmc, power, health, ssh, boot, uptime, load, users,
+    /// jobs, df:PATH, mount:PATH, slurm, reason, since or a program (default: all)
+    checks: Strings<'a> = optional(Lines);
+    /// conditions that rows must meet, such as {state: hung, load: ">8"}
+    r#where: Option<&'a Value> = optional(Dict);
+    /// reuse probe results that are at most this many seconds old (default: 5)
+    max_age_s: i64 = optional(Int).with_range(0, PROBE_MAX_AGE_S_MAX), default 5;
+    /// seconds allowed for all probes together (default: 20, or 55 with ssh or programs)
+    timeout_s: Option<i64> = optional(Int).with_range(1, PROBE_TIMEOUT_S_MAX);
+}}
+
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "device_status",
@@ -33,34 +48,7 @@ pub(crate) static JOB: Job = Job {
             response), `refused`, `skipped` or `failed`, and the row's `why` explains it. \
             `held` says who holds the device. \
             Dashboards should call this job with `volatile`.",
-        params: &[
-            DEVICES_OR_ALL,
-            Param::optional(
-                "checks",
-                ParamType::Lines,
-                "the checks to run: state, echo, port:N, bmc, power, health, ssh, boot, uptime, \
-                    load, users, jobs, df:PATH, mount:PATH, slurm, reason, since or a \
-                    program (default: all)",
-            ),
-            Param::optional(
-                "where",
-                ParamType::Dict,
-                "conditions that rows must meet, such as {state: hung, load: \">8\"}",
-            ),
-            Param::optional(
-                "max_age_s",
-                ParamType::Int,
-                "reuse probe results that are at most this many seconds old (default: 5)",
-            )
-            .with_range(0, PROBE_MAX_AGE_S_MAX),
-            Param::optional(
-                "timeout_s",
-                ParamType::Int,
-                "seconds allowed for all probes together (default: 20, or 55 with ssh or \
-                    programs)",
-            )
-            .with_range(1, PROBE_TIMEOUT_S_MAX),
-        ],
+        params: Args::PARAMS,
         groups: VIEWER_GROUPS,
         examples: &["{}", r#"{"devices": "all", "checks": ["load"], "where": {"load": ">8"}}"#],
         state_check: check_params,
@@ -75,8 +63,9 @@ fn parse_status_query(
     registry: &DeviceRegistry,
     params: &Params,
 ) -> Result<DeviceStatusQuery, RpcError> {
-    let filter = params.get("where").unwrap_or(&Value::Null);
-    DeviceStatusQuery::parse(registry, &shared_params::string_list_param(params, "checks"), filter)
+    let args = Args::read(params);
+    let filter = args.r#where.unwrap_or(&Value::Null);
+    DeviceStatusQuery::parse(registry, &args.checks.to_vec(), filter)
 }
 
 fn select_device_names(
@@ -111,6 +100,7 @@ fn drained_devices(
 }
 
 async fn device_status(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let registry = access_rights::visible_registry(&run.state(), run.caller_and_time());
     let params = run.params();
     let mut query = parse_status_query(&registry, params)?;
@@ -118,8 +108,8 @@ async fn device_status(run: Run) -> Result<Value, JobError> {
         query.hidden_checks = status_advice::checks_used_by_rules(&registry.advice_rules());
     }
     let limits = |usual_s: i64| DevicePollRequest {
-        timeout_s: run.int_param("timeout_s").unwrap_or(usual_s).unsigned_abs(),
-        max_age_s: run.int_param("max_age_s").unwrap_or(5).unsigned_abs(),
+        timeout_s: args.timeout_s.unwrap_or(usual_s).unsigned_abs(),
+        max_age_s: args.max_age_s.unsigned_abs(),
         ..DevicePollRequest::default()
     };
     let mut reports = BTreeMap::new();

@@ -6,12 +6,14 @@
 use super::probe_requests;
 use super::result_summary::MultiDeviceResultSummary;
 use super::shared_params::{self, DEVICES};
+use crate::params::Strings;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::config_tree::merge_patch;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::duplicates;
@@ -24,6 +26,12 @@ use tiebeam_proto::Outcome;
 const POLL_TIMEOUT_S: u64 = 900;
 const WARNINGS_MAX: usize = 20;
 
+params! { struct Args<'a> {
+    devices: Strings<'a> = DEVICES;
+    /// also accept keys and machines that have changed (default: false)
+    replace: bool = optional(Bool);
+}}
+
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "device_trust",
@@ -34,14 +42,7 @@ pub(crate) static JOB: Job = Job {
             reported, and no password is sent to a host whose key has changed. Returns the \
             host lists `{pinned, kept, changed, silent, refused, failed, why, summary}`. \
             Fails if no device could be trusted.",
-        params: &[
-            DEVICES,
-            Param::optional(
-                "replace",
-                ParamType::Bool,
-                "also accept keys and machines that have changed (default: false)",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"devices": "all"}"#],
         state_check: shared_params::check_device_selectors,
         since_level: feature_level::DEVICES,
@@ -52,9 +53,10 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn device_trust(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let registry = DeviceRegistry::from_config(&run.state().config);
     let mut devices = shared_params::selected_devices(&registry, run.params())?;
-    if run.bool_param("replace", false) {
+    if args.replace {
         for Device { target, .. } in &mut devices {
             (target.pins, target.is) = Default::default();
         }
@@ -110,7 +112,7 @@ fn store_keys_and_identity(
     }
     if let Some(system) = finding.systems.first() {
         let is = json!(system.is);
-        patch["is"] = if run.bool_param("replace", false) { is } else { without_nulls(is) };
+        patch["is"] = if Args::read(run.params()).replace { is } else { without_nulls(is) };
     }
     let stored = registry.devices.get(name);
     let entry = merge_patch(stored.cloned(), &patch);

@@ -2,12 +2,18 @@
 
 use super::device_define::{WHAT_PARAM, definition_section};
 use super::registry_edit::{self, DeviceRegistryEditSummary};
-use super::shared_params;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::RpcError;
+
+params! { struct Args<'a> {
+    what: &'a str = WHAT_PARAM;
+    /// the name of the definition
+    name: &'a str = mandatory(Line);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -15,10 +21,7 @@ pub(crate) static JOB: Job = Job {
         group: "devices",
         summary: "Remove a profile, a program or an advice rule",
         description: "Fails if a device or a profile needs the definition.",
-        params: &[
-            WHAT_PARAM,
-            Param::mandatory("name", ParamType::Line, "the name of the definition"),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"what": "profile", "name": "r750"}"#],
         state_check: |state, _, params| registry_edit::check_edit(state, params, remove_definition),
         ..registry_edit::DECLARATION
@@ -39,9 +42,10 @@ fn remove_definition(
     registry: &mut DeviceRegistry,
     params: &Params,
 ) -> Result<DeviceRegistryEditSummary, RpcError> {
-    let name = shared_params::str_param(params, "name");
+    let args = Args::read(params);
+    let name = args.name;
     let entries = registry_edit::section_entries(registry, definition_section(params)?);
-    find_entry(entries, ("name", shared_params::str_param(params, "what")), name)?;
+    find_entry(entries, ("name", args.what), name)?;
     entries.remove(name);
     registry_edit::check_no_dangling_references(registry)?;
     Ok(DeviceRegistryEditSummary::from_names([name]))

@@ -3,10 +3,12 @@
 use super::action::action_params::{MAINTENANCE_GRANT, NETWORK_GRANT, ParsedDeviceAction};
 use super::permit_list::permit_to_json;
 use super::shared_params::{self, DEVICES};
+use crate::params::Strings;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::access_permits::AccessPermit;
-use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::{ConfigPath, State, feature_level};
@@ -22,6 +24,23 @@ const PERMITS_MAX: usize = 1000;
 /// Maximum lifetime of a permit in seconds, which is ten years.
 const TTL_S_MAX: i64 = 315_360_000;
 
+params! { struct Args<'a> {
+    /// a user, or group:g for a group of users
+    to: &'a str = mandatory(Line);
+    may: Strings<'a> = mandatory(Lines).with_help(MAY_HELP);
+    devices: Option<Strings<'a>> = DEVICES.with_alternative_params(&["paths"]);
+    /// paths below `app`, in place of `devices`
+    paths: Option<Strings<'a>> = optional(Lines);
+    /// let config_get return the secrets at `paths` (default: false)
+    reveal: bool = optional(Bool);
+    /// seconds for which the permit is valid (default: until it is revoked)
+    ttl_s: Option<u64> = optional(Int).with_range(1, TTL_S_MAX);
+    /// how many devices the holder may run actions on (default: no limit)
+    uses: Option<u64> = optional(Int).with_range(1, 1_000_000);
+    /// the size to which the holder may grow all `paths` together (default: no limit)
+    bytes_max: Option<u64> = optional(Int).with_minimum(1);
+}}
+
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "permit_issue",
@@ -30,35 +49,7 @@ pub(crate) static JOB: Job = Job {
         description: "The holder logs in and sees only these devices or paths. A permit ends \
             when its issuer loses the necessary rights. Returns `{permit, to, may, devices, \
             by, until, uses}`, and `paths`, `reveal` and any `bytes_max` for a permit with paths.",
-        params: &[
-            Param::mandatory("to", ParamType::Line, "a user, or group:g for a group of users"),
-            Param::mandatory("may", ParamType::Lines, MAY_HELP),
-            DEVICES.with_alternative_params(&["paths"]),
-            Param::optional("paths", ParamType::Lines, "paths below `app`, in place of `devices`"),
-            Param::optional(
-                "reveal",
-                ParamType::Bool,
-                "let config_get return the secrets at `paths` (default: false)",
-            ),
-            Param::optional(
-                "ttl_s",
-                ParamType::Int,
-                "seconds for which the permit is valid (default: until it is revoked)",
-            )
-            .with_range(1, TTL_S_MAX),
-            Param::optional(
-                "uses",
-                ParamType::Int,
-                "how many devices the holder may run actions on (default: no limit)",
-            )
-            .with_range(1, 1_000_000),
-            Param::optional(
-                "bytes_max",
-                ParamType::Int,
-                "the size to which the holder may grow all `paths` together (default: no limit)",
-            )
-            .with_minimum(1),
-        ],
+        params: Args::PARAMS,
         examples: &[
             r#"{"to": "bob", "may": ["device_power/cycle"], "devices": "rack=r1", "uses": 3}"#,
             r#"{"to": "bob", "may": ["config_get", "config_set"], "paths": ["app/web"]}"#,
@@ -85,10 +76,11 @@ fn parse_path_permit(
     params: &Params,
     permit: AccessPermit,
 ) -> Result<AccessPermit, RpcError> {
+    let args = Args::read(params);
     if state.feature_level < feature_level::API_TOKENS {
         return Err(RpcError::not_in_this_version("paths"));
     }
-    if let Some(name) = ["devices", "uses"].into_iter().find(|name| params.contains_key(*name)) {
+    if let Some(name) = args.devices.and(Some("devices")).or(args.uses.and(Some("uses"))) {
         return Err(RpcError::invalid(name, "a permit for `paths` does not have it"));
     }
     if permit.bytes_max.is_some() && state.feature_level < feature_level::SITE_SAFETY {
@@ -98,7 +90,7 @@ fn parse_path_permit(
     if permit.may.is_empty() || !permit.may.iter().all(|may| jobs.contains(&may.as_str())) {
         return Err(RpcError::invalid("may", format!("give some of {}", jobs.join(", "))));
     }
-    let reveal = shared_params::bool_param(params, "reveal");
+    let reveal = args.reveal;
     if reveal && !permit.may.iter().any(|may| may == "config_get") {
         return Err(RpcError::invalid("reveal", "it needs config_get in `may`"));
     }
@@ -106,7 +98,7 @@ fn parse_path_permit(
         let path = ConfigPath::parse(text).ok().filter(|path| path.section() == "app")?;
         Some(path.as_str().to_owned())
     };
-    let given = shared_params::string_list_param(params, "paths");
+    let given = args.paths.unwrap_or_default().to_vec();
     let paths = given.iter().map(parse).collect::<Option<Vec<_>>>().filter(|all| !all.is_empty());
     let paths = paths.ok_or_else(|| RpcError::invalid("paths", "give paths such as app/web"))?;
     Ok(AccessPermit { devices: Vec::new(), paths, reveal, ..permit })
@@ -117,26 +109,24 @@ fn parse_permit(
     caller: JobCaller<'_>,
     params: &Params,
 ) -> Result<AccessPermit, RpcError> {
-    let number = |name: &str| params.get(name).and_then(Value::as_u64);
+    let args = Args::read(params);
     let permit = AccessPermit {
-        to: shared_params::str_param(params, "to").to_owned(),
-        may: device_selector::split_selectors(&shared_params::string_list_param(params, "may"))
-            .map(str::to_owned)
-            .collect(),
+        to: args.to.to_owned(),
+        may: device_selector::split_selectors(&args.may.to_vec()).map(str::to_owned).collect(),
         devices: shared_params::device_selectors(params),
         by: caller.user.to_owned(),
-        expires_us: number("ttl_s").map(|seconds| seconds * 1_000_000),
-        uses: number("uses"),
-        bytes_max: number("bytes_max"),
+        expires_us: args.ttl_s.map(|seconds| seconds * 1_000_000),
+        uses: args.uses,
+        bytes_max: args.bytes_max,
         ..AccessPermit::default()
     };
     if state.config.get_by_segments(&permit.holder_config_path()).is_none() {
         return Err(RpcError::invalid("to", "name a user, or group:g; see user_list, group_list"));
     }
-    if params.contains_key("paths") {
+    if args.paths.is_some() {
         return parse_path_permit(state, params, permit);
     }
-    if shared_params::bool_param(params, "reveal") {
+    if args.reveal {
         return Err(RpcError::invalid("reveal", "only a permit for `paths` has it"));
     }
     if permit.bytes_max.is_some() {

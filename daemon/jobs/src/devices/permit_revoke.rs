@@ -1,12 +1,18 @@
 //! `permit_revoke`: revokes a permit, which delegates rights on devices or config paths.
 
 use super::permit_list::permit_to_json;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
+
+params! { struct Args {
+    /// the number of the permit, as listed by permit_list
+    permit: i64 = mandatory(Int);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -16,11 +22,7 @@ pub(crate) static JOB: Job = Job {
         description: "An action finishes on devices that have already received their first \
             request. All other devices are declined. Returns the permit, unless it had \
             already ended.",
-        params: &[Param::mandatory(
-            "permit",
-            ParamType::Int,
-            "the number of the permit, as listed by permit_list",
-        )],
+        params: Args::PARAMS,
         examples: &[r#"{"permit": 7}"#],
         locks: |_, _| vec![JobPathLock::write("permits")],
         since_level: feature_level::ACTS,
@@ -31,8 +33,9 @@ pub(crate) static JOB: Job = Job {
 
 async fn permit_revoke(run: Run) -> Result<Value, JobError> {
     let permits = &run.state().permits;
-    let id =
-        run.param("permit").and_then(Value::as_u64).filter(|id| (1..=permits.last).contains(id));
+    let id = u64::try_from(Args::read(run.params()).permit)
+        .ok()
+        .filter(|id| (1..=permits.last).contains(id));
     let id = id.ok_or_else(|| JobError::failed("there is no such `permit`; see permit_list"))?;
     run.add_state_write(PlannedStateWrite::PermitRevoke { id });
     Ok(permits.issued.get_key_value(&id).map(permit_to_json).unwrap_or_default())

@@ -1,5 +1,6 @@
 //! Registers the systems that `device_discover` found as devices.
 
+use super::device_discover;
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -43,6 +44,7 @@ pub(super) fn register_discovered_systems(
     run: &Run,
     output: &mut DeviceDiscoveryOutput,
 ) -> Result<(), JobError> {
+    let args = device_discover::Args::read(run.params());
     run.last_change_revision(&path(&["devices"]));
     let mut registry = DeviceRegistry::from_config(&run.state().config);
     let rows = output.systems.clone();
@@ -52,7 +54,7 @@ pub(super) fn register_discovered_systems(
     for (at, row) in rows.iter().enumerate().filter(|(_, row)| row.device.is_none()) {
         let has_neighbours = rows.iter().filter(|other| other.address == row.address).count() > 1;
         let system = row.details.system.as_deref().filter(|_| has_neighbours);
-        let name = expand_name_template(run.str_param("names").unwrap_or("bmc-{ip}"), row, system);
+        let name = expand_name_template(args.names.unwrap_or("bmc-{ip}"), row, system);
         if check_name("names", &name).is_err()
             || taken.canonical_name(&name).is_some()
             || added.contains(&name)
@@ -70,7 +72,7 @@ pub(super) fn register_discovered_systems(
             "system": system,
         });
         let entry = json!({
-            "profile": run.str_param("profile"),
+            "profile": args.profile,
             "bmc": bmc,
             "pins": {"bmc": row.pin},
             "is": row.details.is,

@@ -79,7 +79,10 @@ fn try_single_device_edit(
     params: &Params,
     edit: DeviceRegistryEditFn,
 ) -> Option<(DeviceRegistry, DeviceRegistryEditSummary)> {
-    let [name] = &shared_params::string_list_param(params, "devices")[..] else { return None };
+    let [name] = &shared_params::SharedArgs::read(params).devices.unwrap_or_default().to_vec()[..]
+    else {
+        return None;
+    };
     state.config.get_by_segments(&["devices", name])?;
     let shared = |registry: &DeviceRegistry| {
         let Device { entry, target } = registry.resolve_device(name).ok()?;

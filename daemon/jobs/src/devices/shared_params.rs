@@ -2,12 +2,14 @@
 //! in the same way.
 
 use super::access_rights;
+use crate::params::Strings;
+use crate::params::params;
 use serde_json::Value;
 use tiebeam_core::State;
 use tiebeam_core::job_declaration::{JobCaller, Param, ParamType, Params};
 use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_selector::{self, DeviceSelectorResolver};
+use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
 
@@ -21,30 +23,17 @@ pub(crate) const DEVICES: Param = Param::mandatory(
 /// `devices` as an optional parameter, whose default is all devices.
 pub(crate) const DEVICES_OR_ALL: Param = Param { mandatory: false, ..DEVICES };
 
-/// A string parameter, or the empty string if it was not given.
-pub(crate) fn str_param<'a>(params: &'a Params, name: &str) -> &'a str {
-    params.get(name).and_then(Value::as_str).unwrap_or_default()
-}
-
-/// A boolean parameter, or false if it was not given.
-pub(crate) fn bool_param(params: &Params, name: &str) -> bool {
-    params.get(name) == Some(&Value::Bool(true))
-}
-
-/// The strings of a list parameter.
-pub(crate) fn string_list_param(params: &Params, name: &str) -> Vec<String> {
-    params
-        .get(name)
-        .into_iter()
-        .flat_map(device_selector::json_array_strings)
-        .map(str::to_owned)
-        .collect()
-}
+params! { struct SharedArgs<'a> {
+    devices: Option<Strings<'a>> = DEVICES;
+    device: Option<&'a str> = optional(Line);
+    rows: Option<&'a Value> = optional(List);
+}}
 
 /// The device selectors in the `devices` parameter. Defaults to `all`.
 pub(crate) fn device_selectors(params: &Params) -> Vec<String> {
-    if params.contains_key("devices") {
-        string_list_param(params, "devices")
+    // An unchecked value of another type must not select all.
+    if params.contains_key(DEVICES.name) {
+        SharedArgs::read(params).devices.unwrap_or_default().to_vec()
     } else {
         vec!["all".to_owned()]
     }
@@ -79,16 +68,17 @@ pub(crate) fn resolve_job_targets(
     caller: JobCaller<'_>,
     params: &Params,
 ) -> Result<JobTargets, RpcError> {
+    let args = SharedArgs::read(params);
     let mut targets = JobTargets::default();
-    if params.contains_key("devices") {
+    if args.devices.is_some() {
         targets = resolve_targets_default_all(state, caller, params)?;
     }
-    targets.devices.extend(params.get("device").and_then(Value::as_str).map(str::to_owned));
+    targets.devices.extend(args.device.map(str::to_owned));
     for (param, section) in USED_ENTRIES {
-        targets =
-            targets.with_config_dependency(state, &[section, &[str_param(params, param)]].concat());
+        let name = params.get(param).and_then(Value::as_str).unwrap_or_default();
+        targets = targets.with_config_dependency(state, &[section, &[name]].concat());
     }
-    let rows = params.get("rows").and_then(Value::as_array).into_iter().flatten();
+    let rows = args.rows.and_then(Value::as_array).into_iter().flatten();
     for image in rows.filter_map(|row| row["image"].as_str()) {
         targets = targets.with_config_dependency(state, &["firmware", "images", image]);
     }

@@ -1,5 +1,6 @@
 //! The configuration of a notification feed, and the declarations that the feed jobs share.
 
+use crate::params::params;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -13,10 +14,14 @@ use tiebeam_proto::record::JobRecord;
 
 pub(crate) const NAME: Param = Param::mandatory("name", ParamType::Name, "the feed's name");
 
+params! { struct Args<'a> {
+    name: &'a str = NAME;
+}}
+
 /// Base declaration for jobs that modify one existing feed.
 pub(crate) const DECLARATION: JobDeclaration = JobDeclaration {
     group: "feeds",
-    params: &[NAME],
+    params: Args::PARAMS,
     examples: &[r#"{"name": "ops"}"#],
     locks: |_, params| vec![JobPathLock::write(format!("{SECTION}/{}", feed_name_param(params)))],
     state_check: |state, _, params| {
@@ -140,5 +145,5 @@ pub fn configured_feeds(state: &State) -> BTreeMap<String, NotificationFeedConfi
 }
 
 pub(crate) fn feed_name_param(params: &Params) -> &str {
-    params.get("name").and_then(Value::as_str).unwrap_or_default()
+    Args::read(params).name
 }

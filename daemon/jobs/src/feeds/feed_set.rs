@@ -1,12 +1,13 @@
 //! `feed_set`: creates a feed, or changes its fields.
 
 use super::feed_config::{self, NotificationFeedFilter, NotificationFormat, configured_feeds};
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::feed_cursor::SECTION;
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Params};
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::network_address::ValidatedNetworkAddress;
 use tiebeam_proto::RpcError;
@@ -19,7 +20,28 @@ const RECIPIENTS_MAX: usize = 32;
 /// Maximum length of a mail address, according to RFC 5321.
 const ADDRESS_BYTES_MAX: usize = 254;
 /// The fields that are removed when given as an empty string.
-const REMOVABLE: [&str; 3] = ["secret", "authority", "from"];
+const REMOVABLE: [&str; 3] = [Args::secret.name, Args::authority.name, Args::from.name];
+
+params! { struct Args<'a> {
+    name: &'a str = feed_config::NAME;
+    /// the destination: a URL, comma-separated mail addresses, file or syslog
+    to: Option<&'a str> = optional(Line).with_secrecy(JobParamRedaction::Password);
+    /// the format: webhook, slack, teams, mail or lines (default: webhook)
+    r#as: Option<&'a str> = optional(Line)
+        .with_choices(&["webhook", "slack", "teams", "mail", "lines"]);
+    /// which records to send, as lists in {kinds, outcomes, names, users} and the boolean `parts`
+    /// for child jobs. Kinds are read, modify, act, event, access and checkpoint (default: modify
+    /// and act)
+    what: Option<&'a Value> = optional(Dict).with_string_only_pointers(&["/users"]);
+    /// the secret that signs webhook requests, in the form whsec_…
+    secret: Option<&'a str> = optional(Line).with_secrecy(JobParamRedaction::Password);
+    /// the CA certificate for the URL, in PEM format (default: the system's CA certificates)
+    authority: Option<&'a str> = optional(Text);
+    /// the sender address for mail (default: chosen by sendmail)
+    from: Option<&'a str> = optional(Line);
+    /// never send the messages up to this record, such as one that the receiver refuses
+    skip: Option<u64> = optional(Int).with_minimum(1);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -30,52 +52,7 @@ pub(crate) static JOB: Job = Job {
             `from` removes that field. No records are lost while the receiver is \
             unreachable. A paused feed tries again at once. A new chat or mail feed gets \
             `parts: false` in `what`, so that a job with child jobs sends one message.",
-        params: &[
-            feed_config::NAME,
-            Param::optional(
-                "to",
-                ParamType::Line,
-                "the destination: a URL, comma-separated mail addresses, file or syslog",
-            )
-            .with_secrecy(JobParamRedaction::Password),
-            Param::optional(
-                "as",
-                ParamType::Line,
-                "the format: webhook, slack, teams, mail or lines (default: webhook)",
-            )
-            .with_choices(&["webhook", "slack", "teams", "mail", "lines"]),
-            Param::optional(
-                "what",
-                ParamType::Dict,
-                "which records to send, as lists in {kinds, outcomes, names, users} and the \
-                    boolean `parts` for child jobs. Kinds are read, modify, act, event, access and \
-                    checkpoint (default: modify and act)",
-            )
-            .with_string_only_pointers(&["/users"]),
-            Param::optional(
-                "secret",
-                ParamType::Line,
-                "the secret that signs webhook requests, in the form whsec_…",
-            )
-            .with_secrecy(JobParamRedaction::Password),
-            Param::optional(
-                "authority",
-                ParamType::Text,
-                "the CA certificate for the URL, in PEM format (default: the system's CA \
-                    certificates)",
-            ),
-            Param::optional(
-                "from",
-                ParamType::Line,
-                "the sender address for mail (default: chosen by sendmail)",
-            ),
-            Param::optional(
-                "skip",
-                ParamType::Int,
-                "never send the messages up to this record, such as one that the receiver refuses",
-            )
-            .with_minimum(1),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"name": "ops", "as": "lines", "to": "file"}"#],
         state_check: |state, _, params| validated_fields(state, params).map(drop),
         ..feed_config::DECLARATION
@@ -130,14 +107,14 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
     let all = configured_feeds(state);
     let text = |key| given_text(params, key);
     let old = all.get(feed_config::feed_name_param(params)).map(|feed| feed.form);
-    let form = params
-        .get("as")
-        .map(NotificationFormat::deserialize)
+    let form = Args::read(params)
+        .r#as
+        .map(|word| NotificationFormat::deserialize(Value::from(word)))
         .transpose()
         .map_err(|why| RpcError::invalid("as", why))?;
     let form = form.or(old).unwrap_or_default();
     check_field_rules(state, params, form, old)?;
-    let shown = text("to")
+    let shown = text(Args::to.name)
         .map(|to| parse_feed_destination(form, to))
         .transpose()
         .map_err(|why| RpcError::invalid("to", why))?;
@@ -150,8 +127,8 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
         "as": form,
         "receiver": shown,
         "what": updated_feed_filter(state, params, form)?,
-        "authority": text("authority"),
-        "from": text("from"),
+        "authority": text(Args::authority.name),
+        "from": text(Args::from.name),
         "after": after,
     });
     let mut fields = given.as_object().cloned().unwrap_or_default();
@@ -174,37 +151,39 @@ fn check_field_rules(
 ) -> Result<(), RpcError> {
     let text = |key| given_text(params, key);
     let has_room = old.is_some() || configured_feeds(state).len() < FEEDS_MAX;
-    let what = params
-        .get("what")
+    let what = Args::read(params)
+        .what
         .map(NotificationFeedFilter::deserialize)
         .transpose()
         .map_err(|why| RpcError::invalid("what", why))?;
     let has_recipients =
-        form == NotificationFormat::Mail && text("to").is_some_and(|to| to.contains(','));
-    if state.feature_level < feature_level::ACCOUNTS && (has_recipients || text("from").is_some()) {
+        form == NotificationFormat::Mail && text(Args::to.name).is_some_and(|to| to.contains(','));
+    if state.feature_level < feature_level::ACCOUNTS
+        && (has_recipients || text(Args::from.name).is_some())
+    {
         return Err(RpcError::not_in_this_version(if has_recipients { "to" } else { "from" }));
     }
     let rules = [
-        (text("from").is_none_or(is_mail_address), "from", "give one mail address"),
+        (text(Args::from.name).is_none_or(is_mail_address), "from", "give one mail address"),
         (
-            text("from").is_none() || form == NotificationFormat::Mail,
+            text(Args::from.name).is_none() || form == NotificationFormat::Mail,
             "from",
             "only a mail has a sender",
         ),
         (has_room, "name", "there are 32 feeds; remove one"),
-        (old == Some(form) || text("to").is_some(), "to", "say where the feed goes"),
+        (old == Some(form) || text(Args::to.name).is_some(), "to", "say where the feed goes"),
         (
-            text("secret").is_none_or(is_valid_signing_key),
+            text(Args::secret.name).is_none_or(is_valid_signing_key),
             "secret",
             "give whsec_ and 24 bytes or more in base64",
         ),
         (
-            text("secret").is_none() || form == NotificationFormat::Webhook,
+            text(Args::secret.name).is_none() || form == NotificationFormat::Webhook,
             "secret",
             "only a webhook is signed",
         ),
         (
-            text("authority").is_none_or(|pem| pem.contains("BEGIN CERTIFICATE")),
+            text(Args::authority.name).is_none_or(|pem| pem.contains("BEGIN CERTIFICATE")),
             "authority",
             "give PEM",
         ),
@@ -228,7 +207,7 @@ fn check_field_rules(
 /// the feed must not send. Returns `None` if the parameter is absent or the feed has already passed
 /// that record. The index is stored in the feed's field `after`.
 fn feed_position_after_skip(state: &State, params: &Params) -> Result<Option<u64>, RpcError> {
-    let Some(last) = params.get("skip").and_then(Value::as_u64) else { return Ok(None) };
+    let Some(last) = Args::read(params).skip else { return Ok(None) };
     if last > state.chain.index {
         return Err(RpcError::invalid("skip", "there is no such record yet")
             .hint("the feed's error in feed_list names the record"));
@@ -244,7 +223,7 @@ fn updated_feed_filter(
     params: &Params,
     form: NotificationFormat,
 ) -> Result<Value, RpcError> {
-    let mut what = params.get("what").cloned().unwrap_or_default();
+    let mut what = Args::read(params).what.cloned().unwrap_or_default();
     let mut kinds = what["kinds"].as_array().into_iter().flatten();
     if state.feature_level < feature_level::CHECKPOINTS
         && kinds.any(|kind| kind == "access" || kind == "checkpoint")
@@ -272,8 +251,11 @@ async fn feed_set(run: Run) -> Result<Value, JobError> {
     for (key, value) in validated_fields(&run.state(), run.params())? {
         run.set_config(&at.child(&key), value)?;
     }
-    for key in ["to", "secret"].into_iter().filter(|key| !call_removes_field(run.params(), key)) {
-        run.param(key).map_or(Ok(()), |value| run.set_secret(&at.child(key), value))?;
+    for key in [Args::to.name, Args::secret.name]
+        .into_iter()
+        .filter(|key| !call_removes_field(run.params(), key))
+    {
+        run.params().get(key).map_or(Ok(()), |value| run.set_secret(&at.child(key), value))?;
     }
     for key in REMOVABLE.into_iter().filter(|key| call_removes_field(run.params(), key)) {
         if run.state().config.get(&at.child(key)).is_some() {

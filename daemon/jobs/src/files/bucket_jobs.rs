@@ -1,6 +1,7 @@
 //! `bucket_add`, `bucket_modify` and `bucket_delete`: create, change and delete file buckets.
 
-use super::shared_params::{self, BUCKETFS_NAME, check_bucket_exists, text_param};
+use super::shared_params::{self, BUCKETFS_NAME, check_bucket_exists};
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::ConfigPath;
@@ -31,10 +32,18 @@ const DECLARATION: JobDeclaration = JobDeclaration {
     locks: |_, params| vec![JobPathLock::write(bucket_config_path(params).as_str())],
     precheck: check_bucket_name_params,
     state_check: |state, _, params| {
-        check_bucket_exists(state, NAME.name, text_param(params, NAME.name))
+        check_bucket_exists(state, NAME.name, DeleteArgs::read(params).bucket_name)
     },
     ..shared_params::READ
 };
+
+params! { struct AddArgs<'a> {
+    bucket_name: &'a str = NAME;
+    public: bool = PUBLIC;
+    bucketfs_name: Option<&'a str> = BUCKETFS_NAME;
+    read_password: Option<&'a str> = READ_PASSWORD;
+    write_password: Option<&'a str> = WRITE_PASSWORD;
+}}
 
 pub(crate) static ADD: Job = Job {
     declaration: JobDeclaration {
@@ -42,7 +51,7 @@ pub(crate) static ADD: Job = Job {
         summary: "Create a bucket, whose files are kept on every node",
         description: "A login without a password is off. Passwords are taken as they are, and are \
             never decoded from base64.",
-        params: &[NAME, PUBLIC, BUCKETFS_NAME, READ_PASSWORD, WRITE_PASSWORD],
+        params: AddArgs::PARAMS,
         examples: &[r#"{"bucket_name": "models", "public": false}"#],
         state_check: |_, _, _| Ok(()),
         ..DECLARATION
@@ -50,23 +59,32 @@ pub(crate) static ADD: Job = Job {
     run: |run| Box::pin(async move { add_bucket(&run) }),
 };
 
+params! { struct ModifyArgs<'a> {
+    bucket_name: &'a str = NAME;
+    public: Option<bool> = Param { mandatory: false, ..PUBLIC };
+    bucketfs_name: Option<&'a str> = BUCKETFS_NAME;
+    read_password: Option<&'a str> = READ_PASSWORD;
+    write_password: Option<&'a str> = WRITE_PASSWORD;
+}}
+
 pub(crate) static MODIFY: Job = Job {
     declaration: JobDeclaration {
         name: "bucket_modify",
         summary: "Change a bucket's passwords, or who may read it",
         description: "What you do not give stays. An empty password turns that login off.",
-        params: &[
-            NAME,
-            Param { mandatory: false, ..PUBLIC },
-            BUCKETFS_NAME,
-            READ_PASSWORD,
-            WRITE_PASSWORD,
-        ],
+        params: ModifyArgs::PARAMS,
         examples: &[r#"{"bucket_name": "models", "public": true}"#],
         ..DECLARATION
     },
     run: |run| Box::pin(async move { set_bucket_access(&run, &existing_bucket_path(&run)?) }),
 };
+
+params! { struct DeleteArgs<'a> {
+    bucket_name: &'a str = NAME;
+    bucketfs_name: Option<&'a str> = BUCKETFS_NAME;
+    /// delete its files too (default: false)
+    force: bool = optional(Bool);
+}}
 
 pub(crate) static DELETE: Job = Job {
     declaration: JobDeclaration {
@@ -74,11 +92,7 @@ pub(crate) static DELETE: Job = Job {
         summary: "Delete a bucket",
         description: "A bucket that has files is declined, unless you give `force`. Deleted files \
             cannot be brought back.",
-        params: &[
-            NAME,
-            BUCKETFS_NAME,
-            Param::optional("force", ParamType::Bool, "delete its files too (default: false)"),
-        ],
+        params: DeleteArgs::PARAMS,
         examples: &[r#"{"bucket_name": "models"}"#],
         ..DECLARATION
     },
@@ -86,12 +100,12 @@ pub(crate) static DELETE: Job = Job {
 };
 
 fn bucket_config_path(params: &Params) -> ConfigPath {
-    path(&[SECTION, text_param(params, NAME.name)])
+    path(&[SECTION, DeleteArgs::read(params).bucket_name])
 }
 
 fn check_bucket_name_params(params: &Params) -> Result<(), RpcError> {
     shared_params::check_bucketfs_name(params)?;
-    match text_param(params, NAME.name) {
+    match DeleteArgs::read(params).bucket_name {
         PLUGIN_BUCKET => Err("the bucket plugins is built in; give another name"),
         name => bucket_files::check_bucket_name(name),
     }
@@ -101,26 +115,29 @@ fn check_bucket_name_params(params: &Params) -> Result<(), RpcError> {
 fn existing_bucket_path(run: &Run) -> Result<ConfigPath, JobError> {
     let entry = bucket_config_path(run.params());
     run.last_change_revision(&entry);
-    check_bucket_exists(&run.state(), NAME.name, text_param(run.params(), NAME.name))?;
+    check_bucket_exists(&run.state(), NAME.name, DeleteArgs::read(run.params()).bucket_name)?;
     Ok(entry)
 }
 
 fn add_bucket(run: &Run) -> Result<Value, JobError> {
     let entry = bucket_config_path(run.params());
     if run.has_config_path(&entry) {
-        let name = text_param(run.params(), NAME.name);
+        let name = DeleteArgs::read(run.params()).bucket_name;
         return Err(JobError::failed(format!("the bucket {name} exists; use bucket_modify")));
     }
     set_bucket_access(run, &entry)
 }
 
 fn set_bucket_access(run: &Run, entry: &ConfigPath) -> Result<Value, JobError> {
-    if let Some(public) = run.param(PUBLIC.name) {
-        run.set_config(&entry.child(PUBLIC.name), public.clone())?;
+    let args = ModifyArgs::read(run.params());
+    if let Some(public) = args.public {
+        run.set_config(&entry.child(PUBLIC.name), json!(public))?;
     }
-    for key in [READ_PASSWORD_KEY, WRITE_PASSWORD_KEY] {
+    for (key, password) in
+        [(READ_PASSWORD_KEY, args.read_password), (WRITE_PASSWORD_KEY, args.write_password)]
+    {
         let at = entry.child(key);
-        match run.str_param(key) {
+        match password {
             Some("") if run.has_config_path(&at) => run.remove_config(&at)?,
             Some("") | None => {}
             Some(password) => run.set_secret(&at, &json!(password))?,
@@ -131,8 +148,8 @@ fn set_bucket_access(run: &Run, entry: &ConfigPath) -> Result<Value, JobError> {
 
 fn delete_bucket(run: &Run) -> Result<Value, JobError> {
     run.remove_config(&existing_bucket_path(run)?)?;
-    if run.bool_param("force", false) {
-        let bucket = text_param(run.params(), NAME.name).to_owned();
+    if DeleteArgs::read(run.params()).force {
+        let bucket = DeleteArgs::read(run.params()).bucket_name.to_owned();
         if let count @ 1.. = run.state().bucket_file_count(&bucket) {
             run.warn(format!("files that are deleted with the bucket: {count}"));
         }

@@ -2,6 +2,7 @@
 //! compatible with ConfD's API.
 
 use super::shared_params::{self, BUCKETFS, BUCKETFS_NAME};
+use crate::params::params;
 use crate::{Job, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::bucket_files;
@@ -17,13 +18,17 @@ pub(crate) static LIST: Job = Job {
     run: |_| Box::pin(async { Ok(json!([BUCKETFS])) }),
 };
 
+params! { struct Args<'a> {
+    bucketfs_name: Option<&'a str> = BUCKETFS_NAME;
+}}
+
 pub(crate) static INFO: Job = Job {
     declaration: JobDeclaration {
         name: "bucketfs_info",
         summary: "Show the buckets, and the port for BucketFS clients",
         description: "`https_port` is that of the master's `files.listen`, or 0 if it has none. \
             Passwords are never shown.",
-        params: &[BUCKETFS_NAME],
+        params: Args::PARAMS,
         precheck: shared_params::check_bucketfs_name,
         ..shared_params::READ
     },

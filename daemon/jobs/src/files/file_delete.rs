@@ -2,11 +2,18 @@
 
 use super::precondition::{self, IF_MATCH, IF_NONE_MATCH};
 use super::shared_params::{self, PATH, path_param};
+use crate::params::params;
 use crate::{Job, Run};
 use serde_json::{Value, json};
 use tiebeam_core::bucket_files::BucketFileChange;
 use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
+
+params! { struct Args<'a> {
+    path: &'a str = PATH;
+    if_match: Option<&'a str> = IF_MATCH;
+    if_none_match: Option<&'a str> = IF_NONE_MATCH;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -14,7 +21,7 @@ pub(crate) static JOB: Job = Job {
         summary: "Delete a file from a bucket, on every node",
         description: "If there is no such file, the job ends ok with a warning. A deleted file \
             cannot be brought back.",
-        params: &[PATH, IF_MATCH, IF_NONE_MATCH],
+        params: Args::PARAMS,
         ..shared_params::MODIFY_FILE
     },
     run: |run| {

@@ -1,10 +1,11 @@
 //! `file_get` and `file_list`: return the metadata of bucket files from the replicated state.
 
 use super::shared_params::{self, path_param};
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::bucket_files::{self, ReplicatedBucketFileMetadata};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, no_precheck};
+use tiebeam_core::job_declaration::{JobDeclaration, no_precheck};
 
 const PAGE_FILES: usize = 1000;
 
@@ -18,21 +19,22 @@ pub(crate) static GET: Job = Job {
     run: |run| Box::pin(async move { file_get(&run) }),
 };
 
+params! { struct Args<'a> {
+    /// a bucket, or BUCKET/PREFIX
+    path: &'a str = mandatory(Line);
+    /// only files whose paths sort after this one
+    after: Option<&'a str> = optional(Line);
+    /// only files whose bytes are on no node that answers (default: false)
+    missing: bool = optional(Bool);
+}}
+
 pub(crate) static LIST: Job = Job {
     declaration: JobDeclaration {
         name: "file_list",
         summary: "List the files of a bucket",
         description: "Returns up to 1,000 files, sorted by path. For the next ones, give the last \
             path as `after`.",
-        params: &[
-            Param::mandatory("path", ParamType::Line, "a bucket, or BUCKET/PREFIX"),
-            Param::optional("after", ParamType::Line, "only files whose paths sort after this one"),
-            Param::optional(
-                "missing",
-                ParamType::Bool,
-                "only files whose bytes are on no node that answers (default: false)",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"path": "models"}"#],
         precheck: no_precheck,
         ..shared_params::READ_FILE
@@ -51,13 +53,14 @@ fn file_get(run: &Run) -> Result<Value, JobError> {
 }
 
 fn file_list(run: &Run) -> Value {
+    let args = Args::read(run.params());
     let path = path_param(run.params());
     // Append a slash to a bare bucket name. Otherwise the prefix `logs` would also match the files
     // of the bucket `logs2`.
     let prefix = if path.contains('/') { path.to_owned() } else { format!("{path}/") };
-    let only_missing = run.bool_param("missing", false);
+    let only_missing = args.missing;
     let state = run.state();
-    bucket_files::files_with_prefix(&state.files, &prefix, run.str_param("after"))
+    bucket_files::files_with_prefix(&state.files, &prefix, args.after)
         .filter(|(path, _)| !only_missing || run.environment().files().is_file_unavailable(path))
         .take(PAGE_FILES)
         .map(|(path, file)| describe_file(path, file))

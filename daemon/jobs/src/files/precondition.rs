@@ -1,6 +1,7 @@
 //! Makes the change of a file depend on its present content, as in RFC 9110, section 13.1.
 
 use super::shared_params::path_param;
+use crate::params::params;
 use crate::{JobError, Run};
 use serde::Serialize;
 use tiebeam_core::State;
@@ -19,6 +20,11 @@ pub(super) const IF_NONE_MATCH: Param = Param::optional(
     "end in `conflict` if the file has this SHA-256; `*` is any file",
 )
 .with_secrecy(JobParamRedaction::Secret);
+
+params! { struct Args<'a> {
+    if_match: Option<&'a str> = IF_MATCH;
+    if_none_match: Option<&'a str> = IF_NONE_MATCH;
+}}
 
 /// Each member is `*`, or a list of entity tags.
 #[derive(Clone, Debug, Serialize)]
@@ -51,8 +57,9 @@ impl FilePrecondition {
 }
 
 pub(super) fn check_params(run: &Run) -> Result<(), JobError> {
+    let args = Args::read(run.params());
     let [if_match, if_none_match] =
-        [IF_MATCH, IF_NONE_MATCH].map(|param| run.str_param(param.name).map(str::to_owned));
+        [args.if_match, args.if_none_match].map(|tag| tag.map(str::to_owned));
     if if_match.is_none() && if_none_match.is_none() {
         return Ok(());
     }

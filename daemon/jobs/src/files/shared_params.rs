@@ -1,6 +1,6 @@
 //! The declarations, parameters and checks that the jobs on buckets and files share.
 
-use serde_json::Value;
+use crate::params::params;
 use tiebeam_core::bucket_files::{self, SECTION};
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
@@ -22,8 +22,12 @@ pub(super) const READ: JobDeclaration = JobDeclaration {
     ..JobDeclaration::READ
 };
 
+params! { struct Args<'a> {
+    path: &'a str = PATH;
+}}
+
 pub(super) const READ_FILE: JobDeclaration = JobDeclaration {
-    params: &[PATH],
+    params: Args::PARAMS,
     bucket_param: Some(PATH.name),
     examples: &[r#"{"path": "models/README"}"#],
     precheck: |params| {
@@ -40,16 +44,17 @@ pub(super) const MODIFY_FILE: JobDeclaration = JobDeclaration {
     ..READ_FILE
 };
 
-pub(super) fn text_param<'a>(params: &'a Params, name: &str) -> &'a str {
-    params.get(name).and_then(Value::as_str).unwrap_or_default()
-}
+params! { struct SharedArgs<'a> {
+    bucketfs_name: Option<&'a str> = BUCKETFS_NAME;
+    path: &'a str = PATH;
+}}
 
 pub(super) fn path_param(params: &Params) -> &str {
-    text_param(params, PATH.name)
+    SharedArgs::read(params).path
 }
 
 pub(super) fn check_bucketfs_name(params: &Params) -> Result<(), RpcError> {
-    match params.get(BUCKETFS_NAME.name).and_then(Value::as_str) {
+    match SharedArgs::read(params).bucketfs_name {
         None | Some(BUCKETFS) => Ok(()),
         Some(other) => Err(RpcError::no_such(BUCKETFS_NAME.name, "BucketFS", other, [BUCKETFS])),
     }

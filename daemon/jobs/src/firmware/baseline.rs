@@ -22,16 +22,13 @@ pub async fn read(
     polled: &BmcFirmwarePollResult,
     status: &MachinePowerAndBootStatus,
 ) -> Result<Baseline, JobError> {
+    let args = shared_job_params::InheritedArgs::read(machine.run.params());
     Ok(Baseline {
         signs: boot_wait::read_signs(machine, status, &polled.system).await?,
         healthy: polled.firmware.defect.is_none(),
-        require: machine.run.list_param("require"),
+        require: args.require.to_vec(),
         // With `same`, equal versions do not prove that nothing was written.
-        versions: if machine.run.bool_param("same", false) {
-            String::new()
-        } else {
-            versions_hash(polled)
-        },
+        versions: if args.same { String::new() } else { versions_hash(polled) },
     })
 }
 

@@ -2,6 +2,7 @@
 //! models and components, so only packages that match the inventory of a registered machine are
 //! selected by default.
 
+use super::firmware_image_load;
 use super::inventory;
 use crate::{JobError, Run};
 use std::collections::BTreeMap;
@@ -24,13 +25,14 @@ fn may_be_dell_machine(device: &Device) -> bool {
 
 /// Builds the filter for catalog packages from the job's parameters and the registered machines.
 pub async fn build_package_selection(run: &Run) -> Result<DellCatalogImportOptions, JobError> {
-    let all = run.bool_param("all", false);
+    let args = firmware_image_load::Args::read(run.params());
+    let all = args.all;
     Ok(DellCatalogImportOptions {
         machines: if all { Vec::new() } else { poll_inventory_by_model(run).await? },
-        models: run.list_param("models"),
+        models: args.models.to_vec(),
         all,
-        tools: run.bool_param("tools", false),
-        download: run.bool_param("download", false),
+        tools: args.tools,
+        download: args.download,
         is_dry_run: run.is_action_dry_run(),
     })
 }

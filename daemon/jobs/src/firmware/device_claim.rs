@@ -4,28 +4,31 @@
 use super::preconditions;
 use super::shared_job_params::{self, DEVICE};
 use crate::devices::action::preconditions::decline_if;
+use crate::params::Strings;
+use crate::params::params;
 use crate::{Job, JobError, Run, node_selector};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_devices::device_hold::{DeviceEvacuationStep, DeviceHold};
+
+params! { struct Args<'a> {
+    device: &'a str = DEVICE;
+    /// the value for the device's `held` field
+    hold: &'a Value = mandatory(Dict);
+    /// other devices that are only held
+    neighbours: Strings<'a> = optional(Lines);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "device_claim",
-        params: &[
-            DEVICE,
-            Param::mandatory("hold", ParamType::Dict, "the value for the device's `held` field"),
-            Param::optional("neighbours", ParamType::Lines, "other devices that are only held"),
-        ],
+        params: Args::PARAMS,
         locks: |_, params| {
-            vec![JobPathLock::write(format!(
-                "devices/{}",
-                crate::devices::shared_params::str_param(params, "device")
-            ))]
+            vec![JobPathLock::write(format!("devices/{}", Args::read(params).device))]
         },
         ..shared_job_params::MODIFY
     },
@@ -33,15 +36,16 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn device_claim(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let (_, device) = shared_job_params::resolve_device(&run.state(), run.params())?;
-    let mut hold = DeviceHold::deserialize(&run.params()["hold"])
+    let mut hold = DeviceHold::deserialize(Args::read(run.params()).hold)
         .map_err(|error| JobError::failed(error.to_string()))?;
     decline_if(preconditions::hold_refusal_reason(
         &run.state(),
         &device.target.name,
         run.caller(),
     ))?;
-    for name in run.list_param("neighbours") {
+    for name in args.neighbours.to_vec() {
         set_hold(
             &run,
             &name,

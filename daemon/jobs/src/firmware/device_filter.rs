@@ -1,6 +1,7 @@
 //! The parameter `filter`. Selectors add devices, whereas each key of a filter takes some away.
 
 use super::inventory::{self, BmcFirmwarePollResult};
+use super::shared_job_params;
 use crate::{JobError, Run};
 use serde::Deserialize;
 use std::collections::BTreeSet;
@@ -38,7 +39,8 @@ struct Filter {
 
 impl Filter {
     fn parse(params: &Params) -> Result<Filter, RpcError> {
-        let parsed = params.get("filter").map(Filter::deserialize).transpose();
+        let parsed =
+            shared_job_params::SharedArgs::read(params).filter.map(Filter::deserialize).transpose();
         let mut filter =
             parsed.map_err(|why| RpcError::invalid("filter", why))?.unwrap_or_default();
         filter.types = filter.types.map(|all| all.iter().map(|one| one.to_lowercase()).collect());
@@ -74,7 +76,7 @@ impl Filter {
 
 /// Refuses a filter with a name that no device has, because that is probably a typo.
 pub fn check(state: &State, registry: &DeviceRegistry, params: &Params) -> Result<(), RpcError> {
-    if !params.contains_key("filter") {
+    if shared_job_params::SharedArgs::read(params).filter.is_none() {
         return Ok(());
     }
     // A master of an older version would take the job over, and ignore its filter.
@@ -113,7 +115,7 @@ pub async fn poll_matching(
     let polls = inventory::poll_fleet_firmware(run, registry, &devices).await?;
     let mut matching = Vec::from_iter(devices.into_iter().zip(polls));
     matching.retain(|(_, poll)| poll.iter().all(|polled| filter.matches_hardware(&polled.system)));
-    if matching.is_empty() && run.param("filter").is_some() {
+    if matching.is_empty() && shared_job_params::SharedArgs::read(run.params()).filter.is_some() {
         run.warn("no device matches the filter");
     }
     Ok(matching.into_iter().unzip())

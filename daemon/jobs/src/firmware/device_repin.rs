@@ -2,18 +2,25 @@
 
 use super::shared_job_params::{self, DEVICE};
 use crate::devices::shared_params;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::registry::DeviceRegistry;
 
+params! { struct Args<'a> {
+    device: &'a str = DEVICE;
+    /// the pin of the new key
+    pin: Option<&'a str> = mandatory(Line);
+}}
+
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "device_repin",
-        params: &[DEVICE, Param::mandatory("pin", ParamType::Line, "the pin of the new key")],
+        params: Args::PARAMS,
         locks: |_, _| vec![JobPathLock::write("devices")],
         ..shared_job_params::MODIFY
     },
@@ -21,17 +28,15 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn device_repin(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let registry = DeviceRegistry::from_config(&run.state().config);
     let bmc = |device: &Device| device.target.bmc.as_ref().map(|bmc| bmc.address.clone());
-    let own = bmc(&registry.resolve_device(shared_params::str_param(run.params(), "device"))?);
+    let own = bmc(&registry.resolve_device(args.device)?);
     for device in shared_params::selected_devices(&registry, &Params::new())?
         .iter()
         .filter(|one| bmc(one) == own)
     {
-        run.set_config(
-            &path(&["devices", &device.target.name, "pins", "bmc"]),
-            json!(run.str_param("pin")),
-        )?;
+        run.set_config(&path(&["devices", &device.target.name, "pins", "bmc"]), json!(args.pin))?;
     }
     Ok(Value::Null)
 }

@@ -13,11 +13,12 @@ use crate::devices::action::action_context::{DeviceActionContext, EXTERNAL_POLIC
 use crate::devices::action::action_params::DeviceActionParams;
 use crate::devices::action::poll_timer::PollTimer;
 use crate::devices::action::{quorum_guard, slurm_drain, vcenter};
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::live_job::parse_job_id;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
@@ -27,6 +28,14 @@ use tiebeam_devices::firmware::flash_outcome::{AGREEING_POLLS, UNRESPONSIVE_POLL
 use tiebeam_devices::probe_action_request::{BmcPowerAction, DeviceActionRequest};
 use tiebeam_devices::signs_of_life::Sign;
 
+params! { struct Args<'a> {
+    device: &'a str = DEVICE;
+    /// return the machine even if it is not idle; requires a reason (default: false)
+    force: bool = optional(Bool);
+    /// return the machine only if this job placed the hold
+    after: Option<&'a str> = optional(JobId);
+}}
+
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "device_return",
@@ -34,19 +43,7 @@ pub(crate) static JOB: Job = Job {
         description: "Waits until the BMC is idle and the machine is back in its previous state. \
             The job then ends the machine's maintenance mode, drain, suspension and hold. \
             The master starts it after each update. Returns `{result, versions, undone}`.",
-        params: &[
-            DEVICE,
-            Param::optional(
-                "force",
-                ParamType::Bool,
-                "return the machine even if it is not idle; requires a reason (default: false)",
-            ),
-            Param::optional(
-                "after",
-                ParamType::JobId,
-                "return the machine only if this job placed the hold",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"device": "web-04"}"#],
         locks: |state, params| {
             shared_job_params::maintenance_locks(state, params, JobPathLock::read)
@@ -59,20 +56,19 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn device_return(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let (registry, device) = shared_job_params::resolve_device(&run.state(), run.params())?;
-    let call =
-        DeviceActionParams { is_forced: run.bool_param("force", false), ..ACT_PARAMS.clone() };
+    let call = DeviceActionParams { is_forced: args.force, ..ACT_PARAMS.clone() };
     let machine = DeviceActionContext::new(&run, &registry, &call, &device);
     call.check_force_has_reason(machine.current_job()?.record.reason.as_deref())?;
-    let is_requested = |hold: &&DeviceHold| {
-        run.str_param("after").is_none_or(|job| hold.job.as_deref() == Some(job))
-    };
+    let is_requested =
+        |hold: &&DeviceHold| args.after.is_none_or(|job| hold.job.as_deref() == Some(job));
     let current = DeviceHold::for_device(&run.state().config, machine.name());
     let Some(hold) = current.as_ref().filter(is_requested) else {
         return Ok(json!({"result": "not held"}));
     };
     // After a restore, people may have done anything to the machine since the hold was placed.
-    let placed_by = run.str_param("after").and_then(parse_job_id);
+    let placed_by = args.after.and_then(parse_job_id);
     if placed_by.is_some_and(|(_, sequence)| sequence < run.state().recovery.job) {
         return Err(JobError::Declined(format!(
             "its hold is older than the cluster's restore; check the machine, then run \

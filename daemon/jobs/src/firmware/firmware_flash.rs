@@ -4,10 +4,21 @@ use super::shared_job_params::{self, DEVICE, LIMIT_S};
 use super::{flash, image_and_plan_lookup, preconditions};
 use crate::Job;
 use crate::devices::action::action_params::machine_locks;
+use crate::params::params;
 use tiebeam_core::State;
 use tiebeam_core::device_action_state::{ActionOnDevice, PermitsCoveringJob};
-use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Params};
 use tiebeam_core::path_lock::JobPathLock;
+
+params! { struct Args<'a> {
+    device: &'a str = DEVICE;
+    /// the target, as firmware_status names it
+    target: &'a str = mandatory(IntOrLine).with_string_only_pointers(&[""]);
+    /// the name of a stored image
+    image: Option<&'a str> = mandatory(Line);
+    /// the version that the target must currently run
+    from: Option<&'a str> = optional(Line);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -17,21 +28,7 @@ pub(crate) static JOB: Job = Job {
             only once, even if a node fails during the job. Returns `{result, from, to, \
             task, attempts}`. Use `firmware_update` to also drain machines and return them \
             to service.",
-        params: &shared_job_params::with_inherited_params::<14>(&[
-            DEVICE,
-            Param::mandatory(
-                "target",
-                ParamType::IntOrLine,
-                "the target, as firmware_status names it",
-            )
-            .with_string_only_pointers(&[""]),
-            Param::mandatory("image", ParamType::Line, "the name of a stored image"),
-            Param::optional(
-                "from",
-                ParamType::Line,
-                "the version that the target must currently run",
-            ),
-        ]),
+        params: &shared_job_params::with_inherited_params::<14>(Args::PARAMS),
         examples: &[r#"{"device": "web-04", "target": "BIOS", "image": "r750-bios-1.15.2"}"#],
         locks: device_and_bmc_locks,
         precheck: shared_job_params::check_inherited_params,

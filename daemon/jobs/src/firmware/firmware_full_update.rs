@@ -7,15 +7,25 @@ use super::{baseline, out_of_service};
 use crate::devices::action::action_context::DeviceActionContext;
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use crate::firmware::target_result::FirmwareTargetOutcome;
+use crate::params::Strings;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_devices::firmware::image::{FirmwareComponentKind, images_from_config};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{Outcome, RpcError};
+
+params! { struct Args<'a> {
+    device: &'a str = DEVICE;
+    /// the rows of a firmware plan, each {target, image, component, from}
+    rows: Option<&'a Value> = mandatory(List);
+    /// the devices that share a plan row with this machine
+    neighbours: Option<Strings<'a>> = optional(Lines);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -24,19 +34,7 @@ pub(crate) static JOB: Job = Job {
         description: "Holds the machine, takes it out of service, and starts a `firmware_flash` \
             job for each row. Afterwards, the master returns the machine to service with \
             `device_return`. Returns `{target: {result, job, why}}`.",
-        params: &shared_job_params::with_inherited_params::<13>(&[
-            DEVICE,
-            Param::mandatory(
-                "rows",
-                ParamType::List,
-                "the rows of a firmware plan, each {target, image, component, from}",
-            ),
-            Param::optional(
-                "neighbours",
-                ParamType::Lines,
-                "the devices that share a plan row with this machine",
-            ),
-        ]),
+        params: &shared_job_params::with_inherited_params::<13>(Args::PARAMS),
         examples: &[r#"{"device": "web-04", "rows": [{"target": "BIOS", "image": "bios-2"}]}"#],
         locks: |state, params| {
             shared_job_params::maintenance_locks(state, params, JobPathLock::write)
@@ -104,7 +102,8 @@ impl FirmwareTargetFlashResult {
 }
 
 fn parse_plan_rows(params: &Params) -> Result<Vec<FirmwarePlanRow>, RpcError> {
-    let rows = params.get("rows").and_then(|rows| Vec::<FirmwarePlanRow>::deserialize(rows).ok());
+    let rows =
+        Args::read(params).rows.and_then(|rows| Vec::<FirmwarePlanRow>::deserialize(rows).ok());
     let is_complete = |row: &FirmwarePlanRow| row.image.is_some() && !row.target.is_empty();
     let rows = rows.filter(|rows| !rows.is_empty() && rows.iter().all(is_complete));
     let mut rows =

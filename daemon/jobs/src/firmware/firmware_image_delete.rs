@@ -1,12 +1,19 @@
 //! `firmware_image_delete`: deletes a stored firmware image.
 
 use super::{image_and_plan_lookup, shared_job_params};
-use crate::devices::shared_params;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::path_lock::JobPathLock;
+
+params! { struct Args<'a> {
+    /// the name of a stored image
+    image: &'a str = mandatory(Line);
+    /// delete the image even if a firmware snapshot needs it (default: false)
+    force: Option<bool> = optional(Bool);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -14,14 +21,7 @@ pub(crate) static JOB: Job = Job {
         summary: "Delete a firmware image",
         description: "The job is declined while an unfinished job or a firmware snapshot needs \
             the image. Nodes remove the file two hours after the image is deleted.",
-        params: &[
-            Param::mandatory("image", ParamType::Line, "the name of a stored image"),
-            Param::optional(
-                "force",
-                ParamType::Bool,
-                "delete the image even if a firmware snapshot needs it (default: false)",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"image": "r750-bios-1.13.2"}"#],
         locks: |_, _| vec![JobPathLock::write("firmware/images")],
         state_check: |state, _, params| image_and_plan_lookup::find_image(state, params).map(drop),
@@ -31,7 +31,8 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn firmware_image_delete(run: Run) -> Result<Value, JobError> {
-    let name = shared_params::str_param(run.params(), "image");
+    let args = Args::read(run.params());
+    let name = args.image;
     run.last_change_revision(&path(&["firmware"]));
     image_and_plan_lookup::find_image(&run.state(), run.params())?;
     image_and_plan_lookup::check_image_unused_by_jobs(&run, name)?;

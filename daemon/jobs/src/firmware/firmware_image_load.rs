@@ -5,12 +5,14 @@
 //! images. Two concurrent loads of one package therefore create only one image.
 
 use super::{dell_catalog_selection, image_and_plan_lookup, image_replicas, shared_job_params};
-use crate::devices::{probe_requests, shared_params};
+use crate::devices::probe_requests;
+use crate::params::Strings;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::device_config::check_name;
@@ -28,6 +30,29 @@ use tiebeam_proto::{Outcome, RpcError};
 
 const WARNINGS_MAX: usize = 50;
 
+params! { struct Args<'a> {
+    /// the source: a path below images.folder, https://… or s3://VOLUME/…
+    from: &'a str = mandatory(Line);
+    /// the tag for the added images
+    tag: Option<&'a str> = optional(Line);
+    /// the image name for a bare file
+    image: Option<&'a str> = optional(Line);
+    /// the fields for a bare file: {component, fits, version, …}
+    fields: Option<&'a Value> = optional(Dict).with_string_only_pointers(&STRING_FIELDS);
+    /// the nodes that have or can reach the files (default: any node)
+    via: Option<Strings<'a>> = optional(Nodes);
+    /// the checksum of the file, which also allows an http:// source
+    sha256: Option<&'a str> = optional(Line);
+    /// from a catalog, also load all packages for these models, such as [R750]
+    models: Strings<'a> = optional(Lines);
+    /// load every package in a catalog (default: false)
+    all: bool = optional(Bool);
+    /// also load driver packs and diagnostics (default: false)
+    tools: bool = optional(Bool);
+    /// download missing files from the vendor (default: false)
+    download: bool = optional(Bool);
+}}
+
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "firmware_image_load",
@@ -37,51 +62,7 @@ pub(crate) static JOB: Job = Job {
             `image` and `fields`. From a catalog, the job loads the packages that fit a \
             registered device. Returns `{added, known, refused}`, plus `skipped` for a \
             catalog.",
-        params: &[
-            Param::mandatory(
-                "from",
-                ParamType::Line,
-                "the source: a path below images.folder, https://… or s3://VOLUME/…",
-            ),
-            Param::optional("tag", ParamType::Line, "the tag for the added images"),
-            Param::optional("image", ParamType::Line, "the image name for a bare file"),
-            Param::optional(
-                "fields",
-                ParamType::Dict,
-                "the fields for a bare file: {component, fits, version, …}",
-            )
-            .with_string_only_pointers(&STRING_FIELDS),
-            Param::optional(
-                "via",
-                ParamType::Nodes,
-                "the nodes that have or can reach the files (default: any node)",
-            ),
-            Param::optional(
-                "sha256",
-                ParamType::Line,
-                "the checksum of the file, which also allows an http:// source",
-            ),
-            Param::optional(
-                "models",
-                ParamType::Lines,
-                "from a catalog, also load all packages for these models, such as [R750]",
-            ),
-            Param::optional(
-                "all",
-                ParamType::Bool,
-                "load every package in a catalog (default: false)",
-            ),
-            Param::optional(
-                "tools",
-                ParamType::Bool,
-                "also load driver packs and diagnostics (default: false)",
-            ),
-            Param::optional(
-                "download",
-                ParamType::Bool,
-                "download missing files from the vendor (default: false)",
-            ),
-        ],
+        params: Args::PARAMS,
         has_preview: true,
         examples: &[r#"{"from": "r750-2026-10.zip"}"#],
         state_check: |state, _, params| build_import_request(state, params).map(drop),
@@ -91,7 +72,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn build_import_request(state: &State, params: &Params) -> Result<FirmwareImportRequest, RpcError> {
-    let from = shared_params::str_param(params, "from");
+    let from = Args::read(params).from;
     let catalogs =
         images_from_config(&state.config).into_values().filter_map(|image| image.catalog);
     let mut load = FirmwareImportRequest {
@@ -143,7 +124,7 @@ fn build_import_request(state: &State, params: &Params) -> Result<FirmwareImport
 }
 
 fn parse_sha256(state: &State, params: &Params) -> Result<Option<String>, RpcError> {
-    let Some(hex) = params.get("sha256").and_then(Value::as_str) else { return Ok(None) };
+    let Some(hex) = Args::read(params).sha256 else { return Ok(None) };
     // Refuse the parameter `sha256` until all nodes support it. A node with an older version would
     // import the file without verifying the checksum.
     if state.feature_level < feature_level::MAKERS {
@@ -156,17 +137,17 @@ fn parse_sha256(state: &State, params: &Params) -> Result<Option<String>, RpcErr
 }
 
 fn parse_raw_image_params(params: &Params) -> Result<Option<(String, Value)>, RpcError> {
-    let (name, mut fields) =
-        match (params.get("image").and_then(Value::as_str), params.get("fields")) {
-            (None, None) => return Ok(None),
-            (Some(name), Some(fields)) => (name, fields.clone()),
-            (name, _) => {
-                return Err(RpcError::invalid(
-                    name.map_or("image", |_| "fields"),
-                    "a bare file needs `image` and `fields`",
-                ));
-            }
-        };
+    let args = Args::read(params);
+    let (name, mut fields) = match (args.image, args.fields) {
+        (None, None) => return Ok(None),
+        (Some(name), Some(fields)) => (name, fields.clone()),
+        (name, _) => {
+            return Err(RpcError::invalid(
+                name.map_or("image", |_| "fields"),
+                "a bare file needs `image` and `fields`",
+            ));
+        }
+    };
     normalise_list_fields(&mut fields);
     check_name("image", name)?;
     FirmwareImageMetadata::parse(&fields)?;
@@ -178,7 +159,8 @@ async fn import_on_any_node(
     run: &Run,
     load: &FirmwareImportRequest,
 ) -> Result<FirmwareImportResult, JobError> {
-    let via = run.param("via").map_or(vec!["all".to_owned()], |_| run.list_param("via"));
+    let args = Args::read(run.params());
+    let via = args.via.map_or(vec!["all".to_owned()], Strings::to_vec);
     let mut failures = Vec::new();
     for node in probe_requests::online_nodes_reaching_device(run, &via)
         .map_err(|failure| JobError::Failed(failure.why))?
@@ -296,6 +278,7 @@ fn warn_of_lost_limits(run: &Run, loaded: &mut FirmwareImportResult) -> Result<(
 }
 
 async fn firmware_image_load(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let mut loaded = run.memoize_across_reruns("loaded", import_and_replicate(&run)).await?;
     warn_of_lost_limits(&run, &mut loaded)?;
     if run.is_action_dry_run() {
@@ -309,7 +292,7 @@ async fn firmware_image_load(run: Run) -> Result<Value, JobError> {
     let mut added = FirmwareImagesByName::new();
     let mut known = Vec::new();
     for (name, mut fields) in found {
-        run.str_param("tag").into_iter().for_each(|tag| fields["tags"] = json!([tag]));
+        args.tag.into_iter().for_each(|tag| fields["tags"] = json!([tag]));
         let image = FirmwareImageMetadata::parse(&fields)?;
         if let Some(other) = find_duplicate_image(&name, &image, &stored, &added) {
             known.push(other.clone());

@@ -1,17 +1,26 @@
 //! `firmware_image_set`: changes an image's metadata.
 
 use super::{image_and_plan_lookup, shared_job_params};
-use crate::devices::shared_params;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::State;
 use tiebeam_core::config_path::path;
 use tiebeam_core::config_tree::merge_patch;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_devices::firmware::image::{FirmwareImageMetadata, STRING_FIELDS};
 use tiebeam_devices::firmware::image_description_parser::normalise_list_fields;
 use tiebeam_proto::RpcError;
+
+params! { struct Args<'a> {
+    /// the name of a stored image
+    image: &'a str = mandatory(Line);
+    /// the fields to change: {component, fits, version, order, tags, needs, …}
+    fields: &'a Value = mandatory(Dict).with_string_only_pointers(&STRING_FIELDS);
+    /// change the image even if a firmware snapshot needs this version (default: false)
+    force: Option<bool> = optional(Bool);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -19,20 +28,7 @@ pub(crate) static JOB: Job = Job {
         summary: "Change the fields of a firmware image",
         description: "Maps are merged, lists are replaced, and a null removes a field. The job is \
             declined while an unfinished job needs the image.",
-        params: &[
-            Param::mandatory("image", ParamType::Line, "the name of a stored image"),
-            Param::mandatory(
-                "fields",
-                ParamType::Dict,
-                "the fields to change: {component, fits, version, order, tags, needs, …}",
-            )
-            .with_string_only_pointers(&STRING_FIELDS),
-            Param::optional(
-                "force",
-                ParamType::Bool,
-                "change the image even if a firmware snapshot needs this version (default: false)",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"image": "r750-bios-1.15.2", "fields": {"tags": ["tested"]}}"#],
         locks: |_, _| vec![JobPathLock::write("firmware/images")],
         state_check: |state, _, params| merge_image_fields(state, params).map(drop),
@@ -43,12 +39,8 @@ pub(crate) static JOB: Job = Job {
 
 fn merge_image_fields(state: &State, params: &Params) -> Result<Value, RpcError> {
     let before = image_and_plan_lookup::find_image(state, params)?;
-    let old = state.config.redacted_value(&path(&[
-        "firmware",
-        "images",
-        shared_params::str_param(params, "image"),
-    ]));
-    let mut fields = merge_patch(old, &params["fields"]);
+    let old = state.config.redacted_value(&path(&["firmware", "images", Args::read(params).image]));
+    let mut fields = merge_patch(old, Args::read(params).fields);
     normalise_list_fields(&mut fields);
     image_and_plan_lookup::check_image_fields_supported(state, &fields)?;
     match FirmwareImageMetadata::parse(&fields)?.file == before.file {
@@ -58,7 +50,8 @@ fn merge_image_fields(state: &State, params: &Params) -> Result<Value, RpcError>
 }
 
 async fn firmware_image_set(run: Run) -> Result<Value, JobError> {
-    let name = shared_params::str_param(run.params(), "image");
+    let args = Args::read(run.params());
+    let name = args.image;
     let fields = merge_image_fields(&run.state(), run.params())?;
     let at = path(&["firmware", "images", name]);
     image_and_plan_lookup::check_image_unused_by_jobs(&run, name)?;

@@ -6,13 +6,21 @@ use crate::devices::action::action_context::{
     DeviceActionContext, DeviceRequestDeliveryStatus, EXTERNAL_POLICY,
 };
 use crate::devices::action::preconditions::{check_device_not_held, decline_if};
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_devices::device_hold::DeviceHold;
 use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
 use tiebeam_devices::probe_action_request::{BmcFirmwareUpdateOperation, DeviceActionRequest};
+
+params! { struct Args<'a> {
+    device: &'a str = DEVICE;
+    /// also delete a running job; restarts the Lifecycle Controller and requires a reason (default:
+    /// false)
+    force: bool = optional(Bool);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -22,15 +30,7 @@ pub(crate) static JOB: Job = Job {
             The iDRAC also discards settings that are waiting for a restart. The job is \
             declined while an iDRAC job is running. Returns `{result, deleted}`, where \
             `deleted` lists the update jobs that were open.",
-        params: &[
-            DEVICE,
-            Param::optional(
-                "force",
-                ParamType::Bool,
-                "also delete a running job; restarts the Lifecycle Controller and requires a \
-                    reason (default: false)",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"device": "web-04"}"#],
         locks: firmware_flash::device_and_bmc_locks,
         state_check: |state, _, params| shared_job_params::resolve_device(state, params).map(drop),
@@ -41,9 +41,10 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn firmware_queue_clear(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let (registry, device) = shared_job_params::resolve_device(&run.state(), run.params())?;
     let machine = DeviceActionContext::new(&run, &registry, &ACT_PARAMS, &device);
-    let force = run.bool_param("force", false);
+    let force = args.force;
     let open = machine.memoize("open", list_clearable_bmc_jobs(&machine, force)).await?;
     let request = (
         DeviceActionRequest::Update(BmcFirmwareUpdateOperation::ClearQueue { force }),

@@ -2,12 +2,14 @@
 
 use super::{device_filter, image_and_plan_lookup, plan_rows, shared_job_params};
 use crate::devices::shared_params::{self, DEVICES};
+use crate::params::Strings;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::firmware::image::images_from_config;
@@ -20,6 +22,17 @@ use tiebeam_proto::time::Time;
 /// Maximum lifetime of a firmware snapshot: ten years.
 const EXPIRY_S_MAX: i64 = 315_360_000;
 
+params! { struct Args<'a> {
+    /// a name for the new snapshot
+    name: &'a str = mandatory(Line);
+    devices: Strings<'a> = DEVICES;
+    /// seconds until the snapshot is deleted (default: never)
+    expires_in_s: Option<i64> = optional(Int).with_range(1, EXPIRY_S_MAX);
+    targets: Option<Strings<'a>> = shared_job_params::TARGETS;
+    filter: Option<&'a Value> = device_filter::FILTER;
+    fas_request: Option<&'a Value> = device_filter::FAS_REQUEST;
+}}
+
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "firmware_snapshot_create",
@@ -27,27 +40,12 @@ pub(crate) static JOB: Job = Job {
         description: "To plan a rollback to these versions, call `firmware_update` with \
             `snapshot`. Returns `{rows, no_way_back, unread}`, where `no_way_back` lists the \
             targets that have no rollback image.",
-        params: &[
-            Param::mandatory("name", ParamType::Line, "a name for the new snapshot"),
-            DEVICES,
-            Param::optional(
-                "expires_in_s",
-                ParamType::Int,
-                "seconds until the snapshot is deleted (default: never)",
-            )
-            .with_range(1, EXPIRY_S_MAX),
-            shared_job_params::TARGETS,
-            device_filter::FILTER,
-            device_filter::FAS_REQUEST,
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"name": "october", "devices": "all"}"#],
         locks: |_, params| {
-            vec![JobPathLock::write(format!(
-                "firmware/snapshots/{}",
-                shared_params::str_param(params, "name")
-            ))]
+            vec![JobPathLock::write(format!("firmware/snapshots/{}", Args::read(params).name))]
         },
-        precheck: |params| check_name("name", shared_params::str_param(params, "name")),
+        precheck: |params| check_name("name", Args::read(params).name),
         state_check: |state, caller, params| {
             shared_params::check_device_selectors(state, caller, params)?;
             device_filter::check(state, &DeviceRegistry::from_config(&state.config), params)
@@ -66,8 +64,9 @@ struct FirmwareSnapshotRow<'a> {
 }
 
 async fn firmware_snapshot_create(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let state = run.state();
-    let name = shared_params::str_param(run.params(), "name");
+    let name = args.name;
     if image_and_plan_lookup::firmware_snapshots(&state).contains_key(name) {
         return Err(JobError::Conflict(format!("there is a snapshot {name}; take another name")));
     }
@@ -106,7 +105,7 @@ async fn firmware_snapshot_create(run: Run) -> Result<Value, JobError> {
         targets.entry(row["target"].as_str().unwrap_or_default()).or_default().push(row)
     });
     let taken = run.clock().now();
-    let expires = run.int_param("expires_in_s").map(|seconds| Time(taken.0 + seconds * 1_000_000));
+    let expires = args.expires_in_s.map(|seconds| Time(taken.0 + seconds * 1_000_000));
     let job = run.job_id();
     let snapshot = json!({"job": job, "taken": taken, "expires": expires, "targets": targets});
     run.set_config(

@@ -6,6 +6,8 @@ use super::plan_rows::{self, ANY_TARGET};
 use super::shared_job_params::{self, TAG, TARGETS};
 use crate::devices::access_rights;
 use crate::devices::shared_params::{self, DEVICES_OR_ALL};
+use crate::params::Strings;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -16,6 +18,12 @@ use tiebeam_devices::firmware::image_selection::{
 };
 use tiebeam_proto::Kind;
 
+params! { struct Args<'a> {
+    devices: Option<Strings<'a>> = DEVICES_OR_ALL;
+    targets: Option<Strings<'a>> = TARGETS;
+    tag: Option<&'a str> = TAG;
+}}
+
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "firmware_status",
@@ -23,7 +31,7 @@ pub(crate) static JOB: Job = Job {
         summary: "Compare the running firmware with the newest images",
         description: "Returns `{rows}`, where each row is `{target, runs, image, newest, \
             compared, why, devices}`. Machines with the same values share a row.",
-        params: &[DEVICES_OR_ALL, TARGETS, TAG],
+        params: Args::PARAMS,
         examples: &[r#"{"devices": "group:web", "targets": ["BIOS"]}"#],
         groups: access_rights::VIEWER_GROUPS,
         state_check: shared_params::check_device_selectors,

@@ -10,11 +10,13 @@ use crate::devices::action::action_context::{
 };
 use crate::devices::shared_params::{self, DEVICES_OR_ALL};
 use crate::node_batches;
+use crate::params::Strings;
+use crate::params::params;
 use crate::saved_plan_records::applies_firmware_plan;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::device_action_state::PermitsCoveringJob;
-use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, saved_plans};
 use tiebeam_devices::device_config::Device;
@@ -26,6 +28,30 @@ use tiebeam_proto::{Outcome, RpcError};
 /// The parameters that a caller who only has a permit (delegated right) may not use.
 const ADMIN_PARAMS: [&str; 4] = ["any_device", "beside", "tell", "unhealthy"];
 
+params! { struct Args<'a> {
+    devices: Option<Strings<'a>> = DEVICES_OR_ALL;
+    /// plan a rollback to this firmware snapshot
+    snapshot: Option<&'a str> = optional(Line);
+    /// apply the plan that this job created
+    plan: Option<&'a str> = optional(JobId);
+    targets: Option<Strings<'a>> = TARGETS;
+    /// what to install: newest, oldest, a version or an image (default: newest)
+    to: &'a str = optional(Line);
+    tag: Option<&'a str> = TAG;
+    /// how many machines to update at once: a number or \"10%\" (default: 1)
+    batch: Option<&'a str> = node_batches::BATCH;
+    /// start no more machines after this many have failed (default: 1)
+    stop_after_failures: i64 = node_batches::STOP_AFTER_FAILURES, default 1;
+    /// a program defined with `acts`, to run at the end
+    tell: Option<&'a str> = optional(Line);
+    /// create and apply the plan in one call, without review (default: false)
+    unseen: Option<bool> = optional(Bool);
+    /// run without waiting for other updates (default: false)
+    beside: bool = optional(Bool);
+    filter: Option<&'a Value> = device_filter::FILTER;
+    fas_request: Option<&'a Value> = device_filter::FAS_REQUEST;
+}}
+
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "firmware_update",
@@ -34,51 +60,10 @@ pub(crate) static JOB: Job = Job {
             `{plan, summary, counts, rows, next}`. With `plan`, it applies exactly that \
             plan, with one child job per machine, and returns `{plan, summary, counts, rows, \
             held}`.",
-        params: &shared_job_params::with_inherited_params::<23>(&[
-            DEVICES_OR_ALL,
-            Param::optional(
-                "snapshot",
-                ParamType::Line,
-                "plan a rollback to this firmware snapshot",
-            ),
-            Param::optional("plan", ParamType::JobId, "apply the plan that this job created"),
-            TARGETS,
-            Param::optional(
-                "to",
-                ParamType::Line,
-                "what to install: newest, oldest, a version or an image (default: newest)",
-            ),
-            TAG,
-            Param {
-                about: "how many machines to update at once: a number or \"10%\" (default: 1)",
-                ..node_batches::BATCH
-            },
-            Param {
-                about: "start no more machines after this many have failed (default: 1)",
-                ..node_batches::STOP_AFTER_FAILURES
-            },
-            Param::optional(
-                "tell",
-                ParamType::Line,
-                "a program defined with `acts`, to run at the end",
-            ),
-            Param::optional(
-                "unseen",
-                ParamType::Bool,
-                "create and apply the plan in one call, without review (default: false)",
-            ),
-            Param::optional(
-                "beside",
-                ParamType::Bool,
-                "run without waiting for other updates (default: false)",
-            ),
-            device_filter::FILTER,
-            device_filter::FAS_REQUEST,
-        ]),
+        params: &shared_job_params::with_inherited_params::<23>(Args::PARAMS),
         examples: &[r#"{"devices": "group:web"}"#, r#"{"plan": "11.57", "batch": "10%"}"#],
         locks: |_, params| {
-            let takes_turn =
-                applies_firmware_plan(params) && !shared_params::bool_param(params, "beside");
+            let takes_turn = applies_firmware_plan(params) && !Args::read(params).beside;
             Vec::from_iter(takes_turn.then(|| JobPathLock::write("firmware/update")))
         },
         precheck: check_param_combination,
@@ -92,14 +77,19 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn check_param_combination(params: &Params) -> Result<(), RpcError> {
-    let has = |name: &str| params.contains_key(name);
-    if !["devices", "snapshot", "plan"].into_iter().any(has) {
+    let args = Args::read(params);
+    if let Args { devices: None, snapshot: None, plan: None, .. } = args {
         return Err(RpcError::invalid("devices", "give `devices`, `snapshot` or `plan`"));
     }
     for name in params.keys() {
         let why = match crate::saved_plan_records::FIRMWARE_APPLY_PARAMS.contains(&name.as_str()) {
-            false if has("plan") => "a plan is done as it was made; give this when you plan",
-            false if has("snapshot") && ["to", "tag"].contains(&name.as_str()) => {
+            false if args.plan.is_some() => {
+                "a plan is done as it was made; give this when you plan"
+            }
+            false
+                if args.snapshot.is_some()
+                    && [Args::to.name, Args::tag.name].contains(&name.as_str()) =>
+            {
                 "the snapshot says that"
             }
             true if !applies_firmware_plan(params) => "this call only plans; give this with `plan`",
@@ -115,27 +105,20 @@ fn check_params_against_state(
     caller: JobCaller<'_>,
     params: &Params,
 ) -> Result<(), RpcError> {
+    let args = Args::read(params);
     let registry = access_rights::visible_registry(state, caller);
-    if !params.contains_key("plan")
-        && shared_params::selected_devices(&registry, params)?.is_empty()
-    {
+    if args.plan.is_none() && shared_params::selected_devices(&registry, params)?.is_empty() {
         return Err(RpcError::invalid("devices", "no device is left; device_list shows them"));
     }
-    if shared_params::bool_param(params, "any_device")
-        && !images_from_config(&state.config).contains_key(shared_params::str_param(params, "to"))
+    if shared_job_params::InheritedArgs::read(params).any_device
+        && !images_from_config(&state.config).contains_key(args.to)
     {
         return Err(RpcError::invalid("any_device", "name an image in `to`"));
     }
-    params
-        .get("snapshot")
-        .map(|_| image_and_plan_lookup::find_snapshot(state, params, "snapshot"))
+    args.snapshot
+        .map(|_| image_and_plan_lookup::find_snapshot(state, params, Args::snapshot))
         .transpose()?;
-    params
-        .get("tell")
-        .map(|_| {
-            registry.find_device_action_program("tell", shared_params::str_param(params, "tell"))
-        })
-        .transpose()?;
+    args.tell.map(|program| registry.find_device_action_program("tell", program)).transpose()?;
     device_filter::check(state, &registry, params)?;
     preconditions::parse_required_checks(&registry, params).map(drop)
 }
@@ -166,8 +149,9 @@ fn permit_scope_for_call(
 }
 
 async fn firmware_update(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     if !applies_firmware_plan(run.params()) || run.is_action_dry_run() {
-        return Ok(json!(match run.str_param("plan") {
+        return Ok(json!(match args.plan {
             Some(id) =>
                 FirmwareUpdateReport::from_rows(&load_plan(&run, id).await?.0.rows_by_device()),
             None => update_planner::build_plan(&run).await?,
@@ -186,7 +170,7 @@ async fn firmware_update(run: Run) -> Result<Value, JobError> {
     let no_device = Device::default();
     let master = DeviceActionContext::new(&run, &registry, &ACT_PARAMS, &no_device);
     let (outcome, text, output) = master.memoize("ended", ended).await?;
-    if let Some(name) = run.str_param("tell") {
+    if let Some(name) = args.tell {
         let words = [
             ("job", run.job_id()),
             ("outcome", outcome.name().to_owned()),
@@ -214,7 +198,7 @@ async fn firmware_update(run: Run) -> Result<Value, JobError> {
 async fn apply_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
     let planned = async {
         rollout::wait_for_orphaned_child_jobs(run).await?;
-        let (mut plan, mut params) = match run.str_param("plan") {
+        let (mut plan, mut params) = match Args::read(run.params()).plan {
             Some(id) => load_plan(run, id).await?,
             None => (update_planner::build_plan(run).await?, Params::new()),
         };
@@ -226,7 +210,7 @@ async fn apply_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
         if permits.is_some_and(|permits| permits.is_empty() || !has_no_admin_params(&params)) {
             return Err(JobError::Declined("no valid permit covers the whole plan".to_owned()));
         }
-        let older = params.contains_key("snapshot").then(|| json!({"older": true}));
+        let older = Args::read(&params).snapshot.is_some().then(|| json!({"older": true}));
         plan.params = Some(shared_job_params::child_job_params(&params, older.unwrap_or_default()));
         Ok(plan)
     };

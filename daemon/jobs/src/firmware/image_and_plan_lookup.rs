@@ -1,13 +1,16 @@
 //! Looks up stored images, snapshots and plans, and finds the jobs and snapshots that need an
 //! image.
 
-use crate::devices::shared_params;
+use super::firmware_full_update;
+use super::firmware_update;
+use super::shared_job_params;
 use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::{JobError, Run, saved_plan_records};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tiebeam_core::State;
+use tiebeam_core::job_declaration::Param;
 use tiebeam_core::job_declaration::Params;
 use tiebeam_devices::firmware::image::{CATALOG_FIELDS, FirmwareImageMetadata, images_from_config};
 use tiebeam_devices::registry::{find_entry, parse_config_entries};
@@ -22,7 +25,7 @@ pub fn find_image(state: &State, params: &Params) -> Result<FirmwareImageMetadat
     find_entry(
         &images_from_config(&state.config),
         ("image", "image"),
-        shared_params::str_param(params, "image"),
+        shared_job_params::SharedArgs::read(params).image,
     )
     .cloned()
 }
@@ -46,11 +49,15 @@ pub fn firmware_snapshots(state: &State) -> BTreeMap<String, Value> {
 }
 
 /// Looks up the firmware snapshot that the parameter `field` names.
-pub fn find_snapshot(state: &State, params: &Params, field: &str) -> Result<Value, RpcError> {
+pub fn find_snapshot(
+    state: &State,
+    params: &Params,
+    Param { name: field, .. }: Param,
+) -> Result<Value, RpcError> {
     find_entry(
         &firmware_snapshots(state),
         (field, "snapshot"),
-        shared_params::str_param(params, field),
+        params.get(field).and_then(Value::as_str).unwrap_or_default(),
     )
     .cloned()
 }
@@ -84,13 +91,16 @@ pub fn check_image_unused_by_jobs(run: &Run, image: &str) -> Result<(), JobError
     for job in run.environment().latest_state().jobs.values().filter(|job| !job.has_ended()) {
         let params = &job.record.parameters;
         let needs = match (&*job.record.name, job.recorded.get(PLAN_KEY)) {
-            ("firmware_flash", _) => shared_params::str_param(params, "image") == image,
-            ("firmware_full_update", _) => params.get("rows").is_some_and(is_in),
+            ("firmware_flash", _) => shared_job_params::SharedArgs::read(params).image == image,
+            ("firmware_full_update", _) => {
+                firmware_full_update::Args::read(params).rows.is_some_and(is_in)
+            }
             ("firmware_update", Some(own)) => is_in(&own["rows"]),
             ("firmware_update", None) => {
-                find_plan_record(run, shared_params::str_param(params, "plan")).is_some_and(
-                    |plan| plan.result.result_output.iter().any(|all| is_in(&all["rows"])),
-                )
+                find_plan_record(run, firmware_update::Args::read(params).plan.unwrap_or_default())
+                    .is_some_and(|plan| {
+                        plan.result.result_output.iter().any(|all| is_in(&all["rows"]))
+                    })
             }
             _ => false,
         };
@@ -104,8 +114,9 @@ pub fn check_image_unused_by_jobs(run: &Run, image: &str) -> Result<(), JobError
 /// Declines a change to an image that a firmware snapshot needs for a rollback, unless `force` is
 /// given.
 pub fn check_unused_by_snapshots(run: &Run, image: &str) -> Result<(), JobError> {
-    let mut all =
-        firmware_snapshots(&run.state()).into_iter().filter(|_| !run.bool_param("force", false));
+    let mut all = firmware_snapshots(&run.state())
+        .into_iter()
+        .filter(|_| !shared_job_params::SharedArgs::read(run.params()).force);
     let needing =
         all.find(|(_, snapshot)| snapshot_rows(snapshot).any(|row| row["image"] == image));
     needing.map_or(Ok(()), |(name, _)| {

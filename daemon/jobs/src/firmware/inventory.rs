@@ -1,8 +1,9 @@
 //! Polls firmware inventories from BMCs: for one machine during its update, or for many machines at
 //! once.
 
+use super::shared_job_params;
 use crate::devices::action::action_context::DeviceActionContext;
-use crate::devices::{probe_requests, shared_params};
+use crate::devices::probe_requests;
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -68,7 +69,7 @@ impl BmcFirmwarePollResult {
         &self,
         params: &Params,
     ) -> Result<Vec<&FirmwareInventoryItem>, String> {
-        let wanted = shared_params::string_list_param(params, "targets");
+        let wanted = shared_job_params::SharedArgs::read(params).targets.to_vec();
         let all = &self.firmware.items;
         let items = Vec::from_iter(
             all.iter().filter(|item| wanted.is_empty() || item.matches_name_patterns(&wanted)),

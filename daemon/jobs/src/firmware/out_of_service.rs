@@ -2,6 +2,7 @@
 //! undo steps are stored before any request is sent, so every step can be undone after a crash.
 
 use super::plan_rows::FirmwarePlanRow;
+use super::shared_job_params;
 use super::{baseline, flash, preconditions};
 use crate::JobError;
 use crate::devices::action::action_context::{
@@ -27,7 +28,11 @@ pub async fn enter_maintenance(
     child_options: &ChildJobOptions,
 ) -> Result<DeviceHold, JobError> {
     let is_shared = rows.iter().any(|row| row.shared);
-    let neighbours = if is_shared { machine.run.list_param("neighbours") } else { Vec::new() };
+    let neighbours = if is_shared {
+        shared_job_params::SharedArgs::read(machine.run.params()).neighbours.to_vec()
+    } else {
+        Vec::new()
+    };
     let images = images_from_config(&machine.run.state().config);
     let stays_in_service = |row: &FirmwarePlanRow| {
         row.image

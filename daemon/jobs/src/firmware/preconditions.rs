@@ -2,8 +2,9 @@
 //! each image.
 
 use super::inventory::BmcFirmwarePollResult;
+use super::shared_job_params;
 use crate::devices::action::action_context::DeviceActionContext;
-use crate::devices::{probe_requests, shared_params};
+use crate::devices::probe_requests;
 use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -30,8 +31,11 @@ pub fn bmc_refusal_reason(polled: &BmcFirmwarePollResult, params: &Params) -> Op
 
 /// Describes the hardware fault that forbids an update or a restart, if there is one.
 pub fn health_refusal_reason(polled: &BmcFirmwarePollResult, params: &Params) -> Option<String> {
-    let defect =
-        polled.firmware.defect.as_ref().filter(|_| !shared_params::bool_param(params, "unhealthy"));
+    let defect = polled
+        .firmware
+        .defect
+        .as_ref()
+        .filter(|_| !shared_job_params::InheritedArgs::read(params).unhealthy);
     defect.map(|what| format!("{what}; `unhealthy: true` passes that"))
 }
 
@@ -96,7 +100,7 @@ pub fn parse_required_checks(
     registry: &DeviceRegistry,
     params: &Params,
 ) -> Result<Option<DeviceStatusQuery>, RpcError> {
-    parse_checks(registry, &shared_params::string_list_param(params, "require"))
+    parse_checks(registry, &shared_job_params::InheritedArgs::read(params).require.to_vec())
 }
 
 fn parse_checks(
@@ -142,7 +146,7 @@ pub async fn unmet_requirements(
 
 /// Declines the job if the machine fails a check that the parameter `require` lists.
 pub async fn check_requirements_met(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
-    let require = machine.run.list_param("require");
+    let require = shared_job_params::InheritedArgs::read(machine.run.params()).require.to_vec();
     let unmet = unmet_requirements(
         machine.run,
         machine.registry,

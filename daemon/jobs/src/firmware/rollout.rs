@@ -1,6 +1,7 @@
 //! Applies a firmware update plan with one child job for each machine, in a sliding window. Cluster
 //! nodes are updated last.
 
+use super::firmware_update;
 use super::image_and_plan_lookup::PLAN_KEY;
 use super::plan_rows::{self, FirmwarePlanRow, FirmwarePlanRowsByDevice, FirmwareUpdateReport};
 use super::shared_bmc;
@@ -117,7 +118,7 @@ pub fn caller_permits(run: &Run, devices: &[&String]) -> Option<Vec<u64>> {
 
 /// Waits for child jobs that are still running after their parent update was cancelled.
 pub async fn wait_for_orphaned_child_jobs(run: &Run) -> Result<(), JobError> {
-    while !run.bool_param("beside", false) {
+    while !firmware_update::Args::read(run.params()).beside {
         let state = run.environment().latest_state();
         let live = state.running.iter().map(|job| &state.jobs[job]);
         let orphans = live.filter(|job| {
@@ -140,6 +141,7 @@ pub async fn run_rollout(
     run: &Run,
     plan: &FirmwareUpdateReport,
 ) -> Result<FirmwareUpdateReport, JobError> {
+    let args = firmware_update::Args::read(run.params());
     let registry = DeviceRegistry::from_config(&run.state().config);
     let rows = plan.rows_by_device();
     let known = registry
@@ -168,10 +170,10 @@ pub async fn run_rollout(
         count,
         term,
     };
-    let at_once = run
-        .param("batch")
+    let at_once = args
+        .batch
         .map_or(1, |_| RollingNodeBatchLimits::from_params(run, count).size.min(CONCURRENCY_MAX));
-    let failures_max = run.int_param("stop_after_failures").unwrap_or(1);
+    let failures_max = args.stop_after_failures;
     let mut window = Window::new(run, &rollout, usize::try_from(failures_max).unwrap_or(0));
     window.run(&others, at_once).await?;
     window.run(&members, 1).await?;

@@ -1,9 +1,15 @@
 //! The parameters that an update passes to its child jobs, and the declarations that firmware jobs
 //! share.
 
+use super::device_claim;
+use super::device_return;
+use super::firmware_flash;
+use super::firmware_snapshot_create;
 use crate::devices::action::action_params::{DeviceActionParams, ParsedDeviceAction};
-use crate::devices::shared_params;
+use crate::params::Strings;
+use crate::params::params;
 use serde::Deserialize;
+use serde_json::Value;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
@@ -32,64 +38,44 @@ pub const TARGETS: Param = Param::optional(
 pub const TAG: Param =
     Param::optional("tag", ParamType::Line, "use the images with this tag (default: `default`)");
 
-/// The parameters that `firmware_flash` inherits from its parent jobs.
-const INHERITED: [Param; 10] = [
-    Param::optional(
-        "no_way_back",
-        ParamType::Bool,
-        "update even if there is no rollback image of the running version (default: false)",
-    ),
-    Param::optional(
-        "older",
-        ParamType::Bool,
-        "update even if the image is older or its version cannot be ordered (default: false)",
-    ),
-    Param::optional(
-        "same",
-        ParamType::Bool,
-        "update even if the image's version is already running (default: false)",
-    ),
-    Param::optional(
-        "any_device",
-        ParamType::Bool,
-        "update even if the named image is for other models (default: false)",
-    ),
-    Param::optional(
-        "unhealthy",
-        ParamType::Bool,
-        "update even if the machine's health is critical (default: false)",
-    ),
-    crate::devices::action::action_params::BUSY,
-    Param::optional(
-        "require",
-        ParamType::Lines,
-        "checks of device_status that must pass before each image and restart, and at the end",
-    ),
-    Param::optional(
-        "limit_s",
-        ParamType::Int,
-        "the time limit in seconds for one image on one target (default: 5400)",
-    )
-    .with_range(1, LIMIT_S.1.cast_signed()),
-    Param::optional(
-        "when",
-        ParamType::Line,
-        "when the BMC applies the image: restart or now (default: restart)",
-    )
-    .with_choices(&["restart", "now"]),
-    Param::optional(
-        "text_order",
-        ParamType::Bool,
-        "order versions of one form, such as C27 and C38, as text (default: false)",
-    ),
-];
+// The parameters that `firmware_flash` inherits from its parent jobs.
+params! { struct InheritedArgs<'a> {
+    /// update even if there is no rollback image of the running version (default: false)
+    no_way_back: Option<bool> = optional(Bool);
+    /// update even if the image is older or its version cannot be ordered (default: false)
+    older: Option<bool> = optional(Bool);
+    /// update even if the image's version is already running (default: false)
+    same: bool = optional(Bool);
+    /// update even if the named image is for other models (default: false)
+    any_device: bool = optional(Bool);
+    /// update even if the machine's health is critical (default: false)
+    unhealthy: bool = optional(Bool);
+    busy: bool = crate::devices::action::action_params::BUSY;
+    /// checks of device_status that must pass before each image and restart, and at the end
+    require: Strings<'a> = optional(Lines);
+    /// the time limit in seconds for one image on one target (default: 5400)
+    limit_s: u64 = optional(Int).with_range(1, LIMIT_S.1.cast_signed()), default LIMIT_S.0;
+    /// when the BMC applies the image: restart or now (default: restart)
+    when: Option<&'a str> = optional(Line).with_choices(&["restart", "now"]);
+    /// order versions of one form, such as C27 and C38, as text (default: false)
+    text_order: Option<bool> = optional(Bool);
+}}
 
-/// Appends the `INHERITED` parameters to a job's own parameter list.
+params! { struct SharedArgs<'a> {
+    filter: Option<&'a Value> = firmware_snapshot_create::Args::filter;
+    image: &'a str = firmware_flash::Args::image;
+    force: bool = device_return::Args::force;
+    targets: Strings<'a> = TARGETS;
+    neighbours: Strings<'a> = device_claim::Args::neighbours;
+    device: &'a str = DEVICE;
+}}
+
+/// Appends the inherited parameters to a job's own parameter list.
 pub const fn with_inherited_params<const ALL: usize>(own: &[Param]) -> [Param; ALL] {
     let mut all = [DEVICE; ALL];
     let (first, rest) = all.split_at_mut(own.len());
     first.copy_from_slice(own);
-    rest.copy_from_slice(&INHERITED);
+    rest.copy_from_slice(InheritedArgs::PARAMS);
     all
 }
 
@@ -124,14 +110,14 @@ pub static ACT_PARAMS: DeviceActionParams = DeviceActionParams {
 /// `own`.
 pub fn child_job_params(params: &Params, own: serde_json::Value) -> Params {
     let mut params = params.clone();
-    params.retain(|name, _| INHERITED.iter().any(|param| param.name == name));
+    params.retain(|name, _| InheritedArgs::PARAMS.iter().any(|param| param.name == name));
     params.extend(own.as_object().cloned().unwrap_or_default());
     params
 }
 
 /// Validates `when` and `limit_s`, parameters that a firmware job passes on to its child jobs.
 pub fn check_inherited_params(params: &Params) -> Result<(), RpcError> {
-    if !["", "restart", "now"].contains(&shared_params::str_param(params, "when")) {
+    if !["", "restart", "now"].contains(&InheritedArgs::read(params).when.unwrap_or_default()) {
         return Err(RpcError::invalid("when", "give restart or now"));
     }
     Ok(())
@@ -147,7 +133,7 @@ pub fn resolve_device(
     state: &State,
     params: &Params,
 ) -> Result<(DeviceRegistry, Device), RpcError> {
-    let name = shared_params::str_param(params, "device");
+    let name = SharedArgs::read(params).device;
     let registry = DeviceRegistry::from_config_for_device(&state.config, name);
     let own = DeviceSelectorResolver::new(&registry.devices).canonical_name(name).unwrap_or(name);
     let device = registry.resolve_device(own).map_err(|error| error.field("device"))?;
@@ -173,12 +159,12 @@ pub fn maintenance_locks(
         .iter()
         .cloned()
         .chain(others.map(str::to_owned))
-        .chain(shared_params::string_list_param(params, "neighbours"));
+        .chain(SharedArgs::read(params).neighbours.to_vec());
     let bmc = bmc.flatten().map(|bmc| on_bmc(format!("firmware/bmcs/{}", bmc.address)));
     names.map(|name| JobPathLock::write(format!("firmware/devices/{name}"))).chain(bmc).collect()
 }
 
 /// The time limit for flashing one image to one target, in seconds.
 pub fn flash_limit_s(params: &Params) -> u64 {
-    params.get("limit_s").and_then(|seconds| seconds.as_u64()).unwrap_or(LIMIT_S.0)
+    InheritedArgs::read(params).limit_s
 }

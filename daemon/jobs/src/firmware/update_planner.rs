@@ -1,6 +1,7 @@
 //! Builds a firmware update plan from one poll of the BMCs, with a row for each firmware target of
 //! each device.
 
+use super::firmware_update;
 use super::inventory::BmcFirmwarePollResult;
 use super::plan_rows::{
     self, ANY_TARGET, FirmwarePlanRow, FirmwarePlanRowsByDevice, FirmwareUpdateReport,
@@ -38,17 +39,24 @@ pub async fn build_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
     let params = run.params();
     let registry = access_rights::visible_registry(&state, run.caller_and_time());
     let images = images_from_config(&state.config);
-    let snapshot = run.param("snapshot").map(|_| snapshot_versions(run)).transpose()?;
+    let snapshot = firmware_update::Args::read(run.params())
+        .snapshot
+        .map(|_| snapshot_versions(run))
+        .transpose()?;
     let mut devices = shared_params::selected_devices(&registry, params)?;
     if let Some(known) = &snapshot
-        && run.param("devices").is_none()
+        && firmware_update::Args::read(run.params()).devices.is_none()
     {
         devices.retain(|device| known.contains_key(&device.target.name));
     }
     let (devices, statuses) = device_filter::poll_matching(run, &registry, devices).await?;
-    let unmet =
-        preconditions::unmet_requirements(run, &registry, &devices, &run.list_param("require"))
-            .await?;
+    let unmet = preconditions::unmet_requirements(
+        run,
+        &registry,
+        &devices,
+        &shared_job_params::InheritedArgs::read(run.params()).require.to_vec(),
+    )
+    .await?;
     let doubled = refusals_of_duplicates(run, &devices);
     let mut all = FirmwarePlanRowsByDevice::new();
     let mut shared = BTreeSet::new();
@@ -134,7 +142,7 @@ fn snapshot_versions(run: &Run) -> Result<FirmwareSnapshotVersions, JobError> {
     for row in image_and_plan_lookup::snapshot_rows(&image_and_plan_lookup::find_snapshot(
         &run.state(),
         run.params(),
-        "snapshot",
+        firmware_update::Args::snapshot,
     )?) {
         for device in plan_rows::row_device_names(row) {
             let target = row["target"].as_str().unwrap_or_default().to_owned();
@@ -193,7 +201,8 @@ fn plan_device_rows(
     }
     decline_unmet_prerequisites(images, polled, &mut rows);
     let gone = known.into_iter().flatten().filter(|(target, _)| {
-        run.param("targets").is_none() && polled.firmware.find_item_by_target(target).is_none()
+        firmware_update::Args::read(run.params()).targets.is_none()
+            && polled.firmware.find_item_by_target(target).is_none()
     });
     rows.extend(gone.map(|(target, _)| declined_row(target, "the BMC lists this target no more")));
     Ok(rows)
@@ -344,7 +353,7 @@ async fn warn_of_active_users(
         row.is_ready() && image.is_some_and(FirmwareImageMetadata::restarts_host)
     };
     let is_affected = |Device { target, .. }: &&Device| {
-        !run.bool_param("busy", false)
+        !shared_job_params::InheritedArgs::read(run.params()).busy
             && target.ssh.is_some()
             && all[&target.name].iter().any(restarts)
     };
@@ -393,6 +402,6 @@ fn build_plan_report(run: &Run, all: &FirmwarePlanRowsByDevice) -> FirmwareUpdat
         _ => format!("tiebeam exec firmware_update plan: {id}"),
     });
     output.plan = Some(id);
-    output.snapshot = run.str_param("snapshot").map(str::to_owned);
+    output.snapshot = firmware_update::Args::read(run.params()).snapshot.map(str::to_owned);
     output
 }

@@ -2,20 +2,25 @@
 
 use super::shared_job_params;
 use crate::devices::registry_edit::{self, DeviceRegistryEditSummary};
-use crate::devices::shared_params;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
+
+params! { struct Args<'a> {
+    /// the name of the vCenter
+    name: &'a str = mandatory(Line);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "vcenter_remove",
         summary: "Remove a vCenter",
         description: "Fails if the `host` field of a device refers to the vCenter.",
-        params: &[Param::mandatory("name", ParamType::Line, "the name of the vCenter")],
+        params: Args::PARAMS,
         examples: &[r#"{"name": "vc1"}"#],
         locks: registry_edit::DECLARATION.locks,
         state_check: |state, _, params| {
@@ -30,7 +35,7 @@ fn remove_vcenter_entry(
     registry: &mut DeviceRegistry,
     params: &Params,
 ) -> Result<DeviceRegistryEditSummary, RpcError> {
-    let name = shared_params::str_param(params, "name");
+    let name = Args::read(params).name;
     registry.vcenter_as_device("name", name)?;
     registry.vcenters.remove(name);
     registry_edit::check_no_dangling_references(registry)?;
@@ -38,7 +43,8 @@ fn remove_vcenter_entry(
 }
 
 async fn vcenter_remove(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     registry_edit::edit_copy_and_track_reads(&run, remove_vcenter_entry)?;
-    run.remove_config(&path(&["vcenters", shared_params::str_param(run.params(), "name")]))?;
+    run.remove_config(&path(&["vcenters", args.name]))?;
     Ok(Value::Null)
 }

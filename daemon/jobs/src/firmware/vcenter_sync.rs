@@ -6,14 +6,20 @@
 use super::shared_job_params;
 use crate::devices::result_summary::MultiDeviceResultSummary;
 use crate::devices::{probe_requests, registry_edit, shared_params};
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::device_config::{Device, HardwareIdentity};
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
+
+params! { struct Args<'a> {
+    /// the name of a vCenter registered with vcenter_set
+    vcenter: &'a str = mandatory(Line);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -22,15 +28,11 @@ pub(crate) static JOB: Job = Job {
         description: "Compares each host's UUID, and then its serial number, with the values that \
             `device_trust` recorded. Returns the host lists `{linked, kept, ambiguous, \
             unknown, summary}`.",
-        params: &[Param::mandatory(
-            "vcenter",
-            ParamType::Line,
-            "the name of a vCenter registered with vcenter_set",
-        )],
+        params: Args::PARAMS,
         examples: &[r#"{"vcenter": "vc1"}"#],
         state_check: |state, _, params| {
             DeviceRegistry::from_config(&state.config)
-                .vcenter_as_device("vcenter", shared_params::str_param(params, "vcenter"))
+                .vcenter_as_device("vcenter", Args::read(params).vcenter)
                 .map(drop)
         },
         ..shared_job_params::ACT
@@ -39,8 +41,9 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn vcenter_sync(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let registry = DeviceRegistry::from_config(&run.state().config);
-    let name = shared_params::str_param(run.params(), "vcenter");
+    let name = args.vcenter;
     let vcenter = [registry.vcenter_as_device("vcenter", name)?];
     let question = DeviceProbeOperation::Hosts(None);
     let base = DevicePollRequest {

@@ -4,16 +4,30 @@ use super::reader::JobHistoryReader;
 use super::timeline_job_details;
 use super::timeline_source::JobHistoryTimelineSource;
 use crate::error::invalid_param;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::config_path::PATH_BYTES_MAX;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_history::timeline::{
     self, DEFAULT_LIMIT, DEFAULT_PERIOD_US, HistoryTimelineSubject, TimelineQuery,
 };
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
+
+params! { struct Args<'a> {
+    /// a path, node, device, database, user or job, such as app/web, n12 or 11.951
+    about: Option<&'a str> = optional(Line);
+    /// show only what happened at or after this RFC 3339 time
+    since: Option<&'a str> = optional(Line);
+    /// show only what happened at or before this RFC 3339 time
+    until: Option<&'a str> = optional(Line);
+    /// how many of the newest rows to return, 1 to 1000 (default: 200)
+    limit: Option<usize> = optional(Int).with_range(1, 1000);
+    /// add `outcome`, `target`, `whole` and a `summary` without JSON to the rows of jobs
+    details: bool = optional(Bool);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -29,34 +43,7 @@ pub(crate) static JOB: Job = Job {
             history. It reads at most 200,000 records, and reports if there are more. If a \
             time was corrected, `off_s` says how far ahead the clock was. Users who may not \
             see all jobs see only their own.",
-        params: &[
-            Param::optional(
-                "about",
-                ParamType::Line,
-                "a path, node, device, database, user or job, such as app/web, n12 or 11.951",
-            ),
-            Param::optional(
-                "since",
-                ParamType::Line,
-                "show only what happened at or after this RFC 3339 time",
-            ),
-            Param::optional(
-                "until",
-                ParamType::Line,
-                "show only what happened at or before this RFC 3339 time",
-            ),
-            Param::optional(
-                "limit",
-                ParamType::Int,
-                "how many of the newest rows to return, 1 to 1000 (default: 200)",
-            )
-            .with_range(1, 1000),
-            Param::optional(
-                "details",
-                ParamType::Bool,
-                "add `outcome`, `target`, `whole` and a `summary` without JSON to the rows of jobs",
-            ),
-        ],
+        params: Args::PARAMS,
         users: &[],
         groups: &[],
         everyone: true,
@@ -69,18 +56,22 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
-    for name in ["since", "until"] {
-        let text = params.get(name).and_then(Value::as_str);
+    let args = Args::read(params);
+    for (name, text) in [("since", args.since), ("until", args.until)] {
         if text.is_some_and(|text| Time::parse(text).is_none()) {
             let error = invalid_param(name, format!("`{name}` must be an RFC 3339 time"));
             return Err(error.hint("for example 2026-12-23T04:00:00Z"));
         }
     }
-    let time = |name: &str| params.get(name).and_then(Value::as_str).and_then(Time::parse);
-    if time("since").zip(time("until")).is_some_and(|(since, until)| since > until) {
+    if args
+        .since
+        .and_then(Time::parse)
+        .zip(args.until.and_then(Time::parse))
+        .is_some_and(|(since, until)| since > until)
+    {
         return Err(invalid_param("since", "`since` is later than `until`").hint("swap the two"));
     }
-    let about = params.get("about").and_then(Value::as_str).unwrap_or_default();
+    let about = args.about.unwrap_or_default();
     if about.len() > PATH_BYTES_MAX + "path:".len() {
         return Err(invalid_param("about", format!("`about` has {PATH_BYTES_MAX} bytes at most")));
     }
@@ -88,19 +79,19 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 }
 
 fn what_happened(run: &Run, history: &dyn JobHistoryReader) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let source = JobHistoryTimelineSource::new(run, history);
-    let time = |name: &str| run.str_param(name).and_then(Time::parse);
     let clock_error_us = run.clock().clock_error_us();
-    let to = time("until").unwrap_or(Time(run.clock().now().0 - clock_error_us));
-    let limit = run.int_param("limit").and_then(|limit| usize::try_from(limit).ok());
+    let to = args.until.and_then(Time::parse).unwrap_or(Time(run.clock().now().0 - clock_error_us));
+    let limit = args.limit;
     let query = TimelineQuery {
         source: &source,
         user: run.caller(),
         sees_all: run.caller_job_visibility().sees_all,
         sees_database_events: may_run_db_info(run),
         names: run.state().node_names(),
-        since: time("since"),
-        until: time("until"),
+        since: args.since.and_then(Time::parse),
+        until: args.until.and_then(Time::parse),
         default_since: Time(to.0 - DEFAULT_PERIOD_US),
         to,
         limit: limit.unwrap_or(DEFAULT_LIMIT),
@@ -108,9 +99,9 @@ fn what_happened(run: &Run, history: &dyn JobHistoryReader) -> Result<Value, Job
         newest_record: run.state().chain.index,
         visible_database: None,
     };
-    let about = HistoryTimelineSubject::parse(&query, run.str_param("about"))?;
+    let about = HistoryTimelineSubject::parse(&query, args.about)?;
     let mut answer = timeline::what_happened(&query, &about)?;
-    if run.bool_param("details", false) {
+    if args.details {
         let path = if let HistoryTimelineSubject::Path(path) = &about { path.as_str() } else { "" };
         for row in answer["rows"].as_array_mut().into_iter().flatten() {
             timeline_job_details::add_job_details(run, row, path);

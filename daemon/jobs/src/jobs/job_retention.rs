@@ -1,21 +1,31 @@
 //! `job_retention`: sets the retention limits of the history.
 
 use crate::error::invalid_param;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::general_settings::{
     ClusterSettingDeclaration, HISTORY_BYTES, READS_KEEP_COUNT, READS_KEEP_DAYS,
 };
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_proto::RpcError;
 
 /// Maps each parameter to its setting in the section `history`.
 const SETTINGS: [(&str, &str); 3] = [
-    ("keep_bytes", "bytes_max"),
-    ("keep_count", "reads_keep_count"),
-    ("keep_days", "reads_keep_days"),
+    (Args::keep_bytes.name, "bytes_max"),
+    (Args::keep_count.name, "reads_keep_count"),
+    (Args::keep_days.name, "reads_keep_days"),
 ];
+
+params! { struct Args {
+    /// how many days to keep records of reads
+    keep_days: Option<i64> = optional(Int).with_range(READS_KEEP_DAYS.0, READS_KEEP_DAYS.1);
+    /// how many records of reads to keep
+    keep_count: Option<i64> = optional(Int).with_range(READS_KEEP_COUNT.0, READS_KEEP_COUNT.1);
+    /// the maximum size of the history in bytes, or 0 for no cluster-wide limit
+    keep_bytes: Option<i64> = optional(Int).with_range(HISTORY_BYTES.0, HISTORY_BYTES.1);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -29,18 +39,7 @@ pub(crate) static JOB: Job = Job {
             it is lower, and is the only limit if `keep_bytes` is 0. Deleted records cannot \
             be restored. Without parameters, the job changes nothing. Returns the values in \
             effect.",
-        params: &[
-            Param::optional("keep_days", ParamType::Int, "how many days to keep records of reads")
-                .with_range(READS_KEEP_DAYS.0, READS_KEEP_DAYS.1),
-            Param::optional("keep_count", ParamType::Int, "how many records of reads to keep")
-                .with_range(READS_KEEP_COUNT.0, READS_KEEP_COUNT.1),
-            Param::optional(
-                "keep_bytes",
-                ParamType::Int,
-                "the maximum size of the history in bytes, or 0 for no cluster-wide limit",
-            )
-            .with_range(HISTORY_BYTES.0, HISTORY_BYTES.1),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"keep_days": 30, "keep_count": 500000}"#, r#"{}"#],
         locks: |_, _| vec![JobPathLock::write("settings/history")],
         ..JobDeclaration::MODIFY

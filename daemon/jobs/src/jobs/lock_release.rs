@@ -1,10 +1,18 @@
 //! `lock_release`: releases the locks that a job still holds after ending as indeterminate.
 
 use crate::error::invalid_param;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
+
+params! { struct Args<'a> {
+    /// the job that holds the locks, as listed by lock_list
+    job_id: &'a str = mandatory(JobId);
+    /// how you know that none of the job's commands is still running
+    reason: &'a str = mandatory(Line);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -17,21 +25,10 @@ pub(crate) static JOB: Job = Job {
             is gone), release the locks and give a reason, which is kept in the record. \
             Returns the locks. A job that held no locks is released too, and commands of the \
             job that end later are no longer recorded.",
-        params: &[
-            Param::mandatory(
-                "job_id",
-                ParamType::JobId,
-                "the job that holds the locks, as listed by lock_list",
-            ),
-            Param::mandatory(
-                "reason",
-                ParamType::Line,
-                "how you know that none of the job's commands is still running",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"job_id": "11.89", "reason": "n12 was reinstalled, ticket 4711"}"#],
         precheck: |params| {
-            let reason = params.get("reason").and_then(Value::as_str).unwrap_or_default();
+            let reason = Args::read(params).reason;
             if reason.trim().is_empty() {
                 return Err(invalid_param("reason", "`reason` must say why"));
             }
@@ -43,7 +40,8 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn lock_release(run: Run) -> Result<Value, JobError> {
-    let job = run.str_param("job_id").unwrap_or_default();
+    let args = Args::read(run.params());
+    let job = args.job_id;
     let state = run.state();
     let Some(doubt) = state.doubts.values().find(|doubt| doubt.job == job) else {
         let text = format!("the job {job} is not in doubt; lock_list shows those that hold locks");

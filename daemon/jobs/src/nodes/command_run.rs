@@ -3,13 +3,39 @@
 use crate::error::invalid_param;
 use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits, run_in_batches};
 use crate::node_selector;
+use crate::params::Strings;
+use crate::params::params;
 use crate::{Job, JobError, JobOsCommandRequest, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Params};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::record::CommandRecord;
+
+params! { struct Args<'a> {
+    /// the full path of the program, followed by its arguments
+    argv: Strings<'a> = mandatory(Texts);
+    nodes: Option<&'a Value> = node_selector::NODES;
+    /// the operating system user to run as (default: the first in exec.users)
+    user: Option<&'a str> = optional(Name);
+    /// the full path of the working directory
+    cwd: Option<&'a str> = optional(Line);
+    /// variables to add to a clean environment, with string values
+    env: Option<&'a Params> = optional(TextDict).with_secrecy(JobParamRedaction::Secret);
+    /// the names of variables in env whose values are not secret
+    env_public: Strings<'a> = optional(Lines);
+    /// the standard input of the program
+    stdin: &'a str = optional(Text).with_secrecy(JobParamRedaction::Secret);
+    /// the time limit per node in seconds, 1 to 86400 (default: 300)
+    timeout_s: u64 = optional(Int).with_range(1, 86_400), default 300;
+    /// how many bytes of output to keep per node, or 0 to keep none
+    output_bytes_max: Option<u64> = optional(Int).with_range(0, 1 << 30);
+    batch: Option<&'a str> = node_batches::BATCH;
+    stop_after_failures: Option<i64> = node_batches::STOP_AFTER_FAILURES;
+    /// leave processes running that outlive the program, instead of terminating them
+    leave: bool = optional(Bool);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -30,52 +56,7 @@ pub(crate) static JOB: Job = Job {
             pass secrets through `stdin`. A program cannot gain privileges (`sudo` fails), \
             so use `user: root` instead. Regardless of `timeout_s`, the job ends one hour \
             after it was submitted, unless you set `deadline_s` next to `params`.",
-        params: &[
-            Param::mandatory(
-                "argv",
-                ParamType::Texts,
-                "the full path of the program, followed by its arguments",
-            ),
-            Param::optional("nodes", ParamType::Nodes, node_selector::NODES_HELP),
-            Param::optional(
-                "user",
-                ParamType::Name,
-                "the operating system user to run as (default: the first in exec.users)",
-            ),
-            Param::optional("cwd", ParamType::Line, "the full path of the working directory"),
-            Param::optional(
-                "env",
-                ParamType::TextDict,
-                "variables to add to a clean environment, with string values",
-            )
-            .with_secrecy(JobParamRedaction::Secret),
-            Param::optional(
-                "env_public",
-                ParamType::Lines,
-                "the names of variables in env whose values are not secret",
-            ),
-            Param::optional("stdin", ParamType::Text, "the standard input of the program")
-                .with_secrecy(JobParamRedaction::Secret),
-            Param::optional(
-                "timeout_s",
-                ParamType::Int,
-                "the time limit per node in seconds, 1 to 86400 (default: 300)",
-            )
-            .with_range(1, 86_400),
-            Param::optional(
-                "output_bytes_max",
-                ParamType::Int,
-                "how many bytes of output to keep per node, or 0 to keep none",
-            )
-            .with_range(0, 1 << 30),
-            node_batches::BATCH,
-            node_batches::STOP_AFTER_FAILURES,
-            Param::optional(
-                "leave",
-                ParamType::Bool,
-                "leave processes running that outlive the program, instead of terminating them",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[
             r#"{"argv": ["/usr/bin/uptime"]}"#,
             r#"{"argv": ["/usr/bin/systemctl", "is-system-running"], "nodes": ["rack=a", 13],
@@ -89,15 +70,16 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
-    let program = params.get("argv").and_then(|argv| argv.get(0)?.as_str()).unwrap_or_default();
+    let args = Args::read(params);
+    let program = args.argv.iter().next().unwrap_or_default();
     if !program.starts_with('/') {
         let error = invalid_param("argv", "`argv` must begin with a program's full path");
         return Err(error.hint("for example [\"/usr/bin/uptime\"]"));
     }
-    if params.get("cwd").and_then(Value::as_str).is_some_and(|cwd| !cwd.starts_with('/')) {
+    if args.cwd.is_some_and(|cwd| !cwd.starts_with('/')) {
         return Err(invalid_param("cwd", "`cwd` must be a full path"));
     }
-    let env = params.get("env").and_then(Value::as_object);
+    let env = args.env;
     if env.is_some_and(|env| !env.keys().all(|name| is_allowed_env_name(name))) {
         let text = "a variable's name must have letters, digits and _ only, and not be LD_…";
         return Err(invalid_param("env", text).hint("LD_… would run other code than exec.allow"));
@@ -113,30 +95,28 @@ fn is_allowed_env_name(name: &str) -> bool {
 }
 
 async fn command_run(run: Run) -> Result<Value, JobError> {
-    let leave = run.bool_param("leave", false);
-    if leave && run.state().feature_level < feature_level::PER_NODE {
+    let args = Args::read(run.params());
+    if args.leave && run.state().feature_level < feature_level::PER_NODE {
         let text = "`leave` is possible once every node has this version: see cluster_info";
         return Err(JobError::Declined(text.to_owned()));
     }
-    let nodes = node_selector::select_unsuspended_nodes(&run, "nodes")?;
-    let number = |name: &str| run.int_param(name).and_then(|number| u64::try_from(number).ok());
-    let env: BTreeMap<String, String> = run
-        .param("env")
-        .and_then(Value::as_object)
+    let nodes = node_selector::select_unsuspended_nodes(&run)?;
+    let env: BTreeMap<String, String> = args
+        .env
         .into_iter()
         .flatten()
         .filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned())))
         .collect();
     let request = JobOsCommandRequest {
-        argv: run.list_param("argv"),
-        user: run.str_param("user").map(str::to_owned),
-        cwd: run.str_param("cwd").map(str::to_owned),
+        argv: args.argv.to_vec(),
+        user: args.user.map(str::to_owned),
+        cwd: args.cwd.map(str::to_owned),
         env,
-        env_public: run.list_param("env_public"),
-        stdin: run.str_param("stdin").unwrap_or_default().to_owned(),
-        timeout_s: number("timeout_s").unwrap_or(300),
-        output_bytes_max: number("output_bytes_max"),
-        leave,
+        env_public: args.env_public.to_vec(),
+        stdin: args.stdin.to_owned(),
+        timeout_s: args.timeout_s,
+        output_bytes_max: args.output_bytes_max,
+        leave: args.leave,
         ..JobOsCommandRequest::default()
     };
     let each = |node: u32| {

@@ -4,14 +4,25 @@ use crate::environment_traits::SupportArchiveRequest;
 use crate::error::invalid_param;
 use crate::node_selector;
 use crate::nodes::journalctl;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{Outcome, RpcError};
 
 /// Default timeout for a node's response, in seconds.
 const TIMEOUT_S: u64 = 60;
+
+params! { struct Args<'a> {
+    nodes: Option<&'a Value> = node_selector::NODES;
+    /// the start of the period, such as 2026-11-20T06:00:00Z (default: one day ago)
+    start_date: Option<&'a str> = optional(Line);
+    /// the end of the period (default: now)
+    end_date: Option<&'a str> = optional(Line);
+    /// the time limit per node in seconds, 1 to 600 (default: 60)
+    timeout: u64 = optional(Int).with_range(1, 600), default TIMEOUT_S;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -27,27 +38,13 @@ pub(crate) static JOB: Job = Job {
             The last five archives are kept. Returns `{file, node, bytes, nodes: {node: \
             \"ok\" or why not}}`. If a node does not respond, the job fails and the archive \
             is written without that node.",
-        params: &[
-            Param::optional("nodes", ParamType::Nodes, node_selector::NODES_HELP),
-            Param::optional(
-                "start_date",
-                ParamType::Line,
-                "the start of the period, such as 2026-11-20T06:00:00Z (default: one day ago)",
-            ),
-            Param::optional("end_date", ParamType::Line, "the end of the period (default: now)"),
-            Param::optional(
-                "timeout",
-                ParamType::Int,
-                "the time limit per node in seconds, 1 to 600 (default: 60)",
-            )
-            .with_range(1, 600),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{}"#, r#"{"nodes": [11], "start_date": "2026-11-20 06:00:00"}"#],
         deadline_s: Some(1800),
         always_recorded: true,
         precheck: check_params,
         targets: |state, _, params| {
-            crate::node_selector::job_targets_from_nodes(state, params, "nodes")
+            crate::node_selector::job_targets_from_nodes(state, params, Args::nodes)
         },
         ..JobDeclaration::ACT
     },
@@ -55,31 +52,30 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
-    for name in ["start_date", "end_date"] {
-        let text = params.get(name).and_then(Value::as_str);
+    let args = Args::read(params);
+    let range = [("start_date", args.start_date), ("end_date", args.end_date)];
+    for (name, text) in range {
         if text.is_some_and(|text| journalctl::parse_timestamp(text).is_none()) {
             let error = invalid_param(name, format!("`{name}` must be a time"));
             return Err(error.hint("for example 2026-11-20T06:00:00Z or 2026-11-20 06:00:00"));
         }
     }
-    journalctl::check_time_range(params, "start_date", "end_date")?;
+    journalctl::check_time_range(range)?;
     Ok(())
 }
 
 async fn debug_collect(run: Run) -> Result<Value, JobError> {
-    let nodes = node_selector::nodes_from_param(&run, "nodes")?;
-    let time = |name: &str| {
-        let seconds = run.str_param(name).and_then(journalctl::parse_timestamp)?;
+    let args = Args::read(run.params());
+    let nodes = node_selector::nodes_from_param(&run, Args::nodes)?;
+    let time = |text: Option<&str>| {
+        let seconds = text.and_then(journalctl::parse_timestamp)?;
         seconds.checked_mul(1_000_000).map(Time)
     };
     let request = SupportArchiveRequest {
         nodes: nodes.clone(),
-        from: time("start_date"),
-        to: time("end_date"),
-        timeout_s: run
-            .int_param("timeout")
-            .and_then(|s| u64::try_from(s).ok())
-            .unwrap_or(TIMEOUT_S),
+        from: time(args.start_date),
+        to: time(args.end_date),
+        timeout_s: args.timeout,
     };
     let found = run.cluster().write_support_archive(request).await?;
     let why = |node: &u32| found.failed.iter().find(|(one, _)| one == node).map(|(_, why)| why);

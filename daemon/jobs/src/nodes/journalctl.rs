@@ -4,11 +4,10 @@
 //! command except validated names. The command prints the newest line first, because before systemd
 //! 254 `--lines` with `--since` otherwise returns the oldest lines.
 
+use super::log_collect;
 use crate::Run;
 use crate::error::invalid_param;
 use crate::nodes::systemctl;
-use serde_json::Value;
-use tiebeam_core::job_declaration::Params;
 use tiebeam_proto::{RpcError, time::Time};
 
 /// Maximum number of lines collected from one node. The history record stores only the first and
@@ -27,9 +26,10 @@ pub(crate) fn parse_timestamp(text: &str) -> Option<i64> {
 }
 
 /// Rejects a period whose end `to` is before its start `from`.
-pub(crate) fn check_time_range(params: &Params, from: &str, to: &str) -> Result<(), RpcError> {
-    let time = |name: &str| params.get(name).and_then(Value::as_str).and_then(parse_timestamp);
-    match (time(from), time(to)) {
+pub(crate) fn check_time_range(
+    [(from, begin), (to, end)]: [(&str, Option<&str>); 2],
+) -> Result<(), RpcError> {
+    match (begin.and_then(parse_timestamp), end.and_then(parse_timestamp)) {
         (Some(begin), Some(end)) if end < begin => {
             Err(invalid_param(to, format!("`{to}` must not be before `{from}`")))
         }
@@ -77,24 +77,24 @@ pub(crate) fn is_syslog_identifier(text: &str) -> bool {
 
 /// Builds the `journalctl` command line.
 pub(crate) fn build_argv(run: &Run) -> Vec<String> {
-    let time = |name: &str| run.str_param(name).and_then(parse_timestamp);
-    let back = run.str_param("default_interval").and_then(parse_duration_s).unwrap_or(INTERVAL_S);
-    let since = match (time("start_time"), time("stop_time")) {
-        (Some(start), _) => format!("@{start}"),
-        (None, Some(stop)) => format!("@{}", stop.saturating_sub_unsigned(back)),
-        (None, None) => format!("-{back}s"),
-    };
+    let args = log_collect::Args::read(run.params());
+    let back = args.default_interval.and_then(parse_duration_s).unwrap_or(INTERVAL_S);
+    let since =
+        match (args.start_time.and_then(parse_timestamp), args.stop_time.and_then(parse_timestamp))
+        {
+            (Some(start), _) => format!("@{start}"),
+            (None, Some(stop)) => format!("@{}", stop.saturating_sub_unsigned(back)),
+            (None, None) => format!("-{back}s"),
+        };
     // Do not pass `--quiet`, because it suppresses the message that no journal exists.
     let flags = ["journalctl", "--no-pager", "--reverse", "--output=short-iso"];
     let mut argv: Vec<String> = flags.map(str::to_owned).to_vec();
     argv.push(format!("--lines={LINES_MAX}"));
     argv.push(format!("--since={since}"));
-    argv.extend(time("stop_time").map(|stop| format!("--until=@{stop}")));
-    argv.extend(
-        run.str_param("error_level").and_then(parse_priority).map(|p| format!("--priority={p}")),
-    );
-    argv.extend(run.str_param("identifier").map(|name| format!("--identifier={name}")));
-    let units = run.list_param("services");
+    argv.extend(args.stop_time.and_then(parse_timestamp).map(|stop| format!("--until=@{stop}")));
+    argv.extend(args.error_level.and_then(parse_priority).map(|p| format!("--priority={p}")));
+    argv.extend(args.identifier.map(|name| format!("--identifier={name}")));
+    let units = args.services.to_vec();
     argv.extend(
         units.iter().filter_map(|s| systemctl::parse_unit_name(s)).map(|u| format!("--unit={u}")),
     );

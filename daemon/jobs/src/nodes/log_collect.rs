@@ -7,10 +7,35 @@ use crate::nodes::journalctl::{
     self, is_syslog_identifier, parse_duration_s, parse_priority, parse_timestamp,
 };
 use crate::nodes::systemctl;
+use crate::params::Strings;
+use crate::params::params;
 use crate::{Job, JobError, JobOsCommandRequest, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode, Params};
 use tiebeam_proto::RpcError;
+
+params! { struct Args<'a> {
+    /// the systemd units, such as [sshd, chronyd]
+    services: Strings<'a> = mandatory(Lines);
+    nodes: Option<&'a Value> = node_selector::NODES;
+    /// the earliest time to include
+    start_time: Option<&'a str> = optional(Line);
+    /// the latest time to include
+    stop_time: Option<&'a str> = optional(Line);
+    /// how far back to go without start_time (default: 1h)
+    default_interval: Option<&'a str> = optional(IntOrLine);
+    /// the minimum severity: ERR, WARN, NOTICE or INFO
+    error_level: Option<&'a str> = optional(Line)
+        .with_choices(&["EMERG", "ALERT", "CRIT", "ERR", "WARN", "NOTICE", "INFO", "DEBUG"]);
+    /// return only lines with this syslog identifier
+    identifier: Option<&'a str> = optional(Line);
+    /// continue after the previous call (not supported in this version)
+    tag: Option<&'a str> = optional(Line);
+    /// the time limit per node in seconds, 1 to 3600 (default: 60)
+    timeout_s: Option<i64> = optional(Int).with_range(1, 3600);
+    batch: Option<&'a str> = node_batches::BATCH;
+    stop_after_failures: Option<i64> = node_batches::STOP_AFTER_FAILURES;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -25,45 +50,7 @@ pub(crate) static JOB: Job = Job {
             64 KiB, the lines in the middle are left out, and a warning says where to find \
             them. The job is always recorded in the history.",
         execution: JobExecutionMode::Long,
-        params: &[
-            Param::mandatory(
-                "services",
-                ParamType::Lines,
-                "the systemd units, such as [sshd, chronyd]",
-            ),
-            Param::optional("nodes", ParamType::Nodes, node_selector::NODES_HELP),
-            Param::optional("start_time", ParamType::Line, "the earliest time to include"),
-            Param::optional("stop_time", ParamType::Line, "the latest time to include"),
-            Param::optional(
-                "default_interval",
-                ParamType::IntOrLine,
-                "how far back to go without start_time (default: 1h)",
-            ),
-            Param::optional(
-                "error_level",
-                ParamType::Line,
-                "the minimum severity: ERR, WARN, NOTICE or INFO",
-            )
-            .with_choices(&["EMERG", "ALERT", "CRIT", "ERR", "WARN", "NOTICE", "INFO", "DEBUG"]),
-            Param::optional(
-                "identifier",
-                ParamType::Line,
-                "return only lines with this syslog identifier",
-            ),
-            Param::optional(
-                "tag",
-                ParamType::Line,
-                "continue after the previous call (not supported in this version)",
-            ),
-            Param::optional(
-                "timeout_s",
-                ParamType::Int,
-                "the time limit per node in seconds, 1 to 3600 (default: 60)",
-            )
-            .with_range(1, 3600),
-            node_batches::BATCH,
-            node_batches::STOP_AFTER_FAILURES,
-        ],
+        params: Args::PARAMS,
         examples: &[
             r#"{"services": ["sshd"], "default_interval": "15m"}"#,
             r#"{"services": ["sshd", "chronyd"], "nodes": [11], "error_level": "WARN",
@@ -79,36 +66,33 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
-    let services = params.get("services").and_then(Value::as_array);
-    let services = services.into_iter().flatten().filter_map(Value::as_str);
-    let units: Option<Vec<String>> = services.map(systemctl::parse_unit_name).collect();
+    let args = Args::read(params);
+    let units: Option<Vec<String>> = args.services.iter().map(systemctl::parse_unit_name).collect();
     if units.is_none_or(|units| units.is_empty() || units.len() > 64) {
         return Err(invalid_param("services", "`services` must be 1 to 64 names of units"));
     }
-    let is_invalid = |name: &str, fits: &dyn Fn(&str) -> bool| {
-        params.get(name).and_then(Value::as_str).is_some_and(|text| !fits(text))
-    };
-    for name in ["start_time", "stop_time"] {
-        if is_invalid(name, &|text| parse_timestamp(text).is_some()) {
+    let range = [("start_time", args.start_time), ("stop_time", args.stop_time)];
+    for (name, text) in range {
+        if text.is_some_and(|text| parse_timestamp(text).is_none()) {
             let error = invalid_param(name, format!("`{name}` must be a time"));
             return Err(error.hint("2026-11-20 04:05:06 (UTC) or 2026-11-20T04:05:06+01:00"));
         }
     }
-    journalctl::check_time_range(params, "start_time", "stop_time")?;
-    if is_invalid("default_interval", &|text| parse_duration_s(text).is_some()) {
+    journalctl::check_time_range(range)?;
+    if args.default_interval.is_some_and(|text| parse_duration_s(text).is_none()) {
         let error =
             invalid_param("default_interval", "`default_interval` must be a length of time");
         return Err(error.hint("seconds, or for example 1d 12h"));
     }
-    if is_invalid("error_level", &|text| parse_priority(text).is_some()) {
+    if args.error_level.is_some_and(|text| parse_priority(text).is_none()) {
         let error = invalid_param("error_level", "`error_level` must be the name of a severity");
         return Err(error.hint("ERR, WARN, NOTICE or INFO"));
     }
-    if is_invalid("identifier", &is_syslog_identifier) {
+    if args.identifier.is_some_and(|text| !is_syslog_identifier(text)) {
         let text = "`identifier` must be a syslog identifier: letters, digits, _.@:/-";
         return Err(invalid_param("identifier", text));
     }
-    if params.contains_key("tag") {
+    if args.tag.is_some() {
         // Reject the parameter `tag`, which is not implemented. This job is compatible with the API
         // of Exasol's ConfD, where `tag` names a stored log position from which the next call
         // continues. Do not reuse the name for a filter, because ConfD clients would then get empty
@@ -121,7 +105,7 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 }
 
 async fn log_collect(run: Run) -> Result<Value, JobError> {
-    let nodes = node_selector::select_unsuspended_nodes(&run, "nodes")?;
+    let nodes = node_selector::select_unsuspended_nodes(&run)?;
     let argv = journalctl::build_argv(&run);
     let each = |node: u32| {
         let request = systemctl::builtin_command_request(&run, format!("log-n{node}"), node, &[]);

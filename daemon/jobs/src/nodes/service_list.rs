@@ -3,9 +3,18 @@
 use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits, run_in_batches};
 use crate::node_selector;
 use crate::nodes::systemctl;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode, Param, ParamType};
+use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode};
+
+params! { struct Args<'a> {
+    nodes: Option<&'a Value> = node_selector::NODES;
+    /// the time limit per node in seconds, 1 to 3600 (default: 60)
+    timeout_s: Option<i64> = optional(Int).with_range(1, 3600);
+    batch: Option<&'a str> = node_batches::BATCH;
+    stop_after_failures: Option<i64> = node_batches::STOP_AFTER_FAILURES;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -16,17 +25,7 @@ pub(crate) static JOB: Job = Job {
             service that systemd has loaded, whether or not it is running. If a list is too \
             long for a record, its middle is left out and the job gives a warning.",
         execution: JobExecutionMode::Long,
-        params: &[
-            Param::optional("nodes", ParamType::Nodes, node_selector::NODES_HELP),
-            Param::optional(
-                "timeout_s",
-                ParamType::Int,
-                "the time limit per node in seconds, 1 to 3600 (default: 60)",
-            )
-            .with_range(1, 3600),
-            node_batches::BATCH,
-            node_batches::STOP_AFTER_FAILURES,
-        ],
+        params: Args::PARAMS,
         examples: &["{}", r#"{"nodes": [11]}"#, r#"{"batch": 10}"#],
         deadline_s: Some(3700),
         precheck: |params| node_batches::check_batch_params(params),
@@ -36,7 +35,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn service_list(run: Run) -> Result<Value, JobError> {
-    let nodes = node_selector::select_unsuspended_nodes(&run, "nodes")?;
+    let nodes = node_selector::select_unsuspended_nodes(&run)?;
     let each = |node: u32| {
         let run = run.clone();
         Box::pin(async move { list_units_on_node(&run, node).await }) as _

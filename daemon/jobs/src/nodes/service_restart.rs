@@ -16,7 +16,7 @@ pub(crate) static JOB: Job = Job {
             node fails, the job fails and its message names the node. All nodes restart the \
             service at once, unless `batch` limits how many do. With `batch: 1` and \
             `stop_after_failures: 1`, the job stops at the first node that fails.",
-        params: systemctl::START_PARAMS,
+        params: systemctl::StartArgs::PARAMS,
         examples: &[
             r#"{"service": "chronyd", "nodes": [11, 12]}"#,
             r#"{"service": "chronyd", "batch": 1, "stop_after_failures": 1}"#,

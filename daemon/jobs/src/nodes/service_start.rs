@@ -15,7 +15,7 @@ pub(crate) static JOB: Job = Job {
             state of the service on each node: `{node: {unit, load, active, sub, pid, \
             exit_status, enabled, since, restarts}}`. If any node fails, the job fails and \
             its message names the node.",
-        params: systemctl::START_PARAMS,
+        params: systemctl::StartArgs::PARAMS,
         examples: &[
             r#"{"service": "chronyd", "nodes": [11, 12]}"#,
             r#"{"service": "chronyd", "batch": "20%", "stop_after_failures": 2}"#,

@@ -16,7 +16,7 @@ pub(crate) static JOB: Job = Job {
             restarts}}` as systemd reports it. If a node does not know the service, the job \
             fails, and the output still has the states from the other nodes.",
         execution: JobExecutionMode::Long,
-        params: systemctl::PARAMS,
+        params: systemctl::Args::PARAMS,
         examples: &[
             r#"{"service": "sshd"}"#,
             r#"{"service": "sshd", "nodes": "rack=a", "batch": 10}"#,
@@ -29,8 +29,11 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn service_state(run: Run) -> Result<Value, JobError> {
-    let nodes = node_selector::select_unsuspended_nodes(&run, "nodes")?;
-    let service = run.str_param("service").and_then(systemctl::parse_unit_name).unwrap_or_default();
+    let nodes = node_selector::select_unsuspended_nodes(&run)?;
+    let service = systemctl::Args::read(run.params())
+        .service
+        .and_then(systemctl::parse_unit_name)
+        .unwrap_or_default();
     let each = |node: u32| {
         let run = run.clone();
         let service = service.clone();

@@ -6,6 +6,7 @@
 use crate::error::invalid_param;
 use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits, run_in_batches};
 use crate::node_selector;
+use crate::params::params;
 use crate::{JobError, JobOsCommandRequest, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::State;
@@ -51,12 +52,24 @@ const SETTLE: Param = Param::optional(
 )
 .with_range(0, 3600);
 
-/// Parameters of a job about one service.
-pub(crate) const PARAMS: &[Param] =
-    &[SERVICE, NODES, TIMEOUT, node_batches::BATCH, node_batches::STOP_AFTER_FAILURES];
-/// Parameters of a job that starts a service.
-pub(crate) const START_PARAMS: &[Param] =
-    &[SERVICE, NODES, TIMEOUT, node_batches::BATCH, node_batches::STOP_AFTER_FAILURES, SETTLE];
+// Parameters of a job about one service.
+params! { struct Args<'a> {
+    service: Option<&'a str> = SERVICE;
+    nodes: Option<&'a Value> = NODES;
+    timeout_s: u64 = TIMEOUT, default 60;
+    batch: Option<&'a str> = node_batches::BATCH;
+    stop_after_failures: Option<i64> = node_batches::STOP_AFTER_FAILURES;
+}}
+
+// Parameters of a job that starts a service.
+params! { struct StartArgs<'a> {
+    service: &'a str = SERVICE;
+    nodes: Option<&'a Value> = NODES;
+    timeout_s: Option<i64> = TIMEOUT;
+    batch: Option<&'a str> = node_batches::BATCH;
+    stop_after_failures: Option<i64> = node_batches::STOP_AFTER_FAILURES;
+    settle_s: u64 = SETTLE, default SETTLE_S;
+}}
 
 /// Default number of seconds that a service must stay up for its start to count as successful. A
 /// daemon with a bad configuration often starts normally, and exits only a second or two later.
@@ -93,11 +106,7 @@ pub(crate) fn parse_unit_name(text: &str) -> Option<String> {
 
 /// Checks the parameters [`PARAMS`].
 pub(crate) fn check_service_params(params: &Params) -> Result<(), RpcError> {
-    if params
-        .get("service")
-        .and_then(Value::as_str)
-        .is_some_and(|text| parse_unit_name(text).is_none())
-    {
+    if Args::read(params).service.is_some_and(|text| parse_unit_name(text).is_none()) {
         let text = "`service` must be a unit's name: letters, digits and :_.@\\- only";
         return Err(invalid_param("service", text).hint("for example sshd"));
     }
@@ -107,12 +116,9 @@ pub(crate) fn check_service_params(params: &Params) -> Result<(), RpcError> {
 /// Returns a lock on the service for each selected node, so that only one operation runs on a
 /// service at a time.
 pub(crate) fn service_write_locks(state: &State, params: &Params) -> Vec<JobPathLock> {
-    let service =
-        params.get("service").and_then(Value::as_str).and_then(parse_unit_name).unwrap_or_default();
-    match params
-        .get("nodes")
-        .and_then(|wanted| node_selector::resolve_nodes_unless_all(state, wanted))
-    {
+    let args = Args::read(params);
+    let service = args.service.and_then(parse_unit_name).unwrap_or_default();
+    match args.nodes.and_then(|wanted| node_selector::resolve_nodes_unless_all(state, wanted)) {
         Some(nodes) => {
             nodes.iter().map(|node| JobPathLock::for_service(&service, Some(*node))).collect()
         }
@@ -127,15 +133,16 @@ pub(crate) fn builtin_command_request(
     node: u32,
     argv: &[&str],
 ) -> JobOsCommandRequest {
-    let timeout_s = run.int_param("timeout_s").and_then(|s| u64::try_from(s).ok()).unwrap_or(60);
+    let timeout_s = Args::read(run.params()).timeout_s;
     let argv = argv.iter().map(|argument| (*argument).to_owned()).collect();
     JobOsCommandRequest { key, node, argv, timeout_s, own: true, ..JobOsCommandRequest::default() }
 }
 
 /// Starts, stops or restarts the service on each node, and reports its resulting state.
 pub(crate) async fn control_service(run: Run, verb: &'static str) -> Result<Value, JobError> {
-    let nodes = node_selector::select_unsuspended_nodes(&run, "nodes")?;
-    let service = run.str_param("service").and_then(parse_unit_name).unwrap_or_default();
+    let args = Args::read(run.params());
+    let nodes = node_selector::select_unsuspended_nodes(&run)?;
+    let service = args.service.and_then(parse_unit_name).unwrap_or_default();
     check_service_locked_on_nodes(&run, &service, &nodes)?;
     let each = |node: u32| {
         let run = run.clone();
@@ -202,8 +209,7 @@ async fn verify_service_started(
     begun: JobResultOnNode,
 ) -> JobResultOnNode {
     let begun = fail_if_service_failed(begun, service);
-    let settle_s =
-        run.int_param("settle_s").and_then(|s| u64::try_from(s).ok()).unwrap_or(SETTLE_S);
+    let settle_s = StartArgs::read(run.params()).settle_s;
     if begun.outcome != Outcome::Ok || begun.output["active"] == "inactive" || settle_s == 0 {
         return begun;
     }

@@ -2,6 +2,7 @@
 
 use super::plugin_list_and_info::{self, plugin_os_user_by_node, schedules_using_jobs};
 use crate::app_config_writes::refuse_sealed_secret_key;
+use crate::params::params;
 use crate::plugin_job_definitions::{jobs_of_plugin, warn_if_plugin_feeds_template};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -10,12 +11,17 @@ use tiebeam_core::bucket_files::{self, FileDigestAndSize, PLUGIN_BUCKET};
 use tiebeam_core::config_path::path;
 use tiebeam_core::feature_level::SITE_SAFETY;
 use tiebeam_core::job_call_validation::check_params;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::plugins::{self, InstalledPlugin, SECTION};
 use tiebeam_core::saved_plans::is_redacted_secret;
 use tiebeam_proto::plugin::{PluginManifest, PluginParamType};
 use tiebeam_proto::{Kind, RpcError};
+
+params! { struct Args<'a> {
+    /// a tar archive in the bucket plugins
+    file: &'a str = mandatory(Line);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -25,7 +31,7 @@ pub(crate) static JOB: Job = Job {
         description: "`tiebeam plugin add` uploads a folder and runs this job. A job that has \
             begun keeps its version, and one that still waits ends in `conflict`. To go back, add \
             the older file.",
-        params: &[Param::mandatory("file", ParamType::Line, "a tar archive in the bucket plugins")],
+        params: Args::PARAMS,
         examples: &[r#"{"file": "disk-1.0.tar"}"#],
         locks: |_, _| vec![JobPathLock::write(SECTION)],
         state_check: |state, _, params| find_archive(state, params).map(drop),
@@ -38,7 +44,7 @@ fn find_archive<'a>(
     state: &State,
     params: &'a Params,
 ) -> Result<(&'a str, FileDigestAndSize), RpcError> {
-    let file = params.get("file").and_then(Value::as_str).unwrap_or_default();
+    let file = Args::read(params).file;
     let prefix = format!("{PLUGIN_BUCKET}/");
     let found = state.files.get(format!("{prefix}{file}").as_str());
     found.map(|found| (file, found.content())).ok_or_else(|| {

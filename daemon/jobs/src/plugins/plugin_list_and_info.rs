@@ -1,6 +1,7 @@
 //! `plugin_list` and `plugin_info`, and the declarations and lookups that all plug-in management
 //! jobs share.
 
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
@@ -17,8 +18,12 @@ pub(super) const READ: JobDeclaration = JobDeclaration {
     ..JobDeclaration::READ
 };
 
+params! { struct Args<'a> {
+    plugin_name: &'a str = NAME;
+}}
+
 pub(super) const READ_ONE: JobDeclaration = JobDeclaration {
-    params: &[NAME],
+    params: Args::PARAMS,
     examples: &[r#"{"plugin_name": "disk"}"#],
     state_check: |state, _, params| installed_plugin(state, params).map(drop),
     ..READ
@@ -46,7 +51,7 @@ pub(crate) static INFO: Job = Job {
 };
 
 pub(super) fn name_param(params: &Params) -> &str {
-    params.get(NAME.name).and_then(Value::as_str).unwrap_or_default()
+    Args::read(params).plugin_name
 }
 
 pub(super) fn installed_plugin(

@@ -1,10 +1,10 @@
 //! Parses a cron pattern, and computes its due times in a time zone.
 
+use crate::params::params;
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
-use serde_json::Value;
 use tiebeam_core::job_declaration::{Param, ParamType, Params};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::error::shown;
@@ -28,6 +28,11 @@ pub(crate) const ZONE: Param =
 /// Looks up a time zone by its IANA name.
 pub type ZoneLookup<'a> = &'a dyn Fn(&str) -> Option<TimeZone>;
 
+params! { struct SharedArgs<'a> {
+    cron: &'a str = CRON;
+    zone: &'a str = ZONE, default UTC;
+}}
+
 /// A cron pattern in its time zone.
 pub(super) struct CronPattern {
     cron: Cron,
@@ -35,11 +40,11 @@ pub(super) struct CronPattern {
 }
 
 pub(super) fn pattern_param(params: &Params) -> &str {
-    params.get(CRON.name).and_then(Value::as_str).unwrap_or_default()
+    SharedArgs::read(params).cron
 }
 
 pub(super) fn zone_param(params: &Params) -> &str {
-    params.get(ZONE.name).and_then(Value::as_str).unwrap_or(UTC)
+    SharedArgs::read(params).zone
 }
 
 /// Rejects a cron pattern that is malformed or matches no date, such as 30 February.

@@ -2,9 +2,10 @@
 //! job that has already started.
 
 use super::schedule_config::{self, accessible_schedule_path};
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 
 pub(crate) static PAUSE: Job = Job {
     declaration: JobDeclaration {
@@ -16,19 +17,18 @@ pub(crate) static PAUSE: Job = Job {
     run: |run| Box::pin(set_paused(run, true)),
 };
 
+params! { struct Args<'a> {
+    name: &'a str = schedule_config::NAME;
+    /// become its owner, so that it runs with your rights (default: false)
+    take_over: bool = optional(Bool);
+}}
+
 pub(crate) static RESUME: Job = Job {
     declaration: JobDeclaration {
         name: "schedule_resume",
         summary: "Resume a paused schedule",
         description: "The schedule counts from now, and makes up for no missed run.",
-        params: &[
-            schedule_config::NAME,
-            Param::optional(
-                "take_over",
-                ParamType::Bool,
-                "become its owner, so that it runs with your rights (default: false)",
-            ),
-        ],
+        params: Args::PARAMS,
         ..schedule_config::MODIFY
     },
     run: |run| Box::pin(set_paused(run, false)),
@@ -45,9 +45,10 @@ pub(crate) static REMOVE: Job = Job {
 };
 
 async fn set_paused(run: Run, is_paused: bool) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let at = accessible_schedule_path(&run)?;
     run.set_config(&at.child("paused"), json!(is_paused))?;
-    if run.bool_param("take_over", false) {
+    if args.take_over {
         schedule_config::give_to_caller(&run, &at)?;
     }
     Ok(Value::Null)

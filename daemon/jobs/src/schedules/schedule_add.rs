@@ -2,6 +2,7 @@
 
 use super::cron_pattern::{self, CRON, CronPattern, ZONE};
 use super::schedule_config::{self, SECRETS_KEY, ScheduleConfig, all_schedules, name_param};
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
@@ -9,7 +10,7 @@ use tiebeam_core::config_path::path;
 use tiebeam_core::deferred_jobs::START_WINDOW_S;
 use tiebeam_core::feature_level::SITE_SAFETY;
 use tiebeam_core::job_call_validation::check_params;
-use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Params};
 use tiebeam_core::schedules::SECTION;
 use tiebeam_devices::network_address::is_valid_identifier;
 use tiebeam_proto::time::Time;
@@ -22,6 +23,20 @@ const SCHEDULES_PER_USER_MAX: usize = 20;
 const PARAMS_BYTES_MAX: usize = 4_096;
 const YEAR_S: i64 = 365 * 86_400;
 
+params! { struct Args<'a> {
+    name: &'a str = schedule_config::NAME;
+    cron: &'a str = CRON;
+    /// the name of the job to run
+    job: &'a str = mandatory(Line);
+    /// that job's parameters, at most 4 KiB
+    params: Option<&'a Params> = optional(Dict);
+    zone: Option<&'a str> = ZONE;
+    /// a run that cannot begin within this many seconds times out (default: 3600)
+    start_within_s: u64 = optional(Int).with_range(1, YEAR_S), default START_WINDOW_S;
+    /// the deadline of each run, in seconds (default: that of the job)
+    deadline_s: Option<u64> = optional(Int).with_range(1, YEAR_S);
+}}
+
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "schedule_add",
@@ -29,25 +44,7 @@ pub(crate) static JOB: Job = Job {
         description: "Each run is a job of yours, so you can schedule only what you may run. A \
             schedule of the same name is replaced. Secret parameters are encrypted. Returns \
             `{next, times}`: the first due time in UTC, and the first three.",
-        params: &[
-            schedule_config::NAME,
-            CRON,
-            Param::mandatory("job", ParamType::Line, "the name of the job to run"),
-            Param::optional("params", ParamType::Dict, "that job's parameters, at most 4 KiB"),
-            ZONE,
-            Param::optional(
-                "start_within_s",
-                ParamType::Int,
-                "a run that cannot begin within this many seconds times out (default: 3600)",
-            )
-            .with_range(1, YEAR_S),
-            Param::optional(
-                "deadline_s",
-                ParamType::Int,
-                "the deadline of each run, in seconds (default: that of the job)",
-            )
-            .with_range(1, YEAR_S),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"name": "df", "cron": "30 2 * * *", "job": "command_run",
             "params": {"argv": ["/usr/bin/df"]}}"#],
         precheck: check_schedule_params,
@@ -66,7 +63,8 @@ fn parse_scheduled_job(
     state: &State,
     params: &Params,
 ) -> Result<(&'static JobDeclaration, Params), RpcError> {
-    let name = params.get("job").and_then(Value::as_str).unwrap_or_default();
+    let args = Args::read(params);
+    let name = args.job;
     let job = crate::find_job(name).or_else(|| crate::find_available_job(state, name));
     let job = job.ok_or_else(|| {
         let names = crate::available_jobs(state).into_iter().map(|job| job.declaration.name);
@@ -75,7 +73,7 @@ fn parse_scheduled_job(
     if name == JOB.declaration.name {
         return Err(RpcError::invalid("job", "a schedule cannot add schedules"));
     }
-    let given = params.get("params").and_then(Value::as_object).cloned().unwrap_or_default();
+    let given = args.params.cloned().unwrap_or_default();
     let mut checked = check_params(&job.declaration, &given).map_err(wrap_as_params_field_error)?;
     // Each run takes the defaults of the plug-in's version at that time.
     checked.retain(|name, _| given.contains_key(name));
@@ -149,6 +147,7 @@ pub(crate) fn write_schedule(
 }
 
 async fn schedule_add(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let state = run.state();
     let name = name_param(run.params());
     let old = state.config.get_by_segments(&[SECTION, name]);
@@ -164,10 +163,9 @@ async fn schedule_add(run: Run) -> Result<Value, JobError> {
         secrets.insert(name.to_owned(), secret.unwrap_or_default());
     }
     let when = (cron_pattern::pattern_param(run.params()), cron_pattern::zone_param(run.params()));
-    let seconds = |name: &str| run.param(name).and_then(Value::as_u64);
     let schedule = ScheduleConfig {
-        start_within_s: seconds("start_within_s").unwrap_or(START_WINDOW_S),
-        deadline_s: seconds("deadline_s"),
+        start_within_s: args.start_within_s,
+        deadline_s: args.deadline_s,
         ..ScheduleConfig::new_owned_by_caller(&run, when, job.name, &params)
     };
     let next = write_schedule(&run, name, &schedule)?;

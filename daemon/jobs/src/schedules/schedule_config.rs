@@ -1,8 +1,9 @@
 //! The config entry of a cron schedule, and the access rules for reading and changing it.
 
+use crate::params::params;
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 use tiebeam_core::config_path::path;
 use tiebeam_core::config_tree::ConfigTreeNode;
 use tiebeam_core::deferred_jobs::START_WINDOW_S;
@@ -19,10 +20,14 @@ pub(super) const SECRETS_KEY: &str = "secrets";
 
 pub(super) const NAME: Param = Param::mandatory("name", ParamType::Line, "the schedule's name");
 
+params! { struct Args<'a> {
+    name: &'a str = NAME;
+}}
+
 /// The defaults for a job that changes a schedule.
 pub(super) const MODIFY: JobDeclaration = JobDeclaration {
     group: "schedules",
-    params: &[NAME],
+    params: Args::PARAMS,
     everyone: true,
     examples: &[r#"{"name": "df"}"#],
     locks: |_, _| vec![JobPathLock::write(SECTION)],
@@ -121,7 +126,7 @@ pub(crate) fn give_to_caller(run: &Run, at: &ConfigPath) -> Result<(), JobError>
 }
 
 pub(super) fn name_param(params: &Params) -> &str {
-    params.get(NAME.name).and_then(Value::as_str).unwrap_or_default()
+    Args::read(params).name
 }
 
 /// Returns the config path of the schedule in the parameter `name`. A schedule that the caller may

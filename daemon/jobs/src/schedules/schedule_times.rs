@@ -2,24 +2,28 @@
 
 use super::cron_pattern::{self, CRON, CronPattern, ZONE};
 use super::schedule_config;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
+
+params! { struct Args<'a> {
+    cron: &'a str = CRON;
+    zone: Option<&'a str> = ZONE;
+    /// a time with its zone (default: now)
+    after: Option<&'a str> = optional(Line);
+    /// how many times, at most 100 (default: 5)
+    count: i64 = optional(Int).with_range(1, 100), default 5;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
         name: "schedule_times",
         summary: "Show the next due times of a cron pattern",
         description: "Returns the times in UTC. Use it to try a pattern before `schedule_add`.",
-        params: &[
-            CRON,
-            ZONE,
-            Param::optional("after", ParamType::Line, "a time with its zone (default: now)"),
-            Param::optional("count", ParamType::Int, "how many times, at most 100 (default: 5)")
-                .with_range(1, 100),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"cron": "30 2 * * *"}"#],
         precheck: |params| {
             cron_pattern::check_pattern(cron_pattern::pattern_param(params))?;
@@ -33,11 +37,12 @@ pub(crate) static JOB: Job = Job {
 
 fn parse_after_time(params: &Params) -> Result<Option<Time>, RpcError> {
     let wrong = || RpcError::invalid("after", "give a time such as 2026-11-22T01:00:00+01:00");
-    let text = params.get("after").and_then(Value::as_str);
+    let text = Args::read(params).after;
     text.map(|text| Time::parse(text).ok_or_else(wrong)).transpose()
 }
 
 async fn schedule_times(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let params = run.params();
     let pattern = CronPattern::parse(
         cron_pattern::pattern_param(params),
@@ -48,6 +53,6 @@ async fn schedule_times(run: Run) -> Result<Value, JobError> {
     cron_pattern::warnings(cron_pattern::pattern_param(params))
         .into_iter()
         .for_each(|it| run.warn(it));
-    let count = usize::try_from(run.int_param("count").unwrap_or(5)).unwrap_or_default();
+    let count = usize::try_from(args.count).unwrap_or_default();
     Ok(json!(Vec::from_iter(pattern.times_after(after).take(count))))
 }

@@ -1,7 +1,8 @@
 //! The ConfD-compatible jobs on data volumes, which are the directories that hold databases.
 
-use crate::data_volume_access::{self, DataVolumeNodeRequestSender, ignored_legacy_param};
+use crate::data_volume_access::{self, DataVolumeNodeRequestSender, IGNORED};
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
@@ -17,7 +18,7 @@ use tiebeam_databases::database_node_requests::{
 use tiebeam_databases::size_units::format_size;
 use tiebeam_proto::RpcError;
 
-pub(super) const FIELDS: [&str; 2] = ["vname", "vid"];
+pub(super) const FIELDS: [&str; 2] = [VNAME.name, VID.name];
 /// The name of the lock that serialises creating and deleting volume directories. These jobs do not
 /// lock the config section `volumes`, because their child job `st_volume_set` needs that lock.
 const DIRECTORIES_LOCK: &str = "volume-directories";
@@ -27,9 +28,14 @@ pub(super) const VNAME: Param = Param::mandatory("vname", ParamType::Line, "the 
     .with_alternative_params(&["vid"]);
 pub(super) const VID: Param = Param::optional("vid", ParamType::Int, "the volume's id");
 
+params! { struct SingleVolumeArgs<'a> {
+    vname: Option<&'a str> = VNAME;
+    vid: Option<i64> = VID;
+}}
+
 pub(super) const SINGLE_VOLUME: JobDeclaration = JobDeclaration {
     group: "storage",
-    params: &[VNAME, VID],
+    params: SingleVolumeArgs::PARAMS,
     groups: STORAGE_AND_DATABASE_ADMINS,
     examples: &[r#"{"vname": "pg"}"#],
     state_check: |state, _, params| {
@@ -39,6 +45,30 @@ pub(super) const SINGLE_VOLUME: JobDeclaration = JobDeclaration {
     ..JobDeclaration::READ
 };
 
+params! { struct CreateArgs<'a> {
+    /// up to 63 letters, digits, _ and -
+    name: &'a str = mandatory(Line);
+    /// the type of the volume: data
+    r#type: Option<&'a str> = mandatory(Line).with_choices(&["data"]);
+    /// a disk of the setting databases.disks
+    disk: &'a str = mandatory(Line);
+    /// the space that must be free on each node, such as 50 GiB; it is no quota
+    size: &'a str = mandatory(IntOrLine);
+    /// the nodes that get the directory
+    nodes: &'a Value = mandatory(Nodes);
+    /// 2: each commit waits for a standby; 1: it does not, and failover is manual
+    redundancy: Option<i64> = mandatory(Int).with_range(1, INSTANCES_MAX as i64);
+    owner: Option<&'a Value> = data_volume_access::OWNER;
+    block_size: Option<&'a Value> = IGNORED;
+    labels: Option<&'a Value> = IGNORED;
+    num_master_nodes: Option<&'a Value> = IGNORED;
+    options: Option<&'a Value> = IGNORED;
+    permissions: Option<&'a Value> = IGNORED;
+    priority: Option<&'a Value> = IGNORED;
+    shared: Option<&'a Value> = IGNORED;
+    stripe_size: Option<&'a Value> = IGNORED;
+}}
+
 pub(crate) static CREATE: Job = Job {
     declaration: JobDeclaration {
         name: "st_volume_create",
@@ -46,33 +76,7 @@ pub(crate) static CREATE: Job = Job {
         summary: "Create a data volume for databases",
         description: "Creates a directory of this name on the disk `disk` of each node. The node \
             setting `databases.disks` names the disks. Returns the volume's id.",
-        params: &[
-            Param::mandatory("name", ParamType::Line, "up to 63 letters, digits, _ and -"),
-            Param::mandatory("type", ParamType::Line, "the type of the volume: data")
-                .with_choices(&["data"]),
-            Param::mandatory("disk", ParamType::Line, "a disk of the setting databases.disks"),
-            Param::mandatory(
-                "size",
-                ParamType::IntOrLine,
-                "the space that must be free on each node, such as 50 GiB; it is no quota",
-            ),
-            Param::mandatory("nodes", ParamType::Nodes, "the nodes that get the directory"),
-            Param::mandatory(
-                "redundancy",
-                ParamType::Int,
-                "2: each commit waits for a standby; 1: it does not, and failover is manual",
-            )
-            .with_range(1, INSTANCES_MAX as i64),
-            data_volume_access::OWNER,
-            ignored_legacy_param("block_size"),
-            ignored_legacy_param("labels"),
-            ignored_legacy_param("num_master_nodes"),
-            ignored_legacy_param("options"),
-            ignored_legacy_param("permissions"),
-            ignored_legacy_param("priority"),
-            ignored_legacy_param("shared"),
-            ignored_legacy_param("stripe_size"),
-        ],
+        params: CreateArgs::PARAMS,
         groups: STORAGE_AND_DATABASE_ADMINS,
         examples: &[r#"{"name": "pg", "type": "data", "disk": "disk1", "size": "50 GiB",
             "nodes": [11, 12, 13], "redundancy": 2}"#],
@@ -81,7 +85,7 @@ pub(crate) static CREATE: Job = Job {
         state_check: |state, _, params| check_volume_name(state, params),
         since_level: feature_level::DATABASES,
         targets: |state, _, params| {
-            crate::node_selector::job_targets_from_nodes(state, params, "nodes")
+            crate::node_selector::job_targets_from_nodes(state, params, CreateArgs::nodes)
         },
         ..JobDeclaration::ACT
     },
@@ -141,15 +145,19 @@ pub(crate) static LIST: Job = Job {
     },
 };
 
+params! { struct SetArgs<'a> {
+    /// the volume's name
+    vname: &'a str = mandatory(Line);
+    /// the new entry; without it, none remains
+    entry: Option<&'a Value> = optional(Dict);
+}}
+
 /// The internal child job that adds or removes a volume's entry. `job_list` omits it.
 pub(crate) static SET: Job = Job {
     declaration: JobDeclaration {
         name: "st_volume_set",
         group: "storage",
-        params: &[
-            Param::mandatory("vname", ParamType::Line, "the volume's name"),
-            Param::optional("entry", ParamType::Dict, "the new entry; without it, none remains"),
-        ],
+        params: SetArgs::PARAMS,
         groups: STORAGE_AND_DATABASE_ADMINS,
         locks: |_, _| vec![JobPathLock::write(VOLUMES_SECTION), JobPathLock::read("databases")],
         since_level: feature_level::DATABASES,
@@ -159,7 +167,7 @@ pub(crate) static SET: Job = Job {
 };
 
 fn check_create_params(params: &Params) -> Result<(), RpcError> {
-    match params.get("type").and_then(Value::as_str) {
+    match CreateArgs::read(params).r#type {
         Some("data") => {}
         Some("archive") => {
             let error = RpcError::invalid("type", "there are no archive volumes");
@@ -167,13 +175,13 @@ fn check_create_params(params: &Params) -> Result<(), RpcError> {
         }
         _ => return Err(RpcError::invalid("type", "the only type is data")),
     }
-    data_volume_access::size_param(params, "size")?;
+    data_volume_access::size_param(params, CreateArgs::size)?;
     data_volume_access::owner_param(params)?;
     Ok(())
 }
 
 fn check_volume_name(state: &State, params: &Params) -> Result<(), RpcError> {
-    let name = params.get("name").and_then(Value::as_str).unwrap_or_default();
+    let name = CreateArgs::read(params).name;
     // Reserve the name `run`, because each disk has a directory of that name for the databases'
     // Unix sockets.
     data_volume_access::check_volume_or_database_name(
@@ -206,8 +214,9 @@ fn build_volume_set_job(name: &str, entry: Option<&DatabaseVolumeConfig>) -> Chi
 }
 
 async fn st_volume_create(run: Run) -> Result<Value, JobError> {
-    let name = run.str_param("name").unwrap_or_default();
-    let disk = run.str_param("disk").unwrap_or_default();
+    let args = CreateArgs::read(run.params());
+    let name = args.name;
+    let disk = args.disk;
     let requester = DataVolumeNodeRequestSender { run: &run, disk, volume: name };
     let volume = run.memoize_across_reruns("volume", plan_new_volume_config(&requester)).await?;
     data_volume_access::warn_about_ignored_params(&run, CREATE.declaration.params);
@@ -231,8 +240,9 @@ async fn plan_new_volume_config(
     let state = run.state();
     check_volume_name(&state, run.params())?;
     let nodes = data_volume_access::nodes_in_given_order(run)?;
-    let size = data_volume_access::size_param(run.params(), "size")?;
-    let redundancy = run.int_param("redundancy").and_then(|n| u32::try_from(n).ok()).unwrap_or(1);
+    let size = data_volume_access::size_param(run.params(), CreateArgs::size)?;
+    let redundancy =
+        CreateArgs::read(run.params()).redundancy.and_then(|n| u32::try_from(n).ok()).unwrap_or(1);
     if nodes.len() < redundancy as usize {
         return Err(JobError::Declined(format!(
             "`redundancy` is {redundancy}, and `nodes` has {}: add nodes, or lower it",
@@ -311,10 +321,11 @@ async fn st_volume_delete(run: Run) -> Result<Value, JobError> {
 }
 
 async fn st_volume_set(run: Run) -> Result<Value, JobError> {
-    let name = run.str_param("vname").unwrap_or_default();
+    let args = SetArgs::read(run.params());
+    let name = args.vname;
     let at = path(&[VOLUMES_SECTION, name]);
     run.last_change_revision(&path(&["databases"]));
-    match run.param("entry") {
+    match args.entry {
         Some(entry) => run.set_config(&at, entry.clone())?,
         None => {
             decline_if_volume_has_database(&run.state(), name)?;

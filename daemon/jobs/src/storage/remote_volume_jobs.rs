@@ -1,15 +1,13 @@
 //! The ConfD-compatible jobs on remote volumes, which are file stores outside the cluster.
 
 use crate::backup_store_lookup::{self, SECTION};
-use crate::data_volume_access::{self, ignored_legacy_param};
-use crate::devices::shared_params;
+use crate::data_volume_access::{self, IGNORED};
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::config_tree::merge_patch;
-use tiebeam_core::job_declaration::{
-    JobDeclaration, JobParamRedaction, Param, ParamType, Params, no_locks,
-};
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Params, no_locks};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_databases::database_config;
@@ -18,10 +16,8 @@ use tiebeam_devices::firmware::image_store_protocol::RemoteVolumeConfig;
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::{Kind, RpcError};
 
-const ACCESS_KEY: [&str; 2] = ["username", "s3_access_key"];
-const SECRET_KEY: [&str; 2] = ["password", "s3_secret_key"];
-const NAME: &str = "remote_volume_name";
-const ID: &str = "remote_volume_id";
+const NAME: &str = AddArgs::remote_volume_name.name;
+const ID: &str = AddArgs::remote_volume_id.name;
 /// The lowest id of a remote volume. ConfD, the Exasol daemon whose API these jobs are compatible
 /// with, uses the same value.
 const FIRST_ID: u32 = 10_000;
@@ -32,16 +28,51 @@ const MODIFY: JobDeclaration = JobDeclaration {
     ..JobDeclaration::MODIFY
 };
 
+params! { struct SingleVolumeArgs<'a> {
+    /// the volume's name
+    remote_volume_name: Option<&'a str> = mandatory(Line).with_alternative_params(&["remote_volume_id"]);
+    /// the volume's number
+    remote_volume_id: Option<i64> = optional(Int);
+}}
+
 const SINGLE_VOLUME: JobDeclaration = JobDeclaration {
-    params: &[
-        Param::mandatory(NAME, ParamType::Line, "the volume's name").with_alternative_params(&[ID]),
-        Param::optional(ID, ParamType::Int, "the volume's number"),
-    ],
+    params: SingleVolumeArgs::PARAMS,
     examples: &[r#"{"remote_volume_name": "depot"}"#],
     locks: |_, _| vec![JobPathLock::write(SECTION), JobPathLock::write("credentials")],
     state_check: |state, _, params| find_volume(state, params).map(drop),
     ..MODIFY
 };
+
+params! { struct AddArgs<'a> {
+    /// the type of the volume: s3 or file
+    vol_type: &'a str = mandatory(Line).with_choices(&["s3", "file"]);
+    /// the URL of the volume: https://HOST/BUCKET, https://BUCKET.HOST or file:///…
+    url: &'a str = mandatory(Line);
+    /// a new name (default: r plus its number)
+    remote_volume_name: Option<&'a str> = optional(Line);
+    /// an unused number for the volume, from 10000
+    remote_volume_id: Option<i64> = optional(Int).with_range(FIRST_ID as i64, i32::MAX as i64);
+    /// the credential that holds the access key and the secret key
+    credential: Option<&'a str> = optional(Line);
+    /// the access key, for a new credential
+    username: Option<&'a str> = optional(Line).with_alternative_params(&["s3_access_key"]);
+    /// the secret key, for a new credential
+    password: Option<&'a str> = optional(Line)
+        .with_alternative_params(&["s3_secret_key"])
+        .with_secrecy(JobParamRedaction::Password);
+    /// the same as `username`
+    s3_access_key: Option<&'a str> = optional(Line);
+    /// the same as `password`
+    s3_secret_key: Option<&'a str> = optional(Line).with_secrecy(JobParamRedaction::Password);
+    /// the region used to sign requests (default: that in Amazon's URL, or us-east-1)
+    region: Option<&'a str> = optional(Line);
+    /// the CA certificate for the server, in PEM format (default: the system's CA certificates)
+    authority: Option<&'a str> = optional(Text);
+    owner: Option<&'a Value> = IGNORED;
+    allowed_users: Option<&'a Value> = IGNORED;
+    labels: Option<&'a Value> = IGNORED;
+    options: Option<&'a Value> = IGNORED;
+}}
 
 pub(crate) static ADD: Job = Job {
     declaration: JobDeclaration {
@@ -49,46 +80,7 @@ pub(crate) static ADD: Job = Job {
         summary: "Add a remote volume: an S3 bucket or a directory",
         description: "Databases can then be backed up to it, and `firmware_image_load` can read \
             from `volume://NAME/…`. Returns `{name, id}`.",
-        params: &[
-            Param::mandatory("vol_type", ParamType::Line, "the type of the volume: s3 or file")
-                .with_choices(&["s3", "file"]),
-            Param::mandatory(
-                "url",
-                ParamType::Line,
-                "the URL of the volume: https://HOST/BUCKET, https://BUCKET.HOST or file:///…",
-            ),
-            Param::optional(NAME, ParamType::Line, "a new name (default: r plus its number)"),
-            Param::optional(ID, ParamType::Int, "an unused number for the volume, from 10000")
-                .with_range(FIRST_ID as i64, i32::MAX as i64),
-            Param::optional(
-                "credential",
-                ParamType::Line,
-                "the credential that holds the access key and the secret key",
-            ),
-            Param::optional("username", ParamType::Line, "the access key, for a new credential")
-                .with_alternative_params(&["s3_access_key"]),
-            Param::optional("password", ParamType::Line, "the secret key, for a new credential")
-                .with_alternative_params(&["s3_secret_key"])
-                .with_secrecy(JobParamRedaction::Password),
-            Param::optional("s3_access_key", ParamType::Line, "the same as `username`"),
-            Param::optional("s3_secret_key", ParamType::Line, "the same as `password`")
-                .with_secrecy(JobParamRedaction::Password),
-            Param::optional(
-                "region",
-                ParamType::Line,
-                "the region used to sign requests (default: that in Amazon's URL, or us-east-1)",
-            ),
-            Param::optional(
-                "authority",
-                ParamType::Text,
-                "the CA certificate for the server, in PEM format (default: the system's CA \
-                    certificates)",
-            ),
-            ignored_legacy_param("owner"),
-            ignored_legacy_param("allowed_users"),
-            ignored_legacy_param("labels"),
-            ignored_legacy_param("options"),
-        ],
+        params: AddArgs::PARAMS,
         examples: &[r#"{"vol_type": "s3", "url": "https://s3.example/fw"}"#],
         state_check: |state, _, params| volume_from_params(state, params).map(drop),
         ..SINGLE_VOLUME
@@ -199,11 +191,6 @@ async fn remote_volume_remove(run: Run) -> Result<Value, JobError> {
     Ok(Value::Null)
 }
 
-/// The value of a parameter that has two names.
-fn param_by_either_name<'a>(params: &'a Params, names: [&str; 2]) -> Option<&'a Value> {
-    names.into_iter().find_map(|name| params.get(name))
-}
-
 fn is_valid_volume_url(kind: &str, url: &str) -> bool {
     match (kind, url.split_once("://")) {
         ("file", Some(("file", folder))) => folder.starts_with('/'),
@@ -220,18 +207,22 @@ fn volume_from_params(
     state: &State,
     params: &Params,
 ) -> Result<(String, RemoteVolumeConfig), RpcError> {
+    let args = AddArgs::read(params);
     let DeviceRegistry { volumes, credentials, .. } = DeviceRegistry::from_config(&state.config);
-    let text = |name: &str| Some(params.get(name)?.as_str()?.to_owned());
-    let has_access_key = param_by_either_name(params, ACCESS_KEY).is_some();
-    let has_secret_key = param_by_either_name(params, SECRET_KEY).is_some();
+    let has_access_key = args.username.or(args.s3_access_key).is_some();
+    let has_secret_key = args.password.or(args.s3_secret_key).is_some();
     let next = volumes.values().map(|volume| volume.id + 1).max().unwrap_or(FIRST_ID);
-    let id = params.get(ID).and_then(|id| id.as_u64()?.try_into().ok()).unwrap_or(next);
-    let name = text(NAME).unwrap_or_else(|| format!("r{:04}", id - FIRST_ID));
-    let kind = shared_params::str_param(params, "vol_type").to_owned();
-    let url = shared_params::str_param(params, "url").to_owned();
+    let id = args.remote_volume_id.and_then(|id| id.try_into().ok()).unwrap_or(next);
+    let name = args
+        .remote_volume_name
+        .map(str::to_owned)
+        .unwrap_or_else(|| format!("r{:04}", id - FIRST_ID));
+    let kind = args.vol_type.to_owned();
+    let url = args.url.to_owned();
     let new_credential = has_access_key.then(|| format!("volume-{name:.56}"));
     check_name(NAME, &name)?;
-    text("credential")
+    args.credential
+        .map(str::to_owned)
         .map(|name| find_entry(&credentials, ("credential", "credential"), &name))
         .transpose()?;
     let rules = [
@@ -244,11 +235,7 @@ fn volume_from_params(
         (!volumes.contains_key(&name), NAME, "a remote volume has this name already"),
         (volumes.values().all(|other| other.id != id), ID, "a remote volume has this number"),
         (has_access_key == has_secret_key, "password", "give `username` and `password`"),
-        (
-            !(has_access_key && params.contains_key("credential")),
-            "credential",
-            "give this or `username`",
-        ),
+        (!(has_access_key && args.credential.is_some()), "credential", "give this or `username`"),
         (
             new_credential.iter().all(|own| !credentials.contains_key(own)),
             "username",
@@ -258,7 +245,7 @@ fn volume_from_params(
     if let Some((_, field, why)) = rules.into_iter().find(|(holds, ..)| !holds) {
         return Err(RpcError::invalid(field, why));
     }
-    let credential = new_credential.or(text("credential"));
+    let credential = new_credential.or(args.credential.map(str::to_owned));
     Ok((
         name,
         RemoteVolumeConfig {
@@ -266,8 +253,8 @@ fn volume_from_params(
             kind,
             url,
             credential,
-            region: text("region"),
-            authority: text("authority"),
+            region: args.region.map(str::to_owned),
+            authority: args.authority.map(str::to_owned),
         },
     ))
 }
@@ -276,14 +263,12 @@ async fn remote_volume_add(run: Run) -> Result<Value, JobError> {
     run.last_change_revision(&path(&[SECTION]));
     let (name, volume) = volume_from_params(&run.state(), run.params())?;
     data_volume_access::warn_about_ignored_params(&run, ADD.declaration.params);
-    let secret_key = param_by_either_name(run.params(), SECRET_KEY);
+    let args = AddArgs::read(run.params());
+    let secret_key = args.password.or(args.s3_secret_key).map(Value::from);
     if let Some((own, secret)) = volume.credential.as_ref().zip(secret_key) {
         let at = path(&["credentials", own]);
-        run.set_config(
-            &at,
-            json!({"user": param_by_either_name(run.params(), ACCESS_KEY), "ipmi": false}),
-        )?;
-        run.set_secret(&at.child("secret"), secret)?;
+        run.set_config(&at, json!({"user": args.username.or(args.s3_access_key), "ipmi": false}))?;
+        run.set_secret(&at.child("secret"), &secret)?;
     }
     run.set_config(&path(&[SECTION, &name]), merge_patch(None, &json!(volume)))?;
     Ok(json!({"name": name, "id": volume.id}))

@@ -2,22 +2,25 @@
 //! the volume's databases wait for a standby.
 
 use super::data_volume_jobs::{FIELDS, SINGLE_VOLUME, VID, VNAME};
+use crate::params::params;
 use crate::{Job, JobError, Run, data_volume_access};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
 use tiebeam_core::database_failover::SECTION;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_databases::database_config::{self, INSTANCES_MAX, VOLUMES_SECTION};
 
+params! { struct Args<'a> {
+    vname: Option<&'a str> = VNAME;
+    vid: Option<i64> = VID;
+    /// the size of the change
+    delta: i64 = mandatory(Int).with_range(1, INSTANCES_MAX as i64 - 1), default 1;
+}}
+
 const CHANGE: JobDeclaration = JobDeclaration {
-    params: &[
-        VNAME,
-        VID,
-        Param::mandatory("delta", ParamType::Int, "the size of the change")
-            .with_range(1, INSTANCES_MAX as i64 - 1),
-    ],
+    params: Args::PARAMS,
     groups: &["root", "exaadm", "exastoradm"],
     examples: &[r#"{"vname": "pg", "delta": 1}"#],
     kind: JobDeclaration::MODIFY.kind,
@@ -49,11 +52,12 @@ pub(crate) static DECREASE: Job = Job {
 };
 
 async fn change_redundancy(run: Run, sign: i64) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     run.last_change_revision(&path(&[SECTION]));
     run.last_change_revision(&path(&[VOLUMES_SECTION]));
     let state = run.state();
     let (name, volume) = data_volume_access::find_volume(&state, run.params(), FIELDS)?;
-    let wanted = i64::from(volume.redundancy) + sign * run.int_param("delta").unwrap_or(1);
+    let wanted = i64::from(volume.redundancy) + sign * args.delta;
     let mut databases = database_config::databases(&state);
     databases.retain(|_, database| database.config.volume == name);
     // Limit the redundancy to the number of nodes that can hold a copy. A database on this volume

@@ -51,7 +51,7 @@ pub(crate) async fn preview_rollouts(run: &Run, job: &str) -> Option<Value> {
         .filter(|_| before.feature_level >= feature_level::SITE_SAFETY)?;
     let after = with_config(&before, config);
     if job == "template_set" {
-        let name = run.str_param("name")?;
+        let name = run.params().get("name")?.as_str()?;
         return Some(preview(run, &after, name, &find_template(&after.config, name)?).await);
     }
     let changed = changed_templates(&before, &after);

@@ -7,7 +7,7 @@ pub(crate) mod template_list;
 pub(crate) mod template_set;
 pub(crate) mod template_wait;
 
-use serde_json::Value;
+use crate::params::params;
 use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::templates::{ConfigFileTemplateSet, all_templates, find_template};
 use tiebeam_core::{State, feature_level};
@@ -21,8 +21,12 @@ const READ: JobDeclaration = JobDeclaration {
     ..JobDeclaration::READ
 };
 
+params! { struct SharedArgs<'a> {
+    name: &'a str = NAME;
+}}
+
 fn name_param(params: &Params) -> &str {
-    params.get(NAME.name).and_then(Value::as_str).unwrap_or_default()
+    SharedArgs::read(params).name
 }
 
 /// A reverted template whose files are still on a node counts as one without nodes and files.

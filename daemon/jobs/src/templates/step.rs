@@ -1,6 +1,7 @@
 //! Runs one step of a rollout on one node.
 
 use super::name_param;
+use super::template_apply;
 use crate::environment_traits::{OfflineWait, TemplateRolloutStepRequest};
 use crate::node_batches::{JobResultOnNode, failed_command_last_line};
 use crate::{JobError, JobOsCommandRequest, Run};
@@ -48,7 +49,7 @@ fn request(run: &Run, node: u32, step: TemplateRolloutStep, key: &str) -> JobOsC
         _ => (PREPARE_TIMEOUT_S, &PREPARE_WAIT),
     };
     let name = name_param(run.params()).to_owned();
-    let force = run.bool_param("force", false);
+    let force = template_apply::Args::read(run.params()).force;
     // Below that level, State would not note that a skipped node must catch up.
     let may_skip = run.state().feature_level >= SITE_SAFETY;
     JobOsCommandRequest {

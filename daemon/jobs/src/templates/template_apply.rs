@@ -5,13 +5,14 @@
 use super::step::{Failure, StepResult, run_step};
 use super::{NAME, find_template_from_params, name_param};
 use crate::node_selector::{self, format_nodes, nodes_matching_any};
+use crate::params::params;
 use crate::template_changes::{input_digests, result_name, templates_sharing_a_node, warn_by_text};
 use crate::{Job, JobError, Run};
 use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Params};
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::rollouts::{PREPARE_LABEL, SCOPE_KEY, TemplateRolloutScope};
@@ -20,6 +21,14 @@ use tiebeam_core::templates::{ConfigFileTemplateSet, SECTION, find_template, rol
 use tiebeam_proto::record::Mode;
 use tiebeam_proto::rollout::TemplateRolloutStep;
 use tiebeam_proto::{Outcome, RpcError};
+
+params! { struct Args<'a> {
+    name: &'a str = NAME;
+    /// which of the template's nodes (default: all)
+    nodes: Option<&'a Value> = optional(Nodes);
+    /// overwrite files that somebody else has written, and keep copies (default: false)
+    force: bool = optional(Bool);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -31,19 +40,7 @@ pub(crate) static JOB: Job = Job {
             a failure, every node gets its old files back. Returns `{node id: {result, error}}`, \
             where `result` is changed, unchanged, failed, restored or not_run. Offline and \
             suspended nodes are not_run. A dry run adds each node's `diff`.",
-        params: &[
-            NAME,
-            Param::optional(
-                "nodes",
-                ParamType::Nodes,
-                "which of the template's nodes (default: all)",
-            ),
-            Param::optional(
-                "force",
-                ParamType::Bool,
-                "overwrite files that somebody else has written, and keep copies (default: false)",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"name": "motd"}"#],
         locks,
         state_check: |state, caller, params| targets(state, caller, params).map(drop),
@@ -80,9 +77,9 @@ fn concerned_nodes(state: &State, name: &str, template: &ConfigFileTemplateSet) 
 fn targets(state: &State, _: JobCaller<'_>, params: &Params) -> Result<JobTargets, RpcError> {
     let template = find_template_from_params(state, params)?;
     let own = concerned_nodes(state, name_param(params), &template);
-    let mut targets = node_selector::job_targets_from_nodes(state, params, "nodes")?;
+    let mut targets = node_selector::job_targets_from_nodes(state, params, Args::nodes)?;
     targets.nodes.retain(|node| own.contains(node));
-    if targets.nodes.is_empty() && params.contains_key("nodes") {
+    if targets.nodes.is_empty() && Args::read(params).nodes.is_some() {
         return Err(RpcError::invalid("nodes", "the template has none of them; see template_list"));
     }
     let uses = |targets: JobTargets, read: &String| {

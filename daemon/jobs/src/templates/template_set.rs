@@ -3,6 +3,8 @@
 
 use super::{NAME, find_template_from_params, name_param};
 use crate::node_selector::{self, NODES_HELP};
+use crate::params::Strings;
+use crate::params::params;
 use crate::template_changes::node_work::dialect;
 use crate::template_changes::{
     check_files_are_free, dropped_files, warn_that_files_stay, with_config,
@@ -13,7 +15,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::config_path::path;
 use tiebeam_core::feature_level::SITE_SAFETY;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::templates::{ConfigFileTemplateSet, NodeConfigFileTemplate, SECTION};
@@ -30,6 +32,29 @@ const MODIFY: JobDeclaration = JobDeclaration {
     ..super::READ
 };
 
+params! { struct SetArgs<'a> {
+    name: &'a str = NAME;
+    /// `{PATH: {text, owner, group, mode}}`; only `text` is required
+    files: Option<&'a Params> = mandatory(Dict).with_string_only_pointers(&[""]);
+    /// paths below app, nodes or devices
+    reads: Strings<'a> = optional(Lines);
+    nodes: Option<&'a Value> = optional(Nodes).with_help(NODES_HELP);
+    /// a command that tests the files; `{staged}` is the one new file before its rename
+    check: Strings<'a> = optional(Texts);
+    /// a command that makes the service read them
+    reload: Strings<'a> = optional(Texts);
+    /// a command that tests the service
+    verify: Strings<'a> = optional(Texts);
+    /// the system user for the commands (default: the first of `exec.users`)
+    user: Option<&'a str> = optional(Name);
+    /// how many nodes change at once (default: 1)
+    batch: Option<u64> = optional(Int).with_range(1, 1000);
+    /// roll out after each change of the values (default: true)
+    auto: bool = optional(Bool), default true;
+    /// false: an undefined value in a filter, list or map only warns (default: true)
+    strict: bool = optional(Bool), default true;
+}}
+
 pub(crate) static SET: Job = Job {
     declaration: JobDeclaration {
         name: "template_set",
@@ -39,45 +64,7 @@ pub(crate) static SET: Job = Job {
             commands run under the node settings `exec`, for 60 s each, and the files must lie \
             below `files.allow`. Returns the diff. The plan of a dry run has `rollout`, with each \
             node's diff or error.",
-        params: &[
-            NAME,
-            Param::mandatory(
-                "files",
-                ParamType::Dict,
-                "`{PATH: {text, owner, group, mode}}`; only `text` is required",
-            )
-            .with_string_only_pointers(&[""]),
-            Param::optional("reads", ParamType::Lines, "paths below app, nodes or devices"),
-            Param::optional("nodes", ParamType::Nodes, NODES_HELP),
-            Param::optional(
-                "check",
-                ParamType::Texts,
-                "a command that tests the files; `{staged}` is the one new file before its rename",
-            ),
-            Param::optional(
-                "reload",
-                ParamType::Texts,
-                "a command that makes the service read them",
-            ),
-            Param::optional("verify", ParamType::Texts, "a command that tests the service"),
-            Param::optional(
-                "user",
-                ParamType::Name,
-                "the system user for the commands (default: the first of `exec.users`)",
-            ),
-            Param::optional("batch", ParamType::Int, "how many nodes change at once (default: 1)")
-                .with_range(1, 1000),
-            Param::optional(
-                "auto",
-                ParamType::Bool,
-                "roll out after each change of the values (default: true)",
-            ),
-            Param::optional(
-                "strict",
-                ParamType::Bool,
-                "false: an undefined value in a filter, list or map only warns (default: true)",
-            ),
-        ],
+        params: SetArgs::PARAMS,
         examples: &[
             r#"{"name": "motd", "files": {"/etc/motd": {"text": "This is {{ node.name }}."}}}"#,
         ],
@@ -88,13 +75,17 @@ pub(crate) static SET: Job = Job {
     run: |run| Box::pin(async move { template_set(&run) }),
 };
 
+params! { struct RemoveArgs<'a> {
+    name: &'a str = NAME;
+}}
+
 pub(crate) static REMOVE: Job = Job {
     declaration: JobDeclaration {
         name: "template_remove",
         summary: "Remove a template",
         description: "Its files stay on the nodes. For a reverted template, this gives up the \
             files that a node could not take back.",
-        params: &[NAME],
+        params: RemoveArgs::PARAMS,
         examples: &[r#"{"name": "motd"}"#],
         state_check: |state, _, params| find_template_from_params(state, params).map(drop),
         ..MODIFY
@@ -130,7 +121,7 @@ fn parse_template_file(path: &str, given: &Value) -> Result<NodeConfigFileTempla
 fn parse_files_param(
     params: &Params,
 ) -> Result<BTreeMap<String, NodeConfigFileTemplate>, RpcError> {
-    let given = params.get("files").and_then(Value::as_object);
+    let given = SetArgs::read(params).files;
     let given = given.filter(|files| (1..=FILES_MAX).contains(&files.len()));
     let parse = |(path, file): (&String, &Value)| match parse_template_file(path, file) {
         Ok(file) => Ok((path.clone(), file)),
@@ -144,7 +135,7 @@ fn parse_files_param(
 }
 
 fn parse_template(params: &Params) -> Result<ConfigFileTemplateSet, RpcError> {
-    let list = |name: &str| params.get(name).and_then(|it| Vec::<String>::deserialize(it).ok());
+    let args = SetArgs::read(params);
     let parse_read = |text: String| {
         let path =
             ConfigPath::parse(&text).ok().filter(|it| READABLE_SECTIONS.contains(&it.section()));
@@ -153,16 +144,19 @@ fn parse_template(params: &Params) -> Result<ConfigFileTemplateSet, RpcError> {
         Ok::<_, RpcError>(path.as_str().to_owned())
     };
     let template = ConfigFileTemplateSet {
-        nodes: list("nodes").unwrap_or_else(|| vec!["all".to_owned()]),
-        reads: list("reads").into_iter().flatten().map(parse_read).collect::<Result<_, _>>()?,
+        nodes: args
+            .nodes
+            .and_then(|it| Vec::<String>::deserialize(it).ok())
+            .unwrap_or_else(|| vec!["all".to_owned()]),
+        reads: args.reads.to_vec().into_iter().map(parse_read).collect::<Result<_, _>>()?,
         files: parse_files_param(params)?,
-        check: list("check").unwrap_or_default(),
-        reload: list("reload").unwrap_or_default(),
-        verify: list("verify").unwrap_or_default(),
-        user: params.get("user").and_then(Value::as_str).map(str::to_owned),
-        batch: params.get("batch").and_then(Value::as_u64).map_or(1, |batch| batch as usize),
-        auto: params.get("auto") != Some(&Value::Bool(false)),
-        strict: params.get("strict") != Some(&Value::Bool(false)),
+        check: args.check.to_vec(),
+        reload: args.reload.to_vec(),
+        verify: args.verify.to_vec(),
+        user: args.user.map(str::to_owned),
+        batch: args.batch.map_or(1, |batch| batch as usize),
+        auto: args.auto,
+        strict: args.strict,
     };
     if template.files.len() > 1 && template.check.iter().any(|word| word.contains("{staged}")) {
         return Err(RpcError::invalid("check", "`{staged}` needs a template with one file"));
@@ -190,7 +184,7 @@ fn check_template(
             warnings.push(format!("`{{staged}}` is empty in `{key}`; give the file's own path"));
         }
     }
-    node_selector::job_targets_from_nodes(state, params, "nodes")?;
+    node_selector::job_targets_from_nodes(state, params, SetArgs::nodes)?;
     check_files_are_free(state, name_param(params), &template)
         .map_err(|why| RpcError::invalid("files", why))?;
     Ok((template, warnings))

@@ -2,19 +2,25 @@
 
 use super::template_list::stale_nodes;
 use crate::node_selector::format_nodes;
+use crate::params::params;
 use crate::template_changes::{
     changed_templates, input_digests, warn_of_manual_template, with_config,
 };
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
-use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode, Param, ParamType};
+use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode};
 use tiebeam_core::templates::{all_templates, find_template, rollout_lock};
 use tiebeam_core::{ConfigPath, State, feature_level, tree_diff};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::JobRecord;
 
 const POLL_MS: u64 = 100;
+
+params! { struct Args<'a> {
+    /// the job that made the change
+    job_id: &'a str = mandatory(JobId);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -25,7 +31,7 @@ pub(crate) static JOB: Job = Job {
             templates with `auto: false` are not awaited, and get a warning. Returns \
             `{template: {job, result}}`, where `result` is ok, failed or not_run.",
         execution: JobExecutionMode::Long,
-        params: &[Param::mandatory("job_id", ParamType::JobId, "the job that made the change")],
+        params: Args::PARAMS,
         everyone: true,
         examples: &[r#"{"job_id": "11.60"}"#],
         deadline_s: Some(3700),
@@ -117,7 +123,8 @@ fn warn_of_rollout(run: &Run, name: &str, job: Option<&str>) {
 }
 
 async fn template_wait(run: Run) -> Result<Value, JobError> {
-    let id = run.str_param("job_id").unwrap_or_default();
+    let args = Args::read(run.params());
+    let id = args.job_id;
     let change = visible_record(&run, id).filter(|record| record.outcome == Some(Outcome::Ok));
     let change = change
         .ok_or_else(|| JobError::Failed(format!("there is no job {id} of yours that ended ok")))?;

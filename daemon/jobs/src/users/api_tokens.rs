@@ -1,6 +1,7 @@
 //! `token_create`, `token_list` and `token_revoke`: manage the API tokens with which programs log
 //! in.
 
+use crate::params::params;
 use crate::{Job, JobError, Run, users};
 use serde_json::{Value, json};
 use tiebeam_core::api_tokens::{ApiToken, ID_DIGITS, PREFIX};
@@ -31,6 +32,13 @@ const BASE: JobDeclaration = JobDeclaration {
     ..JobDeclaration::MODIFY
 };
 
+params! { struct CreateArgs<'a> {
+    name: &'a str = NAME;
+    username: Option<&'a str> = USER;
+    /// seconds for which it is valid, or 0 for ever (default: 90 days)
+    ttl_s: Option<u64> = optional(Int).with_range(0, TTL_S_MAX);
+}}
+
 pub(crate) static CREATE: Job = Job {
     declaration: JobDeclaration {
         name: "token_create",
@@ -39,16 +47,7 @@ pub(crate) static CREATE: Job = Job {
             shown only to you, for 10 minutes, and only its hash is stored. It has the user's \
             rights, but cannot create tokens, set passwords or open the console. Only exaadm \
             may name another user.",
-        params: &[
-            NAME,
-            USER,
-            Param::optional(
-                "ttl_s",
-                ParamType::Int,
-                "seconds for which it is valid, or 0 for ever (default: 90 days)",
-            )
-            .with_range(0, TTL_S_MAX),
-        ],
+        params: CreateArgs::PARAMS,
         examples: &[r#"{"username": "alice", "name": "ci", "ttl_s": 86400}"#],
         state_check: |state, caller, params| {
             validate_new_token_and_get_ttl(state, caller, params).map(drop)
@@ -71,6 +70,13 @@ pub(crate) static LIST: Job = Job {
     run: |run| Box::pin(async move { Ok(token_list(&run)) }),
 };
 
+params! { struct RevokeArgs<'a> {
+    name: &'a str = NAME;
+    username: Option<&'a str> = USER;
+    /// cancel the token's jobs that have not begun (default: false)
+    cancel_jobs: bool = optional(Bool);
+}}
+
 pub(crate) static REVOKE: Job = Job {
     declaration: JobDeclaration {
         name: "token_revoke",
@@ -79,15 +85,7 @@ pub(crate) static REVOKE: Job = Job {
             change. A node that is cut off from the master still serves files to it, unless it \
             has the setting `files.private_needs_master`. The warnings name the token's waiting \
             jobs.",
-        params: &[
-            NAME,
-            USER,
-            Param::optional(
-                "cancel_jobs",
-                ParamType::Bool,
-                "cancel the token's jobs that have not begun (default: false)",
-            ),
-        ],
+        params: RevokeArgs::PARAMS,
         examples: &[r#"{"username": "alice", "name": "ci"}"#],
         state_check: |state, caller, params| find_token_to_revoke(state, caller, params).map(drop),
         ..BASE
@@ -111,7 +109,7 @@ pub fn job_creates_credentials(job: &str, params: &Params) -> bool {
 }
 
 fn name_param(params: &Params) -> &str {
-    params.get(NAME.name).and_then(Value::as_str).unwrap_or_default()
+    CreateArgs::read(params).name
 }
 
 /// Returns the token's owner: the parameter `username`, or else the caller. Only administrators may
@@ -121,7 +119,7 @@ fn resolve_token_owner<'a>(
     caller: &'a str,
     params: &'a Params,
 ) -> Result<&'a str, RpcError> {
-    let user = params.get(USER.name).and_then(Value::as_str).unwrap_or(caller);
+    let user = CreateArgs::read(params).username.unwrap_or(caller);
     if user != caller && !state.may_issue_permits(caller) {
         let text = "only root and exaadm manage the tokens of other users";
         return Err(RpcError::new(ErrorCode::Forbidden, text).field(USER.name));
@@ -162,7 +160,7 @@ fn validate_new_token_and_get_ttl(
         return Err(RpcError::invalid(USER.name, "the user has 100 tokens; revoke some"));
     }
     let limit_s = general_settings::integer_setting(&state.config, "login", "token_ttl_s_max");
-    match params.get("ttl_s").and_then(Value::as_u64) {
+    match CreateArgs::read(params).ttl_s {
         given if limit_s == 0 => Ok(given.unwrap_or(DEFAULT_TTL_S)),
         None => Ok(DEFAULT_TTL_S.min(limit_s)),
         Some(given) if (1..=limit_s).contains(&given) => Ok(given),
@@ -255,7 +253,7 @@ fn token_revoke(run: &Run) -> Result<Value, JobError> {
     if schedules.any(|(_, schedule)| schedule.string_field("user") == Some(&token.user)) {
         run.warn(format!("the schedules of {} go on; see schedule_list", token.user));
     }
-    let cancels = run.bool_param("cancel_jobs", false);
+    let cancels = RevokeArgs::read(run.params()).cancel_jobs;
     if cancels && state.feature_level < feature_level::SITE_SAFETY {
         return Err(RpcError::not_in_this_version("cancel_jobs").into());
     }

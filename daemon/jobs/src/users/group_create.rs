@@ -1,11 +1,19 @@
 //! `group_create`: creates a group.
 
+use crate::params::params;
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::path_lock::JobPathLock;
+
+params! { struct Args<'a> {
+    /// the group's name: up to 32 lowercase letters, digits, _ and -
+    groupname: &'a str = mandatory(Name);
+    /// a numeric id that no other group has
+    groupid: i64 = mandatory(Int).with_range(0, users::ID_MAX);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -14,18 +22,10 @@ pub(crate) static JOB: Job = Job {
         summary: "Create a group",
         description: "A new group grants no rights by itself, because jobs refer to the built-in \
                       groups. `group_list` shows those groups.",
-        params: &[
-            Param::mandatory(
-                "groupname",
-                ParamType::Name,
-                "the group's name: up to 32 lowercase letters, digits, _ and -",
-            ),
-            Param::mandatory("groupid", ParamType::Int, "a numeric id that no other group has")
-                .with_range(0, users::ID_MAX),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"groupname": "operators", "groupid": 2001}"#],
         locks: |_, params| {
-            let name = params.get("groupname").and_then(Value::as_str).unwrap_or_default();
+            let name = Args::read(params).groupname;
             vec![JobPathLock::write(format!("groups/{name}"))]
         },
         ..JobDeclaration::MODIFY
@@ -34,8 +34,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn group_create(run: Run) -> Result<Value, JobError> {
-    let name = run.str_param("groupname").unwrap_or_default();
-    let id = run.int_param("groupid").unwrap_or_default();
+    let Args { groupname: name, groupid: id } = Args::read(run.params());
     let at = path(&["groups", name]);
     if run.has_config_path(&at) {
         return Err(JobError::Failed(format!("the group {name} exists already")));

@@ -1,16 +1,24 @@
 //! `group_delete`: deletes a group.
 
 use crate::error::list_some;
+use crate::params::params;
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::config_path::path;
 use tiebeam_core::config_validation::BUILT_IN_GROUPS;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::path_lock::JobPathLock;
 
 /// Maximum number of users that the error message lists.
 const NAMED_MAX: usize = 5;
+
+params! { struct Args<'a> {
+    /// the name of the group
+    groupname: Option<&'a str> = mandatory(Name).with_alternative_params(&["groupid"]);
+    /// the numeric id of the group
+    groupid: Option<i64> = optional(Int);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -19,13 +27,9 @@ pub(crate) static JOB: Job = Job {
         summary: "Delete a group",
         description: "The job is refused for built-in groups, and while any user is in the group. \
             Use `user_modify` to remove users from it.",
-        params: &[
-            Param::mandatory("groupname", ParamType::Name, "the name of the group")
-                .with_alternative_params(&["groupid"]),
-            Param::optional("groupid", ParamType::Int, "the numeric id of the group"),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"groupname": "operators"}"#, r#"{"groupid": 2001}"#],
-        locks: |_, params| match params.get("groupname").and_then(Value::as_str) {
+        locks: |_, params| match Args::read(params).groupname {
             Some(name) => vec![JobPathLock::write(format!("groups/{name}"))],
             None => vec![JobPathLock::write("groups")],
         },

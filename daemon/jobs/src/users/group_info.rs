@@ -1,9 +1,17 @@
 //! `group_info`: shows a group.
 
+use crate::params::params;
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
+
+params! { struct Args<'a> {
+    /// the name of the group
+    groupname: Option<&'a str> = mandatory(Name).with_alternative_params(&["groupid"]);
+    /// the numeric id of the group
+    groupid: Option<i64> = optional(Int);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -12,11 +20,7 @@ pub(crate) static JOB: Job = Job {
         summary: "Show a group and who is in it",
         description: "Returns `{name, id, users}`. `users` lists the users who have it as their \
             primary group or as an additional group.",
-        params: &[
-            Param::mandatory("groupname", ParamType::Name, "the name of the group")
-                .with_alternative_params(&["groupid"]),
-            Param::optional("groupid", ParamType::Int, "the numeric id of the group"),
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"groupname": "exaadm"}"#, r#"{"groupid": 499}"#],
         ..JobDeclaration::READ
     },

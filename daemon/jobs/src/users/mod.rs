@@ -19,6 +19,8 @@ pub mod user_modify;
 pub mod user_passwd;
 
 use crate::error::invalid_param;
+use crate::params::Strings;
+use crate::params::params;
 use crate::{JobError, Run};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +37,16 @@ const PASSWORD_BYTES_MAX: usize = 512;
 /// The largest user or group id. System calls such as `chown` treat `u32::MAX` as "no change".
 pub(crate) const ID_MAX: i64 = u32::MAX as i64 - 1;
 
+params! { struct SharedArgs<'a> {
+    username: Option<&'a str> = user_create::Args::username;
+    take_over: bool = user_delete::Args::take_over;
+    userid: Option<i64> = user_create::Args::userid;
+    groupid: Option<i64> = group_create::Args::groupid;
+    groupname: Option<&'a str> = group_create::Args::groupname;
+    encode_passwd: Option<bool> = user_create::Args::encode_passwd;
+    password: Option<&'a str> = user_create::Args::password;
+}}
+
 /// The path of a user's entry.
 pub(crate) fn user_path(name: &str) -> ConfigPath {
     path(&["users", name])
@@ -42,9 +54,10 @@ pub(crate) fn user_path(name: &str) -> ConfigPath {
 
 /// The write lock of a job that changes one user.
 pub(crate) fn user_write_lock(_: &State, params: &Params) -> Vec<JobPathLock> {
-    let name = params.get("username").and_then(Value::as_str).unwrap_or_default();
+    let args = SharedArgs::read(params);
+    let name = args.username.unwrap_or_default();
     let mut locks = vec![JobPathLock::write(format!("users/{name}"))];
-    if params.get(crate::leavers::TAKE_OVER.name) == Some(&Value::Bool(true)) {
+    if args.take_over {
         locks.extend(["permits", tiebeam_core::schedules::SECTION].map(JobPathLock::write));
     }
     locks
@@ -60,7 +73,8 @@ pub(crate) fn config_section_entries(state: &State, section: &str) -> Map<String
 
 /// Finds the user that `username` or `userid` names, and adds the entry to the read set.
 pub(crate) fn find_user(run: &Run) -> Result<(String, Value), JobError> {
-    let name = match (run.str_param("username"), run.int_param("userid")) {
+    let args = SharedArgs::read(run.params());
+    let name = match (args.username, args.userid) {
         (Some(name), _) => name.to_owned(),
         (None, Some(id)) => {
             let users = config_section_entries(&run.state(), "users");
@@ -94,12 +108,12 @@ pub(crate) fn resolve_group_name(run: &Run, text: &str) -> Result<String, JobErr
 
 /// Resolves the groups in a list parameter. One string may name several groups, separated by
 /// commas.
-pub(crate) fn resolve_group_list(run: &Run, param: &str) -> Result<Vec<String>, JobError> {
+pub(crate) fn resolve_group_list(run: &Run, given: Strings<'_>) -> Result<Vec<String>, JobError> {
     let mut names: Vec<String> = Vec::new();
     let mut seen = BTreeSet::new();
     let groups = config_section_entries(&run.state(), "groups").into_iter();
     let by_id = BTreeMap::from_iter(groups.map(|(name, group)| (group["id"].to_string(), name)));
-    let given = run.list_param(param);
+
     for text in given.iter().flat_map(|text| text.split(',')).map(str::trim) {
         let name = resolve_group_name(run, by_id.get(text).map_or(text, String::as_str))?;
         if seen.insert(name.clone()) {
@@ -111,8 +125,9 @@ pub(crate) fn resolve_group_list(run: &Run, param: &str) -> Result<Vec<String>, 
 
 /// Finds the group that `groupname` or `groupid` names, and adds the entry to the read set.
 pub(crate) fn find_group(run: &Run) -> Result<(String, Value), JobError> {
-    let id = run.int_param("groupid").map(|id| id.to_string());
-    let name = match run.str_param("groupname") {
+    let args = SharedArgs::read(run.params());
+    let id = args.groupid.map(|id| id.to_string());
+    let name = match args.groupname {
         Some(name) => name.to_owned(),
         None => resolve_group_name(run, &id.unwrap_or_default())?,
     };
@@ -172,8 +187,9 @@ pub(crate) fn root_change_refusal_reason(
 }
 
 /// Refuses a password that is empty or too long.
-pub(crate) fn check_password_length(params: &Params, name: &str) -> Result<(), RpcError> {
-    let length = params.get(name).and_then(Value::as_str).map(str::len);
+pub(crate) fn check_password_length(params: &Params) -> Result<(), RpcError> {
+    let name = SharedArgs::password.name;
+    let length = SharedArgs::read(params).password.map(str::len);
     if length.is_some_and(|length| length == 0 || length > PASSWORD_BYTES_MAX) {
         let text = format!("`{name}` must have 1 to {PASSWORD_BYTES_MAX} bytes");
         return Err(invalid_param(name, text));
@@ -184,7 +200,11 @@ pub(crate) fn check_password_length(params: &Params, name: &str) -> Result<(), R
 /// Whether the string disables password login: it is empty, `*`, or a precomputed hash that is
 /// locked as in /etc/shadow.
 pub(crate) fn is_no_password_marker(run: &Run, text: &str) -> bool {
-    matches!(text, "" | "*") || is_locked_password_hash(text, run.bool_param("encode_passwd", true))
+    matches!(text, "" | "*")
+        || is_locked_password_hash(
+            text,
+            SharedArgs::read(run.params()).encode_passwd.unwrap_or(true),
+        )
 }
 
 fn is_locked_password_hash(text: &str, encode: bool) -> bool {
@@ -195,9 +215,10 @@ fn is_locked_password_hash(text: &str, encode: bool) -> bool {
 /// `user_create`, as in /etc/shadow, those values disable password login. An administrator who
 /// passed `*` here to lock a user out would otherwise set the password to that one character.
 pub(crate) fn check_new_password(params: &Params) -> Result<(), RpcError> {
-    check_password_length(params, "password")?;
-    let encode = params.get("encode_passwd").and_then(Value::as_bool).unwrap_or(true);
-    let password = params.get("password").and_then(Value::as_str);
+    let args = SharedArgs::read(params);
+    check_password_length(params)?;
+    let encode = args.encode_passwd.unwrap_or(true);
+    let password = args.password;
     if password.is_some_and(|text| text == "*" || is_locked_password_hash(text, encode)) {
         let error =
             invalid_param("password", "`*`, or a hash that begins with `!`, is no password");
@@ -233,8 +254,9 @@ async fn hash_new_password(run: &Run, password: String) -> Result<String, JobErr
 /// Hashes the parameter `password`. With `encode_passwd: false`, it is already a hash and is only
 /// validated.
 pub(crate) async fn hash_password_param(run: &Run) -> Result<String, JobError> {
-    let password = run.str_param("password").unwrap_or_default().to_owned();
-    if run.bool_param("encode_passwd", true) {
+    let args = SharedArgs::read(run.params());
+    let password = args.password.unwrap_or_default().to_owned();
+    if args.encode_passwd.unwrap_or(true) {
         return hash_new_password(run, password).await;
     }
     run.secrets().check_precomputed_hash(&password)?;

@@ -1,14 +1,23 @@
 //! `right_check`: reports whether a user may run a job, and by which rule.
 
 use crate::error::invalid_param;
+use crate::params::params;
 use crate::{Job, JobError, Run, users};
 use serde_json::{Map, Value, json};
 use tiebeam_core::State;
 use tiebeam_core::job_call_validation::check_params;
-use tiebeam_core::job_declaration::{
-    JobCaller, JobDeclaration, JobParamRedaction, Param, ParamType, Params,
-};
+use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, JobParamRedaction, Params};
 use tiebeam_proto::RpcError;
+
+params! { struct Args<'a> {
+    /// the job's name
+    job: &'a str = mandatory(Name);
+    /// the user to check (default: the caller)
+    username: Option<&'a str> = optional(UserName);
+    // The parameters may contain a password.
+    /// the job's parameters
+    params: Option<&'a Params> = optional(Dict).with_secrecy(JobParamRedaction::Secret);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -19,17 +28,7 @@ pub(crate) static JOB: Job = Job {
             `{allowed: false, why}`. `params` matters when users may run a job only for \
             themselves or under a permit. Only root and members of exaadm may ask about \
             another user.",
-        params: &[
-            Param::mandatory("job", ParamType::Name, "the job's name"),
-            Param::optional(
-                "username",
-                ParamType::UserName,
-                "the user to check (default: the caller)",
-            ),
-            // The parameters may contain a password.
-            Param::optional("params", ParamType::Dict, "the job's parameters")
-                .with_secrecy(JobParamRedaction::Secret),
-        ],
+        params: Args::PARAMS,
         everyone: true,
         examples: &[
             r#"{"job": "config_set"}"#,
@@ -42,7 +41,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn find_job_from_params(state: &State, params: &Params) -> Result<&'static Job, RpcError> {
-    let name = params.get("job").and_then(Value::as_str).unwrap_or_default();
+    let name = Args::read(params).job;
     let job = crate::find_job(name).or_else(|| crate::find_available_job(state, name));
     job.ok_or_else(|| {
         invalid_param("job", "there is no job of that name").hint("job_list lists them")
@@ -50,17 +49,18 @@ fn find_job_from_params(state: &State, params: &Params) -> Result<&'static Job, 
 }
 
 async fn right_check(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let state = run.state();
     let caller = run.caller();
-    let user = run.str_param("username").unwrap_or(caller);
+    let user = args.username.unwrap_or(caller);
     if user != caller && caller != "root" && !state.is_in_any_group(caller, &["root", "exaadm"]) {
         let text = "about others only root and members of exaadm may ask";
         return Err(JobError::Declined(text.to_owned()));
     }
-    let name = run.str_param("job").unwrap_or_default();
+    let name = args.job;
     let job = find_job_from_params(&state, run.params())?;
     let none = Map::new();
-    let params = run.param("params").and_then(Value::as_object).unwrap_or(&none);
+    let params = args.params.unwrap_or(&none);
     let guarded = users::root_change_refusal_reason(&state, user, name, params);
     // Normalise the parameters in the same way as for a real call, because permits (delegated
     // rights) are matched against the normalised form.

@@ -1,10 +1,12 @@
 //! `user_create`: creates a user.
 
+use crate::params::Strings;
+use crate::params::params;
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config_tree::ConfigTreeNode;
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Params};
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
@@ -12,6 +14,25 @@ use tiebeam_proto::time::Time;
 /// Lifetime, in microseconds, of the one-time secret with which a new user sets a first password.
 /// It is 72 hours, so that a secret issued on Friday still works on Monday.
 const ONE_TIME_US: u64 = 72 * 3600 * 1_000_000;
+
+params! { struct Args<'a> {
+    /// the user's name: up to 32 lowercase letters, digits, _, -, . and @
+    username: &'a str = mandatory(UserName);
+    /// a numeric id that no other user has, such as 1001
+    userid: i64 = mandatory(Int).with_range(0, users::ID_MAX);
+    /// the name or id of the primary group, such as exausers
+    group: &'a str = mandatory(IntOrLine);
+    /// the password, or its hash with encode_passwd: false
+    password: Option<&'a str> = optional(Line).with_secrecy(JobParamRedaction::Password);
+    /// whether the user may log in (default: true)
+    login_enabled: bool = optional(Bool), default true;
+    /// additional groups, such as [monitor]
+    additional_groups: Strings<'a> = optional(Lines);
+    /// public keys, one string each
+    authorized_keys: Strings<'a> = optional(Lines);
+    /// set to false if `password` is already a hash (default: true)
+    encode_passwd: Option<bool> = optional(Bool);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -25,46 +46,7 @@ pub(crate) static JOB: Job = Job {
             existing hash: either an argon2id PHC string, or a $5$, $6$ or $y$ crypt hash as \
             in /etc/shadow, which is replaced at the first login. A hash that begins with \
             `!` is locked, like `*`. The user's groups determine what the user may do.",
-        params: &[
-            Param::mandatory(
-                "username",
-                ParamType::UserName,
-                "the user's name: up to 32 lowercase letters, digits, _, -, . and @",
-            ),
-            Param::mandatory(
-                "userid",
-                ParamType::Int,
-                "a numeric id that no other user has, such as 1001",
-            )
-            .with_range(0, users::ID_MAX),
-            Param::mandatory(
-                "group",
-                ParamType::IntOrLine,
-                "the name or id of the primary group, such as exausers",
-            ),
-            Param::optional(
-                "password",
-                ParamType::Line,
-                "the password, or its hash with encode_passwd: false",
-            )
-            .with_secrecy(JobParamRedaction::Password),
-            Param::optional(
-                "login_enabled",
-                ParamType::Bool,
-                "whether the user may log in (default: true)",
-            ),
-            Param::optional(
-                "additional_groups",
-                ParamType::Lines,
-                "additional groups, such as [monitor]",
-            ),
-            Param::optional("authorized_keys", ParamType::Lines, "public keys, one string each"),
-            Param::optional(
-                "encode_passwd",
-                ParamType::Bool,
-                "set to false if `password` is already a hash (default: true)",
-            ),
-        ],
+        params: Args::PARAMS,
         examples: &[
             r#"{"username": "alice", "userid": 1001, "group": "exausers"}"#,
             r#"{"username": "user_1", "userid": 1002, "group": 500, "password": "your-password",
@@ -78,15 +60,16 @@ pub(crate) static JOB: Job = Job {
 };
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
-    if params.get("password").is_some_and(|password| password == "") {
+    if Args::read(params).password == Some("") {
         return Ok(());
     }
-    users::check_password_length(params, "password")
+    users::check_password_length(params)
 }
 
 async fn user_create(run: Run) -> Result<Value, JobError> {
-    let name = run.str_param("username").unwrap_or_default();
-    let id = run.int_param("userid").unwrap_or_default();
+    let args = Args::read(run.params());
+    let name = args.username;
+    let id = args.userid;
     let at = users::user_path(name);
     if run.has_config_path(&at) {
         let text = format!("the user {name} exists already; user_modify changes it");
@@ -97,13 +80,13 @@ async fn user_create(run: Run) -> Result<Value, JobError> {
     }
     let entry = json!({
         "id": id,
-        "group": users::resolve_group_name(&run, run.str_param("group").unwrap_or_default())?,
-        "additional_groups": users::resolve_group_list(&run, "additional_groups")?,
-        "login_enabled": run.bool_param("login_enabled", true),
-        "authorized_keys": run.list_param("authorized_keys"),
+        "group": users::resolve_group_name(&run, args.group)?,
+        "additional_groups": users::resolve_group_list(&run, args.additional_groups)?,
+        "login_enabled": args.login_enabled,
+        "authorized_keys": args.authorized_keys.to_vec(),
     });
     run.set_config(&at, entry)?;
-    match run.str_param("password") {
+    match args.password {
         None => Ok(issue_one_time_secret(&run, name)),
         Some(text) if users::is_no_password_marker(&run, text) => Ok(Value::Null),
         Some(_) => {

@@ -1,10 +1,17 @@
 //! `user_delete`: deletes a user.
 
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use crate::{leavers, users};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
+
+params! { struct Args<'a> {
+    /// the name of the user
+    username: &'a str = mandatory(UserName);
+    take_over: Option<bool> = leavers::TAKE_OVER;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -16,10 +23,7 @@ pub(crate) static JOB: Job = Job {
             are declined. The user root and the last administrator cannot be deleted. To \
             lock a user out but keep the entry, use `user_modify` with `login_enabled: \
             false`. The warnings name the permits, schedules and API tokens concerned.",
-        params: &[
-            Param::mandatory("username", ParamType::UserName, "the name of the user"),
-            leavers::TAKE_OVER,
-        ],
+        params: Args::PARAMS,
         examples: &[r#"{"username": "alice"}"#],
         locks: users::user_write_lock,
         ..JobDeclaration::MODIFY

@@ -1,9 +1,17 @@
 //! `user_info`: shows a user.
 
+use crate::params::params;
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType};
+use tiebeam_core::job_declaration::JobDeclaration;
+
+params! { struct Args<'a> {
+    /// the name of the user
+    username: Option<&'a str> = mandatory(UserName).with_alternative_params(&["userid"]);
+    /// the numeric id of the user
+    userid: Option<i64> = optional(Int);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -13,11 +21,7 @@ pub(crate) static JOB: Job = Job {
         description: "Returns `{name, id, group, additional_groups, login_enabled, \
             authorized_keys, has_password}`. All users may see their own entry by \
             `username`. Passwords are never shown.",
-        params: &[
-            Param::mandatory("username", ParamType::UserName, "the name of the user")
-                .with_alternative_params(&["userid"]),
-            Param::optional("userid", ParamType::Int, "the numeric id of the user"),
-        ],
+        params: Args::PARAMS,
         self_param: Some("username"),
         examples: &[r#"{"username": "alice"}"#, r#"{"userid": 1001}"#],
         ..JobDeclaration::READ

@@ -3,13 +3,23 @@
 //! This job is not in the catalogue. The RPC method `user_init` runs it as the affected user, who
 //! cannot log in yet.
 
+use crate::params::params;
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Params};
 use tiebeam_core::path_lock::JobPathLock;
+
+params! { struct Args<'a> {
+    /// the name of the user
+    name: &'a str = mandatory(UserName);
+    /// the secret that user_create returned
+    one_time_secret: &'a str = mandatory(Line).with_secrecy(JobParamRedaction::Password);
+    /// the new password
+    password: &'a str = mandatory(Line).with_secrecy(JobParamRedaction::Password);
+}}
 
 /// The job behind the method `user_init`.
 pub static USER_INIT: Job = Job {
@@ -19,17 +29,7 @@ pub static USER_INIT: Job = Job {
         summary: "Set the first password of a user",
         description: "Requires the one-time secret that `user_create` returned. The secret works \
             only once, and only within 72 hours.",
-        params: &[
-            Param::mandatory("name", ParamType::UserName, "the name of the user"),
-            Param::mandatory(
-                "one_time_secret",
-                ParamType::Line,
-                "the secret that user_create returned",
-            )
-            .with_secrecy(JobParamRedaction::Password),
-            Param::mandatory("password", ParamType::Line, "the new password")
-                .with_secrecy(JobParamRedaction::Password),
-        ],
+        params: Args::PARAMS,
         users: &[],
         groups: &[],
         self_param: Some("name"),
@@ -44,13 +44,14 @@ pub static USER_INIT: Job = Job {
 };
 
 fn user_write_lock(_: &State, params: &Params) -> Vec<JobPathLock> {
-    let name = params.get("name").and_then(Value::as_str).unwrap_or_default();
+    let name = Args::read(params).name;
     vec![JobPathLock::write(format!("users/{name}"))]
 }
 
 async fn user_init(run: Run) -> Result<Value, JobError> {
-    let name = run.str_param("name").unwrap_or_default();
-    let given = run.str_param("one_time_secret").unwrap_or_default();
+    let args = Args::read(run.params());
+    let name = args.name;
+    let given = args.one_time_secret;
     let state = run.state();
     let credential = state.credentials.get(name);
     let hash = credential.and_then(|credential| {
@@ -64,7 +65,7 @@ async fn user_init(run: Run) -> Result<Value, JobError> {
                 .to_owned(),
         ));
     }
-    let password = run.str_param("password").unwrap_or_default().to_owned();
+    let password = args.password.to_owned();
     let hash = super::hash_new_password(&run, password).await?;
     users::set_password_hash(&run, name, hash)?;
     Ok(Value::Null)

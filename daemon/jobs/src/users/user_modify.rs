@@ -1,11 +1,27 @@
 //! `user_modify`: changes a user's groups, keys or login.
 
 use crate::error::invalid_param;
+use crate::params::Strings;
+use crate::params::params;
 use crate::{Job, JobError, Run};
 use crate::{leavers, users};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job_declaration::{JobDeclaration, Params};
 use tiebeam_proto::RpcError;
+
+params! { struct Args<'a> {
+    /// the name of the user
+    username: &'a str = mandatory(UserName);
+    /// the name or id of the new primary group
+    group: Option<&'a str> = optional(IntOrLine);
+    /// whether the user may log in; false locks the user out
+    login_enabled: Option<bool> = optional(Bool);
+    /// the complete list of additional groups, or [] for none
+    additional_groups: Option<Strings<'a>> = optional(Lines);
+    /// the complete list of public keys, or [] for none
+    authorized_keys: Option<Strings<'a>> = optional(Lines);
+    take_over: Option<bool> = leavers::TAKE_OVER;
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -18,30 +34,7 @@ pub(crate) static JOB: Job = Job {
             to run them. The last administrator cannot be disabled or removed from exaadm, \
             and only root can change root. The warnings name the permits, schedules and API \
             tokens concerned. Returns the diff.",
-        params: &[
-            Param::mandatory("username", ParamType::UserName, "the name of the user"),
-            Param::optional(
-                "group",
-                ParamType::IntOrLine,
-                "the name or id of the new primary group",
-            ),
-            Param::optional(
-                "login_enabled",
-                ParamType::Bool,
-                "whether the user may log in; false locks the user out",
-            ),
-            Param::optional(
-                "additional_groups",
-                ParamType::Lines,
-                "the complete list of additional groups, or [] for none",
-            ),
-            Param::optional(
-                "authorized_keys",
-                ParamType::Lines,
-                "the complete list of public keys, or [] for none",
-            ),
-            leavers::TAKE_OVER,
-        ],
+        params: Args::PARAMS,
         examples: &[
             r#"{"username": "alice", "login_enabled": false}"#,
             r#"{"username": "alice", "group": "exaadm", "additional_groups": ["monitor"]}"#,
@@ -62,22 +55,26 @@ fn check_has_changes(params: &Params) -> Result<(), RpcError> {
 }
 
 async fn user_modify(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
     let (name, _) = users::find_user(&run)?;
     users::forbid_others_changing_root(&run, &name)?;
     leavers::take_over(&run, &name)?;
     let at = users::user_path(&name);
-    if let Some(group) = run.str_param("group") {
+    if let Some(group) = args.group {
         run.set_config(&at.child("group"), json!(users::resolve_group_name(&run, group)?))?;
     }
-    if let Some(enabled) = run.param("login_enabled") {
-        run.set_config(&at.child("login_enabled"), enabled.clone())?;
+    if let Some(enabled) = args.login_enabled {
+        run.set_config(&at.child("login_enabled"), json!(enabled))?;
     }
-    if run.param("additional_groups").is_some() {
-        let groups = users::resolve_group_list(&run, "additional_groups")?;
+    if let Some(given) = args.additional_groups {
+        let groups = users::resolve_group_list(&run, given)?;
         run.set_config(&at.child("additional_groups"), json!(groups))?;
     }
-    if run.param("authorized_keys").is_some() {
-        run.set_config(&at.child("authorized_keys"), json!(run.list_param("authorized_keys")))?;
+    if args.authorized_keys.is_some() {
+        run.set_config(
+            &at.child("authorized_keys"),
+            json!(args.authorized_keys.unwrap_or_default().to_vec()),
+        )?;
     }
     Ok(json!(run.config_changes()))
 }

@@ -1,9 +1,19 @@
 //! `user_passwd`: sets a user's password.
 
+use crate::params::params;
 use crate::users;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType};
+use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction};
+
+params! { struct Args<'a> {
+    /// the name of the user
+    username: &'a str = mandatory(UserName);
+    /// the new password
+    password: &'a str = mandatory(Line).with_secrecy(JobParamRedaction::Password);
+    /// set to false if `password` is already a hash (default: true)
+    encode_passwd: Option<bool> = optional(Bool);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: JobDeclaration {
@@ -16,16 +26,7 @@ pub(crate) static JOB: Job = Job {
             withheld. With `encode_passwd: false`, the password is an existing hash: either \
             an argon2id PHC string, or a $5$, $6$ or $y$ crypt hash, which is replaced at \
             the first login.",
-        params: &[
-            Param::mandatory("username", ParamType::UserName, "the name of the user"),
-            Param::mandatory("password", ParamType::Line, "the new password")
-                .with_secrecy(JobParamRedaction::Password),
-            Param::optional(
-                "encode_passwd",
-                ParamType::Bool,
-                "set to false if `password` is already a hash (default: true)",
-            ),
-        ],
+        params: Args::PARAMS,
         self_param: Some("username"),
         examples: &[r#"{"username": "alice", "password": "your-password"}"#],
         locks: users::user_write_lock,

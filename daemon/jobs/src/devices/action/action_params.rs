@@ -2,8 +2,13 @@
 
 use crate::JobError;
 use crate::devices::access_rights::CallerDevicePermits;
+use crate::devices::device_power;
+use crate::devices::device_reboot;
+use crate::devices::device_run;
 use crate::devices::shared_params;
 use crate::node_batches::{self, RollingNodeBatchLimits};
+use crate::params::Strings;
+use crate::params::params;
 use tiebeam_core::device_action_state::{self, ActionOnDevice, PermitsCoveringJob};
 use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
 use tiebeam_core::path_lock::JobPathLock;
@@ -63,6 +68,21 @@ pub(crate) const DECLARATION: JobDeclaration = JobDeclaration {
     ..JobDeclaration::ACT
 };
 
+params! { struct SharedArgs<'a> {
+    batch: Option<&'a str> = BATCH;
+    drain_s: Option<i64> = device_reboot::Args::drain_s;
+    drain: bool = device_reboot::Args::drain;
+    to: Option<&'a str> = device_power::Args::to;
+    program: Option<&'a str> = device_run::Args::program;
+    ladder: Option<Strings<'a>> = device_reboot::Args::ladder;
+    force: bool = FORCE;
+    resume: bool = device_reboot::Args::resume;
+    stop_after_failures: Option<i64> = STOP_AFTER_FAILURES;
+    boot: Option<&'a str> = device_reboot::Args::boot;
+    boot_mode: Option<&'a str> = device_reboot::Args::boot_mode;
+    busy: bool = BUSY;
+}}
+
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum ParsedDeviceAction {
     /// Set the power state.
@@ -105,27 +125,27 @@ impl DeviceActionParams {
     /// Parses parameters that were validated at submission. The job is `device_power` if `to` is
     /// present, `device_run` if `program` is present, and `device_reboot` otherwise.
     pub fn parse(params: &Params) -> Result<DeviceActionParams, RpcError> {
-        if params.contains_key("batch")
-            && RollingNodeBatchLimits::parse_size(shared_params::str_param(params, "batch"), 1)
-                .is_none()
+        let args = SharedArgs::read(params);
+        if args.batch.is_some()
+            && RollingNodeBatchLimits::parse_size(args.batch.unwrap_or_default(), 1).is_none()
         {
             return Err(RpcError::invalid(
                 "batch",
                 "give a number of devices or a share: 3, \"5%\"",
             ));
         }
-        if params.contains_key("drain_s") && !shared_params::bool_param(params, "drain") {
+        if args.drain_s.is_some() && !args.drain {
             return Err(RpcError::invalid("drain_s", "give `drain: true`, too"));
         }
-        let to = shared_params::str_param(params, "to");
-        let program = shared_params::str_param(params, "program");
-        let (job, word, verb) = if params.contains_key("to") {
+        let to = args.to.unwrap_or_default();
+        let program = args.program.unwrap_or_default();
+        let (job, word, verb) = if args.to.is_some() {
             let wrong = || RpcError::invalid("to", "give on, off, soft_off, reset or cycle");
             ("device_power", to, ParsedDeviceAction::from_power_param(to).ok_or_else(wrong)?)
-        } else if params.contains_key("program") {
+        } else if args.program.is_some() {
             ("device_run", program, ParsedDeviceAction::Run(program.to_owned()))
         } else {
-            let names = shared_params::string_list_param(params, "ladder");
+            let names = args.ladder.unwrap_or_default().to_vec();
             let rungs = device_selector::split_selectors(&names)
                 .map(|name| RebootEscalationStep::try_from(name.to_owned()));
             let rungs =
@@ -133,18 +153,16 @@ impl DeviceActionParams {
             (
                 "device_reboot",
                 "reboot",
-                ParsedDeviceAction::Restart(params.contains_key("ladder").then_some(rungs)),
+                ParsedDeviceAction::Restart(args.ladder.is_some().then_some(rungs)),
             )
         };
         Ok(DeviceActionParams {
             job,
             verb_name: word.to_owned(),
             verb,
-            is_forced: shared_params::bool_param(params, "force"),
+            is_forced: args.force,
             boots_network: parse_boot(params)?,
-            moves_work: ["drain", "resume"]
-                .iter()
-                .any(|name| shared_params::bool_param(params, name)),
+            moves_work: args.drain || args.resume,
         })
     }
 
@@ -215,7 +233,8 @@ impl DeviceActionParams {
 }
 
 fn parse_boot(params: &Params) -> Result<bool, RpcError> {
-    match ["boot", "boot_mode"].map(|name| params.get(name).and_then(|word| word.as_str())) {
+    let args = SharedArgs::read(params);
+    match [args.boot, args.boot_mode] {
         [None, None] => Ok(false),
         [Some("network"), None | Some("uefi" | "legacy")] => Ok(true),
         [Some("network"), _] => Err(RpcError::invalid("boot_mode", "give uefi or legacy")),

@@ -2,6 +2,7 @@
 //! one line for each.
 
 use super::action_context::DeviceActionContext;
+use super::action_params;
 use super::action_params::{DeviceActionParams, ParsedDeviceAction};
 use super::{multi_device, preconditions, quorum_guard};
 use crate::{JobError, Run};
@@ -63,13 +64,13 @@ async fn describe_planned_steps(machine: &DeviceActionContext<'_>) -> Result<Str
     };
     let primaries = quorum_guard::check_databases_stay_writable(machine).await?;
     let steps = [
-        run.bool_param("drain", false).then(|| "drain".to_owned()),
+        action_params::SharedArgs::read(run.params()).drain.then(|| "drain".to_owned()),
         pending_work.map(|work| format!("wait for {work}")),
         quorum_guard::affected_cluster_node(machine).map(|node| format!("alone, as node {node}")),
         (!primaries.is_empty()).then(|| format!("switch over {}", primaries.join(", "))),
         call.boots_network.then(|| "boot once from the network".to_owned()),
         Some(act),
-        run.bool_param("resume", false).then(|| "resume".to_owned()),
+        action_params::SharedArgs::read(run.params()).resume.then(|| "resume".to_owned()),
     ];
     Ok(Vec::from_iter(steps.into_iter().flatten()).join("; "))
 }

@@ -4,7 +4,7 @@
 use super::action_context::{
     DeviceActionContext, DeviceRequestDeliveryStatus, EXTERNAL_POLICY, RESTORE_POLICY,
 };
-use super::action_params::MAINTENANCE_GRANT;
+use super::action_params::{MAINTENANCE_GRANT, SharedArgs};
 use super::vcenter::{self, ENTER, EXIT};
 use super::{preconditions, slurm_drain};
 use crate::JobError;
@@ -18,8 +18,8 @@ use tiebeam_proto::record::JobRecord;
 /// The key under which a job records whether its `drain` must enter maintenance mode.
 const ENTERS_KEY: &str = "enters-maintenance";
 
-/// Whether the call has `param`, and its caller may use the host's maintenance mode.
-fn is_requested(machine: &DeviceActionContext<'_>, param: &str) -> bool {
+/// Whether the caller may use the host's maintenance mode.
+fn is_allowed(machine: &DeviceActionContext<'_>) -> bool {
     let DeviceActionContext { run, device, .. } = machine;
     let state = run.state();
     let has_grant = || {
@@ -28,7 +28,6 @@ fn is_requested(machine: &DeviceActionContext<'_>, param: &str) -> bool {
         !rights.granting_permits(&[MAINTENANCE_GRANT], &[&device.target.name]).is_empty()
     };
     device.entry.host.is_some()
-        && run.bool_param(param, false)
         && state.feature_level >= feature_level::SITE_SAFETY
         && (state.may_issue_permits(run.caller()) || has_grant())
 }
@@ -45,7 +44,7 @@ async fn poll_or_warn(machine: &DeviceActionContext<'_>) -> Result<Option<Vcente
 /// those do not count.
 pub(super) async fn running_vms(machine: &DeviceActionContext<'_>) -> Result<usize, JobError> {
     let has_drained = machine.run.environment().recorded_value(ENTERS_KEY).is_some();
-    if !has_drained && is_requested(machine, "drain") {
+    if !has_drained && SharedArgs::read(machine.run.params()).drain && is_allowed(machine) {
         return Ok(0);
     }
     let host = poll_or_warn(machine).await?;
@@ -63,8 +62,9 @@ pub(super) async fn drain_if_requested(
     if machine.device.entry.host.is_none() {
         return Ok(false);
     }
-    let wishes = async { Ok(["drain", "resume"].map(|param| is_requested(machine, param))) };
-    let [drains, resumes] = machine.memoize("maintenance", wishes).await?;
+    let args = SharedArgs::read(machine.run.params());
+    let requested = async { Ok([args.drain, args.resume].map(|flag| flag && is_allowed(machine))) };
+    let [drains, resumes] = machine.memoize("maintenance", requested).await?;
     if drains {
         drain(machine).await?;
     }

@@ -1,6 +1,7 @@
 //! Runs a device action on many devices, with one child job each and a limit on concurrency.
 //! Devices that are cluster nodes go last.
 
+use super::action_params;
 use super::action_params::{DURATION_MAX_S, DeviceActionParams};
 use super::child_jobs::{Rollout, Window};
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
@@ -92,6 +93,7 @@ pub(crate) async fn run_on_many_devices(
     call: &DeviceActionParams,
     select_devices: impl FnOnce() -> Result<Vec<Device>, RpcError>,
 ) -> Result<Value, JobError> {
+    let args = action_params::SharedArgs::read(run.params());
     let reason = run.environment().own_job().and_then(|job| job.record.reason.clone());
     call.check_force_has_reason(reason.as_deref())?;
     let names =
@@ -110,16 +112,13 @@ pub(crate) async fn run_on_many_devices(
     let count = others.len() + members.len();
     let RollingNodeBatchLimits { size, mut failures_max } =
         RollingNodeBatchLimits::from_params(run, count);
-    if run.param("stop_after_failures").is_none()
-        && call.is_restart()
-        && count > LARGE_RESTART_LIMIT.0
-    {
+    if args.stop_after_failures.is_none() && call.is_restart() && count > LARGE_RESTART_LIMIT.0 {
         failures_max = LARGE_RESTART_LIMIT.1;
     }
     let fleet = MultiDeviceActionRunner { run, call, count, term: run.raft_term() };
     let mut window = Window::new(run, &fleet, failures_max);
     window
-        .run(&others, run.param("batch").map_or(DEFAULT_CONCURRENCY, |_| size.min(CONCURRENCY_MAX)))
+        .run(&others, args.batch.map_or(DEFAULT_CONCURRENCY, |_| size.min(CONCURRENCY_MAX)))
         .await?;
     window.run(&members, 1).await?;
     fleet.merge_results(others.iter().chain(&members), &window)

@@ -5,6 +5,7 @@ use super::action_context::{
     DeviceActionContext, DeviceRequestDeliveryStatus, DeviceRequestResult, EXTERNAL_POLICY,
     RESTORE_POLICY,
 };
+use super::action_params;
 use super::preconditions;
 use crate::JobError;
 use tiebeam_devices::probe_action_request::{
@@ -49,7 +50,9 @@ impl NetworkBoot {
         machine: &DeviceActionContext<'_>,
         step: &str,
     ) -> Result<(), JobError> {
-        let uefi = machine.run.str_param("boot_mode").map(|mode| mode == "uefi");
+        let uefi = action_params::SharedArgs::read(machine.run.params())
+            .boot_mode
+            .map(|mode| mode == "uefi");
         let request = (DeviceActionRequest::Boot(BootOverride::Network { uefi }), EXTERNAL_POLICY);
         let mut why = String::new();
         for nth in 1..=TRIES {

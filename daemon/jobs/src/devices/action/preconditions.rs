@@ -1,6 +1,7 @@
 //! The preconditions of an action. Some are checked once, and some before each request.
 
 use super::action_context::{DeviceActionContext, failed_check_to_job_error};
+use super::action_params;
 use super::action_params::ParsedDeviceAction;
 use super::{maintenance_mode, quorum_guard, slurm_drain};
 use crate::JobError;
@@ -155,7 +156,7 @@ pub(crate) async fn in_use_reason(
         }
         _ => call.is_disruptive(),
     };
-    if !ends_work || run.bool_param("busy", false) {
+    if !ends_work || action_params::SharedArgs::read(run.params()).busy {
         return Ok(None);
     }
     match Box::pin(maintenance_mode::running_vms(machine)).await? {
@@ -168,7 +169,7 @@ async fn jobs_or_users(machine: &DeviceActionContext<'_>) -> Result<Option<Strin
     let DeviceActionContext { run, device, .. } = machine;
     let has_scheduler = device.entry.scheduler.is_some();
     let can_detect = has_scheduler || device.target.has_liveness_check();
-    if !can_detect || run.bool_param("drain", false) {
+    if !can_detect || action_params::SharedArgs::read(run.params()).drain {
         return Ok(None);
     }
     let report = machine

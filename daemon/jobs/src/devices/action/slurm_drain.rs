@@ -4,6 +4,7 @@ use super::action_context::{
     DeviceActionContext, DeviceRequestDeliveryStatus, DeviceRequestResult, EXTERNAL_POLICY,
     RESTORE_POLICY,
 };
+use super::action_params;
 use super::action_params::DURATION_MAX_S;
 use super::{preconditions, quorum_guard};
 use crate::JobError;
@@ -165,7 +166,9 @@ pub(super) fn check_drain_time(
     began_s: u64,
     state: &str,
 ) -> Result<(), JobError> {
-    let limit_s = machine.run.int_param("drain_s").map_or(DURATION_MAX_S, i64::unsigned_abs);
+    let limit_s = action_params::SharedArgs::read(machine.run.params())
+        .drain_s
+        .map_or(DURATION_MAX_S, i64::unsigned_abs);
     if machine.now_s() >= began_s + limit_s {
         return Err(JobError::Timeout(format!("drain_s is over: {state}")));
     }
@@ -175,7 +178,9 @@ pub(super) fn check_drain_time(
 /// If the `drain` parameter is set, drains the machine in Slurm and waits for its running jobs to
 /// end.
 pub(crate) async fn drain_if_requested(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
-    if !machine.run.bool_param("drain", false) || machine.device.entry.scheduler.is_none() {
+    if !action_params::SharedArgs::read(machine.run.params()).drain
+        || machine.device.entry.scheduler.is_none()
+    {
         return Ok(());
     }
     let began_s = begin_drain(machine).await?;
@@ -249,7 +254,9 @@ pub(crate) async fn revert_drain(
 pub(crate) async fn resume_in_slurm_if_requested(
     machine: &DeviceActionContext<'_>,
 ) -> Result<(), JobError> {
-    if machine.run.bool_param("resume", false) && machine.device.entry.scheduler.is_some() {
+    if action_params::SharedArgs::read(machine.run.params()).resume
+        && machine.device.entry.scheduler.is_some()
+    {
         resume_in_slurm(machine).await?;
     }
     Ok(())

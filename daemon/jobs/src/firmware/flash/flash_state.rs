@@ -8,6 +8,7 @@ use crate::devices::action::action_context::{DeviceActionContext, DeviceRequestR
 use crate::devices::action::poll_timer::PollTimer;
 use crate::devices::action::{preconditions, quorum_guard};
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
+use crate::firmware::shared_job_params;
 use serde_json::json;
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
@@ -161,7 +162,7 @@ impl<'a> FirmwareFlashState<'a> {
 
     /// Whether the caller asked the BMC to apply the image immediately (`when: now`).
     pub fn applies_immediately(&self) -> bool {
-        self.machine.run.str_param("when") == Some("now")
+        shared_job_params::InheritedArgs::read(self.machine.run.params()).when == Some("now")
     }
 
     fn device_with_bmc_pin(&self, pin: Option<String>) -> Device {

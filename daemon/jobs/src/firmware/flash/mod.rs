@@ -65,7 +65,9 @@ pub async fn run_flash_job(run: Run) -> Result<Value, JobError> {
         let before =
             machine.memoize("before", preflight::run_preflight_checks(&machine, &image)).await?;
         output.from = Some(before.item.version.clone());
-        if image.matches_version(&before.item.version) && !run.bool_param("same", false) {
+        if image.matches_version(&before.item.version)
+            && !shared_job_params::InheritedArgs::read(run.params()).same
+        {
             return Ok(FirmwareTargetOutcome::Already);
         }
         let mut operation = FirmwareFlashState::new(&machine, &image, before, ends_s);

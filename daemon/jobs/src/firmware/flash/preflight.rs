@@ -7,6 +7,7 @@ use crate::devices::action::action_context::DeviceActionContext;
 use crate::devices::action::poll_timer::PollTimer;
 use crate::devices::action::preconditions::{self as acts, decline_if};
 use crate::devices::action::{boot_wait, quorum_guard};
+use crate::firmware::firmware_flash;
 use serde::{Deserialize, Serialize};
 use tiebeam_devices::firmware::bmc_inventory::{FirmwareInventoryItem, FirmwarePollDepth};
 use tiebeam_devices::firmware::flash_outcome::STALE_VERSION_POLLS;
@@ -63,7 +64,7 @@ pub async fn run_preflight_checks(
     decline_if(machine.device.entry.held.is_none().then(unheld))
         .and(acts::check_device_not_held(machine))?;
     let seen = poll_full_inventory(machine).await?;
-    let item = find_firmware_target(&seen, run.str_param("target").unwrap_or_default())
+    let item = find_firmware_target(&seen, firmware_flash::Args::read(run.params()).target)
         .map_err(JobError::Declined)?
         .clone();
     let sight = machine.probe_status().await?;
@@ -74,14 +75,17 @@ pub async fn run_preflight_checks(
     if image.matches_version(running) && !request.same {
         return Ok(before);
     }
-    if let Some(from) = run.str_param("from").filter(|from| from != running) {
+    if let Some(from) = firmware_flash::Args::read(run.params()).from.filter(|from| from != running)
+    {
         return Err(JobError::Conflict(format!("it runs {running}, not {from}; plan again")));
     }
     let images = images_from_config(&run.state().config);
     let choice =
         FirmwareImageSelector { images: &images, system: &before.seen.system, item: &before.item };
-    let request =
-        FirmwareSelectionOptions { to: run.str_param("image").map(str::to_owned), ..request };
+    let request = FirmwareSelectionOptions {
+        to: firmware_flash::Args::read(run.params()).image.map(str::to_owned),
+        ..request
+    };
     decline_if(
         preconditions::bmc_refusal_reason(&before.seen, run.params())
             .or(choice.select_image(&request).err())
