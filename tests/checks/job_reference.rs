@@ -8,7 +8,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::process::Command;
 use tiebeam::cli::args::{example_command_line, job_params};
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param};
+use tiebeam_core::job::declaration::{Declaration, Param, Redaction};
 use tiebeam_proto::Kind;
 
 const PAGE: &str = "../daemon/docs/job-reference.md";
@@ -25,7 +25,7 @@ explains, or by the [API](api.md).
 |---|---|
 ";
 
-fn declarations() -> impl Iterator<Item = &'static JobDeclaration> {
+fn declarations() -> impl Iterator<Item = &'static Declaration> {
     tiebeam_jobs::JOBS.iter().map(|job| &job.declaration)
 }
 
@@ -44,14 +44,14 @@ fn parameter_row(param: &Param) -> String {
         notes.push("required".to_owned());
     }
     notes.extend(param.substitutes.iter().map(|other| format!("or `{other}`")));
-    if param.secrecy != JobParamRedaction::Open {
+    if param.secrecy != Redaction::Open {
         notes.push("secret".to_owned());
     }
     let about = escape(param.about).replace('|', "\\|");
     format!("| `{}` | {} | {about} |\n", param.name, notes.join(", "))
 }
 
-fn rights(job: &JobDeclaration) -> String {
+fn rights(job: &Declaration) -> String {
     if job.everyone {
         return "every user".to_owned();
     }
@@ -61,7 +61,7 @@ fn rights(job: &JobDeclaration) -> String {
     holders.join(", ")
 }
 
-fn job_section(job: &JobDeclaration) -> String {
+fn job_section(job: &Declaration) -> String {
     let effect = match job.kind {
         Kind::Read => "Only reads",
         Kind::Modify => "Changes the cluster's state",
@@ -83,7 +83,7 @@ fn job_section(job: &JobDeclaration) -> String {
 }
 
 fn page() -> String {
-    let mut groups: BTreeMap<&str, BTreeMap<&str, &JobDeclaration>> = BTreeMap::new();
+    let mut groups: BTreeMap<&str, BTreeMap<&str, &Declaration>> = BTreeMap::new();
     for job in declarations() {
         groups.entry(job.group).or_default().insert(job.name, job);
     }

@@ -8,16 +8,15 @@ use serde_json::{Value, json};
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use tiebeam_core::fixture;
-use tiebeam_core::job_declaration::Params;
+use tiebeam_core::job::call_validation;
+use tiebeam_core::job::declaration::Params;
 use tiebeam_core::raft_proposal::{
     Body, JobFunctionResult, JobSubmission, Proposal, RaftProposalHeader, SingleEntryJobProposal,
 };
-use tiebeam_core::{ApplyResult, ConfigTree, State, config_validation, job_call_validation};
-use tiebeam_jobs::environment_traits::DerivedSecretHashAndNonce;
-use tiebeam_jobs::environment_traits::stub;
+use tiebeam_core::{ApplyResult, ConfigTree, State, config, fixture};
 use tiebeam_jobs::environment_traits::{
-    ClusterAccessForJobs, CryptoOperationsForJobs, HistoryAccessForJobs,
+    ClusterAccessForJobs, CryptoOperationsForJobs, DerivedSecretHashAndNonce, HistoryAccessForJobs,
+    stub,
 };
 use tiebeam_jobs::{JobError, Run};
 use tiebeam_proto::record::{Mode, Stages};
@@ -91,7 +90,7 @@ fn poll_ready<T>(future: impl Future<Output = T>) -> T {
 fn plan(state: &State, ask: &AdminJobCall) -> (Params, JobFunctionResult) {
     let job = tiebeam_jobs::find_job(ask.job).expect("a job");
     let given = ask.params.as_object().expect("parameters");
-    let params = job_call_validation::check_params(&job.declaration, given).expect("well formed");
+    let params = call_validation::check_params(&job.declaration, given).expect("well formed");
     let base = Arc::new(state.clone());
     let run = Run::new(ask.user.to_owned(), params.clone(), base, Arc::new(PasswordOnlyWorld));
     let result = poll_ready((job.run)(run.clone()));
@@ -154,7 +153,7 @@ fn two_administrators() -> State {
 }
 
 fn administrators(state: &State) -> Vec<String> {
-    config_validation::admins_able_to_log_in(&state.config, &state.credentials)
+    config::validation::admins_able_to_log_in(&state.config, &state.credentials)
 }
 
 /// Returns every call with which `by` can remove the administrator `whom`.

@@ -3,7 +3,7 @@
 //! A bucket is the configuration entry `buckets/NAME`. Its files are listed in [`State::files`],
 //! because they would not fit into the configuration. State never holds a file's bytes.
 
-use crate::config_tree::{ConfigTree, ConfigTreeNode};
+use crate::config::tree::{ConfigTree, TreeNode};
 use crate::feature_level;
 use crate::file_digest::FileDigest;
 use crate::replicated_state::State;
@@ -149,7 +149,7 @@ pub fn changed_paths(old: &BucketFiles, new: &BucketFiles) -> Vec<Arc<str>> {
 
 /// The name and entry of each bucket in the configuration. The built-in bucket for plug-ins is not
 /// included.
-pub fn configured_buckets(config: &ConfigTree) -> Vec<(Arc<str>, Arc<ConfigTreeNode>)> {
+pub fn configured_buckets(config: &ConfigTree) -> Vec<(Arc<str>, Arc<TreeNode>)> {
     let section = config.get_by_segments(&[SECTION]).and_then(|section| section.as_map());
     let entries = section.into_iter().flat_map(|section| section.iter());
     entries.map(|(name, entry)| (name.clone(), entry.clone())).collect()

@@ -1,8 +1,8 @@
 //! The replicated state of jobs that perform device actions. These fields require feature level
 //! [`crate::feature_level::ACTS`], and older log entries do not have them.
 
-use crate::live_job::{Job, JobNodeCommand};
-use crate::path_lock::JobPathLock;
+use crate::job::live::{Job, NodeCommand};
+use crate::job::path_lock::PathLock;
 use crate::replicated_state::State;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -104,11 +104,11 @@ impl PastDeviceAction {
 }
 
 /// The lock that a job holds while it acts on a device.
-pub fn device_action_lock(device: &str) -> JobPathLock {
-    JobPathLock::write(format!("acts/{device}"))
+pub fn device_action_lock(device: &str) -> PathLock {
+    PathLock::write(format!("acts/{device}"))
 }
 
-impl JobNodeCommand {
+impl NodeCommand {
     /// The cluster time at which this device request counts as expired if its result is still
     /// unknown.
     pub fn expiry_us(&self) -> u64 {

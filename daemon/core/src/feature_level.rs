@@ -5,10 +5,10 @@
 //! once every member has reported support for it. The level must never decrease. This module also
 //! holds the schema rules that are newer than level 1.
 
-use crate::config_path::path;
-use crate::config_tree::ConfigTree;
-use crate::config_validation::ConfigViolation;
-use crate::path_lock::JobPathLock;
+use crate::config::path::path;
+use crate::config::tree::ConfigTree;
+use crate::config::validation::Violation;
+use crate::job::path_lock::PathLock;
 use crate::replicated_state::State;
 
 /// From this feature level on, a job that ends with an unknown outcome keeps a system service
@@ -108,9 +108,9 @@ impl State {
     /// The locks that a job keeps while the results of its commands on `nodes` are unknown.
     pub(crate) fn locks_to_keep_in_doubt(
         &self,
-        locks: &[JobPathLock],
+        locks: &[PathLock],
         nodes: &[u32],
-    ) -> Vec<JobPathLock> {
+    ) -> Vec<PathLock> {
         if self.feature_level < PER_NODE {
             return locks.to_vec();
         }
@@ -125,7 +125,7 @@ impl State {
 pub(crate) fn check_test_only_next_level_rule(
     tree: &ConfigTree,
     level: u32,
-) -> Result<(), ConfigViolation> {
+) -> Result<(), Violation> {
     if level < NEXT || supported() < NEXT {
         return Ok(());
     }
@@ -133,7 +133,7 @@ pub(crate) fn check_test_only_next_level_rule(
     let names = app.and_then(|node| node.as_map());
     match names.into_iter().flat_map(|names| names.iter()).find(|(name, _)| name.starts_with('_')) {
         None => Ok(()),
-        Some((name, _)) => Err(ConfigViolation {
+        Some((name, _)) => Err(Violation {
             at: path(&["app", name]).as_str().to_owned(),
             why: "from the next level on no name begins with an underscore".to_owned(),
         }),

@@ -1,8 +1,8 @@
 //! The initial State of a cluster, which `tiebeamd init` creates.
 
-use crate::config_path::path;
-use crate::config_tree::{ConfigTree, ConfigTreeError};
-use crate::config_validation::BUILT_IN_GROUPS;
+use crate::config::path::path;
+use crate::config::tree::{ConfigTree, TreeError};
+use crate::config::validation::BUILT_IN_GROUPS;
 use crate::feature_level;
 use crate::replicated_state::{ClusterIdentity, FORMAT, Member, State, UserPasswordCredential};
 use serde_json::{Value, json};
@@ -43,7 +43,7 @@ pub fn user_config_entry(id: i64, group: &str, additional: &[String]) -> Value {
 
 impl State {
     /// The State at index 1: one member, the built-in groups, users `root` and `admin`.
-    pub fn from_genesis(genesis: &InitialClusterParams) -> Result<State, ConfigTreeError> {
+    pub fn from_genesis(genesis: &InitialClusterParams) -> Result<State, TreeError> {
         let g = genesis;
         let node = &g.node.0;
         let name = &g.node.1;

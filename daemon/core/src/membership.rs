@@ -104,7 +104,7 @@ pub struct JoinToken {
 
 impl JoinToken {
     /// Whether the token has not expired.
-    pub fn is_valid(&self, now: crate::credential_expiry::ClusterAndWallTime) -> bool {
+    pub fn is_valid(&self, now: crate::access::credential_expiry::Now) -> bool {
         now.is_before_expiry(self.expires_us, self.until)
     }
 }

@@ -5,10 +5,10 @@
 //! update shows any new rights.
 
 use crate::bucket_files::FileDigestAndSize;
-use crate::config_tree::ConfigTree;
+use crate::config::tree::ConfigTree;
 use crate::file_digest::FileDigest;
-use crate::job_declaration::Params;
-use crate::path_lock::JobPathLock;
+use crate::job::declaration::Params;
+use crate::job::path_lock::PathLock;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -136,20 +136,18 @@ impl InstalledPluginJob {
     /// Builds the job's locks from path templates that contain parameter placeholders. If the call
     /// omits a parameter, the path is cut off before that placeholder. A lock covers all paths
     /// below it, so the shorter path covers every value of the parameter.
-    pub fn locks(&self, params: &Params) -> Vec<JobPathLock> {
+    pub fn locks(&self, params: &Params) -> Vec<PathLock> {
         let plugin = &self.plugin.name;
         let by_default = (self.spec.kind == PluginJobAccessMode::Act).then(|| self.name.clone());
         let patterns = self.spec.locks.clone().unwrap_or_else(|| Vec::from_iter(by_default));
         let lock = |pattern: &String| {
             let names = pattern.split('/').map_while(|name| self.expand_placeholders(name, params));
             let names = names.filter(|name| !name.is_empty());
-            JobPathLock::write(
-                names.fold(format!("plugin/{plugin}"), |path, name| path + "/" + &name),
-            )
+            PathLock::write(names.fold(format!("plugin/{plugin}"), |path, name| path + "/" + &name))
         };
         let mut locks = Vec::from_iter(patterns.iter().map(lock));
         if self.spec.kind == PluginJobAccessMode::Modify {
-            locks.push(JobPathLock::write(format!("app/{plugin}")));
+            locks.push(PathLock::write(format!("app/{plugin}")));
         }
         locks.sort();
         locks.dedup();
@@ -184,10 +182,7 @@ mod tests {
                 job.build_command_line(&params(given.clone())).unwrap().join("|"),
                 arguments
             );
-            assert_eq!(
-                job.locks(&params(given)),
-                [JobPathLock::write(format!("plugin/wiki/{lock}"))]
-            );
+            assert_eq!(job.locks(&params(given)), [PathLock::write(format!("plugin/wiki/{lock}"))]);
         }
         for site in ["-rf", "a\nb", &"a/".repeat(128)] {
             let error = job.validate_param_values(&params(json!({"site": site}))).unwrap_err();

@@ -1,7 +1,7 @@
 //! The URL under which browsers reach the cluster through a reverse proxy.
 
-use crate::config_tree::ConfigTree;
-use crate::general_settings::string_setting;
+use crate::config::general_settings::string_setting;
+use crate::config::tree::ConfigTree;
 
 const URL_BYTES_MAX: usize = 255;
 

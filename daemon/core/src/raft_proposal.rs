@@ -9,13 +9,13 @@
 //! Bodies are encoded as JSON, because the values are already JSON, fields can be added with
 //! defaults, and entries stay readable.
 
-use crate::access_permits::AccessPermit;
-use crate::config_tree::Hash;
+use crate::access::permits::Permit;
+use crate::config::tree::Hash;
 use crate::device_action_state::{DeviceCommandExecutionFlags, PermitsCoveringJob};
+use crate::job::path_lock::PathLock;
 use crate::membership::{AutomaticMemberStatusChange, JoinToken, MemberChange};
 use crate::node_anomaly_notices::NodeClockOrConfigEditNotice;
 use crate::node_audit_events::NodeAuditEventBatch;
-use crate::path_lock::JobPathLock;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
@@ -106,7 +106,7 @@ pub struct JobSubmission {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nonce: Option<String>,
     /// The job's parameters, encrypted. Set only for jobs that are queued before they run
-    /// (`JobExecutionMode::Long`).
+    /// (`ExecutionMode::Long`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inputs: Option<String>,
     /// Metadata of the request, for the record.
@@ -116,7 +116,7 @@ pub struct JobSubmission {
     pub request_key: Option<JobIdempotencyKey>,
     pub needs: Arc<RequiredJobRights>,
     /// The locks that the job holds while it runs.
-    pub locks: Arc<[JobPathLock]>,
+    pub locks: Arc<[PathLock]>,
     /// The node id of the master that accepted the submission.
     pub master: u32,
     /// The raft term of the master that accepted the submission.
@@ -128,9 +128,9 @@ pub struct JobSubmission {
     /// The time window in which a deferred job may start. The job's deadline then counts from the
     /// job's start instead of its submission.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub start: Option<crate::deferred_jobs::JobStartWindow>,
+    pub start: Option<crate::job::deferred::StartWindow>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub controls: Option<Arc<crate::job_submission_options::JobChangeControlOptions>>,
+    pub controls: Option<Arc<crate::job::submission_options::ChangeControl>>,
 }
 
 /// A configuration path that a job function read, recorded to detect conflicting changes.
@@ -190,7 +190,7 @@ pub enum PlannedStateWrite {
     Permit {
         /// The permit's number.
         id: u64,
-        permit: Box<AccessPermit>,
+        permit: Box<Permit>,
     },
     /// Revokes a permit.
     PermitRevoke {
@@ -198,7 +198,7 @@ pub enum PlannedStateWrite {
         id: u64,
     },
     /// Stores an API token.
-    ApiToken { id: String, token: Box<crate::api_tokens::ApiToken> },
+    ApiToken { id: String, token: Box<crate::access::api_tokens::ApiToken> },
     /// Deletes an API token.
     ApiTokenRevoke { id: String },
     /// Cancels the automatic revert of a change that awaited confirmation, because the change has
@@ -351,7 +351,7 @@ pub struct CommandEndedProposal {
     pub sealed_result: Option<String>,
 }
 
-/// Records the result of a job that was queued before it ran (`JobExecutionMode::Long`).
+/// Records the result of a job that was queued before it ran (`ExecutionMode::Long`).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FinishJobProposal {
     /// The job's sequence number.
@@ -419,7 +419,7 @@ bodies! {
     Intent(NodeCommandIntentProposal) = 4,
     /// A command ended.
     CommandEnded(Box<CommandEndedProposal>) = 5,
-    /// A job that was queued before it ran (`JobExecutionMode::Long`) has finished.
+    /// A job that was queued before it ran (`ExecutionMode::Long`) has finished.
     Finish(Box<FinishJobProposal>) = 6,
     /// The master has finished waiting for the members to apply these jobs' changes.
     Committed(MarkJobsCommittedProposal) = 7,
@@ -452,7 +452,7 @@ bodies! {
     /// A running job acquires an additional lock, if the lock is free.
     Acquire(AcquireJobLockProposal) = 21,
     /// A deferred job is due.
-    Enqueue(crate::deferred_jobs::EnqueueDeferredJobProposal) = 22,
+    Enqueue(crate::job::deferred::EnqueueProposal) = 22,
     /// Advances the delivery cursor of a notification feed.
     Fed(crate::feed_cursor::AdvanceFeedCursorProposal) = 23,
     /// A step in the failover of a database.
@@ -461,7 +461,7 @@ bodies! {
     /// current time.
     RewindSchedules(crate::schedules::RewindSchedulesProposal) = 25,
     /// An API token was used.
-    TokenUsed(crate::api_tokens::ApiTokenUsedProposal) = 26,
+    TokenUsed(crate::access::api_tokens::TokenUsed) = 26,
     /// A majority of the voters has signed a checkpoint of the history.
     Checkpoint(Box<tiebeam_proto::checkpoint::SignedCheckpoint>) = 27,
 }
@@ -482,7 +482,7 @@ pub struct AcquireJobLockProposal {
     /// The job's sequence number.
     pub job: u64,
     /// The lock, which the job holds until it ends.
-    pub lock: JobPathLock,
+    pub lock: PathLock,
 }
 
 /// The scheduler's proposal to start a waiting job.

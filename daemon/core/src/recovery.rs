@@ -1,7 +1,7 @@
 //! What the last `restore` or `recover` has left for an operator to finish.
 
-use crate::config_path::{is_path_prefix, path};
-use crate::config_tree::ConfigTree;
+use crate::config::path::{is_path_prefix, path};
+use crate::config::tree::ConfigTree;
 use crate::raft_proposal::PlannedStateWrite;
 use crate::replicated_state::State;
 use crate::{schedules, templates};

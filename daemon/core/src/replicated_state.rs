@@ -3,14 +3,14 @@
 //! State is changed by [`State::apply`](crate::apply) only. Its large maps share structure, so
 //! cloning it is a handful of pointer copies: readers, planners and snapshots each hold a clone.
 
-use crate::access_permits::IssuedAccessPermits;
+use crate::access::credential_expiry::Now;
+use crate::access::permits::Permits;
 use crate::bucket_files;
-use crate::config_path::{ConfigPath, path};
-use crate::config_tree::{ConfigTree, Hash};
-use crate::credential_expiry::ClusterAndWallTime;
-use crate::idempotency_keys::UsedRequestIdTable;
-use crate::live_job::Job;
-use crate::path_lock::{HeldJobLockTable, JobPathLock};
+use crate::config::path::{ConfigPath, path};
+use crate::config::tree::{ConfigTree, Hash};
+use crate::job::idempotency_keys::RequestIds;
+use crate::job::live::Job;
+use crate::job::path_lock::{LockTable, PathLock};
 use crate::raft_proposal::RequiredJobRights;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
@@ -94,7 +94,7 @@ pub struct UserPasswordCredential {
 
 impl UserPasswordCredential {
     /// The hash of the one-time secret, unless that has expired.
-    pub fn unexpired_one_time_secret_hash(&self, now: ClusterAndWallTime) -> Option<&str> {
+    pub fn unexpired_one_time_secret_hash(&self, now: Now) -> Option<&str> {
         let (hash, expires_us) = self.one_time.as_ref()?;
         now.is_before_expiry(*expires_us, self.one_time_until).then_some(hash)
     }
@@ -160,7 +160,7 @@ pub struct InDoubtCommandLocks {
     pub job: String,
     /// The locks that are still held. If there are none, the job is tracked only so that a
     /// command's result can still be recorded when it arrives late.
-    pub locks: Vec<JobPathLock>,
+    pub locks: Vec<PathLock>,
     /// The key and node of each command whose result is unknown.
     pub commands: Vec<(String, u32)>,
     /// The time at which the job became indeterminate.
@@ -221,10 +221,10 @@ pub struct State {
     pub join_tokens: OrdMap<Arc<str>, crate::membership::JoinToken>,
     /// The permits, each of which gives a user the right to perform certain actions on certain
     /// devices.
-    #[serde(default, skip_serializing_if = "IssuedAccessPermits::never_had_any")]
-    pub permits: IssuedAccessPermits,
+    #[serde(default, skip_serializing_if = "Permits::never_had_any")]
+    pub permits: Permits,
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
-    pub api_tokens: crate::api_tokens::ApiTokens,
+    pub api_tokens: crate::access::api_tokens::ApiTokens,
     /// The last rollout of each template.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub rollouts: OrdMap<String, crate::rollouts::LastTemplateRollout>,
@@ -280,13 +280,13 @@ pub struct State {
     /// The number of the last job.
     pub last_job: u64,
     /// The locks that the waiting jobs need.
-    pub locks_waiting: HeldJobLockTable,
+    pub locks_waiting: LockTable,
     /// The locks of running jobs, and of finished jobs whose outcome is unknown.
-    pub locks_held: HeldJobLockTable,
+    pub locks_held: LockTable,
     /// The locks and unresolved commands of jobs whose outcome is unknown, by job sequence number.
     pub doubts: OrdMap<u64, InDoubtCommandLocks>,
     /// Idempotency keys.
-    pub requests: UsedRequestIdTable,
+    pub requests: RequestIds,
     /// References to the generated secrets in each job's output, by job sequence number. The
     /// secrets are not stored, but derived from the cluster key on request, until the given cluster
     /// time.
@@ -373,7 +373,7 @@ impl State {
 
     /// A user's configuration path; `None` if `user` is not a valid name.
     pub fn user_path(user: &str) -> Option<ConfigPath> {
-        crate::config_validation::is_user_name(user).then(|| path(&["users", user]))
+        crate::config::validation::is_user_name(user).then(|| path(&["users", user]))
     }
 
     /// The revision of a user's entry. Any change to the entry invalidates the user's tokens.
@@ -465,7 +465,7 @@ impl State {
 
     /// The live job with this id. Both parts of the id, node and sequence number, must match.
     pub fn live_job(&self, id: &str) -> Option<&Arc<Job>> {
-        let (_, sequence) = crate::live_job::parse_job_id(id)?;
+        let (_, sequence) = crate::job::live::parse_job_id(id)?;
         self.jobs.get(&sequence).filter(|job| *job.record.job == *id)
     }
 

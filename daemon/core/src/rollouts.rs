@@ -1,7 +1,7 @@
 //! What the rollouts have brought to the nodes, and which files they must still take back.
 
 use crate::feature_level::SITE_SAFETY;
-use crate::live_job::Job;
+use crate::job::live::Job;
 use crate::raft_proposal::JobFunctionResult;
 use crate::replicated_state::State;
 use crate::templates::SECTION;

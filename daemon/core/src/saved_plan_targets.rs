@@ -1,7 +1,7 @@
 //! The nodes, devices and configuration entries that a job of kind `act` would use. A saved dry run
 //! of such a job can be applied only while these targets are unchanged.
 
-use crate::config_path::path;
+use crate::config::path::path;
 use crate::replicated_state::State;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;

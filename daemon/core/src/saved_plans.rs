@@ -4,8 +4,8 @@
 //! planned diff or targets stay in the history record. The master copies their fingerprint into the
 //! submission of the job that applies the plan.
 
-use crate::config_path::ConfigPath;
-use crate::live_job::{Job, parse_job_id};
+use crate::config::path::ConfigPath;
+use crate::job::live::{Job, parse_job_id};
 use crate::raft_proposal::JobSubmission;
 use crate::replicated_state::State;
 use crate::saved_plan_targets::JobTargets;

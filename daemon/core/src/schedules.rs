@@ -6,7 +6,7 @@
 //! the run only if the cursor is unchanged. This compare-and-swap prevents a duplicate run after a
 //! failover.
 
-use crate::config_tree::ConfigTree;
+use crate::config::tree::ConfigTree;
 use crate::replicated_state::State;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};

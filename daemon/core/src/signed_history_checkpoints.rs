@@ -7,7 +7,7 @@
 //! state. This module does no I/O. The daemon recomputes the `link` from the history on disk, and
 //! signs the draft.
 
-use crate::config_tree::Hash;
+use crate::config::tree::Hash;
 use crate::feature_level;
 use crate::membership::MemberChange;
 use crate::replicated_state::State;

@@ -1,8 +1,8 @@
 //! Templates, from which the nodes render files.
 
-use crate::config_path::ConfigPath;
-use crate::config_tree::ConfigTree;
-use crate::path_lock::JobPathLock;
+use crate::config::path::ConfigPath;
+use crate::config::tree::ConfigTree;
+use crate::job::path_lock::PathLock;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use tiebeam_proto::record::Change;
@@ -16,7 +16,7 @@ pub(crate) const LOCK_PREFIX: &str = "rollouts/";
 
 /// The entry `templates/NAME`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct ConfigFileTemplateSet {
+pub struct Template {
     /// Selectors of nodes.
     pub nodes: Vec<String>,
     /// The configuration paths whose values the template's files may use.
@@ -58,7 +58,7 @@ impl NodeConfigFileTemplate {
     }
 }
 
-impl ConfigFileTemplateSet {
+impl Template {
     pub fn input_config_paths(&self) -> impl Iterator<Item = ConfigPath> {
         self.reads.iter().map(|path| ConfigPath::from_unchecked(path))
     }
@@ -69,18 +69,15 @@ impl ConfigFileTemplateSet {
     }
 }
 
-pub fn rollout_lock(template: &str) -> JobPathLock {
-    JobPathLock::write(format!("{LOCK_PREFIX}{template}"))
+pub fn rollout_lock(template: &str) -> PathLock {
+    PathLock::write(format!("{LOCK_PREFIX}{template}"))
 }
 
-pub fn find_template(config: &ConfigTree, name: &str) -> Option<ConfigFileTemplateSet> {
-    ConfigFileTemplateSet::deserialize(
-        config.get_by_segments(&[SECTION, name])?.to_redacted_value(),
-    )
-    .ok()
+pub fn find_template(config: &ConfigTree, name: &str) -> Option<Template> {
+    Template::deserialize(config.get_by_segments(&[SECTION, name])?.to_redacted_value()).ok()
 }
 
-pub fn all_templates(config: &ConfigTree) -> Vec<(String, ConfigFileTemplateSet)> {
+pub fn all_templates(config: &ConfigTree) -> Vec<(String, Template)> {
     let section = config.get_by_segments(&[SECTION]).and_then(|section| section.as_map());
     let names = section.into_iter().flat_map(|section| section.iter()).map(|(name, _)| name);
     names.filter_map(|name| Some((name.to_string(), find_template(config, name)?))).collect()
@@ -88,7 +85,7 @@ pub fn all_templates(config: &ConfigTree) -> Vec<(String, ConfigFileTemplateSet)
 
 /// The names of the templates whose input paths overlap these configuration changes.
 pub fn templates_affected_by(config: &ConfigTree, changes: &[Change]) -> Vec<String> {
-    let is_reader = |template: &ConfigFileTemplateSet| {
+    let is_reader = |template: &Template| {
         changes
             .iter()
             .any(|change| template.depends_on_path(&ConfigPath::from_unchecked(&change.path)))

@@ -4,11 +4,11 @@
 //! revert can restore a secret. They cannot be taken from the job history, because the history
 //! stores only the hashes of secrets.
 
-use crate::config_path::ConfigPath;
-use crate::config_transaction::contains_secret_marker;
-use crate::config_tree::{ConfigTree, Hash};
-use crate::credential_expiry::ClusterAndWallTime;
-use crate::live_job::{Job, parse_job_id};
+use crate::access::credential_expiry::Now;
+use crate::config::path::ConfigPath;
+use crate::config::transaction::contains_secret_marker;
+use crate::config::tree::{ConfigTree, Hash};
+use crate::job::live::{Job, parse_job_id};
 use crate::raft_proposal::PlannedStateWrite;
 use crate::replicated_state::State;
 use crate::schedules;
@@ -70,7 +70,7 @@ pub enum ConfigValueBeforeChange {
 impl UnconfirmedChange {
     /// The time until the change is reverted, by cluster time or by the wall clock, whichever is
     /// shorter. Cluster time alone is not enough, because it stops while the cluster is down.
-    pub fn remaining_us(&self, now: ClusterAndWallTime) -> u64 {
+    pub fn remaining_us(&self, now: Now) -> u64 {
         let by_cluster_time = self.deadline_us.saturating_sub(now.clock_us);
         if self.is_clock_suspect {
             return by_cluster_time;

@@ -4,7 +4,8 @@
 use crate::signs_of_life::{Sign, Signs};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use tiebeam_core::{ConfigTree, user_name_reuse};
+use tiebeam_core::ConfigTree;
+use tiebeam_core::access::user_name_reuse;
 
 /// A hold (reservation) on a device, as stored in the device's `held` field.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,23 +3,23 @@
 use crate::device_config::is_placeholder_serial;
 use std::collections::BTreeMap;
 use tiebeam_core::ConfigTree;
-use tiebeam_core::config_tree::ConfigTreeNode;
+use tiebeam_core::config::tree::TreeNode;
 
 /// All must be equal. Blades may share a serial number and a key, and cloned boards a UUID.
 const FACTS: [(&str, &str); 4] =
     [("is", "serial"), ("is", "uuid"), ("pins", "bmc"), ("pins", "system")];
 
-fn fact<'a>(entry: &'a ConfigTreeNode, (map, key): (&str, &str)) -> Option<&'a str> {
+fn fact<'a>(entry: &'a TreeNode, (map, key): (&str, &str)) -> Option<&'a str> {
     entry.as_map()?.get(map)?.string_field(key)
 }
 
 /// `None` for a device without a real serial number.
-fn identity(entry: &ConfigTreeNode) -> Option<[Option<&str>; 4]> {
+fn identity(entry: &TreeNode) -> Option<[Option<&str>; 4]> {
     let facts = FACTS.map(|path| fact(entry, path));
     facts[0].is_some_and(|serial| !is_placeholder_serial(serial)).then_some(facts)
 }
 
-fn entries(config: &ConfigTree) -> impl Iterator<Item = (&str, &ConfigTreeNode)> {
+fn entries(config: &ConfigTree) -> impl Iterator<Item = (&str, &TreeNode)> {
     let devices = config.get_by_segments(&["devices"]).and_then(|node| node.as_map());
     devices.into_iter().flat_map(|map| map.iter()).map(|(name, entry)| (&name[..], &**entry))
 }

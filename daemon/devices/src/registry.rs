@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use tiebeam_core::ConfigTree;
-use tiebeam_core::config_tree::{merge_patch, sealed_ciphertext};
+use tiebeam_core::config::tree::{merge_patch, sealed_ciphertext};
 use tiebeam_proto::{RpcError, canonical};
 
 pub use tiebeam_inventory::device_fields::STRING_FIELDS;

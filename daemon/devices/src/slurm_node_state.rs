@@ -53,7 +53,7 @@ pub fn parse_drain_job_id(reason: &str) -> Option<&str> {
         .filter(|(_, stamp)| stamp.ends_with(']') && stamp.contains('@') && !stamp.contains(' '));
     let marked = stamp.map_or(reason, |(text, _)| text).strip_prefix(DRAIN_REASON_PREFIX)?;
     let (job, mut rest) = marked.split_at(marked.find(' ').unwrap_or(marked.len()));
-    tiebeam_core::live_job::parse_job_id(job)?;
+    tiebeam_core::job::live::parse_job_id(job)?;
     if let Some(former) = rest.strip_prefix(FORMER_REASON_PREFIX) {
         rest = former.rsplit_once(')')?.1;
     }

@@ -3,8 +3,9 @@
 //! wait for.
 
 use crate::LocalLeadershipStatus;
+use tiebeam_core::State;
 use tiebeam_core::change_propagation::{ConfigPropagationStatus, MemberApplyProgress};
-use tiebeam_core::{State, general_settings};
+use tiebeam_core::config::general_settings;
 
 pub trait MemberApplyProgressSource {
     /// The progress of the member with this raft id.

@@ -11,7 +11,7 @@ use crate::fault_injection::{FaultInjector, InjectableExecutorFault, NoFaults};
 use crate::job_function_driver;
 use std::collections::BTreeSet;
 use tiebeam_core::State;
-use tiebeam_core::live_job::JobNodeCommand;
+use tiebeam_core::job::live::NodeCommand;
 use tiebeam_core::raft_proposal::CommandEndedProposal;
 
 /// Delay before a report is repeated while there is no master, in microseconds.
@@ -176,7 +176,7 @@ pub struct NodeCommandStateMachine<F = NoFaults> {
     node: u32,
     epoch: u64,
     /// The tracked command, or `None` if its job ended before the command's result was known.
-    command: Option<JobNodeCommand>,
+    command: Option<NodeCommand>,
     stage: CommandAgentStage,
 }
 
@@ -197,7 +197,7 @@ impl<F: FaultInjector> NodeCommandStateMachine<F> {
     }
 
     /// The command as stored in the replicated state; `None` if its job has ended.
-    pub fn command(&self) -> Option<&JobNodeCommand> {
+    pub fn command(&self) -> Option<&NodeCommand> {
         self.command.as_ref()
     }
 

@@ -5,7 +5,7 @@
 
 use crate::job_function_driver::should_stop_commands;
 use tiebeam_core::State;
-use tiebeam_core::live_job::JobNodeCommand;
+use tiebeam_core::job::live::NodeCommand;
 
 /// The maximum number of concurrent device requests per node, which is half of a node's limit on
 /// concurrent commands.
@@ -41,8 +41,7 @@ pub fn has_free_device_request_slot(state: &State, node: u32) -> bool {
 pub fn has_pending_device_requests(state: &State, job: u64) -> bool {
     let Some(job) = state.jobs.get(&job) else { return false };
     let mut running = state.running.iter().map(|part| &state.jobs[part]);
-    let is_restoring =
-        |one: &JobNodeCommand| one.terms.restores && state.clock_us < one.deadline_us;
+    let is_restoring = |one: &NodeCommand| one.terms.restores && state.clock_us < one.deadline_us;
     job.unresolved_device_requests().next().is_some()
         || job.unfinished_commands().any(is_restoring)
         || running.any(|part| {

@@ -9,16 +9,17 @@ use crate::fault_injection::{FaultInjector, InjectableExecutorFault, NoFaults};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use tiebeam_core::apply_effects::ApplyResult;
-use tiebeam_core::deferred_jobs::{self, JobStartWindow};
-use tiebeam_core::idempotency_keys::IdempotencyKeyLookupResult;
-use tiebeam_core::job_call_validation::{self, JobCallOptions};
-use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode, JobParamRedaction, Params};
-use tiebeam_core::job_submission_options::JobChangeControlOptions;
-use tiebeam_core::path_lock::{HeldJobLockTable, JobPathLock};
+use tiebeam_core::config::general_settings;
+use tiebeam_core::job::call_validation::{self, CallOptions};
+use tiebeam_core::job::declaration::{Declaration, ExecutionMode, Params, Redaction};
+use tiebeam_core::job::deferred::{self, StartWindow};
+use tiebeam_core::job::idempotency_keys::KeyLookup;
+use tiebeam_core::job::path_lock::{LockTable, PathLock};
+use tiebeam_core::job::submission_options::ChangeControl;
 use tiebeam_core::raft_proposal::{
     JobFunctionResult, JobIdempotencyKey, JobSubmission, RequiredJobRights, SingleEntryJobProposal,
 };
-use tiebeam_core::{State, feature_level, general_settings};
+use tiebeam_core::{State, feature_level};
 use tiebeam_proto::limits::REPLANS_MAX;
 use tiebeam_proto::record::{JobRecord, Mode, RequestFacts, Stages};
 use tiebeam_proto::{ErrorCode, Kind, Outcome, RpcError, canonical, time::Time};
@@ -35,10 +36,10 @@ pub enum JobCallAdmissionError {
 #[derive(Clone)]
 pub struct AdmittedJobCall<F = NoFaults> {
     /// The job's declaration.
-    pub declaration: &'static JobDeclaration,
+    pub declaration: &'static Declaration,
     /// The validated parameters.
     pub params: Params,
-    pub kwargs: JobCallOptions,
+    pub kwargs: CallOptions,
     pub user: String,
     pub request: Arc<RequestFacts>,
     /// A random value from which salts are derived. The job's record stores a salted hash in place
@@ -47,8 +48,8 @@ pub struct AdmittedJobCall<F = NoFaults> {
     /// The time of admission.
     pub submitted: Time,
     pub needs: Arc<RequiredJobRights>,
-    pub locks: Arc<[JobPathLock]>,
-    pub controls: JobChangeControlOptions,
+    pub locks: Arc<[PathLock]>,
+    pub controls: ChangeControl,
     /// The parameters that the record withholds, whatever the declaration says.
     pub withheld: Vec<String>,
     /// The digest of the call, to detect a reused request id.
@@ -86,20 +87,20 @@ pub struct RedactedJobParams {
 /// [`JobCallAdmissionError`].
 pub fn admit_job_call<F: FaultInjector>(
     state: &State,
-    declaration: &'static JobDeclaration,
+    declaration: &'static Declaration,
     caller: JobCallContext,
-    kwargs: JobCallOptions,
+    kwargs: CallOptions,
     (needs, digest, faults): (
-        impl FnOnce(&JobDeclaration, &Params) -> RequiredJobRights,
+        impl FnOnce(&Declaration, &Params) -> RequiredJobRights,
         impl Fn(&Value) -> String,
         F,
     ),
 ) -> Result<AdmittedJobCall<F>, JobCallAdmissionError> {
-    job_call_validation::check_options_fit_job(declaration, &kwargs)
+    call_validation::check_options_fit_job(declaration, &kwargs)
         .map_err(JobCallAdmissionError::Malformed)?;
-    job_call_validation::check_options_fit_feature_level(declaration, &kwargs, state.feature_level)
+    call_validation::check_options_fit_feature_level(declaration, &kwargs, state.feature_level)
         .map_err(JobCallAdmissionError::Malformed)?;
-    let params = job_call_validation::check_params(declaration, &kwargs.params)
+    let params = call_validation::check_params(declaration, &kwargs.params)
         .map_err(JobCallAdmissionError::Malformed)?;
     let needs = needs(declaration, &params);
     let JobCallContext { user, request, nonce, submitted } = caller;
@@ -130,12 +131,12 @@ pub fn admit_job_call<F: FaultInjector>(
     let saves_plan = kwargs.dry_run
         && declaration.kind != Kind::Read
         && state.feature_level >= feature_level::CHANGE_CONTROL;
-    let controls = JobChangeControlOptions {
+    let controls = ChangeControl {
         call_digest: (saves_plan || kwargs.plan.is_some())
             .then(|| digest(&json!([declaration.name, params, kwargs.confirm_within_s]))),
         confirm_within_s: kwargs.confirm_within_s,
         plugin: declaration.plugin.map(|job| job.plugin.clone()),
-        ..JobChangeControlOptions::default()
+        ..ChangeControl::default()
     };
     Ok(AdmittedJobCall {
         declaration,
@@ -167,7 +168,7 @@ impl<F: FaultInjector> AdmittedJobCall<F> {
     /// The id of the job that an earlier identical call started.
     pub fn existing_job_id(&self, state: &State) -> Option<String> {
         match state.requests.look_up(&self.user, &self.idempotency_key()?) {
-            IdempotencyKeyLookupResult::Same(id) => Some(id),
+            KeyLookup::Same(id) => Some(id),
             _ => None,
         }
     }
@@ -189,11 +190,11 @@ impl<F: FaultInjector> AdmittedJobCall<F> {
         let mut redacted = RedactedJobParams::default();
         for (name, value) in &self.params {
             let param = self.declaration.find_param(name);
-            let value = match param.map_or(JobParamRedaction::Open, |param| param.secrecy) {
+            let value = match param.map_or(Redaction::Open, |param| param.secrecy) {
                 _ if self.withheld.contains(name) => json!({"secret": "withheld"}),
-                JobParamRedaction::Open if !concealed.contains(&name.as_str()) => value.clone(),
-                JobParamRedaction::Password => json!({"secret": "withheld"}),
-                JobParamRedaction::Open | JobParamRedaction::Secret => {
+                Redaction::Open if !concealed.contains(&name.as_str()) => value.clone(),
+                Redaction::Password => json!({"secret": "withheld"}),
+                Redaction::Open | Redaction::Secret => {
                     redacted.has_commitment = true;
                     json!({"secret": commit(name, &canonical::to_vec(value))?})
                 }
@@ -240,7 +241,7 @@ impl<F: FaultInjector> AdmittedJobCall<F> {
             deadline_us: deadline_s.saturating_mul(1_000_000),
             submitted: self.submitted,
             start: self.build_start_window(state, deadline_s),
-            controls: (self.controls != JobChangeControlOptions::default())
+            controls: (self.controls != ChangeControl::default())
                 .then(|| Arc::new(self.controls.clone())),
         }
     }
@@ -253,14 +254,13 @@ impl<F: FaultInjector> AdmittedJobCall<F> {
         }
     }
 
-    fn build_start_window(&self, state: &State, deadline_s: u64) -> Option<JobStartWindow> {
+    fn build_start_window(&self, state: &State, deadline_s: u64) -> Option<StartWindow> {
         let not_before = self.kwargs.not_before;
         let is_patient = self.declaration.is_patient;
-        let within_s = self.kwargs.start_within_s.unwrap_or(deferred_jobs::START_WINDOW_S);
-        let within_us =
-            not_before.map_or(deferred_jobs::QUEUE_WAIT_MAX_US, |_| within_s * 1_000_000);
+        let within_s = self.kwargs.start_within_s.unwrap_or(deferred::START_WINDOW_S);
+        let within_us = not_before.map_or(deferred::QUEUE_WAIT_MAX_US, |_| within_s * 1_000_000);
         let lasts_us = deadline_s.saturating_mul(1_000_000);
-        (not_before.is_some() || is_patient).then_some(JobStartWindow {
+        (not_before.is_some() || is_patient).then_some(StartWindow {
             not_before,
             within_us,
             lasts_us,
@@ -298,7 +298,7 @@ impl<F: FaultInjector> AdmittedJobCall<F> {
         state: &State,
         inflight_locks: &mut ProposedJobLockReservations,
     ) -> bool {
-        self.declaration.execution == JobExecutionMode::Once
+        self.declaration.execution == ExecutionMode::Once
             && self.kwargs.not_before.is_none()
             && inflight_locks.reserve(state, &self.locks)
     }
@@ -309,12 +309,12 @@ impl<F: FaultInjector> AdmittedJobCall<F> {
 /// waiting jobs.
 #[derive(Clone, Debug, Default)]
 pub struct ProposedJobLockReservations {
-    locks: HeldJobLockTable,
+    locks: LockTable,
 }
 
 impl ProposedJobLockReservations {
     /// Reserves `locks`, unless they conflict with a held, awaited or in-flight lock.
-    pub fn reserve(&mut self, state: &State, locks: &[JobPathLock]) -> bool {
+    pub fn reserve(&mut self, state: &State, locks: &[PathLock]) -> bool {
         if state.has_lock_conflict(locks) || self.locks.conflicts_with_any(locks) {
             return false;
         }
@@ -323,7 +323,7 @@ impl ProposedJobLockReservations {
     }
 
     /// Releases reserved locks.
-    pub fn release(&mut self, locks: &[JobPathLock]) {
+    pub fn release(&mut self, locks: &[PathLock]) {
         self.locks.release(locks);
     }
 }
@@ -390,7 +390,7 @@ impl JobReplanCounter {
     pub fn decide_retry_after_conflict(
         &mut self,
         newest: &State,
-        locks: &[JobPathLock],
+        locks: &[PathLock],
     ) -> JobConflictRetryDecision {
         if self.0 >= REPLANS_MAX || newest.has_lock_conflict(locks) {
             return JobConflictRetryDecision::Queue;
@@ -408,8 +408,8 @@ mod tests {
     fn inflight_locks_conflict_until_released() {
         let state = State::default();
         let mut inflight_locks = ProposedJobLockReservations::default();
-        let one = [JobPathLock::write("a")];
-        let other = [JobPathLock::read("a"), JobPathLock::write("b")];
+        let one = [PathLock::write("a")];
+        let other = [PathLock::read("a"), PathLock::write("b")];
         assert!(inflight_locks.reserve(&state, &one));
         assert!(!inflight_locks.reserve(&state, &other));
         inflight_locks.release(&one);

@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use tiebeam_core::State;
 use tiebeam_core::apply_effects::ApplyResult;
-pub use tiebeam_core::live_job::CommandGiveUpReason;
+pub use tiebeam_core::job::live::GiveUpReason;
 use tiebeam_proto::ErrorCode;
 use tiebeam_proto::record::CommandRecord;
 
@@ -37,7 +37,7 @@ pub enum NodeCommandDispatchStep {
     GiveUpNode(String),
     /// The command is refused. The job function receives this reason instead of the command's
     /// result.
-    Refused(CommandGiveUpReason),
+    Refused(GiveUpReason),
 }
 
 /// The liveness of a command's node, as the job's master sees it.
@@ -78,21 +78,20 @@ pub fn next_command_action(
     given_up: bool,
     node: CommandNodeLiveness,
 ) -> NodeCommandDispatchStep {
-    let indeterminate = |text: &str| {
-        NodeCommandDispatchStep::Refused(CommandGiveUpReason::Indeterminate(text.to_owned()))
-    };
+    let indeterminate =
+        |text: &str| NodeCommandDispatchStep::Refused(GiveUpReason::Indeterminate(text.to_owned()));
     let Some(live) = state.jobs.get(&job).filter(|job| !job.has_ended()) else {
         return indeterminate("the job ended before its command did");
     };
     match live.command_by_key(key) {
         None if live.recorded.contains_key(&offline_marker_key(key)) => {
-            NodeCommandDispatchStep::Refused(CommandGiveUpReason::NotRun(
+            NodeCommandDispatchStep::Refused(GiveUpReason::NotRun(
                 "was offline, and nothing was begun there".to_owned(),
             ))
         }
-        None if given_up => NodeCommandDispatchStep::Refused(CommandGiveUpReason::Late(
-            "the job is over".to_owned(),
-        )),
+        None if given_up => {
+            NodeCommandDispatchStep::Refused(GiveUpReason::Late("the job is over".to_owned()))
+        }
         None => match node {
             CommandNodeLiveness::Online => NodeCommandDispatchStep::ProposeIntent,
             CommandNodeLiveness::Offline => NodeCommandDispatchStep::AwaitNode,
@@ -110,7 +109,7 @@ pub fn next_command_action(
             _ if given_up => indeterminate("its node has not said how it ended"),
             _ if node == CommandNodeLiveness::TimedOut => {
                 let text = "went offline, and has not said how the command ended";
-                NodeCommandDispatchStep::Refused(CommandGiveUpReason::Silent(text.to_owned()))
+                NodeCommandDispatchStep::Refused(GiveUpReason::Silent(text.to_owned()))
             }
             _ => NodeCommandDispatchStep::Await,
         },
@@ -151,7 +150,7 @@ pub enum CommandProposalRetryDecision {
     RetryIn(u64),
     /// The command is refused. The job function receives this reason instead of the command's
     /// result.
-    Refused(CommandGiveUpReason),
+    Refused(GiveUpReason),
 }
 
 /// Decides what the job function does after proposing a log entry that starts a command (an intent
@@ -169,10 +168,10 @@ pub fn decide_after_intent_proposal(
             let live = state.jobs.get(&job);
             let text = error.message.clone();
             CommandProposalRetryDecision::Refused(match live {
-                _ if error.code == ErrorCode::Forbidden => CommandGiveUpReason::Denied(text),
-                Some(job) if job.cancel.is_some() => CommandGiveUpReason::Cancelled(text),
-                Some(job) if state.clock_us >= job.deadline_us => CommandGiveUpReason::Late(text),
-                _ => CommandGiveUpReason::Indeterminate(text),
+                _ if error.code == ErrorCode::Forbidden => GiveUpReason::Denied(text),
+                Some(job) if job.cancel.is_some() => GiveUpReason::Cancelled(text),
+                Some(job) if state.clock_us >= job.deadline_us => GiveUpReason::Late(text),
+                _ => GiveUpReason::Indeterminate(text),
             })
         }
         ProposalOutcome::Applied(_) | ProposalOutcome::Unknown => {
@@ -186,7 +185,7 @@ pub fn decide_after_intent_proposal(
         // This node is no longer the master. The `Indeterminate` refusal below does not become the
         // job's outcome, because the next master runs the job function again.
         ProposalOutcome::TooBusy | ProposalOutcome::NotMaster => {
-            CommandProposalRetryDecision::Refused(CommandGiveUpReason::Indeterminate(
+            CommandProposalRetryDecision::Refused(GiveUpReason::Indeterminate(
                 "this node is not the master".to_owned(),
             ))
         }
@@ -272,7 +271,7 @@ mod tests {
         );
         assert!(matches!(
             gone,
-            CommandProposalRetryDecision::Refused(CommandGiveUpReason::Indeterminate(_))
+            CommandProposalRetryDecision::Refused(GiveUpReason::Indeterminate(_))
         ));
     }
 
@@ -285,7 +284,7 @@ mod tests {
         let next =
             decide_after_intent_proposal(&state, 1, ProposalOutcome::Applied(&answer), leadership);
         assert!(
-            matches!(next, CommandProposalRetryDecision::Refused(CommandGiveUpReason::Late(_))),
+            matches!(next, CommandProposalRetryDecision::Refused(GiveUpReason::Late(_))),
             "{next:?}"
         );
     }
@@ -316,10 +315,7 @@ mod tests {
             false,
             CommandNodeLiveness::Online,
         );
-        assert!(matches!(
-            asked,
-            NodeCommandDispatchStep::Refused(CommandGiveUpReason::Indeterminate(_))
-        ));
+        assert!(matches!(asked, NodeCommandDispatchStep::Refused(GiveUpReason::Indeterminate(_))));
     }
 
     #[test]
@@ -348,7 +344,7 @@ mod tests {
         ] {
             let asked = asks(&state, node);
             assert!(
-                matches!(asked, NodeCommandDispatchStep::Refused(CommandGiveUpReason::NotRun(_))),
+                matches!(asked, NodeCommandDispatchStep::Refused(GiveUpReason::NotRun(_))),
                 "{node:?}: {asked:?}"
             );
         }
@@ -366,7 +362,7 @@ mod tests {
         assert_eq!(asks(&state, CommandNodeLiveness::Offline), NodeCommandDispatchStep::Await);
         let asked = asks(&state, CommandNodeLiveness::TimedOut);
         assert!(
-            matches!(asked, NodeCommandDispatchStep::Refused(CommandGiveUpReason::Silent(_))),
+            matches!(asked, NodeCommandDispatchStep::Refused(GiveUpReason::Silent(_))),
             "{asked:?}"
         );
         apply_next_entry(&mut state, command_ended_entry("ok"));
@@ -388,7 +384,7 @@ mod tests {
         assert_eq!(asks(&state, "run-n11", false), NodeCommandDispatchStep::ProposeIntent);
         assert!(matches!(
             asks(&state, "run-n11", true),
-            NodeCommandDispatchStep::Refused(CommandGiveUpReason::Late(_))
+            NodeCommandDispatchStep::Refused(GiveUpReason::Late(_))
         ));
         let Body::Intent(first) = command_intent_entry(11) else { panic!("an intent") };
         let key = first.key.clone();
@@ -399,7 +395,7 @@ mod tests {
         assert_eq!(asks(&state, &key, false), NodeCommandDispatchStep::Await);
         assert!(matches!(
             asks(&state, &key, true),
-            NodeCommandDispatchStep::Refused(CommandGiveUpReason::Indeterminate(_))
+            NodeCommandDispatchStep::Refused(GiveUpReason::Indeterminate(_))
         ));
         apply_next_entry(&mut state, command_ended_entry("ok"));
         assert!(matches!(asks(&state, &key, true), NodeCommandDispatchStep::Ended(_)));

@@ -5,9 +5,9 @@
 use crate::job_call_admission::JobCallContext;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::deferred_jobs::JobStartWindow;
-use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::job_submission_options::JobChangeControlOptions;
+use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::job::deferred::StartWindow;
+use tiebeam_core::job::submission_options::ChangeControl;
 use tiebeam_core::raft_proposal::JobSubmission;
 use tiebeam_core::schedules::{CronRunTrigger, REASON_PREFIX};
 use tiebeam_proto::record::Mode;
@@ -16,12 +16,12 @@ use tiebeam_proto::record::Mode;
 /// refusal. The parameters are omitted, because they were not validated and may hold a secret.
 pub fn submission_for_refused_run(
     state: &State,
-    declaration: &JobDeclaration,
+    declaration: &Declaration,
     caller: JobCallContext,
     (master, term): (u32, u64),
     run: CronRunTrigger,
 ) -> JobSubmission {
-    let start = JobStartWindow {
+    let start = StartWindow {
         not_before: Some(run.due),
         within_us: 0,
         lasts_us: 0,
@@ -47,9 +47,9 @@ pub fn submission_for_refused_run(
         deadline_us: 0,
         submitted: caller.submitted,
         start: Some(start),
-        controls: Some(Arc::new(JobChangeControlOptions {
+        controls: Some(Arc::new(ChangeControl {
             scheduled: Some(run),
-            ..JobChangeControlOptions::default()
+            ..ChangeControl::default()
         })),
     }
 }

@@ -1,8 +1,8 @@
 //! Prepares a call that applies a saved plan, by taking its parameters from the history record of
 //! the plan's dry run.
 
-use tiebeam_core::job_call_validation::JobCallOptions;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::call_validation::CallOptions;
+use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::saved_plans::{self, DryRunPlanFingerprint, SavedPlanRef};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::record::JobRecord;
@@ -15,8 +15,8 @@ use tiebeam_proto::record::JobRecord;
 /// # Errors
 /// The record is not a plan for this job, or the call omits a secret parameter.
 pub fn complete_call_from_saved_plan(
-    declaration: &JobDeclaration,
-    kwargs: &mut JobCallOptions,
+    declaration: &Declaration,
+    kwargs: &mut CallOptions,
     record: &JobRecord,
 ) -> Result<SavedPlanRef, RpcError> {
     let id = record.job.to_string();

@@ -10,13 +10,12 @@ use crate::params::params;
 use crate::{JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use tiebeam_core::config_path::without_descendants;
-use tiebeam_core::config_tree::{self, ConfigTreeError, SEALED, sealed_secret_digest};
-use tiebeam_core::job_declaration::Params;
-use tiebeam_core::path_lock::JobPathLock;
-use tiebeam_core::{
-    ConfigPath, ConfigTree, State, config_sections, config_transaction, config_validation,
-};
+use tiebeam_core::config::path::without_descendants;
+use tiebeam_core::config::transaction;
+use tiebeam_core::config::tree::{SEALED, TreeError, sealed_secret_digest};
+use tiebeam_core::job::declaration::Params;
+use tiebeam_core::job::path_lock::PathLock;
+use tiebeam_core::{ConfigPath, ConfigTree, State, config};
 use tiebeam_proto::limits::{CONFIG_LIMITS, VALUE_PATH_BYTES_MAX};
 use tiebeam_proto::{ErrorCode, RpcError};
 
@@ -30,8 +29,8 @@ params! { struct SharedArgs<'a> {
 }}
 
 /// The write lock of a job that changes `path`.
-pub(crate) fn path_param_write_lock(_: &State, params: &Params) -> Vec<JobPathLock> {
-    vec![JobPathLock::write(SharedArgs::read(params).path.unwrap_or_default())]
+pub(crate) fn path_param_write_lock(_: &State, params: &Params) -> Vec<PathLock> {
+    vec![PathLock::write(SharedArgs::read(params).path.unwrap_or_default())]
 }
 
 /// Refuses a path outside the `app` section. The error's hint names the jobs that can change that
@@ -42,7 +41,8 @@ pub(crate) fn check_app_path(params: &Params) -> Result<(), RpcError> {
     if path.section() == "app" {
         return Ok(());
     }
-    let jobs = config_sections::find_section(path.section()).and_then(|section| section.changed_by);
+    let jobs =
+        config::sections::find_section(path.section()).and_then(|section| section.changed_by);
     let jobs = jobs.unwrap_or("a path below app, such as app/web/port");
     Err(RpcError::new(ErrorCode::Forbidden, "only paths below `app` can be changed by this job")
         .field("path")
@@ -59,10 +59,10 @@ pub(crate) fn params_to_redact(state: &State, params: &Params) -> Vec<&'static s
     // schema may mark part of the value as secret. Redacting it then would be too late, because the
     // parameters are stored in the job's record at submission.
     let may_await_schema = || {
-        state.has_lock_conflict(&[JobPathLock::read("schemas")])
+        state.has_lock_conflict(&[PathLock::read("schemas")])
             && state.has_lock_conflict(&path_param_write_lock(state, params))
     };
-    let schemas = config_validation::overlapping_schemas(&state.config, &path);
+    let schemas = config::validation::overlapping_schemas(&state.config, &path);
     let secret = !paths_marked_by(&schemas, &path, value).is_empty() || may_await_schema();
     if secret { vec!["value"] } else { Vec::new() }
 }
@@ -77,12 +77,12 @@ pub(crate) fn suspect_params(
     let args = SharedArgs::read(params);
     let path = args.path.map(ConfigPath::parse);
     let (Some(Ok(path)), Some(value)) = (path, args.value) else { return Vec::new() };
-    let mut schemas = config_validation::overlapping_schemas(&state.config, &path);
+    let mut schemas = config::validation::overlapping_schemas(&state.config, &path);
     schemas.retain(|(_, schema)| has_secret_mark(schema));
     let passes = |config: ConfigTree| {
         schemas.iter().all(|(at, schema)| {
             let value = config.redacted_value(at);
-            value.is_none_or(|it| config_validation::check_against_schema(at, schema, &it).is_ok())
+            value.is_none_or(|it| config::validation::check_against_schema(at, schema, &it).is_ok())
         })
     };
     let changed = || state.config.set(&path, &apply(state.config.redacted_value(&path), value), 0);
@@ -92,7 +92,7 @@ pub(crate) fn suspect_params(
 pub(crate) fn has_secret_mark(value: &Value) -> bool {
     match value {
         Value::Object(object) => {
-            config_validation::is_secret(value) || object.values().any(has_secret_mark)
+            config::validation::is_secret(value) || object.values().any(has_secret_mark)
         }
         Value::Array(list) => list.iter().any(has_secret_mark),
         _ => false,
@@ -113,7 +113,7 @@ pub(crate) fn check_expected_revision(run: &Run, path: &ConfigPath) -> Result<()
 
 /// Refuses a caller's value that contains the key reserved for encrypted secrets.
 pub(crate) fn refuse_sealed_secret_key(value: &Value) -> Result<(), JobError> {
-    if config_transaction::contains_secret_marker(value) {
+    if transaction::contains_secret_marker(value) {
         return Err(JobError::failed(format!("the value uses the reserved name `{SEALED}`")));
     }
     Ok(())
@@ -166,7 +166,7 @@ pub(crate) fn write_value_sealing_secrets(
             }
             (Some(_), None) => {}
             (None, _) => {
-                config_validation::check_secret_against_schemas(&run.schemas(&at), &at, &given)?;
+                config::validation::check_secret_against_schemas(&run.schemas(&at), &at, &given)?;
                 sealed.push((validate_secret_path(&at)?, None, given));
             }
         }
@@ -202,7 +202,7 @@ pub(crate) fn apply_patch(
     let object = patch.as_object().filter(|_| is_map && secret_commitment_digest(patch).is_none());
     let Some(object) = object else {
         let replacement =
-            if keep_nulls { patch.clone() } else { config_tree::merge_patch(None, patch) };
+            if keep_nulls { patch.clone() } else { config::tree::merge_patch(None, patch) };
         return write_value_sealing_secrets(run, at, replacement, revealable);
     };
     for (name, value) in object {
@@ -217,9 +217,9 @@ pub(crate) fn apply_patch(
 }
 
 /// Refuses too many secrets before the time is spent to check and encrypt each.
-fn check_secrets_can_fit(count: usize) -> Result<(), ConfigTreeError> {
+fn check_secrets_can_fit(count: usize) -> Result<(), TreeError> {
     match count * SEALED_BYTES_MIN {
-        bytes if bytes > CONFIG_LIMITS.1 => Err(ConfigTreeError::TreeTooLarge(bytes)),
+        bytes if bytes > CONFIG_LIMITS.1 => Err(TreeError::TreeTooLarge(bytes)),
         _ => Ok(()),
     }
 }
@@ -272,14 +272,14 @@ pub(crate) fn secret_paths(run: &Run, path: &ConfigPath, value: &Value) -> Vec<C
 
 /// As [`secret_paths`], by these schemas, which all overlap `path`.
 pub(crate) fn paths_marked_by(
-    schemas: &[config_validation::PathSchema],
+    schemas: &[config::validation::PathSchema],
     path: &ConfigPath,
     value: &Value,
 ) -> Vec<ConfigPath> {
     let mut paths = Vec::new();
     for (covered, schema) in schemas {
         let rebased = value_relative_to_path(covered, path, value);
-        config_validation::collect_secret_paths(schema, &rebased, covered, &mut paths);
+        config::validation::collect_secret_paths(schema, &rebased, covered, &mut paths);
     }
     outermost_paths(paths)
 }

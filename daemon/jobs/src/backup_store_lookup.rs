@@ -6,7 +6,7 @@ use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::Params;
+use tiebeam_core::job::declaration::Params;
 use tiebeam_databases::backup_catalog::DatabaseBackupListing;
 use tiebeam_databases::backup_upgrade_node_requests::DatabaseBackupStoreOperation;
 use tiebeam_databases::database_config;

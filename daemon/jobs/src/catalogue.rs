@@ -3,7 +3,7 @@
 use crate::error::JobError;
 use crate::job_definition::Job;
 use crate::plugin_job_definitions;
-use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Params};
+use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::raft_proposal::RequiredJobRights;
 use tiebeam_core::{State, bucket_files, feature_level};
 
@@ -257,7 +257,7 @@ pub fn definition_for_scheduled_job(
 }
 
 /// The access rights that a job with these parameters requires. The job's log entry carries them.
-pub fn declared_rights(declaration: &JobDeclaration, params: &Params) -> RequiredJobRights {
+pub fn declared_rights(declaration: &Declaration, params: &Params) -> RequiredJobRights {
     let owned = |list: &[&str]| list.iter().map(|name| (*name).to_owned()).collect();
     let self_user = declaration.self_param.and_then(|name| params.get(name)?.as_str());
     let path = declaration.bucket_param.and_then(|name| params.get(name)?.as_str());
@@ -265,8 +265,7 @@ pub fn declared_rights(declaration: &JobDeclaration, params: &Params) -> Require
     // Restrict the plug-in bucket to administrators, because uploading a plug-in amounts to running
     // arbitrary programs.
     let is_for_administrators = bucket == Some(bucket_files::PLUGIN_BUCKET);
-    let groups =
-        if is_for_administrators { JobDeclaration::READ.groups } else { declaration.groups };
+    let groups = if is_for_administrators { Declaration::READ.groups } else { declaration.groups };
     RequiredJobRights {
         users: owned(declaration.users),
         groups: owned(groups),
@@ -281,8 +280,8 @@ pub fn declared_rights(declaration: &JobDeclaration, params: &Params) -> Require
 /// permits must cover.
 pub fn rights_with_permit_scope(
     state: &State,
-    caller: JobCaller<'_>,
-    declaration: &JobDeclaration,
+    caller: Caller<'_>,
+    declaration: &Declaration,
     params: &Params,
 ) -> RequiredJobRights {
     let scope = declaration.scope.filter(|_| state.feature_level >= feature_level::ACTS);

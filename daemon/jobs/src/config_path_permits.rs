@@ -4,10 +4,10 @@
 use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeSet;
-use tiebeam_core::access_permits::AccessPermit;
-use tiebeam_core::config_path::without_descendants;
+use tiebeam_core::access::permits::Permit;
+use tiebeam_core::config::path::without_descendants;
 use tiebeam_core::device_action_state::PermitsCoveringJob;
-use tiebeam_core::job_declaration::{JobCaller, Params};
+use tiebeam_core::job::declaration::{Caller, Params};
 use tiebeam_core::unconfirmed_changes::ConfigValueBeforeChange;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
 
@@ -27,15 +27,15 @@ pub(crate) const JOBS: [&str; 8] = [
 /// caller's permits cover.
 const JOBS_WITHOUT_PATH: [&str; 2] = ["config_diff", "config_undo"];
 
-fn paths_of_permit(permit: &AccessPermit) -> impl Iterator<Item = ConfigPath> {
+fn paths_of_permit(permit: &Permit) -> impl Iterator<Item = ConfigPath> {
     permit.paths.iter().map(|path| ConfigPath::from_unchecked(path))
 }
 
 fn caller_permits_for_job<'a>(
     job: &'a str,
     state: &'a State,
-    caller: JobCaller<'a>,
-) -> impl Iterator<Item = (&'a u64, &'a AccessPermit)> {
+    caller: Caller<'a>,
+) -> impl Iterator<Item = (&'a u64, &'a Permit)> {
     let valid = state.valid_user_permits(caller.user, caller.now);
     valid.filter(move |(_, permit)| permit.may.iter().any(|may| may == job))
 }
@@ -44,11 +44,11 @@ fn caller_permits_for_job<'a>(
 pub(crate) fn covering_permits(
     job: &str,
     state: &State,
-    caller: JobCaller<'_>,
+    caller: Caller<'_>,
     params: &Params,
 ) -> PermitsCoveringJob {
     let path = params.get("path").and_then(Value::as_str).unwrap_or_default();
-    let covers = |permit: &AccessPermit| {
+    let covers = |permit: &Permit| {
         let has_path =
             paths_of_permit(permit).any(|own| own.covers(&ConfigPath::from_unchecked(path)));
         (has_path || JOBS_WITHOUT_PATH.contains(&job))
@@ -84,7 +84,7 @@ pub(crate) fn revealable_paths(run: &Run) -> BTreeSet<ConfigPath> {
 
 /// Declines a job that grows the permit's paths beyond its `bytes_max`. The old values of the
 /// holder's unconfirmed changes count too, because a revert brings them back.
-fn check_size_limit(run: &Run, id: u64, permit: &AccessPermit) -> Result<(), JobError> {
+fn check_size_limit(run: &Run, id: u64, permit: &Permit) -> Result<(), JobError> {
     let Some(limit) = permit.bytes_max else { return Ok(()) };
     let state = run.state();
     let paths = without_descendants(&paths_of_permit(permit).collect());
@@ -124,8 +124,9 @@ pub(crate) fn check_size_limits(run: &Run, job: &str) -> Result<(), JobError> {
         .partition(|(_, checked)| checked.is_ok());
     let roomy = fitting.into_iter().flat_map(|(permit, _)| paths_of_permit(permit)).collect();
     for (permit, checked) in full {
-        let mut changes = paths_of_permit(permit)
-            .flat_map(|at| tiebeam_core::tree_diff::diff_trees(&state.config, &run.config(), &at));
+        let mut changes = paths_of_permit(permit).flat_map(|at| {
+            tiebeam_core::config::diff::diff_trees(&state.config, &run.config(), &at)
+        });
         if !changes.all(|change| ConfigPath::from_unchecked(&change.path).is_within(&roomy)) {
             return checked;
         }

@@ -1,14 +1,13 @@
 //! Looks up data volumes, and runs operations on them through the nodes. Shared by the `storage`
 //! and `database` jobs.
 
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use crate::{JobError, JobOsCommandRequest, Run, node_selector};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{Param, ParamType, Params};
+use tiebeam_core::job::declaration::{Param, ParamType, Params};
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_databases::database_config::{self, DatabaseVolumeConfig, ResolvedDatabase};

@@ -14,15 +14,15 @@ use futures_util::future::BoxFuture;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use tiebeam_core::access::credential_expiry::Now;
 use tiebeam_core::bucket_files::FileDigestAndSize;
-use tiebeam_core::credential_expiry::ClusterAndWallTime;
 use tiebeam_core::database_failover::DatabaseFailoverStepProposal;
 use tiebeam_core::device_action_state::DeviceCommandExecutionFlags;
-use tiebeam_core::job_declaration::Params;
+use tiebeam_core::job::declaration::Params;
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::membership::MemberLiveness;
-use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::rollouts::Retraction;
-use tiebeam_core::templates::ConfigFileTemplateSet;
+use tiebeam_core::templates::Template;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
 use tiebeam_databases::database_health::DatabaseHealthView;
 use tiebeam_databases::database_node_requests::DatabaseNodeRequest;
@@ -136,7 +136,7 @@ pub struct TemplateRolloutStepRequest {
 pub struct NodeWork {
     pub name: String,
     /// On a node that only retracts, this has just `reload` and `user`.
-    pub template: ConfigFileTemplateSet,
+    pub template: Template,
     pub dialect: Dialect,
     pub revision: u64,
     /// The variables, with the secrets below `app` encrypted, and hashes for all other secrets.
@@ -322,7 +322,7 @@ pub trait JobEnvironment: Send + Sync {
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>>;
     /// Tries once to take another lock. Check [`JobEnvironment::own_job`] to see whether it
     /// succeeded.
-    fn try_acquire_lock(&self, lock: JobPathLock) -> BoxFuture<'static, Result<(), JobError>>;
+    fn try_acquire_lock(&self, lock: PathLock) -> BoxFuture<'static, Result<(), JobError>>;
     /// The value that an earlier execution of this job stored under `key`, on this or a previous
     /// master.
     fn recorded_value(&self, key: &str) -> Option<Value>;
@@ -383,7 +383,7 @@ pub trait JobClock: Send + Sync {
     /// any decision that depends on this time.
     fn cluster_time_us(&self) -> u64;
     /// The current time, for checking whether permits and tokens have expired.
-    fn now_for_expiry_checks(&self) -> ClusterAndWallTime;
+    fn now_for_expiry_checks(&self) -> Now;
     /// The time zone with this IANA name, from the system's database.
     fn time_zone(&self, name: &str) -> Option<jiff::tz::TimeZone>;
 

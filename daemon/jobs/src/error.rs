@@ -1,9 +1,9 @@
 //! The errors that a job function can return, and the job outcome for each error.
 
 use serde_json::Value;
-use tiebeam_core::config_tree::ConfigTreeError;
-use tiebeam_core::config_validation::ConfigViolation;
-use tiebeam_core::live_job::CommandGiveUpReason;
+use tiebeam_core::config::tree::TreeError;
+use tiebeam_core::config::validation::Violation;
+use tiebeam_core::job::live::GiveUpReason;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError};
 
 /// The error of a job function. The message is shown to the caller. It names the problem and the
@@ -82,15 +82,15 @@ impl JobError {
     }
 }
 
-impl From<CommandGiveUpReason> for JobError {
-    fn from(refusal: CommandGiveUpReason) -> JobError {
+impl From<GiveUpReason> for JobError {
+    fn from(refusal: GiveUpReason) -> JobError {
         match refusal {
-            CommandGiveUpReason::NotRun(text) => JobError::NotRun(text),
-            CommandGiveUpReason::Silent(text) => JobError::Silent(text),
-            CommandGiveUpReason::Denied(text) => JobError::Declined(text),
-            CommandGiveUpReason::Cancelled(text) => JobError::Cancelled(text),
-            CommandGiveUpReason::Late(text) => JobError::Timeout(text),
-            CommandGiveUpReason::Indeterminate(text) => JobError::Indeterminate(text),
+            GiveUpReason::NotRun(text) => JobError::NotRun(text),
+            GiveUpReason::Silent(text) => JobError::Silent(text),
+            GiveUpReason::Denied(text) => JobError::Declined(text),
+            GiveUpReason::Cancelled(text) => JobError::Cancelled(text),
+            GiveUpReason::Late(text) => JobError::Timeout(text),
+            GiveUpReason::Indeterminate(text) => JobError::Indeterminate(text),
         }
     }
 }
@@ -103,20 +103,20 @@ impl From<RpcError> for JobError {
     }
 }
 
-impl From<ConfigTreeError> for JobError {
-    fn from(error: ConfigTreeError) -> JobError {
-        if matches!(error, ConfigTreeError::TreeTooLarge { .. }) {
+impl From<TreeError> for JobError {
+    fn from(error: TreeError) -> JobError {
+        if matches!(error, TreeError::TreeTooLarge { .. }) {
             return JobError::Failed(format!(
                 "{error}; {}",
-                tiebeam_core::config_size_limit::FULL_CONFIG_HINT
+                tiebeam_core::config::size_limit::FULL_CONFIG_HINT
             ));
         }
         JobError::Failed(error.to_string())
     }
 }
 
-impl From<ConfigViolation> for JobError {
-    fn from(violation: ConfigViolation) -> JobError {
+impl From<Violation> for JobError {
+    fn from(violation: Violation) -> JobError {
         JobError::Declined(violation.to_string())
     }
 }

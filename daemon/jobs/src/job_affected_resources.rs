@@ -139,7 +139,7 @@ fn changed_paths(record: &JobRecord, path_param: Option<String>) -> Vec<String> 
 fn sole_section_entry_path(change: &Change) -> Option<String> {
     let entries = change.value.as_ref().filter(|_| !change.path.contains('/'))?.as_object()?;
     let name = entries.keys().next().filter(|_| entries.len() == 1)?;
-    Some(tiebeam_core::config_path::path(&[&change.path, name]).as_str().to_owned())
+    Some(tiebeam_core::config::path::path(&[&change.path, name]).as_str().to_owned())
 }
 
 /// Whether the job is a `firmware_update` that made a plan, and updated nothing.
@@ -197,7 +197,7 @@ mod tests {
             "parameters": parameters, "request": {"path": "/", "peer": "", "protocol": "rest"},
             "scheduling": scheduling, "stages": {}, "user": "alice",
         });
-        let record = tiebeam_core::config_tree::merge_patch(Some(record), &more);
+        let record = tiebeam_core::config::tree::merge_patch(Some(record), &more);
         JobAffectedResources::from_record(&serde_json::from_value(record).unwrap())
     }
 

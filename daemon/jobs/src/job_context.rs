@@ -1,10 +1,9 @@
 //! The context of a job function: its parameters, a transaction on the configuration, and the
 //! [`JobEnvironment`].
 
-use crate::environment_traits::{ChildJobRequest, JobEnvironment, JobOsCommandRequest};
 use crate::environment_traits::{
-    ClusterAccessForJobs, CryptoOperationsForJobs, DeviceAccessForJobs, HistoryAccessForJobs,
-    JobClock,
+    ChildJobRequest, ClusterAccessForJobs, CryptoOperationsForJobs, DeviceAccessForJobs,
+    HistoryAccessForJobs, JobClock, JobEnvironment, JobOsCommandRequest,
 };
 use crate::error::JobError;
 use crate::reader::JobHistoryReader;
@@ -13,16 +12,15 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use tiebeam_core::config_transaction::ConfigTransaction;
-use tiebeam_core::config_validation::{PathSchema, SchemaCache};
-use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{JobCaller, Params};
+use tiebeam_core::access::user_name_reuse::Visibility;
+use tiebeam_core::config::transaction::Transaction;
+use tiebeam_core::config::validation::{PathSchema, SchemaCache};
+use tiebeam_core::job::declaration::{Caller, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::membership::MemberChange;
-use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::{JobFunctionResult, JobOutputSecretRef, PlannedStateWrite};
 use tiebeam_core::unconfirmed_changes::{IRREVERSIBLE_KEY, find_irreversible_effect};
-use tiebeam_core::user_name_reuse::JobVisibilityScope;
-use tiebeam_core::{ConfigPath, ConfigTree, State, config_tree};
+use tiebeam_core::{ConfigPath, ConfigTree, State, config, feature_level};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{Change, CommandRecord};
 
@@ -35,7 +33,7 @@ pub struct Run {
 struct JobRunSharedState {
     caller: String,
     params: Params,
-    draft: Mutex<ConfigTransaction>,
+    draft: Mutex<Transaction>,
     /// The keys of the commands that this run has requested.
     requested: Mutex<BTreeSet<String>>,
     schemas: Mutex<SchemaCache>,
@@ -51,7 +49,7 @@ impl Run {
         base: Arc<State>,
         environment: Arc<dyn JobEnvironment>,
     ) -> Run {
-        let draft = Mutex::new(ConfigTransaction::new(base));
+        let draft = Mutex::new(Transaction::new(base));
         let requested = Mutex::default();
         Run {
             shared: Arc::new(JobRunSharedState {
@@ -71,13 +69,13 @@ impl Run {
     }
 
     /// The caller together with the current time, for permission checks.
-    pub fn caller_and_time(&self) -> JobCaller<'_> {
-        JobCaller { user: self.caller(), now: self.environment().clock().now_for_expiry_checks() }
+    pub fn caller_and_time(&self) -> Caller<'_> {
+        Caller { user: self.caller(), now: self.environment().clock().now_for_expiry_checks() }
     }
 
     /// The caller's visibility rights, which determine the jobs that the caller may see.
-    pub fn caller_job_visibility(&self) -> JobVisibilityScope {
-        JobVisibilityScope::new(
+    pub fn caller_job_visibility(&self) -> Visibility {
+        Visibility::new(
             &self.state(),
             self.caller(),
             self.environment().history().account_first_job_sequence(self.caller()),
@@ -119,7 +117,7 @@ impl Run {
     }
 
     /// Waits for one more lock, which the job then holds until its end.
-    pub async fn acquire_lock(&self, lock: JobPathLock) -> Result<(), JobError> {
+    pub async fn acquire_lock(&self, lock: PathLock) -> Result<(), JobError> {
         while self.environment().own_job().is_some_and(|job| !job.locks.contains(&lock)) {
             self.ensure_not_stopped()?;
             match self
@@ -242,7 +240,7 @@ impl Run {
     pub fn set_secret(&self, path: &ConfigPath, value: &Value) -> Result<(), JobError> {
         let stored = self.state().config.get(path).map(|node| node.to_sealed_value());
         let is_same = |stored: &Value| {
-            config_tree::sealed_ciphertext(stored).is_some_and(|text| {
+            config::tree::sealed_ciphertext(stored).is_some_and(|text| {
                 self.environment().secrets().is_current_ciphertext_of(text, value)
             })
         };
@@ -260,7 +258,7 @@ impl Run {
         value: &Value,
     ) -> Result<(), JobError> {
         let sealed = self.environment().secrets().seal(path, value)?;
-        self.set_config(path, config_tree::encode_sealed_secret(&sealed.text, &sealed.digest))
+        self.set_config(path, config::tree::encode_sealed_secret(&sealed.text, &sealed.digest))
     }
 
     /// Removes a path from the configuration.
@@ -406,7 +404,7 @@ impl Run {
     }
 }
 
-fn dry_run_plan(draft: &ConfigTransaction) -> JobFunctionResult {
+fn dry_run_plan(draft: &Transaction) -> JobFunctionResult {
     let changes = draft.changes();
     let mut plan = json!({
         "base_revision": draft.base_state().revision,

@@ -4,7 +4,7 @@ use crate::error::JobError;
 use crate::job_context::Run;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 
 /// A job's function. It returns the output (null for none) or an error.
 pub type JobFn = fn(Run) -> BoxFuture<'static, Result<Value, JobError>>;
@@ -12,6 +12,6 @@ pub type JobFn = fn(Run) -> BoxFuture<'static, Result<Value, JobError>>;
 /// A built-in job: its declaration and its function.
 #[derive(Clone, Copy)]
 pub struct Job {
-    pub declaration: JobDeclaration,
+    pub declaration: Declaration,
     pub run: JobFn,
 }

@@ -2,8 +2,9 @@
 //! the job's targets, and a job that applies the saved dry run checks that they are unchanged.
 
 use crate::template_changes::preview::preview_rollouts;
-use crate::{Job, JobError, Run};
-use crate::{config_path_permits, leavers, plugin_job_execution, secret_warnings};
+use crate::{
+    Job, JobError, Run, config_path_permits, leavers, plugin_job_execution, secret_warnings,
+};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::feature_level;

@@ -5,12 +5,12 @@ use crate::params::params;
 use crate::schedules::schedule_config::{ScheduleConfig, all_schedules, give_to_caller};
 use crate::template_changes::with_config;
 use crate::{JobError, Run};
-use tiebeam_core::access_permits::{AccessPermit, ISSUERS};
-use tiebeam_core::api_tokens::ApiToken;
-use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobCaller, Param, ParamType};
+use tiebeam_core::access::api_tokens::ApiToken;
+use tiebeam_core::access::permits::{ISSUERS, Permit};
+use tiebeam_core::access::user_name_reuse::account_creation_revision;
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::{Caller, Param, ParamType};
 use tiebeam_core::raft_proposal::PlannedStateWrite;
-use tiebeam_core::user_name_reuse::account_creation_revision;
 use tiebeam_core::{State, feature_level, schedules};
 use tiebeam_devices::device_hold::DeviceHold;
 use tiebeam_proto::RpcError;
@@ -29,13 +29,13 @@ params! { struct SharedArgs {
 }}
 
 /// A permit that a user has issued to herself is left out, because it must end with her rights.
-fn permits_for_others(run: &Run, issuer: &str) -> Vec<(u64, AccessPermit)> {
+fn permits_for_others(run: &Run, issuer: &str) -> Vec<(u64, Permit)> {
     let now = run.caller_and_time().now;
     let permits = run.state().permits.issued.clone().into_iter();
     permits.filter(|(_, it)| it.by == issuer && it.to != issuer && it.is_valid(now)).collect()
 }
 
-fn describe_permit((id, permit): &(u64, AccessPermit)) -> String {
+fn describe_permit((id, permit): &(u64, Permit)) -> String {
     let objects = [&permit.paths[..], &permit.devices].concat();
     format!("{id} for {} ({} on {})", permit.to, permit.may.join(" "), list_some(&objects, 3))
 }
@@ -85,7 +85,7 @@ pub(crate) fn take_over(run: &Run, user: &str) -> Result<(), JobError> {
 
 fn may_run(run: &Run, state: &State, schedule: &ScheduleConfig) -> bool {
     let Some(job) = crate::find_available_job(state, &schedule.job) else { return false };
-    let owner = JobCaller { user: &schedule.user, ..run.caller_and_time() };
+    let owner = Caller { user: &schedule.user, ..run.caller_and_time() };
     let params = schedule.params_without_secrets();
     let needs = crate::rights_with_permit_scope(state, owner, &job.declaration, &params);
     schedule.is_owned_by(state, owner.user) && state.authorize(owner.user, &needs).is_ok()

@@ -4,12 +4,11 @@
 //! unknown, the job is indeterminate.
 
 use crate::error::invalid_param;
-use crate::node_selector;
 use crate::params::params;
-use crate::{JobError, Run};
+use crate::{JobError, Run, node_selector};
 use futures_util::future::{BoxFuture, join_all};
 use serde_json::{Map, Value, json};
-use tiebeam_core::job_declaration::{Param, ParamType, Params};
+use tiebeam_core::job::declaration::{Param, ParamType, Params};
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::{Outcome, RpcError};

@@ -8,10 +8,8 @@ use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
-use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::Param;
-use tiebeam_core::job_declaration::ParamType;
-use tiebeam_core::job_declaration::{JobCaller, Params};
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::{Caller, Param, ParamType, Params};
 use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_proto::RpcError;
 
@@ -71,7 +69,7 @@ pub(crate) fn job_targets_from_nodes(
 /// [`select_unsuspended_nodes`] does.
 pub(crate) fn unsuspended_node_targets(
     state: &State,
-    _: JobCaller<'_>,
+    _: Caller<'_>,
     params: &Params,
 ) -> Result<JobTargets, RpcError> {
     let mut targets = job_targets_from_nodes(state, params, NODES)?;

@@ -6,7 +6,7 @@
 use crate::JobError;
 use serde_json::Value;
 use tiebeam_core::ConfigPath;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
 
 /// Emits the struct, its `PARAMS` for the declaration, and `read`.
 ///
@@ -26,17 +26,17 @@ macro_rules! params {
 
         #[allow(dead_code, non_upper_case_globals, unused_imports)]
         impl $(<$life>)? $name $(<$life>)? {
-            $(pub const $field: tiebeam_core::job_declaration::Param = {
-                use tiebeam_core::job_declaration::ParamType::*;
+            $(pub const $field: tiebeam_core::job::declaration::Param = {
+                use tiebeam_core::job::declaration::ParamType::{*};
                 use $crate::params::{declare, mandatory, optional};
                 declare::<$type>($param, stringify!($field), concat!($($help),*))
             };)+
 
-            pub const PARAMS: &'static [tiebeam_core::job_declaration::Param] = &[$(Self::$field),+];
+            pub const PARAMS: &'static [tiebeam_core::job::declaration::Param] = &[$(Self::$field),+];
 
             /// A value of another type counts as absent, because hooks also see unchecked and
             /// redacted calls. A job with such a value fails before its function runs.
-            pub fn read(params: &$($life)? tiebeam_core::job_declaration::Params) -> Self {
+            pub fn read(params: &$($life)? tiebeam_core::job::declaration::Params) -> Self {
                 Self {$(
                     $field: params
                         .get(Self::$field.name)
@@ -78,7 +78,7 @@ pub const fn declare<T: Field>(mut param: Param, field: &'static str, help: &'st
 }
 
 /// Fails for a value that its field cannot hold. A master of another version may have admitted it.
-pub fn check_readable(declaration: &JobDeclaration, params: &Params) -> Result<(), JobError> {
+pub fn check_readable(declaration: &Declaration, params: &Params) -> Result<(), JobError> {
     for param in declaration.params {
         if let (Some(fits), Some(value)) = (param.fits_field, params.get(param.name))
             && !fits(value)
@@ -153,8 +153,8 @@ impl<'a> Strings<'a> {
 mod tests {
     use super::*;
     use serde_json::json;
-    use tiebeam_core::job_call_validation::check_params;
-    use tiebeam_core::job_declaration::AllowedParamValues;
+    use tiebeam_core::job::call_validation::check_params;
+    use tiebeam_core::job::declaration::AllowedValues;
 
     #[test]
     fn every_job_reads_what_admission_admits() {
@@ -167,10 +167,10 @@ mod tests {
                 let place = format!("{} {}", job.declaration.name, param.name);
                 assert!(param.fits_field.is_some(), "{place} is in no struct");
                 let mut values = samples.as_array().unwrap().clone();
-                if let AllowedParamValues::Range(least, most) = param.allowed {
+                if let AllowedValues::Range(least, most) = param.allowed {
                     values.extend([json!(least), json!(most)]);
                 }
-                let alone = JobDeclaration { params, ..JobDeclaration::READ };
+                let alone = Declaration { params, ..Declaration::READ };
                 let calls =
                     values.into_iter().map(|value| Params::from_iter([(param.name.into(), value)]));
                 let mut admitted =

@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::file_digest::FileDigest;
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType};
+use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Redaction};
 use tiebeam_core::plugins::{self, InstalledPlugin, InstalledPluginJob, PluginVersionRef};
-use tiebeam_core::templates::ConfigFileTemplateSet;
+use tiebeam_core::templates::Template;
 use tiebeam_core::{ConfigTree, feature_level};
 use tiebeam_proto::Kind;
 use tiebeam_proto::plugin::{PluginJob, PluginJobAccessMode, PluginParam, PluginParamType};
@@ -42,7 +42,7 @@ fn build_param_declaration(param: &'static PluginParam) -> Param {
         PluginParamType::Dict => ParamType::Dict,
         _ => ParamType::Object,
     };
-    let secrecy = if param.secret { JobParamRedaction::Password } else { JobParamRedaction::Open };
+    let secrecy = if param.secret { Redaction::Password } else { Redaction::Open };
     let mut about = param.about.clone();
     if !param.choices.is_empty() {
         about.push_str(&format!(" (one of {})", Value::from(param.choices.clone())));
@@ -62,14 +62,14 @@ fn build_job_definition(job: &'static InstalledPluginJob) -> Job {
     if !spec.runs_on_single_node() {
         params.extend([node_batches::BATCH, node_batches::STOP_AFTER_FAILURES]);
     }
-    let groups = JobDeclaration::READ.groups.iter().copied();
+    let groups = Declaration::READ.groups.iter().copied();
     let groups = Vec::from_iter(groups.chain(spec.groups.iter().map(String::as_str)));
     let examples = spec.examples.iter().map(|example| Value::from(example.clone()).to_string());
     let mut examples = Vec::from_iter(examples.map(|text| &*text.leak()));
     if examples.is_empty() && spec.params.iter().all(|param| !param.is_mandatory()) {
         examples.push("{}");
     }
-    let declaration = JobDeclaration {
+    let declaration = Declaration {
         name: &job.name,
         group: &job.plugin.name,
         kind: match spec.kind {
@@ -88,7 +88,7 @@ fn build_job_definition(job: &'static InstalledPluginJob) -> Job {
         plugin: Some(job),
         since: &job.plugin.version,
         since_level: feature_level::PLUGINS,
-        ..JobDeclaration::ACT
+        ..Declaration::ACT
     };
     // The field `run` is a placeholder. `job_execution` runs a plug-in's job from its declaration,
     // and never calls this closure.
@@ -121,9 +121,9 @@ pub(crate) fn warn_if_plugin_feeds_template<'a>(
     run: &Run,
     plugin: &str,
     jobs: impl Iterator<Item = (&'a String, &'a PluginJob)>,
-    (name, template): (&str, &ConfigFileTemplateSet),
+    (name, template): (&str, &Template),
 ) {
-    if !template.depends_on_path(&tiebeam_core::config_path::path(&["app", plugin])) {
+    if !template.depends_on_path(&tiebeam_core::config::path::path(&["app", plugin])) {
         return;
     }
     for (job, spec) in

@@ -11,7 +11,7 @@ use crate::node_selector::{self, format_nodes};
 use crate::{JobError, JobOsCommandRequest, Run};
 use serde_json::{Value, json};
 use tiebeam_core::bucket_files::FileDigestAndSize;
-use tiebeam_core::config_path::path;
+use tiebeam_core::config::path::path;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::plugins::{InstalledPluginJob, SECTION};
 use tiebeam_core::saved_plan_targets::JobTargets;

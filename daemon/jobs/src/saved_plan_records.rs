@@ -36,6 +36,6 @@ pub fn is_firmware_plan(record: &JobRecord) -> bool {
 }
 
 /// Whether a call of `firmware_update` changes machines. Any other call only makes a plan.
-pub(crate) fn applies_firmware_plan(params: &tiebeam_core::job_declaration::Params) -> bool {
+pub(crate) fn applies_firmware_plan(params: &tiebeam_core::job::declaration::Params) -> bool {
     params.contains_key("plan") || params.get("unseen").is_some_and(|unseen| unseen == true)
 }

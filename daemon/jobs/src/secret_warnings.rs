@@ -6,10 +6,10 @@ use crate::app_config_writes::{paths_marked_by, secret_paths};
 use crate::error::list_some;
 use serde_json::Value;
 use std::collections::BTreeSet;
-use tiebeam_core::config_path::path;
-use tiebeam_core::config_validation::{PathSchema, overlapping_schemas};
+use tiebeam_core::config::path::path;
+use tiebeam_core::config::validation::{PathSchema, overlapping_schemas};
 use tiebeam_core::saved_plans::is_redacted_secret;
-use tiebeam_core::{ConfigPath, tree_diff};
+use tiebeam_core::{ConfigPath, config};
 
 const SECRET_ENDINGS: [&str; 6] = ["password", "passwd", "secret", "token", "apikey", "privatekey"];
 const UNMARKED_NAMED_MAX: usize = 5;
@@ -55,7 +55,7 @@ pub(crate) fn warn_of_unmarked_secrets(run: &Run) {
     let config = run.config();
     let app = path(&["app"]);
     let mut suspects = Vec::new();
-    for change in tree_diff::diff_trees(&run.state().config, &config, &app) {
+    for change in config::diff::diff_trees(&run.state().config, &config, &app) {
         let Some(value) = &change.value else { continue };
         let at = ConfigPath::from_unchecked(&change.path);
         match change.old.as_ref().is_some_and(is_redacted_secret) && value.is_string() {

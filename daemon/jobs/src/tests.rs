@@ -15,10 +15,8 @@ mod users;
 use crate::{JOBS, Job, NODE_JOIN, USER_INIT};
 use cluster::{Cluster, command_record};
 use serde_json::{Map, Value, json};
-use tiebeam_core::job_call_validation::check_params;
-use tiebeam_core::job_declaration::{
-    JobDeclaration, JobExecutionMode, JobParamRedaction, ParamType,
-};
+use tiebeam_core::job::call_validation::check_params;
+use tiebeam_core::job::declaration::{Declaration, ExecutionMode, ParamType, Redaction};
 use tiebeam_proto::{Kind, Outcome, RpcError};
 
 fn all_jobs() -> Vec<&'static Job> {
@@ -30,7 +28,7 @@ fn examples(job: &Job) -> Vec<Map<String, Value>> {
     examples.map(|example| example.as_object().expect("an example is an object").clone()).collect()
 }
 
-fn expect_param_error(declaration: &JobDeclaration, given: &Map<String, Value>) -> RpcError {
+fn expect_param_error(declaration: &Declaration, given: &Map<String, Value>) -> RpcError {
     match check_params(declaration, given) {
         Err(error) => error,
         Ok(_) => panic!("{} takes {given:?}", declaration.name),
@@ -65,12 +63,12 @@ fn every_declaration_is_complete() {
             let is_exempt = is_for_postgres || d.name == "schedule_add";
             let is_sensitive = sensitive_names.contains(&param.name) && !is_exempt;
             assert!(
-                !is_sensitive || param.secrecy != JobParamRedaction::Open,
+                !is_sensitive || param.secrecy != Redaction::Open,
                 "{named} would be in the record"
             );
         }
         assert!(
-            d.kind != Kind::Act || d.execution == JobExecutionMode::Long,
+            d.kind != Kind::Act || d.execution == ExecutionMode::Long,
             "{}: acts in one entry",
             d.name
         );
@@ -158,7 +156,7 @@ fn every_job_is_deterministic() {
             let bad = first.outcome != Outcome::Ok;
             assert_eq!(first.error.is_some(), bad, "{name} says nothing of its end");
             assert!(job.declaration.kind != Kind::Read || first.writes.is_empty(), "{name} writes");
-            if job.declaration.execution == JobExecutionMode::Once {
+            if job.declaration.execution == ExecutionMode::Once {
                 assert!(asked.is_empty(), "{name} runs commands on the one-entry path");
                 let dry = cluster.plan(user, job, example, true);
                 assert!(dry.writes.is_empty() && dry.derived.is_empty(), "{name}");
@@ -172,7 +170,7 @@ fn every_job_is_deterministic() {
 #[test]
 fn no_job_succeeds_if_one_of_its_commands_does_not() {
     let mut cases = 0;
-    for job in JOBS.iter().filter(|job| job.declaration.execution == JobExecutionMode::Long) {
+    for job in JOBS.iter().filter(|job| job.declaration.execution == ExecutionMode::Long) {
         for example in examples(job).into_iter().map(Value::Object) {
             let name = job.declaration.name;
             let cluster = Cluster::with_sample_data();

@@ -1,4 +1,4 @@
-//! Wraps JSON Schema validation in three functions. Only `daemon/core/src/config_validation.rs`
+//! Wraps JSON Schema validation in three functions. Only `daemon/core/src/config/validation.rs`
 //! uses them.
 //!
 //! The `jsonschema` library is generic over the JSON type, so each crate that calls it compiles

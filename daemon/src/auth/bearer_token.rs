@@ -13,7 +13,7 @@ use crate::local::keys::{KeyManagementError, hash_one_time_secret};
 use crate::local::secret_wrapper::Secret;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use serde::{Deserialize, Serialize};
-use tiebeam_core::credential_expiry::ClusterAndWallTime;
+use tiebeam_core::access::credential_expiry::Now;
 use tiebeam_core::{State, feature_level};
 
 /// A token's default lifetime in seconds: a working day.
@@ -76,7 +76,7 @@ impl BearerTokenClaims {
         user: &str,
         credential_revision: u64,
         expires_us: u64,
-        now: ClusterAndWallTime,
+        now: Now,
         feature_level: u32,
     ) -> Result<BearerTokenClaims, KeyManagementError> {
         let wall_offset_us = (feature_level >= feature_level::ACCOUNTS)
@@ -96,14 +96,14 @@ impl BearerTokenClaims {
     /// The current time for this token's expiry check. It is based on cluster time, the clock that
     /// the raft log carries. That clock stands still while the cluster is off, so the downtime
     /// since the token was issued is measured with the wall clock and added.
-    fn now_including_downtime_us(&self, now: ClusterAndWallTime) -> u64 {
+    fn now_including_downtime_us(&self, now: Now) -> u64 {
         let by_wall = self.wall_offset_us.map(|offset| now.wall.0.saturating_sub(offset));
         now.clock_us.max(by_wall.and_then(|us| u64::try_from(us).ok()).unwrap_or(0))
     }
 
     /// The token's expiry in cluster time, the clock that the raft log carries. The result assumes
     /// no further downtime, because that clock stands still while the cluster is off.
-    pub fn expiry_us(&self, now: ClusterAndWallTime) -> u64 {
+    pub fn expiry_us(&self, now: Now) -> u64 {
         now.clock_us + self.expires_us.saturating_sub(self.now_including_downtime_us(now))
     }
 
@@ -115,7 +115,7 @@ impl BearerTokenClaims {
     /// Whether the token is valid with the session key `key`. A browser session's token needs the
     /// matching key and must not have reached its idle timeout. Any other token must come without a
     /// key.
-    pub fn accepts_session_key(&self, key: Option<&str>, now: ClusterAndWallTime) -> bool {
+    pub fn accepts_session_key(&self, key: Option<&str>, now: Now) -> bool {
         self.bound.as_ref().map(|bound| &bound.key_hash) == key.map(hash_one_time_secret).as_ref()
             && self
                 .bound
@@ -170,7 +170,7 @@ pub fn issue(
     keys: &ClusterKeyRingHandle,
     user: &str,
     credential_revision: u64,
-    now: ClusterAndWallTime,
+    now: Now,
     feature_level: u32,
     ttl_s: Option<u64>,
 ) -> Result<(Secret<String>, BearerTokenClaims), BearerTokenError> {
@@ -234,7 +234,7 @@ fn verify_mac_and_decode(keys: &ClusterKeyRingHandle, token: &str) -> Option<Bea
 pub fn verify(
     keys: &ClusterKeyRingHandle,
     token: &str,
-    now: ClusterAndWallTime,
+    now: Now,
     credential_revision: impl FnOnce(&str) -> Option<u64>,
     is_revoked: impl FnOnce(&str) -> bool,
 ) -> Result<BearerTokenClaims, BearerTokenError> {
@@ -276,8 +276,8 @@ mod tests {
         verify(keys, token, at(now, 0), |user| (user == "alice").then_some(3), |_| false)
     }
 
-    fn at(clock_us: u64, wall_us: i64) -> ClusterAndWallTime {
-        ClusterAndWallTime { clock_us, wall: tiebeam_proto::time::Time(wall_us) }
+    fn at(clock_us: u64, wall_us: i64) -> Now {
+        Now { clock_us, wall: tiebeam_proto::time::Time(wall_us) }
     }
 
     fn issue(

@@ -33,7 +33,7 @@ use std::{
     sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
-use tiebeam_core::credential_expiry::ClusterAndWallTime;
+use tiebeam_core::access::credential_expiry::Now;
 use tiebeam_core::node_audit_events;
 use tiebeam_proto::record::AuditRecord;
 use tiebeam_proto::time::Time;
@@ -88,9 +88,9 @@ pub trait UserAccountLookup: Send + Sync {
     /// Whether `user_logout` has revoked the token with this id.
     fn is_token_revoked(&self, id: &str) -> bool;
     /// The API token with this id, even if it has expired.
-    fn api_token(&self, id: &str) -> Option<tiebeam_core::api_tokens::ApiToken>;
+    fn api_token(&self, id: &str) -> Option<tiebeam_core::access::api_tokens::ApiToken>;
     /// The current time, against which token expiry is checked.
-    fn now(&self) -> ClusterAndWallTime;
+    fn now(&self) -> Now;
     /// The cluster's feature level, a version number for the behaviour that all members support.
     fn feature_level(&self) -> u32;
     /// The last applied raft log index, which is stored with an audit event. If it is present, the
@@ -223,7 +223,7 @@ impl Authenticator {
                     .await
             }
             RequestCredentials::Bearer(token) => {
-                match tiebeam_core::api_tokens::split_token(&token) {
+                match tiebeam_core::access::api_tokens::split_token(&token) {
                     Some((id, secret)) => self.login_by_api_token(id, secret, source).await,
                     None => self.login_by_token(&token, None, source).await,
                 }

@@ -50,7 +50,7 @@ impl UserAccountLookup for FakeUserStore {
         self.revoked.lock().iter().any(|revoked| revoked == id)
     }
 
-    fn api_token(&self, _: &str) -> Option<tiebeam_core::api_tokens::ApiToken> {
+    fn api_token(&self, _: &str) -> Option<tiebeam_core::access::api_tokens::ApiToken> {
         None
     }
 
@@ -58,8 +58,8 @@ impl UserAccountLookup for FakeUserStore {
         tiebeam_core::feature_level::supported()
     }
 
-    fn now(&self) -> ClusterAndWallTime {
-        ClusterAndWallTime { clock_us: self.now_us.load(Ordering::Relaxed), wall: Time(0) }
+    fn now(&self) -> Now {
+        Now { clock_us: self.now_us.load(Ordering::Relaxed), wall: Time(0) }
     }
 
     fn immediate_audit_log_index(&self) -> Option<u64> {

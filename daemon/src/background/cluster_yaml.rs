@@ -15,10 +15,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
-use tiebeam_core::config_tree::{ConfigMapKey, ConfigMapNode, ConfigTreeNode, Hash};
+use tiebeam_core::config::tree::{Hash, MapKey, MapNode, TreeNode};
 use tiebeam_proto::canonical::hex;
-use tiebeam_proto::jobfile;
-use tiebeam_proto::report;
+use tiebeam_proto::{jobfile, report};
 use tiebeamd_store::durable_file;
 
 /// Minimum interval between two publications.
@@ -48,16 +47,11 @@ pub enum ClusterYamlWriteError {
 /// Caches the YAML text of each second-level entry of the configuration, with the hash of its
 /// content. Most entries are unchanged in the next revision and need not be rendered again.
 #[derive(Default)]
-struct ConfigYamlRenderCache(BTreeMap<(ConfigMapKey, ConfigMapKey), (Hash, String)>);
+struct ConfigYamlRenderCache(BTreeMap<(MapKey, MapKey), (Hash, String)>);
 
 impl ConfigYamlRenderCache {
     /// Returns the YAML of one child of a section, indented by two spaces.
-    fn get_or_render(
-        &mut self,
-        section: &ConfigMapKey,
-        name: &ConfigMapKey,
-        node: &ConfigTreeNode,
-    ) -> &str {
+    fn get_or_render(&mut self, section: &MapKey, name: &MapKey, node: &TreeNode) -> &str {
         let key = (section.clone(), name.clone());
         if self.0.get(&key).is_none_or(|(hash, _)| *hash != node.hash()) {
             let lines = render_yaml_entry(name, node.to_redacted_value());
@@ -71,7 +65,7 @@ impl ConfigYamlRenderCache {
     }
 
     /// Evicts the entries that are not in the configuration.
-    fn evict_removed(&mut self, root: &ConfigMapNode) {
+    fn evict_removed(&mut self, root: &MapNode) {
         self.0.retain(|(section, name), _| {
             let section = root.get(section).and_then(|section| section.as_map());
             section.is_some_and(|section| section.get(name).is_some())
@@ -86,7 +80,7 @@ fn render_yaml_entry(name: &str, value: Value) -> String {
 
 /// Renders the configuration as YAML from cached fragments. The result is the same as rendering it
 /// in one pass.
-fn render_config_body(root: &ConfigMapNode, cache: &mut ConfigYamlRenderCache) -> String {
+fn render_config_body(root: &MapNode, cache: &mut ConfigYamlRenderCache) -> String {
     if root.is_empty() {
         return "{}\n".to_owned();
     }

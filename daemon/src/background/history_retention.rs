@@ -54,7 +54,7 @@ const CLUSTER_LIMIT_MIN: u64 = 64 << 20;
 /// job `job_retention` sets.
 pub fn history_size_limit(engine: &Engine) -> u64 {
     let own = engine.settings.load().history.bytes_max.0;
-    match tiebeam_core::general_settings::integer_setting(
+    match tiebeam_core::config::general_settings::integer_setting(
         &engine.applied.state().config,
         "history",
         "bytes_max",

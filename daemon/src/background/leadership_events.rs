@@ -3,8 +3,7 @@
 
 use super::membership::membership_loop::request_member_status;
 use crate::engine::Engine;
-use crate::engine::events::spool_event;
-use crate::engine::events::spool_event_after_index;
+use crate::engine::events::{spool_event, spool_event_after_index};
 use crate::local::wall_clock::wall_now;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};

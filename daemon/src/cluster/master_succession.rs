@@ -11,7 +11,7 @@ const LAG_MAX: u64 = 1_000;
 
 /// The path of the configuration section with the nodes' addresses, roles and affinities.
 pub fn nodes_config_path() -> tiebeam_core::ConfigPath {
-    tiebeam_core::config_path::path(&["nodes"])
+    tiebeam_core::config::path::path(&["nodes"])
 }
 
 /// A node's priority in becoming master. A node with affinity 0 is avoided as master.

@@ -36,10 +36,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
+use tiebeam_core::access::credential_expiry::Now;
 use tiebeam_core::change_propagation::{ConfigPropagationStatus, MemberApplyProgress};
-use tiebeam_core::credential_expiry::ClusterAndWallTime;
-use tiebeam_core::membership::MemberLiveness;
-use tiebeam_core::membership::RaftId;
+use tiebeam_core::membership::{MemberLiveness, RaftId};
 use tiebeam_executor::change_propagation_wait::{
     self, MemberApplyProgressSource, MemberApplyWaitTracker,
 };
@@ -174,9 +173,9 @@ impl Drop for ApplyWaiterCountGuard {
 impl ClusterHandle {
     /// The current time for checking the expiry of tokens and of permits (temporary rights to act
     /// on devices).
-    pub fn now_for_expiry(&self) -> ClusterAndWallTime {
+    pub fn now_for_expiry(&self) -> Now {
         let wall = self.clocks.wall_time_capped_at_median(&self.applied.state());
-        ClusterAndWallTime { clock_us: self.applied.cluster_time_us(), wall }
+        Now { clock_us: self.applied.cluster_time_us(), wall }
     }
 
     /// Creates the cluster view of a node that has not heard from any peer yet.

@@ -8,7 +8,7 @@ use crate::pipeline::submit;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_core::live_job::parse_job_id;
+use tiebeam_core::job::live::parse_job_id;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::Mode;
 

@@ -12,8 +12,8 @@ use crate::pipeline::job_runtime_services::JobExecutionIdentity;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tiebeam_core::general_settings::integer_setting;
-use tiebeam_core::job_declaration::Params;
+use tiebeam_core::config::general_settings::integer_setting;
+use tiebeam_core::job::declaration::Params;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 

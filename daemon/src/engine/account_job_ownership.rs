@@ -8,8 +8,8 @@
 use super::{Engine, record_lookup};
 use parking_lot::Mutex;
 use std::collections::HashMap;
-use tiebeam_core::live_job::parse_job_id;
-use tiebeam_core::user_name_reuse::{JobVisibilityScope, account_creation_revision};
+use tiebeam_core::access::user_name_reuse::{Visibility, account_creation_revision};
+use tiebeam_core::job::live::parse_job_id;
 
 /// The cache's capacity. A configuration cannot hold more accounts than this.
 const CACHE_ENTRIES_MAX: usize = 50_000;
@@ -19,13 +19,9 @@ const CACHE_ENTRIES_MAX: usize = 50_000;
 pub struct JobOwnershipCutoffCache(Mutex<HashMap<u64, u64>>);
 
 impl Engine {
-    /// Builds the `JobVisibilityScope` that decides which jobs this user may see.
-    pub fn job_visibility_for_user(&self, user: &str) -> JobVisibilityScope {
-        JobVisibilityScope::new(
-            &self.applied.state(),
-            user,
-            self.first_job_sequence_of_account(user),
-        )
+    /// Builds the `Visibility` that decides which jobs this user may see.
+    pub fn job_visibility_for_user(&self, user: &str) -> Visibility {
+        Visibility::new(&self.applied.state(), user, self.first_job_sequence_of_account(user))
     }
 
     /// The first sequence number from which jobs with this user name belong to the current account.

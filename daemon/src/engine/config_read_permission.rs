@@ -4,7 +4,7 @@
 use super::Engine;
 use serde_json::json;
 use tiebeam_core::ConfigPath;
-use tiebeam_core::job_declaration::{JobCaller, Params};
+use tiebeam_core::job::declaration::{Caller, Params};
 use tiebeam_proto::{ErrorCode, RpcError};
 
 /// Applies the permission check of the job `config_get` to `path`.
@@ -22,7 +22,7 @@ pub fn authorize_config_read(
     let params = [("path", json!(path.as_str())), ("reveal", json!(reveal))];
     let params = Params::from_iter(params.map(|(name, value)| (name.to_owned(), value)));
     let state = engine.applied.state();
-    let caller = JobCaller { user, now: engine.now_for_expiry() };
+    let caller = Caller { user, now: engine.now_for_expiry() };
     let needs = tiebeam_jobs::rights_with_permit_scope(&state, caller, &job.declaration, &params);
     state.authorize(user, &needs).map(drop).map_err(|denied| forbidden(denied.to_string()))
 }

@@ -5,7 +5,7 @@ use crate::local::keys::{ClusterKeyRingHandle, KeyManagementError};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::time::Duration;
-use tiebeam_core::{State, config_tree};
+use tiebeam_core::{State, config};
 use zeroize::Zeroizing;
 
 /// Decrypts the secret at these path segments, and parses it. Returns `None` if there is none, or
@@ -16,7 +16,7 @@ pub fn decrypt_secret<T: DeserializeOwned>(
     segments: &[&str],
 ) -> Option<T> {
     let sealed = state.config.get_by_segments(segments)?.to_sealed_value();
-    let plain = engine.keys.cluster.open(config_tree::sealed_ciphertext(&sealed)?).ok()?;
+    let plain = engine.keys.cluster.open(config::tree::sealed_ciphertext(&sealed)?).ok()?;
     serde_json::from_slice(plain.expose()).ok()
 }
 
@@ -55,7 +55,7 @@ pub fn decrypt_secrets_in_place(
     value: &mut Value,
     texts: &mut Vec<Zeroizing<String>>,
 ) -> Option<()> {
-    if let Some(sealed) = config_tree::sealed_ciphertext(value) {
+    if let Some(sealed) = config::tree::sealed_ciphertext(value) {
         *value = serde_json::from_slice(engine.keys.cluster.open(sealed).ok()?.expose()).ok()?;
         collect_strings_to_redact(value, texts);
         return Some(());

@@ -5,9 +5,10 @@ use super::per_user_hourly_quota::PerUserHourlyQuota;
 use super::propose_to_master::propose_via_master;
 use crate::auth;
 use std::sync::{Arc, LazyLock};
-use tiebeam_core::api_tokens::ApiTokenUsedProposal;
+use tiebeam_core::State;
+use tiebeam_core::access::api_tokens::TokenUsed;
+use tiebeam_core::config::general_settings;
 use tiebeam_core::raft_proposal::{Body, PasswordRehashProposal};
-use tiebeam_core::{State, general_settings};
 use tiebeamd_front::service_trait::{AuthMethod, AuthenticatedCaller, WebSocketLoginValidity};
 
 /// Limits how often this node proposes an API token's time of last use: once per token and hour.
@@ -46,7 +47,7 @@ pub fn record_api_token_use(engine: &Arc<Engine>, id: String, is_valid: bool) {
     let is_new = token.is_some_and(|token| token.should_record_use(engine.proposer.wall_now()));
     if is_new && REPORTED_USES.try_consume(&format!("{id} {is_valid}"), 1, 1) {
         let engine = engine.clone();
-        let used = Body::TokenUsed(ApiTokenUsedProposal { id });
+        let used = Body::TokenUsed(TokenUsed { id });
         tokio::spawn(async move { propose_via_master(&engine, used).await });
     }
 }
@@ -110,7 +111,7 @@ pub async fn wait_until_login_revoked(engine: &Engine, caller: &AuthenticatedCal
 mod tests {
     use super::*;
     use serde_json::json;
-    use tiebeam_core::config_path::path;
+    use tiebeam_core::config::path::path;
     use tiebeam_core::fixture;
 
     #[test]

@@ -145,7 +145,7 @@ impl Engine {
 
     /// The current time for checking the expiry of tokens and of permits (temporary rights to act
     /// on devices).
-    pub fn now_for_expiry(&self) -> tiebeam_core::credential_expiry::ClusterAndWallTime {
+    pub fn now_for_expiry(&self) -> tiebeam_core::access::credential_expiry::Now {
         self.cluster.now_for_expiry()
     }
 

@@ -5,7 +5,7 @@
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_executor::job_call_admission::{self, AdmittedJobCall};
 
 /// A shared handle to the table of in-flight locks.
@@ -17,7 +17,7 @@ pub struct InflightJobLockTable {
 /// Holds in-flight locks, and releases them when dropped.
 pub struct InflightLockGuard {
     inflight_locks: InflightJobLockTable,
-    locks: Arc<[JobPathLock]>,
+    locks: Arc<[PathLock]>,
 }
 
 impl InflightJobLockTable {

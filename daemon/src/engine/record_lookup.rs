@@ -6,11 +6,10 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::State;
-use tiebeam_core::live_job::parse_job_id;
+use tiebeam_core::job::live::parse_job_id;
 use tiebeam_proto::outcome::UNFINISHED;
 use tiebeam_proto::record::{Archived, JobRecord, TreeRecord};
-use tiebeam_proto::report;
-use tiebeam_proto::{ErrorCode, RpcError, jobfile};
+use tiebeam_proto::{ErrorCode, RpcError, jobfile, report};
 use tiebeamd_store::history::HistoryError;
 
 /// This node's history is damaged, or has a gap that may contain the requested record.
@@ -49,7 +48,7 @@ impl Engine {
         &self,
         id: &str,
     ) -> Result<Option<Arc<JobRecord>>, HistoryUnreadableError> {
-        if tiebeam_core::live_job::parse_job_id(id).is_none() {
+        if tiebeam_core::job::live::parse_job_id(id).is_none() {
             return Ok(None);
         }
         let floor = self.applied.state().chain.floor_index.max(1);

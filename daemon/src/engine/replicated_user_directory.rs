@@ -6,10 +6,9 @@ use crate::engine::login_validity::accepts_client_certs;
 use crate::local::cert_parsing::is_user_name;
 use crate::state::applied_state_publisher::AppliedStatePublisher;
 use std::sync::Arc;
-use tiebeam_core::State;
-use tiebeam_core::config_path::path;
-use tiebeam_core::credential_expiry::ClusterAndWallTime;
-use tiebeam_core::feature_level;
+use tiebeam_core::access::credential_expiry::Now;
+use tiebeam_core::config::path::path;
+use tiebeam_core::{State, feature_level};
 use tiebeamd_front::service_trait::ClientCertificate;
 
 /// Looks up user accounts and tokens in this node's replicated state.
@@ -82,11 +81,11 @@ impl UserAccountLookup for ReplicatedUserDirectory {
         crate::auth::bearer_token::is_revoked(&self.applied.state(), id)
     }
 
-    fn api_token(&self, id: &str) -> Option<tiebeam_core::api_tokens::ApiToken> {
+    fn api_token(&self, id: &str) -> Option<tiebeam_core::access::api_tokens::ApiToken> {
         self.applied.state().api_tokens.get(id).cloned()
     }
 
-    fn now(&self) -> ClusterAndWallTime {
+    fn now(&self) -> Now {
         self.cluster.now_for_expiry()
     }
 

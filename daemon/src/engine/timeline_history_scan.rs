@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::user_name_reuse::JobVisibilityScope;
+use tiebeam_core::access::user_name_reuse::Visibility;
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::reader::{
     ConfigChangeQuery, HistoryScanCoverage, JobHistoryReader, RecordVisitor, ScannedHistoryRecord,
@@ -121,7 +121,7 @@ impl<'a> HistoryScanner<'a> {
     fn visit_history_index_backwards<T>(
         &self,
         mut filter: HistoryFilter,
-        owner: Option<&JobVisibilityScope>,
+        owner: Option<&Visibility>,
         last: u64,
         mut visit: impl FnMut(u64, HistoryRecordIndexFields) -> Result<ControlFlow<T>, JobError>,
     ) -> Result<ControlFlow<T>, JobError> {
@@ -152,7 +152,7 @@ impl<'a> HistoryScanner<'a> {
     fn visit_period_backwards<T>(
         &self,
         filter: HistoryFilter,
-        owner: Option<&JobVisibilityScope>,
+        owner: Option<&Visibility>,
         last: u64,
         mut visit: impl FnMut(u64, HistoryRecordIndexFields) -> Result<ControlFlow<T>, JobError>,
     ) -> Result<ControlFlow<T>, JobError> {
@@ -180,10 +180,7 @@ impl<'a> HistoryScanner<'a> {
     /// The records of config changes that are applied but not yet in the history. A change enters
     /// the history only after a later log entry has recorded its commit time. The records are
     /// returned newest first, with provisional indices that follow the newest history record.
-    fn unarchived_config_changes(
-        &self,
-        owner: Option<&JobVisibilityScope>,
-    ) -> Vec<(u64, Arc<JobRecord>)> {
+    fn unarchived_config_changes(&self, owner: Option<&Visibility>) -> Vec<(u64, Arc<JobRecord>)> {
         let records = super::record_lookup::unarchived_revision_records(&self.state);
         let newest = self.state.chain.index + records.len() as u64;
         let numbered = (0..=newest).rev().zip(records);
@@ -200,7 +197,7 @@ impl<'a> HistoryScanner<'a> {
     fn config_changes_indexed_late(
         &self,
         until: Option<Time>,
-        owner: Option<&JobVisibilityScope>,
+        owner: Option<&Visibility>,
         last: u64,
     ) -> Result<Vec<(u64, HistoryRecordIndexFields)>, JobError> {
         let Some(until) = until else { return Ok(Vec::new()) };
@@ -283,7 +280,7 @@ impl JobHistoryReader for HistoryScanner<'_> {
     fn scan_records(
         &self,
         query: &TimelineScanFilter,
-        owner: Option<&JobVisibilityScope>,
+        owner: Option<&Visibility>,
         visit: RecordVisitor<'_>,
     ) -> Result<HistoryScanCoverage, JobError> {
         for (index, record) in self.unarchived_config_changes(owner) {

@@ -8,7 +8,7 @@ use crate::features::DueJob;
 use serde_json::json;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::credential_expiry::ClusterAndWallTime;
+use tiebeam_core::access::credential_expiry::Now;
 use tiebeam_jobs::environment_traits::TaskKind;
 use tiebeam_jobs::templates::due_rollouts::AutoRolloutTemplateCache;
 
@@ -19,7 +19,7 @@ pub(super) struct DueRevert {
 
 pub(super) fn changes_to_revert(
     state: &State,
-    now: ClusterAndWallTime,
+    now: Now,
     templates: &AutoRolloutTemplateCache,
 ) -> impl Iterator<Item = DueRevert> {
     state.unconfirmed.values().filter_map(move |change| {

@@ -17,7 +17,7 @@ use rustls::{
 };
 use serde::Serialize;
 use std::{net::IpAddr, time::Duration};
-pub use tiebeam_core::config_validation::is_user_name;
+pub use tiebeam_core::config::validation::is_user_name;
 use tiebeam_proto::time::Time;
 use x509_parser::{extensions::GeneralName, prelude::X509Certificate, x509::X509Version};
 

@@ -9,8 +9,7 @@ use std::collections::VecDeque;
 use std::io::Write;
 use std::sync::OnceLock;
 use tiebeam_proto::time::Time;
-use tracing_subscriber::fmt;
-use tracing_subscriber::{EnvFilter, reload};
+use tracing_subscriber::{EnvFilter, fmt, reload};
 
 /// The size of the in-memory buffer of recent lines, which `debug_collect` reads.
 const RECENT_BYTES_MAX: usize = 1 << 20;

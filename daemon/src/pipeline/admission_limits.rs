@@ -3,7 +3,7 @@
 //! log entries are applied.
 
 use crate::engine::Engine;
-use tiebeam_core::deferred_jobs::DEFERRED_MAX;
+use tiebeam_core::job::deferred::DEFERRED_MAX;
 use tiebeam_core::{Job, State};
 use tiebeam_executor::job_call_admission::AdmittedJobCall;
 use tiebeam_proto::json::weight_of_members;

@@ -13,8 +13,8 @@ use crate::pipeline::propose_job_entries::memoize_job_value;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_core::job_call_validation::JobCallOptions;
-use tiebeam_core::live_job::parse_job_id;
+use tiebeam_core::job::call_validation::CallOptions;
+use tiebeam_core::job::live::parse_job_id;
 use tiebeam_core::raft_proposal::{Body, CancelJobProposal};
 use tiebeam_executor::node_command_next_step;
 use tiebeam_jobs::JobError;
@@ -125,7 +125,7 @@ async fn submit_child_job(
     let found = tiebeam_jobs::find_public_or_internal_job(child_job.job);
     let job = found.ok_or_else(|| JobError::failed("this version has no such job any more"))?;
     let origin = format!("part of {}", parent.job);
-    let kwargs = JobCallOptions {
+    let kwargs = CallOptions {
         params: child_job.params,
         request_id: Some(format!("{}/{}", parent.job, child_job.key)),
         reason: Some(
@@ -133,7 +133,7 @@ async fn submit_child_job(
                 .map_or(origin.clone(), |why| format!("{why} ({origin})")),
         ),
         deadline_s: Some(child_job.deadline_s),
-        ..JobCallOptions::default()
+        ..CallOptions::default()
     };
     loop {
         if let Some(why) = error_if_parent_stopping(engine, sequence) {

@@ -8,19 +8,17 @@ use crate::engine::Engine;
 use crate::engine::config_secrets::wait_for_cluster_key;
 use crate::engine::propose_to_master::propose_via_master;
 use crate::engine::record_lookup::is_job_archived;
-use crate::features::SetupError;
 use crate::features::databases::volume_requests::prepare_volume_command;
-use crate::features::plugins;
+use crate::features::{SetupError, plugins};
 use crate::local::keys::cluster_key::random_bytes;
 use crate::state::task_supervisor;
 use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_core::State;
-use tiebeam_core::feature_level;
-use tiebeam_core::live_job::{JobNodeCommand, parse_job_id};
+use tiebeam_core::job::live::{NodeCommand, parse_job_id};
 use tiebeam_core::raft_proposal::{Body, CommandEndedProposal};
+use tiebeam_core::{State, feature_level};
 use tiebeam_executor::command_agent::{
     CommandAgentAction, CommandAgentActionResult, NodeCommandStateMachine, TrackedNodeCommands,
 };
@@ -216,7 +214,7 @@ async fn replicate_output(
 async fn start_command(
     engine: &Engine,
     tracker: &NodeCommandStateMachine,
-    command: &JobNodeCommand,
+    command: &NodeCommand,
 ) -> CommandAgentActionResult {
     wait_for_cluster_key(&engine.keys.cluster, &command.spec).await;
     let opened = engine.keys.cluster.open(&command.spec).ok();
@@ -262,7 +260,7 @@ async fn start_command(
 async fn build_command_start(
     engine: &Engine,
     id: &str,
-    command: &JobNodeCommand,
+    command: &NodeCommand,
     request: JobOsCommandRequest,
 ) -> CommandStartRequest {
     let mut spec = ProcessSpawnSpec::new(request.argv.iter().map(String::as_str));

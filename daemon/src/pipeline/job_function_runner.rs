@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::Params;
+use tiebeam_core::job::declaration::Params;
 use tiebeam_core::raft_proposal::JobFunctionResult;
 use tiebeam_jobs::{Job, JobError, Run};
 
@@ -27,7 +27,7 @@ pub async fn run_job_function(
     environment.is_dry_run = dry_run;
     let run = Run::new(user.to_owned(), params.clone(), state, Arc::new(environment));
     for warning in
-        tiebeam_core::job_call_validation::non_string_value_warnings(&job.declaration, params)
+        tiebeam_core::job::call_validation::non_string_value_warnings(&job.declaration, params)
     {
         run.warn(warning);
     }

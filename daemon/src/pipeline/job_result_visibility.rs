@@ -5,9 +5,9 @@ use crate::engine::Engine;
 use crate::engine::record_lookup::HistoryUnreadableError;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use tiebeam_core::access::user_name_reuse::Visibility;
 use tiebeam_core::raft_proposal::JobOutputSecretRef;
-use tiebeam_core::user_name_reuse::JobVisibilityScope;
-use tiebeam_core::{State, live_job};
+use tiebeam_core::{State, job};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
 use tiebeamd_front::service_trait::RpcCallContext;
@@ -32,7 +32,7 @@ pub fn visible_job_record(
 /// the same error for hidden, missing and unreadable jobs, so that the three cases cannot be
 /// distinguished.
 fn hide_job_unless_visible(
-    viewer: &JobVisibilityScope,
+    viewer: &Visibility,
     id: &str,
     found: Result<ScannedHistoryRecord, HistoryUnreadableError>,
 ) -> Result<(Arc<JobRecord>, bool), RpcError> {
@@ -54,7 +54,7 @@ pub fn job_result_for_user(
     call: &RpcCallContext,
     record: &JobRecord,
 ) -> ResultObject {
-    let mut result = live_job::result_object(record);
+    let mut result = job::live::result_object(record);
     if let Some(caller) = call.caller.as_ref().filter(|caller| !caller.has_api_token()) {
         add_one_time_secrets(engine, &caller.user, record, &mut result);
     }
@@ -78,7 +78,7 @@ fn add_one_time_secrets(
         return;
     }
     let until =
-        record.stages.finished.map(|end| end.0.saturating_add_unsigned(live_job::DERIVED_US));
+        record.stages.finished.map(|end| end.0.saturating_add_unsigned(job::live::DERIVED_US));
     if until.is_some_and(|until| until < engine.now_for_expiry().wall.0) {
         return;
     }
@@ -98,7 +98,8 @@ fn add_one_time_secrets(
 /// That time is on the clock that the raft log carries (cluster time). The caller supplies the
 /// current value, because `state.clock_us` advances only when a log entry is applied.
 fn unexpired_secrets<'a>(state: &'a State, id: &str, clock_us: u64) -> &'a [JobOutputSecretRef] {
-    let derived = live_job::parse_job_id(id).and_then(|(_, sequence)| state.derived.get(&sequence));
+    let derived =
+        job::live::parse_job_id(id).and_then(|(_, sequence)| state.derived.get(&sequence));
     let derived = derived.filter(|(until, _)| clock_us <= *until);
     derived.map_or(&[][..], |(_, secrets)| secrets.as_slice())
 }
@@ -132,7 +133,7 @@ mod tests {
             .expect("a record");
         let record: Arc<JobRecord> = Arc::new(record);
         let lookup = |user: &str, found: Result<ScannedHistoryRecord, HistoryUnreadableError>| {
-            hide_job_unless_visible(&JobVisibilityScope::new(&state, user, 0), "11.7", found)
+            hide_job_unless_visible(&Visibility::new(&state, user, 0), "11.7", found)
                 .map(drop)
                 .map_err(|error| error.code)
         };

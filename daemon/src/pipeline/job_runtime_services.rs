@@ -10,35 +10,31 @@ use super::propose_job_entries::{memoize_job_value, propose_job_entry};
 use crate::background::health;
 use crate::cluster::master_succession;
 use crate::cluster::peer_rpc::RESPONSE_TIMEOUT;
-use crate::engine::Engine;
 use crate::engine::history_scan_permits::{FULL_SCAN, SCANS, run_blocking_with_permit};
-use crate::engine::{record_lookup, timeline_history_scan};
+use crate::engine::{Engine, record_lookup, timeline_history_scan};
 use crate::state::job_progress::JobProgressUpdate;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
+use tiebeam_core::access::credential_expiry::Now;
 use tiebeam_core::apply::cluster_recovery::GAP;
 use tiebeam_core::apply::history_truncation::TREE_EVERY;
-use tiebeam_core::credential_expiry::ClusterAndWallTime;
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::membership::MemberLiveness;
-use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::{AcquireJobLockProposal, Body};
-use tiebeam_core::{ConfigPath, ConfigTree, State, tree_diff};
+use tiebeam_core::{ConfigPath, ConfigTree, State, config};
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
 use tiebeam_executor::node_command_next_step::{find_unrequested_logged_command, recorded_value};
 use tiebeam_jobs::JobError;
-use tiebeam_jobs::environment_traits::TaskKind;
 use tiebeam_jobs::environment_traits::{
-    ChildJobRequest, DaemonProcessInfo, JobEnvironment, JobOsCommandRequest, SupportArchiveRequest,
-    WrittenSupportArchive,
-};
-use tiebeam_jobs::environment_traits::{
-    ClusterAccessForJobs, CommandAccessForJobs, CryptoOperationsForJobs, DatabaseAccessForJobs,
-    DeviceAccessForJobs, HistoryAccessForJobs, JobClock, ReplicatedFileAccessForJobs,
+    ChildJobRequest, ClusterAccessForJobs, CommandAccessForJobs, CryptoOperationsForJobs,
+    DaemonProcessInfo, DatabaseAccessForJobs, DeviceAccessForJobs, HistoryAccessForJobs, JobClock,
+    JobEnvironment, JobOsCommandRequest, ReplicatedFileAccessForJobs, SupportArchiveRequest,
+    TaskKind, WrittenSupportArchive,
 };
 use tiebeam_jobs::node_facts::NodeFacts;
 use tiebeam_jobs::reader::HistoryReadFn;
@@ -165,7 +161,7 @@ impl JobEnvironment for DaemonJobEnvironment {
         self.engine.applied.state().jobs.get(&self.facts.live.as_ref()?.sequence).cloned()
     }
 
-    fn try_acquire_lock(&self, lock: JobPathLock) -> BoxFuture<'static, Result<(), JobError>> {
+    fn try_acquire_lock(&self, lock: PathLock) -> BoxFuture<'static, Result<(), JobError>> {
         let engine = self.engine.clone();
         let live = self.require_side_effects_allowed();
         Box::pin(async move {
@@ -264,7 +260,7 @@ impl JobClock for DaemonJobEnvironment {
         self.engine.cluster.clocks.own_clock_error_us(&self.engine.applied.state())
     }
 
-    fn now_for_expiry_checks(&self) -> ClusterAndWallTime {
+    fn now_for_expiry_checks(&self) -> Now {
         self.engine.now_for_expiry()
     }
 
@@ -344,7 +340,7 @@ impl HistoryAccessForJobs for DaemonJobEnvironment {
                 if at == revision {
                     break;
                 }
-                tree = tree_diff::config_before_changes(&tree, &record.change, at)?;
+                tree = config::diff::config_before_changes(&tree, &record.change, at)?;
                 at = previous_revision(at, record);
                 steps += 1;
             }

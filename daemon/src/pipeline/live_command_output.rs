@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_core::live_job::parse_job_id;
+use tiebeam_core::job::live::parse_job_id;
 
 /// The limit of output shown per command: a screen or two.
 const COMMAND_BYTES_MAX: usize = 8 << 10;

@@ -17,10 +17,9 @@ use tiebeam_core::raft_proposal::{Body, ExpireDeviceRequestProposal, NodeCommand
 use tiebeam_executor::device_request_expiry;
 use tiebeam_executor::node_command_next_step::{self, NodeCommandDispatchStep};
 use tiebeam_jobs::{JobError, JobOsCommandRequest};
-use tiebeam_proto::canonical;
 use tiebeam_proto::plugin::PluginResultFile;
 use tiebeam_proto::record::CommandRecord;
-use tiebeam_proto::report;
+use tiebeam_proto::{canonical, report};
 
 /// The interval between checks of whether a node is online, whether it can take another device
 /// request, and whether a device request has expired.

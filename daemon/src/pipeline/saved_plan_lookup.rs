@@ -5,10 +5,10 @@ use super::job_runtime_services::{DaemonJobEnvironment, JobExecutionIdentity};
 use crate::engine::Engine;
 use serde_json::json;
 use std::sync::Arc;
-use tiebeam_core::job_call_validation::{
-    JobCallOptions, check_options_fit_feature_level, check_options_fit_job,
+use tiebeam_core::job::call_validation::{
+    CallOptions, check_options_fit_feature_level, check_options_fit_job,
 };
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::saved_plans::{SavedPlanRef, plan_mismatch_error, unknown_plan_error};
 use tiebeam_executor::job_call_admission::AdmittedJobCall;
 use tiebeam_executor::saved_plan_params::complete_call_from_saved_plan;
@@ -22,8 +22,8 @@ use tiebeam_proto::{ErrorCode, RpcError};
 pub(super) fn resolve_saved_plan(
     engine: &Arc<Engine>,
     user: &str,
-    declaration: &JobDeclaration,
-    kwargs: &mut JobCallOptions,
+    declaration: &Declaration,
+    kwargs: &mut CallOptions,
 ) -> Result<Option<SavedPlanRef>, RpcError> {
     let Some(id) = kwargs.plan.clone() else { return Ok(None) };
     check_options_fit_job(declaration, kwargs)?;

@@ -6,7 +6,7 @@ use crate::engine::Engine;
 use crate::local::keys::KeyManagementError;
 use std::sync::Arc;
 use tiebeam_core::Body;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::schedules::CronRunTrigger;
 use tiebeam_executor::refused_scheduled_run::submission_for_refused_run;
 use tiebeam_jobs::schedules::due_runs::DueScheduledRun;
@@ -35,7 +35,7 @@ pub async fn submit_due_scheduled_run(engine: &Arc<Engine>, run: DueScheduledRun
     };
     let Ok(caller) = submit::internal_call_context(engine, run.user()) else { return };
     let job = tiebeam_jobs::find_available_job(&engine.applied.state(), &run.schedule.job);
-    let unknown = JobDeclaration { name: "unknown", ..JobDeclaration::MODIFY };
+    let unknown = Declaration { name: "unknown", ..Declaration::MODIFY };
     let submission = submission_for_refused_run(
         &engine.applied.state(),
         job.map_or(&unknown, |job| &job.declaration),

@@ -13,7 +13,7 @@ use crate::state::task_supervisor;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_core::job_declaration::Params;
+use tiebeam_core::job::declaration::Params;
 use tiebeam_core::raft_proposal::{Body, JobFunctionResult};
 use tiebeam_core::{Job, State};
 use tiebeam_executor::fault_injection::NoFaults;

@@ -13,8 +13,8 @@ use crate::state::proposer::ProposeError;
 use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::job_call_validation::JobCallOptions;
-use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, JobExecutionMode, Params};
+use tiebeam_core::job::call_validation::CallOptions;
+use tiebeam_core::job::declaration::{Caller, Declaration, ExecutionMode, Params};
 use tiebeam_core::raft_proposal::{Body, JobSubmission};
 use tiebeam_executor::fault_injection::NoFaults;
 pub use tiebeam_executor::job_call_admission::AcceptedJob;
@@ -27,8 +27,7 @@ use tiebeam_jobs::schedules::due_runs::DueScheduledRun;
 use tiebeam_jobs::{Job, future_job_names};
 use tiebeam_proto::nearest::nearest;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
-use tiebeam_proto::report;
-use tiebeam_proto::{ErrorCode, RpcError, canonical};
+use tiebeam_proto::{ErrorCode, RpcError, canonical, report};
 use tiebeamd_front::bucket_request_types::FILES_PROTOCOL;
 use tiebeamd_front::service_trait::{LoginSourceAddress, RpcCallContext};
 
@@ -64,7 +63,7 @@ pub async fn start_job_by_name(
     engine: &Arc<Engine>,
     call: &RpcCallContext,
     name: &str,
-    kwargs: JobCallOptions,
+    kwargs: CallOptions,
 ) -> Result<AcceptedJob, RpcError> {
     let key = kwargs.request_id.clone();
     let started = match find_job_definition(engine, name) {
@@ -86,7 +85,7 @@ pub async fn start_job(
     engine: &Arc<Engine>,
     call: &RpcCallContext,
     job: &'static Job,
-    kwargs: JobCallOptions,
+    kwargs: CallOptions,
 ) -> Result<AcceptedJob, RpcError> {
     let submitter = JobCallOrigin::from_call(call)?;
     let admitted = admit_job_call(engine, &submitter, job, kwargs)?;
@@ -108,7 +107,7 @@ pub async fn start_child(
     engine: &Arc<Engine>,
     parent: &JobRecord,
     job: &'static Job,
-    kwargs: JobCallOptions,
+    kwargs: CallOptions,
     child_options: &ChildJobOptions,
 ) -> Result<AcceptedJob, RpcError> {
     let source = format!("job {}", parent.job);
@@ -136,8 +135,7 @@ pub async fn start_as_root(
     reason: &str,
 ) -> Result<AcceptedJob, RpcError> {
     let submitter = JobCallOrigin::internal("root");
-    let kwargs =
-        JobCallOptions { params, reason: Some(reason.to_owned()), ..JobCallOptions::default() };
+    let kwargs = CallOptions { params, reason: Some(reason.to_owned()), ..CallOptions::default() };
     let job = tiebeam_jobs::find_public_or_internal_job(name)
         .ok_or_else(|| RpcError::new(ErrorCode::UnknownJob, format!("there is no job {name}")))?;
     start_admitted_job(engine, admit_job_call(engine, &submitter, job, kwargs)?).await
@@ -150,7 +148,7 @@ pub async fn start_as_root(
 pub(super) async fn start_scheduled_run(
     engine: &Arc<Engine>,
     run: &DueScheduledRun,
-    kwargs: JobCallOptions,
+    kwargs: CallOptions,
 ) -> Result<AcceptedJob, RpcError> {
     let job = find_job_definition(engine, &run.schedule.job)?;
     let mut admitted = admit_job_call(engine, &JobCallOrigin::internal(run.user()), job, kwargs)?;
@@ -202,11 +200,11 @@ pub async fn run_unrecorded_read(
     engine: &Arc<Engine>,
     call: &RpcCallContext,
     name: &str,
-    kwargs: JobCallOptions,
+    kwargs: CallOptions,
 ) -> Result<tiebeam_proto::ResultObject, RpcError> {
     let job = find_job_definition(engine, name)?;
     let admitted = admit_job_call(engine, &JobCallOrigin::from_call(call)?, job, kwargs)?;
-    if job.declaration.execution == JobExecutionMode::Long {
+    if job.declaration.execution == ExecutionMode::Long {
         return Err(RpcError::new(ErrorCode::InvalidParameter, "this job always leaves a record")
             .field("volatile"));
     }
@@ -273,15 +271,15 @@ impl JobCallOrigin {
     }
 }
 
-fn calling_user_and_time<'a>(engine: &Engine, user: &'a str) -> JobCaller<'a> {
-    JobCaller { user, now: engine.now_for_expiry() }
+fn calling_user_and_time<'a>(engine: &Engine, user: &'a str) -> Caller<'a> {
+    Caller { user, now: engine.now_for_expiry() }
 }
 
 fn admit_job_call(
     engine: &Arc<Engine>,
     submitter: &JobCallOrigin,
     job: &'static Job,
-    mut kwargs: JobCallOptions,
+    mut kwargs: CallOptions,
 ) -> Result<AdmittedJobSubmission, RpcError> {
     check_integer_range(&kwargs.params)?;
     let declaration = &job.declaration;
@@ -292,7 +290,7 @@ fn admit_job_call(
     let digest = |call: &Value| {
         engine.keys.cluster.keyed_digest(&zeroize::Zeroizing::new(canonical::to_vec(call)))
     };
-    let needs = |declaration: &JobDeclaration, params: &Params| {
+    let needs = |declaration: &Declaration, params: &Params| {
         let mut needs = tiebeam_jobs::rights_with_permit_scope(
             &state,
             calling_user_and_time(engine, &user),
@@ -375,8 +373,7 @@ async fn queue_job(
         engine,
         call,
         state,
-        call.declaration.execution == JobExecutionMode::Once
-            || state.has_lock_conflict(&call.locks),
+        call.declaration.execution == ExecutionMode::Once || state.has_lock_conflict(&call.locks),
     )?;
     admission_limits::check_queued_parameter_bytes(state, call)?;
     let inputs = encrypt_params(engine, &call.params)?;

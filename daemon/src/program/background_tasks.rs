@@ -7,12 +7,11 @@ use crate::background::{
     cluster_event_detection, cluster_yaml, disk_space_monitor, history_checkpoints,
     history_retention, observed_event_sender, output_replication,
 };
-use crate::controllers;
 use crate::engine::Engine;
-use crate::features;
 use crate::pipeline::{command_agent, scheduler};
 use crate::state::raft_thread::RaftThreadMessage;
 use crate::state::task_supervisor;
+use crate::{controllers, features};
 use futures_util::FutureExt;
 use std::sync::Arc;
 use std::sync::mpsc::Sender;

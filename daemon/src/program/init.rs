@@ -68,7 +68,7 @@ pub enum ClusterInitError {
     Write(#[source] DurableFileWriteError),
     /// The initial State exceeds its own limits.
     #[error("the first configuration cannot be made")]
-    Genesis(#[source] tiebeam_core::config_tree::ConfigTreeError),
+    Genesis(#[source] tiebeam_core::config::tree::TreeError),
     /// The first snapshot or log cannot be written.
     #[error("the first snapshot and log cannot be written")]
     Replica(#[source] RaftRecoveryError),

@@ -2,12 +2,12 @@
 
 use serde_json::json;
 use tiebeam_core::State;
-use tiebeam_core::access_permits::AccessPermit;
+use tiebeam_core::access::permits::Permit;
 use tiebeam_databases::database_config::databases;
 use tiebeam_proto::time::Time;
 
 /// The command that issues a permit again, for the time that it has left.
-fn issue_command(permit: &AccessPermit, now: Time) -> String {
+fn issue_command(permit: &Permit, now: Time) -> String {
     let list = |items: &[String]| {
         let quoted = format!("'{}'", json!(items).to_string().replace('\'', r"'\''"));
         (!items.is_empty()).then_some(quoted)

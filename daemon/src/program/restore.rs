@@ -30,7 +30,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use tiebeam_core::State;
 use tiebeam_core::apply::cluster_recovery::{ClusterRecoveryKind, ClusterRecoveryParams};
-use tiebeam_core::config_tree::ConfigTreeError;
+use tiebeam_core::config::tree::TreeError;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::state_snapshot::StateSnapshotDecodeError as StateError;
 use tiebeam_proto::chain::{self, Head};
@@ -115,7 +115,7 @@ pub enum ClusterBackupRestoreError {
     UsedUp(u32),
     /// The restored node cannot be written to the configuration.
     #[error("the configuration cannot be changed")]
-    Config(#[source] ConfigTreeError),
+    Config(#[source] TreeError),
     /// A file cannot be unpacked.
     #[error("cannot write {}", .0.display())]
     Unpack(PathBuf, #[source] io::Error),

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Instant;
 use tiebeam_core::State;
-use tiebeam_core::api_tokens::split_token;
+use tiebeam_core::access::api_tokens::split_token;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::public_url::WebConsolePublicUrl;
 use tiebeam_proto::{ErrorCode, Params, RpcError};

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::general_settings::integer_setting;
+use tiebeam_core::config::general_settings::integer_setting;
 use tiebeam_proto::Params;
 use tiebeam_proto::xml::BASE64_KEY;
 use tiebeamd_front::service_trait::{

@@ -8,7 +8,7 @@ use crate::pipeline::job_function_runner;
 use crate::pipeline::job_runtime_services::JobExecutionIdentity;
 use serde_json::{Value, json};
 use std::sync::Arc;
-use tiebeam_core::job_call_validation::check_params;
+use tiebeam_core::job::call_validation::check_params;
 use tiebeam_proto::{ErrorCode, Params, ResultObject, RpcError};
 use tiebeamd_front::service_trait::RpcCallContext;
 

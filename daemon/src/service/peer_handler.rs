@@ -14,8 +14,7 @@ use crate::cluster::{
 };
 use crate::engine::Engine;
 use crate::engine::checkpoint_signer::own_public_key;
-use crate::service::forward_to_master::ForwardedCall;
-use crate::service::forward_to_master::encode_response;
+use crate::service::forward_to_master::{ForwardedCall, encode_response};
 use crate::state::metrics::LastRetryFailureTime;
 use crate::state::raft_inbox::RaftInbox;
 use crate::state::raft_thread::RaftThreadMessage;

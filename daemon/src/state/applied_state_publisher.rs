@@ -341,7 +341,7 @@ impl AppliedStatePublisher {
 mod tests {
     use super::*;
     use tiebeam_core::apply_effects::ClusterEventBody;
-    use tiebeam_core::live_job::Job;
+    use tiebeam_core::job::live::Job;
     use tiebeam_proto::Stage;
     use tiebeam_testkit::eventually_async;
 
@@ -403,7 +403,7 @@ mod tests {
     #[test]
     fn watchers_wake_only_for_relevant_changes() {
         let set = |state: &State, names: &[&str]| {
-            let at = tiebeam_core::config_path::path(names);
+            let at = tiebeam_core::config::path::path(names);
             let config = state.config.set(&at, &serde_json::json!(1), 2).unwrap();
             State { config, ..state.clone() }
         };

@@ -18,11 +18,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender};
 use tiebeam_core::apply_effects::{ApplyResult, ClusterEvent, ClusterEventBody, RaftApplyEffect};
-use tiebeam_core::feature_level;
-use tiebeam_core::membership::MemberRole;
-use tiebeam_core::membership::RaftId;
+use tiebeam_core::membership::{MemberRole, RaftId};
 use tiebeam_core::raft_proposal::Proposal;
-use tiebeam_core::{State, live_job};
+use tiebeam_core::{State, feature_level, job};
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::{Outcome, Stage};
 use tiebeam_replica::membership::{RaftMemberChange, decode_member_change};
@@ -209,7 +207,7 @@ impl RaftEntryApplier {
             self.handle_effect(effect, batch_out);
         }
         if let ApplyResult::Job { id, record: Some(_) } = &answer
-            && let Some((_, sequence)) = live_job::parse_job_id(id)
+            && let Some((_, sequence)) = job::live::parse_job_id(id)
         {
             batch_out.ended_jobs.push(sequence);
         }
@@ -299,10 +297,10 @@ fn decode_role_change(entry: &RaftLogEntry) -> Option<(u64, MemberRole)> {
 fn collect_ended_job_or_command(event: &ClusterEvent, batch_out: &mut AppliedBatchEffects) {
     match &event.body {
         ClusterEventBody::Stage { job, stage, .. } if *stage >= Stage::Finished => {
-            batch_out.ended_jobs.extend(live_job::parse_job_id(job).map(|(_, sequence)| sequence));
+            batch_out.ended_jobs.extend(job::live::parse_job_id(job).map(|(_, sequence)| sequence));
         }
         ClusterEventBody::Command { job, command, result, .. } if &**result != "open" => {
-            let sequence = live_job::parse_job_id(job).map(|(_, sequence)| sequence);
+            let sequence = job::live::parse_job_id(job).map(|(_, sequence)| sequence);
             batch_out.ended_commands.extend(sequence.map(|s| (s, command.to_string())));
         }
         ClusterEventBody::Stage { .. }

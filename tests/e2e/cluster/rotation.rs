@@ -29,7 +29,7 @@ fn decrypt_secret(data: &Path, name: &str) -> (u32, String) {
     let at = At::parse("app/s").expect("a path").child(name);
     let sealed = state.config.get(&at).expect("it is there").to_sealed_value();
     let sealed =
-        tiebeam_core::config_tree::sealed_ciphertext(&sealed).expect("it is sealed").to_owned();
+        tiebeam_core::config::tree::sealed_ciphertext(&sealed).expect("it is sealed").to_owned();
     let number = sealed.split('.').nth(1).and_then(|number| number.parse().ok());
     let keys = NodeKeys::load(data).unwrap_or_else(|error| panic!("{error}"));
     let plain = keys.cluster.open(&sealed).unwrap_or_else(|error| panic!("{name}: {error}"));

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
-use tiebeam_core::config_validation::BUILT_IN_GROUPS;
+use tiebeam_core::config::validation::BUILT_IN_GROUPS;
 use tiebeam_proto::time::Time;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::raw_connection::RawEndpoint;

@@ -6,7 +6,7 @@ use super::machine::{DEVICES, VOTERS};
 use super::setup::HOLDER;
 use super::site::{Sim, SimulatedSite};
 use serde_json::{Value, json};
-use tiebeam_core::job_call_validation::JobCallOptions;
+use tiebeam_core::job::call_validation::CallOptions;
 
 /// Events of one seed. Seeds are short, because one failed act on a voter protects the other
 /// voters for a quarter of an hour.
@@ -14,8 +14,8 @@ const EVENTS: usize = 30;
 /// Timeout for the last jobs. It is far above their run time and far below their deadline.
 const END_US: u64 = 7200 * SECOND;
 
-pub fn kwargs(params: Value) -> JobCallOptions {
-    JobCallOptions { params: serde_json::from_value(params).unwrap(), ..JobCallOptions::default() }
+pub fn kwargs(params: Value) -> CallOptions {
+    CallOptions { params: serde_json::from_value(params).unwrap(), ..CallOptions::default() }
 }
 
 pub async fn run_workload(sim: Sim) {
@@ -48,7 +48,7 @@ async fn act_after_timed_out_reboot(sim: &Sim) {
     let between = sim.site().pick(&[&reboot, &note]).clone();
     let next = ("device_power", json!({"devices": "n13", "to": "off"}));
     for ((job, params), deadline_s) in [(reboot, Some(9)), (between, None), (next, None)] {
-        sim.site().start("admin", job, JobCallOptions { deadline_s, ..kwargs(params) }).unwrap();
+        sim.site().start("admin", job, CallOptions { deadline_s, ..kwargs(params) }).unwrap();
         sim.wait_until(END_US, |site| site.state.jobs.is_empty()).await;
     }
 }
@@ -105,7 +105,7 @@ fn start_random_act(site: &mut SimulatedSite, device: &str) {
         params["stop_after_failures"] = json!(site.pick(&[1, 6]));
     }
     (params["busy"], params["force"]) = (json!(site.one_in(3)), json!(site.one_in(8)));
-    let call = JobCallOptions {
+    let call = CallOptions {
         dry_run: site.one_in(15),
         deadline_s: site.one_in(10).then(|| 1 + site.dice.below(30)),
         reason: Some("a test".to_owned()),

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tiebeam_core::Job;
 use tiebeam_core::device_action_state::ActionOnDevice;
-use tiebeam_core::live_job::parse_job_id;
+use tiebeam_core::job::live::parse_job_id;
 use tiebeam_core::raft_proposal::JobFunctionResult;
 use tiebeam_devices::probe_action_request::DRAIN_REASON_PREFIX;
 use tiebeam_proto::Outcome;

@@ -11,8 +11,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
-use tiebeam_core::job_call_validation::JobCallOptions;
-use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Params};
+use tiebeam_core::job::call_validation::CallOptions;
+use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::raft_proposal::{
     Body, JobFunctionResult, MarkJobsCommittedProposal, StartWaitingJobProposal,
 };
@@ -33,21 +33,19 @@ impl SimulatedSite {
         &mut self,
         user: &str,
         job: &str,
-        kwargs: JobCallOptions,
+        kwargs: CallOptions,
     ) -> Result<String, JobError> {
         let state = &*self.state;
         let declaration = &tiebeam_jobs::find_job(job).unwrap().declaration;
-        let principal = JobCaller {
+        let principal = Caller {
             user,
-            now: tiebeam_core::credential_expiry::ClusterAndWallTime::from_cluster_time(
-                self.now_us(),
-            ),
+            now: tiebeam_core::access::credential_expiry::Now::from_cluster_time(self.now_us()),
         };
         let protocol = if kwargs.request_id.is_some() { "internal" } else { "jsonrpc" }.to_owned();
         let request = Arc::new(RequestFacts { protocol, ..RequestFacts::default() });
         let caller =
             JobCallContext { user: user.into(), request, nonce: "00".into(), submitted: Time(0) };
-        let needs = |declaration: &JobDeclaration, params: &Params| {
+        let needs = |declaration: &Declaration, params: &Params| {
             tiebeam_jobs::rights_with_permit_scope(state, principal, declaration, params)
         };
         let others = (needs, Value::to_string, NoFaults);

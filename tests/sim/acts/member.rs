@@ -4,7 +4,7 @@
 use super::clock::SECOND;
 use super::machine::Phase::{self, Booting, Hung, Off, Unpowered, Up};
 use super::site::{ActFault, Sim, SimulatedSite};
-use tiebeam_core::live_job::JobNodeCommand;
+use tiebeam_core::job::live::NodeCommand;
 use tiebeam_core::raft_proposal::{Body, CommandEndedProposal};
 use tiebeam_devices::probe_action_request::{
     BmcPowerAction, DeviceActionRequest, INCOMPLETE, NOT_SENT, PreparedDeviceRequest,
@@ -40,7 +40,7 @@ pub fn poll_commands(sim: &Sim) {
 struct Request {
     sim: Sim,
     job: u64,
-    command: JobNodeCommand,
+    command: NodeCommand,
     act: Box<PreparedDeviceRequest>,
     /// The member's boot counter when the request started.
     boot: u64,
@@ -48,7 +48,7 @@ struct Request {
 
 impl Request {
     async fn run(self) {
-        let Request { sim, job, command: JobNodeCommand { key, node, terms, .. }, .. } = &self;
+        let Request { sim, job, command: NodeCommand { key, node, terms, .. }, .. } = &self;
         self.lag().await;
         let status = self.execute().await;
         if terms.expires && sim.site().one_in(25) {

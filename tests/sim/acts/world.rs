@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use tiebeam_core::job_call_validation::JobCallOptions;
-use tiebeam_core::live_job::parse_job_id;
+use tiebeam_core::job::call_validation::CallOptions;
+use tiebeam_core::job::live::parse_job_id;
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::membership::MemberLiveness;
-use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::raft_proposal::{
     AcquireJobLockProposal, Body, ExpireDeviceRequestProposal, MemoizedJobValueProposal,
     NodeCommandIntentProposal,
@@ -23,11 +23,9 @@ use tiebeam_executor::job_function_driver::ProposalOutcome;
 use tiebeam_executor::node_command_next_step::{
     self, CommandNodeLiveness, CommandProposalRetryDecision, NodeCommandDispatchStep,
 };
-use tiebeam_jobs::environment_traits::stub;
-use tiebeam_jobs::environment_traits::{ChildJobRequest, SealedSecret};
 use tiebeam_jobs::environment_traits::{
-    ClusterAccessForJobs, CommandAccessForJobs, CryptoOperationsForJobs, DeviceAccessForJobs,
-    JobClock,
+    ChildJobRequest, ClusterAccessForJobs, CommandAccessForJobs, CryptoOperationsForJobs,
+    DeviceAccessForJobs, JobClock, SealedSecret, stub,
 };
 use tiebeam_jobs::node_facts::NodeFacts;
 use tiebeam_jobs::{JobEnvironment, JobError, JobOsCommandRequest};
@@ -159,12 +157,12 @@ impl SimulatedJobEnvironment {
             return Ok(begun.record.job.to_string());
         }
         JobError::from_cancel_or_deadline(&parent, site.now_us()).map_or(Ok(()), Err)?;
-        let kwargs = JobCallOptions {
+        let kwargs = CallOptions {
             params: part.params,
             request_id: Some(format!("{}/{}", parent.record.job, part.key)),
             reason: parent.record.reason.clone(),
             deadline_s: Some(part.deadline_s),
-            ..JobCallOptions::default()
+            ..CallOptions::default()
         };
         site.count("part");
         site.start(&parent.record.user, part.job, kwargs)
@@ -209,7 +207,7 @@ impl stub::StubJobEnvironment for SimulatedJobEnvironment {
         Box::pin(self.clone().run_child_job(part))
     }
 
-    fn try_acquire_lock(&self, lock: JobPathLock) -> Later<Result<(), JobError>> {
+    fn try_acquire_lock(&self, lock: PathLock) -> Later<Result<(), JobError>> {
         Box::pin(
             self.clone().propose(Body::Acquire(AcquireJobLockProposal { job: self.job, lock })),
         )

@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
-use tiebeam_core::job_call_validation::JobCallOptions;
-use tiebeam_core::job_declaration::Params;
+use tiebeam_core::job::call_validation::CallOptions;
+use tiebeam_core::job::declaration::Params;
 use tiebeam_core::raft_proposal::{
     FinishJobProposal, JobFunctionResult, MarkJobsCommittedProposal, RaftProposalHeader,
     StartWaitingJobProposal,
@@ -157,7 +157,7 @@ impl Site {
         &self,
         user: &str,
         name: &str,
-        mut kwargs: JobCallOptions,
+        mut kwargs: CallOptions,
     ) -> Result<AdmittedJobCall, RpcError> {
         let declaration = &find_job(name).unwrap().declaration;
         let plan = kwargs.plan.clone().map(|id| {
@@ -217,7 +217,7 @@ impl Site {
 
     /// The entry that the master proposes for a call, from the current State.
     pub fn propose(&self, user: &str, job: &str, kwargs: &Value) -> Result<Body, RpcError> {
-        Ok(self.to_proposal(&self.admit(user, job, JobCallOptions::parse(kwargs)?)?))
+        Ok(self.to_proposal(&self.admit(user, job, CallOptions::parse(kwargs)?)?))
     }
 
     /// Runs all jobs that are not deferred to their end.
@@ -312,7 +312,7 @@ impl Site {
         let reason = Some(format!("schedule {schedule}"));
         let mut runs =
             Vec::from_iter(self.records.values().filter(|one| one.reason == reason).cloned());
-        runs.sort_by_key(|record| tiebeam_core::live_job::parse_job_id(&record.job));
+        runs.sort_by_key(|record| tiebeam_core::job::live::parse_job_id(&record.job));
         runs
     }
 }

@@ -4,7 +4,7 @@ use super::postgres_model::{ModelServer, Wal, WalRecord, WalSender, extends};
 use super::weakened_rules::WeakenedRule;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_core::config_path::path;
+use tiebeam_core::config::path::path;
 use tiebeam_core::database_failover::{
     DatabaseFailoverState, DatabaseFailoverStep, DatabaseFailoverStepProposal,
     FailoverElectionQuorum,

@@ -4,13 +4,11 @@
 use super::{Counts, InjectedBug, Pace, Settings, Summary, run};
 use clap::Args;
 use parking_lot::Mutex;
-use std::fmt;
-use std::fs;
-use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
+use std::{fmt, fs, io};
 
 /// Default length of a run, in simulated seconds.
 const SECONDS: u64 = 60;

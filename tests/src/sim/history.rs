@@ -12,7 +12,7 @@ use super::manifest::{RECORDS_MAX, Range, RangeRequest};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use tiebeam_core::config_tree::Hash;
+use tiebeam_core::config::tree::Hash;
 use tiebeam_core::{State, state_snapshot};
 use tiebeam_proto::chain::{self, Head};
 use tiebeam_proto::record::{Archived, JobRecord};

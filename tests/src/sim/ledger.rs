@@ -9,7 +9,7 @@ use super::linearizability::RegisterHistory;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::config_tree::Hash;
+use tiebeam_core::config::tree::Hash;
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::record::Archived;
 use tiebeam_proto::{Outcome, Stage};

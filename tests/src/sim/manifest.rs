@@ -2,7 +2,7 @@
 //! [`super::transfer`] sends them.
 
 use serde::{Deserialize, Serialize};
-use tiebeam_core::config_tree::Hash;
+use tiebeam_core::config::tree::Hash;
 use tiebeam_proto::{canonical, chain};
 
 /// Chunks per snapshot. The count is fixed, rather than the size, because a State's length depends

@@ -21,8 +21,8 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::job_call_validation::JobCallOptions;
-use tiebeam_core::job_declaration::Params;
+use tiebeam_core::job::call_validation::CallOptions;
+use tiebeam_core::job::declaration::Params;
 use tiebeam_core::raft_proposal::{Body, JobFunctionResult, JobSubmission, PlannedStateWrite};
 use tiebeam_executor::change_propagation_wait::{
     MemberApplyWaitTracker, change_index_awaiting_members,
@@ -182,12 +182,12 @@ impl Simulation {
         let submitted = self.wall_clock(at);
         let caller =
             JobCallContext { user: request.user.clone(), request: facts.into(), nonce, submitted };
-        let kwargs = JobCallOptions {
+        let kwargs = CallOptions {
             params: request.params.clone(),
             volatile: request.volatile,
             request_id: request.request_id.clone(),
             deadline_s: request.deadline_s,
-            ..JobCallOptions::default()
+            ..CallOptions::default()
         };
         let digest = |call: &Value| canonical::hex(&canonical::digest(call)[..16]);
         let others = (tiebeam_jobs::declared_rights, digest, self.injected_faults());

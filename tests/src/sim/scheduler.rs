@@ -13,7 +13,7 @@ use super::world::{self, LiveJobContext, PlanOutcome, RequestTimes, RequiredEntr
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use tiebeam_core::job_declaration::Params;
+use tiebeam_core::job::declaration::Params;
 use tiebeam_core::raft_proposal::{
     Body, JobFunctionResult, MemoizedJobValueProposal, NodeCommandIntentProposal,
 };
@@ -21,9 +21,7 @@ use tiebeam_core::{Job, State};
 use tiebeam_executor::job_function_driver::{
     self, JobDriverAction, JobFunctionDriver, MonotonicAndClusterTime,
 };
-use tiebeam_executor::node_command_next_step::{
-    self, CommandGiveUpReason, CommandProposalRetryDecision,
-};
+use tiebeam_executor::node_command_next_step::{self, CommandProposalRetryDecision, GiveUpReason};
 use tiebeam_executor::scheduler::{
     JobScheduler, JobSchedulerAction, JobSchedulerInput, NextSchedulerWakeup, POLL_INTERVAL_US,
 };
@@ -54,7 +52,7 @@ pub(super) struct RunningJob {
     /// Commands whose intent is on its way.
     intending: BTreeSet<String>,
     /// Refused commands, by key.
-    refused: BTreeMap<String, CommandGiveUpReason>,
+    refused: BTreeMap<String, GiveUpReason>,
     asked: RequestTimes,
 }
 

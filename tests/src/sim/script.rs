@@ -35,7 +35,7 @@ use super::{Pace, Settings};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::ConfigPath;
-use tiebeam_core::live_job::parse_job_id;
+use tiebeam_core::job::live::parse_job_id;
 use tiebeam_core::raft_proposal::{Body, CancelJobProposal};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{Outcome, Stage};

@@ -4,12 +4,11 @@
 //! It survives a killed daemon, and vanishes in a power cut.
 
 use super::agent::CommandId;
-use super::invariants;
 use super::process::Halt;
 use super::simulation::{Event, Simulation};
-use super::world;
+use super::{invariants, world};
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_core::live_job::JobNodeCommand;
+use tiebeam_core::job::live::NodeCommand;
 use tiebeam_executor::command_journal::{self, CommandJournalStatus};
 use tiebeam_executor::command_result::{
     CommandExitDetails, CommandOutcomeKind, NodeCommandProcessState, NodeCommandResult,
@@ -37,7 +36,7 @@ pub(super) struct Shims {
 
 struct Shim {
     nonce: String,
-    command: JobNodeCommand,
+    command: NodeCommand,
     /// The daemon's applied index when it launched the shim.
     ordered_at: u64,
     /// When its program ends by itself; `None` before it has begun.
@@ -151,7 +150,7 @@ impl Simulation {
         at: usize,
         name: &CommandId,
         nonce: String,
-        command: JobNodeCommand,
+        command: NodeCommand,
     ) {
         let ordered_at =
             self.machines[at].applied_state().map_or(0, |applied_state| applied_state.applied);
@@ -276,7 +275,7 @@ fn command_end(end: &CommandExitDetails) -> NodeCommandResult {
 }
 
 /// The run time of a program: its argument, in milliseconds.
-fn duration_of(command: &JobNodeCommand) -> Option<u64> {
+fn duration_of(command: &NodeCommand) -> Option<u64> {
     let opened = world::open(&command.spec)?;
     let request: JobOsCommandRequest = serde_json::from_slice(&opened).ok()?;
     let ms: u64 = request.argv.get(1)?.parse().ok()?;

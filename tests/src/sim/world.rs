@@ -10,20 +10,16 @@ use std::future::Future;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use tiebeam_core::job_declaration::Params;
+use tiebeam_core::job::declaration::Params;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::raft_proposal::JobFunctionResult;
-use tiebeam_core::{ConfigPath, ConfigTree, State, live_job, tree_diff};
+use tiebeam_core::{ConfigPath, ConfigTree, State, config, job};
 use tiebeam_executor::node_command_next_step::{
-    self, CommandGiveUpReason, CommandNodeLiveness, NodeCommandDispatchStep,
-};
-use tiebeam_jobs::environment_traits::stub;
-use tiebeam_jobs::environment_traits::{
-    ClusterAccessForJobs, CommandAccessForJobs, CryptoOperationsForJobs, HistoryAccessForJobs,
-    JobClock,
+    self, CommandNodeLiveness, GiveUpReason, NodeCommandDispatchStep,
 };
 use tiebeam_jobs::environment_traits::{
-    DerivedSecretHashAndNonce, JobOsCommandRequest, SealedSecret,
+    ClusterAccessForJobs, CommandAccessForJobs, CryptoOperationsForJobs, DerivedSecretHashAndNonce,
+    HistoryAccessForJobs, JobClock, JobOsCommandRequest, SealedSecret, stub,
 };
 use tiebeam_jobs::node_facts::NodeFacts;
 use tiebeam_jobs::{Job, JobError, Run};
@@ -56,9 +52,9 @@ pub(super) type RequestTimes = Arc<Mutex<BTreeMap<String, u64>>>;
 
 /// A job on the long path.
 pub(super) struct LiveJobContext {
-    pub(super) job: Arc<live_job::Job>,
+    pub(super) job: Arc<job::live::Job>,
     /// Refused commands, by key.
-    pub(super) refused: BTreeMap<String, CommandGiveUpReason>,
+    pub(super) refused: BTreeMap<String, GiveUpReason>,
     /// The master has stopped waiting for the job function.
     pub(super) given_up: bool,
     /// Members that do not answer; none for a job that is to stop.
@@ -157,7 +153,7 @@ impl SimWorld {
             return Some(record.clone());
         }
         let live = self.state.uncommitted.iter().filter_map(|job| self.state.jobs.get(job));
-        let made = |job: &&Arc<live_job::Job>| job.record.result.result_revision == Some(revision);
+        let made = |job: &&Arc<job::live::Job>| job.record.result.result_revision == Some(revision);
         live.into_iter().find(made).map(|job| job.record.clone())
     }
 }
@@ -300,7 +296,7 @@ impl stub::StubHistory for SimWorld {
         for at in (revision + 1..=self.state.revision).rev() {
             let missing = || JobError::Failed(format!("revision {at} is not kept"));
             let record = self.record_of(at).ok_or_else(missing)?;
-            tree = tree_diff::config_before_changes(&tree, &record.change, at)?;
+            tree = config::diff::config_before_changes(&tree, &record.change, at)?;
         }
         Ok(tree)
     }

@@ -10,11 +10,11 @@
 //! revisions can still be reconstructed from diffs.
 
 use super::ApplyContext;
-use crate::access_permits::AccessPermit;
+use crate::access::permits::Permit;
 use crate::apply_effects::{ApplyResult, RaftApplyEffect};
-use crate::config_path::{ConfigPath, path};
-use crate::config_tree::{ConfigTree, ConfigTreeError, ConfigTreeNode, Hash, sealed_secret_digest};
-use crate::live_job::Job;
+use crate::config::path::{ConfigPath, path};
+use crate::config::tree::{ConfigTree, Hash, TreeError, TreeNode, sealed_secret_digest};
+use crate::job::live::Job;
 use crate::membership::RaftId;
 use crate::raft_proposal::{
     FinishJobProposal, JobFunctionResult, JobSubmission, MarkJobsCommittedProposal,
@@ -23,7 +23,7 @@ use crate::raft_proposal::{
 use crate::recovery::Recovery;
 use crate::replicated_state::{Member, State, UserPasswordCredential};
 use crate::unconfirmed_changes::UnconfirmedChange;
-use crate::{schedules, tree_diff};
+use crate::{config, schedules};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -100,7 +100,7 @@ impl State {
     pub fn reset_to_single_node_cluster(
         &mut self,
         new: &ClusterRecoveryParams,
-    ) -> Result<Vec<Archived>, ConfigTreeError> {
+    ) -> Result<Vec<Archived>, TreeError> {
         let revision = next_id_after_gap(self.revision);
         let recovery = Recovery::of(self, new.cause == ClusterRecoveryKind::Restored);
         let config = self.build_recovered_cluster_config(new, &recovery, revision)?;
@@ -119,7 +119,7 @@ impl State {
         let mut job = self.create_recovery_or_restore_job(new);
         entry.add_log_index_to_job_record(&mut job);
         job.record_mut().change =
-            tree_diff::diff_trees(&self.config, &config, &ConfigPath::root()).into();
+            config::diff::diff_trees(&self.config, &config, &ConfigPath::root()).into();
         job.record_mut().result.result_revision = Some(revision);
         (self.config, self.revision) = (config, revision);
         self.make_node_sole_voter(new, entry.index);
@@ -144,7 +144,7 @@ impl State {
         new: &ClusterRecoveryParams,
         recovery: &Recovery,
         revision: u64,
-    ) -> Result<ConfigTree, ConfigTreeError> {
+    ) -> Result<ConfigTree, TreeError> {
         let mut config = self.config.clone();
         for node in self
             .config_section_keys("nodes")
@@ -351,7 +351,7 @@ impl State {
         // Drop the permits (delegated rights) that have an expiry or a use limit, because they
         // could grant more than was intended. The clock by which they expire stood still while the
         // cluster was down, and some of their uses may have been in lost log entries.
-        let is_unlimited = |(_, one): &(u64, AccessPermit)| one.expires_us.or(one.uses).is_none();
+        let is_unlimited = |(_, one): &(u64, Permit)| one.expires_us.or(one.uses).is_none();
         self.permits.issued =
             self.permits.issued.clone().into_iter().filter(is_unlimited).collect();
         // Clear the members' reported feature levels, their clock offsets and the status of the
@@ -407,7 +407,7 @@ fn encrypted_secret_paths(config: &ConfigTree) -> Vec<ConfigPath> {
     found
 }
 
-fn collect_secret_paths(at: &ConfigPath, node: &Arc<ConfigTreeNode>, found: &mut Vec<ConfigPath>) {
+fn collect_secret_paths(at: &ConfigPath, node: &Arc<TreeNode>, found: &mut Vec<ConfigPath>) {
     match node.as_map() {
         Some(map) => {
             map.iter().for_each(|(name, child)| collect_secret_paths(&at.child(name), child, found))
@@ -420,7 +420,7 @@ fn collect_secret_paths(at: &ConfigPath, node: &Arc<ConfigTreeNode>, found: &mut
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config_tree::encode_sealed_secret;
+    use crate::config::tree::encode_sealed_secret;
     use crate::fixture::{
         apply_next_entry, command_intent_entry, config_set_submission, single_node_state,
     };
@@ -512,7 +512,7 @@ mod tests {
         let record: JobRecord = serde_json::from_value(records[1].clone()).unwrap();
         assert_eq!(*record.job, format!("12.{GAP}"));
         assert_eq!(record.parameters["dropped"], json!([11, 13]));
-        let back = tree_diff::config_before_changes(&state.config, &record.change, 3).unwrap();
+        let back = config::diff::config_before_changes(&state.config, &record.change, 3).unwrap();
         assert_eq!(back.hash(), before.config.hash(), "old revisions are read through the gap");
     }
 

@@ -1,21 +1,20 @@
 //! Applies the configuration change that a job has planned. The job's reads are checked for
 //! staleness, and its writes become the next config revision.
 
-use crate::access_permits::IssuedAccessPermits;
-use crate::api_tokens::{ApiToken, ApiTokens};
+use crate::access::api_tokens::{ApiToken, ApiTokens};
+use crate::access::permits::Permits;
+use crate::access::user_name_reuse::AccountDiff;
 use crate::bucket_files::{self, BucketFileChange};
-use crate::config_path::{ConfigPath, without_descendants};
-use crate::config_tree::ConfigTree;
-use crate::config_validation::{self, ConfigViolation};
-use crate::feature_level;
-use crate::live_job::parse_job_id;
+use crate::config::path::{ConfigPath, without_descendants};
+use crate::config::tree::ConfigTree;
+use crate::config::validation::Violation;
+use crate::job::live::parse_job_id;
 use crate::membership::JoinToken;
 use crate::node_anomaly_notices::NodeClockSkewStatus;
 use crate::raft_proposal::{ConfigReadSetEntry, PlannedStateWrite};
 use crate::replicated_state::{State, UserPasswordCredential};
 use crate::rollouts::Retraction;
-use crate::tree_diff;
-use crate::user_name_reuse::UserAccountDiff;
+use crate::{config, feature_level};
 use imbl::OrdMap;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -30,9 +29,9 @@ pub(crate) struct StagedStateChanges {
     pub released: Vec<u64>,
     pub join_tokens: OrdMap<Arc<str>, JoinToken>,
     pub clocks: OrdMap<u32, NodeClockSkewStatus>,
-    pub permits: IssuedAccessPermits,
+    pub permits: Permits,
     pub api_tokens: ApiTokens,
-    pub accounts: UserAccountDiff,
+    pub accounts: AccountDiff,
     /// The id of the job whose unconfirmed change is confirmed or reverted.
     pub resolved: Option<String>,
     pub file_change: Option<BucketFileChange>,
@@ -62,7 +61,7 @@ impl State {
     pub(crate) fn stage_and_validate_writes(
         &self,
         writes: &[PlannedStateWrite],
-    ) -> Result<StagedStateChanges, ConfigViolation> {
+    ) -> Result<StagedStateChanges, Violation> {
         let mut pending = self.new_staged_changes(self.config.clone());
         let mut touched = BTreeSet::new();
         for write in writes {
@@ -77,7 +76,7 @@ impl State {
         &self,
         config: &ConfigTree,
         paths: &[ConfigPath],
-    ) -> Result<(), ConfigViolation> {
+    ) -> Result<(), Violation> {
         let touched = paths.iter().map(|path| topmost_changed_path(&self.config, path)).collect();
         self.diff_and_validate(&mut self.new_staged_changes(config.clone()), touched)
     }
@@ -92,7 +91,7 @@ impl State {
             clocks: self.clocks.clone(),
             permits: self.permits.clone(),
             api_tokens: self.api_tokens.clone(),
-            accounts: UserAccountDiff::default(),
+            accounts: AccountDiff::default(),
             resolved: None,
             file_change: None,
             retractions: self.retractions.clone(),
@@ -105,7 +104,7 @@ impl State {
         &self,
         pending: &mut StagedStateChanges,
         mut touched: BTreeSet<ConfigPath>,
-    ) -> Result<(), ConfigViolation> {
+    ) -> Result<(), Violation> {
         // The loop below skips only paths that directly follow their ancestor, but `a-b` sorts
         // between `a` and `a/x`. Entries of earlier levels list the change of `a/x` twice, and must
         // replay to the same records.
@@ -117,7 +116,7 @@ impl State {
             if covered.as_ref().is_some_and(|above| above.covers(&path)) {
                 continue;
             }
-            pending.changes.extend(tree_diff::diff_trees(&self.config, &pending.config, &path));
+            pending.changes.extend(config::diff::diff_trees(&self.config, &pending.config, &path));
             covered = Some(path);
         }
         drop_orphan_credentials(pending);
@@ -126,9 +125,9 @@ impl State {
         }
         if pending.changes.iter().any(|change| change.path.starts_with(bucket_files::SECTION)) {
             self.check_removed_buckets_are_empty(&pending.config, pending.file_change.as_ref())
-                .map_err(|why| ConfigViolation { at: bucket_files::SECTION.to_owned(), why })?;
+                .map_err(|why| Violation { at: bucket_files::SECTION.to_owned(), why })?;
         }
-        config_validation::validate_config(
+        config::validation::validate_config(
             &pending.config,
             &pending.changes,
             &pending.credentials,
@@ -142,8 +141,8 @@ impl State {
         revision: u64,
         pending: &mut StagedStateChanges,
         touched: &mut BTreeSet<ConfigPath>,
-    ) -> Result<(), ConfigViolation> {
-        let refused = |at: &str, why: String| ConfigViolation { at: at.to_owned(), why };
+    ) -> Result<(), Violation> {
+        let refused = |at: &str, why: String| Violation { at: at.to_owned(), why };
         let parsed = |text: &str| ConfigPath::parse(text).map_err(|e| refused(text, e.to_string()));
         match write {
             PlannedStateWrite::Set { path, value } => {
@@ -236,10 +235,10 @@ impl State {
         &self,
         change: &BucketFileChange,
         pending: &mut StagedStateChanges,
-    ) -> Result<(), ConfigViolation> {
+    ) -> Result<(), Violation> {
         if let BucketFileChange::Put { path, content } = change {
             self.check_bucket_upload(path, content.bytes)
-                .map_err(|why| ConfigViolation { at: path.clone(), why: why.to_string() })?;
+                .map_err(|why| Violation { at: path.clone(), why: why.to_string() })?;
         }
         pending.file_change = Some(change.clone());
         Ok(())
@@ -330,7 +329,7 @@ fn purge_deleted_accounts(before: &ConfigTree, pending: &mut StagedStateChanges)
     if !pending.changes.iter().any(touches_users) {
         return;
     }
-    pending.accounts = UserAccountDiff::from_config_diff(before, &pending.config);
+    pending.accounts = AccountDiff::from_config_diff(before, &pending.config);
     for user in &pending.accounts.ended {
         pending.credentials.remove(user);
         let tokens = pending.join_tokens.clone().into_iter();
@@ -374,7 +373,8 @@ mod tests {
         for paths in [&["app/a"][..], &["app/a/b/c"], &["app/a/b", "app/a/c/d"]] {
             let writes: Vec<PlannedStateWrite> = paths.iter().map(|path| set(path)).collect();
             let tried = state.stage_and_validate_writes(&writes).unwrap();
-            let back = tree_diff::config_before_changes(&tried.config, &tried.changes, 3).unwrap();
+            let back =
+                config::diff::config_before_changes(&tried.config, &tried.changes, 3).unwrap();
             assert_eq!(back.hash(), state.config.hash(), "{paths:?}: {:?}", tried.changes);
             assert_eq!(tried.changes[0].path, "app/a");
         }

@@ -131,7 +131,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config_path::path;
+    use crate::config::path::path;
     use crate::fixture::{apply_next_entry, archived_records, single_node_state};
     use crate::raft_proposal::Body;
     use serde_json::json;

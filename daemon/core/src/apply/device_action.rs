@@ -5,7 +5,7 @@
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
 use crate::device_action_state::{ADVICE_KEY, EXPIRED, PAST_ACTS_MAX, PastDeviceAction};
-use crate::live_job::Job;
+use crate::job::live::Job;
 use crate::raft_proposal::{AcquireJobLockProposal, ExpireDeviceRequestProposal};
 use crate::replicated_state::{AccessDenied, MatchedAccessRule, State};
 use std::sync::Arc;
@@ -113,7 +113,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access_permits::AccessPermit;
+    use crate::access::permits::Permit;
     use crate::device_action_state::{
         self, ActionOnDevice, DeviceCommandExecutionFlags, PermitsCoveringJob,
     };
@@ -127,8 +127,7 @@ mod tests {
     fn state_with_permit(uses: u64) -> State {
         let mut state = fixture::single_node_state();
         let to = fixture::config_set_submission(&state).user.to_string();
-        let permit =
-            AccessPermit { to, by: "root".into(), uses: Some(uses), ..AccessPermit::default() };
+        let permit = Permit { to, by: "root".into(), uses: Some(uses), ..Permit::default() };
         state.permits.issue(1, &permit, 0).unwrap();
         state
     }

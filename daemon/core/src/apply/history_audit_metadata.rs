@@ -8,9 +8,9 @@
 
 use super::ApplyContext;
 use crate::apply_effects::{ClusterEventBody, RaftApplyEffect};
-use crate::config_tree::Hash;
+use crate::config::tree::Hash;
 use crate::feature_level;
-use crate::live_job::Job;
+use crate::job::live::Job;
 use crate::replicated_state::{HistoryChainEnds, HistoryDigestChainHead, State};
 use tiebeam_proto::proof;
 use tiebeam_proto::record::{EventRecord, FORMAT};

@@ -7,7 +7,7 @@
 
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
-use crate::config_tree::RedactingConfigSerializer;
+use crate::config::tree::Redacted;
 use crate::raft_proposal::TruncateHistoryProposal;
 use crate::replicated_state::State;
 use tiebeam_proto::chain;
@@ -61,7 +61,7 @@ impl State {
         let (_, tree) = self.bases.get(&revision).expect("it is held since it was made");
         let tree = tree.clone();
         let root = chain::to_text(&tree.hash());
-        let tree = FullTree { revision, root, config: RedactingConfigSerializer(tree.root()) };
+        let tree = FullTree { revision, root, config: Redacted(tree.root()) };
         self.archive_record(entry, &TreeRecord { format: FORMAT, tree, time }, None);
         self.release_base_config(revision);
     }
@@ -70,7 +70,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config_path::path;
+    use crate::config::path::path;
     use crate::fixture::{self, single_node_state};
     use crate::raft_proposal::{
         Body, JobFunctionResult, MarkJobsCommittedProposal, PlannedStateWrite, Proposal,
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn every_thousandth_revision_is_followed_by_its_full_tree() {
         let mut one = single_node_state();
-        let secret = crate::config_tree::encode_sealed_secret("sealed text", "sha256:ab");
+        let secret = crate::config::tree::encode_sealed_secret("sealed text", "sha256:ab");
         one.config = one.config.set(&path(&["app", "key"]), &secret, 1).unwrap();
         one.revision = 2 * TREE_EVERY - 2;
         let mut two = one.clone();

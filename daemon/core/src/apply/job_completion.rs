@@ -2,7 +2,7 @@
 
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
-use crate::live_job::Job;
+use crate::job::live::Job;
 use crate::raft_proposal::{FinishJobProposal, JobFunctionResult, MarkJobsCommittedProposal};
 use crate::replicated_state::{InDoubtCommandLocks, State};
 use std::collections::BTreeSet;

@@ -2,8 +2,8 @@
 
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
-use crate::deferred_jobs::EnqueueDeferredJobProposal;
-use crate::live_job::Job;
+use crate::job::deferred::EnqueueProposal;
+use crate::job::live::Job;
 use crate::raft_proposal::{
     CancelJobProposal, JobSubmission, PlannedStateWrite, StartWaitingJobProposal,
 };
@@ -50,10 +50,7 @@ impl State {
         }
         if let Some(run) = run {
             let late_us = u64::try_from(submission.submitted.0 - run.due.0).unwrap_or(0);
-            self.apply_enqueue_deferred(
-                entry,
-                &EnqueueDeferredJobProposal { job: self.last_job, late_us },
-            );
+            self.apply_enqueue_deferred(entry, &EnqueueProposal { job: self.last_job, late_us });
         }
         ApplyResult::Job { id, record: None }
     }
@@ -98,9 +95,9 @@ impl State {
     pub(super) fn apply_enqueue_deferred(
         &mut self,
         entry: &mut ApplyContext,
-        enqueue: &EnqueueDeferredJobProposal,
+        enqueue: &EnqueueProposal,
     ) -> ApplyResult {
-        let (EnqueueDeferredJobProposal { job, late_us }, time) = (*enqueue, entry.header.wall);
+        let (EnqueueProposal { job, late_us }, time) = (*enqueue, entry.header.wall);
         if !self.deferred.contains(&job) {
             return ApplyResult::Done;
         }
@@ -247,7 +244,7 @@ impl State {
 
     /// The configuration that a running job reads, which is the revision that was current when the
     /// job was scheduled.
-    pub fn base_config_of(&self, job: &crate::live_job::Job) -> &crate::ConfigTree {
+    pub fn base_config_of(&self, job: &crate::job::live::Job) -> &crate::ConfigTree {
         let base = self.bases.get(&job.record.scheduling.base_revision);
         base.map_or(&self.config, |(_, config)| config)
     }
@@ -278,7 +275,7 @@ mod tests {
     use crate::fixture::{
         apply_next_entry, archived_records, config_set_submission, single_node_state,
     };
-    use crate::job_scheduling::SCANNED_MAX;
+    use crate::job::scheduling::SCANNED_MAX;
     use crate::raft_proposal::Body;
     use tiebeam_proto::record::JobRecord;
     use tiebeam_proto::time::Time;

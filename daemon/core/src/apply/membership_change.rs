@@ -3,7 +3,7 @@
 
 use super::ApplyContext;
 use crate::apply_effects::{ApplyResult, ClusterEventBody, RaftApplyEffect};
-use crate::live_job::Job;
+use crate::job::live::Job;
 use crate::membership::{AutomaticMemberStatusChange, MemberChange, MemberRole};
 use crate::raft_proposal::{Body, Proposal};
 use crate::replicated_state::State;
@@ -138,7 +138,7 @@ mod tests {
     use crate::fixture::{
         apply_next_entry, command_intent_entry, config_set_submission, single_node_state,
     };
-    use crate::path_lock::JobPathLock;
+    use crate::job::path_lock::PathLock;
     use crate::raft_proposal::{
         CommandEndedProposal, FinishJobProposal, JobFunctionResult, RaftProposalHeader,
         StartWaitingJobProposal,
@@ -223,7 +223,7 @@ mod tests {
         let add = |raft_id| MemberChange::Add { node: 12, raft_id, key_hash: "bb".into() };
         assert!(apply_change(&mut state, add(raft_id)).1);
         let mut call = config_set_submission(&state);
-        (call.locks, call.inputs) = (Arc::new([JobPathLock::write("a")]), Some("sealed".into()));
+        (call.locks, call.inputs) = (Arc::new([PathLock::write("a")]), Some("sealed".into()));
         apply_next_entry(&mut state, Body::Submit(Box::new(call)));
         apply_next_entry(
             &mut state,

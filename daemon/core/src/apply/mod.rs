@@ -24,14 +24,13 @@ mod signed_history_checkpoint;
 mod single_entry_job;
 
 use crate::apply_effects::{ApplyResult, ClusterEvent, ClusterEventBody, RaftApplyEffect};
-use crate::live_job::Job;
+use crate::job::live::Job;
 use crate::raft_proposal::{Body, Proposal, RaftProposalHeader};
 use crate::replicated_state::State;
 use serde::Serialize;
 use std::sync::Arc;
-use tiebeam_proto::chain;
 use tiebeam_proto::record::{Archived, ChainLink, JobRecord, Mode};
-use tiebeam_proto::{Kind, Stage, canonical, time::Time};
+use tiebeam_proto::{Kind, Stage, canonical, chain, time::Time};
 
 /// The context of the entry being applied: its log position, its header and the effects so far.
 pub(crate) struct ApplyContext {
@@ -81,7 +80,7 @@ impl ApplyContext {
         self.effects.push(RaftApplyEffect::Revision(revision));
         self.emit_event(ClusterEventBody::Config {
             revision,
-            scope: crate::tree_diff::common_ancestor(&record.change).into(),
+            scope: crate::config::diff::common_ancestor(&record.change).into(),
             job: record.job.clone(),
             user: record.user.clone(),
         });

@@ -5,7 +5,7 @@
 use super::ApplyContext;
 use super::job_completion::distinct_nodes_of_commands;
 use crate::apply_effects::ApplyResult;
-use crate::live_job::{Job, JobNodeCommand};
+use crate::job::live::{Job, NodeCommand};
 use crate::raft_proposal::{
     CommandEndedProposal, MemoizedJobValueProposal, NodeCommandIntentProposal,
 };
@@ -64,7 +64,7 @@ impl State {
             job.advance_stage(Move::Begin, intent.time).expect("a scheduled job begins");
             entry.emit_stage_event(&job.record, Stage::Executed, intent.time);
         }
-        job.commands.push(JobNodeCommand {
+        job.commands.push(NodeCommand {
             key: intent.key.clone(),
             node: intent.node,
             digest: intent.digest.clone(),
@@ -186,7 +186,7 @@ mod tests {
         apply_next_entry, archived_records, command_ended_entry, command_intent_entry,
         config_set_submission, single_node_state,
     };
-    use crate::path_lock::JobPathLock;
+    use crate::job::path_lock::PathLock;
     use crate::raft_proposal::{
         Body, CancelJobProposal, FinishJobProposal, JobFunctionResult, StartWaitingJobProposal,
     };
@@ -199,7 +199,7 @@ mod tests {
     }
 
     /// Builds a State with a job that holds `locks` and runs a command on `node`.
-    fn state_with_command(node: u32, locks: Vec<JobPathLock>) -> State {
+    fn state_with_command(node: u32, locks: Vec<PathLock>) -> State {
         let mut state = single_node_state();
         let mut call = config_set_submission(&state);
         (call.locks, call.inputs) = (locks.into(), Some("sealed".into()));
@@ -213,7 +213,7 @@ mod tests {
     }
 
     /// Builds a State with a job that holds `locks` and ended without its command's result.
-    fn state_in_doubt(locks: Vec<JobPathLock>) -> State {
+    fn state_in_doubt(locks: Vec<PathLock>) -> State {
         let mut state = state_with_command(11, locks);
         let plan =
             JobFunctionResult::unsuccessful(state.revision, Outcome::Indeterminate, "nobody knows");
@@ -278,14 +278,14 @@ mod tests {
         use Outcome::{Cancelled, Conflict, Declined, Failed, Timeout};
         for outcome in [Timeout, Failed, Cancelled, Conflict, Declined] {
             for unknown in ["open", "indeterminate"] {
-                let mut state = state_with_command(11, vec![JobPathLock::write("services/web")]);
+                let mut state = state_with_command(11, vec![PathLock::write("services/web")]);
                 if unknown == "indeterminate" {
                     end_command(&mut state, unknown);
                 }
                 let (ends, why) = finish_as(&mut state, outcome);
                 assert_eq!(ends, Some(Outcome::Indeterminate), "{outcome:?} with one {unknown}");
                 assert!(why.ends_with("a command's end is not known"), "{why}");
-                assert!(state.locks_held.conflicts_with_any(&[JobPathLock::read("services/web")]));
+                assert!(state.locks_held.conflicts_with_any(&[PathLock::read("services/web")]));
                 assert_eq!(state.locks_in_doubt().count(), 1, "{outcome:?} with one {unknown}");
                 assert_eq!(end_command(&mut state, "ok").len(), 1, "late evidence");
                 assert!(state.locks_held.is_empty() && state.doubts.is_empty());
@@ -359,7 +359,7 @@ mod tests {
 
     #[test]
     fn a_doubt_ends_with_a_definite_report_only() {
-        let mut state = state_in_doubt(vec![JobPathLock::write("services/web")]);
+        let mut state = state_in_doubt(vec![PathLock::write("services/web")]);
         let before = state.clone();
         for nothing_new in ["indeterminate", "open"] {
             assert_eq!(end_command(&mut state, nothing_new), [], "{nothing_new}");
@@ -382,7 +382,7 @@ mod tests {
             1,
             "its late evidence is kept all the same"
         );
-        let held = state_in_doubt(vec![JobPathLock::write("a")]);
+        let held = state_in_doubt(vec![PathLock::write("a")]);
         assert_eq!(held.locks_in_doubt().count(), 1);
     }
 
@@ -403,14 +403,14 @@ mod tests {
                 finished: Time(9),
             }))
         };
-        let mut state = state_with_command(11, vec![JobPathLock::write("services/web")]);
+        let mut state = state_with_command(11, vec![PathLock::write("services/web")]);
         end_command(&mut state, "ok");
         let answer = apply_next_entry(&mut state.clone(), finish(&["run-n11"])).0;
         assert_eq!(answer, ApplyResult::Stale, "the master did not know of the end");
         let mut other = state.clone();
         apply_next_entry(&mut other, finish(&[]));
         assert!(other.jobs.is_empty() && other.doubts.is_empty(), "it rests on something else");
-        let mut unknown = state_with_command(11, vec![JobPathLock::write("services/web")]);
+        let mut unknown = state_with_command(11, vec![PathLock::write("services/web")]);
         end_command(&mut unknown, "indeterminate");
         apply_next_entry(&mut unknown, finish(&["run-n11"]));
         assert_eq!(unknown.doubts.len(), 1, "that end says nothing");
@@ -423,7 +423,7 @@ mod tests {
         let from = without.record_from;
         assert!(from > 0, "its place in the history is known");
         let held = crate::replicated_state::InDoubtCommandLocks {
-            locks: vec![JobPathLock::write("a")],
+            locks: vec![PathLock::write("a")],
             ..without.clone()
         };
         state.doubts.insert(2, held);

@@ -3,7 +3,7 @@
 
 use super::config_change::StagedStateChanges;
 use crate::feature_level::SITE_SAFETY;
-use crate::live_job::Job;
+use crate::job::live::Job;
 use crate::raft_proposal::{JobFunctionResult, PlannedStateWrite};
 use crate::replicated_state::State;
 use crate::saved_plans::DryRunPlanFingerprint;

@@ -10,7 +10,7 @@
 //! require, and at most one checkpoint interval more. The state machine prunes at the index in the
 //! log entry, without reading the settings.
 
-use crate::general_settings::integer_setting;
+use crate::config::general_settings::integer_setting;
 use crate::raft_proposal::TruncateHistoryProposal;
 use crate::replicated_state::{ReadOnlyJobRetentionMark, State};
 
@@ -109,7 +109,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config_path::path;
+    use crate::config::path::path;
     use crate::fixture;
     use crate::raft_proposal::{
         Body, JobFunctionResult, JobSubmission, Proposal, RaftProposalHeader,

@@ -4,8 +4,8 @@
 use super::ApplyContext;
 use super::config_change::StagedStateChanges;
 use crate::apply_effects::ApplyResult;
-use crate::idempotency_keys::IdempotencyKeyLookupResult;
-use crate::live_job::{DERIVED_US, Job, format_job_id};
+use crate::job::idempotency_keys::KeyLookup;
+use crate::job::live::{DERIVED_US, Job, format_job_id};
 use crate::raft_proposal::{JobFunctionResult, JobSubmission, SingleEntryJobProposal};
 use crate::replicated_state::State;
 use std::sync::Arc;
@@ -84,14 +84,12 @@ impl State {
     pub(super) fn check_job_admission(&self, submission: &JobSubmission) -> Option<ApplyResult> {
         if let Some(key) = &submission.request_key {
             match self.requests.look_up(&submission.user, key) {
-                IdempotencyKeyLookupResult::New
-                    if self.requests.is_expired(&key.key, self.clock_us, self.wall) =>
-                {
+                KeyLookup::New if self.requests.is_expired(&key.key, self.clock_us, self.wall) => {
                     return Some(ApplyResult::Refused(expired_request_id_error(&key.key)));
                 }
-                IdempotencyKeyLookupResult::New => {}
-                IdempotencyKeyLookupResult::Same(id) => return Some(ApplyResult::Existing { id }),
-                IdempotencyKeyLookupResult::Other => {
+                KeyLookup::New => {}
+                KeyLookup::Same(id) => return Some(ApplyResult::Existing { id }),
+                KeyLookup::Other => {
                     return Some(ApplyResult::Refused(reused_request_id_error(&key.key)));
                 }
             }
@@ -257,12 +255,12 @@ fn expired_request_id_error(key: &str) -> RpcError {
 mod tests {
     use super::*;
     use crate::fixture::{apply_next_entry, config_set_submission, single_node_state};
-    use crate::path_lock::JobPathLock;
+    use crate::job::path_lock::PathLock;
     use crate::raft_proposal::Body;
     use tiebeam_proto::record::Stages;
 
     fn with_lock(state: &State, inputs: Option<&str>) -> JobSubmission {
-        let locks = Arc::new([JobPathLock::write("app/a")]);
+        let locks = Arc::new([PathLock::write("app/a")]);
         JobSubmission { locks, inputs: inputs.map(str::to_owned), ..config_set_submission(state) }
     }
 

@@ -4,7 +4,7 @@ use super::image::FirmwareComponentKind;
 use super::version_ordering::is_at_least;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_core::config_tree::merge_patch;
+use tiebeam_core::config::tree::merge_patch;
 use tiebeam_proto::time::Time;
 
 const IDRAC_ID: &str = "25227";

@@ -5,7 +5,7 @@ use super::image::{FirmwareComponentKind, FirmwareImageMetadata};
 use super::version_ordering::FirmwareVersionSortKey;
 use crate::device_selector::json_array_strings;
 use serde_json::{Value, json};
-use tiebeam_core::config_tree::merge_patch;
+use tiebeam_core::config::tree::merge_patch;
 
 /// Maps keywords in `DeviceName` to components. The first match wins.
 const COMPONENTS: [(&str, FirmwareComponentKind); 4] = [

@@ -3,7 +3,7 @@
 
 use super::image::FirmwareImageMetadata;
 use serde_json::{Value, json};
-use tiebeam_core::config_tree::merge_patch;
+use tiebeam_core::config::tree::merge_patch;
 use tiebeam_proto::yaml::{self, Content, Node};
 
 const LIST_FIELDS: [&str; 9] = [

@@ -2,18 +2,17 @@
 
 use crate::environment_traits::ServerCertificateValidationRequest;
 use crate::error::invalid_param;
-use crate::node_selector;
 use crate::params::params;
-use crate::{Job, JobError, Run};
+use crate::{Job, JobError, Run, node_selector};
 use serde_json::{Value, json};
-use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::{Declaration, Params, Redaction};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_proto::RpcError;
 
 params! { struct Args<'a> {
     /// the private key, in PEM format
-    key: &'a str = mandatory(Text).with_secrecy(JobParamRedaction::Secret);
+    key: &'a str = mandatory(Text).with_secrecy(Redaction::Secret);
     /// the certificate followed by its chain, if any, in PEM format
     cert: &'a str = mandatory(Text);
     /// the CA certificate that the chain leads to, in PEM format
@@ -25,7 +24,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "cert_update",
         group: "certificates",
         summary: "Replace the certificate that clients see",
@@ -38,9 +37,9 @@ pub(crate) static JOB: Job = Job {
         params: Args::PARAMS,
         examples: &[r#"{"key": "-----BEGIN PRIVATE KEY-----\n…",
                 "cert": "-----BEGIN CERTIFICATE-----\n…"}"#],
-        locks: |_, _| vec![JobPathLock::write("ssl")],
+        locks: |_, _| vec![PathLock::write("ssl")],
         precheck: refuse_private_key_in_cert,
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(cert_update(run)),
 };

@@ -3,12 +3,12 @@
 use super::membership_checks;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::unconfirmed_changes::UnconfirmedChange;
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "cluster_info",
         group: "cluster",
         summary: "Show the cluster's master, nodes, revision and health",
@@ -21,7 +21,7 @@ pub(crate) static JOB: Job = Job {
             `unconfirmed` lists the changes that wait for `config_confirm`, as `{job, name, user, \
             paths, confirm_by, remaining_s}`.",
         everyone: true,
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(cluster_info(run)),
 };

@@ -5,16 +5,16 @@
 use crate::Job;
 use serde_json::json;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "level_probe",
         group: "cluster",
         summary: "Show the feature level that introduced this job",
         everyone: true,
         since_level: feature_level::NEXT,
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(async move { Ok(json!({"feature_level": run.state().feature_level})) }),
 };

@@ -1,12 +1,11 @@
 //! `master_change`: transfers leadership to another node.
 
 use crate::cluster::membership_checks;
-use crate::node_selector;
 use crate::params::params;
-use crate::{Job, JobError, Run};
+use crate::{Job, JobError, Run, node_selector};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::live_job::parse_job_id;
+use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::job::live::parse_job_id;
 
 params! { struct Args<'a> {
     /// the nodes that may become the master (default: any voter)
@@ -14,7 +13,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "master_change",
         group: "cluster",
         summary: "Make another node the master",
@@ -30,7 +29,7 @@ pub(crate) static JOB: Job = Job {
         targets: |state, _, params| {
             crate::node_selector::job_targets_from_nodes(state, params, Args::nids)
         },
-        ..JobDeclaration::ACT
+        ..Declaration::ACT
     },
     run: |run| Box::pin(master_change(run)),
 };

@@ -6,16 +6,15 @@
 
 use super::node_add;
 use crate::error::invalid_param;
-use crate::node_selector;
 use crate::params::params;
-use crate::{JobError, Run};
+use crate::{JobError, Run, node_selector};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::State;
-use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{Param, ParamType, Params};
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::{Param, ParamType, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::membership::MemberLiveness;
-use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::replicated_state::Member;
 use tiebeam_proto::RpcError;
 
@@ -42,8 +41,8 @@ pub(crate) const PRIV_NET: Param =
     Param::optional("priv_net", ParamType::Line, "ConfD's name for `address`");
 
 /// The lock that serializes membership changes.
-pub(crate) fn membership_lock(_: &State, _: &Params) -> Vec<JobPathLock> {
-    vec![JobPathLock::write("nodes")]
+pub(crate) fn membership_lock(_: &State, _: &Params) -> Vec<PathLock> {
+    vec![PathLock::write("nodes")]
 }
 
 /// Resolves `nid` to exactly one node. Adds the node entries to the job's read set.

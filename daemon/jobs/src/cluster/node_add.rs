@@ -10,8 +10,8 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::State;
-use tiebeam_core::credential_expiry::ClusterAndWallTime;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::access::credential_expiry::Now;
+use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::membership::{JoinToken, MemberChange};
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_proto::RpcError;
@@ -39,7 +39,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "node_add",
         group: "cluster",
         summary: "Add a node that has presented a token",
@@ -55,7 +55,7 @@ pub(crate) static JOB: Job = Job {
         deadline_s: Some(60),
         locks: membership_checks::membership_lock,
         precheck: check_params,
-        ..JobDeclaration::ACT
+        ..Declaration::ACT
     },
     run: |run| Box::pin(node_add(run)),
 };
@@ -74,7 +74,7 @@ params! { struct NodeJoinArgs<'a> {
 /// The variant of `node_add` that the join endpoint runs. It also takes the token id and the node's
 /// key hash.
 pub static NODE_JOIN: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         params: NodeJoinArgs::PARAMS,
         examples: &[r#"{"nid": 14, "name": "n14", "address": "127.0.0.14:20003",
             "token_id": "0a1b2c3d4e5f", "key_hash": "sha256:00"}"#],
@@ -145,7 +145,7 @@ fn find_valid_join_token<'a>(
     state: &'a State,
     id: &str,
     key_hash: &str,
-    now: ClusterAndWallTime,
+    now: Now,
 ) -> Result<&'a JoinToken, JobError> {
     let token = state.join_tokens.get(id).filter(|token| {
         token.is_valid(now) && token.used_by.as_ref().is_none_or(|user| user == key_hash)

@@ -1,18 +1,17 @@
 //! `node_info`: returns the details of a node.
 
 use super::node_state::node_state_name;
-use crate::node_selector;
 use crate::params::params;
-use crate::{Job, JobError, Run};
+use crate::{Job, JobError, Run, node_selector};
 use serde_json::{Map, Value, json};
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 
 params! { struct Args<'a> {
     nid: &'a Value = mandatory(Nodes).with_help(node_selector::REQUIRED_NODES_HELP);
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "node_info",
         group: "cluster",
         summary: "Show everything that is known about a node",
@@ -23,7 +22,7 @@ pub(crate) static JOB: Job = Job {
             id.",
         params: Args::PARAMS,
         examples: &[r#"{"nid": 11}"#, r#"{"nid": ["n11", "n12"]}"#],
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(node_info(run)),
 };

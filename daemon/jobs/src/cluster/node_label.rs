@@ -2,12 +2,11 @@
 
 use crate::cluster::membership_checks;
 use crate::error::invalid_param;
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
+use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_proto::RpcError;
 
 /// Maximum number of labels per node.
@@ -24,7 +23,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "node_label",
         group: "cluster",
         summary: "Set and delete labels of a node",
@@ -41,7 +40,7 @@ pub(crate) static JOB: Job = Job {
         ],
         locks: membership_checks::membership_lock,
         precheck: check_params,
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(node_label(run)),
 };

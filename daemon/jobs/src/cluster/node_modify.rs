@@ -6,7 +6,7 @@ use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
+use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_proto::RpcError;
 
 /// The largest affinity (priority as master). Affinity only ranks a handful of nodes, so a small
@@ -23,7 +23,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "node_modify",
         group: "cluster",
         summary: "Change a node's address or its affinity",
@@ -42,7 +42,7 @@ pub(crate) static JOB: Job = Job {
         ],
         locks: membership_checks::membership_lock,
         precheck: check_params,
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(node_modify(run)),
 };

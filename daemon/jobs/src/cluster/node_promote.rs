@@ -5,9 +5,8 @@ use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::membership::MemberChange;
-use tiebeam_core::membership::MemberLiveness;
+use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::membership::{MemberChange, MemberLiveness};
 
 /// The interval for polling the node's progress, in milliseconds.
 const POLL_EVERY_MS: u64 = 200;
@@ -20,7 +19,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "node_promote",
         group: "cluster",
         summary: "Promote a learner to a voter",
@@ -35,7 +34,7 @@ pub(crate) static JOB: Job = Job {
         targets: |state, _, params| {
             crate::node_selector::job_targets_from_nodes(state, params, Args::nid)
         },
-        ..JobDeclaration::ACT
+        ..Declaration::ACT
     },
     run: |run| Box::pin(node_promote(run)),
 };

@@ -8,15 +8,13 @@ use crate::cluster::membership_checks;
 use crate::database_switchover::NodeDatabaseEvacuation;
 use crate::environment_traits::ChildJobRequest;
 use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits};
-use crate::node_selector;
 use crate::params::params;
-use crate::{Job, JobError, Run};
+use crate::{Job, JobError, Run, node_selector};
 use serde_json::{Map, Value, json};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
-use tiebeam_core::membership::MemberChange;
-use tiebeam_core::membership::MemberLiveness;
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::{Declaration, Params};
+use tiebeam_core::job::path_lock::PathLock;
+use tiebeam_core::membership::{MemberChange, MemberLiveness};
 use tiebeam_proto::Outcome;
 
 /// The key under which the job stores the order of the node removals in the raft log, so that a new
@@ -34,7 +32,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "node_remove",
         group: "cluster",
         summary: "Remove nodes from the cluster",
@@ -62,14 +60,14 @@ pub(crate) static JOB: Job = Job {
         targets: |state, _, params| {
             crate::node_selector::job_targets_from_nodes(state, params, Args::nid)
         },
-        ..JobDeclaration::ACT
+        ..Declaration::ACT
     },
     run: |run| Box::pin(node_remove(run)),
 };
 
 /// Takes the membership lock only for a single node. For several nodes the child jobs take that
 /// lock, so the parent job must not hold it.
-fn locks(state: &State, params: &Params) -> Vec<JobPathLock> {
+fn locks(state: &State, params: &Params) -> Vec<PathLock> {
     match node_selector::selects_single_node(Args::read(params).nid) {
         true => membership_checks::membership_lock(state, params),
         false => Vec::new(),

@@ -11,7 +11,7 @@ use crate::params::params;
 use crate::{Job, JobError, Run, node_selector};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_proto::Outcome;
 
@@ -30,7 +30,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "node_restart",
         group: "cluster",
         summary: "Restart the daemon on nodes, one by one and the master last",
@@ -47,7 +47,7 @@ pub(crate) static JOB: Job = Job {
         targets: |state, _, params| {
             crate::node_selector::job_targets_from_nodes(state, params, Args::nodes)
         },
-        ..JobDeclaration::ACT
+        ..Declaration::ACT
     },
     run: |run| Box::pin(node_restart(run)),
 };

@@ -5,7 +5,7 @@ use crate::cluster::node_suspend::set_suspended;
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 
 params! { struct Args<'a> {
     /// the nodes to resume: ids, names, `label=value`, `group:g` or `all`
@@ -13,7 +13,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "node_resume",
         group: "cluster",
         summary: "Let nodes run commands again",
@@ -22,7 +22,7 @@ pub(crate) static JOB: Job = Job {
         params: Args::PARAMS,
         examples: &[r#"{"nid": 12}"#, r#"{"nid": "all"}"#],
         locks: membership_checks::membership_lock,
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(node_resume(run)),
 };

@@ -1,13 +1,12 @@
 //! `node_state`: reports which nodes are online.
 
-use crate::node_selector;
-use crate::{Job, JobError, Run};
+use crate::{Job, JobError, Run, node_selector};
 use serde_json::{Map, Value, json};
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::membership::MemberLiveness;
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "node_state",
         group: "cluster",
         summary: "Show which nodes are online",
@@ -16,7 +15,7 @@ pub(crate) static JOB: Job = Job {
             suspended (it is online, but runs no commands). `node_info` reports more about a \
             node.",
         everyone: true,
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(node_state(run)),
 };

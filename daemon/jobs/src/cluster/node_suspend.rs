@@ -1,13 +1,12 @@
 //! `node_suspend`: stops commands from running on nodes.
 
 use crate::cluster::membership_checks;
-use crate::node_selector;
 use crate::params::params;
-use crate::{Job, JobError, Run};
+use crate::{Job, JobError, Run, node_selector};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::Declaration;
 
 params! { struct Args<'a> {
     /// the nodes to suspend: ids, names, `label=value`, `group:g` or `all`
@@ -15,7 +14,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "node_suspend",
         group: "cluster",
         summary: "Stop nodes from running new commands",
@@ -26,7 +25,7 @@ pub(crate) static JOB: Job = Job {
         params: Args::PARAMS,
         examples: &[r#"{"nid": 12}"#, r#"{"nid": ["n12", "rack=b"]}"#],
         locks: membership_checks::membership_lock,
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(node_suspend(run)),
 };

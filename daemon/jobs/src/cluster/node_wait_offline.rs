@@ -2,25 +2,24 @@
 
 use crate::cluster::membership_checks;
 use crate::cluster::node_wait_ready::{Args, wait_for_nodes};
-use crate::node_selector;
-use crate::{Job, JobError, Run};
+use crate::{Job, JobError, Run, node_selector};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode};
+use tiebeam_core::job::declaration::{Declaration, ExecutionMode};
 use tiebeam_core::membership::MemberLiveness;
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "node_wait_offline",
         group: "cluster",
         summary: "Wait until nodes are offline",
         description: "A node is offline when the master has not heard from it for one election \
             timeout. Returns `{offline: [node], pending: [node]}`. If a node still responds \
             after `timeout` seconds, the outcome is `timeout`.",
-        execution: JobExecutionMode::Long,
+        execution: ExecutionMode::Long,
         params: Args::PARAMS,
         examples: &[r#"{"nids": 13}"#, r#"{"nids": ["n13"], "timeout": 5}"#],
         deadline_s: Some(3700),
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(node_wait_offline(run)),
 };

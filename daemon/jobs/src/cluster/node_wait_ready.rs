@@ -1,11 +1,10 @@
 //! `node_wait_ready`: waits until nodes are ready.
 
-use crate::node_selector;
 use crate::params::params;
-use crate::{Job, JobError, Run};
+use crate::{Job, JobError, Run, node_selector};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode};
+use tiebeam_core::job::declaration::{Declaration, ExecutionMode};
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_proto::Outcome;
 
@@ -23,7 +22,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "node_wait_ready",
         group: "cluster",
         summary: "Wait until nodes are ready",
@@ -31,11 +30,11 @@ pub(crate) static JOB: Job = Job {
             taken up its configured role, so that a voter votes. Returns `{ready: [node], \
             pending: [node]}`. If a node is not ready after `timeout` seconds, the outcome \
             is `timeout`.",
-        execution: JobExecutionMode::Long,
+        execution: ExecutionMode::Long,
         params: Args::PARAMS,
         examples: &[r#"{"nids": "all"}"#, r#"{"nids": [11, 12], "timeout": 5}"#],
         deadline_s: Some(3700),
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(node_wait_ready(run)),
 };

@@ -6,8 +6,8 @@ use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::ConfigPath;
-use tiebeam_core::config_tree::ConfigTreeNode;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::config::tree::TreeNode;
+use tiebeam_core::job::declaration::Declaration;
 
 /// Maximum number of values in the job's output, which is limited because the history stores it.
 const VALUES_MAX: usize = 5_000;
@@ -18,7 +18,7 @@ params! { struct Args {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "config_blame",
         group: "configuration",
         summary: "Show which job last wrote each value",
@@ -30,7 +30,7 @@ pub(crate) static JOB: Job = Job {
         scope: Some(|state, caller, params| {
             covering_permits("config_blame", state, caller, params)
         }),
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(config_blame(run)),
 };
@@ -62,7 +62,7 @@ async fn config_blame(run: Run) -> Result<Value, JobError> {
 
 /// Collects the path and revision of each value and empty map below `node`. Stops once `VALUES_MAX`
 /// is exceeded.
-fn collect_leaves(node: &ConfigTreeNode, at: &ConfigPath, out: &mut Vec<(ConfigPath, u64)>) {
+fn collect_leaves(node: &TreeNode, at: &ConfigPath, out: &mut Vec<(ConfigPath, u64)>) {
     match node.as_map().filter(|map| !map.is_empty()) {
         _ if out.len() > VALUES_MAX => {}
         None => out.push((at.clone(), node.revision())),

@@ -6,7 +6,7 @@ use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::ConfigPath;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 
 params! { struct Args {
     /// the path to delete, below `app`, such as app/web/port
@@ -16,7 +16,7 @@ params! { struct Args {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "config_delete",
         group: "configuration",
         summary: "Delete a path from the `app` section of the configuration",
@@ -32,7 +32,7 @@ pub(crate) static JOB: Job = Job {
         scope: Some(|state, caller, params| {
             covering_permits("config_delete", state, caller, params)
         }),
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(config_delete(run)),
 };

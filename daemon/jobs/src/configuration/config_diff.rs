@@ -8,8 +8,8 @@ use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::{ConfigPath, ConfigTree, config_tree, tree_diff};
+use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::{ConfigPath, ConfigTree, config};
 
 params! { struct Args {
     /// the earlier revision
@@ -19,7 +19,7 @@ params! { struct Args {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "config_diff",
         group: "configuration",
         summary: "Show what changed between two revisions",
@@ -29,7 +29,7 @@ pub(crate) static JOB: Job = Job {
         params: Args::PARAMS,
         examples: &[r#"{"from": 17}"#, r#"{"from": 17, "to": 20}"#],
         scope: Some(|state, caller, params| covering_permits("config_diff", state, caller, params)),
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(config_diff(run)),
 };
@@ -38,14 +38,14 @@ async fn config_diff(run: Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
     let old = normalize_secrets(&config_at_revision(&run, args.from)?)?;
     let new = normalize_secrets(&config_at_revision(&run, args.to)?)?;
-    let changes = tree_diff::diff_trees(&old, &new, &ConfigPath::root());
+    let changes = config::diff::diff_trees(&old, &new, &ConfigPath::root());
     let Some(paths) = permitted_paths(&run, "config_diff") else { return Ok(json!(changes)) };
     let by_path =
         BTreeMap::from_iter(changes.iter().map(|it| ConfigPath::from_unchecked(&it.path)).zip(0..));
     let mut own = Vec::new();
     for at in &paths {
         for place in BTreeSet::from_iter(at.overlaps_in(&by_path).copied()) {
-            own.extend(tree_diff::changes_within(&changes[place..=place], at));
+            own.extend(config::diff::changes_within(&changes[place..=place], at));
         }
     }
     Ok(json!(Redactor::new(&run).redact_changes(own)))
@@ -65,7 +65,7 @@ fn normalize_secrets(from: &ConfigTree) -> Result<ConfigTree, JobError> {
 
 fn commitments_to_secret_leaves(value: Value) -> Value {
     if let Some(digest) = secret_commitment_digest(&value) {
-        return config_tree::encode_sealed_secret("", digest);
+        return config::tree::encode_sealed_secret("", digest);
     }
     match value {
         Value::Object(object) => {

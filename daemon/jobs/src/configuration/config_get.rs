@@ -5,7 +5,7 @@ use crate::config_path_permits::covering_permits;
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
+use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::{ConfigPath, ConfigTree};
 use tiebeam_proto::RpcError;
 
@@ -19,7 +19,7 @@ params! { struct Args {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "config_get",
         group: "configuration",
         summary: "Show the configuration or a part of it",
@@ -31,7 +31,7 @@ pub(crate) static JOB: Job = Job {
         examples: &["{}", r#"{"path": "app/web", "revision": 17}"#],
         precheck: check_params,
         scope: Some(|state, caller, params| covering_permits("config_get", state, caller, params)),
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(config_get(run)),
 };

@@ -9,7 +9,7 @@ use crate::reader::{ConfigChangeQuery, HistoryScanCoverage, JobHistoryReader};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::ops::ControlFlow;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
+use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::record::{Change, ChangeOp, JobRecord};
 use tiebeam_proto::timeline::rows;
@@ -36,7 +36,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "config_log",
         group: "configuration",
         summary: "List configuration changes, newest first",
@@ -48,7 +48,7 @@ pub(crate) static JOB: Job = Job {
         examples: &["{}", r#"{"path": "users", "since": "2026-11-01T00:00:00Z", "limit": 10}"#],
         precheck: check_params,
         scope: Some(|state, caller, params| covering_permits("config_log", state, caller, params)),
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| run.run_history_scan(config_log),
 };
@@ -140,7 +140,7 @@ fn restrict_record_to_path(
     at: &ConfigPath,
     redactor: &Redactor<'_>,
 ) -> Option<JobRecord> {
-    let changes = tiebeam_core::tree_diff::changes_within(&record.change, at);
+    let changes = tiebeam_core::config::diff::changes_within(&record.change, at);
     if *changes != *record.change {
         record.reason = None;
     }
@@ -182,7 +182,7 @@ fn initial_revision_entry(state: &State, path: &ConfigPath) -> Option<(Option<Ti
     if !(path.is_root() || old || (made && path.depth() == 1)) {
         return None;
     }
-    let nodes = state.config.get(&tiebeam_core::config_path::path(&["nodes"]));
+    let nodes = state.config.get(&tiebeam_core::config::path::path(&["nodes"]));
     let time = nodes.and_then(|nodes| nodes.as_map()).and_then(|nodes| {
         let added = nodes.iter().filter_map(|(_, node)| node.as_map()?.get("added"));
         let mut first =

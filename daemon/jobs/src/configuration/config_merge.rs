@@ -10,8 +10,8 @@ use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::ConfigPath;
-use tiebeam_core::config_tree::merge_patch;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
+use tiebeam_core::config::tree::merge_patch;
+use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_proto::RpcError;
 
 params! { struct Args<'a> {
@@ -27,7 +27,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "config_merge",
         group: "configuration",
         summary: "Merge a map into the `app` section of the configuration",
@@ -46,7 +46,7 @@ pub(crate) static JOB: Job = Job {
         scope: Some(|state, caller, params| {
             covering_permits("config_merge", state, caller, params)
         }),
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(config_merge(run)),
 };

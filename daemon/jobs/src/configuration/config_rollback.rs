@@ -8,11 +8,11 @@ use crate::error::invalid_param;
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::config_path::path;
-use tiebeam_core::config_sections::{self, ConfigRollbackRule, SECTIONS};
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
-use tiebeam_core::path_lock::JobPathLock;
-use tiebeam_core::{ConfigPath, State};
+use tiebeam_core::config::path::path;
+use tiebeam_core::config::sections::{RollbackRule, SECTIONS};
+use tiebeam_core::job::declaration::{Declaration, Params};
+use tiebeam_core::job::path_lock::PathLock;
+use tiebeam_core::{ConfigPath, State, config};
 use tiebeam_proto::{ErrorCode, RpcError};
 
 params! { struct Args {
@@ -23,7 +23,7 @@ params! { struct Args {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "config_rollback",
         group: "configuration",
         summary: "Create a new revision with the content of an old one",
@@ -38,7 +38,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"revision": 17, "path": "app/web"}"#, r#"{"revision": 17}"#],
         locks,
         precheck: check_params,
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(config_rollback(run)),
 };
@@ -46,13 +46,13 @@ pub(crate) static JOB: Job = Job {
 /// Locks only the config sections that are rolled back. A lock on the whole configuration would
 /// have to wait for every running job that holds a lock, such as a slow service restart. All other
 /// changes would be blocked during that wait.
-fn locks(_: &State, params: &Params) -> Vec<JobPathLock> {
+fn locks(_: &State, params: &Params) -> Vec<PathLock> {
     let args = Args::read(params);
     match args.path.as_str() {
-        "" => config_sections::sections_allowing_rollback()
-            .map(|(section, _)| JobPathLock::write(section))
+        "" => config::sections::sections_allowing_rollback()
+            .map(|(section, _)| PathLock::write(section))
             .collect(),
-        path => vec![JobPathLock::write(path)],
+        path => vec![PathLock::write(path)],
     }
 }
 
@@ -61,19 +61,19 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
     let text = args.path.as_str();
     let path = ConfigPath::parse(text).unwrap_or_default();
     let names: Vec<_> = path.segments().collect();
-    let rollback = config_sections::find_section(path.section()).map(|section| section.rollback);
+    let rollback = config::sections::find_section(path.section()).map(|section| section.rollback);
     match (path.section(), names.get(1)) {
         ("", _) => Ok(()),
-        _ if rollback == Some(ConfigRollbackRule::Membership) => {
+        _ if rollback == Some(RollbackRule::Membership) => {
             let text = "nodes and the cluster's identity are not rolled back";
             let error = RpcError::new(ErrorCode::Forbidden, text).field("path");
             Err(error.hint("use the jobs of the group cluster"))
         }
-        _ if rollback == Some(ConfigRollbackRule::Devices) => {
+        _ if rollback == Some(RollbackRule::Devices) => {
             let error = invalid_param("path", "devices and what they use are not rolled back");
             Err(error.hint("device_import takes the `devices` of an older revision as yaml"))
         }
-        (section, _) if rollback == Some(ConfigRollbackRule::External) => {
+        (section, _) if rollback == Some(RollbackRule::External) => {
             Err(invalid_param("path", format!("{section} is not rolled back; use its own jobs")))
         }
         ("ssl", Some(name)) if rollback_rules::CERTIFICATE_KEYS.contains(&&**name) => {
@@ -95,7 +95,7 @@ async fn config_rollback(run: Run) -> Result<Value, JobError> {
     let revision = args.revision;
     let old = super::config_get::redacted_config_at_revision(&run, revision)?;
     let mut skipped = Vec::new();
-    for (section, jobs) in config_sections::sections_allowing_rollback() {
+    for (section, jobs) in config::sections::sections_allowing_rollback() {
         let section = path(&[section]);
         let at = if section.covers(&wanted) { wanted.clone() } else { section.clone() };
         if !wanted.covers(&at) {
@@ -116,9 +116,8 @@ async fn config_rollback(run: Run) -> Result<Value, JobError> {
         )?;
     }
     if wanted.is_root() {
-        let fixed = SECTIONS
-            .iter()
-            .filter(|section| !matches!(section.rollback, ConfigRollbackRule::With(_)));
+        let fixed =
+            SECTIONS.iter().filter(|section| !matches!(section.rollback, RollbackRule::With(_)));
         for section in fixed.map(|section| path(&[section.name])) {
             if run.state().config.redacted_value(&section) != old.redacted_value(&section) {
                 skipped.push(format!("{section}: is not rolled back"));

@@ -5,11 +5,11 @@ use crate::error::invalid_param;
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::config_path::path;
-use tiebeam_core::config_tree::sealed_secret_digest;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
-use tiebeam_core::path_lock::JobPathLock;
-use tiebeam_core::{ConfigPath, ConfigTree, config_validation};
+use tiebeam_core::config::path::path;
+use tiebeam_core::config::tree::sealed_secret_digest;
+use tiebeam_core::job::declaration::{Declaration, Params};
+use tiebeam_core::job::path_lock::PathLock;
+use tiebeam_core::{ConfigPath, ConfigTree, config};
 use tiebeam_proto::RpcError;
 
 params! { struct Args<'a> {
@@ -20,7 +20,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "config_schema_set",
         group: "configuration",
         summary: "Set the schema for a path in the `app` section",
@@ -41,10 +41,10 @@ pub(crate) static JOB: Job = Job {
         ],
         locks: |_, params| {
             let covered = Args::read(params).path;
-            vec![JobPathLock::read(covered.as_str()), JobPathLock::write("schemas")]
+            vec![PathLock::read(covered.as_str()), PathLock::write("schemas")]
         },
         precheck: check_params,
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(config_schema_set(run)),
 };
@@ -70,7 +70,7 @@ async fn config_schema_set(run: Run) -> Result<Value, JobError> {
         }
         return Ok(json!(run.config_changes()));
     }
-    config_validation::check_schema(&covered, &wanted)
+    config::validation::check_schema(&covered, &wanted)
         .map_err(|why| JobError::failed(why.to_string()))?;
     if has_ignored_secret_mark(&wanted) {
         return Err(JobError::failed(
@@ -86,7 +86,7 @@ async fn config_schema_set(run: Run) -> Result<Value, JobError> {
                     config_delete, set the schema, then set a new secret"
             )));
         }
-        config_validation::check_against_schema(&covered, &wanted, &value)?;
+        config::validation::check_against_schema(&covered, &wanted, &value)?;
     }
     run.set_config(&schema_path, Value::String(wanted.to_string()))?;
     Ok(json!(run.config_changes()))
@@ -101,7 +101,7 @@ pub(crate) fn plaintext_secret_paths(
 ) -> Vec<ConfigPath> {
     let Some(value) = config.redacted_value(covered) else { return Vec::new() };
     let mut places = Vec::new();
-    config_validation::collect_secret_paths(wanted, &value, covered, &mut places);
+    config::validation::collect_secret_paths(wanted, &value, covered, &mut places);
     places.retain(|place| {
         let stored = config.get(place).map(|node| node.to_sealed_value());
         stored.is_some_and(|stored| sealed_secret_digest(&stored).is_none())
@@ -110,9 +110,9 @@ pub(crate) fn plaintext_secret_paths(
 }
 
 /// Whether the schema marks a value as secret (`"secret": true` or `"writeOnly": true`) in a place
-/// where [`config_validation::collect_secret_paths`] does not look.
+/// where [`config::validation::collect_secret_paths`] does not look.
 fn has_ignored_secret_mark(wanted: &Value) -> bool {
-    let Some(object) = wanted.as_object().filter(|_| !config_validation::is_secret(wanted)) else {
+    let Some(object) = wanted.as_object().filter(|_| !config::validation::is_secret(wanted)) else {
         return false;
     };
     object.iter().any(|(keyword, below)| match keyword.as_str() {

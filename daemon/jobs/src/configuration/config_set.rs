@@ -9,7 +9,7 @@ use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::ConfigPath;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 
 params! { struct Args<'a> {
     /// the path to set, below `app`, such as app/web/port
@@ -22,7 +22,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "config_set",
         group: "configuration",
         summary: "Set a value in the `app` section of the configuration",
@@ -38,7 +38,7 @@ pub(crate) static JOB: Job = Job {
         suspect_params: |state, params| suspect_params(state, params, |_, value| value.clone()),
         precheck: check_app_path,
         scope: Some(|state, caller, params| covering_permits("config_set", state, caller, params)),
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(config_set(run)),
 };

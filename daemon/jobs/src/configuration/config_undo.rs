@@ -11,10 +11,10 @@ use crate::template_changes::{
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeSet;
-use tiebeam_core::config_path::{path, without_descendants};
-use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::path_lock::JobPathLock;
-use tiebeam_core::{ConfigPath, config_sections, feature_level, templates, tree_diff};
+use tiebeam_core::config::path::{path, without_descendants};
+use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::job::path_lock::PathLock;
+use tiebeam_core::{ConfigPath, config, feature_level, templates};
 use tiebeam_proto::record::Change;
 
 params! { struct Args {
@@ -25,7 +25,7 @@ params! { struct Args {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "config_undo",
         group: "configuration",
         summary: "Undo one revision and keep later changes",
@@ -37,13 +37,13 @@ pub(crate) static JOB: Job = Job {
         params: Args::PARAMS,
         examples: &[r#"{"revision": 17}"#],
         locks: |_, _| {
-            config_sections::sections_allowing_rollback()
-                .map(|(section, _)| JobPathLock::write(section))
+            config::sections::sections_allowing_rollback()
+                .map(|(section, _)| PathLock::write(section))
                 .collect()
         },
         since_level: feature_level::PER_NODE,
         scope: Some(|state, caller, params| covering_permits("config_undo", state, caller, params)),
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(config_undo(run)),
 };
@@ -56,7 +56,7 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
         let text = format!("no job made revision {revision}, so nothing can be taken back");
         return Err(JobError::Failed(text));
     };
-    let before = tree_diff::config_before_changes(&after, &record.change, 0)?;
+    let before = config::diff::config_before_changes(&after, &record.change, 0)?;
     let paths = paths_to_revert(&record.change);
     let permitted = permitted_paths(&run, "config_undo");
     let is_outside = |own| !paths.iter().all(|at| at.is_within(own));
@@ -67,7 +67,7 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
     let mut left_out = Vec::new();
     for at in paths {
         let Some(jobs) = jobs_needed_to_undo(&run, at.section()) else {
-            let section = config_sections::SECTIONS.iter().find(|it| it.name == at.section());
+            let section = config::sections::SECTIONS.iter().find(|it| it.name == at.section());
             let remedy = section.and_then(|it| it.changed_by).map(|jobs| format!("; use {jobs}"));
             left_out.push(format!("{at}: is not taken back{}", remedy.unwrap_or_default()));
             continue;
@@ -106,7 +106,7 @@ fn jobs_needed_to_undo(run: &Run, section: &str) -> Option<&'static [&'static st
     if section == templates::SECTION && run.state().feature_level >= feature_level::SITE_SAFETY {
         return Some(&["template_set", "template_remove"]);
     }
-    let mut sections = config_sections::sections_allowing_rollback();
+    let mut sections = config::sections::sections_allowing_rollback();
     sections.find(|(name, _)| *name == section).map(|(_, jobs)| jobs)
 }
 
@@ -136,7 +136,7 @@ fn paths_to_revert(changes: &[Change]) -> Vec<ConfigPath> {
     };
     let wanted: BTreeSet<ConfigPath> = changed.map(revert_unit).collect();
     let order = |at: &ConfigPath| {
-        config_sections::sections_allowing_rollback()
+        config::sections::sections_allowing_rollback()
             .position(|(section, _)| section == at.section())
     };
     let mut paths = Vec::from_iter(without_descendants(&wanted));

@@ -1,11 +1,10 @@
 //! `config_wait`: waits until nodes have written a config revision to their `config/cluster.yaml`.
 
-use crate::node_selector;
 use crate::params::params;
-use crate::{Job, JobError, Run};
+use crate::{Job, JobError, Run, node_selector};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode};
+use tiebeam_core::job::declaration::{Declaration, ExecutionMode};
 use tiebeam_proto::Outcome;
 
 params! { struct Args<'a> {
@@ -18,7 +17,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "config_wait",
         group: "configuration",
         summary: "Wait until nodes have published a revision",
@@ -26,11 +25,11 @@ pub(crate) static JOB: Job = Job {
             `config/cluster.yaml`. This job waits for that file, which matters to programs \
             that read it. Returns `{published: [node], pending: [node]}`. If a node has not \
             published the revision after `timeout_s` seconds, the outcome is `timeout`.",
-        execution: JobExecutionMode::Long,
+        execution: ExecutionMode::Long,
         params: Args::PARAMS,
         examples: &[r#"{"revision": 18}"#, r#"{"revision": 18, "nodes": [11], "timeout_s": 5}"#],
         deadline_s: Some(3700),
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(config_wait(run)),
 };

@@ -6,9 +6,9 @@ use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_core::config_validation::overlapping_schemas;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::config::validation::overlapping_schemas;
+use tiebeam_core::job::declaration::{Declaration, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::unconfirmed_changes::{
     ConfigValueBeforeChange, UnconfirmedChange, UnconfirmedChangeUndoEntry,
@@ -24,17 +24,17 @@ params! { struct Args<'a> {
 /// The declaration that `config_confirm` and `config_revert` share. Neither job requires a group
 /// membership, because the unconfirmed change may have removed its own author's rights. The job
 /// functions instead check that the caller is that author or an administrator.
-const DECLARATION: JobDeclaration = JobDeclaration {
+const DECLARATION: Declaration = Declaration {
     group: "configuration",
     params: Args::PARAMS,
     everyone: true,
     examples: &[r#"{"job_id": "11.60"}"#],
     since_level: feature_level::CHANGE_CONTROL,
-    ..JobDeclaration::MODIFY
+    ..Declaration::MODIFY
 };
 
 pub(crate) static CONFIRM: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "config_confirm",
         summary: "Keep a change that was made with `confirm_within_s`",
         description: "Only the change's user and `exaadm` can confirm it. The job fails if the \
@@ -45,7 +45,7 @@ pub(crate) static CONFIRM: Job = Job {
 };
 
 pub(crate) static REVERT: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "config_revert",
         summary: "Take back a change that waits for its confirmation",
         description: "Makes a new revision with the old values, including secrets. Only the \
@@ -54,7 +54,7 @@ pub(crate) static REVERT: Job = Job {
             diff.",
         locks: |state, params| {
             let paths = state.unconfirmed_change(job_id(params)).into_iter().flat_map(|c| &c.paths);
-            paths.map(|changed| JobPathLock::write(&changed.path)).collect()
+            paths.map(|changed| PathLock::write(&changed.path)).collect()
         },
         ..DECLARATION
     },

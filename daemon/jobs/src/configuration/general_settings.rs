@@ -4,9 +4,9 @@ use crate::error::invalid_param;
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::general_settings::{ClusterSettingDeclaration, ClusterSettingError};
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::config::general_settings::{Setting, SettingError};
+use tiebeam_core::job::declaration::{Declaration, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_proto::RpcError;
 
 params! { struct Args<'a> {
@@ -15,7 +15,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "general_settings",
         group: "configuration",
         summary: "Change general settings",
@@ -32,20 +32,18 @@ pub(crate) static JOB: Job = Job {
             let wanted = parse_setting_changes(params).unwrap_or_default();
             wanted
                 .iter()
-                .map(|(setting, _)| JobPathLock::write(setting.config_path().as_str()))
+                .map(|(setting, _)| PathLock::write(setting.config_path().as_str()))
                 .collect()
         },
         precheck: |params| parse_setting_changes(params).map(drop),
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(general_settings(run)),
 };
 
 /// Parses the `changes` parameter into settings and their new values. An error names the offending
 /// key.
-fn parse_setting_changes(
-    params: &Params,
-) -> Result<Vec<(&'static ClusterSettingDeclaration, Value)>, RpcError> {
+fn parse_setting_changes(params: &Params) -> Result<Vec<(&'static Setting, Value)>, RpcError> {
     let mut wanted = Vec::new();
     let sections = Args::read(params).changes.into_iter().flatten();
     for (section, keys) in sections {
@@ -55,7 +53,7 @@ fn parse_setting_changes(
         };
         for (key, value) in keys {
             let field = format!("{field}.{}", sanitize_key(key));
-            let setting = ClusterSettingDeclaration::find(section, key).map_err(|_| {
+            let setting = Setting::find(section, key).map_err(|_| {
                 invalid_param(&field, format!("there is no setting {}", &field["changes.".len()..]))
                     .hint("settings_list shows them all")
             })?;
@@ -73,7 +71,7 @@ fn parse_setting_changes(
     Ok(wanted)
 }
 
-fn setting_error(field: &str, error: &ClusterSettingError) -> RpcError {
+fn setting_error(field: &str, error: &SettingError) -> RpcError {
     invalid_param(field, error.to_string())
 }
 

@@ -8,7 +8,7 @@
 use crate::app_config_writes::secret_commitment_digest;
 use serde_json::{Map, Value, json};
 use tiebeam_core::ConfigPath;
-use tiebeam_core::config_tree::sealed_secret_digest;
+use tiebeam_core::config::tree::sealed_secret_digest;
 
 /// The keys of the `ssl` section that form one certificate and are restored only together.
 pub(crate) const CERTIFICATE_KEYS: [&str; 3] = ["certificate", "authority", "key"];
@@ -121,8 +121,8 @@ pub(crate) fn user_after_rollback(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use tiebeam_core::config_path::path;
-    use tiebeam_core::config_tree::encode_sealed_secret;
+    use tiebeam_core::config::path::path;
+    use tiebeam_core::config::tree::encode_sealed_secret;
 
     #[test]
     fn no_secret_comes_back_and_none_is_lost() {

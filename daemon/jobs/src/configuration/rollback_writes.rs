@@ -9,11 +9,11 @@ use crate::configuration::config_schema_set::plaintext_secret_paths;
 use crate::configuration::rollback_rules;
 use crate::{JobError, Run};
 use serde_json::{Map, Value, json};
-use tiebeam_core::config_path::path;
-use tiebeam_core::config_tree::sealed_secret_digest;
-use tiebeam_core::job_declaration::Params;
+use tiebeam_core::config::path::path;
+use tiebeam_core::config::tree::sealed_secret_digest;
+use tiebeam_core::job::declaration::Params;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
-use tiebeam_core::{ConfigPath, config_validation};
+use tiebeam_core::{ConfigPath, config};
 
 /// Explains why the caller lacks the right to run one of `jobs`. Returns `None` if the caller may
 /// run them all.
@@ -39,8 +39,8 @@ pub(crate) fn finish_rollback(run: &Run, left_out: Vec<String>) -> Result<Value,
 fn refuse_plaintext_secrets(run: &Run) -> Result<(), JobError> {
     run.last_change_revision(&path(&["schemas"]));
     let config = run.config();
-    let before = config_validation::overlapping_schemas(&run.state().config, &ConfigPath::root());
-    for (covered, schema) in config_validation::overlapping_schemas(&config, &ConfigPath::root()) {
+    let before = config::validation::overlapping_schemas(&run.state().config, &ConfigPath::root());
+    for (covered, schema) in config::validation::overlapping_schemas(&config, &ConfigPath::root()) {
         if !before.iter().any(|(at, known)| *at == covered && *known == schema) {
             // Add the config path that this restored schema covers to the job's read set, so that a
             // concurrent write there causes a conflict. Otherwise another job could store a

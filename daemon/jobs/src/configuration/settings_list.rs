@@ -1,13 +1,12 @@
 //! `settings_list`: lists the general settings.
 
 use crate::error::invalid_param;
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::general_settings::SETTINGS;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
+use tiebeam_core::config::general_settings::SETTINGS;
+use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_proto::RpcError;
 
 params! { struct Args<'a> {
@@ -16,7 +15,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "settings_list",
         group: "configuration",
         summary: "List the general settings",
@@ -26,7 +25,7 @@ pub(crate) static JOB: Job = Job {
         params: Args::PARAMS,
         examples: &["{}", r#"{"sections": ["jobs"]}"#],
         precheck: check_params,
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(settings_list(run)),
 };

@@ -5,13 +5,12 @@ use super::backup_lookup::{self, RemoteVolumeBackups, backup_path};
 use super::backup_params::{self, VOLUME_ID, VOLUME_NAME, resolve_backup_volume};
 use super::database_lookup::{self, DB_NAME};
 use crate::backup_store_lookup::{SECTION, backup_store_client, remote_volume_operation};
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_databases::backup_catalog::DatabaseBackupCatalogEntry;
 use tiebeam_databases::backup_upgrade_node_requests::DatabaseBackupStoreOperation;
@@ -26,7 +25,7 @@ params! { struct DeleteArgs<'a> {
 }}
 
 pub(crate) static DELETE: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_backups_delete",
         summary: "Delete backups of a database",
         description: "Also removes the WAL that only they need. This cannot be undone. The job is \
@@ -50,7 +49,7 @@ params! { struct ChangeExpirationArgs<'a> {
 }}
 
 pub(crate) static CHANGE_EXPIRATION: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_backup_change_expiration",
         summary: "Change when backups expire",
         description: "A backup that has expired is removed by the database's next backup.",

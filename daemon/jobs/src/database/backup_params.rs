@@ -4,8 +4,8 @@
 use super::database_lookup::{self, database_name};
 use crate::backup_store_lookup::{can_hold_backups, find_remote_volume};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
@@ -36,18 +36,18 @@ const UNIX_TIME_MIN_S: i64 = 1_000_000_000;
 
 /// The declaration defaults for a job that changes a database's backups. A lock allows one such job
 /// per database at a time.
-pub(super) const ACT: JobDeclaration = JobDeclaration {
+pub(super) const ACT: Declaration = Declaration {
     locks: |_, params| vec![backups_lock(database_name(params))],
     since_level: feature_level::BACKUPS,
     ..database_lookup::ACT
 };
 
 /// The defaults for a job that reads a database's backups.
-pub(super) const READ: JobDeclaration =
-    JobDeclaration { since_level: feature_level::BACKUPS, ..database_lookup::READ };
+pub(super) const READ: Declaration =
+    Declaration { since_level: feature_level::BACKUPS, ..database_lookup::READ };
 
-pub(super) fn backups_lock(database: &str) -> JobPathLock {
-    JobPathLock::write(format!("database-backups/{database}"))
+pub(super) fn backups_lock(database: &str) -> PathLock {
+    PathLock::write(format!("database-backups/{database}"))
 }
 
 /// The name and the id of the remote volume that the job names.

@@ -8,13 +8,13 @@ use crate::{Job, JobError, Run};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::Arc;
-use tiebeam_core::job_declaration::{JobDeclaration, no_locks};
+use tiebeam_core::job::declaration::{Declaration, no_locks};
 use tiebeam_databases::database_node_requests::DatabaseNodeOperation;
 
 const POLL_INTERVAL_MS: u64 = 50;
 
 pub(crate) static PROGRESS: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_backup_progress",
         summary: "Show the progress of a database's running backup",
         description: "Returns `{Comment, Progress, Type}`. `Progress` is the percentage that is \
@@ -25,7 +25,7 @@ pub(crate) static PROGRESS: Job = Job {
 };
 
 pub(crate) static ABORT: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_backup_abort",
         summary: "Cancel a database's running backup",
         description: "Ends when the backup has stopped. The next backup removes its files.",

@@ -12,9 +12,9 @@ use crate::schedules::schedule_config::{ScheduleConfig, all_schedules};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::schedules::SECTION;
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::RpcError;
@@ -35,9 +35,9 @@ const WEEKDAY: Param =
     Param::optional("weekday", ParamType::IntOrLine, "as in cron; 0 is Sunday (at first: *)");
 const ENABLED: Param = Param::optional("enabled", ParamType::Bool, "false pauses the schedule");
 
-const MODIFY: JobDeclaration = JobDeclaration {
-    kind: JobDeclaration::MODIFY.kind,
-    locks: |_, _| vec![JobPathLock::write(SECTION)],
+const MODIFY: Declaration = Declaration {
+    kind: Declaration::MODIFY.kind,
+    locks: |_, _| vec![PathLock::write(SECTION)],
     precheck: check_schedule_params,
     ..backup_params::READ
 };
@@ -59,7 +59,7 @@ params! { struct AddArgs<'a> {
 }}
 
 pub(crate) static ADD: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_backup_add_schedule",
         summary: "Back a database up by a schedule",
         description: "The backups run as jobs of yours, and `schedule_list` shows them. All \
@@ -89,7 +89,7 @@ params! { struct ChangeArgs<'a> {
 }}
 
 pub(crate) static CHANGE: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_backup_modify_schedule",
         summary: "Change a backup schedule",
         description: "What you leave out stays. The backups then run as jobs of yours.",
@@ -108,7 +108,7 @@ params! { struct RemoveArgs<'a> {
 }}
 
 pub(crate) static REMOVE: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_backup_remove_schedule",
         summary: "Remove a backup schedule",
         description: "The backups stay, and the database goes on archiving its WAL.",

@@ -8,17 +8,17 @@ use crate::database_handle::JobDatabaseHandle;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tiebeam_core::database_failover::DatabaseFailoverStep;
-use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_databases::agent_rules::FREE_BYTES_MIN;
 use tiebeam_databases::database_config::{ResolvedDatabase, directories_lock_path};
 use tiebeam_databases::database_health::DatabaseHealthView;
 use tiebeam_databases::size_units::format_size;
 
 /// The declaration defaults for a job that replaces a database's data directory.
-pub(super) const DECLARATION: JobDeclaration = JobDeclaration {
+pub(super) const DECLARATION: Declaration = Declaration {
     locks: |_, params| {
-        vec![JobPathLock::write(directories_lock_path(database_lookup::database_name(params)))]
+        vec![PathLock::write(directories_lock_path(database_lookup::database_name(params)))]
     },
     ..database_lookup::CHANGE
 };

@@ -1,13 +1,12 @@
 //! Finds the database that a job names, and declines the job if the database is in the wrong state
 //! for it.
 
-use super::db_configure;
-use super::node_change_jobs;
+use super::{db_configure, node_change_jobs};
 use crate::database_handle::JobDatabaseHandle;
 use crate::params::params;
 use crate::{JobError, Run};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_core::{State, feature_level};
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
@@ -31,22 +30,22 @@ params! { struct Args<'a> {
 }}
 
 /// The defaults for a job that reads one database.
-pub(super) const READ: JobDeclaration = JobDeclaration {
+pub(super) const READ: Declaration = Declaration {
     group: "database",
     params: Args::PARAMS,
     groups: &["root", "exaadm", "exadbadm"],
     examples: &[r#"{"db_name": "shop"}"#],
     state_check: |state, _, params| find_database(state, params).map(drop),
     since_level: feature_level::DATABASES,
-    ..JobDeclaration::READ
+    ..Declaration::READ
 };
 
 /// The declaration defaults for a job that acts on one database. Such a job takes no lock. It may
 /// wait for instances that only `db_failover` can bring back, and a lock would keep `db_failover`
 /// from running meanwhile.
-pub(super) const ACT: JobDeclaration = JobDeclaration {
-    kind: JobDeclaration::ACT.kind,
-    execution: JobDeclaration::ACT.execution,
+pub(super) const ACT: Declaration = Declaration {
+    kind: Declaration::ACT.kind,
+    execution: Declaration::ACT.execution,
     deadline_s: Some(7 * 86_400),
     targets: |state, _, params| {
         let database = find_database(state, params)?;
@@ -71,12 +70,12 @@ pub(super) const ACT: JobDeclaration = JobDeclaration {
 };
 
 /// The defaults for a job that changes a database's nodes or parameters.
-pub(super) const CHANGE: JobDeclaration =
-    JobDeclaration { since_level: feature_level::DATABASE_CHANGES, ..ACT };
+pub(super) const CHANGE: Declaration =
+    Declaration { since_level: feature_level::DATABASE_CHANGES, ..ACT };
 
 /// The defaults for a job that restarts instances. Two such jobs never run at the same time.
-pub(super) const RESTART: JobDeclaration = JobDeclaration {
-    locks: |_, params| vec![JobPathLock::write(restarts_lock_path(database_name(params)))],
+pub(super) const RESTART: Declaration = Declaration {
+    locks: |_, params| vec![PathLock::write(restarts_lock_path(database_name(params)))],
     ..CHANGE
 };
 

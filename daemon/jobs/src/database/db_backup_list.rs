@@ -6,7 +6,7 @@ use super::database_lookup::{self, DB_NAME};
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 use tiebeam_databases::backup_catalog::DatabaseBackupCatalogEntry;
 
 params! { struct Args<'a> {
@@ -16,7 +16,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_backup_list",
         summary: "List the backups of a database",
         description: "Reads all remote volumes, so it also finds the backups of another cluster. \

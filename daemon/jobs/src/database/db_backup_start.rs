@@ -10,8 +10,8 @@ use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::live_job::parse_job_id;
+use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::job::live::parse_job_id;
 use tiebeam_databases::backup_catalog::DatabaseBackupCatalogEntry;
 use tiebeam_databases::backup_upgrade_node_requests::{
     DatabaseBackupOptions, DatabaseBackupStoreOperation,
@@ -30,7 +30,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_backup_start",
         summary: "Back a running database up to a remote volume",
         description: "The first backup is full, and from then on the database archives its WAL to \

@@ -6,14 +6,13 @@ use super::rolling_restart::{self, DatabaseRollingRestart};
 use super::{db_set, major_upgrade, node_capacity_checks};
 use crate::data_volume_access::{self, DataVolumeNodeRequestSender};
 use crate::database_handle::{JobDatabaseHandle, declined_to_failed};
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction};
+use tiebeam_core::job::declaration::{Declaration, Redaction};
 use tiebeam_databases::database_config::{DatabaseConfig, ResolvedDatabase};
 use tiebeam_databases::database_health::DatabaseHealthView;
 use tiebeam_databases::database_node_requests::{
@@ -35,7 +34,7 @@ params! { struct Args<'a> {
     /// the port; the database must be stopped
     port: Option<i64> = optional(Int).with_range(1024, 65535);
     /// admin's password; the database must run
-    password: Option<&'a str> = optional(Line).with_secrecy(JobParamRedaction::Password);
+    password: Option<&'a str> = optional(Line).with_secrecy(Redaction::Password);
     /// commits wait while there is no standby
     strict: Option<bool> = optional(Bool);
     /// seconds for which a node is offline before a reserve replaces it
@@ -50,7 +49,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_configure",
         summary: "Change a database's parameters, memory, port, password or version",
         description: "PostgreSQL checks the new values first, and a wrong one changes nothing. \

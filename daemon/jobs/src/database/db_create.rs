@@ -5,14 +5,13 @@ use super::db_create_checks::{self, NewDatabasePlan, VOLUME_FIELDS};
 use super::db_set;
 use crate::data_volume_access::{self, DataVolumeNodeRequestSender, IGNORED};
 use crate::database_handle::JobDatabaseHandle;
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::database_failover::DatabaseFailoverStep;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::{Declaration, Redaction};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_databases::database_config::{
     DatabasePasswords, INSTANCES_MAX, ResolvedDatabase, directories_lock_path,
 };
@@ -46,7 +45,7 @@ params! { struct Args<'a> {
     /// the locale for sorting and for case, such as C.utf8 (default: C)
     locale: Option<&'a str> = optional(Line);
     /// admin's password (default: a new one)
-    password: Option<&'a str> = optional(Line).with_secrecy(JobParamRedaction::Password);
+    password: Option<&'a str> = optional(Line).with_secrecy(Redaction::Password);
     /// commits wait while there is no standby (default: false)
     strict: bool = optional(Bool);
     /// start the database (default: true)
@@ -59,7 +58,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_create",
         summary: "Create a PostgreSQL database",
         description: "Checks every node before it creates anything, and ends when the database \
@@ -69,7 +68,7 @@ pub(crate) static JOB: Job = Job {
         params: Args::PARAMS,
         examples: &[r#"{"db_name": "shop", "data_volume_name": "pg", "nodes": [11, 12, 13],
             "num_active_nodes": 3, "mem_size": "16 GiB"}"#],
-        locks: |_, params| vec![JobPathLock::write(directories_lock_path(database_name(params)))],
+        locks: |_, params| vec![PathLock::write(directories_lock_path(database_name(params)))],
         precheck: db_create_checks::check_params,
         state_check: |state, _, params| {
             if Args::read(params).locale.is_some()

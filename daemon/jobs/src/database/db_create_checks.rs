@@ -2,16 +2,15 @@
 //! created.
 
 use super::database_lookup::database_name;
-use super::db_create;
-use super::node_capacity_checks;
 use super::parameter_checks::{self, PostgresParameterValidator};
+use super::{db_create, node_capacity_checks};
 use crate::data_volume_access::{self, DataVolumeNodeRequestSender};
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::Params;
+use tiebeam_core::job::declaration::Params;
 use tiebeam_databases::database_config::{self, DatabaseConfig, DatabaseVolumeConfig};
 use tiebeam_databases::database_node_requests::VERSION_MIN;
 use tiebeam_databases::size_units::format_size;

@@ -9,8 +9,8 @@ use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tiebeam_core::database_failover::DatabaseFailoverStep;
-use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_databases::database_config::directories_lock_path;
 use tiebeam_databases::database_health::DatabaseRunState;
 use tiebeam_databases::database_node_requests::DatabaseNodeOperation;
@@ -22,14 +22,14 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_delete",
         summary: "Delete a stopped database with its data",
         description: "Removes every instance's directory and the backup schedules, but no backup. \
             This cannot be undone. An offline node \
             keeps its directory, and lists it under `problems` when it is back.",
         params: Args::PARAMS,
-        locks: |_, params| vec![JobPathLock::write(directories_lock_path(database_name(params)))],
+        locks: |_, params| vec![PathLock::write(directories_lock_path(database_name(params)))],
         ..database_lookup::ACT
     },
     run: |run| Box::pin(db_delete(run)),

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tiebeam_core::database_failover::{
     DatabaseFailoverState, DatabaseFailoverStep, FailoverElectionQuorum,
 };
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 use tiebeam_databases::database_health::DatabaseHealthView;
 
 params! { struct Args<'a> {
@@ -22,7 +22,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_failover",
         summary: "Elect a database's primary anew",
         description: "Ends all sessions. The instance with the newest data wins, which may be the \

@@ -6,14 +6,14 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::database_config::node_host;
 use tiebeam_databases::database_health::{DatabaseHealthView, DatabaseRunState};
 use tiebeam_proto::time::Time;
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_info",
         summary: "Show a database, its instances and its problems",
         description: "Returns ConfD's keys `name`, `state`, `connectible`, `connection string`, \

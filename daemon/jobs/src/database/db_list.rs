@@ -2,17 +2,17 @@
 
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 use tiebeam_databases::database_config;
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_list",
         group: "database",
         summary: "List the databases",
         description: "Returns the names of the databases.",
         everyone: true,
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(db_list(run)),
 };

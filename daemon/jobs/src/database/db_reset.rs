@@ -7,7 +7,7 @@ use crate::database_handle::JobDatabaseHandle;
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 use tiebeam_databases::database_node_requests::{DatabaseNodeOperation, NewPostgresDataDirOptions};
 
 params! { struct Args<'a> {
@@ -16,7 +16,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_reset",
         summary: "Empty a stopped database",
         description: "Nodes, port, parameters and the password that Tiebeam last gave to `admin` \

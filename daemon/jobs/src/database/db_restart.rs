@@ -5,7 +5,7 @@ use super::rolling_restart::{self, DatabaseRollingRestart};
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 
 params! { struct Args<'a> {
     db_name: &'a str = DB_NAME;
@@ -13,7 +13,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_restart",
         summary: "Restart a database's instances, one at a time",
         description: "Restarts each standby, and then switches over, which ends all sessions. A \

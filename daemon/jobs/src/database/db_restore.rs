@@ -12,7 +12,7 @@ use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
+use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_databases::backup_catalog::{DatabaseBackupCatalogEntry, restorable_ranges_us};
 use tiebeam_databases::backup_upgrade_node_requests::{
     DatabaseBackupStoreOperation, DatabaseRecoveryTarget, DatabaseRestoreOptions,
@@ -42,7 +42,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_restore",
         summary: "Restore a backup or a point in time into a stopped database",
         description: "The backup may be of any database or cluster. The database keeps its name, \

@@ -8,11 +8,10 @@ use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
-use tiebeam_core::config_path::path;
+use tiebeam_core::config::path::path;
 use tiebeam_core::database_failover::SECTION;
-use tiebeam_core::job_declaration::Params;
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::{Declaration, Params, Redaction};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_databases::database_config::{
     self, ADMIN_PASSWORD_KEY, DatabaseConfig, PASSWORDS_KEY, VOLUMES_SECTION,
 };
@@ -32,19 +31,19 @@ params! { struct Args<'a> {
     /// fields that must have these values
     expect: Option<&'a Params> = optional(Dict);
     /// a new password, which is sealed
-    admin_password: Option<&'a str> = optional(Line).with_secrecy(JobParamRedaction::Password);
+    admin_password: Option<&'a str> = optional(Line).with_secrecy(Redaction::Password);
     /// whether to remove the entry
     remove: bool = optional(Bool);
     /// the passwords, which are sealed
-    password: Option<&'a Value> = optional(Dict).with_secrecy(JobParamRedaction::Password);
+    password: Option<&'a Value> = optional(Dict).with_secrecy(Redaction::Password);
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_set",
         params: Args::PARAMS,
-        kind: JobDeclaration::MODIFY.kind,
-        locks: |_, _| vec![JobPathLock::write(SECTION), JobPathLock::read(VOLUMES_SECTION)],
+        kind: Declaration::MODIFY.kind,
+        locks: |_, _| vec![PathLock::write(SECTION), PathLock::read(VOLUMES_SECTION)],
         state_check: |_, _, _| Ok(()),
         ..database_lookup::READ
     },

@@ -6,7 +6,7 @@ use crate::database_handle::database_accepts_writes;
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 
 params! { struct Args<'a> {
     db_name: &'a str = DB_NAME;
@@ -14,7 +14,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_start",
         summary: "Start a database",
         description: "Ends when the database takes writes, at once if it does already. An offline \

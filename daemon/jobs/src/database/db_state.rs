@@ -3,10 +3,10 @@
 use super::database_lookup;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_state",
         summary: "Show whether a database runs",
         description: "Returns `running` if the database takes writes, `startup` if it should but \

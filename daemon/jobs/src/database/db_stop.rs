@@ -6,7 +6,7 @@ use crate::database_handle::ensure_desired_run_state;
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::database_health::{DatabaseHealthView, DatabaseRunState};
 
@@ -18,7 +18,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_stop",
         summary: "Stop a database",
         description: "Stops the primary and then the standbys, which ends all sessions and \

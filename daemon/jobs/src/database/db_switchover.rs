@@ -6,7 +6,7 @@ use crate::database_switchover::PostgresRestartRequest;
 use crate::params::params;
 use crate::{Job, JobError, Run, node_selector};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 use tiebeam_databases::database_health::DatabaseHealthView;
 
 params! { struct Args<'a> {
@@ -17,7 +17,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_switchover",
         summary: "Make a standby the primary of a database",
         description: "Shuts the primary down cleanly, which ends its sessions, and starts it again \

@@ -1,8 +1,7 @@
 //! The steps that `db_failover` and `db_restore` take for a database that is held after a recovery
 //! or restore of the cluster.
 
-use super::database_lookup;
-use super::{db_create, db_set};
+use super::{database_lookup, db_create, db_set};
 use crate::JobError;
 use crate::data_volume_access::{DataVolumeNodeRequestSender, is_online};
 use crate::database_handle::JobDatabaseHandle;

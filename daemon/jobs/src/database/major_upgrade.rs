@@ -1,15 +1,14 @@
 //! `db_configure` with `version`: upgrades a stopped database to a newer PostgreSQL.
 
 use super::data_directory_replacement::{self, DatabaseSeedNode};
-use super::database_lookup;
-use super::db_configure;
+use super::{database_lookup, db_configure};
 use crate::data_volume_access::DataVolumeNodeRequestSender;
 use crate::database_handle::JobDatabaseHandle;
 use crate::{JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::job_declaration::Params;
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::Params;
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_databases::backup_upgrade_node_requests::{PgUpgradeCheckResult, PgUpgradeOptions};
 use tiebeam_databases::database_config::{ResolvedDatabase, directories_lock_path};
 use tiebeam_databases::database_health::DatabaseHealthView;
@@ -113,7 +112,7 @@ pub(super) async fn upgrade(
             "needs": format_size(checked.needed_bytes),
         }));
     }
-    run.acquire_lock(JobPathLock::write(directories_lock_path(&database.name))).await?;
+    run.acquire_lock(PathLock::write(directories_lock_path(&database.name))).await?;
     let (seed, checked) =
         run.memoize_across_reruns("upgrade", plan_upgrade(database, version)).await?;
     warn_about_backups(run, &resolved, &checked);

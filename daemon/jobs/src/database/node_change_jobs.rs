@@ -4,11 +4,10 @@ use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::db_set;
 use super::node_change_plan::{DatabaseNodeChangeKind, DatabaseNodeChangePlan, plan_change};
 use crate::data_volume_access::DataVolumeNodeRequestSender;
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 use tiebeam_databases::database_config::INSTANCES_MAX;
 use tiebeam_databases::database_health::DatabaseHealthView;
 use tiebeam_databases::database_node_requests::DatabaseNodeOperation;
@@ -20,14 +19,14 @@ params! { struct WithNodeListArgs<'a> {
     timeout: Option<i64> = TIMEOUT;
 }}
 
-const WITH_NODE_LIST: JobDeclaration = JobDeclaration {
+const WITH_NODE_LIST: Declaration = Declaration {
     params: WithNodeListArgs::PARAMS,
     examples: &[r#"{"db_name": "shop", "node_list": [13]}"#],
     ..database_lookup::CHANGE
 };
 
 pub(crate) static ADD_RESERVES: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_add_reserve_nodes",
         summary: "Add reserve nodes to a database",
         description: "A reserve has no copy of the data. It takes the place of an active node that \
@@ -40,7 +39,7 @@ pub(crate) static ADD_RESERVES: Job = Job {
 };
 
 pub(crate) static REMOVE_RESERVES: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_remove_reserve_nodes",
         summary: "Remove reserve or suspended nodes from a database",
         description: "A node that has data of the database keeps it, and lists it under \
@@ -51,7 +50,7 @@ pub(crate) static REMOVE_RESERVES: Job = Job {
 };
 
 pub(crate) static SUSPEND: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_suspend_nodes",
         summary: "Take nodes of a database out of service",
         description: "A primary switches over first. Each instance stops and keeps its data, and a \
@@ -63,7 +62,7 @@ pub(crate) static SUSPEND: Job = Job {
 };
 
 pub(crate) static RESUME: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_resume_nodes",
         summary: "Put suspended nodes of a database back into service",
         description: "A node becomes active again if no reserve has taken its place. Otherwise it \
@@ -81,7 +80,7 @@ params! { struct EnlargeArgs<'a> {
 }}
 
 pub(crate) static ENLARGE: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "db_enlarge",
         summary: "Make reserve nodes of a database active",
         description: "Each new node copies the primary, and becomes a standby. The job ends when \

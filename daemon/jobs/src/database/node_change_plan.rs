@@ -1,8 +1,7 @@
 //! Computes a database's new lists of active, reserve and suspended nodes, and checks that the
 //! database's health allows the change.
 
-use super::node_change_jobs;
-use super::{database_lookup, db_switchover, node_capacity_checks};
+use super::{database_lookup, db_switchover, node_capacity_checks, node_change_jobs};
 use crate::data_volume_access::{self, DataVolumeNodeRequestSender};
 use crate::database_handle::JobDatabaseHandle;
 use crate::database_switchover::PostgresRestartRequest;

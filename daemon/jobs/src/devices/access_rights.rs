@@ -4,9 +4,9 @@ use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::access_permits::AccessPermit;
+use tiebeam_core::access::permits::Permit;
 use tiebeam_core::device_action_state::PermitsCoveringJob;
-use tiebeam_core::job_declaration::{JobCaller, Params};
+use tiebeam_core::job::declaration::{Caller, Params};
 use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::registry::DeviceRegistry;
 
@@ -18,14 +18,14 @@ type PermittedDeviceNames = Arc<BTreeSet<String>>;
 
 /// The valid permits of one caller, each with its id and the devices that it currently selects.
 pub(crate) struct CallerDevicePermits<'a> {
-    permits: Vec<(u64, &'a AccessPermit, PermittedDeviceNames)>,
+    permits: Vec<(u64, &'a Permit, PermittedDeviceNames)>,
     sees_all: bool,
 }
 
 fn device_permits<'a>(
     state: &'a State,
-    caller: JobCaller<'_>,
-) -> impl Iterator<Item = (&'a u64, &'a AccessPermit)> {
+    caller: Caller<'_>,
+) -> impl Iterator<Item = (&'a u64, &'a Permit)> {
     state.valid_user_permits(caller.user, caller.now).filter(|(_, permit)| permit.paths.is_empty())
 }
 
@@ -33,7 +33,7 @@ impl<'a> CallerDevicePermits<'a> {
     /// Resolves the selectors of the caller's permits against `registry`.
     pub fn for_caller(
         state: &'a State,
-        caller: JobCaller<'_>,
+        caller: Caller<'_>,
         registry: &DeviceRegistry,
     ) -> CallerDevicePermits<'a> {
         let selector = LazyCell::new(|| {
@@ -42,7 +42,7 @@ impl<'a> CallerDevicePermits<'a> {
             selector
         });
         let mut chosen: BTreeMap<&[String], PermittedDeviceNames> = BTreeMap::new();
-        let mut named = |permit: &'a AccessPermit| {
+        let mut named = |permit: &'a Permit| {
             let choose =
                 || Arc::new(selector.select_device_names(&permit.devices).unwrap_or_default());
             chosen.entry(&permit.devices).or_insert_with(choose).clone()
@@ -79,7 +79,7 @@ impl<'a> CallerDevicePermits<'a> {
     }
 
     fn permits_where(&self, allows: impl Fn(&[String]) -> bool, devices: &[&String]) -> Vec<u64> {
-        let covers = |permit: &AccessPermit, named: &BTreeSet<String>| {
+        let covers = |permit: &Permit, named: &BTreeSet<String>| {
             allows(&permit.may)
                 && devices.iter().all(|device| named.contains(*device))
                 && permit.uses.is_none_or(|uses| uses >= devices.len() as u64)
@@ -90,7 +90,7 @@ impl<'a> CallerDevicePermits<'a> {
 }
 
 /// The device registry, filtered to the devices that the caller may see.
-pub(crate) fn visible_registry(state: &State, caller: JobCaller<'_>) -> DeviceRegistry {
+pub(crate) fn visible_registry(state: &State, caller: Caller<'_>) -> DeviceRegistry {
     let registry = DeviceRegistry::from_config(&state.config);
     CallerDevicePermits::for_caller(state, caller, &registry).filter_visible(registry)
 }
@@ -100,7 +100,7 @@ pub(crate) fn visible_registry(state: &State, caller: JobCaller<'_>) -> DeviceRe
 /// see.
 pub(crate) fn permit_scope_for_read_job(
     state: &State,
-    caller: JobCaller<'_>,
+    caller: Caller<'_>,
     _: &Params,
 ) -> PermitsCoveringJob {
     let permits = device_permits(state, caller).map(|(id, _)| *id).collect();

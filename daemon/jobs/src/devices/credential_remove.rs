@@ -4,8 +4,8 @@ use super::registry_edit::{self, DeviceRegistryEditSummary};
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::RpcError;
 
@@ -15,7 +15,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "credential_remove",
         group: "devices",
         summary: "Delete a credential for BMCs, ssh or programs",

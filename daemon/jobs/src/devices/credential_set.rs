@@ -4,8 +4,8 @@ use super::registry_edit::{self, DeviceRegistryEditSummary};
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Params};
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::{Declaration, Params, Redaction};
 use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::probe_protocol::DeviceCredential;
 use tiebeam_devices::registry::DeviceRegistry;
@@ -20,13 +20,13 @@ params! { struct Args<'a> {
     /// the user on the BMC or device
     user: &'a str = mandatory(Line);
     /// a password, or a private key for ssh
-    secret: &'a str = mandatory(Text).with_secrecy(JobParamRedaction::Password);
+    secret: &'a str = mandatory(Text).with_secrecy(Redaction::Password);
     /// allow use with IPMI, where passwords can be guessed (default: false)
     ipmi: bool = optional(Bool);
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "credential_set",
         group: "devices",
         summary: "Store a credential for BMCs, ssh or programs",

@@ -5,7 +5,7 @@ use super::status_advice;
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::registry::{DeviceRegistry, STRING_FIELDS, stringify_scalars};
 use tiebeam_devices::remediation_advice::DeviceStatusRemediationRule;
@@ -25,7 +25,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "device_define",
         group: "devices",
         summary: "Store a device profile, a program or an advice rule",

@@ -3,14 +3,13 @@
 use super::register_discovered::{DeviceDiscoveryOutput, DiscoveredRedfishSystem};
 use super::result_summary::MultiDeviceResultSummary;
 use super::{probe_requests, register_discovered, shared_params};
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::{Declaration, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::device_config::{
@@ -50,7 +49,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "device_discover",
         group: "devices",
         summary: "Scan addresses for Redfish BMCs",
@@ -62,7 +61,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"addresses": "127.0.0.[1-2]", "credentials": ["bmc-a"]}"#],
         state_check: |state, _, params| check_params(state, params),
         since_level: feature_level::DEVICES,
-        ..JobDeclaration::ACT
+        ..Declaration::ACT
     },
     run: |run| Box::pin(device_discover(run)),
 };
@@ -107,7 +106,7 @@ async fn device_discover(run: Run) -> Result<Value, JobError> {
     // meanwhile. A second scan would try the passwords on every BMC again, and BMCs lock out a
     // client after a few wrong ones.
     let mut output = run.memoize_across_reruns("found", scan_addresses(run.clone())).await?;
-    run.acquire_lock(JobPathLock::write("devices")).await?;
+    run.acquire_lock(PathLock::write("devices")).await?;
     register_discovered::register_discovered_systems(&run, &mut output)?;
     Ok(json!(output))
 }

@@ -4,7 +4,7 @@ use super::{access_rights, probe_requests};
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Params};
+use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::device_config::Device;
@@ -24,7 +24,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "device_event_log",
         group: "devices",
         summary: "Read the event log of a device's BMC, newest entries first",
@@ -36,14 +36,14 @@ pub(crate) static JOB: Job = Job {
         state_check: |state, caller, params| find_device(state, caller, params).map(drop),
         scope: Some(access_rights::permit_scope_for_read_job),
         since_level: feature_level::SITE_SAFETY,
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(device_event_log(run)),
 };
 
 fn find_device(
     state: &State,
-    caller: JobCaller<'_>,
+    caller: Caller<'_>,
     params: &Params,
 ) -> Result<(DeviceRegistry, Device), RpcError> {
     let registry = access_rights::visible_registry(state, caller);

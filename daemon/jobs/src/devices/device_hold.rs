@@ -2,14 +2,13 @@
 
 use super::result_summary::MultiDeviceResultSummary;
 use super::shared_params::{self, DEVICES};
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::config_path::path;
+use tiebeam_core::config::path::path;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_hold::DeviceHold;
 use tiebeam_devices::registry::DeviceRegistry;
@@ -25,7 +24,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "device_hold",
         group: "devices",
         summary: "Block other users' actions on devices",
@@ -33,7 +32,7 @@ pub(crate) static JOB: Job = Job {
             does not override a hold. Returns the host lists `{held, summary}`.",
         params: Args::PARAMS,
         examples: &[r#"{"devices": "n0017", "why": "on loan"}"#],
-        locks: |_, _| vec![JobPathLock::write("devices")],
+        locks: |_, _| vec![PathLock::write("devices")],
         precheck: |params| match Args::read(params).why.trim().len() {
             1..=HOLD_WHY_BYTES_MAX => Ok(()),
             _ => Err(RpcError::invalid("why", format!("give 1 to {HOLD_WHY_BYTES_MAX} bytes"))),
@@ -47,7 +46,7 @@ pub(crate) static JOB: Job = Job {
             shared_params::check_device_selectors(state, caller, params)
         },
         since_level: feature_level::ACTS,
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(device_hold(run)),
 };

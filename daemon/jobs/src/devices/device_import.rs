@@ -2,11 +2,10 @@
 
 use super::registry_edit::{self, DeviceRegistryEditSummary};
 use crate::Job;
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
+use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_devices::device_selector::{DeviceSelectorResolver, json_array_strings};
 use tiebeam_devices::hostlist::compress_names;
 use tiebeam_devices::inventory::{
@@ -33,7 +32,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "device_import",
         group: "devices",
         summary: "Register the machines of an inventory file",

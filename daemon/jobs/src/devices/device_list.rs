@@ -2,13 +2,12 @@
 
 use super::access_rights::{self, VIEWER_GROUPS};
 use super::shared_params::{self, DEVICES_OR_ALL};
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::hostlist::compress_names;
 use tiebeam_proto::RpcError;
@@ -20,7 +19,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "device_list",
         group: "devices",
         summary: "List the registered devices, or their groups",
@@ -36,7 +35,7 @@ pub(crate) static JOB: Job = Job {
         state_check: shared_params::check_device_selectors,
         scope: Some(access_rights::permit_scope_for_read_job),
         since_level: feature_level::DEVICES,
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(device_list(run)),
 };

@@ -2,14 +2,13 @@
 
 use super::result_summary::MultiDeviceResultSummary;
 use super::shared_params::{self, DEVICES};
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::config_path::path;
+use tiebeam_core::config::path::path;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_devices::registry::DeviceRegistry;
 
 params! { struct Args<'a> {
@@ -17,7 +16,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "device_release",
         group: "devices",
         summary: "Release the holds on devices",
@@ -25,10 +24,10 @@ pub(crate) static JOB: Job = Job {
             lists `{released, kept, summary}`.",
         params: Args::PARAMS,
         examples: &[r#"{"devices": "n0017"}"#],
-        locks: |_, _| vec![JobPathLock::write("devices")],
+        locks: |_, _| vec![PathLock::write("devices")],
         state_check: shared_params::check_device_selectors,
         since_level: feature_level::ACTS,
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(device_release(run)),
 };

@@ -3,9 +3,8 @@
 use super::registry_edit::{self, DeviceRegistryEditSummary};
 use super::shared_params::{self, DEVICES};
 use crate::Job;
-use crate::params::Strings;
-use crate::params::params;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
+use crate::params::{Strings, params};
+use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
@@ -15,7 +14,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "device_remove",
         group: "devices",
         summary: "Remove devices from the registry",

@@ -4,9 +4,8 @@ use super::action;
 use super::action::action_params::{self, BATCH, BUSY, FORCE, STOP_AFTER_FAILURES};
 use super::shared_params::DEVICES;
 use crate::Job;
-use crate::params::Strings;
-use crate::params::params;
-use tiebeam_core::job_declaration::JobDeclaration;
+use crate::params::{Strings, params};
+use tiebeam_core::job::declaration::Declaration;
 
 params! { struct Args<'a> {
     devices: Strings<'a> = DEVICES;
@@ -19,7 +18,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "device_run",
         group: "devices",
         summary: "Run a program for devices, such as a reimage, loan or return",

@@ -3,12 +3,11 @@
 use super::registry_edit::{self, DeviceRegistryEditSummary};
 use super::shared_params::{self, DEVICES};
 use crate::Job;
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use serde_json::Value;
-use tiebeam_core::config_tree::merge_patch;
+use tiebeam_core::config::tree::merge_patch;
 use tiebeam_core::device_action_state::PAST_ACTS_MAX;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
+use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::registry::{DeviceRegistry, stringify_scalars};
 use tiebeam_proto::RpcError;
@@ -66,7 +65,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "device_set",
         group: "devices",
         summary: "Register devices, or change their fields",

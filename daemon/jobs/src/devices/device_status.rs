@@ -4,12 +4,11 @@ use super::access_rights::{self, VIEWER_GROUPS};
 use super::probe_requests;
 use super::shared_params::{self, DEVICES_OR_ALL};
 use super::status_advice::{self, DeviceRemediationAdviser};
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Params};
+use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::DeviceCheckFailure;
@@ -38,7 +37,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "device_status",
         group: "devices",
         summary: "Probe devices and list them in one table, worst first",
@@ -54,7 +53,7 @@ pub(crate) static JOB: Job = Job {
         state_check: check_params,
         scope: Some(access_rights::permit_scope_for_read_job),
         since_level: feature_level::DEVICES,
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(device_status(run)),
 };
@@ -78,7 +77,7 @@ fn select_device_names(
     selector.select_device_names(&shared_params::device_selectors(params)).map(Vec::from_iter)
 }
 
-fn check_params(state: &State, caller: JobCaller<'_>, params: &Params) -> Result<(), RpcError> {
+fn check_params(state: &State, caller: Caller<'_>, params: &Params) -> Result<(), RpcError> {
     let registry = access_rights::visible_registry(state, caller);
     parse_status_query(&registry, params)?;
     select_device_names(&registry, params, Vec::new()).map(drop)

@@ -6,14 +6,13 @@
 use super::probe_requests;
 use super::result_summary::MultiDeviceResultSummary;
 use super::shared_params::{self, DEVICES};
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::config_path::path;
-use tiebeam_core::config_tree::merge_patch;
+use tiebeam_core::config::path::path;
+use tiebeam_core::config::tree::merge_patch;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::duplicates;
@@ -33,7 +32,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "device_trust",
         group: "devices",
         summary: "Pin BMC certificates and ssh host keys",
@@ -47,7 +46,7 @@ pub(crate) static JOB: Job = Job {
         state_check: shared_params::check_device_selectors,
         since_level: feature_level::DEVICES,
         targets: super::shared_params::resolve_job_targets,
-        ..JobDeclaration::ACT
+        ..Declaration::ACT
     },
     run: |run| Box::pin(device_trust(run)),
 };

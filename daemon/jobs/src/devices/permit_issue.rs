@@ -3,13 +3,12 @@
 use super::action::action_params::{MAINTENANCE_GRANT, NETWORK_GRANT, ParsedDeviceAction};
 use super::permit_list::permit_to_json;
 use super::shared_params::{self, DEVICES};
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::access_permits::AccessPermit;
-use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::access::permits::Permit;
+use tiebeam_core::job::declaration::{Caller, Declaration, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::{ConfigPath, State, feature_level};
 use tiebeam_devices::device_selector;
@@ -42,7 +41,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "permit_issue",
         group: "devices",
         summary: "Allow a user or group to run certain jobs on certain devices or paths",
@@ -54,10 +53,10 @@ pub(crate) static JOB: Job = Job {
             r#"{"to": "bob", "may": ["device_power/cycle"], "devices": "rack=r1", "uses": 3}"#,
             r#"{"to": "bob", "may": ["config_get", "config_set"], "paths": ["app/web"]}"#,
         ],
-        locks: |_, _| vec![JobPathLock::write("permits")],
+        locks: |_, _| vec![PathLock::write("permits")],
         state_check: |state, caller, params| parse_permit(state, caller, params).map(drop),
         since_level: feature_level::ACTS,
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(permit_issue(run)),
 };
@@ -71,11 +70,7 @@ const MAY_HELP: &str = "for devices: device_status, device_reboot[/maintenance o
 
 /// Validates the parameters of a permit that covers config paths instead of devices, and adds
 /// `paths` and `reveal` to `permit`.
-fn parse_path_permit(
-    state: &State,
-    params: &Params,
-    permit: AccessPermit,
-) -> Result<AccessPermit, RpcError> {
+fn parse_path_permit(state: &State, params: &Params, permit: Permit) -> Result<Permit, RpcError> {
     let args = Args::read(params);
     if state.feature_level < feature_level::API_TOKENS {
         return Err(RpcError::not_in_this_version("paths"));
@@ -101,16 +96,12 @@ fn parse_path_permit(
     let given = args.paths.unwrap_or_default().to_vec();
     let paths = given.iter().map(parse).collect::<Option<Vec<_>>>().filter(|all| !all.is_empty());
     let paths = paths.ok_or_else(|| RpcError::invalid("paths", "give paths such as app/web"))?;
-    Ok(AccessPermit { devices: Vec::new(), paths, reveal, ..permit })
+    Ok(Permit { devices: Vec::new(), paths, reveal, ..permit })
 }
 
-fn parse_permit(
-    state: &State,
-    caller: JobCaller<'_>,
-    params: &Params,
-) -> Result<AccessPermit, RpcError> {
+fn parse_permit(state: &State, caller: Caller<'_>, params: &Params) -> Result<Permit, RpcError> {
     let args = Args::read(params);
-    let permit = AccessPermit {
+    let permit = Permit {
         to: args.to.to_owned(),
         may: device_selector::split_selectors(&args.may.to_vec()).map(str::to_owned).collect(),
         devices: shared_params::device_selectors(params),
@@ -118,7 +109,7 @@ fn parse_permit(
         expires_us: args.ttl_s.map(|seconds| seconds * 1_000_000),
         uses: args.uses,
         bytes_max: args.bytes_max,
-        ..AccessPermit::default()
+        ..Permit::default()
     };
     if state.config.get_by_segments(&permit.holder_config_path()).is_none() {
         return Err(RpcError::invalid("to", "name a user, or group:g; see user_list, group_list"));
@@ -152,7 +143,7 @@ fn parse_permit(
 }
 
 /// The memory that a permit's lists occupy in the replicated state, in bytes.
-fn permit_memory_bytes(permit: &AccessPermit) -> usize {
+fn permit_memory_bytes(permit: &Permit) -> usize {
     permit
         .devices
         .iter()

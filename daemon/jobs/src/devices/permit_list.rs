@@ -2,12 +2,12 @@
 
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::access_permits::AccessPermit;
+use tiebeam_core::access::permits::Permit;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{JobCaller, JobDeclaration};
+use tiebeam_core::job::declaration::{Caller, Declaration};
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "permit_list",
         group: "devices",
         summary: "List the permits that are valid",
@@ -17,16 +17,16 @@ pub(crate) static JOB: Job = Job {
         groups: &[],
         everyone: true,
         since_level: feature_level::ACTS,
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(permit_list(run)),
 };
 
 /// Formats a permit for a job's result.
 pub(super) fn permit_to_json(
-    (id, AccessPermit { to, may, devices, paths, reveal, by, until, uses, bytes_max, .. }): (
+    (id, Permit { to, may, devices, paths, reveal, by, until, uses, bytes_max, .. }): (
         &u64,
-        &AccessPermit,
+        &Permit,
     ),
 ) -> Value {
     let mut permit = json!({
@@ -45,7 +45,7 @@ pub(super) fn permit_to_json(
 
 async fn permit_list(run: Run) -> Result<Value, JobError> {
     let state = run.state();
-    let JobCaller { user, now } = run.caller_and_time();
+    let Caller { user, now } = run.caller_and_time();
     if !state.may_issue_permits(user) {
         return Ok(state.valid_user_permits(user, now).map(permit_to_json).collect());
     }

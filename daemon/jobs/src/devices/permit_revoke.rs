@@ -5,8 +5,8 @@ use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 
 params! { struct Args {
@@ -15,7 +15,7 @@ params! { struct Args {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "permit_revoke",
         group: "devices",
         summary: "Revoke a permit",
@@ -24,9 +24,9 @@ pub(crate) static JOB: Job = Job {
             already ended.",
         params: Args::PARAMS,
         examples: &[r#"{"permit": 7}"#],
-        locks: |_, _| vec![JobPathLock::write("permits")],
+        locks: |_, _| vec![PathLock::write("permits")],
         since_level: feature_level::ACTS,
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(permit_revoke(run)),
 };

@@ -6,11 +6,10 @@ use super::result_summary::MultiDeviceResultSummary;
 use super::shared_params;
 use crate::{JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::config_path::path;
-use tiebeam_core::config_sections;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
-use tiebeam_core::path_lock::JobPathLock;
-use tiebeam_core::{State, feature_level};
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::{Declaration, Params};
+use tiebeam_core::job::path_lock::PathLock;
+use tiebeam_core::{State, config, feature_level};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_hold::{DeviceEvacuationStep, DeviceHold};
 use tiebeam_devices::inventory::DeviceLineNumbers;
@@ -55,10 +54,10 @@ pub(crate) type DeviceRegistryEditFn =
 
 /// The declaration fields shared by the jobs that edit the device registry. Each job locks all
 /// device sections, because validation rules span the sections and an edit takes only milliseconds.
-pub(crate) const DECLARATION: JobDeclaration = JobDeclaration {
-    locks: |_, _| config_sections::device_sections().map(JobPathLock::write).collect(),
+pub(crate) const DECLARATION: Declaration = Declaration {
+    locks: |_, _| config::sections::device_sections().map(PathLock::write).collect(),
     since_level: feature_level::DEVICES,
-    ..JobDeclaration::MODIFY
+    ..Declaration::MODIFY
 };
 
 fn edit_registry_copy(
@@ -144,7 +143,7 @@ pub(crate) fn edit_copy_and_track_reads(
     run: &Run,
     edit: DeviceRegistryEditFn,
 ) -> Result<(DeviceRegistry, DeviceRegistryEditSummary), JobError> {
-    for section in config_sections::device_sections() {
+    for section in config::sections::device_sections() {
         run.last_change_revision(&path(&[section]));
     }
     Ok(edit_registry_copy(&run.state(), run.params(), edit)?)

@@ -2,11 +2,10 @@
 //! in the same way.
 
 use super::access_rights;
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use serde_json::Value;
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{JobCaller, Param, ParamType, Params};
+use tiebeam_core::job::declaration::{Caller, Param, ParamType, Params};
 use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_selector::DeviceSelectorResolver;
@@ -65,7 +64,7 @@ const USED_ENTRIES: [(&str, &[&str]); 6] = [
 /// that the job uses, such as programs and images.
 pub(crate) fn resolve_job_targets(
     state: &State,
-    caller: JobCaller<'_>,
+    caller: Caller<'_>,
     params: &Params,
 ) -> Result<JobTargets, RpcError> {
     let args = SharedArgs::read(params);
@@ -89,7 +88,7 @@ pub(crate) fn resolve_job_targets(
 /// parameter `devices` is absent.
 pub(crate) fn resolve_targets_default_all(
     state: &State,
-    caller: JobCaller<'_>,
+    caller: Caller<'_>,
     params: &Params,
 ) -> Result<JobTargets, RpcError> {
     let registry = access_rights::visible_registry(state, caller);
@@ -102,7 +101,7 @@ pub(crate) fn resolve_targets_default_all(
 /// the caller may see.
 pub(crate) fn check_device_selectors(
     state: &State,
-    caller: JobCaller<'_>,
+    caller: Caller<'_>,
     params: &Params,
 ) -> Result<(), RpcError> {
     resolve_targets_default_all(state, caller, params).map(drop)

@@ -9,10 +9,10 @@ use crate::Run;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::State;
+use tiebeam_core::access::user_name_reuse::Visibility;
 use tiebeam_core::device_action_state::PastDeviceAction;
-use tiebeam_core::job_call_validation::check_params;
-use tiebeam_core::job_declaration::{JobCaller, Params};
-use tiebeam_core::user_name_reuse::JobVisibilityScope;
+use tiebeam_core::job::call_validation::check_params;
+use tiebeam_core::job::declaration::{Caller, Params};
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_status_report::DeviceStatusQuery;
@@ -94,8 +94,8 @@ pub(super) async fn find_recommending_rule(
 /// Annotates status rows with past actions and advice for one caller.
 pub(super) struct DeviceRemediationAdviser<'a> {
     state: &'a State,
-    caller: JobCaller<'a>,
-    viewer: JobVisibilityScope,
+    caller: Caller<'a>,
+    viewer: Visibility,
     rights: CallerDevicePermits<'a>,
     /// Each advice rule, with two counts of the device actions that the rule recommended: the
     /// successful ones, and the total.

@@ -64,7 +64,7 @@ stub! {
     fn files(&self) -> &dyn ReplicatedFileAccessForJobs { &DefaultJobEnvironmentStub }
     fn commands(&self) -> &dyn CommandAccessForJobs { &DefaultJobEnvironmentStub }
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> { None }
-    fn try_acquire_lock(&self, lock: JobPathLock) -> StubFuture<Result<(), JobError>> {
+    fn try_acquire_lock(&self, lock: PathLock) -> StubFuture<Result<(), JobError>> {
         Box::pin(async { Err(not_provided_error("try_acquire_lock")) })
     }
     fn recorded_value(&self, key: &str) -> Option<Value> { None }
@@ -96,9 +96,9 @@ stub! {
     fn suspect_offset_us(&self) -> Option<i64> { None }
     fn clock_error_us(&self) -> i64 { StubClock::suspect_offset_us(self).unwrap_or(0) }
     fn cluster_time_us(&self) -> u64 { 0 }
-    fn now_for_expiry_checks(&self) -> ClusterAndWallTime {
+    fn now_for_expiry_checks(&self) -> Now {
         let clock_us = StubClock::cluster_time_us(self);
-        ClusterAndWallTime { clock_us, wall: StubClock::now(self) }
+        Now { clock_us, wall: StubClock::now(self) }
     }
     fn time_zone(&self, name: &str) -> Option<jiff::tz::TimeZone> { None }
     fn sleep(&self, milliseconds: u64) -> StubFuture<()> { panic_not_provided("sleep") }

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::feed_cursor::SECTION;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::registry::{find_entry, parse_config_entries};
 use tiebeam_proto::Outcome;
@@ -19,16 +19,16 @@ params! { struct Args<'a> {
 }}
 
 /// Base declaration for jobs that modify one existing feed.
-pub(crate) const DECLARATION: JobDeclaration = JobDeclaration {
+pub(crate) const DECLARATION: Declaration = Declaration {
     group: "feeds",
     params: Args::PARAMS,
     examples: &[r#"{"name": "ops"}"#],
-    locks: |_, params| vec![JobPathLock::write(format!("{SECTION}/{}", feed_name_param(params)))],
+    locks: |_, params| vec![PathLock::write(format!("{SECTION}/{}", feed_name_param(params)))],
     state_check: |state, _, params| {
         find_entry(&configured_feeds(state), ("name", "feed"), feed_name_param(params)).map(drop)
     },
     since_level: feature_level::FEEDS,
-    ..JobDeclaration::MODIFY
+    ..Declaration::MODIFY
 };
 
 /// The unencrypted settings of a notification feed. The fields `to` and `secret` are stored

@@ -5,19 +5,19 @@ use super::feed_config::{self, configured_feeds};
 use crate::environment_traits::TaskKind;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::config_path::path;
+use tiebeam_core::config::path::path;
 use tiebeam_core::feed_cursor::SECTION;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "feed_list",
         group: feed_config::DECLARATION.group,
         summary: "List the notification feeds and their progress",
         description: "Returns `[{name, as, to, what, cursor, behind, error}]`. `behind` counts \
             records of all kinds, and can be up to 5 seconds out of date.",
         since_level: feed_config::DECLARATION.since_level,
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(feed_list(run)),
 };

@@ -3,12 +3,12 @@
 use super::feed_config;
 use crate::Job;
 use serde_json::Value;
-use tiebeam_core::config_path::path;
+use tiebeam_core::config::path::path;
 use tiebeam_core::feed_cursor::SECTION;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "feed_remove",
         summary: "Remove a notification feed",
         description: "Records that the feed has not sent yet are never sent.",

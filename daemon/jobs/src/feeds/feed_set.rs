@@ -5,9 +5,9 @@ use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use tiebeam_core::config_path::path;
+use tiebeam_core::config::path::path;
 use tiebeam_core::feed_cursor::SECTION;
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Params};
+use tiebeam_core::job::declaration::{Declaration, Params, Redaction};
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::network_address::ValidatedNetworkAddress;
 use tiebeam_proto::RpcError;
@@ -25,7 +25,7 @@ const REMOVABLE: [&str; 3] = [Args::secret.name, Args::authority.name, Args::fro
 params! { struct Args<'a> {
     name: &'a str = feed_config::NAME;
     /// the destination: a URL, comma-separated mail addresses, file or syslog
-    to: Option<&'a str> = optional(Line).with_secrecy(JobParamRedaction::Password);
+    to: Option<&'a str> = optional(Line).with_secrecy(Redaction::Password);
     /// the format: webhook, slack, teams, mail or lines (default: webhook)
     r#as: Option<&'a str> = optional(Line)
         .with_choices(&["webhook", "slack", "teams", "mail", "lines"]);
@@ -34,7 +34,7 @@ params! { struct Args<'a> {
     /// and act)
     what: Option<&'a Value> = optional(Dict).with_string_only_pointers(&["/users"]);
     /// the secret that signs webhook requests, in the form whsec_…
-    secret: Option<&'a str> = optional(Line).with_secrecy(JobParamRedaction::Password);
+    secret: Option<&'a str> = optional(Line).with_secrecy(Redaction::Password);
     /// the CA certificate for the URL, in PEM format (default: the system's CA certificates)
     authority: Option<&'a str> = optional(Text);
     /// the sender address for mail (default: chosen by sendmail)
@@ -44,7 +44,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "feed_set",
         summary: "Send the history to a webhook, a chat, a mailbox or a file",
         description: "A new feed starts with the record of this job. An existing feed keeps its \

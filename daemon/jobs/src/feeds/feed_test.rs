@@ -3,15 +3,15 @@
 use super::feed_config;
 use crate::{Job, JobError};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode, no_locks};
+use tiebeam_core::job::declaration::{Declaration, ExecutionMode, no_locks};
 use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_proto::Kind;
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "feed_test",
         kind: Kind::Act,
-        execution: JobExecutionMode::Long,
+        execution: ExecutionMode::Long,
         summary: "Send a test message through a feed",
         description: "If delivery fails, the job fails with the receiver's response. The feed's \
             cursor does not move.",

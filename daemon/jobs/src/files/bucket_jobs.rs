@@ -8,9 +8,9 @@ use tiebeam_core::ConfigPath;
 use tiebeam_core::bucket_files::{
     self, BucketFileChange, PLUGIN_BUCKET, READ_PASSWORD_KEY, SECTION, WRITE_PASSWORD_KEY,
 };
-use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Param, ParamType, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params, Redaction};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_proto::{Kind, RpcError};
 
@@ -19,17 +19,17 @@ const PUBLIC: Param =
     Param::mandatory("public", ParamType::Bool, "whether anybody may read it without a login");
 const READ_PASSWORD: Param =
     Param::optional(READ_PASSWORD_KEY, ParamType::Line, "the password of the login r, which reads")
-        .with_secrecy(JobParamRedaction::Password);
+        .with_secrecy(Redaction::Password);
 const WRITE_PASSWORD: Param = Param::optional(
     WRITE_PASSWORD_KEY,
     ParamType::Line,
     "the password of the login w, which reads, uploads and deletes",
 )
-.with_secrecy(JobParamRedaction::Password);
+.with_secrecy(Redaction::Password);
 
-const DECLARATION: JobDeclaration = JobDeclaration {
+const DECLARATION: Declaration = Declaration {
     kind: Kind::Modify,
-    locks: |_, params| vec![JobPathLock::write(bucket_config_path(params).as_str())],
+    locks: |_, params| vec![PathLock::write(bucket_config_path(params).as_str())],
     precheck: check_bucket_name_params,
     state_check: |state, _, params| {
         check_bucket_exists(state, NAME.name, DeleteArgs::read(params).bucket_name)
@@ -46,7 +46,7 @@ params! { struct AddArgs<'a> {
 }}
 
 pub(crate) static ADD: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "bucket_add",
         summary: "Create a bucket, whose files are kept on every node",
         description: "A login without a password is off. Passwords are taken as they are, and are \
@@ -68,7 +68,7 @@ params! { struct ModifyArgs<'a> {
 }}
 
 pub(crate) static MODIFY: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "bucket_modify",
         summary: "Change a bucket's passwords, or who may read it",
         description: "What you do not give stays. An empty password turns that login off.",
@@ -87,7 +87,7 @@ params! { struct DeleteArgs<'a> {
 }}
 
 pub(crate) static DELETE: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "bucket_delete",
         summary: "Delete a bucket",
         description: "A bucket that has files is declined, unless you give `force`. Deleted files \

@@ -6,10 +6,10 @@ use crate::params::params;
 use crate::{Job, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::bucket_files;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 
 pub(crate) static LIST: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "bucketfs_list",
         summary: "List the BucketFS services",
         description: "There is always one, bfsdefault.",
@@ -23,7 +23,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static INFO: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "bucketfs_info",
         summary: "Show the buckets, and the port for BucketFS clients",
         description: "`https_port` is that of the master's `files.listen`, or 0 if it has none. \

@@ -6,7 +6,7 @@ use crate::params::params;
 use crate::{Job, Run};
 use serde_json::{Value, json};
 use tiebeam_core::bucket_files::BucketFileChange;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 
 params! { struct Args<'a> {
@@ -16,7 +16,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "file_delete",
         summary: "Delete a file from a bucket, on every node",
         description: "If there is no such file, the job ends ok with a warning. A deleted file \

@@ -5,12 +5,12 @@ use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::bucket_files::{self, ReplicatedBucketFileMetadata};
-use tiebeam_core::job_declaration::{JobDeclaration, no_precheck};
+use tiebeam_core::job::declaration::{Declaration, no_precheck};
 
 const PAGE_FILES: usize = 1000;
 
 pub(crate) static GET: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "file_get",
         summary: "Show a file's size, its SHA-256 and the job that put it",
         description: "`tiebeam bucket get` and HTTP return the bytes.",
@@ -29,7 +29,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static LIST: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "file_list",
         summary: "List the files of a bucket",
         description: "Returns up to 1,000 files, sorted by path. For the next ones, give the last \

@@ -8,18 +8,18 @@ use crate::{Job, JobError, Run};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tiebeam_core::bucket_files::{BucketFileChange, FileDigestAndSize};
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction};
+use tiebeam_core::job::declaration::{Declaration, Redaction};
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 
 params! { struct Args<'a> {
     path: &'a str = PATH;
     /// the file's text
-    content: Option<&'a str> = mandatory(Text).with_secrecy(JobParamRedaction::Secret);
+    content: Option<&'a str> = mandatory(Text).with_secrecy(Redaction::Secret);
     if_match: Option<&'a str> = IF_MATCH;
     if_none_match: Option<&'a str> = IF_NONE_MATCH;
 }}
 
-const DECLARATION: JobDeclaration = JobDeclaration {
+const DECLARATION: Declaration = Declaration {
     name: "file_put",
     summary: "Put a text into a bucket as a file",
     description: "An existing file is replaced. For large or binary files use `tiebeam bucket \
@@ -45,7 +45,7 @@ params! { struct FileUploadArgs<'a> {
 /// the content. Users cannot submit this job. With an arbitrary digest, a user could expose another
 /// bucket's file, or create a file whose content no node has.
 pub static FILE_UPLOAD: Job = Job {
-    declaration: JobDeclaration { params: FileUploadArgs::PARAMS, ..DECLARATION },
+    declaration: Declaration { params: FileUploadArgs::PARAMS, ..DECLARATION },
     run: |run| Box::pin(file_put(run)),
 };
 

@@ -5,7 +5,7 @@ use crate::params::params;
 use crate::{JobError, Run};
 use serde::Serialize;
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{JobParamRedaction, Param, ParamType};
+use tiebeam_core::job::declaration::{Param, ParamType, Redaction};
 
 // A record hides both parameters, because a short file could be guessed from its hash.
 pub(super) const IF_MATCH: Param = Param::optional(
@@ -13,13 +13,13 @@ pub(super) const IF_MATCH: Param = Param::optional(
     ParamType::Line,
     "end in `conflict` unless the file has this SHA-256; `*` is any file",
 )
-.with_secrecy(JobParamRedaction::Secret);
+.with_secrecy(Redaction::Secret);
 pub(super) const IF_NONE_MATCH: Param = Param::optional(
     "if_none_match",
     ParamType::Line,
     "end in `conflict` if the file has this SHA-256; `*` is any file",
 )
-.with_secrecy(JobParamRedaction::Secret);
+.with_secrecy(Redaction::Secret);
 
 params! { struct Args<'a> {
     if_match: Option<&'a str> = IF_MATCH;

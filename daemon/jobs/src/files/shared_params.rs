@@ -2,8 +2,8 @@
 
 use crate::params::params;
 use tiebeam_core::bucket_files::{self, SECTION};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_proto::{Kind, RpcError};
 
@@ -15,18 +15,18 @@ pub(super) const BUCKETFS_NAME: Param =
 pub(super) const PATH: Param =
     Param::mandatory("path", ParamType::Line, "the file, as BUCKET/PATH");
 
-pub(super) const READ: JobDeclaration = JobDeclaration {
+pub(super) const READ: Declaration = Declaration {
     group: "files",
     groups: &["root", "exaadm", bucket_files::GROUP],
     since_level: feature_level::FILES,
-    ..JobDeclaration::READ
+    ..Declaration::READ
 };
 
 params! { struct Args<'a> {
     path: &'a str = PATH;
 }}
 
-pub(super) const READ_FILE: JobDeclaration = JobDeclaration {
+pub(super) const READ_FILE: Declaration = Declaration {
     params: Args::PARAMS,
     bucket_param: Some(PATH.name),
     examples: &[r#"{"path": "models/README"}"#],
@@ -38,9 +38,9 @@ pub(super) const READ_FILE: JobDeclaration = JobDeclaration {
     ..READ
 };
 
-pub(super) const MODIFY_FILE: JobDeclaration = JobDeclaration {
+pub(super) const MODIFY_FILE: Declaration = Declaration {
     kind: Kind::Modify,
-    locks: |_, params| vec![JobPathLock::write(format!("{SECTION}/{}", path_param(params)))],
+    locks: |_, params| vec![PathLock::write(format!("{SECTION}/{}", path_param(params)))],
     ..READ_FILE
 };
 

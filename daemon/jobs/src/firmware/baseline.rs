@@ -2,8 +2,7 @@
 //! one machine reaches no other.
 
 use super::inventory::{self, BmcFirmwarePollResult};
-use super::preconditions;
-use super::shared_job_params;
+use super::{preconditions, shared_job_params};
 use crate::JobError;
 use crate::devices::action::action_context::DeviceActionContext;
 use crate::devices::action::boot_wait;

@@ -2,8 +2,7 @@
 //! models and components, so only packages that match the inventory of a registered machine are
 //! selected by default.
 
-use super::firmware_image_load;
-use super::inventory;
+use super::{firmware_image_load, inventory};
 use crate::{JobError, Run};
 use std::collections::BTreeMap;
 use tiebeam_devices::device_config::{BmcProtocol, Device, HardwareIdentity};

@@ -4,15 +4,14 @@
 use super::preconditions;
 use super::shared_job_params::{self, DEVICE};
 use crate::devices::action::preconditions::decline_if;
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use crate::{Job, JobError, Run, node_selector};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_devices::device_hold::{DeviceEvacuationStep, DeviceHold};
 
 params! { struct Args<'a> {
@@ -24,12 +23,10 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "device_claim",
         params: Args::PARAMS,
-        locks: |_, params| {
-            vec![JobPathLock::write(format!("devices/{}", Args::read(params).device))]
-        },
+        locks: |_, params| vec![PathLock::write(format!("devices/{}", Args::read(params).device))],
         ..shared_job_params::MODIFY
     },
     run: |run| Box::pin(device_claim(run)),

@@ -5,7 +5,7 @@ use super::shared_job_params;
 use crate::{JobError, Run};
 use serde::Deserialize;
 use std::collections::BTreeSet;
-use tiebeam_core::job_declaration::{Param, ParamType, Params};
+use tiebeam_core::job::declaration::{Param, ParamType, Params};
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_selector::json_array_strings;

@@ -5,9 +5,9 @@ use crate::devices::shared_params;
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::{Declaration, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::registry::DeviceRegistry;
 
@@ -18,10 +18,10 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "device_repin",
         params: Args::PARAMS,
-        locks: |_, _| vec![JobPathLock::write("devices")],
+        locks: |_, _| vec![PathLock::write("devices")],
         ..shared_job_params::MODIFY
     },
     run: |run| Box::pin(device_repin(run)),

@@ -5,10 +5,9 @@
 //! of the same machine. That update's child jobs need the lock, so holding it would cause a
 //! deadlock. The hold on the machine blocks other device actions instead.
 
-use super::baseline;
 use super::inventory::{self, BmcFirmwarePollResult};
-use super::preconditions;
 use super::shared_job_params::{self, ACT_PARAMS, DEVICE};
+use super::{baseline, preconditions};
 use crate::devices::action::action_context::{DeviceActionContext, EXTERNAL_POLICY};
 use crate::devices::action::action_params::DeviceActionParams;
 use crate::devices::action::poll_timer::PollTimer;
@@ -17,11 +16,11 @@ use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::live_job::parse_job_id;
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::job::live::parse_job_id;
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::membership::MemberLiveness;
-use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_devices::device_hold::{DeviceEvacuationStep, DeviceHold};
 use tiebeam_devices::firmware::bmc_inventory::FirmwarePollDepth;
 use tiebeam_devices::firmware::flash_outcome::{AGREEING_POLLS, UNRESPONSIVE_POLLS};
@@ -37,7 +36,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "device_return",
         summary: "Bring a held machine back into service",
         description: "Waits until the BMC is idle and the machine is back in its previous state. \
@@ -45,9 +44,7 @@ pub(crate) static JOB: Job = Job {
             The master starts it after each update. Returns `{result, versions, undone}`.",
         params: Args::PARAMS,
         examples: &[r#"{"device": "web-04"}"#],
-        locks: |state, params| {
-            shared_job_params::maintenance_locks(state, params, JobPathLock::read)
-        },
+        locks: |state, params| shared_job_params::maintenance_locks(state, params, PathLock::read),
         state_check: |state, _, params| shared_job_params::resolve_device(state, params).map(drop),
         deadline_s: Some(86_400),
         ..shared_job_params::ACT

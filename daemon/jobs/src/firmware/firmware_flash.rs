@@ -7,8 +7,8 @@ use crate::devices::action::action_params::machine_locks;
 use crate::params::params;
 use tiebeam_core::State;
 use tiebeam_core::device_action_state::{ActionOnDevice, PermitsCoveringJob};
-use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::{Caller, Declaration, Params};
+use tiebeam_core::job::path_lock::PathLock;
 
 params! { struct Args<'a> {
     device: &'a str = DEVICE;
@@ -21,7 +21,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "firmware_flash",
         summary: "Write one image to one target of a device that you hold",
         description: "Succeeds once the machine runs the image's version. The image is written \
@@ -49,18 +49,18 @@ pub(crate) static JOB: Job = Job {
 };
 
 /// Returns the locks on the device and on its BMC, which other devices may share.
-pub(super) fn device_and_bmc_locks(state: &State, params: &Params) -> Vec<JobPathLock> {
+pub(super) fn device_and_bmc_locks(state: &State, params: &Params) -> Vec<PathLock> {
     let Ok((_, device)) = shared_job_params::resolve_device(state, params) else {
         return Vec::new();
     };
-    let bmc = device.target.bmc.map(|bmc| JobPathLock::write(format!("bmcs/{}", bmc.address)));
+    let bmc = device.target.bmc.map(|bmc| PathLock::write(format!("bmcs/{}", bmc.address)));
     machine_locks(state, &device.target.name).into_iter().chain(bmc).collect()
 }
 
 /// Returns the device that the job affects, with an empty list of permits (delegated rights). The
 /// list is empty because no permit allows a user to call `firmware_flash` directly. As a child job,
 /// it inherits its parent's permits.
-fn flash_permit_scope(state: &State, _: JobCaller<'_>, params: &Params) -> PermitsCoveringJob {
+fn flash_permit_scope(state: &State, _: Caller<'_>, params: &Params) -> PermitsCoveringJob {
     let takes_down = |_: &u32| {
         image_and_plan_lookup::find_image(state, params).is_ok_and(|image| image.restarts_host())
     };

@@ -7,14 +7,13 @@ use super::{baseline, out_of_service};
 use crate::devices::action::action_context::DeviceActionContext;
 use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use crate::firmware::target_result::FirmwareTargetOutcome;
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::{Declaration, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_devices::firmware::image::{FirmwareComponentKind, images_from_config};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{Outcome, RpcError};
@@ -28,7 +27,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "firmware_full_update",
         summary: "Update one machine's targets, as a child job of firmware_update",
         description: "Holds the machine, takes it out of service, and starts a `firmware_flash` \
@@ -36,9 +35,7 @@ pub(crate) static JOB: Job = Job {
             `device_return`. Returns `{target: {result, job, why}}`.",
         params: &shared_job_params::with_inherited_params::<13>(Args::PARAMS),
         examples: &[r#"{"device": "web-04", "rows": [{"target": "BIOS", "image": "bios-2"}]}"#],
-        locks: |state, params| {
-            shared_job_params::maintenance_locks(state, params, JobPathLock::write)
-        },
+        locks: |state, params| shared_job_params::maintenance_locks(state, params, PathLock::write),
         precheck: |params| {
             parse_plan_rows(params).and(shared_job_params::check_inherited_params(params))
         },

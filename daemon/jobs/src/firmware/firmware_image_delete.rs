@@ -4,9 +4,9 @@ use super::{image_and_plan_lookup, shared_job_params};
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::job::path_lock::PathLock;
 
 params! { struct Args<'a> {
     /// the name of a stored image
@@ -16,14 +16,14 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "firmware_image_delete",
         summary: "Delete a firmware image",
         description: "The job is declined while an unfinished job or a firmware snapshot needs \
             the image. Nodes remove the file two hours after the image is deleted.",
         params: Args::PARAMS,
         examples: &[r#"{"image": "r750-bios-1.13.2"}"#],
-        locks: |_, _| vec![JobPathLock::write("firmware/images")],
+        locks: |_, _| vec![PathLock::write("firmware/images")],
         state_check: |state, _, params| image_and_plan_lookup::find_image(state, params).map(drop),
         ..shared_job_params::MODIFY
     },

@@ -6,14 +6,13 @@
 
 use super::{dell_catalog_selection, image_and_plan_lookup, image_replicas, shared_job_params};
 use crate::devices::probe_requests;
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::{Declaration, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::firmware::image::{
@@ -54,7 +53,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "firmware_image_load",
         summary: "Load firmware images",
         description: "Reads a Dell catalog, an HPE fwpkg, a zip file, an rpm or a JSON \
@@ -285,7 +284,7 @@ async fn firmware_image_load(run: Run) -> Result<Value, JobError> {
         return dry_run_output(loaded);
     }
     let FirmwareImportResult { images: found, mut refused, skipped, .. } = loaded;
-    run.acquire_lock(JobPathLock::write("firmware/images")).await?;
+    run.acquire_lock(PathLock::write("firmware/images")).await?;
     let at = path(&["firmware", "images"]);
     run.last_change_revision(&at);
     let stored = images_from_config(&run.state().config);

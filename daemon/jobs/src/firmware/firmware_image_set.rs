@@ -5,10 +5,10 @@ use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::State;
-use tiebeam_core::config_path::path;
-use tiebeam_core::config_tree::merge_patch;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::config::path::path;
+use tiebeam_core::config::tree::merge_patch;
+use tiebeam_core::job::declaration::{Declaration, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_devices::firmware::image::{FirmwareImageMetadata, STRING_FIELDS};
 use tiebeam_devices::firmware::image_description_parser::normalise_list_fields;
 use tiebeam_proto::RpcError;
@@ -23,14 +23,14 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "firmware_image_set",
         summary: "Change the fields of a firmware image",
         description: "Maps are merged, lists are replaced, and a null removes a field. The job is \
             declined while an unfinished job needs the image.",
         params: Args::PARAMS,
         examples: &[r#"{"image": "r750-bios-1.15.2", "fields": {"tags": ["tested"]}}"#],
-        locks: |_, _| vec![JobPathLock::write("firmware/images")],
+        locks: |_, _| vec![PathLock::write("firmware/images")],
         state_check: |state, _, params| merge_image_fields(state, params).map(drop),
         ..shared_job_params::MODIFY
     },

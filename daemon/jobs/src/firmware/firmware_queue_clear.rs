@@ -10,7 +10,7 @@ use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 use tiebeam_devices::device_hold::DeviceHold;
 use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
 use tiebeam_devices::probe_action_request::{BmcFirmwareUpdateOperation, DeviceActionRequest};
@@ -23,7 +23,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "firmware_queue_clear",
         summary: "Delete all jobs in the queue of a device's iDRAC",
         description: "Use this when a stuck iDRAC job causes every firmware plan to be declined. \

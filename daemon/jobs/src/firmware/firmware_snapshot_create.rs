@@ -2,15 +2,14 @@
 
 use super::{device_filter, image_and_plan_lookup, plan_rows, shared_job_params};
 use crate::devices::shared_params::{self, DEVICES};
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::firmware::image::images_from_config;
 use tiebeam_devices::firmware::image_selection::FirmwareImageSelector;
@@ -34,7 +33,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "firmware_snapshot_create",
         summary: "Record the running firmware versions for a later rollback",
         description: "To plan a rollback to these versions, call `firmware_update` with \
@@ -43,7 +42,7 @@ pub(crate) static JOB: Job = Job {
         params: Args::PARAMS,
         examples: &[r#"{"name": "october", "devices": "all"}"#],
         locks: |_, params| {
-            vec![JobPathLock::write(format!("firmware/snapshots/{}", Args::read(params).name))]
+            vec![PathLock::write(format!("firmware/snapshots/{}", Args::read(params).name))]
         },
         precheck: |params| check_name("name", Args::read(params).name),
         state_check: |state, caller, params| {

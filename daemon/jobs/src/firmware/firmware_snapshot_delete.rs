@@ -4,8 +4,8 @@ use super::{firmware_snapshot_create, image_and_plan_lookup, shared_job_params};
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::Declaration;
 
 params! { struct Args<'a> {
     /// the name of the snapshot
@@ -13,7 +13,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "firmware_snapshot_delete",
         summary: "Delete a snapshot of firmware versions",
         description: "The images that the snapshot refers to are kept.",

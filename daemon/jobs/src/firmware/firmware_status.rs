@@ -6,12 +6,11 @@ use super::plan_rows::{self, ANY_TARGET};
 use super::shared_job_params::{self, TAG, TARGETS};
 use crate::devices::access_rights;
 use crate::devices::shared_params::{self, DEVICES_OR_ALL};
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde::Serialize;
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 use tiebeam_devices::firmware::image::images_from_config;
 use tiebeam_devices::firmware::image_selection::{
     FirmwareImageSelector, FirmwareSelectionOptions, FirmwareVersionComparison,
@@ -25,7 +24,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "firmware_status",
         kind: Kind::Read,
         summary: "Compare the running firmware with the newest images",

@@ -9,15 +9,13 @@ use crate::devices::action::action_context::{
     DeviceActionContext, DeviceRequestDeliveryStatus, RESTORE_POLICY,
 };
 use crate::devices::shared_params::{self, DEVICES_OR_ALL};
-use crate::node_batches;
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use crate::saved_plan_records::applies_firmware_plan;
-use crate::{Job, JobError, Run};
+use crate::{Job, JobError, Run, node_batches};
 use serde_json::{Value, json};
 use tiebeam_core::device_action_state::PermitsCoveringJob;
-use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::{Caller, Declaration, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{State, saved_plans};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::firmware::image::images_from_config;
@@ -53,7 +51,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "firmware_update",
         summary: "Plan a firmware update, or apply a plan",
         description: "With `devices` or `snapshot`, the job only creates a plan and returns \
@@ -64,7 +62,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"devices": "group:web"}"#, r#"{"plan": "11.57", "batch": "10%"}"#],
         locks: |_, params| {
             let takes_turn = applies_firmware_plan(params) && !Args::read(params).beside;
-            Vec::from_iter(takes_turn.then(|| JobPathLock::write("firmware/update")))
+            Vec::from_iter(takes_turn.then(|| PathLock::write("firmware/update")))
         },
         precheck: check_param_combination,
         state_check: check_params_against_state,
@@ -102,7 +100,7 @@ fn check_param_combination(params: &Params) -> Result<(), RpcError> {
 
 fn check_params_against_state(
     state: &State,
-    caller: JobCaller<'_>,
+    caller: Caller<'_>,
     params: &Params,
 ) -> Result<(), RpcError> {
     let args = Args::read(params);
@@ -131,11 +129,7 @@ fn has_no_admin_params(params: &Params) -> bool {
 /// preliminary. It sees only the replicated state, and the devices of a saved update plan are
 /// stored in the job history. The job checks the permits against those devices when it runs.
 /// Creating a plan does not count as a use of a permit.
-fn permit_scope_for_call(
-    state: &State,
-    caller: JobCaller<'_>,
-    params: &Params,
-) -> PermitsCoveringJob {
+fn permit_scope_for_call(state: &State, caller: Caller<'_>, params: &Params) -> PermitsCoveringJob {
     let registry = DeviceRegistry::from_config(&state.config);
     let rights = CallerDevicePermits::for_caller(state, caller, &registry);
     let is_covered = has_no_admin_params(params)

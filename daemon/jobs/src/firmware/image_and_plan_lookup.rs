@@ -1,17 +1,14 @@
 //! Looks up stored images, snapshots and plans, and finds the jobs and snapshots that need an
 //! image.
 
-use super::firmware_full_update;
-use super::firmware_update;
-use super::shared_job_params;
+use super::{firmware_full_update, firmware_update, shared_job_params};
 use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::{JobError, Run, saved_plan_records};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::Param;
-use tiebeam_core::job_declaration::Params;
+use tiebeam_core::job::declaration::{Param, Params};
 use tiebeam_devices::firmware::image::{CATALOG_FIELDS, FirmwareImageMetadata, images_from_config};
 use tiebeam_devices::registry::{find_entry, parse_config_entries};
 use tiebeam_proto::RpcError;

@@ -7,7 +7,7 @@ use crate::devices::probe_requests;
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use tiebeam_core::job_declaration::Params;
+use tiebeam_core::job::declaration::Params;
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
 use tiebeam_devices::device_config::Device;

@@ -2,8 +2,7 @@
 //! undo steps are stored before any request is sent, so every step can be undone after a crash.
 
 use super::plan_rows::FirmwarePlanRow;
-use super::shared_job_params;
-use super::{baseline, flash, preconditions};
+use super::{baseline, flash, preconditions, shared_job_params};
 use crate::JobError;
 use crate::devices::action::action_context::{
     DeviceActionContext, DeviceRequestDeliveryStatus, DeviceRequestResult, EXTERNAL_POLICY,

@@ -6,8 +6,8 @@ use crate::firmware::target_result::FirmwareTargetOutcome;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::config_tree::merge_patch;
-use tiebeam_core::job_declaration::Params;
+use tiebeam_core::config::tree::merge_patch;
+use tiebeam_core::job::declaration::Params;
 use tiebeam_devices::firmware::image::FirmwareComponentKind;
 use tiebeam_devices::hostlist;
 

@@ -9,7 +9,7 @@ use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::Params;
+use tiebeam_core::job::declaration::Params;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_hold::DeviceHold;
 use tiebeam_devices::device_status_report::DeviceStatusQuery;

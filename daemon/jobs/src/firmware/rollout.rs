@@ -1,18 +1,16 @@
 //! Applies a firmware update plan with one child job for each machine, in a sliding window. Cluster
 //! nodes are updated last.
 
-use super::firmware_update;
 use super::image_and_plan_lookup::PLAN_KEY;
 use super::plan_rows::{self, FirmwarePlanRow, FirmwarePlanRowsByDevice, FirmwareUpdateReport};
-use super::shared_bmc;
 use super::shared_job_params::{self, ACT_PARAMS, WEEK_S};
+use super::{firmware_update, shared_bmc};
 use crate::devices::access_rights::CallerDevicePermits;
 use crate::devices::action::action_context::DeviceActionContext;
 use crate::devices::action::child_jobs::{Mark, Rollout, Window};
 use crate::devices::action::multi_device::{CONCURRENCY_MAX, split_off_cluster_node_devices};
 use crate::devices::action::slurm_drain;
-use crate::environment_traits::TaskKind;
-use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
+use crate::environment_traits::{ChildJobOptions, ChildJobRequest, TaskKind};
 use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::node_batches::RollingNodeBatchLimits;
 use crate::saved_plan_records::FIRMWARE_UPDATE;
@@ -21,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::Params;
+use tiebeam_core::job::declaration::Params;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_hold::DeviceHold;
 use tiebeam_devices::registry::DeviceRegistry;

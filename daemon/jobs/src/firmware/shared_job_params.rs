@@ -1,17 +1,13 @@
 //! The parameters that an update passes to its child jobs, and the declarations that firmware jobs
 //! share.
 
-use super::device_claim;
-use super::device_return;
-use super::firmware_flash;
-use super::firmware_snapshot_create;
+use super::{device_claim, device_return, firmware_flash, firmware_snapshot_create};
 use crate::devices::action::action_params::{DeviceActionParams, ParsedDeviceAction};
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use serde::Deserialize;
 use serde_json::Value;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_selector::DeviceSelectorResolver;
@@ -80,18 +76,15 @@ pub const fn with_inherited_params<const ALL: usize>(own: &[Param]) -> [Param; A
 }
 
 /// Base declaration for firmware jobs that modify the configuration.
-pub const MODIFY: JobDeclaration = JobDeclaration {
-    group: "firmware",
-    since_level: feature_level::FIRMWARE,
-    ..JobDeclaration::MODIFY
-};
+pub const MODIFY: Declaration =
+    Declaration { group: "firmware", since_level: feature_level::FIRMWARE, ..Declaration::MODIFY };
 /// Base declaration for firmware jobs that poll or change devices.
-pub const ACT: JobDeclaration = JobDeclaration {
+pub const ACT: Declaration = Declaration {
     group: "firmware",
     since_level: feature_level::FIRMWARE,
     is_patient: true,
     targets: crate::devices::shared_params::resolve_job_targets,
-    ..JobDeclaration::ACT
+    ..Declaration::ACT
 };
 
 /// The `DeviceActionParams` that all firmware jobs use. They classify the job as a restart of the
@@ -148,8 +141,8 @@ pub fn resolve_device(
 pub fn maintenance_locks(
     state: &State,
     params: &Params,
-    on_bmc: fn(String) -> JobPathLock,
-) -> Vec<JobPathLock> {
+    on_bmc: fn(String) -> PathLock,
+) -> Vec<PathLock> {
     let (own, bmc) = resolve_device(state, params)
         .ok()
         .map(|(_, one)| (one.target.name, one.target.bmc))
@@ -161,7 +154,7 @@ pub fn maintenance_locks(
         .chain(others.map(str::to_owned))
         .chain(SharedArgs::read(params).neighbours.to_vec());
     let bmc = bmc.flatten().map(|bmc| on_bmc(format!("firmware/bmcs/{}", bmc.address)));
-    names.map(|name| JobPathLock::write(format!("firmware/devices/{name}"))).chain(bmc).collect()
+    names.map(|name| PathLock::write(format!("firmware/devices/{name}"))).chain(bmc).collect()
 }
 
 /// The time limit for flashing one image to one target, in seconds.

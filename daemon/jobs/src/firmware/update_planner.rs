@@ -1,13 +1,12 @@
 //! Builds a firmware update plan from one poll of the BMCs, with a row for each firmware target of
 //! each device.
 
-use super::firmware_update;
 use super::inventory::BmcFirmwarePollResult;
 use super::plan_rows::{
     self, ANY_TARGET, FirmwarePlanRow, FirmwarePlanRowsByDevice, FirmwareUpdateReport,
 };
 use super::shared_job_params::{self, WEEK_S};
-use super::{device_filter, image_and_plan_lookup, image_replicas, preconditions};
+use super::{device_filter, firmware_update, image_and_plan_lookup, image_replicas, preconditions};
 use crate::devices::{access_rights, probe_requests, shared_params};
 use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::{JobError, Run};

@@ -5,8 +5,8 @@ use crate::devices::registry_edit::{self, DeviceRegistryEditSummary};
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
 
@@ -16,7 +16,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "vcenter_remove",
         summary: "Remove a vCenter",
         description: "Fails if the `host` field of a device refers to the vCenter.",

@@ -5,8 +5,8 @@ use crate::devices::registry_edit::{self, DeviceRegistryEditSummary};
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_devices::device_config::check_name;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
@@ -23,7 +23,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "vcenter_set",
         summary: "Register a vCenter, or change its fields",
         description: "Afterwards, run `vcenter_sync` to match the vCenter's hosts to devices.",

@@ -9,8 +9,8 @@ use crate::devices::{probe_requests, registry_edit, shared_params};
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_devices::check_kind::DeviceCheckKind;
 use tiebeam_devices::device_config::{Device, HardwareIdentity};
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeOperation};
@@ -22,7 +22,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "vcenter_sync",
         summary: "Link the hosts of a vCenter to devices",
         description: "Compares each host's UUID, and then its serial number, with the values that \

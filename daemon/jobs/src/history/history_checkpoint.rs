@@ -4,10 +4,10 @@
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode};
+use tiebeam_core::job::declaration::{Declaration, ExecutionMode};
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "history_checkpoint",
         group: "history",
         summary: "Have the voters sign the history as it is now",
@@ -16,10 +16,10 @@ pub(crate) static JOB: Job = Job {
             sign. Keep the result outside the cluster: `tiebeam verify --known` then finds \
             every later change of the records, even one by root.",
         groups: &["root", "exaadm", "auditor"],
-        execution: JobExecutionMode::Long,
+        execution: ExecutionMode::Long,
         deadline_s: Some(3600),
         since_level: feature_level::CHECKPOINTS,
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(history_checkpoint(run)),
 };

@@ -2,10 +2,10 @@
 
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode};
+use tiebeam_core::job::declaration::{Declaration, ExecutionMode};
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "history_verify",
         group: "history",
         summary: "Verify the stored history against its hash chain",
@@ -16,9 +16,9 @@ pub(crate) static JOB: Job = Job {
             errors: `complete` is then false, and `missing` says which records are missing \
             and why. With millions of records, the job can take minutes. `tiebeamd check` \
             does the same offline.",
-        execution: JobExecutionMode::Long,
+        execution: ExecutionMode::Long,
         deadline_s: Some(3600),
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(history_verify(run)),
 };

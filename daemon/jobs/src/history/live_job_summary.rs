@@ -1,8 +1,8 @@
 //! Describes unfinished jobs for `what_happened`. Such jobs have no history record yet, so they are
 //! read from the replicated state.
 
-use tiebeam_core::path_lock::JobPathLock;
-use tiebeam_core::user_name_reuse::JobVisibilityScope;
+use tiebeam_core::access::user_name_reuse::Visibility;
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{Job, State};
 use tiebeam_history::timeline::HistoryTimelineSubject;
 use tiebeam_proto::record::{JobRecord, Mode};
@@ -17,7 +17,7 @@ const NAMED_MAX: usize = 3;
 /// `until`.
 pub(super) fn describe_live_jobs(
     state: &State,
-    viewer: &JobVisibilityScope,
+    viewer: &Visibility,
     about: &HistoryTimelineSubject,
     until: Option<Time>,
 ) -> Vec<String> {
@@ -64,7 +64,7 @@ fn is_about(job: &Job, subject: &HistoryTimelineSubject) -> bool {
                 || aim.is_none() && record.commands.iter().any(|one| one.node == *node)
         }
         HistoryTimelineSubject::Path(path) => {
-            let reader = JobPathLock::read(path.as_str());
+            let reader = PathLock::read(path.as_str());
             job.locks.iter().any(|lock| lock.conflicts_with(&reader))
         }
         HistoryTimelineSubject::Job(_) => false,

@@ -4,7 +4,7 @@
 use crate::JobError;
 use serde_json::Value;
 use tiebeam_core::ConfigPath;
-use tiebeam_core::user_name_reuse::JobVisibilityScope;
+use tiebeam_core::access::user_name_reuse::Visibility;
 pub use tiebeam_history::timeline::source::{
     HistoryScanCoverage, RecordVisitor, ScannedHistoryRecord, TimelineScanFilter,
 };
@@ -28,7 +28,7 @@ pub struct ConfigChangeQuery {
     /// Changes after this time are skipped.
     pub until: Option<Time>,
     /// Selects only the jobs that this user owns.
-    pub owner: Option<JobVisibilityScope>,
+    pub owner: Option<Visibility>,
 }
 
 /// Scans the history of this node. The calls block.
@@ -38,7 +38,7 @@ pub trait JobHistoryReader {
     fn scan_records(
         &self,
         query: &TimelineScanFilter,
-        owner: Option<&JobVisibilityScope>,
+        owner: Option<&Visibility>,
         visit: RecordVisitor<'_>,
     ) -> Result<HistoryScanCoverage, JobError>;
 

@@ -5,9 +5,9 @@ use super::live_job_summary;
 use super::reader::{ConfigChangeQuery, JobHistoryReader};
 use crate::{JobError, Run};
 use std::sync::Arc;
+use tiebeam_core::access::user_name_reuse::Visibility;
 use tiebeam_core::device_action_state::PastDeviceAction;
 use tiebeam_core::membership::MemberLiveness;
-use tiebeam_core::user_name_reuse::JobVisibilityScope;
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_history::timeline::HistoryTimelineSubject;
 use tiebeam_history::timeline::source::{
@@ -21,7 +21,7 @@ pub(super) struct JobHistoryTimelineSource<'a> {
     run: &'a Run,
     history: &'a dyn JobHistoryReader,
     state: Arc<State>,
-    viewer: JobVisibilityScope,
+    viewer: Visibility,
 }
 
 impl From<TimelineError> for JobError {

@@ -7,9 +7,9 @@ use crate::error::invalid_param;
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::config_path::PATH_BYTES_MAX;
+use tiebeam_core::config::path::PATH_BYTES_MAX;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
+use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_history::timeline::{
     self, DEFAULT_LIMIT, DEFAULT_PERIOD_US, HistoryTimelineSubject, TimelineQuery,
 };
@@ -30,7 +30,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "what_happened",
         group: "history",
         summary: "Show what happened: a summary first, then every event in order",
@@ -50,7 +50,7 @@ pub(crate) static JOB: Job = Job {
         examples: &["{}", r#"{"about": "app/web", "since": "2026-12-01T00:00:00Z"}"#],
         precheck: check_params,
         since_level: feature_level::RECORDED,
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| run.run_history_scan(what_happened),
 };

@@ -3,11 +3,11 @@
 
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "clock_accept",
         group: "jobs",
         summary: "Accept the master's wall clock as correct",
@@ -22,7 +22,7 @@ pub(crate) static JOB: Job = Job {
             off_s}`.",
         params: &[],
         examples: &[r#"{}"#],
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(clock_accept(run)),
 };

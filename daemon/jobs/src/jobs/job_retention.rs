@@ -4,11 +4,11 @@ use crate::error::invalid_param;
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
-use tiebeam_core::general_settings::{
-    ClusterSettingDeclaration, HISTORY_BYTES, READS_KEEP_COUNT, READS_KEEP_DAYS,
+use tiebeam_core::config::general_settings::{
+    HISTORY_BYTES, READS_KEEP_COUNT, READS_KEEP_DAYS, Setting,
 };
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::{Declaration, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_proto::RpcError;
 
 /// Maps each parameter to its setting in the section `history`.
@@ -28,7 +28,7 @@ params! { struct Args {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "job_retention",
         group: "jobs",
         summary: "Set how much of the history is kept",
@@ -41,21 +41,19 @@ pub(crate) static JOB: Job = Job {
             effect.",
         params: Args::PARAMS,
         examples: &[r#"{"keep_days": 30, "keep_count": 500000}"#, r#"{}"#],
-        locks: |_, _| vec![JobPathLock::write("settings/history")],
-        ..JobDeclaration::MODIFY
+        locks: |_, _| vec![PathLock::write("settings/history")],
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(job_retention(run)),
 };
 
 /// The settings that the parameters change.
-fn requested_settings(
-    params: &Params,
-) -> Result<Vec<(&'static ClusterSettingDeclaration, Value)>, RpcError> {
+fn requested_settings(params: &Params) -> Result<Vec<(&'static Setting, Value)>, RpcError> {
     let mut wanted = Vec::new();
     for (name, key) in SETTINGS {
         let Some(value) = params.get(name) else { continue };
-        let setting = ClusterSettingDeclaration::find("history", key)
-            .map_err(|e| invalid_param(name, e.to_string()))?;
+        let setting =
+            Setting::find("history", key).map_err(|e| invalid_param(name, e.to_string()))?;
         wanted.push((setting, value.clone()));
     }
     Ok(wanted)
@@ -69,7 +67,7 @@ async fn job_retention(run: Run) -> Result<Value, JobError> {
     }
     let config = run.config();
     let shown = SETTINGS.iter().filter_map(|(name, key)| {
-        let setting = ClusterSettingDeclaration::find("history", key).ok()?;
+        let setting = Setting::find("history", key).ok()?;
         Some(((*name).to_owned(), setting.value_in(&config)))
     });
     Ok(json!(shown.collect::<Map<String, Value>>()))

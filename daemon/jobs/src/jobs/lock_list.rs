@@ -3,10 +3,10 @@
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "lock_list",
         group: "jobs",
         summary: "Show who holds or waits for which locks",
@@ -15,7 +15,7 @@ pub(crate) static JOB: Job = Job {
             ended as `indeterminate`. Such a job holds its locks until the node reports that \
             its commands have ended, or until `lock_release` releases them. Its row has \
             `commands` in place of `name` and `user`.",
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(lock_list(run)),
 };

@@ -4,7 +4,7 @@ use crate::error::invalid_param;
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 
 params! { struct Args<'a> {
@@ -15,7 +15,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "lock_release",
         group: "jobs",
         summary: "Release the locks that a job left in doubt",
@@ -34,7 +34,7 @@ pub(crate) static JOB: Job = Job {
             }
             Ok(())
         },
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(lock_release(run)),
 };

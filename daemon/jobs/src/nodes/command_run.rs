@@ -2,14 +2,12 @@
 
 use crate::error::invalid_param;
 use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits, run_in_batches};
-use crate::node_selector;
-use crate::params::Strings;
-use crate::params::params;
-use crate::{Job, JobError, JobOsCommandRequest, Run};
+use crate::params::{Strings, params};
+use crate::{Job, JobError, JobOsCommandRequest, Run, node_selector};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Params};
+use tiebeam_core::job::declaration::{Declaration, Params, Redaction};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::record::CommandRecord;
 
@@ -22,11 +20,11 @@ params! { struct Args<'a> {
     /// the full path of the working directory
     cwd: Option<&'a str> = optional(Line);
     /// variables to add to a clean environment, with string values
-    env: Option<&'a Params> = optional(TextDict).with_secrecy(JobParamRedaction::Secret);
+    env: Option<&'a Params> = optional(TextDict).with_secrecy(Redaction::Secret);
     /// the names of variables in env whose values are not secret
     env_public: Strings<'a> = optional(Lines);
     /// the standard input of the program
-    stdin: &'a str = optional(Text).with_secrecy(JobParamRedaction::Secret);
+    stdin: &'a str = optional(Text).with_secrecy(Redaction::Secret);
     /// the time limit per node in seconds, 1 to 86400 (default: 300)
     timeout_s: u64 = optional(Int).with_range(1, 86_400), default 300;
     /// how many bytes of output to keep per node, or 0 to keep none
@@ -38,7 +36,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "command_run",
         group: "nodes",
         summary: "Run a program on nodes",
@@ -64,7 +62,7 @@ pub(crate) static JOB: Job = Job {
         ],
         precheck: check_params,
         targets: crate::node_selector::unsuspended_node_targets,
-        ..JobDeclaration::ACT
+        ..Declaration::ACT
     },
     run: |run| Box::pin(command_run(run)),
 };

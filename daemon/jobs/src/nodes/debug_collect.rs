@@ -2,12 +2,11 @@
 
 use crate::environment_traits::SupportArchiveRequest;
 use crate::error::invalid_param;
-use crate::node_selector;
 use crate::nodes::journalctl;
 use crate::params::params;
-use crate::{Job, JobError, Run};
+use crate::{Job, JobError, Run, node_selector};
 use serde_json::{Map, Value, json};
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
+use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{Outcome, RpcError};
 
@@ -25,7 +24,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "debug_collect",
         group: "nodes",
         summary: "Collect diagnostic data in one archive",
@@ -46,7 +45,7 @@ pub(crate) static JOB: Job = Job {
         targets: |state, _, params| {
             crate::node_selector::job_targets_from_nodes(state, params, Args::nodes)
         },
-        ..JobDeclaration::ACT
+        ..Declaration::ACT
     },
     run: |run| Box::pin(debug_collect(run)),
 };

@@ -2,16 +2,14 @@
 
 use crate::error::invalid_param;
 use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits, run_in_batches};
-use crate::node_selector;
 use crate::nodes::journalctl::{
     self, is_syslog_identifier, parse_duration_s, parse_priority, parse_timestamp,
 };
 use crate::nodes::systemctl;
-use crate::params::Strings;
-use crate::params::params;
-use crate::{Job, JobError, JobOsCommandRequest, Run};
+use crate::params::{Strings, params};
+use crate::{Job, JobError, JobOsCommandRequest, Run, node_selector};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode, Params};
+use tiebeam_core::job::declaration::{Declaration, ExecutionMode, Params};
 use tiebeam_proto::RpcError;
 
 params! { struct Args<'a> {
@@ -38,7 +36,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "log_collect",
         group: "nodes",
         summary: "Collect service logs from the journal",
@@ -49,7 +47,7 @@ pub(crate) static JOB: Job = Job {
             Returns `{node: {lines, truncated}}` with at most the newest 5,000 lines. Above \
             64 KiB, the lines in the middle are left out, and a warning says where to find \
             them. The job is always recorded in the history.",
-        execution: JobExecutionMode::Long,
+        execution: ExecutionMode::Long,
         params: Args::PARAMS,
         examples: &[
             r#"{"services": ["sshd"], "default_interval": "15m"}"#,
@@ -60,7 +58,7 @@ pub(crate) static JOB: Job = Job {
         deadline_s: Some(3700),
         always_recorded: true,
         precheck: check_params,
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(log_collect(run)),
 };

@@ -1,12 +1,11 @@
 //! `service_list`: lists the services of nodes.
 
 use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits, run_in_batches};
-use crate::node_selector;
 use crate::nodes::systemctl;
 use crate::params::params;
-use crate::{Job, JobError, Run};
+use crate::{Job, JobError, Run, node_selector};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode};
+use tiebeam_core::job::declaration::{Declaration, ExecutionMode};
 
 params! { struct Args<'a> {
     nodes: Option<&'a Value> = node_selector::NODES;
@@ -17,19 +16,19 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "service_list",
         group: "nodes",
         summary: "List the services of nodes",
         description: "Returns `{node: [{unit, load, active, sub, description}]}` with every \
             service that systemd has loaded, whether or not it is running. If a list is too \
             long for a record, its middle is left out and the job gives a warning.",
-        execution: JobExecutionMode::Long,
+        execution: ExecutionMode::Long,
         params: Args::PARAMS,
         examples: &["{}", r#"{"nodes": [11]}"#, r#"{"batch": 10}"#],
         deadline_s: Some(3700),
         precheck: |params| node_batches::check_batch_params(params),
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(service_list(run)),
 };

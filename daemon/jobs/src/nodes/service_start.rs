@@ -2,10 +2,10 @@
 
 use crate::Job;
 use crate::nodes::systemctl;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "service_start",
         group: "nodes",
         summary: "Start a service on nodes",
@@ -23,7 +23,7 @@ pub(crate) static JOB: Job = Job {
         locks: systemctl::service_write_locks,
         precheck: systemctl::check_service_params,
         targets: crate::node_selector::unsuspended_node_targets,
-        ..JobDeclaration::ACT
+        ..Declaration::ACT
     },
     run: |run| Box::pin(systemctl::control_service(run, "start")),
 };

@@ -1,21 +1,20 @@
 //! `service_state`: reports the state of a service on nodes.
 
 use crate::node_batches::{RollingNodeBatchLimits, run_in_batches};
-use crate::node_selector;
 use crate::nodes::systemctl;
-use crate::{Job, JobError, Run};
+use crate::{Job, JobError, Run, node_selector};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode};
+use tiebeam_core::job::declaration::{Declaration, ExecutionMode};
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "service_state",
         group: "nodes",
         summary: "Show the state of a service on nodes",
         description: "Returns `{node: {unit, load, active, sub, pid, exit_status, enabled, since, \
             restarts}}` as systemd reports it. If a node does not know the service, the job \
             fails, and the output still has the states from the other nodes.",
-        execution: JobExecutionMode::Long,
+        execution: ExecutionMode::Long,
         params: systemctl::Args::PARAMS,
         examples: &[
             r#"{"service": "sshd"}"#,
@@ -23,7 +22,7 @@ pub(crate) static JOB: Job = Job {
         ],
         deadline_s: Some(3700),
         precheck: systemctl::check_service_params,
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(service_state(run)),
 };

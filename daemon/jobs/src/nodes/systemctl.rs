@@ -5,13 +5,12 @@
 
 use crate::error::invalid_param;
 use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits, run_in_batches};
-use crate::node_selector;
 use crate::params::params;
-use crate::{JobError, JobOsCommandRequest, Run};
+use crate::{JobError, JobOsCommandRequest, Run, node_selector};
 use serde_json::{Map, Value, json};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{Param, ParamType, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::{Param, ParamType, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::{Outcome, RpcError};
 
@@ -115,14 +114,14 @@ pub(crate) fn check_service_params(params: &Params) -> Result<(), RpcError> {
 
 /// Returns a lock on the service for each selected node, so that only one operation runs on a
 /// service at a time.
-pub(crate) fn service_write_locks(state: &State, params: &Params) -> Vec<JobPathLock> {
+pub(crate) fn service_write_locks(state: &State, params: &Params) -> Vec<PathLock> {
     let args = Args::read(params);
     let service = args.service.and_then(parse_unit_name).unwrap_or_default();
     match args.nodes.and_then(|wanted| node_selector::resolve_nodes_unless_all(state, wanted)) {
         Some(nodes) => {
-            nodes.iter().map(|node| JobPathLock::for_service(&service, Some(*node))).collect()
+            nodes.iter().map(|node| PathLock::for_service(&service, Some(*node))).collect()
         }
-        None => vec![JobPathLock::for_service(&service, None)],
+        None => vec![PathLock::for_service(&service, None)],
     }
 }
 
@@ -158,9 +157,8 @@ pub(crate) async fn control_service(run: Run, verb: &'static str) -> Result<Valu
 fn check_service_locked_on_nodes(run: &Run, service: &str, nodes: &[u32]) -> Result<(), JobError> {
     let state = run.environment().latest_state();
     let deferred = state.live_job(&run.job_id()).filter(|job| job.start.is_some());
-    let has = |node| {
-        deferred.is_none_or(|job| job.locks.contains(&JobPathLock::for_service(service, node)))
-    };
+    let has =
+        |node| deferred.is_none_or(|job| job.locks.contains(&PathLock::for_service(service, node)));
     match nodes.iter().find(|node| !has(None) && !has(Some(**node))) {
         Some(node) => Err(JobError::Declined(format!(
             "node {node} was not among `nodes` at the call; call again"

@@ -8,11 +8,11 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::bucket_files::{self, FileDigestAndSize, PLUGIN_BUCKET};
-use tiebeam_core::config_path::path;
+use tiebeam_core::config::path::path;
 use tiebeam_core::feature_level::SITE_SAFETY;
-use tiebeam_core::job_call_validation::check_params;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::call_validation::check_params;
+use tiebeam_core::job::declaration::{Declaration, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::plugins::{self, InstalledPlugin, SECTION};
 use tiebeam_core::saved_plans::is_redacted_secret;
 use tiebeam_proto::plugin::{PluginManifest, PluginParamType};
@@ -24,7 +24,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "plugin_add",
         kind: Kind::Modify,
         summary: "Install a plug-in, or another version of it",
@@ -33,7 +33,7 @@ pub(crate) static JOB: Job = Job {
             the older file.",
         params: Args::PARAMS,
         examples: &[r#"{"file": "disk-1.0.tar"}"#],
-        locks: |_, _| vec![JobPathLock::write(SECTION)],
+        locks: |_, _| vec![PathLock::write(SECTION)],
         state_check: |state, _, params| find_archive(state, params).map(drop),
         ..plugin_list_and_info::READ
     },
@@ -88,7 +88,7 @@ async fn warn_of_install_problems(run: &Run, manifest: &PluginManifest) {
 }
 
 /// What is wrong with a schedule's parameters for this version of its job.
-fn misfit(job: &JobDeclaration, mut params: Params) -> Option<String> {
+fn misfit(job: &Declaration, mut params: Params) -> Option<String> {
     let spec = &job.plugin?.spec;
     let mut unmarked = None;
     // The secrets are encrypted, so only their names can be checked.

@@ -5,24 +5,21 @@ use crate::params::params;
 use crate::{Job, JobError, Run};
 use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
+use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::plugins::{self, InstalledPlugin};
 use tiebeam_core::{State, feature_level};
 use tiebeam_proto::RpcError;
 
 const NAME: Param = Param::mandatory("plugin_name", ParamType::Line, "the plug-in's name");
 
-pub(super) const READ: JobDeclaration = JobDeclaration {
-    group: "plugins",
-    since_level: feature_level::PLUGINS,
-    ..JobDeclaration::READ
-};
+pub(super) const READ: Declaration =
+    Declaration { group: "plugins", since_level: feature_level::PLUGINS, ..Declaration::READ };
 
 params! { struct Args<'a> {
     plugin_name: &'a str = NAME;
 }}
 
-pub(super) const READ_ONE: JobDeclaration = JobDeclaration {
+pub(super) const READ_ONE: Declaration = Declaration {
     params: Args::PARAMS,
     examples: &[r#"{"plugin_name": "disk"}"#],
     state_check: |state, _, params| installed_plugin(state, params).map(drop),
@@ -30,7 +27,7 @@ pub(super) const READ_ONE: JobDeclaration = JobDeclaration {
 };
 
 pub(crate) static LIST: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "plugin_list",
         summary: "List the installed plug-ins",
         description: "Returns their names. `job_list` has their jobs.",
@@ -40,7 +37,7 @@ pub(crate) static LIST: Job = Job {
 };
 
 pub(crate) static INFO: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "plugin_info",
         summary: "Show a plug-in's declaration, and which nodes can run it",
         description: "`nodes` has for each node `can_run`, with the system `user` or the reason \
@@ -68,7 +65,7 @@ pub(super) fn installed_plugin(
 /// Lists the schedules whose job name satisfies the predicate `is_meant`, each formatted as
 /// `SCHEDULE (JOB)`.
 pub(super) fn schedules_using_jobs(run: &Run, is_meant: impl Fn(&str) -> bool) -> Vec<String> {
-    let section = tiebeam_core::config_path::path(&[tiebeam_core::schedules::SECTION]);
+    let section = tiebeam_core::config::path::path(&[tiebeam_core::schedules::SECTION]);
     let schedules = run.get_config(&section).unwrap_or_default();
     let describe = |(name, schedule): (&String, &Value)| {
         let job = schedule["job"].as_str().filter(|job| is_meant(job))?;

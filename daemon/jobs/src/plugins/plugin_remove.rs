@@ -3,20 +3,20 @@
 use super::plugin_list_and_info::{self, installed_plugin, name_param, schedules_using_jobs};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
-use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::plugins::SECTION;
 use tiebeam_proto::Kind;
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "plugin_remove",
         kind: Kind::Modify,
         summary: "Remove a plug-in",
         description: "It is declined while a schedule runs one of its jobs. Jobs that have begun \
             go on. The archive and the values below `app` stay.",
-        locks: |_, _| vec![JobPathLock::write(SECTION)],
+        locks: |_, _| vec![PathLock::write(SECTION)],
         ..plugin_list_and_info::READ_ONE
     },
     run: |run| Box::pin(async move { plugin_remove(&run) }),

@@ -5,7 +5,7 @@ use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ZonedDateTime};
-use tiebeam_core::job_declaration::{Param, ParamType, Params};
+use tiebeam_core::job::declaration::{Param, ParamType, Params};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::error::shown;
 use tiebeam_proto::time::Time;

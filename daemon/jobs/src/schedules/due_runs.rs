@@ -9,9 +9,9 @@ use super::schedule_config::{SECRETS_KEY, ScheduleConfig};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::config_tree::{ConfigTreeNode, sealed_ciphertext};
-use tiebeam_core::job_call_validation::JobCallOptions;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
+use tiebeam_core::config::tree::{TreeNode, sealed_ciphertext};
+use tiebeam_core::job::call_validation::CallOptions;
+use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::saved_plans::is_redacted_secret;
 use tiebeam_core::schedules::{
     CronRunTrigger, CronScheduleCursors, REASON_PREFIX, SECTION, was_clock_set_back,
@@ -44,7 +44,7 @@ impl DueScheduledRun {
     pub fn undeclared_secrets(
         &self,
         state: &State,
-        job: &JobDeclaration,
+        job: &Declaration,
         params: &Params,
     ) -> Result<Vec<String>, RpcError> {
         let declared = job.secret_param_names(state, params);
@@ -67,7 +67,7 @@ impl DueScheduledRun {
     /// # Errors
     /// Returns the reason to decline the job: the owner was deleted, or the secret parameters are
     /// lost.
-    pub fn call_options(&self, secrets: Option<Params>) -> Result<JobCallOptions, String> {
+    pub fn call_options(&self, secrets: Option<Params>) -> Result<CallOptions, String> {
         if !self.has_owner {
             return Err(format!("the schedule's owner {} was deleted", self.schedule.user));
         }
@@ -76,13 +76,13 @@ impl DueScheduledRun {
             return Err("the schedule's secret parameters are lost; add it again".to_owned());
         }
         params.extend(secrets.unwrap_or_default());
-        Ok(JobCallOptions {
+        Ok(CallOptions {
             params,
             reason: Some(format!("{REASON_PREFIX}{}", self.claim.schedule)),
             not_before: Some(self.claim.due),
             start_within_s: Some(self.schedule.start_within_s),
             deadline_s: self.schedule.deadline_s,
-            ..JobCallOptions::default()
+            ..CallOptions::default()
         })
     }
 }
@@ -195,11 +195,7 @@ pub fn next_due_time(
     compute_due_time(state.config.get_by_segments(&[SECTION, name])?, after, zones).next
 }
 
-fn compute_due_time(
-    entry: &ConfigTreeNode,
-    after: Time,
-    zones: ZoneLookup<'_>,
-) -> CachedScheduleDueTime {
+fn compute_due_time(entry: &TreeNode, after: Time, zones: ZoneLookup<'_>) -> CachedScheduleDueTime {
     let active = ScheduleConfig::from_entry(entry).filter(|schedule| !schedule.paused);
     let pattern = active.map(|schedule| CronPattern::parse(&schedule.cron, &schedule.zone, zones));
     CachedScheduleDueTime {

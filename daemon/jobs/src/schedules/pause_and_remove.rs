@@ -5,10 +5,10 @@ use super::schedule_config::{self, accessible_schedule_path};
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 
 pub(crate) static PAUSE: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "schedule_pause",
         summary: "Start no runs of a schedule until it is resumed",
         description: "A run that has begun goes on. Only the owner and `exaadm` can pause it.",
@@ -24,7 +24,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static RESUME: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "schedule_resume",
         summary: "Resume a paused schedule",
         description: "The schedule counts from now, and makes up for no missed run.",
@@ -35,7 +35,7 @@ pub(crate) static RESUME: Job = Job {
 };
 
 pub(crate) static REMOVE: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "schedule_remove",
         summary: "Remove a schedule",
         description: "A run that has begun goes on. Only the owner and `exaadm` can remove it.",

@@ -6,11 +6,11 @@ use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::config_path::path;
-use tiebeam_core::deferred_jobs::START_WINDOW_S;
+use tiebeam_core::config::path::path;
 use tiebeam_core::feature_level::SITE_SAFETY;
-use tiebeam_core::job_call_validation::check_params;
-use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Params};
+use tiebeam_core::job::call_validation::check_params;
+use tiebeam_core::job::declaration::{Caller, Declaration, Params};
+use tiebeam_core::job::deferred::START_WINDOW_S;
 use tiebeam_core::schedules::SECTION;
 use tiebeam_devices::network_address::is_valid_identifier;
 use tiebeam_proto::time::Time;
@@ -38,7 +38,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "schedule_add",
         summary: "Run a job by a cron pattern",
         description: "Each run is a job of yours, so you can schedule only what you may run. A \
@@ -62,7 +62,7 @@ pub(crate) static JOB: Job = Job {
 fn parse_scheduled_job(
     state: &State,
     params: &Params,
-) -> Result<(&'static JobDeclaration, Params), RpcError> {
+) -> Result<(&'static Declaration, Params), RpcError> {
     let args = Args::read(params);
     let name = args.job;
     let job = crate::find_job(name).or_else(|| crate::find_available_job(state, name));
@@ -99,7 +99,7 @@ fn check_schedule_params(params: &Params) -> Result<(), RpcError> {
 
 fn check_caller_may_run(
     state: &State,
-    caller: JobCaller<'_>,
+    caller: Caller<'_>,
     params: &Params,
 ) -> Result<(), RpcError> {
     let (job, params) = parse_scheduled_job(state, params)?;

@@ -4,13 +4,13 @@ use crate::params::params;
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tiebeam_core::config_path::path;
-use tiebeam_core::config_tree::ConfigTreeNode;
-use tiebeam_core::deferred_jobs::START_WINDOW_S;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::access::user_name_reuse::account_creation_revision;
+use tiebeam_core::config::path::path;
+use tiebeam_core::config::tree::TreeNode;
+use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job::deferred::START_WINDOW_S;
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::schedules::SECTION;
-use tiebeam_core::user_name_reuse::account_creation_revision;
 use tiebeam_core::{ConfigPath, State, feature_level};
 use tiebeam_proto::RpcError;
 
@@ -25,22 +25,22 @@ params! { struct Args<'a> {
 }}
 
 /// The defaults for a job that changes a schedule.
-pub(super) const MODIFY: JobDeclaration = JobDeclaration {
+pub(super) const MODIFY: Declaration = Declaration {
     group: "schedules",
     params: Args::PARAMS,
     everyone: true,
     examples: &[r#"{"name": "df"}"#],
-    locks: |_, _| vec![JobPathLock::write(SECTION)],
+    locks: |_, _| vec![PathLock::write(SECTION)],
     since_level: feature_level::CHANGE_CONTROL,
-    ..JobDeclaration::MODIFY
+    ..Declaration::MODIFY
 };
 
 /// The defaults for a job that reads schedules.
-pub(super) const READ: JobDeclaration = JobDeclaration {
+pub(super) const READ: Declaration = Declaration {
     group: MODIFY.group,
     everyone: true,
     since_level: MODIFY.since_level,
-    ..JobDeclaration::READ
+    ..Declaration::READ
 };
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -87,7 +87,7 @@ impl ScheduleConfig {
         }
     }
 
-    pub(super) fn from_entry(entry: &ConfigTreeNode) -> Option<ScheduleConfig> {
+    pub(super) fn from_entry(entry: &TreeNode) -> Option<ScheduleConfig> {
         serde_json::from_value(entry.to_redacted_value()).ok()
     }
 

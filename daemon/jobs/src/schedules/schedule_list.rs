@@ -4,10 +4,10 @@ use super::cron_pattern::CronPattern;
 use super::schedule_config::{self, ScheduleConfig, all_schedules};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "schedule_list",
         summary: "List your schedules, or all of them for `exaadm`",
         description: "Returns `[{name, cron, zone, job, params, user, paused, next, last}]`. \

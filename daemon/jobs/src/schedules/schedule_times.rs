@@ -5,7 +5,7 @@ use super::schedule_config;
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
+use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
 
@@ -19,7 +19,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "schedule_times",
         summary: "Show the next due times of a cron pattern",
         description: "Returns the times in UTC. Use it to try a pattern before `schedule_add`.",

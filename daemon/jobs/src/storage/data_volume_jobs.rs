@@ -5,9 +5,9 @@ use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_databases::database_config::{
     self, DatabaseVolumeConfig, INSTANCES_MAX, VOLUMES_SECTION,
@@ -33,7 +33,7 @@ params! { struct SingleVolumeArgs<'a> {
     vid: Option<i64> = VID;
 }}
 
-pub(super) const SINGLE_VOLUME: JobDeclaration = JobDeclaration {
+pub(super) const SINGLE_VOLUME: Declaration = Declaration {
     group: "storage",
     params: SingleVolumeArgs::PARAMS,
     groups: STORAGE_AND_DATABASE_ADMINS,
@@ -42,7 +42,7 @@ pub(super) const SINGLE_VOLUME: JobDeclaration = JobDeclaration {
         data_volume_access::find_volume(state, params, FIELDS).map(drop)
     },
     since_level: feature_level::DATABASES,
-    ..JobDeclaration::READ
+    ..Declaration::READ
 };
 
 params! { struct CreateArgs<'a> {
@@ -70,7 +70,7 @@ params! { struct CreateArgs<'a> {
 }}
 
 pub(crate) static CREATE: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "st_volume_create",
         group: "storage",
         summary: "Create a data volume for databases",
@@ -80,29 +80,29 @@ pub(crate) static CREATE: Job = Job {
         groups: STORAGE_AND_DATABASE_ADMINS,
         examples: &[r#"{"name": "pg", "type": "data", "disk": "disk1", "size": "50 GiB",
             "nodes": [11, 12, 13], "redundancy": 2}"#],
-        locks: |_, _| vec![JobPathLock::write(DIRECTORIES_LOCK)],
+        locks: |_, _| vec![PathLock::write(DIRECTORIES_LOCK)],
         precheck: check_create_params,
         state_check: |state, _, params| check_volume_name(state, params),
         since_level: feature_level::DATABASES,
         targets: |state, _, params| {
             crate::node_selector::job_targets_from_nodes(state, params, CreateArgs::nodes)
         },
-        ..JobDeclaration::ACT
+        ..Declaration::ACT
     },
     run: |run| Box::pin(st_volume_create(run)),
 };
 
 pub(crate) static DELETE: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "st_volume_delete",
         summary: "Delete an empty data volume",
         description: "The job is declined if a database uses the volume, or if its directory has \
             entries on any node. Offline nodes keep their directory.",
         groups: &["root", "exaadm", "exastoradm"],
-        locks: |_, _| vec![JobPathLock::write(DIRECTORIES_LOCK)],
-        kind: JobDeclaration::ACT.kind,
-        execution: JobDeclaration::ACT.execution,
-        deadline_s: JobDeclaration::ACT.deadline_s,
+        locks: |_, _| vec![PathLock::write(DIRECTORIES_LOCK)],
+        kind: Declaration::ACT.kind,
+        execution: Declaration::ACT.execution,
+        deadline_s: Declaration::ACT.deadline_s,
         targets: |state, _, params| data_volume_access::volume_job_targets(state, params, FIELDS),
         ..SINGLE_VOLUME
     },
@@ -110,7 +110,7 @@ pub(crate) static DELETE: Job = Job {
 };
 
 pub(crate) static INFO: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "st_volume_info",
         summary: "Show a data volume",
         description: "Returns `{id, name, type, state, size, redundancy, hdd_type, owner, group, \
@@ -127,7 +127,7 @@ pub(crate) static INFO: Job = Job {
 };
 
 pub(crate) static LIST: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "st_volume_list",
         summary: "List the data volumes",
         description: "Returns the result of `st_volume_info` for each volume, ordered by id.",
@@ -154,14 +154,14 @@ params! { struct SetArgs<'a> {
 
 /// The internal child job that adds or removes a volume's entry. `job_list` omits it.
 pub(crate) static SET: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "st_volume_set",
         group: "storage",
         params: SetArgs::PARAMS,
         groups: STORAGE_AND_DATABASE_ADMINS,
-        locks: |_, _| vec![JobPathLock::write(VOLUMES_SECTION), JobPathLock::read("databases")],
+        locks: |_, _| vec![PathLock::write(VOLUMES_SECTION), PathLock::read("databases")],
         since_level: feature_level::DATABASES,
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(st_volume_set(run)),
 };

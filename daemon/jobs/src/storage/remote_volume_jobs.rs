@@ -5,10 +5,10 @@ use crate::data_volume_access::{self, IGNORED};
 use crate::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
-use tiebeam_core::config_path::path;
-use tiebeam_core::config_tree::merge_patch;
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Params, no_locks};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::config::path::path;
+use tiebeam_core::config::tree::merge_patch;
+use tiebeam_core::job::declaration::{Declaration, Params, Redaction, no_locks};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_databases::database_config;
 use tiebeam_devices::device_config::check_name;
@@ -22,11 +22,8 @@ const ID: &str = AddArgs::remote_volume_id.name;
 /// with, uses the same value.
 const FIRST_ID: u32 = 10_000;
 
-const MODIFY: JobDeclaration = JobDeclaration {
-    group: "storage",
-    since_level: feature_level::FIRMWARE,
-    ..JobDeclaration::MODIFY
-};
+const MODIFY: Declaration =
+    Declaration { group: "storage", since_level: feature_level::FIRMWARE, ..Declaration::MODIFY };
 
 params! { struct SingleVolumeArgs<'a> {
     /// the volume's name
@@ -35,10 +32,10 @@ params! { struct SingleVolumeArgs<'a> {
     remote_volume_id: Option<i64> = optional(Int);
 }}
 
-const SINGLE_VOLUME: JobDeclaration = JobDeclaration {
+const SINGLE_VOLUME: Declaration = Declaration {
     params: SingleVolumeArgs::PARAMS,
     examples: &[r#"{"remote_volume_name": "depot"}"#],
-    locks: |_, _| vec![JobPathLock::write(SECTION), JobPathLock::write("credentials")],
+    locks: |_, _| vec![PathLock::write(SECTION), PathLock::write("credentials")],
     state_check: |state, _, params| find_volume(state, params).map(drop),
     ..MODIFY
 };
@@ -59,11 +56,11 @@ params! { struct AddArgs<'a> {
     /// the secret key, for a new credential
     password: Option<&'a str> = optional(Line)
         .with_alternative_params(&["s3_secret_key"])
-        .with_secrecy(JobParamRedaction::Password);
+        .with_secrecy(Redaction::Password);
     /// the same as `username`
     s3_access_key: Option<&'a str> = optional(Line);
     /// the same as `password`
-    s3_secret_key: Option<&'a str> = optional(Line).with_secrecy(JobParamRedaction::Password);
+    s3_secret_key: Option<&'a str> = optional(Line).with_secrecy(Redaction::Password);
     /// the region used to sign requests (default: that in Amazon's URL, or us-east-1)
     region: Option<&'a str> = optional(Line);
     /// the CA certificate for the server, in PEM format (default: the system's CA certificates)
@@ -75,7 +72,7 @@ params! { struct AddArgs<'a> {
 }}
 
 pub(crate) static ADD: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "remote_volume_add",
         summary: "Add a remote volume: an S3 bucket or a directory",
         description: "Databases can then be backed up to it, and `firmware_image_load` can read \
@@ -89,7 +86,7 @@ pub(crate) static ADD: Job = Job {
 };
 
 pub(crate) static INFO: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "remote_volume_info",
         kind: Kind::Read,
         summary: "Show a remote volume",
@@ -103,7 +100,7 @@ pub(crate) static INFO: Job = Job {
 };
 
 pub(crate) static STATE: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "remote_volume_state",
         summary: "Check whether a remote volume can be read",
         description: "A node with a database lists the volume by pgBackRest. Returns \
@@ -115,7 +112,7 @@ pub(crate) static STATE: Job = Job {
 };
 
 pub(crate) static LIST_DETAILS: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "remote_volume_list_details",
         summary: "Show all remote volumes",
         description: "Returns the result of `remote_volume_info` for each volume.",
@@ -129,7 +126,7 @@ pub(crate) static LIST_DETAILS: Job = Job {
 };
 
 pub(crate) static LIST: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "remote_volume_list",
         group: SINGLE_VOLUME.group,
         kind: Kind::Read,
@@ -145,7 +142,7 @@ pub(crate) static LIST: Job = Job {
 };
 
 pub(crate) static REMOVE: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "remote_volume_remove",
         summary: "Remove a remote volume",
         description: "The volume's files and its credential are kept. Databases stop \

@@ -5,11 +5,11 @@ use super::data_volume_jobs::{FIELDS, SINGLE_VOLUME, VID, VNAME};
 use crate::params::params;
 use crate::{Job, JobError, Run, data_volume_access};
 use serde_json::{Value, json};
-use tiebeam_core::config_path::path;
+use tiebeam_core::config::path::path;
 use tiebeam_core::database_failover::SECTION;
 use tiebeam_core::feature_level;
-use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_databases::database_config::{self, INSTANCES_MAX, VOLUMES_SECTION};
 
 params! { struct Args<'a> {
@@ -19,18 +19,18 @@ params! { struct Args<'a> {
     delta: i64 = mandatory(Int).with_range(1, INSTANCES_MAX as i64 - 1), default 1;
 }}
 
-const CHANGE: JobDeclaration = JobDeclaration {
+const CHANGE: Declaration = Declaration {
     params: Args::PARAMS,
     groups: &["root", "exaadm", "exastoradm"],
     examples: &[r#"{"vname": "pg", "delta": 1}"#],
-    kind: JobDeclaration::MODIFY.kind,
-    locks: |_, _| vec![JobPathLock::write(VOLUMES_SECTION), JobPathLock::read(SECTION)],
+    kind: Declaration::MODIFY.kind,
+    locks: |_, _| vec![PathLock::write(VOLUMES_SECTION), PathLock::read(SECTION)],
     since_level: feature_level::DATABASE_CHANGES,
     ..SINGLE_VOLUME
 };
 
 pub(crate) static INCREASE: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "st_volume_increase_redundancy",
         summary: "Raise the redundancy of a data volume",
         description: "From 2 on, the commits of the volume's databases wait for a standby. A \
@@ -41,7 +41,7 @@ pub(crate) static INCREASE: Job = Job {
 };
 
 pub(crate) static DECREASE: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "st_volume_decrease_redundancy",
         summary: "Lower the redundancy of a data volume",
         description: "With 1, commits wait for no standby, and there is no automatic failover. The \

@@ -7,12 +7,12 @@ use crate::Run;
 use crate::node_selector::{format_nodes, nodes_matching_any};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_core::config_path::path;
+use tiebeam_core::config::path::path;
 use tiebeam_core::feature_level::SITE_SAFETY;
 use tiebeam_core::file_digest::FileDigest;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::rollouts::Retraction;
-use tiebeam_core::templates::{ConfigFileTemplateSet, SECTION, all_templates, find_template};
+use tiebeam_core::templates::{SECTION, Template, all_templates, find_template};
 use tiebeam_core::{ConfigTree, State};
 use tiebeam_proto::rollout::TemplateRolloutStepResult;
 
@@ -23,11 +23,7 @@ pub(crate) struct InputDigests {
     pub by_node: BTreeMap<u32, String>,
 }
 
-pub(crate) fn input_digests(
-    state: &State,
-    name: &str,
-    template: &ConfigFileTemplateSet,
-) -> InputDigests {
+pub(crate) fn input_digests(state: &State, name: &str, template: &Template) -> InputDigests {
     let paths = template.input_config_paths().chain([path(&[SECTION, name])]);
     let hashes = Vec::from_iter(paths.map(|at| state.config.get(&at).map(|node| node.hash())));
     let nodes = nodes_matching_any(state, &template.nodes).into_iter().map(|(id, entry)| {
@@ -49,10 +45,7 @@ pub(crate) fn with_config(state: &State, config: ConfigTree) -> State {
 }
 
 /// The templates of `after` whose inputs are not those in `before`.
-pub(crate) fn changed_templates(
-    before: &State,
-    after: &State,
-) -> Vec<(String, ConfigFileTemplateSet)> {
+pub(crate) fn changed_templates(before: &State, after: &State) -> Vec<(String, Template)> {
     let mut templates = all_templates(&after.config);
     templates.retain(|(name, template)| {
         input_digests(before, name, template).whole != input_digests(after, name, template).whole
@@ -64,8 +57,8 @@ pub(crate) fn changed_templates(
 pub(crate) fn templates_sharing_a_node(
     state: &State,
     name: &str,
-    template: &ConfigFileTemplateSet,
-) -> Vec<(String, ConfigFileTemplateSet)> {
+    template: &Template,
+) -> Vec<(String, Template)> {
     let own = nodes_matching_any(state, &template.nodes);
     let mut others = all_templates(&state.config);
     others.retain(|(other_name, other)| {
@@ -78,7 +71,7 @@ pub(crate) fn templates_sharing_a_node(
 pub(crate) fn check_files_are_free(
     state: &State,
     name: &str,
-    template: &ConfigFileTemplateSet,
+    template: &Template,
 ) -> Result<(), String> {
     for (other_name, other) in templates_sharing_a_node(state, name, template) {
         if let Some(path) = template.files.keys().find(|path| other.files.contains_key(*path)) {

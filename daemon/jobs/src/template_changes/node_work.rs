@@ -4,18 +4,18 @@ use super::input_digests;
 use crate::environment_traits::NodeWork;
 use crate::node_selector::nodes_matching_any;
 use serde_json::{Value, json};
-use tiebeam_core::templates::{ConfigFileTemplateSet, all_templates, find_template};
+use tiebeam_core::templates::{Template, all_templates, find_template};
 use tiebeam_core::{ConfigTree, State, feature_level};
 use tiebeam_jinja::Dialect;
 use tiebeam_proto::Outcome;
 
 /// The template of this name, if it selects the node.
-pub fn template_on_node(state: &State, name: &str, node: u32) -> Option<ConfigFileTemplateSet> {
+pub fn template_on_node(state: &State, name: &str, node: u32) -> Option<Template> {
     let template = find_template(&state.config, name)?;
     nodes_matching_any(state, &template.nodes).contains_key(&node).then_some(template)
 }
 
-pub(crate) fn dialect(state: &State, template: &ConfigFileTemplateSet) -> Dialect {
+pub(crate) fn dialect(state: &State, template: &Template) -> Dialect {
     match template.strict {
         _ if state.feature_level < feature_level::SITE_SAFETY => Dialect::Plain,
         true => Dialect::Strict,
@@ -25,7 +25,7 @@ pub(crate) fn dialect(state: &State, template: &ConfigFileTemplateSet) -> Dialec
 
 fn collect_values(
     config: &ConfigTree,
-    template: &ConfigFileTemplateSet,
+    template: &Template,
     node: u32,
     keeps_sealed: bool,
 ) -> Value {
@@ -50,10 +50,10 @@ impl NodeWork {
     pub fn new(state: &State, name: &str, node: u32) -> NodeWork {
         let retractions = state.retractions_of(name).filter(|it| it.node == node);
         let retractions = Vec::from_iter(retractions.cloned());
-        let leaving = retractions.last().map(|retraction| ConfigFileTemplateSet {
+        let leaving = retractions.last().map(|retraction| Template {
             reload: retraction.reload.clone(),
             user: retraction.user.clone(),
-            ..ConfigFileTemplateSet::default()
+            ..Template::default()
         });
         let template = template_on_node(state, name, node).or(leaving).unwrap_or_default();
         let unreported = state.rollouts.get(name).filter(|last| {

@@ -6,11 +6,11 @@ use crate::environment_traits::NodeWork;
 use crate::node_selector::{is_suspended_in_state, nodes_matching_any};
 use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
-use tiebeam_core::templates::{ConfigFileTemplateSet, SECTION, find_template};
+use tiebeam_core::templates::{SECTION, Template, find_template};
 use tiebeam_core::{State, feature_level};
 
 /// Warns of faults, and returns each node's result in the form of `template_apply`.
-async fn preview(run: &Run, state: &State, name: &str, template: &ConfigFileTemplateSet) -> Value {
+async fn preview(run: &Run, state: &State, name: &str, template: &Template) -> Value {
     let ask = async |node: u32| match is_suspended_in_state(state, node) {
         true => (node, None),
         false => {

@@ -6,9 +6,9 @@ use crate::template_changes::input_digests;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use tiebeam_core::config_path::path;
-use tiebeam_core::live_job::parse_job_id;
-use tiebeam_core::templates::{ConfigFileTemplateSet, SECTION, all_templates, rollout_lock};
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::live::parse_job_id;
+use tiebeam_core::templates::{SECTION, Template, all_templates, rollout_lock};
 use tiebeam_core::unconfirmed_changes::UnconfirmedChange;
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::Outcome;
@@ -40,7 +40,7 @@ pub fn templates_without_nodes(state: &State) -> Vec<String> {
 #[derive(Default)]
 pub struct AutoRolloutTemplateCache {
     revision: u64,
-    by_name: BTreeMap<String, (ConfigFileTemplateSet, String)>,
+    by_name: BTreeMap<String, (Template, String)>,
 }
 
 impl AutoRolloutTemplateCache {
@@ -49,7 +49,7 @@ impl AutoRolloutTemplateCache {
             return;
         }
         let automatic = all_templates(&state.config).into_iter().filter(|(_, it)| it.auto);
-        let with_digest = |(name, template): (String, ConfigFileTemplateSet)| {
+        let with_digest = |(name, template): (String, Template)| {
             let digest = input_digests(state, &name, &template).whole;
             (name, (template, digest))
         };

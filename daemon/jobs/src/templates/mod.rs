@@ -8,18 +8,15 @@ pub(crate) mod template_set;
 pub(crate) mod template_wait;
 
 use crate::params::params;
-use tiebeam_core::job_declaration::{JobDeclaration, Param, ParamType, Params};
-use tiebeam_core::templates::{ConfigFileTemplateSet, all_templates, find_template};
+use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
+use tiebeam_core::templates::{Template, all_templates, find_template};
 use tiebeam_core::{State, feature_level};
 use tiebeam_proto::RpcError;
 
 const NAME: Param = Param::mandatory("name", ParamType::Name, "the template's name");
 
-const READ: JobDeclaration = JobDeclaration {
-    group: "templates",
-    since_level: feature_level::TEMPLATES,
-    ..JobDeclaration::READ
-};
+const READ: Declaration =
+    Declaration { group: "templates", since_level: feature_level::TEMPLATES, ..Declaration::READ };
 
 params! { struct SharedArgs<'a> {
     name: &'a str = NAME;
@@ -30,12 +27,9 @@ fn name_param(params: &Params) -> &str {
 }
 
 /// A reverted template whose files are still on a node counts as one without nodes and files.
-fn find_template_from_params(
-    state: &State,
-    params: &Params,
-) -> Result<ConfigFileTemplateSet, RpcError> {
+fn find_template_from_params(state: &State, params: &Params) -> Result<Template, RpcError> {
     let name = name_param(params);
-    let reverted = || state.retractions_of(name).next().map(|_| ConfigFileTemplateSet::default());
+    let reverted = || state.retractions_of(name).next().map(|_| Template::default());
     find_template(&state.config, name).or_else(reverted).ok_or_else(|| {
         let known = all_templates(&state.config);
         RpcError::no_such(NAME.name, "template", name, known.iter().map(|(name, _)| name.as_str()))

@@ -1,7 +1,6 @@
 //! Runs one step of a rollout on one node.
 
-use super::name_param;
-use super::template_apply;
+use super::{name_param, template_apply};
 use crate::environment_traits::{OfflineWait, TemplateRolloutStepRequest};
 use crate::node_batches::{JobResultOnNode, failed_command_last_line};
 use crate::{JobError, JobOsCommandRequest, Run};

@@ -12,12 +12,12 @@ use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Params};
+use tiebeam_core::job::declaration::{Caller, Declaration, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::membership::MemberLiveness;
-use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_core::rollouts::{PREPARE_LABEL, SCOPE_KEY, TemplateRolloutScope};
 use tiebeam_core::saved_plan_targets::JobTargets;
-use tiebeam_core::templates::{ConfigFileTemplateSet, SECTION, find_template, rollout_lock};
+use tiebeam_core::templates::{SECTION, Template, find_template, rollout_lock};
 use tiebeam_proto::record::Mode;
 use tiebeam_proto::rollout::TemplateRolloutStep;
 use tiebeam_proto::{Outcome, RpcError};
@@ -31,7 +31,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "template_apply",
         group: "templates",
         summary: "Render a template's files on its nodes, and reload the service",
@@ -47,14 +47,14 @@ pub(crate) static JOB: Job = Job {
         targets,
         has_preview: true,
         since_level: super::READ.since_level,
-        ..JobDeclaration::ACT
+        ..Declaration::ACT
     },
     run: |run| Box::pin(template_apply(run)),
 };
 
 /// Templates with the same `reload` on a shared node belong to one service. Their rollouts wait for
 /// each other, so that `batch` holds for the service.
-fn locks(state: &State, params: &Params) -> Vec<JobPathLock> {
+fn locks(state: &State, params: &Params) -> Vec<PathLock> {
     let name = name_param(params);
     let mut own = find_template(&state.config, name).unwrap_or_default();
     let mut reloads = vec![own.reload.clone()];
@@ -64,17 +64,17 @@ fn locks(state: &State, params: &Params) -> Vec<JobPathLock> {
     }
     let others = templates_sharing_a_node(state, name, &own).into_iter();
     let siblings = others.filter(|(_, it)| !it.reload.is_empty() && reloads.contains(&it.reload));
-    let shared = siblings.map(|(sibling, _)| JobPathLock::read(rollout_lock(&sibling).path));
+    let shared = siblings.map(|(sibling, _)| PathLock::read(rollout_lock(&sibling).path));
     [rollout_lock(name)].into_iter().chain(shared).collect()
 }
 
 /// The nodes that the template selects, and those that must take its files back.
-fn concerned_nodes(state: &State, name: &str, template: &ConfigFileTemplateSet) -> BTreeSet<u32> {
+fn concerned_nodes(state: &State, name: &str, template: &Template) -> BTreeSet<u32> {
     let retracting = state.retractions_of(name).map(|retraction| retraction.node);
     nodes_matching_any(state, &template.nodes).into_keys().chain(retracting).collect()
 }
 
-fn targets(state: &State, _: JobCaller<'_>, params: &Params) -> Result<JobTargets, RpcError> {
+fn targets(state: &State, _: Caller<'_>, params: &Params) -> Result<JobTargets, RpcError> {
     let template = find_template_from_params(state, params)?;
     let own = concerned_nodes(state, name_param(params), &template);
     let mut targets = node_selector::job_targets_from_nodes(state, params, Args::nodes)?;
@@ -139,7 +139,7 @@ impl TemplateRolloutResults {
 /// job with the same nodes.
 async fn choose_rollout_nodes(
     run: &Run,
-    template: &ConfigFileTemplateSet,
+    template: &Template,
 ) -> Result<TemplateRolloutScope, JobError> {
     let state = run.state();
     let name = name_param(run.params());

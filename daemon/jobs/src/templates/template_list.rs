@@ -7,11 +7,11 @@ use crate::{Job, Run};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::templates::{ConfigFileTemplateSet, all_templates};
+use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::templates::{Template, all_templates};
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "template_list",
         summary: "List the templates, their last rollouts and their drift",
         description: "Returns `[{name, nodes, reads, files, auto, last, drift, stale}]`. `last` is \
@@ -28,7 +28,7 @@ pub(crate) static JOB: Job = Job {
     },
 };
 
-pub(super) fn stale_nodes(state: &State, name: &str, template: &ConfigFileTemplateSet) -> Vec<u32> {
+pub(super) fn stale_nodes(state: &State, name: &str, template: &Template) -> Vec<u32> {
     let digests = input_digests(state, name, template);
     let is_current = |node: &u32, digest: &String| {
         state.rollouts.get(name).is_some_and(|last| match &last.progress {
@@ -43,7 +43,7 @@ pub(super) fn stale_nodes(state: &State, name: &str, template: &ConfigFileTempla
     Vec::from_iter(BTreeSet::from_iter(stale.map(|(node, _)| *node).chain(retracting)))
 }
 
-fn describe_template(run: &Run, name: &str, template: &ConfigFileTemplateSet) -> Value {
+fn describe_template(run: &Run, name: &str, template: &Template) -> Value {
     let state = run.state();
     let nodes = Vec::from_iter(nodes_matching_any(&state, &template.nodes).into_keys());
     let drift_on = |node: &u32| {

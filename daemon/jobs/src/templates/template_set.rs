@@ -3,8 +3,7 @@
 
 use super::{NAME, find_template_from_params, name_param};
 use crate::node_selector::{self, NODES_HELP};
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use crate::template_changes::node_work::dialect;
 use crate::template_changes::{
     check_files_are_free, dropped_files, warn_that_files_stay, with_config,
@@ -13,12 +12,12 @@ use crate::{Job, JobError, Run, plugin_job_definitions};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_core::config_path::path;
+use tiebeam_core::config::path::path;
 use tiebeam_core::feature_level::SITE_SAFETY;
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::{Declaration, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
-use tiebeam_core::templates::{ConfigFileTemplateSet, NodeConfigFileTemplate, SECTION};
+use tiebeam_core::templates::{NodeConfigFileTemplate, SECTION, Template};
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::{Kind, RpcError};
 
@@ -26,11 +25,8 @@ const FILES_MAX: usize = 16;
 const TEXT_BYTES_MAX: usize = 60 << 10;
 const READABLE_SECTIONS: [&str; 3] = ["app", "nodes", "devices"];
 
-const MODIFY: JobDeclaration = JobDeclaration {
-    kind: Kind::Modify,
-    locks: |_, _| vec![JobPathLock::write(SECTION)],
-    ..super::READ
-};
+const MODIFY: Declaration =
+    Declaration { kind: Kind::Modify, locks: |_, _| vec![PathLock::write(SECTION)], ..super::READ };
 
 params! { struct SetArgs<'a> {
     name: &'a str = NAME;
@@ -56,7 +52,7 @@ params! { struct SetArgs<'a> {
 }}
 
 pub(crate) static SET: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "template_set",
         summary: "Create or replace a template, from which nodes render files",
         description: "`tiebeam template set FILE` runs this job. A text is Jinja, and sees `node` \
@@ -80,7 +76,7 @@ params! { struct RemoveArgs<'a> {
 }}
 
 pub(crate) static REMOVE: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "template_remove",
         summary: "Remove a template",
         description: "Its files stay on the nodes. For a reverted template, this gives up the \
@@ -134,7 +130,7 @@ fn parse_files_param(
         .collect()
 }
 
-fn parse_template(params: &Params) -> Result<ConfigFileTemplateSet, RpcError> {
+fn parse_template(params: &Params) -> Result<Template, RpcError> {
     let args = SetArgs::read(params);
     let parse_read = |text: String| {
         let path =
@@ -143,7 +139,7 @@ fn parse_template(params: &Params) -> Result<ConfigFileTemplateSet, RpcError> {
             .ok_or_else(|| RpcError::invalid("reads", "give paths below app, nodes or devices"))?;
         Ok::<_, RpcError>(path.as_str().to_owned())
     };
-    let template = ConfigFileTemplateSet {
+    let template = Template {
         nodes: args
             .nodes
             .and_then(|it| Vec::<String>::deserialize(it).ok())
@@ -167,10 +163,7 @@ fn parse_template(params: &Params) -> Result<ConfigFileTemplateSet, RpcError> {
 /// Checks the template's syntax, and that no other template writes the same file path on any of its
 /// nodes. These checks are expensive, so they run only after the caller has been authorized.
 /// Returns the template to store, and warnings.
-fn check_template(
-    state: &State,
-    params: &Params,
-) -> Result<(ConfigFileTemplateSet, Vec<String>), RpcError> {
+fn check_template(state: &State, params: &Params) -> Result<(Template, Vec<String>), RpcError> {
     let mut template = parse_template(params)?;
     template.strict &= state.feature_level >= SITE_SAFETY;
     let mut warnings = Vec::new();

@@ -9,9 +9,9 @@ use crate::template_changes::{
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
-use tiebeam_core::job_declaration::{JobDeclaration, JobExecutionMode};
+use tiebeam_core::job::declaration::{Declaration, ExecutionMode};
 use tiebeam_core::templates::{all_templates, find_template, rollout_lock};
-use tiebeam_core::{ConfigPath, State, feature_level, tree_diff};
+use tiebeam_core::{ConfigPath, State, config, feature_level};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::JobRecord;
 
@@ -23,14 +23,14 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "template_wait",
         summary: "Wait for the rollouts of a change, and fail with them",
         description: "You can wait for each job that you may see. If that job changed nothing, \
             the last rollouts of the templates that read its path count. Offline nodes and \
             templates with `auto: false` are not awaited, and get a warning. Returns \
             `{template: {job, result}}`, where `result` is ok, failed or not_run.",
-        execution: JobExecutionMode::Long,
+        execution: ExecutionMode::Long,
         params: Args::PARAMS,
         everyone: true,
         examples: &[r#"{"job_id": "11.60"}"#],
@@ -64,7 +64,7 @@ fn concerned_templates(run: &Run, change: &JobRecord) -> Result<Vec<(String, boo
         return Ok(templates.into_iter().map(|(name, _)| (name, false)).collect());
     };
     let after = with_config(&state, run.history().config_at_revision(revision)?);
-    let before = tree_diff::config_before_changes(&after.config, &change.change, 0)?;
+    let before = config::diff::config_before_changes(&after.config, &change.change, 0)?;
     let mut removed = all_templates(&before);
     removed.retain(|(name, _)| find_template(&after.config, name).is_none());
     let changed = changed_templates(&with_config(&state, before), &after).into_iter();

@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use tiebeam_core::initial_state::InitialClusterParams;
-use tiebeam_core::job_call_validation::check_params;
+use tiebeam_core::job::call_validation::check_params;
 use tiebeam_core::raft_proposal::{
     Body, JobFunctionResult, JobSubmission, Proposal, RaftProposalHeader, SingleEntryJobProposal,
 };

@@ -3,8 +3,8 @@
 use super::cluster::{Cluster, command_record, parse_path};
 use crate::error::JobError;
 use serde_json::{Value, json};
-use tiebeam_core::job_call_validation::check_params;
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::call_validation::check_params;
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::replicated_state::InDoubtCommandLocks;
 use tiebeam_proto::Outcome::{Cancelled, Declined, Failed, Indeterminate};
 use tiebeam_proto::record::CommandRecord;
@@ -416,7 +416,7 @@ fn journalctl_arguments_are_validated() {
 #[test]
 fn in_doubt_locks_can_be_listed_and_released() {
     let mut cluster = Cluster::new();
-    let locks = vec![JobPathLock::write("services/web.service")];
+    let locks = vec![PathLock::write("services/web.service")];
     cluster.state.locks_held.acquire(&locks);
     let doubt = InDoubtCommandLocks {
         job: "11.1".to_owned(),

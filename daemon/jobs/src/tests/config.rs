@@ -2,8 +2,8 @@
 
 use super::cluster::{Cluster, parse_path};
 use serde_json::{Value, json};
-use tiebeam_core::config_tree::{sealed_ciphertext, sealed_secret_digest};
-use tiebeam_core::job_call_validation::check_params;
+use tiebeam_core::config::tree::{sealed_ciphertext, sealed_secret_digest};
+use tiebeam_core::job::call_validation::check_params;
 use tiebeam_proto::Outcome::{Conflict, Declined, Failed, Timeout};
 
 fn schema() -> Value {

@@ -1,14 +1,11 @@
 //! A fake environment for job tests, with scripted command results and an in-memory history.
 
 use crate::JobOsCommandRequest;
-use crate::environment_traits::stub;
 use crate::environment_traits::{
-    ChildJobRequest, DerivedSecretHashAndNonce, SealedSecret, ServerCertificateValidationRequest,
-    SupportArchiveRequest, ValidatedTlsCertificateChain, WrittenSupportArchive,
-};
-use crate::environment_traits::{
-    ClusterAccessForJobs, CommandAccessForJobs, CryptoOperationsForJobs, DeviceAccessForJobs,
-    HistoryAccessForJobs, JobClock,
+    ChildJobRequest, ClusterAccessForJobs, CommandAccessForJobs, CryptoOperationsForJobs,
+    DerivedSecretHashAndNonce, DeviceAccessForJobs, HistoryAccessForJobs, JobClock, SealedSecret,
+    ServerCertificateValidationRequest, SupportArchiveRequest, ValidatedTlsCertificateChain,
+    WrittenSupportArchive, stub,
 };
 use crate::error::JobError;
 use crate::node_facts::NodeFacts;
@@ -22,7 +19,7 @@ use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
-use tiebeam_core::credential_expiry::ClusterAndWallTime;
+use tiebeam_core::access::credential_expiry::Now;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
@@ -107,7 +104,7 @@ impl JobHistoryReader for FakeJobEnvironment {
     fn scan_records(
         &self,
         _: &TimelineScanFilter,
-        _: Option<&tiebeam_core::user_name_reuse::JobVisibilityScope>,
+        _: Option<&tiebeam_core::access::user_name_reuse::Visibility>,
         _: RecordVisitor<'_>,
     ) -> Result<HistoryScanCoverage, JobError> {
         Ok(HistoryScanCoverage::Complete)
@@ -225,9 +222,9 @@ impl stub::StubClock for FakeJobEnvironment {
         Time(1_800_000_000_000_000)
     }
 
-    fn now_for_expiry_checks(&self) -> ClusterAndWallTime {
+    fn now_for_expiry_checks(&self) -> Now {
         let clock_us = self.newest.lock().unwrap().clock_us;
-        ClusterAndWallTime { clock_us, wall: stub::StubClock::now(self) }
+        Now { clock_us, wall: stub::StubClock::now(self) }
     }
 
     fn cluster_time_us(&self) -> u64 {

@@ -226,7 +226,7 @@ fn several_nodes_are_removed_by_a_job_each_and_the_master_last() {
     let state = cluster.state.clone();
     let locks = |params: Value| {
         let declaration = &find_job("node_remove").unwrap().declaration;
-        let params = tiebeam_core::job_call_validation::check_params(
+        let params = tiebeam_core::job::call_validation::check_params(
             declaration,
             params.as_object().unwrap(),
         );

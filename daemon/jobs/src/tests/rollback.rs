@@ -3,8 +3,8 @@
 use super::cluster::{Cluster, parse_path};
 use serde_json::{Value, json};
 use tiebeam_core::State;
-use tiebeam_core::config_tree::sealed_secret_digest;
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::config::tree::sealed_secret_digest;
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_proto::Outcome::{Declined, Failed};
 
 fn roll_back(cluster: &mut Cluster, revision: u64, path: &str) -> super::cluster::AppliedJobResult {
@@ -41,7 +41,7 @@ fn a_full_rollback_locks_config_sections_but_not_services() {
     let params = json!({"revision": 1});
     let locks = (job.declaration.locks)(&State::default(), params.as_object().unwrap());
     let waits_for =
-        |path: &str| locks.iter().any(|lock| lock.conflicts_with(&JobPathLock::write(path)));
+        |path: &str| locks.iter().any(|lock| lock.conflicts_with(&PathLock::write(path)));
     for section in ["settings/jobs", "ssl", "groups/a", "users/alice", "schemas", "app/web"] {
         assert!(waits_for(section), "{section}");
     }

@@ -4,11 +4,12 @@
 use crate::params::params;
 use crate::{Job, JobError, Run, users};
 use serde_json::{Value, json};
-use tiebeam_core::api_tokens::{ApiToken, ID_DIGITS, PREFIX};
-use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::access::api_tokens::{ApiToken, ID_DIGITS, PREFIX};
+use tiebeam_core::config::general_settings;
+use tiebeam_core::job::declaration::{Caller, Declaration, Param, ParamType, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
-use tiebeam_core::{State, feature_level, general_settings};
+use tiebeam_core::{State, feature_level};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, RpcError};
 
@@ -22,14 +23,14 @@ const NAME: Param = Param::mandatory("name", ParamType::Name, "the token's name,
 
 /// The base declaration of the token jobs. Every user may call them for their own tokens, and
 /// administrators for the tokens of any user.
-const BASE: JobDeclaration = JobDeclaration {
+const BASE: Declaration = Declaration {
     group: "users",
     users: &[],
     groups: &[],
     everyone: true,
     since_level: feature_level::API_TOKENS,
-    locks: |_, _| vec![JobPathLock::write("tokens")],
-    ..JobDeclaration::MODIFY
+    locks: |_, _| vec![PathLock::write("tokens")],
+    ..Declaration::MODIFY
 };
 
 params! { struct CreateArgs<'a> {
@@ -40,7 +41,7 @@ params! { struct CreateArgs<'a> {
 }}
 
 pub(crate) static CREATE: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "token_create",
         summary: "Create an API token, with which a program logs in as a user",
         description: "Returns `{id, name, user, issuer, expires, last_used, token}`. The token is \
@@ -58,13 +59,13 @@ pub(crate) static CREATE: Job = Job {
 };
 
 pub(crate) static LIST: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "token_list",
         kind: tiebeam_proto::Kind::Read,
         summary: "List the API tokens that are valid",
         description: "Returns `[{id, name, user, issuer, expires, last_used}]`. `last_used` is \
             noted once an hour. Users outside exaadm see only their own tokens.",
-        locks: JobDeclaration::READ.locks,
+        locks: Declaration::READ.locks,
         ..BASE
     },
     run: |run| Box::pin(async move { Ok(token_list(&run)) }),
@@ -78,7 +79,7 @@ params! { struct RevokeArgs<'a> {
 }}
 
 pub(crate) static REVOKE: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "token_revoke",
         summary: "Revoke an API token",
         description: "Each node refuses the token, and ends its connections, once it has this \
@@ -129,7 +130,7 @@ fn resolve_token_owner<'a>(
 
 fn valid_tokens<'a>(
     state: &'a State,
-    caller: JobCaller<'_>,
+    caller: Caller<'_>,
 ) -> impl Iterator<Item = (&'a str, &'a ApiToken)> + use<'a> {
     let now = caller.now;
     state.api_tokens.iter().filter(move |(_, it)| it.is_valid(now)).map(|(id, it)| (&**id, it))
@@ -139,7 +140,7 @@ fn valid_tokens<'a>(
 /// 0 means that the token never expires.
 fn validate_new_token_and_get_ttl(
     state: &State,
-    caller: JobCaller<'_>,
+    caller: Caller<'_>,
     params: &Params,
 ) -> Result<u64, RpcError> {
     let user = resolve_token_owner(state, caller.user, params)?;
@@ -230,7 +231,7 @@ fn token_list(run: &Run) -> Value {
 
 fn find_token_to_revoke<'a>(
     state: &'a State,
-    caller: JobCaller<'_>,
+    caller: Caller<'_>,
     params: &Params,
 ) -> Result<(&'a str, &'a ApiToken), RpcError> {
     let user = resolve_token_owner(state, caller.user, params)?;

@@ -1,12 +1,11 @@
 //! `group_create`: creates a group.
 
 use crate::params::params;
-use crate::users;
-use crate::{Job, JobError, Run};
+use crate::{Job, JobError, Run, users};
 use serde_json::{Value, json};
-use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::job::path_lock::PathLock;
 
 params! { struct Args<'a> {
     /// the group's name: up to 32 lowercase letters, digits, _ and -
@@ -16,7 +15,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "group_create",
         group: "users",
         summary: "Create a group",
@@ -26,9 +25,9 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"groupname": "operators", "groupid": 2001}"#],
         locks: |_, params| {
             let name = Args::read(params).groupname;
-            vec![JobPathLock::write(format!("groups/{name}"))]
+            vec![PathLock::write(format!("groups/{name}"))]
         },
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(group_create(run)),
 };

@@ -2,13 +2,12 @@
 
 use crate::error::list_some;
 use crate::params::params;
-use crate::users;
-use crate::{Job, JobError, Run};
+use crate::{Job, JobError, Run, users};
 use serde_json::Value;
-use tiebeam_core::config_path::path;
-use tiebeam_core::config_validation::BUILT_IN_GROUPS;
-use tiebeam_core::job_declaration::JobDeclaration;
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::config::path::path;
+use tiebeam_core::config::validation::BUILT_IN_GROUPS;
+use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::job::path_lock::PathLock;
 
 /// Maximum number of users that the error message lists.
 const NAMED_MAX: usize = 5;
@@ -21,7 +20,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "group_delete",
         group: "users",
         summary: "Delete a group",
@@ -30,10 +29,10 @@ pub(crate) static JOB: Job = Job {
         params: Args::PARAMS,
         examples: &[r#"{"groupname": "operators"}"#, r#"{"groupid": 2001}"#],
         locks: |_, params| match Args::read(params).groupname {
-            Some(name) => vec![JobPathLock::write(format!("groups/{name}"))],
-            None => vec![JobPathLock::write("groups")],
+            Some(name) => vec![PathLock::write(format!("groups/{name}"))],
+            None => vec![PathLock::write("groups")],
         },
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(group_delete(run)),
 };

@@ -1,10 +1,9 @@
 //! `group_info`: shows a group.
 
 use crate::params::params;
-use crate::users;
-use crate::{Job, JobError, Run};
+use crate::{Job, JobError, Run, users};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 
 params! { struct Args<'a> {
     /// the name of the group
@@ -14,7 +13,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "group_info",
         group: "users",
         summary: "Show a group and who is in it",
@@ -22,7 +21,7 @@ pub(crate) static JOB: Job = Job {
             primary group or as an additional group.",
         params: Args::PARAMS,
         examples: &[r#"{"groupname": "exaadm"}"#, r#"{"groupid": 499}"#],
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(group_info(run)),
 };

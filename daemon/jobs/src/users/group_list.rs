@@ -1,12 +1,11 @@
 //! `group_list`: lists the groups.
 
-use crate::users;
-use crate::{Job, JobError, Run};
+use crate::{Job, JobError, Run, users};
 use serde_json::Value;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "group_list",
         group: "users",
         summary: "List the groups",
@@ -14,7 +13,7 @@ pub(crate) static JOB: Job = Job {
             administer the cluster, monitor can read /metrics, and auditor can see every \
             job's record. The groups exadbadm, exastoradm and exabfsadm administer \
             databases, volumes and buckets.",
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(group_list(run)),
 };

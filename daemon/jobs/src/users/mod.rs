@@ -19,14 +19,13 @@ pub mod user_modify;
 pub mod user_passwd;
 
 use crate::error::invalid_param;
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use crate::{JobError, Run};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_core::config_path::path;
-use tiebeam_core::job_declaration::Params;
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::declaration::Params;
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::RpcError;
@@ -53,12 +52,12 @@ pub(crate) fn user_path(name: &str) -> ConfigPath {
 }
 
 /// The write lock of a job that changes one user.
-pub(crate) fn user_write_lock(_: &State, params: &Params) -> Vec<JobPathLock> {
+pub(crate) fn user_write_lock(_: &State, params: &Params) -> Vec<PathLock> {
     let args = SharedArgs::read(params);
     let name = args.username.unwrap_or_default();
-    let mut locks = vec![JobPathLock::write(format!("users/{name}"))];
+    let mut locks = vec![PathLock::write(format!("users/{name}"))];
     if args.take_over {
-        locks.extend(["permits", tiebeam_core::schedules::SECTION].map(JobPathLock::write));
+        locks.extend(["permits", tiebeam_core::schedules::SECTION].map(PathLock::write));
     }
     locks
 }
@@ -232,7 +231,7 @@ const ADVISED_CHARS: u64 = 12;
 
 /// Checks the length of a new password and hashes it.
 async fn hash_new_password(run: &Run, password: String) -> Result<String, JobError> {
-    let least = tiebeam_core::general_settings::integer_setting(
+    let least = tiebeam_core::config::general_settings::integer_setting(
         &run.state().config,
         "login",
         "password_chars_min",

@@ -5,8 +5,8 @@ use crate::params::params;
 use crate::{Job, JobError, Run, users};
 use serde_json::{Map, Value, json};
 use tiebeam_core::State;
-use tiebeam_core::job_call_validation::check_params;
-use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, JobParamRedaction, Params};
+use tiebeam_core::job::call_validation::check_params;
+use tiebeam_core::job::declaration::{Caller, Declaration, Params, Redaction};
 use tiebeam_proto::RpcError;
 
 params! { struct Args<'a> {
@@ -16,11 +16,11 @@ params! { struct Args<'a> {
     username: Option<&'a str> = optional(UserName);
     // The parameters may contain a password.
     /// the job's parameters
-    params: Option<&'a Params> = optional(Dict).with_secrecy(JobParamRedaction::Secret);
+    params: Option<&'a Params> = optional(Dict).with_secrecy(Redaction::Secret);
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "right_check",
         group: "users",
         summary: "Check whether a user may run a job, and why",
@@ -35,7 +35,7 @@ pub(crate) static JOB: Job = Job {
             r#"{"job": "user_passwd", "username": "alice", "params": {"username": "alice"}}"#,
         ],
         state_check: |state, _, params| find_job_from_params(state, params).map(drop),
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(right_check(run)),
 };
@@ -65,7 +65,7 @@ async fn right_check(run: Run) -> Result<Value, JobError> {
     // Normalise the parameters in the same way as for a real call, because permits (delegated
     // rights) are matched against the normalised form.
     let admitted = check_params(&job.declaration, params).unwrap_or_else(|_| params.clone());
-    let principal = JobCaller { user, ..run.caller_and_time() };
+    let principal = Caller { user, ..run.caller_and_time() };
     let needs = crate::rights_with_permit_scope(&state, principal, &job.declaration, &admitted);
     Ok(match (state.authorize(user, &needs), guarded) {
         (Ok(_), Some(why)) => json!({"allowed": false, "why": why}),

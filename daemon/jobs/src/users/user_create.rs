@@ -1,12 +1,10 @@
 //! `user_create`: creates a user.
 
-use crate::params::Strings;
-use crate::params::params;
-use crate::users;
-use crate::{Job, JobError, Run};
+use crate::params::{Strings, params};
+use crate::{Job, JobError, Run, users};
 use serde_json::{Value, json};
-use tiebeam_core::config_tree::ConfigTreeNode;
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Params};
+use tiebeam_core::config::tree::TreeNode;
+use tiebeam_core::job::declaration::{Declaration, Params, Redaction};
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
@@ -23,7 +21,7 @@ params! { struct Args<'a> {
     /// the name or id of the primary group, such as exausers
     group: &'a str = mandatory(IntOrLine);
     /// the password, or its hash with encode_passwd: false
-    password: Option<&'a str> = optional(Line).with_secrecy(JobParamRedaction::Password);
+    password: Option<&'a str> = optional(Line).with_secrecy(Redaction::Password);
     /// whether the user may log in (default: true)
     login_enabled: bool = optional(Bool), default true;
     /// additional groups, such as [monitor]
@@ -35,7 +33,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "user_create",
         group: "users",
         summary: "Create a user",
@@ -54,7 +52,7 @@ pub(crate) static JOB: Job = Job {
         ],
         locks: users::user_write_lock,
         precheck: check_params,
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(user_create(run)),
 };
@@ -100,8 +98,7 @@ async fn user_create(run: Run) -> Result<Value, JobError> {
 fn find_user_by_id(run: &Run, id: i64) -> Option<String> {
     let state = run.state();
     let mut users = state.config.get_by_segments(&["users"])?.as_map()?.iter();
-    let has_id =
-        |user: &ConfigTreeNode| user.leaf_child_value("id").and_then(Value::as_i64) == Some(id);
+    let has_id = |user: &TreeNode| user.leaf_child_value("id").and_then(Value::as_i64) == Some(id);
     users.find(|(_, user)| has_id(user)).map(|(name, _)| name.to_string())
 }
 

@@ -1,10 +1,9 @@
 //! `user_delete`: deletes a user.
 
 use crate::params::params;
-use crate::{Job, JobError, Run};
-use crate::{leavers, users};
+use crate::{Job, JobError, Run, leavers, users};
 use serde_json::Value;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 
 params! { struct Args<'a> {
@@ -14,7 +13,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "user_delete",
         group: "users",
         summary: "Delete a user",
@@ -26,7 +25,7 @@ pub(crate) static JOB: Job = Job {
         params: Args::PARAMS,
         examples: &[r#"{"username": "alice"}"#],
         locks: users::user_write_lock,
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(user_delete(run)),
 };

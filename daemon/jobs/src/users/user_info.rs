@@ -1,10 +1,9 @@
 //! `user_info`: shows a user.
 
 use crate::params::params;
-use crate::users;
-use crate::{Job, JobError, Run};
+use crate::{Job, JobError, Run, users};
 use serde_json::Value;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 
 params! { struct Args<'a> {
     /// the name of the user
@@ -14,7 +13,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "user_info",
         group: "users",
         summary: "Show a user",
@@ -24,7 +23,7 @@ pub(crate) static JOB: Job = Job {
         params: Args::PARAMS,
         self_param: Some("username"),
         examples: &[r#"{"username": "alice"}"#, r#"{"userid": 1001}"#],
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(user_info(run)),
 };

@@ -4,26 +4,25 @@
 //! cannot log in yet.
 
 use crate::params::params;
-use crate::users;
-use crate::{Job, JobError, Run};
+use crate::{Job, JobError, Run, users};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tiebeam_core::State;
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::{Declaration, Params, Redaction};
+use tiebeam_core::job::path_lock::PathLock;
 
 params! { struct Args<'a> {
     /// the name of the user
     name: &'a str = mandatory(UserName);
     /// the secret that user_create returned
-    one_time_secret: &'a str = mandatory(Line).with_secrecy(JobParamRedaction::Password);
+    one_time_secret: &'a str = mandatory(Line).with_secrecy(Redaction::Password);
     /// the new password
-    password: &'a str = mandatory(Line).with_secrecy(JobParamRedaction::Password);
+    password: &'a str = mandatory(Line).with_secrecy(Redaction::Password);
 }}
 
 /// The job behind the method `user_init`.
 pub static USER_INIT: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "user_init",
         group: "users",
         summary: "Set the first password of a user",
@@ -38,14 +37,14 @@ pub static USER_INIT: Job = Job {
         ],
         locks: user_write_lock,
         precheck: users::check_new_password,
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(user_init(run)),
 };
 
-fn user_write_lock(_: &State, params: &Params) -> Vec<JobPathLock> {
+fn user_write_lock(_: &State, params: &Params) -> Vec<PathLock> {
     let name = Args::read(params).name;
-    vec![JobPathLock::write(format!("users/{name}"))]
+    vec![PathLock::write(format!("users/{name}"))]
 }
 
 async fn user_init(run: Run) -> Result<Value, JobError> {

@@ -1,18 +1,17 @@
 //! `user_list`: lists the users.
 
-use crate::users;
-use crate::{Job, JobError, Run};
+use crate::{Job, JobError, Run, users};
 use serde_json::Value;
-use tiebeam_core::job_declaration::JobDeclaration;
+use tiebeam_core::job::declaration::Declaration;
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "user_list",
         group: "users",
         summary: "List the users",
         description: "Returns one entry per user, by name: `{name, id, group, additional_groups, \
                       login_enabled, authorized_keys, has_password}`.",
-        ..JobDeclaration::READ
+        ..Declaration::READ
     },
     run: |run| Box::pin(user_list(run)),
 };

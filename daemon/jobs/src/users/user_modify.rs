@@ -1,12 +1,10 @@
 //! `user_modify`: changes a user's groups, keys or login.
 
 use crate::error::invalid_param;
-use crate::params::Strings;
-use crate::params::params;
-use crate::{Job, JobError, Run};
-use crate::{leavers, users};
+use crate::params::{Strings, params};
+use crate::{Job, JobError, Run, leavers, users};
 use serde_json::{Value, json};
-use tiebeam_core::job_declaration::{JobDeclaration, Params};
+use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_proto::RpcError;
 
 params! { struct Args<'a> {
@@ -24,7 +22,7 @@ params! { struct Args<'a> {
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "user_modify",
         group: "users",
         summary: "Change a user's groups, keys or login",
@@ -41,7 +39,7 @@ pub(crate) static JOB: Job = Job {
         ],
         locks: users::user_write_lock,
         precheck: check_has_changes,
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(user_modify(run)),
 };

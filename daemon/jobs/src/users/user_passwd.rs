@@ -1,22 +1,21 @@
 //! `user_passwd`: sets a user's password.
 
 use crate::params::params;
-use crate::users;
-use crate::{Job, JobError, Run};
+use crate::{Job, JobError, Run, users};
 use serde_json::Value;
-use tiebeam_core::job_declaration::{JobDeclaration, JobParamRedaction};
+use tiebeam_core::job::declaration::{Declaration, Redaction};
 
 params! { struct Args<'a> {
     /// the name of the user
     username: &'a str = mandatory(UserName);
     /// the new password
-    password: &'a str = mandatory(Line).with_secrecy(JobParamRedaction::Password);
+    password: &'a str = mandatory(Line).with_secrecy(Redaction::Password);
     /// set to false if `password` is already a hash (default: true)
     encode_passwd: Option<bool> = optional(Bool);
 }}
 
 pub(crate) static JOB: Job = Job {
-    declaration: JobDeclaration {
+    declaration: Declaration {
         name: "user_passwd",
         group: "users",
         summary: "Set a user's password",
@@ -31,7 +30,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"username": "alice", "password": "your-password"}"#],
         locks: users::user_write_lock,
         precheck: users::check_new_password,
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     },
     run: |run| Box::pin(user_passwd(run)),
 };

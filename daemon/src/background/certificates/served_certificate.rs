@@ -12,8 +12,9 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::Arc;
-use tiebeam_core::config_path::path;
-use tiebeam_core::{State, config_tree, general_settings};
+use tiebeam_core::State;
+use tiebeam_core::config::path::path;
+use tiebeam_core::config::{self, general_settings};
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::environment_traits::{
     ServerCertificateValidationRequest, ValidatedTlsCertificateChain,
@@ -76,7 +77,7 @@ pub fn select_certificate(
     let sealed = state.config.get(&path(&["ssl", "key"])).map(|node| node.to_sealed_value());
     let key = match sealed
         .as_ref()
-        .and_then(config_tree::sealed_ciphertext)
+        .and_then(config::tree::sealed_ciphertext)
         .map(|text| decrypt_private_key(keys, text))
     {
         // This node lacks the cluster key that encrypts the certificate's private key, because it
@@ -433,7 +434,7 @@ mod tests {
         };
         set(&mut state, "certificate", json!("theirs"));
         let key = |keys: &ClusterKeyRingHandle| {
-            config_tree::encode_sealed_secret(&keys.seal(b"\"secret\"").unwrap(), "digest")
+            config::tree::encode_sealed_secret(&keys.seal(b"\"secret\"").unwrap(), "digest")
         };
         set(&mut state, "key", key(&newer));
         let shown = select_certificate(data, &keys, &state).unwrap();

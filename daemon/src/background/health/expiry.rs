@@ -3,7 +3,7 @@
 use crate::engine::Engine;
 use crate::engine::gauges::Gauges;
 use tiebeam_core::State;
-use tiebeam_core::api_tokens::ApiToken;
+use tiebeam_core::access::api_tokens::ApiToken;
 use tiebeam_proto::time::Time;
 
 fn token_count(engine: &Engine, state: &State, test: fn(&ApiToken, Time) -> bool) -> usize {

@@ -15,8 +15,9 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
+use tiebeam_core::State;
+use tiebeam_core::config::size_limit;
 use tiebeam_core::replicated_state::{HistoryChainEnds, HistoryDigestChainHead, Member};
-use tiebeam_core::{State, config_size_limit};
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::node_facts::NodeFacts;
 use tiebeam_proto::chain::to_text as text_of;
@@ -216,13 +217,13 @@ fn local_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
 
 fn config_size_problem(state: &State) -> Option<String> {
     let percent = state.config.size_bytes() * 100 / CONFIG_LIMITS.1;
-    (percent >= config_size_limit::WARN_PERCENT).then(|| {
+    (percent >= size_limit::WARN_PERCENT).then(|| {
         let mib = CONFIG_LIMITS.1 >> 20;
-        let (path, bytes) = config_size_limit::largest_path(&state.config).unwrap_or_default();
+        let (path, bytes) = size_limit::largest_path(&state.config).unwrap_or_default();
         format!(
             "the configuration has {percent} % of its {mib} MiB: {}. The largest path is {path}, \
              with {} KiB",
-            config_size_limit::FULL_CONFIG_HINT,
+            size_limit::FULL_CONFIG_HINT,
             bytes >> 10
         )
     })

@@ -5,9 +5,8 @@
 //! secrets. Keys, the replicated state and the command journal are not included. Each peer sends
 //! its files over the peer channel.
 
-use crate::background::cluster_yaml;
-use crate::background::health;
 use crate::background::health::prometheus_metrics;
+use crate::background::{cluster_yaml, health};
 use crate::engine::Engine;
 use crate::engine::peer_request::{PeerRequest, Refusal, Route};
 use crate::local::{logging, settings};

@@ -15,8 +15,7 @@ use crate::cluster::master_succession::{
 };
 use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::cluster::{ClusterHandle, MemberProgressReport, open_snapshot_files};
-use crate::engine::Engine;
-use crate::engine::peer_request;
+use crate::engine::{Engine, peer_request};
 use crate::local::ca;
 use crate::local::poll_timer::next_poll;
 use crate::state::raft_thread::RaftThreadMessage;
@@ -29,13 +28,11 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
-use tiebeam_core::State;
 use tiebeam_core::apply_effects::ApplyResult;
-use tiebeam_core::feature_level;
-use tiebeam_core::membership::RaftId;
-use tiebeam_core::membership::{AutomaticMemberStatusChange, MemberChange};
+use tiebeam_core::membership::{AutomaticMemberStatusChange, MemberChange, RaftId};
 use tiebeam_core::raft_proposal::{Body, RaiseFeatureLevelProposal};
 use tiebeam_core::replicated_state::Member;
+use tiebeam_core::{State, feature_level};
 use tiebeam_jobs::node_facts::NodeFacts;
 use tokio::task::JoinHandle;
 

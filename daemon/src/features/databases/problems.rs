@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::State;
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_databases::database_config::{self, directories_lock_path};
 use tiebeam_databases::database_node_requests::DatabaseNodeSettings;
 
@@ -16,7 +16,7 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) fn cluster_problems(engine: &Engine, state: &State) -> Vec<String> {
     let mut problems = Vec::new();
     for (name, database) in database_config::databases(state) {
-        let lock = JobPathLock::write(directories_lock_path(&name));
+        let lock = PathLock::write(directories_lock_path(&name));
         let is_being_created_or_deleted = state.locks_held.conflicts_with_any(&[lock]);
         if !is_being_created_or_deleted {
             let own = engine.database_health(state, database).problems(state);

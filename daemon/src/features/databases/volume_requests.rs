@@ -1,8 +1,7 @@
 //! Runs queries and commands on a node's database volumes.
 
 use super::child_process;
-use crate::cluster::peer_rpc::PeerRpcError;
-use crate::cluster::peer_rpc::RESPONSE_TIMEOUT;
+use crate::cluster::peer_rpc::{PeerRpcError, RESPONSE_TIMEOUT};
 use crate::engine::Engine;
 use crate::engine::peer_request::{PeerRequest, Refusal, Route};
 use serde_json::Value;

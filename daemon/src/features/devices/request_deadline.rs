@@ -1,9 +1,8 @@
 //! Enforces the deadline of a request to a device. Just before a node sends such a request, the
 //! node asks the master how much time is left.
 
-use crate::engine::Engine;
-use crate::engine::peer_request;
 use crate::engine::peer_request::{PeerRequest, Refusal, Route};
+use crate::engine::{Engine, peer_request};
 use http::StatusCode;
 use std::sync::Arc;
 use std::time::Duration;

@@ -14,7 +14,7 @@ use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 use tiebeam_core::State;
-use tiebeam_core::config_tree::sealed_ciphertext;
+use tiebeam_core::config::tree::sealed_ciphertext;
 use tiebeam_core::feed_cursor::SECTION;
 use tiebeam_jobs::feed::{NotificationFeedConfig, NotificationFormat, configured_feeds};
 use tiebeamd_probe::http_client;

@@ -11,8 +11,7 @@ use std::path::{Path, PathBuf};
 use tiebeam_core::State;
 use tiebeam_core::templates::NodeConfigFileTemplate;
 use tiebeam_executor::job_function_driver::state_visible_to_job;
-use tiebeam_jobs::environment_traits::NodeWork;
-use tiebeam_jobs::environment_traits::TemplateRolloutStepRequest;
+use tiebeam_jobs::environment_traits::{NodeWork, TemplateRolloutStepRequest};
 use tiebeam_proto::rollout::TemplateRolloutStep;
 use tiebeamd_host::managed_files::{
     self, ManagedFileSpec, PostInstallVoterReachabilityCheck, TemplateHookCommand,

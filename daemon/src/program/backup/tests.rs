@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::fs::OpenOptions;
 use std::os::unix::fs::OpenOptionsExt;
 use tiebeam_core::apply::cluster_recovery::GAP;
-use tiebeam_core::config_tree::encode_sealed_secret;
+use tiebeam_core::config::tree::encode_sealed_secret;
 use tiebeam_core::replicated_state::ClusterKeyStatus;
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::time::Time;

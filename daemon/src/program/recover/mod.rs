@@ -33,7 +33,7 @@ use serde_json::{Map, json};
 use std::path::{Path, PathBuf};
 use tiebeam_core::State;
 use tiebeam_core::apply::cluster_recovery::{ClusterRecoveryKind, ClusterRecoveryParams};
-use tiebeam_core::config_tree::ConfigTreeError;
+use tiebeam_core::config::tree::TreeError;
 use tiebeam_core::membership::RaftId;
 use tiebeam_proto::chain::{self, Hash, Head};
 use tiebeam_replica::RaftLogPosition;
@@ -113,7 +113,7 @@ pub enum ClusterRecoveryError {
     Certificates(#[source] CaError),
     /// The configuration rejects the change.
     #[error("the configuration cannot be changed")]
-    Config(#[source] ConfigTreeError),
+    Config(#[source] TreeError),
     /// The history cannot be written.
     #[error("the history cannot be written")]
     History(#[source] HistoryError),

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use subtle::ConstantTimeEq;
 use tiebeam_core::State;
 use tiebeam_core::bucket_files::{self, READ_PASSWORD_KEY, SECTION, WRITE_PASSWORD_KEY};
-use tiebeam_core::job_declaration::Params;
+use tiebeam_core::job::declaration::Params;
 use tiebeamd_front::bucket_request_types::{
     BucketEndpointErrorResponse, FileBucketHttpOperation, IncomingFileBucketHttpRequest,
 };

@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::State;
-use tiebeam_core::job_call_validation::JobCallOptions;
+use tiebeam_core::job::call_validation::CallOptions;
 use tiebeam_core::membership::{JoinToken, RaftId};
 use tiebeam_core::replicated_state::Member;
 use tiebeam_jobs::NODE_JOIN;
@@ -203,7 +203,7 @@ async fn run_node_add(
         params["nid"] = json!(node);
     }
     let reason = format!("a node joins with the token whose id is {token_id}");
-    let kwargs = JobCallOptions::parse(&json!({"params": params, "reason": reason}));
+    let kwargs = CallOptions::parse(&json!({"params": params, "reason": reason}));
     let kwargs = kwargs.map_err(JoinRefusal::Call)?;
     let call = RpcCallContext {
         caller: Some(caller.ok_or(JoinRefusal::Token)?),
@@ -213,7 +213,7 @@ async fn run_node_add(
     };
     let started = submit::start_job(engine, &call, &NODE_JOIN, kwargs).await;
     let started = started.map_err(JoinRefusal::Call)?;
-    let sequence = tiebeam_core::live_job::parse_job_id(&started.id).map(|(_, sequence)| sequence);
+    let sequence = tiebeam_core::job::live::parse_job_id(&started.id).map(|(_, sequence)| sequence);
     let end = engine.applied.wait_for_job_end(sequence.unwrap_or_default());
     tokio::select! {
         // Ignore a timeout here, because the job's record, read below, shows whether the job has

@@ -6,10 +6,9 @@ use super::arguments::RpcArguments;
 use super::{RpcLoginRequirement, RpcMethodDeclaration, caller_name, wait_until_caller_revoked};
 use crate::engine::Engine;
 use crate::engine::config_read_permission::authorize_config_read;
-use crate::engine::event_subscriptions::EventSubscriptionCursor;
-use crate::engine::event_subscriptions::POLL_S;
-use crate::engine::event_subscriptions::SubscriptionFilter;
-use crate::engine::event_subscriptions::format_cursor;
+use crate::engine::event_subscriptions::{
+    EventSubscriptionCursor, POLL_S, SubscriptionFilter, format_cursor,
+};
 use crate::state::job_progress::JobProgressUpdate;
 use futures_util::stream;
 use serde_json::{Value, json};
@@ -17,7 +16,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::apply_effects::{ClusterEvent, ClusterEventBody};
-use tiebeam_core::{ConfigPath, tree_diff};
+use tiebeam_core::{ConfigPath, config};
 use tiebeam_proto::RpcError;
 use tiebeamd_front::service_trait::{RpcCallContext, RpcMethodPlacement, SubscriberEventStream};
 use tokio::sync::watch;
@@ -80,7 +79,9 @@ fn event_changes_config_path(engine: &Engine, event: &ClusterEvent, path: &Confi
     let scope = ConfigPath::from_unchecked(scope);
     let is_in_record = || {
         let found = engine.job_record(job).ok().flatten();
-        found.is_none_or(|(record, _)| !tree_diff::changes_within(&record.change, path).is_empty())
+        found.is_none_or(|(record, _)| {
+            !config::diff::changes_within(&record.change, path).is_empty()
+        })
     };
     path.covers(&scope) || scope.covers(path) && is_in_record()
 }

@@ -6,15 +6,14 @@ use super::{
     secret_reveal, wait_until_revoked_or_isolated,
 };
 use crate::cluster::ApplyWaiterCountGuard;
-use crate::engine::Engine;
-use crate::engine::unrecorded_read_results;
+use crate::engine::{Engine, unrecorded_read_results};
 use crate::pipeline::{job_result_visibility, live_command_output, submit};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::ApplyResult;
-use tiebeam_core::job_call_validation::JobCallOptions;
-use tiebeam_core::live_job::parse_job_id;
+use tiebeam_core::job::call_validation::CallOptions;
+use tiebeam_core::job::live::parse_job_id;
 use tiebeam_core::raft_proposal::{Body, CancelJobProposal};
 use tiebeam_proto::limits::WAIT_SECONDS;
 use tiebeam_proto::outcome::UNFINISHED;
@@ -118,7 +117,7 @@ async fn job_start(
     call: RpcCallContext,
     a: RpcArguments,
 ) -> Result<Value, RpcError> {
-    let kwargs = JobCallOptions::parse(a.value_at(1))?;
+    let kwargs = CallOptions::parse(a.value_at(1))?;
     secret_reveal::reject_reveal_in_job_start(a.required_string(0)?, &kwargs)?;
     if kwargs.wait_ms.is_some() {
         return Err(RpcError::new(ErrorCode::InvalidParameter, "`wait_s` is for job_exec only")
@@ -140,7 +139,7 @@ async fn job_exec(
     call: RpcCallContext,
     a: RpcArguments,
 ) -> Result<Value, RpcError> {
-    let kwargs = JobCallOptions::parse(a.value_at(1))?;
+    let kwargs = CallOptions::parse(a.value_at(1))?;
     let reveal = secret_reveal::path_to_reveal(a.required_string(0)?, &kwargs)?;
     let wait = kwargs.wait_ms.map(Duration::from_millis);
     let waits = engine.wait_limits.acquire(caller_name(&call))?;
@@ -158,7 +157,7 @@ async fn job_exec(
         tiebeam_jobs::find_available_job(&engine.applied.state(), a.required_string(0)?)
             .map(|job| &job.declaration);
     let numbers = declaration.map(|job| {
-        tiebeam_core::job_call_validation::non_string_value_warnings(job, &kwargs.params)
+        tiebeam_core::job::call_validation::non_string_value_warnings(job, &kwargs.params)
     });
     let started = submit::start_job_by_name(&engine, &call, a.required_string(0)?, kwargs).await?;
     let until = wait.map(|wait| tokio::time::Instant::now() + wait);
@@ -255,7 +254,7 @@ fn result_to_json(mut result: ResultObject) -> Result<Value, RpcError> {
 /// the same name, so it cannot read that account's results.
 fn volatile_result_owner_key(engine: &Engine, call: &RpcCallContext) -> String {
     let user = caller_name(call);
-    let created = tiebeam_core::user_name_reuse::account_creation_revision(
+    let created = tiebeam_core::access::user_name_reuse::account_creation_revision(
         &engine.applied.state().config,
         user,
     );

@@ -13,9 +13,9 @@ use crate::state::proposer::ProposeError;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_core::general_settings;
-use tiebeam_core::job_call_validation::JobCallOptions;
-use tiebeam_core::live_job::parse_job_id;
+use tiebeam_core::config::general_settings;
+use tiebeam_core::job::call_validation::CallOptions;
+use tiebeam_core::job::live::parse_job_id;
 use tiebeam_core::raft_proposal::{Body, REVOKED_MAX, RevokeBearerTokenProposal};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, Outcome, RpcError, time::Time};
@@ -187,7 +187,7 @@ async fn set_first_password(
         .ok_or_else(invalid_login_error)?;
     let call = RpcCallContext { caller: Some(caller), ..call };
     let params = params.as_object().cloned().unwrap_or_default();
-    let kwargs = JobCallOptions { params, ..JobCallOptions::default() };
+    let kwargs = CallOptions { params, ..CallOptions::default() };
     let started = submit::start_job(&engine, &call, &tiebeam_jobs::USER_INIT, kwargs).await?;
     let record = match started.record {
         Some(record) => record,

@@ -4,7 +4,7 @@ use super::{METHODS, RpcMethodDeclaration};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;
 use tiebeam_core::State;
-use tiebeam_core::job_call_validation::{JobCallOptions, check_params};
+use tiebeam_core::job::call_validation::{CallOptions, check_params};
 use tiebeam_jobs::Job;
 
 /// Builds the OpenRPC document. It has the schema of each job's parameters under
@@ -50,7 +50,7 @@ fn method_object(method: &RpcMethodDeclaration, job_names: &[&str]) -> Value {
 
 fn kwargs_schema(job_names: &[&str]) -> Value {
     let reference = |name: &&str| json!({"$ref": format!("#/components/schemas/{name}")});
-    let mut schema = JobCallOptions::json_schema();
+    let mut schema = CallOptions::json_schema();
     schema["properties"]["params"] = json!({
         "description": "the parameters, by the schema that has the job's name",
         "anyOf": Value::from_iter(job_names.iter().map(reference)),

@@ -10,20 +10,17 @@ use crate::engine::config_read_permission::authorize_config_read;
 use crate::engine::config_secrets::decrypt_secrets_in_place;
 use crate::pipeline::submit::format_request_source;
 use serde_json::Value;
-use tiebeam_core::config_tree::ConfigTreeNode;
-use tiebeam_core::job_call_validation::JobCallOptions;
+use tiebeam_core::config::tree::TreeNode;
+use tiebeam_core::job::call_validation::CallOptions;
 use tiebeam_core::{ConfigPath, feature_level};
 use tiebeam_proto::{ErrorCode, RpcError};
 use tiebeamd_front::service_trait::RpcCallContext;
 
-fn requests_secret_reveal(job: &str, kwargs: &JobCallOptions) -> bool {
+fn requests_secret_reveal(job: &str, kwargs: &CallOptions) -> bool {
     job == "config_get" && kwargs.params.get("reveal") == Some(&Value::Bool(true))
 }
 
-pub(super) fn reject_reveal_in_job_start(
-    job: &str,
-    kwargs: &JobCallOptions,
-) -> Result<(), RpcError> {
+pub(super) fn reject_reveal_in_job_start(job: &str, kwargs: &CallOptions) -> Result<(), RpcError> {
     match requests_secret_reveal(job, kwargs) {
         true => Err(RpcError::invalid("reveal", "only job_exec returns secrets")),
         false => Ok(()),
@@ -35,7 +32,7 @@ pub(super) fn reject_reveal_in_job_start(
 /// later.
 pub(super) fn path_to_reveal(
     job: &str,
-    kwargs: &JobCallOptions,
+    kwargs: &CallOptions,
 ) -> Result<Option<ConfigPath>, RpcError> {
     if !requests_secret_reveal(job, kwargs) {
         return Ok(None);
@@ -52,10 +49,7 @@ pub(super) fn path_to_reveal(
 
 /// Replaces each secret's hash in the job output `shown` with the encrypted secret at the same path
 /// in the config node `current`. Returns `None` if a secret has changed since the job read it.
-fn replace_hashes_with_ciphertexts(
-    shown: &mut Value,
-    current: Option<&ConfigTreeNode>,
-) -> Option<()> {
+fn replace_hashes_with_ciphertexts(shown: &mut Value, current: Option<&TreeNode>) -> Option<()> {
     let is_commitment = |members: &serde_json::Map<String, Value>| {
         let digest = members.get("secret").and_then(Value::as_str);
         members.len() == 1 && digest.is_some_and(|digest| digest.starts_with("sha256:"))

@@ -11,7 +11,6 @@
 //! rebuilt. Neither version of a segment is ever paired with the other version's index file.
 //! Pruning runs on the sealing thread.
 
-use super::HistoryError;
 use super::block_format::{
     FullOrPrunedRecord, HistoryBlockRecord, HistoryRecordBlock, RECORD_OVERHEAD, ZSTD_LEVEL,
 };
@@ -24,7 +23,7 @@ use super::segment_reader::{
 use super::segment_set::HistorySegmentSet;
 use super::segment_writer::remove_if_exists;
 use super::write_queue::HistoryWriterCommand;
-use super::{BLOCK_RAW_BYTES, History, HistoryWriterHandle};
+use super::{BLOCK_RAW_BYTES, History, HistoryError, HistoryWriterHandle};
 use parking_lot::{Mutex, RwLockWriteGuard};
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufWriter, Write};

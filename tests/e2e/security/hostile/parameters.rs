@@ -4,7 +4,7 @@
 use super::super::protocols::{Outcome, ProtocolForm, RpcTestSession};
 use super::{PAYLOADS, assert_healthy, endpoint, start_node};
 use serde_json::{Map, Value, json};
-use tiebeam_core::job_declaration::ParamType;
+use tiebeam_core::job::declaration::ParamType;
 use tiebeam_jobs::JOBS;
 use tiebeam_proto::Kind;
 

@@ -116,14 +116,14 @@ pub(super) fn failures_change_nothing(ledger: &Ledger, records: &[JobRecord]) ->
         require(quiet, name, || format!("{} failed and changed", record.job))?;
         for command in record.commands.iter().filter(|command| command.result == "ok") {
             let sequence =
-                tiebeam_core::live_job::parse_job_id(&record.job).map_or(0, |(_, at)| at);
+                tiebeam_core::job::live::parse_job_id(&record.job).map_or(0, |(_, at)| at);
             let key = (sequence, command.name.clone(), command.node);
             let ran = command.name == "config_change" || ledger.started.contains(&key);
             require(ran, name, || format!("{key:?} is said to have run and has not"))?;
         }
         for command in record.commands.iter().filter(|command| command.is_definite()) {
             let sequence =
-                tiebeam_core::live_job::parse_job_id(&record.job).map_or(0, |(_, at)| at);
+                tiebeam_core::job::live::parse_job_id(&record.job).map_or(0, |(_, at)| at);
             let key = (sequence, command.name.clone(), command.node);
             let known = ledger.ended.get(&key).copied();
             let so = !ledger.started.contains(&key) || known == Some(command.result.as_str());
@@ -140,7 +140,7 @@ pub(super) fn failures_change_nothing(ledger: &Ledger, records: &[JobRecord]) ->
 pub(super) fn cancels_match_outcomes(ledger: &Ledger, records: &[JobRecord]) -> CheckResult {
     let name = (10, "cancels_are_definite");
     let sequence =
-        |record: &JobRecord| tiebeam_core::live_job::parse_job_id(&record.job).map(|id| id.1);
+        |record: &JobRecord| tiebeam_core::job::live::parse_job_id(&record.job).map(|id| id.1);
     let ended: BTreeMap<u64, &JobRecord> =
         records.iter().filter_map(|record| Some((sequence(record)?, record))).collect();
     for (job, result) in &ledger.cancels {

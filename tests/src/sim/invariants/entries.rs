@@ -8,12 +8,11 @@ use super::{CheckResult, require};
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 use tiebeam_core::apply_effects::{ApplyResult, ClusterEventBody, RaftApplyEffect};
-use tiebeam_core::config_path::path;
+use tiebeam_core::config::path::path;
 use tiebeam_core::raft_proposal::{Body, JobSubmission, Proposal};
 use tiebeam_core::{ConfigPath, State};
-use tiebeam_proto::Outcome;
-use tiebeam_proto::chain;
 use tiebeam_proto::record::Archived;
+use tiebeam_proto::{Outcome, chain};
 use tiebeam_replica::RaftLogEntry;
 
 /// The registers, and where they are.

@@ -7,7 +7,7 @@ use super::super::process::Process;
 use super::{CheckResult, Violation, require};
 use std::collections::BTreeSet;
 use tiebeam_core::State;
-use tiebeam_core::live_job::JobNodeCommand;
+use tiebeam_core::job::live::NodeCommand;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_replica::membership::RaftMembership;
 use tiebeam_replica::raft_node::RaftHaltReason;
@@ -91,7 +91,7 @@ pub(in super::super) fn commands_start_once(
     ledger: &mut Ledger,
     name: &CommandId,
     (node, ordered_at): (u32, u64),
-    command: &JobNodeCommand,
+    command: &NodeCommand,
 ) -> CheckResult {
     let rule = (8, "commands_start_once");
     let key = (name.0, name.1.clone(), node);

@@ -7,9 +7,9 @@ use super::*;
 use serde_json::json;
 use std::sync::Arc;
 use tiebeam_core::apply_effects::{ApplyResult, ClusterEvent, ClusterEventBody, RaftApplyEffect};
-use tiebeam_core::config_path::path;
+use tiebeam_core::config::path::path;
 use tiebeam_core::fixture::{self, single_node_state};
-use tiebeam_core::live_job::JobNodeCommand;
+use tiebeam_core::job::live::NodeCommand;
 use tiebeam_core::raft_proposal::{
     Body, CancelJobProposal, JobFunctionResult, JobSubmission, PlannedStateWrite, Proposal,
     RaftProposalHeader, RequiredJobRights, SingleEntryJobProposal,
@@ -242,7 +242,7 @@ fn invariant_7_a_job_that_does_not_end_is_found() {
 #[test]
 fn invariant_8_a_second_start_and_one_after_the_fence_are_found() {
     let name = (1, "run".to_owned());
-    let command = |epoch| JobNodeCommand {
+    let command = |epoch| NodeCommand {
         sealed_result: None,
         key: "run".into(),
         node: 11,
@@ -284,7 +284,7 @@ fn invariant_8_a_second_start_and_one_after_the_fence_are_found() {
 #[test]
 fn invariants_8_and_10_detect_an_ignored_cancel() {
     let name = (1, "run".to_owned());
-    let command = JobNodeCommand {
+    let command = NodeCommand {
         sealed_result: None,
         key: "run".into(),
         node: 11,

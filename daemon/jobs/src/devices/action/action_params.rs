@@ -2,16 +2,12 @@
 
 use crate::JobError;
 use crate::devices::access_rights::CallerDevicePermits;
-use crate::devices::device_power;
-use crate::devices::device_reboot;
-use crate::devices::device_run;
-use crate::devices::shared_params;
+use crate::devices::{device_power, device_reboot, device_run, shared_params};
 use crate::node_batches::{self, RollingNodeBatchLimits};
-use crate::params::Strings;
-use crate::params::params;
+use crate::params::{Strings, params};
 use tiebeam_core::device_action_state::{self, ActionOnDevice, PermitsCoveringJob};
-use tiebeam_core::job_declaration::{JobCaller, JobDeclaration, Param, ParamType, Params};
-use tiebeam_core::path_lock::JobPathLock;
+use tiebeam_core::job::declaration::{Caller, Declaration, Param, ParamType, Params};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::network_address::is_valid_identifier;
@@ -57,7 +53,7 @@ pub(crate) const FORCE: Param = Param::optional(
 );
 
 /// The declaration fields shared by `device_power`, `device_reboot` and `device_run`.
-pub(crate) const DECLARATION: JobDeclaration = JobDeclaration {
+pub(crate) const DECLARATION: Declaration = Declaration {
     locks: device_action_locks,
     precheck: |params| DeviceActionParams::parse(params).map(drop),
     state_check: check_devices_support_action,
@@ -65,7 +61,7 @@ pub(crate) const DECLARATION: JobDeclaration = JobDeclaration {
     deadline_s: Some(DURATION_MAX_S),
     since_level: feature_level::ACTS,
     targets: shared_params::resolve_job_targets,
-    ..JobDeclaration::ACT
+    ..Declaration::ACT
 };
 
 params! { struct SharedArgs<'a> {
@@ -267,18 +263,18 @@ pub(super) fn single_device_registry(state: &State, params: &Params) -> DeviceRe
     DeviceRegistry::from_config_for_device(&state.config, &name)
 }
 
-fn device_action_locks(state: &State, params: &Params) -> Vec<JobPathLock> {
+fn device_action_locks(state: &State, params: &Params) -> Vec<PathLock> {
     let one = selects_single_device(params)
         .then(|| shared_params::selected_devices(&single_device_registry(state, params), params));
     let Some(Device { target, .. }) = one.and_then(|found| found.ok()?.pop()) else {
         return Vec::new();
     };
-    let bmc = target.bmc.map(|bmc| JobPathLock::read(format!("bmcs/{}", bmc.address)));
+    let bmc = target.bmc.map(|bmc| PathLock::read(format!("bmcs/{}", bmc.address)));
     machine_locks(state, &target.name).into_iter().chain(bmc).collect()
 }
 
 /// The locks that keep other actions off a machine, under all of its names.
-pub(crate) fn machine_locks(state: &State, device: &str) -> Vec<JobPathLock> {
+pub(crate) fn machine_locks(state: &State, device: &str) -> Vec<PathLock> {
     let names = [device].into_iter().chain(duplicates::other_names(&state.config, device));
     names.map(device_action_state::device_action_lock).collect()
 }
@@ -288,7 +284,7 @@ pub(crate) fn machine_locks(state: &State, device: &str) -> Vec<JobPathLock> {
 pub(crate) fn action_permit_scope(
     job: &str,
     state: &State,
-    caller: JobCaller<'_>,
+    caller: Caller<'_>,
     params: &Params,
 ) -> PermitsCoveringJob {
     let has_permit = state.valid_user_permits(caller.user, caller.now).next().is_some();
@@ -326,7 +322,7 @@ pub(crate) fn action_permit_scope(
 
 fn check_devices_support_action(
     state: &State,
-    caller: JobCaller<'_>,
+    caller: Caller<'_>,
     params: &Params,
 ) -> Result<(), RpcError> {
     let registry = registry_for_call(state, params);

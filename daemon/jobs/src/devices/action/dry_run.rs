@@ -2,9 +2,8 @@
 //! one line for each.
 
 use super::action_context::DeviceActionContext;
-use super::action_params;
 use super::action_params::{DeviceActionParams, ParsedDeviceAction};
-use super::{multi_device, preconditions, quorum_guard};
+use super::{action_params, multi_device, preconditions, quorum_guard};
 use crate::{JobError, Run};
 use futures_util::future::{join_all, try_join};
 use serde_json::{Map, Value};

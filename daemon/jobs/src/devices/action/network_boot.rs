@@ -5,8 +5,7 @@ use super::action_context::{
     DeviceActionContext, DeviceRequestDeliveryStatus, DeviceRequestResult, EXTERNAL_POLICY,
     RESTORE_POLICY,
 };
-use super::action_params;
-use super::preconditions;
+use super::{action_params, preconditions};
 use crate::JobError;
 use tiebeam_devices::probe_action_request::{
     BootOverride, BootOverrideReport, DeviceActionRequest,

@@ -1,9 +1,8 @@
 //! The preconditions of an action. Some are checked once, and some before each request.
 
 use super::action_context::{DeviceActionContext, failed_check_to_job_error};
-use super::action_params;
 use super::action_params::ParsedDeviceAction;
-use super::{maintenance_mode, quorum_guard, slurm_drain};
+use super::{action_params, maintenance_mode, quorum_guard, slurm_drain};
 use crate::JobError;
 use crate::devices::access_rights::CallerDevicePermits;
 use crate::devices::status_advice;
@@ -15,10 +14,9 @@ use tiebeam_devices::check_result::DeviceCheckFailureKind;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::device_hold::DeviceHold;
 use tiebeam_devices::device_liveness::DeviceLivenessState;
-use tiebeam_devices::duplicates;
 use tiebeam_devices::probe_protocol::{BmcComputerSystem, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
-use tiebeam_devices::slurm_node_state;
+use tiebeam_devices::{duplicates, slurm_node_state};
 
 /// Maximum seconds to wait for a machine that is booting or writing firmware.
 const BMC_BUSY_WAIT_S: u64 = 1800;

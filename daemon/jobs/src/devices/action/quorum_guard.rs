@@ -9,8 +9,8 @@ use crate::node_facts::Machine;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use tiebeam_core::State;
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::membership::MemberLiveness;
-use tiebeam_core::path_lock::JobPathLock;
 use tiebeam_devices::device_config::Device;
 use tiebeam_devices::network_address::ValidatedNetworkAddress;
 use tiebeam_devices::probe_protocol::DeviceCheckReport;
@@ -160,7 +160,7 @@ pub(crate) async fn check_quorum_with_fresh_contact(
 pub(crate) async fn prepare_node_outage(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
     let Some(databases) = database_evacuation_for_device(machine) else { return Ok(()) };
     let environment = machine.run.environment();
-    let lock = [JobPathLock::write("nodes")];
+    let lock = [PathLock::write("nodes")];
     let began_s = machine.now_s();
     while !machine.current_job()?.locks.contains(&lock[0]) {
         // Decline the job if another job still holds the `nodes` lock after the timeout. Decline it

@@ -6,7 +6,7 @@ use super::preconditions;
 use crate::JobError;
 use serde_json::json;
 use std::collections::BTreeMap;
-use tiebeam_core::config_path::path;
+use tiebeam_core::config::path::path;
 use tiebeam_core::device_action_state::DeviceCommandExecutionFlags;
 use tiebeam_devices::probe_action_request::DeviceActionRequest;
 use tiebeam_devices::probe_protocol::DeviceProbeOperation;

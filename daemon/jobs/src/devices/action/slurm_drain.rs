@@ -4,9 +4,8 @@ use super::action_context::{
     DeviceActionContext, DeviceRequestDeliveryStatus, DeviceRequestResult, EXTERNAL_POLICY,
     RESTORE_POLICY,
 };
-use super::action_params;
 use super::action_params::DURATION_MAX_S;
-use super::{preconditions, quorum_guard};
+use super::{action_params, preconditions, quorum_guard};
 use crate::JobError;
 use crate::devices::probe_requests;
 use serde::{Deserialize, Serialize};

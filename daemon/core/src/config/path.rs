@@ -37,7 +37,7 @@ pub(crate) fn can_round_trip_json(value: &Value, levels: usize) -> bool {
 pub struct ConfigPath(String);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ConfigPathError {
+pub enum PathError {
     /// The path is longer than [`PATH_BYTES_MAX`].
     #[error("the path has {0} bytes; at most {PATH_BYTES_MAX} are allowed")]
     TooLong(usize),
@@ -56,15 +56,15 @@ pub enum ConfigPathError {
 }
 
 /// Checks that a path segment is not reserved and is escaped correctly.
-fn validate_segment(name: &str) -> Result<(), ConfigPathError> {
+fn validate_segment(name: &str) -> Result<(), PathError> {
     if name == UNREADABLE {
-        return Err(ConfigPathError::Reserved);
+        return Err(PathError::Reserved);
     }
     let mut rest = name;
     while let Some(at) = rest.find('~') {
         rest = &rest[at + 1..];
         if !rest.starts_with(['0', '1']) {
-            return Err(ConfigPathError::Tilde);
+            return Err(PathError::Tilde);
         }
     }
     Ok(())
@@ -77,10 +77,10 @@ impl ConfigPath {
     }
 
     /// Parses a path from user input. A single leading slash is ignored.
-    pub fn parse(text: &str) -> Result<ConfigPath, ConfigPathError> {
+    pub fn parse(text: &str) -> Result<ConfigPath, PathError> {
         let text = text.strip_prefix('/').unwrap_or(text);
         if text.len() > PATH_BYTES_MAX {
-            return Err(ConfigPathError::TooLong(text.len()));
+            return Err(PathError::TooLong(text.len()));
         }
         if text.is_empty() {
             return Ok(ConfigPath::root());
@@ -89,11 +89,11 @@ impl ConfigPath {
         let is_plain = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'~' | b'$');
         let special = !text.bytes().all(is_plain);
         if special && text.chars().any(char::is_control) {
-            return Err(ConfigPathError::Control);
+            return Err(PathError::Control);
         }
         for name in text.split('/') {
             if name.is_empty() {
-                return Err(ConfigPathError::EmptyName);
+                return Err(PathError::EmptyName);
             }
             if special {
                 validate_segment(name)?;
@@ -231,14 +231,11 @@ mod tests {
     fn good_and_bad_paths() {
         assert_eq!(ConfigPath::parse("/users/alice").unwrap().as_str(), "users/alice");
         assert_eq!(ConfigPath::parse("").unwrap(), ConfigPath::root());
-        assert_eq!(ConfigPath::parse("a//b"), Err(ConfigPathError::EmptyName));
-        assert_eq!(ConfigPath::parse("a/b/"), Err(ConfigPathError::EmptyName));
-        assert_eq!(ConfigPath::parse("a\nb"), Err(ConfigPathError::Control));
-        assert_eq!(ConfigPath::parse("a~2"), Err(ConfigPathError::Tilde));
-        assert_eq!(
-            ConfigPath::parse(&format!("app/{UNREADABLE}/a")),
-            Err(ConfigPathError::Reserved)
-        );
+        assert_eq!(ConfigPath::parse("a//b"), Err(PathError::EmptyName));
+        assert_eq!(ConfigPath::parse("a/b/"), Err(PathError::EmptyName));
+        assert_eq!(ConfigPath::parse("a\nb"), Err(PathError::Control));
+        assert_eq!(ConfigPath::parse("a~2"), Err(PathError::Tilde));
+        assert_eq!(ConfigPath::parse(&format!("app/{UNREADABLE}/a")), Err(PathError::Reserved));
         let odd = path(&["app", "a/b~c"]);
         assert_eq!(odd.as_str(), "app/a~1b~0c");
         assert_eq!(odd.segments().collect::<Vec<_>>(), ["app", "a/b~c"]);

@@ -3,10 +3,10 @@
 //! The checks run once, at submission. Every error names the field and suggests a fix. No error
 //! repeats a parameter's value, because it may be a misplaced secret.
 
-use crate::config_path::{ConfigPath, UNREADABLE, can_round_trip_json};
-use crate::config_validation::{is_posix_account_name, is_user_name};
+use super::declaration::{AllowedValues, Declaration, Param, ParamType, Params};
+use crate::config::path::{ConfigPath, UNREADABLE, can_round_trip_json};
+use crate::config::validation::{is_posix_account_name, is_user_name};
 use crate::feature_level;
-use crate::job_declaration::{AllowedParamValues, JobDeclaration, Param, ParamType, Params};
 use crate::unconfirmed_changes::CONFIRM_WITHIN_MAX_S;
 use serde_json::{Map, Value, json};
 use tiebeam_proto::error::shown;
@@ -18,7 +18,7 @@ use tiebeam_proto::{ErrorCode, Kind, RpcError};
 
 /// The options of a job call, beside its parameters.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct JobCallOptions {
+pub struct CallOptions {
     /// The job's parameters, not yet checked.
     pub params: Map<String, Value>,
     /// Whether to only compute the job's changes without applying them.
@@ -56,12 +56,12 @@ fn invalid_parameter_error(field: &str, message: impl Into<String>) -> RpcError 
     RpcError::new(ErrorCode::InvalidParameter, message).field(field)
 }
 
-impl JobCallOptions {
+impl CallOptions {
     /// Parses the second argument of `job_start` and `job_exec`. Null is treated as an omitted
     /// argument.
-    pub fn parse(value: &Value) -> Result<JobCallOptions, RpcError> {
+    pub fn parse(value: &Value) -> Result<CallOptions, RpcError> {
         let object = match value {
-            _ if is_null_or_empty_list(value) => return Ok(JobCallOptions::default()),
+            _ if is_null_or_empty_list(value) => return Ok(CallOptions::default()),
             Value::Object(object) => object,
             _ => {
                 return Err(RpcError::new(ErrorCode::InvalidArguments, "kwargs must be a map")
@@ -69,14 +69,14 @@ impl JobCallOptions {
                     .hint("parameters go into {\"params\": {…}}"));
             }
         };
-        let mut kwargs = JobCallOptions::default();
+        let mut kwargs = CallOptions::default();
         for (key, value) in object {
             kwargs.parse_option(key, value)?;
         }
         Ok(kwargs)
     }
 
-    /// The JSON Schema of the options that [`JobCallOptions::parse`] accepts.
+    /// The JSON Schema of the options that [`CallOptions::parse`] accepts.
     pub fn json_schema() -> Value {
         let seconds = json!({"type": "number", "minimum": 0, "maximum": SECONDS_MAX});
         let period = json!({"type": "number", "exclusiveMinimum": 0, "maximum": SECONDS_MAX});
@@ -182,7 +182,7 @@ fn parse_seconds(key: &str, value: &Value) -> Result<Option<f64>, RpcError> {
 }
 
 fn parse_plan_id(value: &Value) -> Result<Option<String>, RpcError> {
-    match value.as_str().filter(|id| crate::live_job::parse_job_id(id).is_some()) {
+    match value.as_str().filter(|id| super::live::parse_job_id(id).is_some()) {
         None if !value.is_null() => {
             Err(invalid_parameter_error("plan", "`plan` must be a job id such as \"11.57\"")
                 .hint("a dry run returns it in `result_plan`"))
@@ -244,8 +244,8 @@ fn parse_reason(value: &Value) -> Result<Option<String>, RpcError> {
 /// Refuses the call options that the cluster's feature level does not support yet, because a node
 /// with an older version could misinterpret them.
 pub fn check_options_fit_feature_level(
-    declaration: &JobDeclaration,
-    kwargs: &JobCallOptions,
+    declaration: &Declaration,
+    kwargs: &CallOptions,
     level: u32,
 ) -> Result<(), RpcError> {
     if kwargs.not_before.is_some() && level < feature_level::FIRMWARE {
@@ -274,8 +274,8 @@ pub fn check_options_fit_feature_level(
 
 /// Checks the kwargs that depend on the job's kind and declaration.
 pub fn check_options_fit_job(
-    declaration: &JobDeclaration,
-    kwargs: &JobCallOptions,
+    declaration: &Declaration,
+    kwargs: &CallOptions,
 ) -> Result<(), RpcError> {
     if kwargs.volatile && declaration.kind != Kind::Read {
         return Err(invalid_parameter_error("volatile", "only read jobs can be volatile")
@@ -318,7 +318,7 @@ pub fn check_options_fit_job(
 /// Validates a job's parameters. The error names the unknown, missing or ill-typed parameter. Null
 /// counts as absent. A mandatory parameter may be replaced by one of its declared `substitutes`.
 pub fn check_params(
-    declaration: &JobDeclaration,
+    declaration: &Declaration,
     given: &Map<String, Value>,
 ) -> Result<Params, RpcError> {
     let mut params = Params::new();
@@ -371,7 +371,7 @@ pub fn check_params(
 /// Returns a warning for each number or boolean that arrived in place of a string. Converting it
 /// back may not restore what the user typed: a YAML parser turns `010` into 8, for example. The
 /// warnings omit the values, because they may be secrets.
-pub fn non_string_value_warnings(declaration: &JobDeclaration, params: &Params) -> Vec<String> {
+pub fn non_string_value_warnings(declaration: &Declaration, params: &Params) -> Vec<String> {
     fn has_number_or_bool(value: &Value) -> bool {
         match value {
             Value::Number(_) | Value::Bool(_) => true,
@@ -398,7 +398,7 @@ pub fn non_string_value_warnings(declaration: &JobDeclaration, params: &Params) 
 
 fn check_range(param: &Param, params: &Params) -> Result<(), RpcError> {
     let name = param.name;
-    let AllowedParamValues::Range(least, most) = param.allowed else { return Ok(()) };
+    let AllowedValues::Range(least, most) = param.allowed else { return Ok(()) };
     let given = params.get(name).and_then(Value::as_i64);
     if given.is_none_or(|number| (least..=most).contains(&number)) {
         return Ok(());
@@ -411,7 +411,7 @@ fn check_range(param: &Param, params: &Params) -> Result<(), RpcError> {
     Err(invalid_parameter_error(name, text))
 }
 
-fn unknown_param_error(declaration: &JobDeclaration, name: &str) -> RpcError {
+fn unknown_param_error(declaration: &Declaration, name: &str) -> RpcError {
     let names: Vec<&str> = declaration.params.iter().map(|param| param.name).collect();
     let hint = if names.is_empty() {
         format!("{} has no parameters", declaration.name)
@@ -424,7 +424,7 @@ fn unknown_param_error(declaration: &JobDeclaration, name: &str) -> RpcError {
         .hint(hint)
 }
 
-fn missing_param_error(declaration: &JobDeclaration, param: &Param) -> RpcError {
+fn missing_param_error(declaration: &Declaration, param: &Param) -> RpcError {
     let name = param.name;
     let or: String = param.substitutes.iter().map(|other| format!(" (or `{other}`)")).collect();
     let text = format!("the mandatory parameter `{name}`{or} of {} is missing", declaration.name);
@@ -464,7 +464,7 @@ fn normalize_param_value(param: &Param, value: &Value) -> Result<Value, RpcError
             }
             None => type_error("a path such as app/web/port"),
         },
-        ParamType::JobId if text.is_none_or(|t| crate::live_job::parse_job_id(t).is_none()) => {
+        ParamType::JobId if text.is_none_or(|t| super::live::parse_job_id(t).is_none()) => {
             type_error("a job id such as \"11.89\"")
         }
         ParamType::Int => match value.as_i64().or_else(|| text.and_then(|t| t.parse().ok())) {
@@ -553,7 +553,7 @@ fn coerce_node_list(value: &Value) -> Option<Value> {
 mod tests {
     use super::*;
 
-    const DECLARATION: JobDeclaration = JobDeclaration {
+    const DECLARATION: Declaration = Declaration {
         name: "probe",
         params: &[
             Param::mandatory("username", ParamType::Name, "who")
@@ -562,7 +562,7 @@ mod tests {
             Param::optional("note", ParamType::Line, "a note"),
             Param::optional("more", ParamType::Object, "anything"),
         ],
-        ..JobDeclaration::MODIFY
+        ..Declaration::MODIFY
     };
 
     fn check(given: Value) -> Result<Params, RpcError> {
@@ -638,31 +638,27 @@ mod tests {
 
     #[test]
     fn kwargs_are_read_or_refused_by_name() {
-        assert_eq!(JobCallOptions::parse(&Value::Null).unwrap(), JobCallOptions::default());
-        assert!(JobCallOptions::parse(&json!({"username": "a"})).is_err());
+        assert_eq!(CallOptions::parse(&Value::Null).unwrap(), CallOptions::default());
+        assert!(CallOptions::parse(&json!({"username": "a"})).is_err());
         assert_eq!(
-            JobCallOptions::parse(&json!([])).unwrap(),
-            JobCallOptions::default(),
+            CallOptions::parse(&json!([])).unwrap(),
+            CallOptions::default(),
             "PHP's empty map"
         );
-        assert_eq!(
-            JobCallOptions::parse(&json!({"params": []})).unwrap(),
-            JobCallOptions::default()
-        );
-        assert!(JobCallOptions::parse(&json!([1])).is_err());
-        let kwargs = JobCallOptions::parse(&json!({"wait_s": 0.5, "params": null})).unwrap();
+        assert_eq!(CallOptions::parse(&json!({"params": []})).unwrap(), CallOptions::default());
+        assert!(CallOptions::parse(&json!([1])).is_err());
+        let kwargs = CallOptions::parse(&json!({"wait_s": 0.5, "params": null})).unwrap();
         assert_eq!(kwargs.wait_ms, Some(500));
-        let multiline =
-            JobCallOptions::parse(&json!({"reason": "ticket 4711:\n\tthe disk is full"}));
+        let multiline = CallOptions::parse(&json!({"reason": "ticket 4711:\n\tthe disk is full"}));
         assert!(multiline.is_ok_and(|kwargs| kwargs.reason.is_some()), "a reason is free text");
-        let odd = JobCallOptions::parse(&json!({"reason": "\u{1b}[2J"})).unwrap_err();
+        let odd = CallOptions::parse(&json!({"reason": "\u{1b}[2J"})).unwrap_err();
         assert_eq!(odd.field.as_deref(), Some("reason"));
     }
 
     #[test]
     fn only_reads_are_volatile() {
-        let kwargs = JobCallOptions { volatile: true, ..JobCallOptions::default() };
+        let kwargs = CallOptions { volatile: true, ..CallOptions::default() };
         assert!(check_options_fit_job(&DECLARATION, &kwargs).is_err());
-        assert!(check_options_fit_job(&JobDeclaration::READ, &kwargs).is_ok());
+        assert!(check_options_fit_job(&Declaration::READ, &kwargs).is_ok());
     }
 }

@@ -18,12 +18,12 @@ mod json_merge_patch;
 mod redacted;
 mod snapshot_format;
 
-use crate::config_path::{ConfigPath, can_round_trip_json};
-pub use error::ConfigTreeError;
+use super::path::{ConfigPath, can_round_trip_json};
+pub use error::TreeError;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 pub use json_merge_patch::merge_patch;
-pub(crate) use redacted::RedactingConfigSerializer;
+pub(crate) use redacted::Redacted;
 use redacted::redact;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -43,19 +43,19 @@ pub const SEALED: &str = "$sealed";
 pub type Hash = [u8; 32];
 
 /// The key of a child in a map node.
-pub type ConfigMapKey = Arc<str>;
+pub type MapKey = Arc<str>;
 
 /// A node of the configuration tree. Nodes are equal if their hashes and revisions are equal.
 #[derive(Clone, Debug)]
-pub enum ConfigTreeNode {
-    Map(ConfigMapNode),
+pub enum TreeNode {
+    Map(MapNode),
     /// Any value other than a map.
-    Leaf(ConfigLeaf),
+    Leaf(Leaf),
 }
 
 /// A leaf of the configuration tree: any value other than a map.
 #[derive(Clone, Debug, PartialEq)]
-pub struct ConfigLeaf {
+pub struct Leaf {
     /// The value. An encrypted (sealed) secret is stored here in its `{"$sealed": …}` form.
     pub value: Value,
     /// The revision that wrote the value.
@@ -66,8 +66,8 @@ pub struct ConfigLeaf {
 
 /// An inner node of the configuration tree.
 #[derive(Clone, Debug)]
-pub struct ConfigMapNode {
-    children: ConfigMapChildren,
+pub struct MapNode {
+    children: Children,
     /// The revision of the last change at or below this map.
     pub revision: u64,
     hash: OnceLock<Hash>,
@@ -75,20 +75,20 @@ pub struct ConfigMapNode {
 }
 
 #[derive(Clone, Debug)]
-enum ConfigMapChildren {
-    Narrow(OrdMap<ConfigMapKey, Arc<ConfigTreeNode>>),
-    Wide { buckets: OrdMap<u8, Arc<ConfigMapHashBucket>>, count: usize },
+enum Children {
+    Narrow(OrdMap<MapKey, Arc<TreeNode>>),
+    Wide { buckets: OrdMap<u8, Arc<HashBucket>>, count: usize },
 }
 
 #[derive(Debug)]
-struct ConfigMapHashBucket {
-    children: OrdMap<ConfigMapKey, Arc<ConfigTreeNode>>,
+struct HashBucket {
+    children: OrdMap<MapKey, Arc<TreeNode>>,
     hash: OnceLock<Hash>,
 }
 
-impl ConfigMapHashBucket {
-    fn new(children: OrdMap<ConfigMapKey, Arc<ConfigTreeNode>>) -> Arc<ConfigMapHashBucket> {
-        Arc::new(ConfigMapHashBucket { children, hash: OnceLock::new() })
+impl HashBucket {
+    fn new(children: OrdMap<MapKey, Arc<TreeNode>>) -> Arc<HashBucket> {
+        Arc::new(HashBucket { children, hash: OnceLock::new() })
     }
 
     fn hash(&self) -> Hash {
@@ -96,8 +96,8 @@ impl ConfigMapHashBucket {
     }
 }
 
-impl PartialEq for ConfigMapHashBucket {
-    fn eq(&self, other: &ConfigMapHashBucket) -> bool {
+impl PartialEq for HashBucket {
+    fn eq(&self, other: &HashBucket) -> bool {
         let mut pairs = self.children.iter().zip(&other.children);
         self.children.len() == other.children.len()
             && pairs.all(|(own, other)| own.0 == other.0 && own.1.has_same_content(other.1))
@@ -106,29 +106,29 @@ impl PartialEq for ConfigMapHashBucket {
 
 // With `Eq` implemented, the standard library compares two `Arc`s of this type by pointer first,
 // and skips comparing the contents if the pointers are equal.
-impl Eq for ConfigMapHashBucket {}
+impl Eq for HashBucket {}
 
-impl PartialEq for ConfigTreeNode {
-    fn eq(&self, other: &ConfigTreeNode) -> bool {
+impl PartialEq for TreeNode {
+    fn eq(&self, other: &TreeNode) -> bool {
         self.revision() == other.revision() && self.has_same_content(other)
     }
 }
 
 /// A child that differs between two maps: its name, its old node and its new node.
-pub type ConfigChildDiff = (ConfigMapKey, Option<Arc<ConfigTreeNode>>, Option<Arc<ConfigTreeNode>>);
+pub type ChildDiff = (MapKey, Option<Arc<TreeNode>>, Option<Arc<TreeNode>>);
 
-impl ConfigTreeNode {
+impl TreeNode {
     /// The hash of the content.
     pub fn hash(&self) -> Hash {
         match self {
-            ConfigTreeNode::Map(map) => *map.hash.get_or_init(|| map.children.hash()),
-            ConfigTreeNode::Leaf(leaf) => leaf.hash,
+            TreeNode::Map(map) => *map.hash.get_or_init(|| map.children.hash()),
+            TreeNode::Leaf(leaf) => leaf.hash,
         }
     }
 
     /// Whether two nodes have the same content. Their hashes are computed only if they are
     /// different objects of the same size.
-    pub fn has_same_content(&self, other: &ConfigTreeNode) -> bool {
+    pub fn has_same_content(&self, other: &TreeNode) -> bool {
         std::ptr::eq(self, other)
             || self.size_bytes() == other.size_bytes() && self.hash() == other.hash()
     }
@@ -136,23 +136,23 @@ impl ConfigTreeNode {
     /// The revision of the last change at or below this node.
     pub fn revision(&self) -> u64 {
         match self {
-            ConfigTreeNode::Map(map) => map.revision,
-            ConfigTreeNode::Leaf(leaf) => leaf.revision,
+            TreeNode::Map(map) => map.revision,
+            TreeNode::Leaf(leaf) => leaf.revision,
         }
     }
 
     pub fn size_bytes(&self) -> usize {
         match self {
-            ConfigTreeNode::Map(map) => map.bytes,
-            ConfigTreeNode::Leaf(leaf) => leaf.bytes,
+            TreeNode::Map(map) => map.bytes,
+            TreeNode::Leaf(leaf) => leaf.bytes,
         }
     }
 
     /// The value as users see it, with each encrypted secret replaced by `{"secret": digest}`.
     pub fn to_redacted_value(&self) -> Value {
         match self {
-            ConfigTreeNode::Leaf(leaf) => redact(&leaf.value),
-            ConfigTreeNode::Map(map) => Value::Object(
+            TreeNode::Leaf(leaf) => redact(&leaf.value),
+            TreeNode::Map(map) => Value::Object(
                 map.iter()
                     .map(|(name, node)| (name.to_string(), node.to_redacted_value()))
                     .collect(),
@@ -164,8 +164,8 @@ impl ConfigTreeNode {
     /// ciphertext.
     pub fn to_sealed_value(&self) -> Value {
         match self {
-            ConfigTreeNode::Leaf(leaf) => leaf.value.clone(),
-            ConfigTreeNode::Map(map) => Value::Object(
+            TreeNode::Leaf(leaf) => leaf.value.clone(),
+            TreeNode::Map(map) => Value::Object(
                 map.iter().map(|(name, node)| (name.to_string(), node.to_sealed_value())).collect(),
             ),
         }
@@ -174,8 +174,8 @@ impl ConfigTreeNode {
     /// The value of the child `name`, if that child is a leaf.
     pub fn leaf_child_value(&self, name: &str) -> Option<&Value> {
         match &**self.as_map()?.get(name)? {
-            ConfigTreeNode::Leaf(leaf) => Some(&leaf.value),
-            ConfigTreeNode::Map(_) => None,
+            TreeNode::Leaf(leaf) => Some(&leaf.value),
+            TreeNode::Map(_) => None,
         }
     }
 
@@ -184,10 +184,10 @@ impl ConfigTreeNode {
         self.leaf_child_value(name)?.as_str()
     }
 
-    pub fn as_map(&self) -> Option<&ConfigMapNode> {
+    pub fn as_map(&self) -> Option<&MapNode> {
         match self {
-            ConfigTreeNode::Map(map) => Some(map),
-            ConfigTreeNode::Leaf(_) => None,
+            TreeNode::Map(map) => Some(map),
+            TreeNode::Leaf(_) => None,
         }
     }
 }
@@ -210,12 +210,12 @@ pub fn encode_sealed_secret(text: &str, digest: &str) -> Value {
     json!({ SEALED: [text, digest] })
 }
 
-impl ConfigMapNode {
+impl MapNode {
     /// The children in the order of their names.
-    pub fn iter(&self) -> Box<dyn Iterator<Item = (&ConfigMapKey, &Arc<ConfigTreeNode>)> + '_> {
+    pub fn iter(&self) -> Box<dyn Iterator<Item = (&MapKey, &Arc<TreeNode>)> + '_> {
         match &self.children {
-            ConfigMapChildren::Narrow(children) => Box::new(children.iter()),
-            ConfigMapChildren::Wide { buckets, .. } => {
+            Children::Narrow(children) => Box::new(children.iter()),
+            Children::Wide { buckets, .. } => {
                 let mut all: Vec<_> = buckets.values().flat_map(|b| b.children.iter()).collect();
                 all.sort_by(|a, b| a.0.cmp(b.0));
                 Box::new(all.into_iter())
@@ -224,16 +224,11 @@ impl ConfigMapNode {
     }
 
     /// The children that differ in `other`, sorted by name. Shared subtrees are skipped.
-    pub fn changed_children(&self, other: &ConfigMapNode) -> Vec<ConfigChildDiff> {
+    pub fn changed_children(&self, other: &MapNode) -> Vec<ChildDiff> {
         let mut found = Vec::new();
         match (&self.children, &other.children) {
-            (ConfigMapChildren::Narrow(old), ConfigMapChildren::Narrow(new)) => {
-                diff_children(old, new, &mut found)
-            }
-            (
-                ConfigMapChildren::Wide { buckets: old, .. },
-                ConfigMapChildren::Wide { buckets: new, .. },
-            ) => {
+            (Children::Narrow(old), Children::Narrow(new)) => diff_children(old, new, &mut found),
+            (Children::Wide { buckets: old, .. }, Children::Wide { buckets: new, .. }) => {
                 let empty = OrdMap::new();
                 for item in old.diff(new) {
                     match item {
@@ -248,8 +243,7 @@ impl ConfigMapNode {
                 }
             }
             _ => {
-                let all =
-                    |map: &ConfigMapNode| map.iter().map(|(n, c)| (n.clone(), c.clone())).collect();
+                let all = |map: &MapNode| map.iter().map(|(n, c)| (n.clone(), c.clone())).collect();
                 diff_children(&all(self), &all(other), &mut found);
             }
         }
@@ -258,20 +252,18 @@ impl ConfigMapNode {
     }
 
     /// The child of this name.
-    pub fn get(&self, name: &str) -> Option<&Arc<ConfigTreeNode>> {
+    pub fn get(&self, name: &str) -> Option<&Arc<TreeNode>> {
         match &self.children {
-            ConfigMapChildren::Narrow(children) => children.get(name),
-            ConfigMapChildren::Wide { buckets, .. } => {
-                buckets.get(&bucket_index(name))?.children.get(name)
-            }
+            Children::Narrow(children) => children.get(name),
+            Children::Wide { buckets, .. } => buckets.get(&bucket_index(name))?.children.get(name),
         }
     }
 
     /// The number of children.
     pub fn len(&self) -> usize {
         match &self.children {
-            ConfigMapChildren::Narrow(children) => children.len(),
-            ConfigMapChildren::Wide { count, .. } => *count,
+            Children::Narrow(children) => children.len(),
+            Children::Wide { count, .. } => *count,
         }
     }
 
@@ -280,45 +272,37 @@ impl ConfigMapNode {
         self.len() == 0
     }
 
-    fn from_children(
-        children: OrdMap<ConfigMapKey, Arc<ConfigTreeNode>>,
-        revision: u64,
-    ) -> ConfigMapNode {
+    fn from_children(children: OrdMap<MapKey, Arc<TreeNode>>, revision: u64) -> MapNode {
         let bytes = 2 + children.iter().map(|(n, c)| n.len() + 4 + c.size_bytes()).sum::<usize>();
         let children = if children.len() > NARROW_MAX {
             split_into_buckets(children)
         } else {
-            ConfigMapChildren::Narrow(children)
+            Children::Narrow(children)
         };
-        ConfigMapNode { children, revision, hash: OnceLock::new(), bytes }
+        MapNode { children, revision, hash: OnceLock::new(), bytes }
     }
 
     /// This map with `name` set to `child` or removed.
-    fn with_child(
-        &self,
-        name: &str,
-        child: Option<Arc<ConfigTreeNode>>,
-        revision: u64,
-    ) -> ConfigMapNode {
+    fn with_child(&self, name: &str, child: Option<Arc<TreeNode>>, revision: u64) -> MapNode {
         let old = self.get(name).map_or(0, |node| name.len() + 4 + node.size_bytes());
         let new = child.as_ref().map_or(0, |node| name.len() + 4 + node.size_bytes());
         let children = self.children.with_child(name, child);
-        ConfigMapNode { children, revision, hash: OnceLock::new(), bytes: self.bytes - old + new }
+        MapNode { children, revision, hash: OnceLock::new(), bytes: self.bytes - old + new }
     }
 }
 
-impl ConfigMapChildren {
-    fn with_child(&self, name: &str, child: Option<Arc<ConfigTreeNode>>) -> ConfigMapChildren {
+impl Children {
+    fn with_child(&self, name: &str, child: Option<Arc<TreeNode>>) -> Children {
         match self {
-            ConfigMapChildren::Narrow(children) => {
+            Children::Narrow(children) => {
                 let children = set_child(children, name, child);
                 if children.len() > NARROW_MAX {
                     split_into_buckets(children)
                 } else {
-                    ConfigMapChildren::Narrow(children)
+                    Children::Narrow(children)
                 }
             }
-            ConfigMapChildren::Wide { buckets, count } => {
+            Children::Wide { buckets, count } => {
                 let key = bucket_index(name);
                 let before = buckets.get(&key).map_or(0, |bucket| bucket.children.len());
                 let children = set_child(
@@ -331,12 +315,12 @@ impl ConfigMapChildren {
                 if children.is_empty() {
                     buckets.remove(&key);
                 } else {
-                    buckets.insert(key, ConfigMapHashBucket::new(children));
+                    buckets.insert(key, HashBucket::new(children));
                 }
                 if count <= NARROW_MAX {
                     merge_buckets(&buckets)
                 } else {
-                    ConfigMapChildren::Wide { buckets, count }
+                    Children::Wide { buckets, count }
                 }
             }
         }
@@ -344,8 +328,8 @@ impl ConfigMapChildren {
 
     fn hash(&self) -> Hash {
         match self {
-            ConfigMapChildren::Narrow(children) => hash_children(b"map\0", children),
-            ConfigMapChildren::Wide { buckets, .. } => {
+            Children::Narrow(children) => hash_children(b"map\0", children),
+            Children::Wide { buckets, .. } => {
                 let mut hasher = Sha256::new_with_prefix(b"wide\0");
                 for (key, bucket) in buckets {
                     hasher.update([*key]);
@@ -358,9 +342,9 @@ impl ConfigMapChildren {
 }
 
 fn diff_children(
-    old: &OrdMap<ConfigMapKey, Arc<ConfigTreeNode>>,
-    new: &OrdMap<ConfigMapKey, Arc<ConfigTreeNode>>,
-    found: &mut Vec<ConfigChildDiff>,
+    old: &OrdMap<MapKey, Arc<TreeNode>>,
+    new: &OrdMap<MapKey, Arc<TreeNode>>,
+    found: &mut Vec<ChildDiff>,
 ) {
     found.extend(old.diff(new).map(|item| match item {
         DiffItem::Add(name, new) => (name.clone(), None, Some(new.clone())),
@@ -372,10 +356,10 @@ fn diff_children(
 }
 
 fn set_child(
-    children: &OrdMap<ConfigMapKey, Arc<ConfigTreeNode>>,
+    children: &OrdMap<MapKey, Arc<TreeNode>>,
     name: &str,
-    child: Option<Arc<ConfigTreeNode>>,
-) -> OrdMap<ConfigMapKey, Arc<ConfigTreeNode>> {
+    child: Option<Arc<TreeNode>>,
+) -> OrdMap<MapKey, Arc<TreeNode>> {
     let mut children = children.clone();
     match child {
         Some(node) => match children.get_mut(name) {
@@ -389,22 +373,20 @@ fn set_child(
     children
 }
 
-fn split_into_buckets(children: OrdMap<ConfigMapKey, Arc<ConfigTreeNode>>) -> ConfigMapChildren {
+fn split_into_buckets(children: OrdMap<MapKey, Arc<TreeNode>>) -> Children {
     let count = children.len();
-    let mut parts: std::collections::BTreeMap<u8, OrdMap<ConfigMapKey, Arc<ConfigTreeNode>>> =
+    let mut parts: std::collections::BTreeMap<u8, OrdMap<MapKey, Arc<TreeNode>>> =
         Default::default();
     for (name, node) in children {
         parts.entry(bucket_index(&name)).or_default().insert(name, node);
     }
-    let buckets = parts
-        .into_iter()
-        .map(|(key, children)| (key, ConfigMapHashBucket::new(children)))
-        .collect();
-    ConfigMapChildren::Wide { buckets, count }
+    let buckets =
+        parts.into_iter().map(|(key, children)| (key, HashBucket::new(children))).collect();
+    Children::Wide { buckets, count }
 }
 
-fn merge_buckets(buckets: &OrdMap<u8, Arc<ConfigMapHashBucket>>) -> ConfigMapChildren {
-    ConfigMapChildren::Narrow(
+fn merge_buckets(buckets: &OrdMap<u8, Arc<HashBucket>>) -> Children {
+    Children::Narrow(
         buckets
             .values()
             .flat_map(|bucket| bucket.children.iter().map(|(n, c)| (n.clone(), c.clone())))
@@ -423,7 +405,7 @@ fn bucket_index(name: &str) -> u8 {
     (folded ^ (folded >> 8)) as u8
 }
 
-fn hash_children(prefix: &[u8], children: &OrdMap<ConfigMapKey, Arc<ConfigTreeNode>>) -> Hash {
+fn hash_children(prefix: &[u8], children: &OrdMap<MapKey, Arc<TreeNode>>) -> Hash {
     let mut hasher = Sha256::new_with_prefix(prefix);
     for (name, node) in children {
         hasher.update((name.len() as u64).to_le_bytes());
@@ -433,16 +415,16 @@ fn hash_children(prefix: &[u8], children: &OrdMap<ConfigMapKey, Arc<ConfigTreeNo
     hasher.finalize().into()
 }
 
-fn new_leaf(value: Value, revision: u64) -> ConfigLeaf {
+fn new_leaf(value: Value, revision: u64) -> Leaf {
     let canonical = canonical::to_vec(&value);
     let hash = Sha256::new_with_prefix(b"leaf\0").chain_update(&canonical).finalize().into();
-    ConfigLeaf { value, revision, hash, bytes: canonical.len() }
+    Leaf { value, revision, hash, bytes: canonical.len() }
 }
 
 /// The configuration at one revision.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ConfigTree {
-    root: Arc<ConfigTreeNode>,
+    root: Arc<TreeNode>,
 }
 
 impl Default for ConfigTree {
@@ -454,9 +436,7 @@ impl Default for ConfigTree {
 impl ConfigTree {
     /// The empty tree.
     pub fn new() -> ConfigTree {
-        ConfigTree {
-            root: Arc::new(ConfigTreeNode::Map(ConfigMapNode::from_children(OrdMap::new(), 0))),
-        }
+        ConfigTree { root: Arc::new(TreeNode::Map(MapNode::from_children(OrdMap::new(), 0))) }
     }
 
     /// The root's hash, which identifies the configuration's content.
@@ -469,17 +449,17 @@ impl ConfigTree {
         self.root.size_bytes()
     }
 
-    pub fn root(&self) -> &Arc<ConfigTreeNode> {
+    pub fn root(&self) -> &Arc<TreeNode> {
         &self.root
     }
 
     /// The node at `path`.
-    pub fn get(&self, path: &ConfigPath) -> Option<&Arc<ConfigTreeNode>> {
+    pub fn get(&self, path: &ConfigPath) -> Option<&Arc<TreeNode>> {
         path.segments().try_fold(&self.root, |node, name| node.as_map()?.get(&name))
     }
 
     /// The node at the path that consists of these unescaped segments.
-    pub fn get_by_segments(&self, names: &[&str]) -> Option<&Arc<ConfigTreeNode>> {
+    pub fn get_by_segments(&self, names: &[&str]) -> Option<&Arc<TreeNode>> {
         names.iter().try_fold(&self.root, |node, name| node.as_map()?.get(name))
     }
 
@@ -500,7 +480,7 @@ impl ConfigTree {
         path: &ConfigPath,
         value: &Value,
         revision: u64,
-    ) -> Result<ConfigTree, ConfigTreeError> {
+    ) -> Result<ConfigTree, TreeError> {
         let names: Vec<_> = path.segments().collect();
         let old = self.get(path);
         let node = build_node(path, names.len(), value, old, revision)?;
@@ -508,7 +488,7 @@ impl ConfigTree {
             return Ok(self.clone());
         }
         if names.is_empty() && node.as_map().is_none() {
-            return Err(ConfigTreeError::Root);
+            return Err(TreeError::Root);
         }
         Ok(ConfigTree { root: replace_subtree(&self.root, &names, 0, Some(node), revision)? })
     }
@@ -519,24 +499,20 @@ impl ConfigTree {
         &self,
         path: &ConfigPath,
         revision: u64,
-    ) -> Result<ConfigTree, ConfigTreeError> {
+    ) -> Result<ConfigTree, TreeError> {
         let Some(map) = self.get(path).and_then(|node| node.as_map()) else {
             return Ok(self.clone());
         };
-        let node = Arc::new(ConfigTreeNode::Map(ConfigMapNode { revision, ..map.clone() }));
+        let node = Arc::new(TreeNode::Map(MapNode { revision, ..map.clone() }));
         let names: Vec<_> = path.segments().collect();
         Ok(ConfigTree { root: replace_subtree(&self.root, &names, 0, Some(node), revision)? })
     }
 
     /// Returns the tree without `path`, or the same tree if the path does not exist.
-    pub fn without_path(
-        &self,
-        path: &ConfigPath,
-        revision: u64,
-    ) -> Result<ConfigTree, ConfigTreeError> {
+    pub fn without_path(&self, path: &ConfigPath, revision: u64) -> Result<ConfigTree, TreeError> {
         let names: Vec<_> = path.segments().collect();
         if names.is_empty() {
-            return Err(ConfigTreeError::Root);
+            return Err(TreeError::Root);
         }
         if self.get(path).is_none() {
             return Ok(self.clone());
@@ -550,30 +526,30 @@ fn build_node(
     at: &ConfigPath,
     depth: usize,
     value: &Value,
-    old: Option<&Arc<ConfigTreeNode>>,
+    old: Option<&Arc<TreeNode>>,
     revision: u64,
-) -> Result<Arc<ConfigTreeNode>, ConfigTreeError> {
+) -> Result<Arc<TreeNode>, TreeError> {
     // Count the nesting inside a list towards the depth limit, although a list is a leaf. The JSON
     // parser could not read back a snapshot that is nested too deeply.
     let in_list = |levels| value.is_array() && !can_round_trip_json(value, levels);
     if CONFIG_LIMITS.2.checked_sub(depth).is_none_or(in_list) {
-        return Err(ConfigTreeError::TooDeep(at.clone()));
+        return Err(TreeError::TooDeep(at.clone()));
     }
     let object = value.as_object().filter(|_| sealed_secret_digest(value).is_none());
     let Some(object) = object else {
         let leaf = new_leaf(value.clone(), revision);
         if leaf.bytes > CONFIG_LIMITS.0 {
-            return Err(ConfigTreeError::ValueTooLarge(at.clone(), leaf.bytes));
+            return Err(TreeError::ValueTooLarge(at.clone(), leaf.bytes));
         }
-        return Ok(reuse_if_equal(ConfigTreeNode::Leaf(leaf), old));
+        return Ok(reuse_if_equal(TreeNode::Leaf(leaf), old));
     };
     let mut children = OrdMap::new();
     for (name, value) in object {
         if name.is_empty() || name.chars().any(char::is_control) {
-            return Err(ConfigTreeError::BadName(at.clone()));
+            return Err(TreeError::BadName(at.clone()));
         }
         if name == SEALED {
-            return Err(ConfigTreeError::Reserved(at.clone()));
+            return Err(TreeError::Reserved(at.clone()));
         }
         let old = old.and_then(|old| old.as_map()?.get(name));
         children.insert(
@@ -581,10 +557,10 @@ fn build_node(
             build_node(&at.child(name), depth + 1, value, old, revision)?,
         );
     }
-    Ok(reuse_if_equal(ConfigTreeNode::Map(ConfigMapNode::from_children(children, revision)), old))
+    Ok(reuse_if_equal(TreeNode::Map(MapNode::from_children(children, revision)), old))
 }
 
-fn reuse_if_equal(node: ConfigTreeNode, old: Option<&Arc<ConfigTreeNode>>) -> Arc<ConfigTreeNode> {
+fn reuse_if_equal(node: TreeNode, old: Option<&Arc<TreeNode>>) -> Arc<TreeNode> {
     match old {
         Some(old) if old.has_same_content(&node) => old.clone(),
         _ => Arc::new(node),
@@ -592,28 +568,27 @@ fn reuse_if_equal(node: ConfigTreeNode, old: Option<&Arc<ConfigTreeNode>>) -> Ar
 }
 
 fn replace_subtree(
-    node: &Arc<ConfigTreeNode>,
+    node: &Arc<TreeNode>,
     names: &[Cow<'_, str>],
     depth: usize,
-    child: Option<Arc<ConfigTreeNode>>,
+    child: Option<Arc<TreeNode>>,
     revision: u64,
-) -> Result<Arc<ConfigTreeNode>, ConfigTreeError> {
+) -> Result<Arc<TreeNode>, TreeError> {
     let Some((first, rest)) = names[depth..].split_first() else {
         return Ok(child.expect("only a set replaces the root"));
     };
-    let ConfigTreeNode::Map(map) = &**node else {
+    let TreeNode::Map(map) = &**node else {
         let at = names[..depth].iter().fold(ConfigPath::root(), |at, name| at.child(name));
-        return Err(ConfigTreeError::NotAMap(at));
+        return Err(TreeError::NotAMap(at));
     };
     let below = if rest.is_empty() {
         child
     } else {
-        let empty =
-            || Arc::new(ConfigTreeNode::Map(ConfigMapNode::from_children(OrdMap::new(), revision)));
+        let empty = || Arc::new(TreeNode::Map(MapNode::from_children(OrdMap::new(), revision)));
         let next = map.get(first).cloned().unwrap_or_else(empty);
         Some(replace_subtree(&next, names, depth + 1, child, revision)?)
     };
-    Ok(Arc::new(ConfigTreeNode::Map(map.with_child(first, below, revision))))
+    Ok(Arc::new(TreeNode::Map(map.with_child(first, below, revision))))
 }
 
 #[cfg(test)]
@@ -675,21 +650,18 @@ mod tests {
     #[test]
     fn each_limit_has_its_own_error() {
         let tree = ConfigTree::new().set(&p("app/a"), &json!(1), 1).unwrap();
-        assert_eq!(
-            tree.set(&p("app/a/b"), &json!(1), 2),
-            Err(ConfigTreeError::NotAMap(p("app/a")))
-        );
-        assert_eq!(tree.set(&ConfigPath::root(), &json!(1), 2), Err(ConfigTreeError::Root));
+        assert_eq!(tree.set(&p("app/a/b"), &json!(1), 2), Err(TreeError::NotAMap(p("app/a"))));
+        assert_eq!(tree.set(&ConfigPath::root(), &json!(1), 2), Err(TreeError::Root));
         let long = json!("x".repeat(70_000));
-        assert!(matches!(tree.set(&p("app/b"), &long, 2), Err(ConfigTreeError::ValueTooLarge(..))));
+        assert!(matches!(tree.set(&p("app/b"), &long, 2), Err(TreeError::ValueTooLarge(..))));
         let deep = "a/".repeat(40) + "b";
-        assert!(matches!(tree.set(&p(&deep), &json!(1), 2), Err(ConfigTreeError::TooDeep(_))));
+        assert!(matches!(tree.set(&p(&deep), &json!(1), 2), Err(TreeError::TooDeep(_))));
         let lists = |below: usize| (0..below).fold(json!([]), |inner, _| json!([inner]));
         assert!(tree.set(&p("app/c"), &lists(30), 2).is_ok());
-        assert!(matches!(tree.set(&p("app/c"), &lists(31), 2), Err(ConfigTreeError::TooDeep(_))));
+        assert!(matches!(tree.set(&p("app/c"), &lists(31), 2), Err(TreeError::TooDeep(_))));
         assert!(matches!(
             tree.set(&p("app/c"), &json!({"$sealed": 1}), 2),
-            Err(ConfigTreeError::Reserved(_))
+            Err(TreeError::Reserved(_))
         ));
     }
 }

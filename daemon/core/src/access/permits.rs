@@ -6,8 +6,8 @@
 //! permits is still valid when it applies the log entry, and counts one use of it. Two masters thus
 //! cannot both spend a permit's last use.
 
-use crate::api_tokens::expires_soon;
-use crate::credential_expiry::ClusterAndWallTime;
+use super::api_tokens::expires_soon;
+use super::credential_expiry::Now;
 use crate::device_action_state::PermitsCoveringJob;
 use crate::replicated_state::State;
 use imbl::OrdMap;
@@ -19,7 +19,7 @@ pub const ISSUERS: &[&str] = &["root", "exaadm"];
 
 /// A right to perform specific actions on specific devices.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AccessPermit {
+pub struct Permit {
     /// The permit's holder: a user name, or `group:` followed by a group name.
     pub to: String,
     /// The allowed jobs, each with an optional verb, such as `device_power/cycle`.
@@ -53,31 +53,26 @@ pub struct AccessPermit {
 
 /// The permits of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct IssuedAccessPermits {
+pub struct Permits {
     /// The number of the last issued permit. Numbers are never reused, because records refer to
     /// them.
     pub last: u64,
     /// The permits by number.
-    pub issued: OrdMap<u64, AccessPermit>,
+    pub issued: OrdMap<u64, Permit>,
 }
 
-impl IssuedAccessPermits {
+impl Permits {
     pub(crate) fn never_had_any(&self) -> bool {
         self.last == 0
     }
 
     /// Stores a new permit.
-    pub(crate) fn issue(
-        &mut self,
-        id: u64,
-        permit: &AccessPermit,
-        clock_us: u64,
-    ) -> Result<(), String> {
+    pub(crate) fn issue(&mut self, id: u64, permit: &Permit, clock_us: u64) -> Result<(), String> {
         if id <= self.last {
             return Err("another permit was issued at the same moment; call again".to_owned());
         }
         let expires_us = permit.expires_us.map(|lasts| clock_us.saturating_add(lasts));
-        self.issued.insert(id, AccessPermit { expires_us, ..permit.clone() });
+        self.issued.insert(id, Permit { expires_us, ..permit.clone() });
         self.last = id;
         Ok(())
     }
@@ -90,15 +85,15 @@ impl IssuedAccessPermits {
 
     /// Subtracts one from the remaining uses of the permit `id`, if its uses are limited.
     pub(crate) fn consume_use(&mut self, id: u64) {
-        if let Some(AccessPermit { uses: Some(left), .. }) = self.issued.get_mut(&id) {
+        if let Some(Permit { uses: Some(left), .. }) = self.issued.get_mut(&id) {
             *left = left.saturating_sub(1);
         }
     }
 }
 
-impl AccessPermit {
+impl Permit {
     /// Whether the permit is neither expired nor used up.
-    pub fn is_valid(&self, now: ClusterAndWallTime) -> bool {
+    pub fn is_valid(&self, now: Now) -> bool {
         self.uses != Some(0)
             && self.expires_us.is_none_or(|end| now.is_before_expiry(end, self.until))
     }
@@ -125,9 +120,9 @@ impl State {
     pub fn valid_user_permits<'a>(
         &'a self,
         user: &str,
-        now: ClusterAndWallTime,
-    ) -> impl Iterator<Item = (&'a u64, &'a AccessPermit)> {
-        let is_held = move |permit: &AccessPermit| match permit.holder_config_path() {
+        now: Now,
+    ) -> impl Iterator<Item = (&'a u64, &'a Permit)> {
+        let is_held = move |permit: &Permit| match permit.holder_config_path() {
             ["groups", group] => self.is_in_any_group(user, &[group]),
             [_, name] => name == user,
         };
@@ -151,7 +146,7 @@ impl State {
     pub(crate) fn prune_permits(&mut self) {
         // Check expiry by cluster time only, so that a wall clock that is briefly ahead cannot
         // cause a valid permit to be deleted.
-        let now = ClusterAndWallTime::from_cluster_time(self.clock_us);
+        let now = Now::from_cluster_time(self.clock_us);
         let ended = self.permits.issued.iter().filter(|(_, permit)| {
             let has_holder = self.config.get_by_segments(&permit.holder_config_path()).is_some();
             !(permit.is_valid(now) && has_holder && self.may_issue_permits(&permit.by))

@@ -1,8 +1,8 @@
 //! A running or waiting job: its partial record and its state in the pipeline.
 
+use super::path_lock::PathLock;
+use super::submission_options::ChangeControl;
 use crate::device_action_state::DeviceCommandExecutionFlags;
-use crate::job_submission_options::JobChangeControlOptions;
-use crate::path_lock::JobPathLock;
 use crate::raft_proposal::{JobSubmission, RequiredJobRights};
 use crate::saved_plans::SavedPlanRef;
 use imbl::OrdMap;
@@ -27,9 +27,9 @@ pub struct Job {
     pub stage: Stage,
     pub needs: Arc<RequiredJobRights>,
     /// The locks that the job holds or waits for.
-    pub locks: Arc<[JobPathLock]>,
+    pub locks: Arc<[PathLock]>,
     /// The job's parameters, encrypted. Set only for jobs that are queued before they run
-    /// (`JobExecutionMode::Long`).
+    /// (`ExecutionMode::Long`).
     pub inputs: Option<String>,
     /// Cluster time of the job's submission.
     pub submitted_us: u64,
@@ -41,24 +41,24 @@ pub struct Job {
     pub cancel: Option<String>,
     /// The commands that the job has requested on nodes, in the order in which the raft log
     /// recorded the requests.
-    pub commands: Vec<JobNodeCommand>,
+    pub commands: Vec<NodeCommand>,
     /// The nondeterministic inputs that the job function has memoized, by key. A rerun after a
     /// failover reads the same values.
     pub recorded: OrdMap<String, Value>,
     /// The job's start window. Set only if the job's deadline counts from its start instead of its
     /// submission.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub start: Option<crate::deferred_jobs::JobStartWindow>,
+    pub start: Option<super::deferred::StartWindow>,
     /// Whether the account that started the job was deleted. Its name may have been reused since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_account_deleted: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub controls: Option<Arc<JobChangeControlOptions>>,
+    pub controls: Option<Arc<ChangeControl>>,
 }
 
 /// A command that a job runs on a node, tracked from the moment its intent entry is in the log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct JobNodeCommand {
+pub struct NodeCommand {
     /// The command's key, unique within the job.
     pub key: String,
     /// The node that runs the command.
@@ -85,7 +85,7 @@ pub struct JobNodeCommand {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum CommandGiveUpReason {
+pub enum GiveUpReason {
     /// The node stayed offline for the entire wait, so the command never started.
     NotRun(String),
     /// The node stopped responding after the command's intent entry was logged, so the result is
@@ -218,7 +218,7 @@ impl Job {
     }
 
     /// The command with this key.
-    pub fn command_by_key(&self, key: &str) -> Option<&JobNodeCommand> {
+    pub fn command_by_key(&self, key: &str) -> Option<&NodeCommand> {
         self.commands.iter().find(|command| command.key == key)
     }
 
@@ -230,14 +230,14 @@ impl Job {
 
     /// The job's requests to devices that have no definite result yet, each with its index in
     /// `commands`.
-    pub fn unresolved_device_requests(&self) -> impl Iterator<Item = (usize, &JobNodeCommand)> {
+    pub fn unresolved_device_requests(&self) -> impl Iterator<Item = (usize, &NodeCommand)> {
         let expiring = self.commands.iter().enumerate().filter(|(_, one)| one.terms.expires);
         expiring.filter(|(at, _)| !self.record.commands[*at].is_definite())
     }
 
     /// The job's commands that were announced in the raft log (by an intent entry) and have not
     /// ended.
-    pub fn unfinished_commands(&self) -> impl Iterator<Item = &JobNodeCommand> {
+    pub fn unfinished_commands(&self) -> impl Iterator<Item = &NodeCommand> {
         self.commands.iter().filter(|command| !command.ended)
     }
 }

@@ -4,8 +4,8 @@
 //! and login fields may use a reserve above the limit, because they must still be writable when the
 //! configuration is full.
 
-use crate::config_path::ConfigPath;
-use crate::config_tree::{ConfigTree, ConfigTreeError};
+use super::path::ConfigPath;
+use super::tree::{ConfigTree, TreeError};
 use crate::feature_level;
 use crate::replicated_state::State;
 use serde_json::Value;
@@ -55,7 +55,7 @@ impl State {
         config: &ConfigTree,
         path: &ConfigPath,
         value: &Value,
-    ) -> Result<ConfigTree, ConfigTreeError> {
+    ) -> Result<ConfigTree, TreeError> {
         let changed = config.set(path, value, self.revision + 1)?;
         let bytes = changed.size_bytes();
         if bytes <= CONFIG_LIMITS.1 || changed.hash() == config.hash() {
@@ -68,7 +68,7 @@ impl State {
         {
             return Ok(changed);
         }
-        Err(ConfigTreeError::TreeTooLarge(bytes))
+        Err(TreeError::TreeTooLarge(bytes))
     }
 }
 

@@ -1,7 +1,7 @@
 //! Jobs that are deferred to a later start time, and jobs whose deadline starts only when they run.
 //! Both require the cluster feature level [`crate::feature_level::FIRMWARE`].
 
-use crate::live_job::Job;
+use super::live::Job;
 use crate::replicated_state::State;
 use serde::{Deserialize, Serialize};
 use tiebeam_proto::time::Time;
@@ -16,7 +16,7 @@ pub const DEFERRED_MAX: usize = 1000;
 
 /// The time window in which a job may start, and the time that it may then run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JobStartWindow {
+pub struct StartWindow {
     /// The job does not enter the queue before this wall-clock time.
     pub not_before: Option<Time>,
     /// Microseconds for which the job may wait in the queue.
@@ -36,7 +36,7 @@ pub struct JobStartWindow {
 /// that time with its wall clock. The raft state machine cannot do so itself, because it must be
 /// deterministic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EnqueueDeferredJobProposal {
+pub struct EnqueueProposal {
     /// The job's sequence number.
     pub job: u64,
     /// Microseconds that have passed since `not_before`.
@@ -52,10 +52,10 @@ impl Job {
 
 impl State {
     /// The deferred jobs that are due at the wall time `now`, earliest first.
-    pub fn due_deferred_jobs(&self, now: Time) -> Vec<EnqueueDeferredJobProposal> {
+    pub fn due_deferred_jobs(&self, now: Time) -> Vec<EnqueueProposal> {
         let due = self.deferred.iter().filter_map(|job| {
             let time = self.jobs[job].start?.not_before?;
-            Some(EnqueueDeferredJobProposal {
+            Some(EnqueueProposal {
                 job: *job,
                 late_us: now.0.checked_sub(time.0)?.try_into().ok()?,
             })

@@ -7,7 +7,7 @@ use crate::feature_level;
 
 /// A top-level key of the configuration tree.
 #[derive(Debug)]
-pub struct ConfigSectionDeclaration {
+pub struct Section {
     /// The key.
     pub name: &'static str,
     /// The feature level from which apply accepts the section.
@@ -16,12 +16,12 @@ pub struct ConfigSectionDeclaration {
     /// group_delete".
     pub changed_by: Option<&'static str>,
     /// The rule for `config_rollback` and `config_undo`.
-    pub rollback: ConfigRollbackRule,
+    pub rollback: RollbackRule,
 }
 
 /// The rule for rolling a section back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ConfigRollbackRule {
+pub enum RollbackRule {
     /// Rollback is allowed if the caller may run all of these jobs.
     With(&'static [&'static str]),
     /// Never rolled back, because the section mirrors raft's membership.
@@ -40,121 +40,96 @@ const fn define_section(
     name: &'static str,
     since_level: u32,
     jobs: &'static str,
-    rollback: ConfigRollbackRule,
-) -> ConfigSectionDeclaration {
-    ConfigSectionDeclaration { name, since_level, changed_by: Some(jobs), rollback }
+    rollback: RollbackRule,
+) -> Section {
+    Section { name, since_level, changed_by: Some(jobs), rollback }
 }
 
 /// All configuration sections. A rollback restores them in this order, so a schema is restored
 /// before the values that it covers.
-pub static SECTIONS: &[ConfigSectionDeclaration] = &[
-    define_section(
-        "settings",
-        0,
-        "general_settings",
-        ConfigRollbackRule::With(&["general_settings"]),
-    ),
+pub static SECTIONS: &[Section] = &[
+    define_section("settings", 0, "general_settings", RollbackRule::With(&["general_settings"])),
     define_section(
         "ssl",
         0,
         "cert_update or general_settings",
-        ConfigRollbackRule::With(&["general_settings", "cert_update"]),
+        RollbackRule::With(&["general_settings", "cert_update"]),
     ),
     define_section(
         "groups",
         0,
         "group_create or group_delete",
-        ConfigRollbackRule::With(&["group_create", "group_delete"]),
+        RollbackRule::With(&["group_create", "group_delete"]),
     ),
     define_section(
         "users",
         0,
         "user_create, user_modify, user_passwd or user_delete",
-        ConfigRollbackRule::With(&["user_create", "user_modify", "user_delete"]),
+        RollbackRule::With(&["user_create", "user_modify", "user_delete"]),
     ),
-    define_section(
-        "schemas",
-        0,
-        "config_schema_set",
-        ConfigRollbackRule::With(&["config_schema_set"]),
-    ),
-    define_section(
-        "app",
-        0,
-        "config_set",
-        ConfigRollbackRule::With(&["config_set", "config_delete"]),
-    ),
-    ConfigSectionDeclaration {
+    define_section("schemas", 0, "config_schema_set", RollbackRule::With(&["config_schema_set"])),
+    define_section("app", 0, "config_set", RollbackRule::With(&["config_set", "config_delete"])),
+    Section {
         name: "cluster",
         since_level: 0,
         changed_by: None,
-        rollback: ConfigRollbackRule::Membership,
+        rollback: RollbackRule::Membership,
     },
-    define_section("nodes", 0, "the jobs of the group cluster", ConfigRollbackRule::Membership),
-    define_section("advice", feature_level::ACTS, DEVICE_JOBS, ConfigRollbackRule::Devices),
-    define_section("credentials", feature_level::DEVICES, DEVICE_JOBS, ConfigRollbackRule::Devices),
-    define_section("devices", feature_level::DEVICES, DEVICE_JOBS, ConfigRollbackRule::Devices),
-    define_section("profiles", feature_level::DEVICES, DEVICE_JOBS, ConfigRollbackRule::Devices),
-    define_section("programs", feature_level::DEVICES, DEVICE_JOBS, ConfigRollbackRule::Devices),
-    define_section("feeds", feature_level::FEEDS, "feed_set", ConfigRollbackRule::External),
-    define_section(
-        "firmware",
-        feature_level::FIRMWARE,
-        FIRMWARE_JOBS,
-        ConfigRollbackRule::External,
-    ),
+    define_section("nodes", 0, "the jobs of the group cluster", RollbackRule::Membership),
+    define_section("advice", feature_level::ACTS, DEVICE_JOBS, RollbackRule::Devices),
+    define_section("credentials", feature_level::DEVICES, DEVICE_JOBS, RollbackRule::Devices),
+    define_section("devices", feature_level::DEVICES, DEVICE_JOBS, RollbackRule::Devices),
+    define_section("profiles", feature_level::DEVICES, DEVICE_JOBS, RollbackRule::Devices),
+    define_section("programs", feature_level::DEVICES, DEVICE_JOBS, RollbackRule::Devices),
+    define_section("feeds", feature_level::FEEDS, "feed_set", RollbackRule::External),
+    define_section("firmware", feature_level::FIRMWARE, FIRMWARE_JOBS, RollbackRule::External),
     define_section(
         "remote_volumes",
         feature_level::FIRMWARE,
         "remote_volume_add",
-        ConfigRollbackRule::External,
+        RollbackRule::External,
     ),
-    define_section(
-        "vcenters",
-        feature_level::FIRMWARE,
-        FIRMWARE_JOBS,
-        ConfigRollbackRule::External,
-    ),
+    define_section("vcenters", feature_level::FIRMWARE, FIRMWARE_JOBS, RollbackRule::External),
     define_section(
         "volumes",
         feature_level::DATABASES,
         "st_volume_create or st_volume_delete",
-        ConfigRollbackRule::External,
+        RollbackRule::External,
     ),
     define_section(
         "databases",
         feature_level::DATABASES,
         "the jobs of the group database",
-        ConfigRollbackRule::External,
+        RollbackRule::External,
     ),
     define_section(
         crate::schedules::SECTION,
         feature_level::CHANGE_CONTROL,
         "the jobs of the group schedules",
-        ConfigRollbackRule::External,
+        RollbackRule::External,
     ),
     define_section(
         crate::bucket_files::SECTION,
         feature_level::FILES,
         "bucket_add, bucket_modify or bucket_delete",
-        ConfigRollbackRule::External,
+        RollbackRule::External,
     ),
     define_section(
         crate::plugins::SECTION,
         feature_level::PLUGINS,
         "plugin_add or plugin_remove",
-        ConfigRollbackRule::External,
+        RollbackRule::External,
     ),
     define_section(
         crate::templates::SECTION,
         feature_level::TEMPLATES,
         "template_set or template_remove",
-        ConfigRollbackRule::External,
+        RollbackRule::External,
     ),
 ];
 
 /// The section with this name, at any feature level.
-pub fn find_section(name: &str) -> Option<&'static ConfigSectionDeclaration> {
+pub fn find_section(name: &str) -> Option<&'static Section> {
     SECTIONS.iter().find(|section| section.name == name)
 }
 
@@ -163,14 +138,13 @@ pub fn find_section(name: &str) -> Option<&'static ConfigSectionDeclaration> {
 pub fn sections_allowing_rollback() -> impl Iterator<Item = (&'static str, &'static [&'static str])>
 {
     SECTIONS.iter().filter_map(|section| match section.rollback {
-        ConfigRollbackRule::With(jobs) => Some((section.name, jobs)),
+        RollbackRule::With(jobs) => Some((section.name, jobs)),
         _ => None,
     })
 }
 
 /// The names of the sections that describe devices.
 pub fn device_sections() -> impl Iterator<Item = &'static str> {
-    let sections =
-        SECTIONS.iter().filter(|section| section.rollback == ConfigRollbackRule::Devices);
+    let sections = SECTIONS.iter().filter(|section| section.rollback == RollbackRule::Devices);
     sections.map(|section| section.name)
 }

@@ -7,7 +7,7 @@ use crate::schedules::CronRunTrigger;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct JobChangeControlOptions {
+pub struct ChangeControl {
     /// A keyed digest of the job's name, its parameters and `confirm_within_s`. It is set for a dry
     /// run that is saved as a plan, and for a call that applies a plan.
     #[serde(default, skip_serializing_if = "Option::is_none")]

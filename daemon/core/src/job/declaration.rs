@@ -3,8 +3,8 @@
 //! A declaration is static, and the raft state machine never reads it. Values that depend on it are
 //! computed at submission and stored in the log entry.
 
+use super::path_lock::PathLock;
 use crate::device_action_state::PermitsCoveringJob;
-use crate::path_lock::JobPathLock;
 use crate::replicated_state::State;
 use crate::saved_plan_targets::JobTargets;
 use serde_json::{Map, Value, json};
@@ -104,7 +104,7 @@ impl ParamType {
 
 /// The way in which a job's history record redacts a parameter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum JobParamRedaction {
+pub enum Redaction {
     /// The record shows the value.
     Open,
     /// The record shows `{"secret": "withheld"}`.
@@ -115,7 +115,7 @@ pub enum JobParamRedaction {
 
 /// A restriction on a parameter's values, in addition to its type.
 #[derive(Clone, Copy, Debug)]
-pub enum AllowedParamValues {
+pub enum AllowedValues {
     Any,
     /// An integer within these bounds, both included. Admission refuses others.
     Range(i64, i64),
@@ -130,14 +130,14 @@ pub struct Param {
     pub kind: ParamType,
     /// Whether the caller must give this parameter.
     pub mandatory: bool,
-    pub secrecy: JobParamRedaction,
+    pub secrecy: Redaction,
     /// Parameters that may be given instead of this one.
     pub substitutes: &'static [&'static str],
     /// The help text.
     pub about: &'static str,
     /// JSON pointers to the parts of the parameter's value in which every scalar must be a string.
     pub strings: &'static [&'static str],
-    pub allowed: AllowedParamValues,
+    pub allowed: AllowedValues,
     /// Whether the field of the job's struct can hold a value. A plug-in's job has no struct.
     pub fits_field: Option<fn(&Value) -> bool>,
 }
@@ -156,8 +156,8 @@ impl Param {
             } else {
                 &[]
             };
-        let secrecy = JobParamRedaction::Open;
-        let allowed = AllowedParamValues::Any;
+        let secrecy = Redaction::Open;
+        let allowed = AllowedValues::Any;
         Param {
             name,
             kind,
@@ -179,7 +179,7 @@ impl Param {
     /// Sets the bounds of an integer, both included.
     #[must_use]
     pub const fn with_range(self, least: i64, most: i64) -> Param {
-        Param { allowed: AllowedParamValues::Range(least, most), ..self }
+        Param { allowed: AllowedValues::Range(least, most), ..self }
     }
 
     /// Sets the lower bound of an integer.
@@ -191,23 +191,23 @@ impl Param {
     /// Lists the words that the job accepts.
     #[must_use]
     pub const fn with_choices(self, words: &'static [&'static str]) -> Param {
-        Param { allowed: AllowedParamValues::OneOf(words), ..self }
+        Param { allowed: AllowedValues::OneOf(words), ..self }
     }
 
     fn json_schema(&self) -> Value {
         let mut schema = self.kind.json_schema();
         schema["description"] = json!(self.about);
-        if self.secrecy != JobParamRedaction::Open {
+        if self.secrecy != Redaction::Open {
             schema["writeOnly"] = json!(true);
         }
         if !self.strings.is_empty() {
             schema["x-strings"] = json!(self.strings);
         }
         match self.allowed {
-            AllowedParamValues::Any => {}
-            AllowedParamValues::OneOf(words) => schema["enum"] = json!(words),
-            AllowedParamValues::Range(least, i64::MAX) => schema["minimum"] = json!(least),
-            AllowedParamValues::Range(least, most) => {
+            AllowedValues::Any => {}
+            AllowedValues::OneOf(words) => schema["enum"] = json!(words),
+            AllowedValues::Range(least, i64::MAX) => schema["minimum"] = json!(least),
+            AllowedValues::Range(least, most) => {
                 schema["minimum"] = json!(least);
                 schema["maximum"] = json!(most);
             }
@@ -224,7 +224,7 @@ impl Param {
 
     /// Sets how records hide the parameter's value.
     #[must_use]
-    pub const fn with_secrecy(self, secrecy: JobParamRedaction) -> Param {
+    pub const fn with_secrecy(self, secrecy: Redaction) -> Param {
         Param { secrecy, ..self }
     }
 
@@ -236,7 +236,7 @@ impl Param {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum JobExecutionMode {
+pub enum ExecutionMode {
     /// The job's code runs before anything is written to the raft log. The submission and the
     /// result are then stored together in one log entry.
     Once,
@@ -246,21 +246,21 @@ pub enum JobExecutionMode {
 
 /// The calling user and the time of the call.
 #[derive(Clone, Copy, Debug)]
-pub struct JobCaller<'a> {
+pub struct Caller<'a> {
     pub user: &'a str,
     /// The current time, for checking permit expiry. The times in the replicated state cannot be
     /// used, because they advance only with log entries, and an idle cluster writes none.
-    pub now: crate::credential_expiry::ClusterAndWallTime,
+    pub now: crate::access::credential_expiry::Now,
 }
 
 /// A job's declaration.
 #[derive(Clone, Copy)]
-pub struct JobDeclaration {
+pub struct Declaration {
     pub name: &'static str,
     /// The group under which the job is listed.
     pub group: &'static str,
     pub kind: Kind,
-    pub execution: JobExecutionMode,
+    pub execution: ExecutionMode,
     /// A one-line description.
     pub summary: &'static str,
     /// The full description, in Markdown.
@@ -280,7 +280,7 @@ pub struct JobDeclaration {
     /// Examples: parameter objects as JSON text.
     pub examples: &'static [&'static str],
     /// The locks that the job holds while it runs.
-    pub locks: fn(&State, &Params) -> Vec<JobPathLock>,
+    pub locks: fn(&State, &Params) -> Vec<PathLock>,
     /// Seconds from the job's submission to its deadline. `None` uses the setting
     /// `jobs.deadline_s`.
     pub deadline_s: Option<u64>,
@@ -298,16 +298,16 @@ pub struct JobDeclaration {
     /// Validates the parameters against the replicated state, for example to reject an unknown
     /// name. The check runs after authorization, and is skipped for a retried `request_id`. The
     /// state may change before the job runs.
-    pub state_check: fn(&State, JobCaller<'_>, &Params) -> Result<(), RpcError>,
+    pub state_check: fn(&State, Caller<'_>, &Params) -> Result<(), RpcError>,
     /// Finds the caller's permits (rights to perform device actions) that cover a call. Set only
     /// for jobs that a permit can allow.
-    pub scope: Option<fn(&State, JobCaller<'_>, &Params) -> PermitsCoveringJob>,
+    pub scope: Option<fn(&State, Caller<'_>, &Params) -> PermitsCoveringJob>,
     /// Whether an action job (kind `act`) implements its own dry run. Otherwise a dry run does not
     /// run the job's code, and only lists the nodes, devices and configuration entries that the job
     /// would use.
     pub has_preview: bool,
     /// Resolves what a job of kind `act` would act on.
-    pub targets: fn(&State, JobCaller<'_>, &Params) -> Result<JobTargets, RpcError>,
+    pub targets: fn(&State, Caller<'_>, &Params) -> Result<JobTargets, RpcError>,
     /// Whether the job's deadline starts only when it leaves the queue.
     pub is_patient: bool,
     /// The plug-in that declares the job.
@@ -320,7 +320,7 @@ pub struct JobDeclaration {
 
 /// The `locks` function of a job that needs no locks. It suits a job whose changes other jobs can
 /// never see half done.
-pub fn no_locks(_: &State, _: &Params) -> Vec<JobPathLock> {
+pub fn no_locks(_: &State, _: &Params) -> Vec<PathLock> {
     Vec::new()
 }
 
@@ -334,14 +334,14 @@ pub fn no_precheck(_: &Params) -> Result<(), RpcError> {
     Ok(())
 }
 
-impl JobDeclaration {
+impl Declaration {
     /// The defaults for most declarations: a read-only job without parameters, which root and the
     /// administrators' group `exaadm` may run.
-    pub const READ: JobDeclaration = JobDeclaration {
+    pub const READ: Declaration = Declaration {
         name: "",
         group: "",
         kind: Kind::Read,
-        execution: JobExecutionMode::Once,
+        execution: ExecutionMode::Once,
         summary: "",
         description: "",
         params: &[],
@@ -368,19 +368,18 @@ impl JobDeclaration {
     };
 
     /// Default values for declaring a job that changes the configuration.
-    pub const MODIFY: JobDeclaration =
-        JobDeclaration { kind: Kind::Modify, ..JobDeclaration::READ };
+    pub const MODIFY: Declaration = Declaration { kind: Kind::Modify, ..Declaration::READ };
 
     /// Default values for declaring a job that runs actions on nodes.
-    pub const ACT: JobDeclaration = JobDeclaration {
+    pub const ACT: Declaration = Declaration {
         kind: Kind::Act,
-        execution: JobExecutionMode::Long,
+        execution: ExecutionMode::Long,
         deadline_s: Some(3600),
-        ..JobDeclaration::READ
+        ..Declaration::READ
     };
 
     /// The locks of a call, whether the job is built in or a plug-in's.
-    pub fn required_locks(&self, state: &State, params: &Params) -> Vec<JobPathLock> {
+    pub fn required_locks(&self, state: &State, params: &Params) -> Vec<PathLock> {
         self.plugin.map_or_else(|| (self.locks)(state, params), |job| job.locks(params))
     }
 
@@ -402,9 +401,8 @@ impl JobDeclaration {
     /// current configuration does, for example in a schema.
     pub fn secret_param_names(&self, state: &State, params: &Params) -> Vec<&'static str> {
         let extra = (self.extra_secrets)(state, params);
-        let is_secret = |param: &&Param| {
-            param.secrecy != JobParamRedaction::Open || extra.contains(&param.name)
-        };
+        let is_secret =
+            |param: &&Param| param.secrecy != Redaction::Open || extra.contains(&param.name);
         let given = self.params.iter().filter(|param| params.contains_key(param.name));
         given.filter(is_secret).map(|param| param.name).collect()
     }

@@ -1,10 +1,10 @@
 //! Read and write locks on paths, which jobs hold while they run.
 //!
 //! Two locks conflict if one path is a prefix of the other and at least one lock is a write lock.
-//! `HeldJobLockTable` implements this rule as a table. State has tables for running and waiting
+//! `LockTable` implements this rule as a table. State has tables for running and waiting
 //! jobs, and the master has another table for changes that are proposed but not yet applied.
 
-use crate::config_path::is_path_prefix;
+use crate::config::path::is_path_prefix;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -15,7 +15,7 @@ const SERVICES: &str = "services/";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum JobPathLockMode {
+pub enum LockMode {
     /// Shared access.
     Read,
     /// Exclusive access.
@@ -24,45 +24,45 @@ pub enum JobPathLockMode {
 
 /// One lock that a job asks for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct JobPathLock {
-    pub access: JobPathLockMode,
+pub struct PathLock {
+    pub access: LockMode,
     /// The locked path. An empty one means everything, and is shown as `*`.
     pub path: Arc<str>,
 }
 
-impl JobPathLock {
+impl PathLock {
     /// A write lock on `path`.
-    pub fn write(path: impl AsRef<str>) -> JobPathLock {
-        JobPathLock { access: JobPathLockMode::Write, path: Arc::from(path.as_ref()) }
+    pub fn write(path: impl AsRef<str>) -> PathLock {
+        PathLock { access: LockMode::Write, path: Arc::from(path.as_ref()) }
     }
 
     /// A read lock on `path`.
-    pub fn read(path: impl AsRef<str>) -> JobPathLock {
-        JobPathLock { access: JobPathLockMode::Read, path: Arc::from(path.as_ref()) }
+    pub fn read(path: impl AsRef<str>) -> PathLock {
+        PathLock { access: LockMode::Read, path: Arc::from(path.as_ref()) }
     }
 
     /// Whether this lock and `other` cannot be held at the same time.
-    pub fn conflicts_with(&self, other: &JobPathLock) -> bool {
-        (self.access == JobPathLockMode::Write || other.access == JobPathLockMode::Write)
+    pub fn conflicts_with(&self, other: &PathLock) -> bool {
+        (self.access == LockMode::Write || other.access == LockMode::Write)
             && (is_path_prefix(&self.path, &other.path) || is_path_prefix(&other.path, &self.path))
     }
 
     /// The lock on a service of one node. Without `node`, it covers the service on all nodes,
     /// including those that join while it is held.
-    pub fn for_service(unit: &str, node: Option<u32>) -> JobPathLock {
+    pub fn for_service(unit: &str, node: Option<u32>) -> PathLock {
         match node {
-            Some(node) => JobPathLock::write(format!("{SERVICES}{unit}/{node}")),
-            None => JobPathLock::write(format!("{SERVICES}{unit}")),
+            Some(node) => PathLock::write(format!("{SERVICES}{unit}/{node}")),
+            None => PathLock::write(format!("{SERVICES}{unit}")),
         }
     }
 
     /// Narrows this lock to these nodes. A service's lock becomes one for each node, and any other
     /// lock stays as it is.
-    pub fn narrow_to_nodes(&self, nodes: &[u32]) -> Vec<JobPathLock> {
+    pub fn narrow_to_nodes(&self, nodes: &[u32]) -> Vec<PathLock> {
         let Some(service) = self.path.strip_prefix(SERVICES) else { return vec![self.clone()] };
-        let node_lock = |unit: &str, node: u32| JobPathLock {
+        let node_lock = |unit: &str, node: u32| PathLock {
             access: self.access,
-            ..JobPathLock::for_service(unit, Some(node))
+            ..PathLock::for_service(unit, Some(node))
         };
         match service.split_once('/') {
             None => nodes.iter().map(|node| node_lock(service, *node)).collect(),
@@ -74,9 +74,9 @@ impl JobPathLock {
     }
 }
 
-impl fmt::Display for JobPathLock {
+impl fmt::Display for PathLock {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let access = if self.access == JobPathLockMode::Write { "write" } else { "read" };
+        let access = if self.access == LockMode::Write { "write" } else { "read" };
         let path = if self.path.is_empty() { "*" } else { &self.path };
         write!(out, "{access} {path}")
     }
@@ -84,21 +84,21 @@ impl fmt::Display for JobPathLock {
 
 /// The numbers of readers and writers of a path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct PathLockHolderCounts {
+struct HolderCounts {
     readers: u32,
     writers: u32,
 }
 
 /// A table of held locks. Cloning it is a pointer copy.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct HeldJobLockTable {
-    paths: OrdMap<Arc<str>, PathLockHolderCounts>,
+pub struct LockTable {
+    paths: OrdMap<Arc<str>, HolderCounts>,
 }
 
-impl HeldJobLockTable {
+impl LockTable {
     /// An empty table.
-    pub fn new() -> HeldJobLockTable {
-        HeldJobLockTable::default()
+    pub fn new() -> LockTable {
+        LockTable::default()
     }
 
     /// Whether no lock is held.
@@ -107,13 +107,13 @@ impl HeldJobLockTable {
     }
 
     /// Whether any of `locks` conflicts with one that is held.
-    pub fn conflicts_with_any(&self, locks: &[JobPathLock]) -> bool {
+    pub fn conflicts_with_any(&self, locks: &[PathLock]) -> bool {
         !self.paths.is_empty() && locks.iter().any(|lock| self.conflicts_with_lock(lock))
     }
 
-    fn conflicts_with_lock(&self, lock: &JobPathLock) -> bool {
-        let blocks = |held: &PathLockHolderCounts| {
-            held.writers > 0 || (lock.access == JobPathLockMode::Write && held.readers > 0)
+    fn conflicts_with_lock(&self, lock: &PathLock) -> bool {
+        let blocks = |held: &HolderCounts| {
+            held.writers > 0 || (lock.access == LockMode::Write && held.readers > 0)
         };
         let path: &str = &lock.path;
         if path.is_empty() {
@@ -135,12 +135,12 @@ impl HeldJobLockTable {
     }
 
     /// Increments the holder count of each lock.
-    pub fn acquire(&mut self, locks: &[JobPathLock]) {
+    pub fn acquire(&mut self, locks: &[PathLock]) {
         for lock in locks {
             let mut held = self.paths.get(&lock.path).copied().unwrap_or_default();
             match lock.access {
-                JobPathLockMode::Read => held.readers += 1,
-                JobPathLockMode::Write => held.writers += 1,
+                LockMode::Read => held.readers += 1,
+                LockMode::Write => held.writers += 1,
             }
             self.paths.insert(lock.path.clone(), held);
         }
@@ -148,14 +148,14 @@ impl HeldJobLockTable {
 
     /// Decrements the holder count of each lock. Panics if a lock is not held, because the table is
     /// then corrupt.
-    pub fn release(&mut self, locks: &[JobPathLock]) {
+    pub fn release(&mut self, locks: &[PathLock]) {
         for lock in locks {
             let mut held = self.paths.get(&lock.path).copied().expect("a released lock is held");
             match lock.access {
-                JobPathLockMode::Read => held.readers -= 1,
-                JobPathLockMode::Write => held.writers -= 1,
+                LockMode::Read => held.readers -= 1,
+                LockMode::Write => held.writers -= 1,
             }
-            if held == PathLockHolderCounts::default() {
+            if held == HolderCounts::default() {
                 self.paths.remove(&lock.path);
             } else {
                 self.paths.insert(lock.path.clone(), held);
@@ -170,22 +170,22 @@ mod tests {
 
     #[test]
     fn a_lock_on_a_service_shrinks_to_the_nodes_that_need_it() {
-        let all_nodes = JobPathLock::for_service("web.service", None);
-        let on = |node| JobPathLock::for_service("web.service", Some(node));
+        let all_nodes = PathLock::for_service("web.service", None);
+        let on = |node| PathLock::for_service("web.service", Some(node));
         assert_eq!(all_nodes.narrow_to_nodes(&[12, 13]), [on(12), on(13)]);
         assert_eq!(on(12).narrow_to_nodes(&[12, 13]), [on(12)]);
         assert_eq!(on(11).narrow_to_nodes(&[12, 13]), []);
         assert!(all_nodes.conflicts_with(&on(12)) && !on(11).conflicts_with(&on(12)));
-        assert_eq!(JobPathLock::write("ssl").narrow_to_nodes(&[12]), [JobPathLock::write("ssl")]);
+        assert_eq!(PathLock::write("ssl").narrow_to_nodes(&[12]), [PathLock::write("ssl")]);
     }
 
     #[test]
     fn the_table_agrees_with_the_definition() {
         let paths = ["", "a", "a/b", "a/b/c", "a/bc", "ab", "b"];
-        let locks: Vec<JobPathLock> =
-            paths.iter().flat_map(|p| [JobPathLock::read(p), JobPathLock::write(p)]).collect();
+        let locks: Vec<PathLock> =
+            paths.iter().flat_map(|p| [PathLock::read(p), PathLock::write(p)]).collect();
         for held in &locks {
-            let mut table = HeldJobLockTable::new();
+            let mut table = LockTable::new();
             table.acquire(std::slice::from_ref(held));
             for wanted in &locks {
                 assert_eq!(

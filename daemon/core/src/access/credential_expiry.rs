@@ -10,18 +10,18 @@ use tiebeam_proto::time::Time;
 
 /// A point in time, as both cluster time and wall time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ClusterAndWallTime {
+pub struct Now {
     /// Cluster time in microseconds.
     pub clock_us: u64,
     /// The wall clock.
     pub wall: Time,
 }
 
-impl ClusterAndWallTime {
+impl Now {
     /// Creates a point in time from cluster time alone. Its wall time is the earliest possible
     /// value, so expiry checks depend only on cluster time.
-    pub const fn from_cluster_time(clock_us: u64) -> ClusterAndWallTime {
-        ClusterAndWallTime { clock_us, wall: Time(i64::MIN) }
+    pub const fn from_cluster_time(clock_us: u64) -> Now {
+        Now { clock_us, wall: Time(i64::MIN) }
     }
 
     /// Whether this time is before both `expires_us` (cluster time) and `until` (wall clock).
@@ -34,11 +34,11 @@ impl ClusterAndWallTime {
 impl State {
     /// The time of the last applied entry. The entry carries the wall time, so all nodes agree on
     /// it.
-    pub(crate) fn last_entry_time(&self) -> ClusterAndWallTime {
+    pub(crate) fn last_entry_time(&self) -> Now {
         if !self.trusts_wall_clock() {
-            return ClusterAndWallTime::from_cluster_time(self.clock_us);
+            return Now::from_cluster_time(self.clock_us);
         }
-        ClusterAndWallTime { clock_us: self.clock_us, wall: self.wall }
+        Now { clock_us: self.clock_us, wall: self.wall }
     }
 
     /// The wall-clock expiry time of a token, permit or secret that the last applied log entry
@@ -64,9 +64,8 @@ mod tests {
 
     #[test]
     fn earlier_expiry_time_wins() {
-        let is_valid = |clock_us, wall, until| {
-            ClusterAndWallTime { clock_us, wall: Time(wall) }.is_before_expiry(10, until)
-        };
+        let is_valid =
+            |clock_us, wall, until| Now { clock_us, wall: Time(wall) }.is_before_expiry(10, until);
         assert!(is_valid(9, 99, Some(Time(100))));
         assert!(!is_valid(9, 100, Some(Time(100))), "the cluster was off");
         assert!(!is_valid(10, 0, Some(Time(100))), "the wall clock was set back");

@@ -4,9 +4,9 @@
 //! the user's password. It therefore stays valid when the removal of a node rotates the cluster
 //! key.
 
-use crate::credential_expiry::ClusterAndWallTime;
+use super::credential_expiry::Now;
 use crate::feature_level::SITE_SAFETY;
-use crate::live_job::Job;
+use crate::job::live::Job;
 use crate::replicated_state::State;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -47,7 +47,7 @@ pub struct ApiToken {
 
 /// The proposal that updates an API token's `last_used` time after a login with that token.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct ApiTokenUsedProposal {
+pub struct TokenUsed {
     pub id: String,
 }
 
@@ -59,7 +59,7 @@ pub fn split_token(text: &str) -> Option<(&str, &str)> {
 }
 
 impl ApiToken {
-    pub fn is_valid(&self, now: ClusterAndWallTime) -> bool {
+    pub fn is_valid(&self, now: Now) -> bool {
         self.expires_us.is_none_or(|end| now.is_before_expiry(end, self.until))
     }
 
@@ -113,7 +113,7 @@ impl State {
     /// Removes the tokens of disabled users, and those that have expired by cluster time. One that
     /// a program may still present stays, unless a new one has taken its name.
     pub(crate) fn prune_api_tokens(&mut self) {
-        let now = ClusterAndWallTime::from_cluster_time(self.clock_us);
+        let now = Now::from_cluster_time(self.clock_us);
         let mut names = BTreeMap::<String, BTreeSet<String>>::new();
         for token in self.api_tokens.values().filter(|token| token.is_valid(now)) {
             names.entry(token.user.clone()).or_default().insert(token.name.clone());

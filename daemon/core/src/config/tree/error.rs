@@ -3,12 +3,12 @@
 //! The messages must never change. The state machine writes them into hashed history records, which
 //! must be identical on nodes of different versions.
 
-use crate::config_path::ConfigPath;
+use crate::config::path::ConfigPath;
 use tiebeam_proto::limits::CONFIG_LIMITS;
 
 /// The reason why a change of the tree is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ConfigTreeError {
+pub enum TreeError {
     /// An ancestor of the path is a leaf rather than a map.
     #[error("{0} is a value, not a map: nothing can stand below it")]
     NotAMap(ConfigPath),

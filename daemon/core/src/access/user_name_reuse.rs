@@ -5,14 +5,14 @@
 //! one. An account is identified by the configuration revision that wrote its user id, because no
 //! job changes that id afterwards.
 
-use crate::config_tree::ConfigTree;
-use crate::live_job::{Job, parse_job_id};
+use crate::config::tree::ConfigTree;
+use crate::job::live::{Job, parse_job_id};
 use crate::replicated_state::{AccessDenied, MatchedAccessRule, State};
 use std::sync::Arc;
 
 /// A caller's identity, for deciding which jobs the caller may see.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JobVisibilityScope {
+pub struct Visibility {
     /// The user's name.
     pub user: String,
     /// Whether the user sees the jobs of everybody.
@@ -22,14 +22,10 @@ pub struct JobVisibilityScope {
     pub first_job: u64,
 }
 
-impl JobVisibilityScope {
+impl Visibility {
     /// Creates the identity of `user`, whose account's jobs begin at sequence number `first_job`.
-    pub fn new(state: &State, user: &str, first_job: u64) -> JobVisibilityScope {
-        JobVisibilityScope {
-            user: user.to_owned(),
-            sees_all: state.can_see_all_jobs(user),
-            first_job,
-        }
+    pub fn new(state: &State, user: &str, first_job: u64) -> Visibility {
+        Visibility { user: user.to_owned(), sees_all: state.can_see_all_jobs(user), first_job }
     }
 
     /// Whether the job with this owner and id belongs to the viewer's account.
@@ -51,14 +47,14 @@ pub fn account_creation_revision(config: &ConfigTree, user: &str) -> Option<u64>
 /// The user names whose account is deleted or created by a configuration change. A name is in both
 /// lists if the change replaces its account with another account of the same name.
 #[derive(Debug, Default)]
-pub(crate) struct UserAccountDiff {
+pub(crate) struct AccountDiff {
     pub ended: Vec<Arc<str>>,
     pub begun: Vec<Arc<str>>,
 }
 
-impl UserAccountDiff {
-    pub(crate) fn from_config_diff(old: &ConfigTree, new: &ConfigTree) -> UserAccountDiff {
-        let mut changes = UserAccountDiff::default();
+impl AccountDiff {
+    pub(crate) fn from_config_diff(old: &ConfigTree, new: &ConfigTree) -> AccountDiff {
+        let mut changes = AccountDiff::default();
         let old = old.get_by_segments(&["users"]).and_then(|users| users.as_map());
         let new = new.get_by_segments(&["users"]).and_then(|users| users.as_map());
         let Some((old, new)) = old.zip(new) else { return changes };
@@ -85,10 +81,7 @@ impl State {
 
     /// Records the first job number of each new account, and sets `is_account_deleted` on the live
     /// jobs of deleted accounts.
-    pub(crate) fn apply_account_changes(
-        &mut self,
-        UserAccountDiff { ended, begun }: &UserAccountDiff,
-    ) {
+    pub(crate) fn apply_account_changes(&mut self, AccountDiff { ended, begun }: &AccountDiff) {
         for user in ended {
             self.first_jobs.remove(user);
         }
@@ -110,7 +103,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::access_permits::AccessPermit;
+    use crate::access::permits::Permit;
     use crate::feature_level;
     use crate::fixture::{apply_next_entry, config_set_submission, single_node_state};
     use crate::initial_state::user_config_entry;
@@ -133,8 +126,7 @@ mod tests {
     /// job.
     fn with_kim(feature_level: u32) -> State {
         let mut state = State { feature_level, ..single_node_state() };
-        let permit =
-            AccessPermit { to: "kim".into(), by: "admin".into(), ..AccessPermit::default() };
+        let permit = Permit { to: "kim".into(), by: "admin".into(), ..Permit::default() };
         let token = JoinToken { issuer: "kim".into(), expires_us: 1 << 40, ..JoinToken::default() };
         write(
             &mut state,
@@ -203,11 +195,11 @@ mod tests {
 
     #[test]
     fn a_viewer_owns_the_jobs_since_the_account_began() {
-        let kim = JobVisibilityScope { user: "kim".into(), sees_all: false, first_job: 10 };
+        let kim = Visibility { user: "kim".into(), sees_all: false, first_job: 10 };
         assert!(kim.can_see_job("kim", "12.11"));
         assert!(!kim.can_see_job("kim", "13.9"));
         assert!(!kim.can_see_job("eve", "12.11"));
-        let administrator = JobVisibilityScope { sees_all: true, ..kim };
+        let administrator = Visibility { sees_all: true, ..kim };
         assert!(administrator.can_see_job("kim", "13.9") && !administrator.owns_job("kim", "13.9"));
     }
 }

@@ -2,8 +2,8 @@
 //! `general_settings` changes and `settings_list` shows. Per-node settings are in `tiebeamd.yaml`
 //! instead. A setting that is not set has its default.
 
-use crate::config_path::{ConfigPath, path};
-use crate::config_tree::ConfigTree;
+use super::path::{ConfigPath, path};
+use super::tree::ConfigTree;
 use crate::public_url::WebConsolePublicUrl;
 use serde_json::{Value, json};
 
@@ -15,7 +15,7 @@ pub const READS_KEEP_COUNT: (i64, i64) = (100, 1_000_000_000);
 pub const READS_KEEP_DAYS: (i64, i64) = (1, 365);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClusterSettingType {
+pub enum SettingType {
     /// An integer within bounds, both included.
     Int(i64, i64),
     /// One of these strings.
@@ -26,99 +26,99 @@ pub enum ClusterSettingType {
 
 /// The definition of a cluster-wide setting.
 #[derive(Clone, Copy, Debug)]
-pub struct ClusterSettingDeclaration {
+pub struct Setting {
     pub section: &'static str,
     /// The setting's name within its section.
     pub key: &'static str,
-    pub kind: ClusterSettingType,
+    pub kind: SettingType,
     /// The default, as JSON text.
     pub default: &'static str,
     pub about: &'static str,
 }
 
 /// Every setting.
-pub const SETTINGS: [ClusterSettingDeclaration; 11] = [
-    ClusterSettingDeclaration {
+pub const SETTINGS: [Setting; 11] = [
+    Setting {
         section: "console",
         key: "public_url",
-        kind: ClusterSettingType::Url,
+        kind: SettingType::Url,
         default: "\"\"",
         about: "The URL of a reverse proxy in front of the nodes; links in notifications use it",
     },
-    ClusterSettingDeclaration {
+    Setting {
         section: "devices",
         key: "probe_every_s",
-        kind: ClusterSettingType::Int(0, 3600),
+        kind: SettingType::Int(0, 3600),
         default: "0",
         about: "Seconds between the master's probes of all devices, for the metrics; 0: no probes",
     },
-    ClusterSettingDeclaration {
+    Setting {
         section: "history",
         key: "bytes_max",
-        kind: ClusterSettingType::Int(HISTORY_BYTES.0, HISTORY_BYTES.1),
+        kind: SettingType::Int(HISTORY_BYTES.0, HISTORY_BYTES.1),
         default: "0",
         about: "Bytes of the history; a node's own bound holds if it is less; 0: only that one",
     },
-    ClusterSettingDeclaration {
+    Setting {
         section: "history",
         key: "reads_keep_count",
-        kind: ClusterSettingType::Int(READS_KEEP_COUNT.0, READS_KEEP_COUNT.1),
+        kind: SettingType::Int(READS_KEEP_COUNT.0, READS_KEEP_COUNT.1),
         default: "100000",
         about: "How many records of reads are kept, the newest ones; older ones are pruned",
     },
-    ClusterSettingDeclaration {
+    Setting {
         section: "history",
         key: "reads_keep_days",
-        kind: ClusterSettingType::Int(READS_KEEP_DAYS.0, READS_KEEP_DAYS.1),
+        kind: SettingType::Int(READS_KEEP_DAYS.0, READS_KEEP_DAYS.1),
         default: "7",
         about: "After how many days, by cluster time, records of reads are pruned, however few",
     },
-    ClusterSettingDeclaration {
+    Setting {
         section: "jobs",
         key: "commit_wait_ms",
-        kind: ClusterSettingType::Int(0, 60_000),
+        kind: SettingType::Int(0, 60_000),
         default: "1000",
         about: "How long, in milliseconds, a change waits for members that have not applied it",
     },
-    ClusterSettingDeclaration {
+    Setting {
         section: "jobs",
         key: "deadline_s",
-        kind: ClusterSettingType::Int(1, 86_400),
+        kind: SettingType::Int(1, 86_400),
         default: "60",
         about: "Deadline, in seconds, of configuration and read jobs that name none",
     },
-    ClusterSettingDeclaration {
+    Setting {
         section: "login",
         key: "password_chars_min",
-        kind: ClusterSettingType::Int(1, 128),
+        kind: SettingType::Int(1, 128),
         default: "1",
         about: "Characters that a new password must have; one with fewer than 12 gets a warning",
     },
-    ClusterSettingDeclaration {
+    Setting {
         section: "login",
         key: "token_ttl_s",
-        kind: ClusterSettingType::Int(60, 86_400),
+        kind: SettingType::Int(60, 86_400),
         default: "28800",
         about: "How long, in seconds, a token of user_login is good when the caller does not say",
     },
-    ClusterSettingDeclaration {
+    Setting {
         section: "login",
         key: "token_ttl_s_max",
-        kind: ClusterSettingType::Int(0, 315_360_000),
+        kind: SettingType::Int(0, 315_360_000),
         default: "0",
         about: "How long, in seconds, a new API token may be valid; 0: no limit",
     },
-    ClusterSettingDeclaration {
+    Setting {
         section: "ssl",
         key: "cert_verify",
-        kind: ClusterSettingType::Word(&["none", "optional", "required"]),
+        kind: SettingType::Word(&["none", "optional", "required"]),
         default: "\"none\"",
         about: "Whether clients are asked for a certificate: none, optional or required",
     },
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ClusterSettingError {
+pub enum SettingError {
     /// There is no such setting.
     #[error("there is no setting {0}; settings_list shows them all")]
     Unknown(String),
@@ -127,16 +127,13 @@ pub enum ClusterSettingError {
     Value(String, String),
 }
 
-impl ClusterSettingDeclaration {
+impl Setting {
     /// The setting of this name.
-    pub fn find(
-        section: &str,
-        key: &str,
-    ) -> Result<&'static ClusterSettingDeclaration, ClusterSettingError> {
+    pub fn find(section: &str, key: &str) -> Result<&'static Setting, SettingError> {
         SETTINGS
             .iter()
             .find(|setting| setting.section == section && setting.key == key)
-            .ok_or_else(|| ClusterSettingError::Unknown(format!("{section}.{key}")))
+            .ok_or_else(|| SettingError::Unknown(format!("{section}.{key}")))
     }
 
     /// The setting's path in the configuration.
@@ -159,35 +156,33 @@ impl ClusterSettingDeclaration {
     /// A human-readable description of the allowed values.
     pub fn allowed_values(&self) -> String {
         match self.kind {
-            ClusterSettingType::Int(least, most) => format!("an integer from {least} to {most}"),
-            ClusterSettingType::Word(words) => format!("one of {}", words.join(", ")),
-            ClusterSettingType::Url => "https://HOST[:PORT][/PATH], or empty".to_owned(),
+            SettingType::Int(least, most) => format!("an integer from {least} to {most}"),
+            SettingType::Word(words) => format!("one of {}", words.join(", ")),
+            SettingType::Url => "https://HOST[:PORT][/PATH], or empty".to_owned(),
         }
     }
 
     /// The type's name on the wire.
     pub fn type_name(&self) -> &'static str {
         match self.kind {
-            ClusterSettingType::Int(..) => "int",
-            ClusterSettingType::Word(_) | ClusterSettingType::Url => "str",
+            SettingType::Int(..) => "int",
+            SettingType::Word(_) | SettingType::Url => "str",
         }
     }
 
     /// Checks that a value is allowed for this setting.
-    pub fn validate_value(&self, value: &Value) -> Result<(), ClusterSettingError> {
+    pub fn validate_value(&self, value: &Value) -> Result<(), SettingError> {
         let fits = match self.kind {
-            ClusterSettingType::Int(least, most) => {
+            SettingType::Int(least, most) => {
                 value.as_i64().is_some_and(|number| (least..=most).contains(&number))
             }
-            ClusterSettingType::Word(words) => {
-                value.as_str().is_some_and(|word| words.contains(&word))
-            }
-            ClusterSettingType::Url => value
+            SettingType::Word(words) => value.as_str().is_some_and(|word| words.contains(&word)),
+            SettingType::Url => value
                 .as_str()
                 .is_some_and(|url| url.is_empty() || WebConsolePublicUrl::parse(url).is_some()),
         };
         let name = || format!("{}.{}", self.section, self.key);
-        if fits { Ok(()) } else { Err(ClusterSettingError::Value(name(), self.allowed_values())) }
+        if fits { Ok(()) } else { Err(SettingError::Value(name(), self.allowed_values())) }
     }
 
     /// The setting's row in `settings_list`.
@@ -204,16 +199,14 @@ impl ClusterSettingDeclaration {
 
 /// An integer setting's value, in a configuration that was validated.
 pub fn integer_setting(config: &ConfigTree, section: &str, key: &str) -> u64 {
-    let setting = ClusterSettingDeclaration::find(section, key)
-        .expect("the program asks for its own settings");
+    let setting = Setting::find(section, key).expect("the program asks for its own settings");
     let value = setting.value_in(config).as_u64();
     value.or_else(|| setting.default_value().as_u64()).unwrap_or(0)
 }
 
 /// The value of a setting that is a word or a URL.
 pub fn string_setting(config: &ConfigTree, section: &str, key: &str) -> String {
-    let setting = ClusterSettingDeclaration::find(section, key)
-        .expect("the program asks for its own settings");
+    let setting = Setting::find(section, key).expect("the program asks for its own settings");
     setting.value_in(config).as_str().unwrap_or_default().to_owned()
 }
 
@@ -227,6 +220,6 @@ mod tests {
             setting.validate_value(&setting.default_value()).unwrap();
             assert_eq!(setting.value_in(&ConfigTree::new()), setting.default_value());
         }
-        assert!(ClusterSettingDeclaration::find("jobs", "nonsense").is_err());
+        assert!(Setting::find("jobs", "nonsense").is_err());
     }
 }

@@ -1,7 +1,7 @@
 //! Decides which queued jobs may start. Jobs start in submission order, and overtake only jobs
 //! whose locks do not conflict.
 
-use crate::path_lock::{HeldJobLockTable, JobPathLock};
+use super::path_lock::{LockTable, PathLock};
 use crate::replicated_state::State;
 
 /// The maximum number of waiting jobs examined per round, which bounds the cost of a long queue.
@@ -10,7 +10,7 @@ pub const SCANNED_MAX: usize = 1_000;
 
 /// The jobs that the scheduler must start, run or commit, derived from the replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct JobSchedulerWorkList {
+pub struct DueWork {
     /// Waiting jobs that may be scheduled, in order.
     pub schedule: Vec<u64>,
     /// Jobs in stage `scheduled` or `executed`, whose job function must be running.
@@ -29,17 +29,17 @@ impl State {
     }
 
     /// Returns the jobs that the scheduler must start, run or commit now.
-    pub fn due_jobs(&self) -> JobSchedulerWorkList {
-        let mut due = JobSchedulerWorkList {
+    pub fn due_jobs(&self) -> DueWork {
+        let mut due = DueWork {
             run: self.running.iter().copied().collect(),
             commit: self
                 .uncommitted
                 .iter()
                 .map(|sequence| (*sequence, self.jobs[sequence].change_index.unwrap_or(0)))
                 .collect(),
-            ..JobSchedulerWorkList::default()
+            ..DueWork::default()
         };
-        let mut before = HeldJobLockTable::new();
+        let mut before = LockTable::new();
         for sequence in self.waiting.iter().take(SCANNED_MAX) {
             let job = &self.jobs[sequence];
             if !self.locks_held.conflicts_with_any(&job.locks)
@@ -53,7 +53,7 @@ impl State {
     }
 
     /// Whether a running or waiting job has a lock that conflicts with `locks`.
-    pub fn has_lock_conflict(&self, locks: &[JobPathLock]) -> bool {
+    pub fn has_lock_conflict(&self, locks: &[PathLock]) -> bool {
         self.locks_held.conflicts_with_any(locks) || self.locks_waiting.conflicts_with_any(locks)
     }
 

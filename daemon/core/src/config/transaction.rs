@@ -1,15 +1,15 @@
 //! A job function's transaction on the configuration. It records reads and buffers writes, and
 //! yields a [`JobFunctionResult`].
 
-use crate::config_path::ConfigPath;
-use crate::config_tree::{self, ConfigTree, ConfigTreeError};
-use crate::config_validation::ConfigViolation;
+use super::diff;
+use super::path::ConfigPath;
+use super::tree::{self, ConfigTree, TreeError};
+use super::validation::Violation;
 use crate::membership::MemberChange;
 use crate::raft_proposal::{
     ConfigReadSetEntry, JobFunctionResult, JobOutputSecretRef, PlannedStateWrite,
 };
 use crate::replicated_state::State;
-use crate::tree_diff;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use tiebeam_proto::record::Change;
 /// A job's transaction on the configuration. Its reads and writes become the job result that the
 /// master proposes to raft.
 #[derive(Clone, Debug)]
-pub struct ConfigTransaction {
+pub struct Transaction {
     base: Arc<State>,
     config: ConfigTree,
     reads: BTreeMap<String, Option<u64>>,
@@ -29,10 +29,10 @@ pub struct ConfigTransaction {
     member: Option<MemberChange>,
 }
 
-impl ConfigTransaction {
+impl Transaction {
     /// Begins an empty transaction on the configuration of `base`.
-    pub fn new(base: Arc<State>) -> ConfigTransaction {
-        ConfigTransaction {
+    pub fn new(base: Arc<State>) -> Transaction {
+        Transaction {
             config: base.config.clone(),
             base,
             reads: BTreeMap::new(),
@@ -45,8 +45,8 @@ impl ConfigTransaction {
 
     /// Returns this transaction, and replaces it with an empty one that is based on the same State.
     #[must_use]
-    pub fn take(&mut self) -> ConfigTransaction {
-        let empty = ConfigTransaction::new(self.base.clone());
+    pub fn take(&mut self) -> Transaction {
+        let empty = Transaction::new(self.base.clone());
         std::mem::replace(self, empty)
     }
 
@@ -98,14 +98,14 @@ impl ConfigTransaction {
 
     /// Sets the value at `path`. A `$sealed` key (an encrypted secret) in the value may only come
     /// from `encode_sealed_secret`.
-    pub fn set(&mut self, path: &ConfigPath, value: Value) -> Result<(), ConfigTreeError> {
+    pub fn set(&mut self, path: &ConfigPath, value: Value) -> Result<(), TreeError> {
         self.config = self.base.with_value_within_size_limit(&self.config, path, &value)?;
         self.writes.push(PlannedStateWrite::Set { path: path.as_str().to_owned(), value });
         Ok(())
     }
 
     /// Removes `path` from the configuration.
-    pub fn remove(&mut self, path: &ConfigPath) -> Result<(), ConfigTreeError> {
+    pub fn remove(&mut self, path: &ConfigPath) -> Result<(), TreeError> {
         self.config = self.config.without_path(path, self.base.revision + 1)?;
         self.writes.push(PlannedStateWrite::Remove { path: path.as_str().to_owned() });
         Ok(())
@@ -136,12 +136,12 @@ impl ConfigTransaction {
 
     /// The configuration diff of this transaction, at the topmost paths that changed.
     pub fn changes(&self) -> Vec<Change> {
-        tree_diff::diff_trees(&self.base.config, &self.config, &ConfigPath::root())
+        diff::diff_trees(&self.base.config, &self.config, &ConfigPath::root())
     }
 
     /// Validates the writes before they are proposed, with the checks that the state machine runs
     /// again later: the schema and the rules that span sections.
-    pub fn validate_writes(&self) -> Result<(), ConfigViolation> {
+    pub fn validate_writes(&self) -> Result<(), Violation> {
         if self.writes.is_empty() {
             return Ok(());
         }
@@ -201,7 +201,7 @@ impl ConfigTransaction {
 pub fn contains_secret_marker(value: &Value) -> bool {
     match value {
         Value::Object(object) => {
-            object.contains_key(config_tree::SEALED) || object.values().any(contains_secret_marker)
+            object.contains_key(tree::SEALED) || object.values().any(contains_secret_marker)
         }
         Value::Array(list) => list.iter().any(contains_secret_marker),
         _ => false,

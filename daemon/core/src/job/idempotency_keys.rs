@@ -24,7 +24,7 @@ struct UsedRequestId {
 
 /// The table of used keys.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct UsedRequestIdTable {
+pub struct RequestIds {
     used: OrdMap<Arc<str>, UsedRequestId>,
     order: OrdMap<u64, Arc<str>>,
     next: u64,
@@ -38,7 +38,7 @@ pub struct UsedRequestIdTable {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum IdempotencyKeyLookupResult {
+pub enum KeyLookup {
     /// The key is unknown.
     New,
     /// The key was already used for the same call, which started the job with this id.
@@ -47,15 +47,13 @@ pub enum IdempotencyKeyLookupResult {
     Other,
 }
 
-impl UsedRequestIdTable {
+impl RequestIds {
     /// Looks up `user`'s key.
-    pub fn look_up(&self, user: &str, key: &JobIdempotencyKey) -> IdempotencyKeyLookupResult {
+    pub fn look_up(&self, user: &str, key: &JobIdempotencyKey) -> KeyLookup {
         match self.used.get(user_scoped_key(user, &key.key).as_str()) {
-            Some(used) if used.digest == key.digest => {
-                IdempotencyKeyLookupResult::Same(used.job.clone())
-            }
-            Some(_) => IdempotencyKeyLookupResult::Other,
-            None => IdempotencyKeyLookupResult::New,
+            Some(used) if used.digest == key.digest => KeyLookup::Same(used.job.clone()),
+            Some(_) => KeyLookup::Other,
+            None => KeyLookup::New,
         }
     }
 
@@ -154,20 +152,17 @@ mod tests {
 
     #[test]
     fn a_key_is_the_same_other_new_or_expired() {
-        let mut ids = UsedRequestIdTable::default();
+        let mut ids = RequestIds::default();
         let old = "01900000-0000-7000-8000-000000000000";
         ids.insert("a", &key(old, "d"), "11.1".into(), 0, Time(0x0190_0000_0000 * 1000));
-        assert_eq!(
-            ids.look_up("a", &key(old, "d")),
-            IdempotencyKeyLookupResult::Same("11.1".into())
-        );
-        assert_eq!(ids.look_up("a", &key(old, "e")), IdempotencyKeyLookupResult::Other);
-        assert_eq!(ids.look_up("b", &key(old, "d")), IdempotencyKeyLookupResult::New);
+        assert_eq!(ids.look_up("a", &key(old, "d")), KeyLookup::Same("11.1".into()));
+        assert_eq!(ids.look_up("a", &key(old, "e")), KeyLookup::Other);
+        assert_eq!(ids.look_up("b", &key(old, "d")), KeyLookup::New);
         let clock_us = REQUEST_ID_AGE_US + 1;
         let wall = Time(i64::MAX);
         assert!(!ids.is_expired(old, clock_us, wall), "nothing fell out yet");
         ids.insert("a", &key("x", "d"), "11.2".into(), clock_us, wall);
-        assert_eq!(ids.look_up("a", &key(old, "d")), IdempotencyKeyLookupResult::New);
+        assert_eq!(ids.look_up("a", &key(old, "d")), KeyLookup::New);
         assert!(ids.is_expired(old, clock_us, wall) && !ids.is_expired("y", clock_us, wall));
         assert_eq!((ids.len(), ids.dropped_early), (1, 0));
     }
@@ -179,7 +174,7 @@ mod tests {
         let begun_ms = 0x0190_0000_0000;
         let clock_us = 2 * REQUEST_ID_AGE_US;
         for off_ms in [-3_650 * DAY_MS, 0, 3_650 * DAY_MS] {
-            let mut ids = UsedRequestIdTable::default();
+            let mut ids = RequestIds::default();
             ids.insert("a", &key("x", "d"), "11.1".into(), 0, Time((begun_ms + off_ms) * 1000));
             let now_ms = begun_ms + 2 * DAY_MS;
             let wall = Time(now_ms * 1000);
@@ -190,7 +185,7 @@ mod tests {
             let wall = Time(behind_ms * 1000);
             assert!(!ids.is_expired(&made(behind_ms), clock_us, wall), "{off_ms}");
         }
-        let mut ids = UsedRequestIdTable::default();
+        let mut ids = RequestIds::default();
         let ahead_ms = begun_ms + 10_000;
         ids.insert("a", &key("x", "d"), "11.1".into(), 0, Time(ahead_ms * 1000));
         let wall = Time((begun_ms + 2 * DAY_MS) * 1000);

@@ -4,9 +4,9 @@
 //! Validation runs before a change is proposed, to fail early, and again in apply, which is
 //! authoritative. Only the changed sections are validated. Violations are found in path order.
 
-use crate::config_path::{ConfigPath, path};
-use crate::config_sections;
-use crate::config_tree::{ConfigTree, ConfigTreeNode};
+use super::path::{ConfigPath, path};
+use super::sections;
+use super::tree::{ConfigTree, TreeNode};
 use crate::replicated_state::UserPasswordCredential;
 use imbl::OrdMap;
 use serde_json::Value;
@@ -30,14 +30,14 @@ pub const BUILT_IN_GROUPS: [(&str, i64); 8] = [
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{at}: {why}")]
-pub struct ConfigViolation {
+pub struct Violation {
     pub at: String,
     /// A description of the error and of what would be valid instead.
     pub why: String,
 }
 
-fn violation(at: &ConfigPath, why: impl Into<String>) -> ConfigViolation {
-    ConfigViolation { at: at.as_str().to_owned(), why: why.into() }
+fn violation(at: &ConfigPath, why: impl Into<String>) -> Violation {
+    Violation { at: at.as_str().to_owned(), why: why.into() }
 }
 
 /// Whether the text can name a user or a group: `^[a-z_][a-z0-9_-]{0,31}$`.
@@ -62,11 +62,11 @@ pub fn validate_config(
     changes: &[Change],
     credentials: &OrdMap<Arc<str>, UserPasswordCredential>,
     level: u32,
-) -> Result<(), ConfigViolation> {
+) -> Result<(), Violation> {
     let touched: BTreeSet<String> =
         changes.iter().flat_map(|change| changed_sections(&change.path, new)).collect();
     for name in &touched {
-        if config_sections::find_section(name).is_none_or(|section| level < section.since_level) {
+        if sections::find_section(name).is_none_or(|section| level < section.since_level) {
             return Err(violation(&ConfigPath::root(), format!("there is no section {name:?}")));
         }
     }
@@ -89,7 +89,7 @@ fn changed_sections(changed: &str, new: &ConfigTree) -> Vec<String> {
     changed.split('/').next().map(str::to_owned).into_iter().collect()
 }
 
-fn section_entries(tree: &ConfigTree, section: &str) -> BTreeMap<String, Arc<ConfigTreeNode>> {
+fn section_entries(tree: &ConfigTree, section: &str) -> BTreeMap<String, Arc<TreeNode>> {
     tree.get_by_segments(&[section])
         .and_then(|node| {
             node.as_map().map(|map| {
@@ -99,7 +99,7 @@ fn section_entries(tree: &ConfigTree, section: &str) -> BTreeMap<String, Arc<Con
         .unwrap_or_default()
 }
 
-fn check_users(tree: &ConfigTree, level: u32) -> Result<(), ConfigViolation> {
+fn check_users(tree: &ConfigTree, level: u32) -> Result<(), Violation> {
     let mut ids = BTreeMap::new();
     let groups = section_entries(tree, "groups");
     for (name, node) in &groups {
@@ -130,8 +130,8 @@ fn check_users(tree: &ConfigTree, level: u32) -> Result<(), ConfigViolation> {
 fn validated_account_id(
     at: &ConfigPath,
     has_valid_name: bool,
-    entry: &ConfigTreeNode,
-) -> Result<i64, ConfigViolation> {
+    entry: &TreeNode,
+) -> Result<i64, Violation> {
     if !has_valid_name {
         return Err(violation(at, "a name is ^[a-z_][a-z0-9_-]{0,31}$"));
     }
@@ -143,9 +143,9 @@ fn validated_account_id(
 
 fn check_user(
     at: &ConfigPath,
-    user: &ConfigTreeNode,
-    groups: &BTreeMap<String, Arc<ConfigTreeNode>>,
-) -> Result<(), ConfigViolation> {
+    user: &TreeNode,
+    groups: &BTreeMap<String, Arc<TreeNode>>,
+) -> Result<(), Violation> {
     let known = |group: &Value| group.as_str().is_some_and(|name| groups.contains_key(name));
     if !user.leaf_child_value("group").is_some_and(known) {
         return Err(violation(&at.child("group"), "there is no such group"));
@@ -174,7 +174,7 @@ pub fn admins_able_to_log_in(
     tree: &ConfigTree,
     credentials: &OrdMap<Arc<str>, UserPasswordCredential>,
 ) -> Vec<String> {
-    let in_exaadm = |user: &ConfigTreeNode| {
+    let in_exaadm = |user: &TreeNode| {
         let more = user.leaf_child_value("additional_groups").and_then(Value::as_array);
         user.string_field("group") == Some("exaadm")
             || more.is_some_and(|more| more.iter().any(|g| g == "exaadm"))
@@ -194,7 +194,7 @@ pub fn admins_able_to_log_in(
 fn check_administrators(
     tree: &ConfigTree,
     credentials: &OrdMap<Arc<str>, UserPasswordCredential>,
-) -> Result<(), ConfigViolation> {
+) -> Result<(), Violation> {
     let root = path(&["users", "root"]);
     let root_enabled = tree.redacted_value(&root.child("login_enabled")) == Some(Value::Bool(true));
     if !root_enabled {
@@ -213,14 +213,14 @@ pub type PathSchema = (ConfigPath, Arc<Value>);
 /// Keeps parsed schemas, so that a change of many keys parses each schema once.
 #[derive(Debug, Default)]
 pub struct SchemaCache {
-    section: Option<Arc<ConfigTreeNode>>,
+    section: Option<Arc<TreeNode>>,
     by_path: BTreeMap<ConfigPath, StoredSchema>,
 }
 
 #[derive(Debug)]
 struct StoredSchema {
     covered: ConfigPath,
-    text: Arc<ConfigTreeNode>,
+    text: Arc<TreeNode>,
     parsed: OnceCell<Arc<Value>>,
 }
 
@@ -258,7 +258,7 @@ fn has_schemas(tree: &ConfigTree) -> bool {
         .is_some_and(|map| !map.is_empty())
 }
 
-fn check_app_section(tree: &ConfigTree, changes: &[Change]) -> Result<(), ConfigViolation> {
+fn check_app_section(tree: &ConfigTree, changes: &[Change]) -> Result<(), Violation> {
     if tree.get_by_segments(&["app"]).is_some_and(|node| node.as_map().is_none()) {
         return Err(violation(&path(&["app"]), "the section must be a map"));
     }
@@ -285,7 +285,7 @@ fn check_app_section(tree: &ConfigTree, changes: &[Change]) -> Result<(), Config
 /// Checks that a schema is valid JSON Schema. It also checks the variant that stored values are
 /// validated against. In that variant, each subschema that is marked as secret is replaced by
 /// `true`, which accepts any value, because secrets are stored encrypted.
-pub fn check_schema(at: &ConfigPath, schema: &Value) -> Result<(), ConfigViolation> {
+pub fn check_schema(at: &ConfigPath, schema: &Value) -> Result<(), Violation> {
     let checked = tiebeam_schema::check_schema(schema);
     checked
         .and_then(|()| tiebeam_schema::check_schema(&allow_any_value_for_secrets(schema)))
@@ -294,7 +294,7 @@ pub fn check_schema(at: &ConfigPath, schema: &Value) -> Result<(), ConfigViolati
 
 fn invalid_schema_error(
     at: &ConfigPath,
-) -> impl Fn(tiebeam_schema::InvalidJsonSchema) -> ConfigViolation {
+) -> impl Fn(tiebeam_schema::InvalidJsonSchema) -> Violation {
     move |_| violation(at, "its schema is not a valid JSON Schema")
 }
 
@@ -304,11 +304,11 @@ pub fn check_against_schema(
     at: &ConfigPath,
     schema: &Value,
     value: &Value,
-) -> Result<(), ConfigViolation> {
+) -> Result<(), Violation> {
     let found = tiebeam_schema::first_schema_violation(&allow_any_value_for_secrets(schema), value);
     match found.map_err(invalid_schema_error(at))? {
         None => Ok(()),
-        Some(JsonSchemaViolation { value_path: place, rule }) => Err(ConfigViolation {
+        Some(JsonSchemaViolation { value_path: place, rule }) => Err(Violation {
             at: format!("{at}{place}"),
             why: format!("does not pass its schema at {rule}"),
         }),
@@ -321,7 +321,7 @@ pub fn check_secret_against_schemas(
     schemas: &[PathSchema],
     place: &ConfigPath,
     secret: &Value,
-) -> Result<(), ConfigViolation> {
+) -> Result<(), Violation> {
     for (covered, schema) in schemas {
         let pointer =
             covered.covers(place).then(|| secret_schema_pointer(schema, covered, place)).flatten();
@@ -363,11 +363,11 @@ fn check_subschema(
     schema: &Value,
     pointer: &str,
     value: &Value,
-) -> Result<(), ConfigViolation> {
+) -> Result<(), Violation> {
     let found = tiebeam_schema::first_subschema_violation(schema, pointer, value);
     match found.map_err(invalid_schema_error(at))? {
         None => Ok(()),
-        Some(JsonSchemaViolation { value_path: place, rule }) => Err(ConfigViolation {
+        Some(JsonSchemaViolation { value_path: place, rule }) => Err(Violation {
             at: format!("{at}{place}"),
             why: format!("the secret does not pass its schema at {pointer}{rule}"),
         }),

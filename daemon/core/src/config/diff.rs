@@ -4,8 +4,8 @@
 //! added or removed subtree is one change. In a map that exists on both sides, each changed leaf is
 //! a separate change.
 
-use crate::config_path::ConfigPath;
-use crate::config_tree::{ConfigTree, ConfigTreeError, ConfigTreeNode};
+use super::path::ConfigPath;
+use super::tree::{ConfigTree, TreeError, TreeNode};
 use std::sync::Arc;
 use tiebeam_proto::record::{Change, ChangeOp};
 
@@ -18,11 +18,11 @@ pub fn diff_trees(old: &ConfigTree, new: &ConfigTree, at: &ConfigPath) -> Vec<Ch
 
 fn collect_changes(
     at: &ConfigPath,
-    old: Option<&Arc<ConfigTreeNode>>,
-    new: Option<&Arc<ConfigTreeNode>>,
+    old: Option<&Arc<TreeNode>>,
+    new: Option<&Arc<TreeNode>>,
     out: &mut Vec<Change>,
 ) {
-    let line = |op, old: Option<&Arc<ConfigTreeNode>>, new: Option<&Arc<ConfigTreeNode>>| Change {
+    let line = |op, old: Option<&Arc<TreeNode>>, new: Option<&Arc<TreeNode>>| Change {
         op,
         path: at.as_str().to_owned(),
         old: old.map(|node| node.to_redacted_value()),
@@ -34,7 +34,7 @@ fn collect_changes(
         (None, Some(new)) => out.push(line(ChangeOp::Add, None, Some(new))),
         (Some(old), None) => out.push(line(ChangeOp::Remove, Some(old), None)),
         (Some(old), Some(new)) => match (&**old, &**new) {
-            (ConfigTreeNode::Map(before), ConfigTreeNode::Map(after)) => {
+            (TreeNode::Map(before), TreeNode::Map(after)) => {
                 for (name, old, new) in before.changed_children(after) {
                     collect_changes(&at.child(&name), old.as_ref(), new.as_ref(), out);
                 }
@@ -51,7 +51,7 @@ pub fn config_before_changes(
     tree: &ConfigTree,
     changes: &[Change],
     revision: u64,
-) -> Result<ConfigTree, ConfigTreeError> {
+) -> Result<ConfigTree, TreeError> {
     let mut tree = tree.clone();
     for change in changes.iter().rev() {
         let path = ConfigPath::from_unchecked(&change.path);
@@ -106,7 +106,7 @@ pub fn changes_within(changes: &[Change], at: &ConfigPath) -> Vec<Change> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config_path::PATH_BYTES_MAX;
+    use crate::config::path::PATH_BYTES_MAX;
     use serde_json::{Value, json};
 
     #[test]

@@ -1,0 +1,6 @@
+//! Permits, tokens, their expiry, and who may see which jobs.
+
+pub mod api_tokens;
+pub mod credential_expiry;
+pub mod permits;
+pub mod user_name_reuse;

@@ -1,0 +1,10 @@
+//! The configuration: its tree, paths, sections, rules and transactions.
+
+pub mod diff;
+pub mod general_settings;
+pub mod path;
+pub mod sections;
+pub mod size_limit;
+pub mod transaction;
+pub mod tree;
+pub mod validation;

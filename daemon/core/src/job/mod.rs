@@ -1,0 +1,10 @@
+//! A job from its declaration to its end: validation, locks and scheduling.
+
+pub mod call_validation;
+pub mod declaration;
+pub mod deferred;
+pub mod idempotency_keys;
+pub mod live;
+pub mod path_lock;
+pub mod scheduling;
+pub mod submission_options;
