@@ -14,10 +14,7 @@ use tiebeam_core::raft_proposal::{
     Body, JobFunctionResult, JobSubmission, Proposal, RaftProposalHeader, SingleEntryJobProposal,
 };
 use tiebeam_core::{ApplyResult, ConfigTree, State, config, fixture};
-use tiebeam_jobs::environment_traits::{
-    ClusterAccessForJobs, CryptoOperationsForJobs, DerivedSecretHashAndNonce, HistoryAccessForJobs,
-    stub,
-};
+use tiebeam_jobs::framework::environment::{Cluster, DerivedSecret, History, Secrets, stub};
 use tiebeam_jobs::{JobError, Run};
 use tiebeam_proto::record::{Mode, Stages};
 use tiebeam_proto::time::Time;
@@ -28,15 +25,15 @@ type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 struct PasswordOnlyWorld;
 
 impl stub::StubJobEnvironment for PasswordOnlyWorld {
-    fn secrets(&self) -> &dyn CryptoOperationsForJobs {
+    fn secrets(&self) -> &dyn Secrets {
         self
     }
 
-    fn history(&self) -> &dyn HistoryAccessForJobs {
+    fn history(&self) -> &dyn History {
         self
     }
 
-    fn cluster(&self) -> &dyn ClusterAccessForJobs {
+    fn cluster(&self) -> &dyn Cluster {
         self
     }
 
@@ -50,8 +47,8 @@ impl stub::StubSecrets for PasswordOnlyWorld {
         Box::pin(std::future::ready(Ok("$argon2id$of-a-test".to_owned())))
     }
 
-    fn derive(&self, _: &str, _: &str) -> DerivedSecretHashAndNonce {
-        DerivedSecretHashAndNonce { hash: String::new(), nonce: String::new() }
+    fn derive(&self, _: &str, _: &str) -> DerivedSecret {
+        DerivedSecret { hash: String::new(), nonce: String::new() }
     }
 }
 

@@ -1,8 +1,8 @@
 //! The catalogue: the built-in jobs, and those of a cluster's plug-ins.
 
-use crate::error::JobError;
-use crate::job_definition::Job;
-use crate::plugin_job_definitions;
+use crate::framework::definition::Job;
+use crate::framework::error::JobError;
+use crate::shared::plugin_job_definitions;
 use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::raft_proposal::RequiredJobRights;
 use tiebeam_core::{State, bucket_files, feature_level};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::schedules::RewindSchedulesProposal;
 use tiebeam_core::{Body, State};
-use tiebeam_jobs::environment_traits::TaskKind;
+use tiebeam_jobs::framework::environment::TaskKind;
 use tiebeam_jobs::schedules::due_runs::ScheduleDueTimeCache;
 use tiebeam_proto::time::Time;
 

@@ -51,7 +51,7 @@ use arc_swap::ArcSwap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_jobs::node_facts::NodeFacts;
+use tiebeam_jobs::shared::node_facts::NodeFacts;
 use tiebeamd_front::tls_config::ClientListenerTlsConfig;
 use tiebeamd_host::LocalCommandRunner;
 use tiebeamd_store::history::{History, HistoryWriterHandle};

@@ -7,7 +7,7 @@
 
 use std::ops::{ControlFlow, RangeInclusive};
 use tiebeam_history::content_filter::HistorySearchHit;
-use tiebeam_jobs::job_affected_resources;
+use tiebeam_jobs::shared::affected_resources;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, RpcError, report};
 use tiebeamd_store::history::{
@@ -35,7 +35,7 @@ pub fn match_record(request: &HistorySearchRequest, canonical: &[u8]) -> Option<
     let found = request.match_record(canonical)?;
     let is_hidden = request.listing.hides_bookkeeping
         && serde_json::from_slice::<JobRecord>(canonical)
-            .is_ok_and(|job| job_affected_resources::is_bookkeeping_job(&job));
+            .is_ok_and(|job| affected_resources::is_bookkeeping_job(&job));
     (!is_hidden).then_some(found)
 }
 

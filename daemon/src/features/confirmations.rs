@@ -9,7 +9,7 @@ use serde_json::json;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::access::credential_expiry::Now;
-use tiebeam_jobs::environment_traits::TaskKind;
+use tiebeam_jobs::framework::environment::TaskKind;
 use tiebeam_jobs::templates::due_rollouts::AutoRolloutTemplateCache;
 
 pub(super) struct DueRevert {

@@ -16,7 +16,7 @@ use futures_util::future::BoxFuture;
 use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_jobs::environment_traits::TaskKind;
+use tiebeam_jobs::framework::environment::TaskKind;
 use tiebeam_proto::time::Time;
 
 /// Problems are reported in this order.

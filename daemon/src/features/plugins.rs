@@ -11,7 +11,7 @@ use nix::unistd::{Uid, User};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use tiebeam_jobs::environment_traits::PluginRunRequest;
+use tiebeam_jobs::framework::environment::PluginRunRequest;
 use tiebeamd_host::plugin_sandbox::{PluginSandboxSpec, is_landlock_available};
 use tiebeamd_host::{CommandProgramOrigin, CommandStartRequest, ProcessSpawnSpec};
 use zeroize::Zeroizing;

@@ -4,7 +4,7 @@ use super::{AddProblem, Feature};
 use crate::engine::Engine;
 use crate::engine::gauges::Gauges;
 use tiebeam_core::State;
-use tiebeam_jobs::environment_traits::TaskKind;
+use tiebeam_jobs::framework::environment::TaskKind;
 
 pub struct Schedules;
 

@@ -2,7 +2,7 @@
 //! device is also a cluster member.
 
 use std::net::IpAddr;
-use tiebeam_jobs::node_facts::Machine;
+use tiebeam_jobs::shared::node_facts::Machine;
 
 /// The system's UUID and addresses, as far as the daemon's user may read them.
 pub fn machine_uuid_and_addresses() -> Machine {

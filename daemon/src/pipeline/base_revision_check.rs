@@ -7,7 +7,7 @@ use crate::engine::Engine;
 use std::sync::Arc;
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_executor::job_call_admission::AdmittedJobCall;
-use tiebeam_jobs::environment_traits::HistoryAccessForJobs;
+use tiebeam_jobs::framework::environment::History;
 use tiebeam_proto::{ErrorCode, RpcError};
 
 fn stale_revision_error(why: String) -> RpcError {

@@ -11,13 +11,13 @@ use std::time::Duration;
 use tiebeam_core::bucket_files::FileDigestAndSize;
 use tiebeam_core::file_digest::FileDigest;
 use tiebeam_jobs::JobError;
-use tiebeam_jobs::environment_traits::ReplicatedFileAccessForJobs;
+use tiebeam_jobs::framework::environment::Files;
 use tiebeam_proto::plugin::{ARCHIVE_BYTES_MAX, PluginManifest};
 
 const ASK_WAIT: Duration = Duration::from_secs(2);
 const FILE_CHECK_WAIT: Duration = Duration::from_secs(10);
 
-impl ReplicatedFileAccessForJobs for DaemonJobEnvironment {
+impl Files for DaemonJobEnvironment {
     fn store_on_majority(
         &self,
         bytes: Vec<u8>,

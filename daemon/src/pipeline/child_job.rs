@@ -18,7 +18,7 @@ use tiebeam_core::job::live::parse_job_id;
 use tiebeam_core::raft_proposal::{Body, CancelJobProposal};
 use tiebeam_executor::node_command_next_step;
 use tiebeam_jobs::JobError;
-use tiebeam_jobs::environment_traits::ChildJobRequest;
+use tiebeam_jobs::framework::environment::ChildJobRequest;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, RpcError};
 

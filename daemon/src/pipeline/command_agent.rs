@@ -24,7 +24,7 @@ use tiebeam_executor::command_agent::{
 };
 use tiebeam_executor::fault_injection::NoFaults;
 use tiebeam_executor::job_function_driver;
-use tiebeam_jobs::JobOsCommandRequest;
+use tiebeam_jobs::CommandRequest;
 use tiebeamd_host::{
     CommandFenceResult, CommandProgramOrigin, CommandRunnerError, CommandStartRequest,
     NodeCommandResult, ProcessSpawnSpec,
@@ -219,7 +219,7 @@ async fn start_command(
     wait_for_cluster_key(&engine.keys.cluster, &command.spec).await;
     let opened = engine.keys.cluster.open(&command.spec).ok();
     let request = opened.and_then(|plain| serde_json::from_slice(plain.expose()).ok());
-    let Some(mut request): Option<JobOsCommandRequest> = request else {
+    let Some(mut request): Option<CommandRequest> = request else {
         return CommandAgentActionResult::Sealed;
     };
     let plugin = request.plugin.take();
@@ -261,7 +261,7 @@ async fn build_command_start(
     engine: &Engine,
     id: &str,
     command: &NodeCommand,
-    request: JobOsCommandRequest,
+    request: CommandRequest,
 ) -> CommandStartRequest {
     let mut spec = ProcessSpawnSpec::new(request.argv.iter().map(String::as_str));
     spec.env = request.env.clone();

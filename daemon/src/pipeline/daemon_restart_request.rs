@@ -5,7 +5,7 @@ use crate::engine::Engine;
 use crate::engine::peer_request::{PeerRequest, Refusal, Route};
 use crate::local::self_restart;
 use std::sync::Arc;
-use tiebeam_jobs::environment_traits::DaemonProcessInfo;
+use tiebeam_jobs::framework::environment::DaemonProcessInfo;
 
 /// The daemon restarts if `ending` is its run id, which is different after each start.
 #[derive(serde::Serialize, serde::Deserialize)]

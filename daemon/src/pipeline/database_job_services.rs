@@ -13,14 +13,14 @@ use tiebeam_databases::database_config;
 use tiebeam_databases::database_health::DatabaseHealthView;
 use tiebeam_databases::database_node_requests::DatabaseNodeRequest;
 use tiebeam_jobs::JobError;
-use tiebeam_jobs::environment_traits::DatabaseAccessForJobs;
+use tiebeam_jobs::framework::environment::Databases;
 
 /// The time for which a job waits until every database instance has reported its status. A newly
 /// elected master has no reports yet.
 const STATUS_WAIT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-impl DatabaseAccessForJobs for DaemonJobEnvironment {
+impl Databases for DaemonJobEnvironment {
     fn health(&self, name: String) -> BoxFuture<'static, Option<DatabaseHealthView>> {
         let engine = self.engine.clone();
         Box::pin(async move { database_health(&engine, &name).await })

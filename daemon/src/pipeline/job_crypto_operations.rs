@@ -10,13 +10,12 @@ use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_core::ConfigPath;
 use tiebeam_jobs::JobError;
-use tiebeam_jobs::environment_traits::{
-    CryptoOperationsForJobs, DerivedSecretHashAndNonce, SealedSecret,
-    ServerCertificateValidationRequest, ValidatedTlsCertificateChain,
+use tiebeam_jobs::framework::environment::{
+    CertificateCheck, DerivedSecret, SealedSecret, Secrets, ValidChain,
 };
 use tiebeam_proto::canonical;
 
-impl CryptoOperationsForJobs for DaemonJobEnvironment {
+impl Secrets for DaemonJobEnvironment {
     fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>> {
         let engine = self.engine.clone();
         Box::pin(async move {
@@ -41,12 +40,12 @@ impl CryptoOperationsForJobs for DaemonJobEnvironment {
         Ok(SealedSecret { text, digest })
     }
 
-    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecretHashAndNonce {
+    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret {
         let keys = &self.engine.keys.cluster;
         let nonce = self.facts.nonce.clone();
         let secret = keys.derive_one_time_secret(purpose, subject, &nonce);
         let hash = secret.map(|secret| crate::local::keys::hash_one_time_secret(secret.expose()));
-        DerivedSecretHashAndNonce { hash: hash.unwrap_or_default(), nonce }
+        DerivedSecret { hash: hash.unwrap_or_default(), nonce }
     }
 
     fn derive_secret_plaintext(&self, purpose: &str, subject: &str) -> Result<String, JobError> {
@@ -65,10 +64,7 @@ impl CryptoOperationsForJobs for DaemonJobEnvironment {
             && keys.open(sealed).is_ok_and(|old| *old.expose() == *plain)
     }
 
-    fn check_certificate(
-        &self,
-        offer: &ServerCertificateValidationRequest,
-    ) -> Result<ValidatedTlsCertificateChain, JobError> {
+    fn check_certificate(&self, offer: &CertificateCheck) -> Result<ValidChain, JobError> {
         served_certificate::validate_certificate(&self.engine, offer)
     }
 

@@ -30,14 +30,13 @@ use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
 use tiebeam_executor::node_command_next_step::{find_unrequested_logged_command, recorded_value};
 use tiebeam_jobs::JobError;
-use tiebeam_jobs::environment_traits::{
-    ChildJobRequest, ClusterAccessForJobs, CommandAccessForJobs, CryptoOperationsForJobs,
-    DaemonProcessInfo, DatabaseAccessForJobs, DeviceAccessForJobs, HistoryAccessForJobs, JobClock,
-    JobEnvironment, JobOsCommandRequest, ReplicatedFileAccessForJobs, SupportArchiveRequest,
-    TaskKind, WrittenSupportArchive,
+use tiebeam_jobs::framework::environment::{
+    ChildJobRequest, Clock, Cluster, CommandRequest, Commands, DaemonProcessInfo, Databases,
+    Devices, Files, History, JobEnvironment, Secrets, SupportArchiveRequest, TaskKind,
+    WrittenSupportArchive,
 };
-use tiebeam_jobs::node_facts::NodeFacts;
 use tiebeam_jobs::reader::HistoryReadFn;
+use tiebeam_jobs::shared::node_facts::NodeFacts;
 use tiebeam_proto::canonical;
 use tiebeam_proto::checkpoint::SignedCheckpoint;
 use tiebeam_proto::plugin::PluginResultFile;
@@ -125,35 +124,35 @@ impl DaemonJobEnvironment {
 }
 
 impl JobEnvironment for DaemonJobEnvironment {
-    fn commands(&self) -> &dyn CommandAccessForJobs {
+    fn commands(&self) -> &dyn Commands {
         self
     }
 
-    fn clock(&self) -> &dyn JobClock {
+    fn clock(&self) -> &dyn Clock {
         self
     }
 
-    fn secrets(&self) -> &dyn CryptoOperationsForJobs {
+    fn secrets(&self) -> &dyn Secrets {
         self
     }
 
-    fn history(&self) -> &dyn HistoryAccessForJobs {
+    fn history(&self) -> &dyn History {
         self
     }
 
-    fn cluster(&self) -> &dyn ClusterAccessForJobs {
+    fn cluster(&self) -> &dyn Cluster {
         self
     }
 
-    fn devices(&self) -> &dyn DeviceAccessForJobs {
+    fn devices(&self) -> &dyn Devices {
         self
     }
 
-    fn files(&self) -> &dyn ReplicatedFileAccessForJobs {
+    fn files(&self) -> &dyn Files {
         self
     }
 
-    fn databases(&self) -> &dyn DatabaseAccessForJobs {
+    fn databases(&self) -> &dyn Databases {
         self
     }
 
@@ -215,10 +214,10 @@ impl JobEnvironment for DaemonJobEnvironment {
     }
 }
 
-impl CommandAccessForJobs for DaemonJobEnvironment {
+impl Commands for DaemonJobEnvironment {
     fn run_command(
         &self,
-        request: JobOsCommandRequest,
+        request: CommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
         let engine = self.engine.clone();
         // Two kinds of command are allowed even in a dry run, because they change nothing: a
@@ -247,7 +246,7 @@ impl CommandAccessForJobs for DaemonJobEnvironment {
     }
 }
 
-impl JobClock for DaemonJobEnvironment {
+impl Clock for DaemonJobEnvironment {
     fn now(&self) -> Time {
         self.engine.proposer.wall_now()
     }
@@ -281,7 +280,7 @@ impl JobClock for DaemonJobEnvironment {
     }
 }
 
-impl HistoryAccessForJobs for DaemonJobEnvironment {
+impl History for DaemonJobEnvironment {
     fn account_first_job_sequence(&self, user: &str) -> u64 {
         self.engine.first_job_sequence_of_account(user)
     }
@@ -379,7 +378,7 @@ impl HistoryAccessForJobs for DaemonJobEnvironment {
     }
 }
 
-impl ClusterAccessForJobs for DaemonJobEnvironment {
+impl Cluster for DaemonJobEnvironment {
     fn master_and_term(&self) -> (u32, u64) {
         (self.engine.identity.node_id, self.engine.role.borrow().term)
     }
@@ -450,7 +449,7 @@ impl ClusterAccessForJobs for DaemonJobEnvironment {
     fn preview_rollout(
         &self,
         node: u32,
-        work: tiebeam_jobs::environment_traits::NodeWork,
+        work: tiebeam_jobs::framework::environment::NodeWork,
     ) -> BoxFuture<'static, Option<TemplateRolloutStepResult>> {
         let engine = self.engine.clone();
         Box::pin(async move {
@@ -499,7 +498,7 @@ impl ClusterAccessForJobs for DaemonJobEnvironment {
     }
 }
 
-impl DeviceAccessForJobs for DaemonJobEnvironment {
+impl Devices for DaemonJobEnvironment {
     fn send_probe_request(
         &self,
         node: u32,

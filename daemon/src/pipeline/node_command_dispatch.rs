@@ -16,7 +16,7 @@ use std::time::Duration;
 use tiebeam_core::raft_proposal::{Body, ExpireDeviceRequestProposal, NodeCommandIntentProposal};
 use tiebeam_executor::device_request_expiry;
 use tiebeam_executor::node_command_next_step::{self, NodeCommandDispatchStep};
-use tiebeam_jobs::{JobError, JobOsCommandRequest};
+use tiebeam_jobs::{CommandRequest, JobError};
 use tiebeam_proto::plugin::PluginResultFile;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::{canonical, report};
@@ -31,7 +31,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub async fn run_node_command(
     engine: &Arc<Engine>,
     RunningJobHandle { sequence, mut given_up, .. }: RunningJobHandle,
-    request: JobOsCommandRequest,
+    request: CommandRequest,
 ) -> Result<CommandRecord, JobError> {
     let plain = serde_json::to_value(&request)
         .map_err(|error| log_internal_error("write a command", &error))?;
@@ -93,7 +93,7 @@ pub async fn run_node_command(
     }
 }
 
-fn has_free_slot(state: &tiebeam_core::State, request: &JobOsCommandRequest) -> bool {
+fn has_free_slot(state: &tiebeam_core::State, request: &CommandRequest) -> bool {
     request.act.is_none()
         || device_request_expiry::has_free_device_request_slot(state, request.node)
 }

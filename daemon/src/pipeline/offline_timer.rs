@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_executor::job_function_driver::should_stop_commands;
 use tiebeam_executor::node_command_next_step::CommandNodeLiveness;
-use tiebeam_jobs::JobOsCommandRequest;
-use tiebeam_jobs::environment_traits::OfflineWait;
+use tiebeam_jobs::CommandRequest;
+use tiebeam_jobs::framework::environment::OfflineWait;
 use tiebeam_jobs::schedules::due_runs::next_due_time;
 use tokio::time::Instant;
 
@@ -21,7 +21,7 @@ const AFTER_START_MIN: Duration = Duration::from_secs(2);
 pub(super) struct OfflineTimer<'a> {
     engine: &'a Engine,
     job: u64,
-    request: &'a JobOsCommandRequest,
+    request: &'a CommandRequest,
     schedule: Option<Arc<str>>,
     begun: Instant,
     /// The start of the node's present outage, and the limits for it.
@@ -29,7 +29,7 @@ pub(super) struct OfflineTimer<'a> {
 }
 
 impl<'a> OfflineTimer<'a> {
-    pub fn new(engine: &'a Engine, job: u64, request: &'a JobOsCommandRequest) -> Self {
+    pub fn new(engine: &'a Engine, job: u64, request: &'a CommandRequest) -> Self {
         let controls = engine.applied.state().jobs.get(&job).and_then(|job| job.controls.clone());
         let schedule = controls.and_then(|it| Some(it.scheduled.as_ref()?.schedule.clone()));
         OfflineTimer { engine, job, request, schedule, begun: Instant::now(), outage: None }

@@ -12,7 +12,7 @@ use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::saved_plans::{SavedPlanRef, plan_mismatch_error, unknown_plan_error};
 use tiebeam_executor::job_call_admission::AdmittedJobCall;
 use tiebeam_executor::saved_plan_params::complete_call_from_saved_plan;
-use tiebeam_jobs::saved_plan_records::{self, FIRMWARE_UPDATE};
+use tiebeam_jobs::shared::saved_plan_records::{self, FIRMWARE_UPDATE};
 use tiebeam_proto::{ErrorCode, RpcError};
 
 /// Returns the saved plan (an earlier dry run) that the call's `plan` option names, if any. A plan

@@ -22,9 +22,10 @@ use tiebeam_executor::job_call_admission::{
     self, JobCallAdmissionError, JobCallContext, JobConflictRetryDecision, JobReplanCounter,
     JobSubmitOutcome,
 };
-use tiebeam_jobs::environment_traits::ChildJobOptions;
+use tiebeam_jobs::Job;
+use tiebeam_jobs::framework::environment::ChildJobOptions;
 use tiebeam_jobs::schedules::due_runs::DueScheduledRun;
-use tiebeam_jobs::{Job, future_job_names};
+use tiebeam_jobs::shared::future_job_names;
 use tiebeam_proto::nearest::nearest;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
 use tiebeam_proto::{ErrorCode, RpcError, canonical, report};
@@ -98,7 +99,7 @@ pub async fn start_job(
     start_admitted_job(engine, admitted).await
 }
 
-/// Starts a child job (see [`tiebeam_jobs::environment_traits::ChildJobRequest`]) as the parent
+/// Starts a child job (see [`tiebeam_jobs::framework::environment::ChildJobRequest`]) as the parent
 /// job's user.
 ///
 /// # Errors

@@ -370,6 +370,6 @@ impl RpcMethodDirectory for ClientRpcService {
         // names as existing too, so that a call to one of them gets an error that says that the
         // name is reserved.
         tiebeam_jobs::find_available_job(&self.engine().applied.state(), name).is_some()
-            || tiebeam_jobs::future_job_names::is_reserved_job_name(name)
+            || tiebeam_jobs::shared::future_job_names::is_reserved_job_name(name)
     }
 }

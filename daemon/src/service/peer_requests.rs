@@ -19,7 +19,7 @@ use std::sync::Arc;
 use tiebeam_databases::database_node_requests::DatabaseNodeRequest;
 use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
 use tiebeam_devices::probe_protocol::DevicePollRequest;
-use tiebeam_jobs::environment_traits::NodeWork;
+use tiebeam_jobs::framework::environment::NodeWork;
 
 type Handler = for<'a> fn(&'a Arc<Engine>, &'a str) -> BoxFuture<'a, Result<Vec<u8>, Refusal>>;
 

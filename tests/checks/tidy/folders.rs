@@ -26,32 +26,6 @@ const CLI_LAYERS: [&str; 4] = ["output", "args", "session", "commands"];
 /// Two daemon modules that must not import each other.
 const INDEPENDENT: [&str; 2] = ["auth", "state"];
 
-/// Modules of the jobs crate that every job group may import. Groups must not import each other.
-const SHARED_BY_JOBS: [&str; 23] = [
-    "app_config_writes",
-    "backup_store_lookup",
-    "data_volume_access",
-    "database_handle",
-    "database_switchover",
-    "environment_traits",
-    "error",
-    "job_context",
-    "job_definition",
-    "job_affected_resources",
-    "job_summary",
-    "node_batches",
-    "node_facts",
-    "params",
-    "node_selector",
-    "config_path_permits",
-    "saved_plan_records",
-    "plugin_job_definitions",
-    "plugin_job_execution",
-    "future_job_names",
-    "template_changes",
-    "leavers",
-    "secret_warnings",
-];
 /// These groups may import `devices`.
 const BUILT_ON_DEVICES: [&str; 2] = ["firmware", "storage"];
 /// The module that may import all groups.
@@ -151,8 +125,8 @@ fn daemon_can_import(from: &str, to: &str) -> bool {
 fn jobs_can_import(from: &str, to: &str) -> bool {
     from == LIST_OF_JOBS
         || (to == "devices" && BUILT_ON_DEVICES.contains(&from))
-        || matches!((from, to), ("database" | "leavers", "schedules"))
-        || (SHARED_BY_JOBS.contains(&to) && to != LIST_OF_JOBS)
+        || matches!((from, to), ("database" | "shared", "schedules"))
+        || matches!(to, "framework" | "shared")
 }
 
 /// The modules that are part of an import cycle.
@@ -253,8 +227,8 @@ fn layer_violations_are_found_in_every_import_syntax() {
         assert!(found.is_empty(), "{text}: {found:?}");
     }
     assert!(!daemon_can_import("auth", "state") && !daemon_can_import("state", "auth"));
-    assert!(jobs_can_import("users", "node_selector") && !jobs_can_import("users", "cluster"));
-    assert!(jobs_can_import("catalogue", "users") && !jobs_can_import("node_selector", "users"));
+    assert!(jobs_can_import("users", "shared") && !jobs_can_import("users", "cluster"));
+    assert!(jobs_can_import("catalogue", "users") && !jobs_can_import("shared", "users"));
 }
 
 fn copy(file: &SourceFile) -> SourceFile {

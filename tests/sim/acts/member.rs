@@ -11,7 +11,7 @@ use tiebeam_devices::probe_action_request::{
     SlurmDrainRequest,
 };
 use tiebeam_executor::device_request_expiry;
-use tiebeam_jobs::JobOsCommandRequest;
+use tiebeam_jobs::CommandRequest;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::time::Time;
 
@@ -27,7 +27,7 @@ pub fn poll_commands(sim: &Sim) {
             if let Some(life) = site.current_boot(command.node)
                 && site.journal.insert((job.sequence, command.key.clone()))
             {
-                let request: JobOsCommandRequest = serde_json::from_str(&command.spec).unwrap();
+                let request: CommandRequest = serde_json::from_str(&command.spec).unwrap();
                 let job = job.sequence;
                 let command = command.clone();
                 let act = request.act.unwrap();

@@ -23,12 +23,11 @@ use tiebeam_executor::job_function_driver::ProposalOutcome;
 use tiebeam_executor::node_command_next_step::{
     self, CommandNodeLiveness, CommandProposalRetryDecision, NodeCommandDispatchStep,
 };
-use tiebeam_jobs::environment_traits::{
-    ChildJobRequest, ClusterAccessForJobs, CommandAccessForJobs, CryptoOperationsForJobs,
-    DeviceAccessForJobs, JobClock, SealedSecret, stub,
+use tiebeam_jobs::framework::environment::{
+    ChildJobRequest, Clock, Cluster, Commands, Devices, SealedSecret, Secrets, stub,
 };
-use tiebeam_jobs::node_facts::NodeFacts;
-use tiebeam_jobs::{JobEnvironment, JobError, JobOsCommandRequest};
+use tiebeam_jobs::shared::node_facts::NodeFacts;
+use tiebeam_jobs::{CommandRequest, JobEnvironment, JobError};
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
 
@@ -69,7 +68,7 @@ impl SimulatedJobEnvironment {
 
     fn next_action(
         &self,
-        request: &JobOsCommandRequest,
+        request: &CommandRequest,
         digest: &str,
         began_us: u64,
     ) -> NodeCommandDispatchStep {
@@ -89,7 +88,7 @@ impl SimulatedJobEnvironment {
         )
     }
 
-    async fn run_command(self, request: JobOsCommandRequest) -> Result<CommandRecord, JobError> {
+    async fn run_command(self, request: CommandRequest) -> Result<CommandRecord, JobError> {
         let intent = self.intent(&request);
         let began_us = self.cluster_time_us();
         loop {
@@ -120,7 +119,7 @@ impl SimulatedJobEnvironment {
         }
     }
 
-    fn intent(&self, request: &JobOsCommandRequest) -> NodeCommandIntentProposal {
+    fn intent(&self, request: &CommandRequest) -> NodeCommandIntentProposal {
         let spec = serde_json::to_string(request).unwrap();
         NodeCommandIntentProposal {
             job: self.job,
@@ -175,23 +174,23 @@ impl SimulatedJobEnvironment {
 }
 
 impl stub::StubJobEnvironment for SimulatedJobEnvironment {
-    fn commands(&self) -> &dyn CommandAccessForJobs {
+    fn commands(&self) -> &dyn Commands {
         self
     }
 
-    fn clock(&self) -> &dyn JobClock {
+    fn clock(&self) -> &dyn Clock {
         self
     }
 
-    fn secrets(&self) -> &dyn CryptoOperationsForJobs {
+    fn secrets(&self) -> &dyn Secrets {
         self
     }
 
-    fn cluster(&self) -> &dyn ClusterAccessForJobs {
+    fn cluster(&self) -> &dyn Cluster {
         self
     }
 
-    fn devices(&self) -> &dyn DeviceAccessForJobs {
+    fn devices(&self) -> &dyn Devices {
         self
     }
 
@@ -231,7 +230,7 @@ impl stub::StubJobEnvironment for SimulatedJobEnvironment {
 }
 
 impl stub::StubCommands for SimulatedJobEnvironment {
-    fn run_command(&self, request: JobOsCommandRequest) -> Later<Result<CommandRecord, JobError>> {
+    fn run_command(&self, request: CommandRequest) -> Later<Result<CommandRecord, JobError>> {
         Box::pin(self.clone().run_command(request))
     }
 

@@ -21,9 +21,7 @@ use tiebeam_executor::job_call_admission::{
     AdmittedJobCall, JobCallAdmissionError, JobCallContext, admit_job_call,
 };
 use tiebeam_executor::{refused_scheduled_run, saved_plan_params};
-use tiebeam_jobs::environment_traits::{
-    CryptoOperationsForJobs, DerivedSecretHashAndNonce, JobClock, SealedSecret, stub,
-};
+use tiebeam_jobs::framework::environment::{Clock, DerivedSecret, SealedSecret, Secrets, stub};
 use tiebeam_jobs::schedules::due_runs::{DueScheduledRun, ScheduleDueTimeCache};
 use tiebeam_jobs::{JobError, Run, find_job};
 use tiebeam_proto::record::JobRecord;
@@ -49,11 +47,11 @@ struct SimulatedJobEnvironment {
 }
 
 impl stub::StubJobEnvironment for SimulatedJobEnvironment {
-    fn clock(&self) -> &dyn JobClock {
+    fn clock(&self) -> &dyn Clock {
         self
     }
 
-    fn secrets(&self) -> &dyn CryptoOperationsForJobs {
+    fn secrets(&self) -> &dyn Secrets {
         self
     }
 
@@ -78,8 +76,8 @@ impl stub::StubSecrets for SimulatedJobEnvironment {
         Ok(SealedSecret { text: seal(value), digest })
     }
 
-    fn derive(&self, _: &str, _: &str) -> DerivedSecretHashAndNonce {
-        DerivedSecretHashAndNonce { hash: String::new(), nonce: String::new() }
+    fn derive(&self, _: &str, _: &str) -> DerivedSecret {
+        DerivedSecret { hash: String::new(), nonce: String::new() }
     }
 }
 

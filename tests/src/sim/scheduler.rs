@@ -25,7 +25,7 @@ use tiebeam_executor::node_command_next_step::{self, CommandProposalRetryDecisio
 use tiebeam_executor::scheduler::{
     JobScheduler, JobSchedulerAction, JobSchedulerInput, NextSchedulerWakeup, POLL_INTERVAL_US,
 };
-use tiebeam_jobs::JobOsCommandRequest;
+use tiebeam_jobs::CommandRequest;
 use tiebeam_proto::{Outcome, canonical, time::Time};
 
 /// A node's scheduler and its pending actions.
@@ -309,7 +309,7 @@ impl Simulation {
         let Some(running) = self.machines[at].pipeline.running.get_mut(&sequence) else { return };
         running.stands = true;
         wanted.retain(|wanted| {
-            let (RequiredEntry::Intent(JobOsCommandRequest { key, .. })
+            let (RequiredEntry::Intent(CommandRequest { key, .. })
             | RequiredEntry::Absence(key, _)) = wanted;
             running.intending.insert(key.clone())
         });
@@ -333,7 +333,7 @@ impl Simulation {
         self.drive_replica(at);
     }
 
-    fn propose_intent(&mut self, at: usize, job: u64, request: &JobOsCommandRequest) {
+    fn propose_intent(&mut self, at: usize, job: u64, request: &CommandRequest) {
         let plain = serde_json::to_value(request).unwrap_or_default();
         let intent = NodeCommandIntentProposal {
             terms: Default::default(),

@@ -13,7 +13,7 @@ use tiebeam_executor::command_journal::{self, CommandJournalStatus};
 use tiebeam_executor::command_result::{
     CommandExitDetails, CommandOutcomeKind, NodeCommandProcessState, NodeCommandResult,
 };
-use tiebeam_jobs::JobOsCommandRequest;
+use tiebeam_jobs::CommandRequest;
 use tiebeam_replica::io_traits::memory_disk::MemDisk;
 use tiebeam_replica::io_traits::{Disk, DiskError, RaftFileOpenMode};
 
@@ -277,7 +277,7 @@ fn command_end(end: &CommandExitDetails) -> NodeCommandResult {
 /// The run time of a program: its argument, in milliseconds.
 fn duration_of(command: &NodeCommand) -> Option<u64> {
     let opened = world::open(&command.spec)?;
-    let request: JobOsCommandRequest = serde_json::from_slice(&opened).ok()?;
+    let request: CommandRequest = serde_json::from_slice(&opened).ok()?;
     let ms: u64 = request.argv.get(1)?.parse().ok()?;
     Some((1_000 * ms).min(1_000_000 * request.timeout_s))
 }

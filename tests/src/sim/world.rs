@@ -17,11 +17,10 @@ use tiebeam_core::{ConfigPath, ConfigTree, State, config, job};
 use tiebeam_executor::node_command_next_step::{
     self, CommandNodeLiveness, GiveUpReason, NodeCommandDispatchStep,
 };
-use tiebeam_jobs::environment_traits::{
-    ClusterAccessForJobs, CommandAccessForJobs, CryptoOperationsForJobs, DerivedSecretHashAndNonce,
-    HistoryAccessForJobs, JobClock, JobOsCommandRequest, SealedSecret, stub,
+use tiebeam_jobs::framework::environment::{
+    Clock, Cluster, CommandRequest, Commands, DerivedSecret, History, SealedSecret, Secrets, stub,
 };
-use tiebeam_jobs::node_facts::NodeFacts;
+use tiebeam_jobs::shared::node_facts::NodeFacts;
 use tiebeam_jobs::{Job, JobError, Run};
 use tiebeam_proto::canonical;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
@@ -41,7 +40,7 @@ pub(super) enum PlanOutcome {
 /// An entry that a job function needs in the log before it can continue.
 pub(super) enum RequiredEntry {
     /// The intent of a command.
-    Intent(JobOsCommandRequest),
+    Intent(CommandRequest),
     /// A record that a command's node stayed offline: the command's key and the key to record
     /// under.
     Absence(String, String),
@@ -66,7 +65,7 @@ pub(super) struct LiveJobContext {
 
 impl LiveJobContext {
     /// The online status of a command's node.
-    fn presence(&self, request: &JobOsCommandRequest) -> CommandNodeLiveness {
+    fn presence(&self, request: &CommandRequest) -> CommandNodeLiveness {
         let mut asked = self.asked.lock();
         let since_us = *asked.entry(request.key.clone()).or_insert(self.now_us);
         let online = !self.offline.contains(&request.node);
@@ -120,7 +119,7 @@ pub(super) fn plan(job: &Job, user: &str, params: &Params, world: SimWorld) -> P
 }
 
 /// Digest of a command's arguments.
-pub(super) fn digest_of(request: &JobOsCommandRequest) -> String {
+pub(super) fn digest_of(request: &CommandRequest) -> String {
     let plain = serde_json::to_value(request).unwrap_or_default();
     canonical::hex(&canonical::digest(&plain))
 }
@@ -159,23 +158,23 @@ impl SimWorld {
 }
 
 impl stub::StubJobEnvironment for SimWorld {
-    fn commands(&self) -> &dyn CommandAccessForJobs {
+    fn commands(&self) -> &dyn Commands {
         self
     }
 
-    fn clock(&self) -> &dyn JobClock {
+    fn clock(&self) -> &dyn Clock {
         self
     }
 
-    fn secrets(&self) -> &dyn CryptoOperationsForJobs {
+    fn secrets(&self) -> &dyn Secrets {
         self
     }
 
-    fn history(&self) -> &dyn HistoryAccessForJobs {
+    fn history(&self) -> &dyn History {
         self
     }
 
-    fn cluster(&self) -> &dyn ClusterAccessForJobs {
+    fn cluster(&self) -> &dyn Cluster {
         self
     }
 
@@ -191,7 +190,7 @@ impl stub::StubJobEnvironment for SimWorld {
 impl stub::StubCommands for SimWorld {
     fn run_command(
         &self,
-        mut request: JobOsCommandRequest,
+        mut request: CommandRequest,
     ) -> BoxFuture<Result<CommandRecord, JobError>> {
         request.timeout_s += u64::from(self.upgraded);
         let Some(live) = &self.live else {
@@ -272,9 +271,9 @@ impl stub::StubSecrets for SimWorld {
         Ok(SealedSecret { text: seal(&plain), digest: format!("sha256:{}", digest(&salted)) })
     }
 
-    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecretHashAndNonce {
+    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret {
         let hash = digest(&format!("{purpose} {subject} {}", self.nonce));
-        DerivedSecretHashAndNonce { hash, nonce: self.nonce.clone() }
+        DerivedSecret { hash, nonce: self.nonce.clone() }
     }
 
     fn certificates(&self) -> Value {

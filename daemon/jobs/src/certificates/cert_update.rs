@@ -1,9 +1,10 @@
 //! `cert_update`: replaces the certificate that clients see.
 
-use crate::environment_traits::ServerCertificateValidationRequest;
-use crate::error::invalid_param;
-use crate::params::params;
-use crate::{Job, JobError, Run, node_selector};
+use crate::framework::environment::CertificateCheck;
+use crate::framework::error::invalid_param;
+use crate::framework::params::params;
+use crate::shared::node_selector;
+use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config::path::path;
 use tiebeam_core::job::declaration::{Declaration, Params, Redaction};
@@ -59,7 +60,7 @@ fn refuse_private_key_in_cert(params: &Params) -> Result<(), RpcError> {
 
 async fn cert_update(run: Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
-    let input = ServerCertificateValidationRequest {
+    let input = CertificateCheck {
         key: args.key.to_owned(),
         cert: args.cert.to_owned(),
         ca: args.ca.map(str::to_owned),

@@ -1,8 +1,9 @@
 //! `master_change`: transfers leadership to another node.
 
 use crate::cluster::membership_checks;
-use crate::params::params;
-use crate::{Job, JobError, Run, node_selector};
+use crate::framework::params::params;
+use crate::shared::node_selector;
+use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::live::parse_job_id;
@@ -27,7 +28,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"nids": [12]}"#, r#"{}"#],
         deadline_s: Some(60),
         targets: |state, _, params| {
-            crate::node_selector::job_targets_from_nodes(state, params, Args::nids)
+            crate::shared::node_selector::job_targets_from_nodes(state, params, Args::nids)
         },
         ..Declaration::ACT
     },

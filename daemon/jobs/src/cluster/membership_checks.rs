@@ -5,9 +5,10 @@
 //! is possible, and this module decides whether it is safe. This module writes no replicated state.
 
 use super::node_add;
-use crate::error::invalid_param;
-use crate::params::params;
-use crate::{JobError, Run, node_selector};
+use crate::framework::error::invalid_param;
+use crate::framework::params::params;
+use crate::shared::node_selector;
+use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::State;

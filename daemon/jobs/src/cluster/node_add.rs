@@ -5,7 +5,7 @@
 //! join endpoint, which checks tokens.
 
 use crate::cluster::membership_checks;
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

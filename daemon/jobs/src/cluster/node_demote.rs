@@ -1,7 +1,7 @@
 //! `node_demote`: makes a voter a learner.
 
 use crate::cluster::membership_checks;
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
@@ -27,7 +27,7 @@ pub(crate) static JOB: Job = Job {
         deadline_s: Some(60),
         locks: membership_checks::membership_lock,
         targets: |state, _, params| {
-            crate::node_selector::job_targets_from_nodes(state, params, Args::nid)
+            crate::shared::node_selector::job_targets_from_nodes(state, params, Args::nid)
         },
         ..Declaration::ACT
     },

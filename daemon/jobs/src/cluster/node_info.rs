@@ -1,8 +1,9 @@
 //! `node_info`: returns the details of a node.
 
 use super::node_state::node_state_name;
-use crate::params::params;
-use crate::{Job, JobError, Run, node_selector};
+use crate::framework::params::params;
+use crate::shared::node_selector;
+use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::job::declaration::Declaration;
 

@@ -1,8 +1,8 @@
 //! `node_label`: sets and deletes labels of a node.
 
 use crate::cluster::membership_checks;
-use crate::error::invalid_param;
-use crate::params::{Strings, params};
+use crate::framework::error::invalid_param;
+use crate::framework::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;

@@ -1,8 +1,8 @@
 //! `node_modify`: changes a node's address and its affinity (its priority in master elections).
 
 use crate::cluster::membership_checks;
-use crate::error::invalid_param;
-use crate::params::params;
+use crate::framework::error::invalid_param;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;

@@ -5,11 +5,12 @@
 //! reports their outcomes.
 
 use crate::cluster::membership_checks;
-use crate::database_switchover::NodeDatabaseEvacuation;
-use crate::environment_traits::ChildJobRequest;
-use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits};
-use crate::params::params;
-use crate::{Job, JobError, Run, node_selector};
+use crate::framework::environment::ChildJobRequest;
+use crate::framework::params::params;
+use crate::shared::database_switchover::Evacuation;
+use crate::shared::node_batches::{self, BatchLimits, NodeResult};
+use crate::shared::node_selector;
+use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::State;
 use tiebeam_core::job::declaration::{Declaration, Params};
@@ -58,7 +59,7 @@ pub(crate) static JOB: Job = Job {
         deadline_s: Some(900),
         locks,
         targets: |state, _, params| {
-            crate::node_selector::job_targets_from_nodes(state, params, Args::nid)
+            crate::shared::node_selector::job_targets_from_nodes(state, params, Args::nid)
         },
         ..Declaration::ACT
     },
@@ -98,7 +99,7 @@ async fn remove_single_node(run: &Run) -> Result<Value, JobError> {
     if !args.force {
         membership_checks::check_bucket_copies_remain(run, node).await?;
     }
-    NodeDatabaseEvacuation { run, node, stops_instances: true, remedy: None }
+    Evacuation { run, node, stops_instances: true, remedy: None }
         .switch_over_primaries(&[])
         .await?;
     if role.voter {
@@ -133,7 +134,7 @@ fn check_no_database_instances(run: &Run, node: u32) -> Result<(), JobError> {
 async fn remove_multiple_nodes(run: &Run) -> Result<Value, JobError> {
     let force = Args::read(run.params()).force;
     let nodes = memoized_removal_order(run, force).await?;
-    let one_by_one = RollingNodeBatchLimits { size: 1, failures_max: 1 };
+    let one_by_one = BatchLimits { size: 1, failures_max: 1 };
     node_batches::run_in_batches(run, &nodes, one_by_one, |node| {
         let run = run.clone();
         Box::pin(async move { remove_via_child_job(&run, node, force).await })
@@ -187,7 +188,7 @@ async fn check_quorum_after_removals(
 }
 
 /// Removes one node by a child job, and returns its result.
-async fn remove_via_child_job(run: &Run, node: u32, force: bool) -> JobResultOnNode {
+async fn remove_via_child_job(run: &Run, node: u32, force: bool) -> NodeResult {
     let params = json!({"nid": [node.to_string()], "force": force});
     let child = ChildJobRequest {
         child_options: Default::default(),
@@ -198,7 +199,7 @@ async fn remove_via_child_job(run: &Run, node: u32, force: bool) -> JobResultOnN
     };
     let record = match run.environment().run_child(child).await {
         Ok(record) => record,
-        Err(error) => return JobResultOnNode::from_result(&Err(error)),
+        Err(error) => return NodeResult::from_result(&Err(error)),
     };
     let ended = record.outcome.unwrap_or(Outcome::Indeterminate);
     let mut output = json!({"result": ended.name(), "job": record.job});
@@ -213,8 +214,8 @@ async fn remove_via_child_job(run: &Run, node: u32, force: bool) -> JobResultOnN
         // A cancelled or timed-out child job counts as a failure of the parent job.
         Outcome::Cancelled | Outcome::Timeout => {
             let why = format!("its job {}: {why}", record.job);
-            JobResultOnNode { output, outcome: Outcome::Failed, error: why, stops_job: false }
+            NodeResult { output, outcome: Outcome::Failed, error: why, stops_job: false }
         }
-        outcome => JobResultOnNode { output, outcome, error: why, stops_job: false },
+        outcome => NodeResult { output, outcome, error: why, stops_job: false },
     }
 }

@@ -5,10 +5,11 @@
 //! restarted daemon.
 
 use super::membership_checks;
-use crate::database_switchover::NodeDatabaseEvacuation;
-use crate::environment_traits::DaemonProcessInfo;
-use crate::params::params;
-use crate::{Job, JobError, Run, node_selector};
+use crate::framework::environment::DaemonProcessInfo;
+use crate::framework::params::params;
+use crate::shared::database_switchover::Evacuation;
+use crate::shared::node_selector;
+use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;
 use tiebeam_core::job::declaration::Declaration;
@@ -45,7 +46,7 @@ pub(crate) static JOB: Job = Job {
         locks: membership_checks::membership_lock,
         since_level: feature_level::FEEDS,
         targets: |state, _, params| {
-            crate::node_selector::job_targets_from_nodes(state, params, Args::nodes)
+            crate::shared::node_selector::job_targets_from_nodes(state, params, Args::nodes)
         },
         ..Declaration::ACT
     },
@@ -106,9 +107,9 @@ async fn daemons_in_restart_order(run: &Run) -> Result<Vec<(u32, String)>, JobEr
 /// balancers find the primary by asking the daemon. Also, only the daemon updates the primary's
 /// list of synchronous standbys, so commits would block if those standbys failed while the daemon
 /// is down.
-fn database_evacuation_for_restart(run: &Run, node: u32) -> Option<NodeDatabaseEvacuation<'_>> {
+fn database_evacuation_for_restart(run: &Run, node: u32) -> Option<Evacuation<'_>> {
     let remedy = Some("give switchover: false; PostgreSQL runs on without its daemon");
-    let databases = NodeDatabaseEvacuation { run, node, stops_instances: false, remedy };
+    let databases = Evacuation { run, node, stops_instances: false, remedy };
     Args::read(run.params()).switchover.then_some(databases)
 }
 

@@ -2,7 +2,7 @@
 
 use crate::cluster::membership_checks;
 use crate::cluster::node_suspend::set_suspended;
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job::declaration::Declaration;

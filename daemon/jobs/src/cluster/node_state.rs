@@ -1,6 +1,7 @@
 //! `node_state`: reports which nodes are online.
 
-use crate::{Job, JobError, Run, node_selector};
+use crate::shared::node_selector;
+use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::membership::MemberLiveness;

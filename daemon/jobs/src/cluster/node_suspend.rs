@@ -1,8 +1,9 @@
 //! `node_suspend`: stops commands from running on nodes.
 
 use crate::cluster::membership_checks;
-use crate::params::params;
-use crate::{Job, JobError, Run, node_selector};
+use crate::framework::params::params;
+use crate::shared::node_selector;
+use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::config::path::path;

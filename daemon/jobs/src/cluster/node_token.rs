@@ -1,7 +1,7 @@
 //! `node_token`: creates a token with which one node may join.
 
 use crate::cluster::membership_checks;
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config::path::path;

@@ -2,7 +2,8 @@
 
 use crate::cluster::membership_checks;
 use crate::cluster::node_wait_ready::{Args, wait_for_nodes};
-use crate::{Job, JobError, Run, node_selector};
+use crate::shared::node_selector;
+use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job::declaration::{Declaration, ExecutionMode};
 use tiebeam_core::membership::MemberLiveness;

@@ -1,7 +1,8 @@
 //! `node_wait_ready`: waits until nodes are ready.
 
-use crate::params::params;
-use crate::{Job, JobError, Run, node_selector};
+use crate::framework::params::params;
+use crate::shared::node_selector;
+use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;
 use tiebeam_core::job::declaration::{Declaration, ExecutionMode};

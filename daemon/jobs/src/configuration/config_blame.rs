@@ -1,7 +1,7 @@
 //! `config_blame`: names the job that wrote each value.
 
-use crate::config_path_permits::covering_permits;
-use crate::params::params;
+use crate::framework::params::params;
+use crate::shared::config_path_permits::covering_permits;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;

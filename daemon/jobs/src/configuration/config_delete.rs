@@ -1,8 +1,10 @@
 //! `config_delete`: deletes a path below `app`.
 
-use crate::app_config_writes::{check_app_path, check_expected_revision, path_param_write_lock};
-use crate::config_path_permits::covering_permits;
-use crate::params::params;
+use crate::framework::params::params;
+use crate::shared::app_config_writes::{
+    check_app_path, check_expected_revision, path_param_write_lock,
+};
+use crate::shared::config_path_permits::covering_permits;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::ConfigPath;

@@ -2,9 +2,9 @@
 
 use super::config_get::config_at_revision;
 use super::old_secrets::Redactor;
-use crate::app_config_writes::secret_commitment_digest;
-use crate::config_path_permits::{covering_permits, permitted_paths};
-use crate::params::params;
+use crate::framework::params::params;
+use crate::shared::app_config_writes::secret_commitment_digest;
+use crate::shared::config_path_permits::{covering_permits, permitted_paths};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,11 +1,11 @@
 //! `config_log`: lists revisions with author, time and reason.
 
 use super::old_secrets::Redactor;
-use crate::config_path_permits::{covering_permits, permitted_paths};
-use crate::error::invalid_param;
-use crate::job_affected_resources::is_bookkeeping_job;
-use crate::params::params;
+use crate::framework::error::invalid_param;
+use crate::framework::params::params;
 use crate::reader::{ConfigChangeQuery, HistoryScanCoverage, JobHistoryReader};
+use crate::shared::affected_resources::is_bookkeeping_job;
+use crate::shared::config_path_permits::{covering_permits, permitted_paths};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::ops::ControlFlow;
@@ -101,7 +101,7 @@ fn config_log(run: &Run, history: &dyn JobHistoryReader) -> Result<Value, JobErr
     let is_holder = permitted_paths(run, "config_log").is_some();
     let redactor = Redactor::new(run);
     let summarize = match (args.details, args.values) {
-        (true, _) => crate::job_summary::describe_changes,
+        (true, _) => crate::shared::job_summary::describe_changes,
         (false, true) => rows::changes,
         (false, false) => summarize_changes,
     };

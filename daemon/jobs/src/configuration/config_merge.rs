@@ -1,12 +1,12 @@
 //! `config_merge`: merges a patch below `app`.
 
-use crate::app_config_writes::{
+use crate::framework::error::invalid_param;
+use crate::framework::params::params;
+use crate::shared::app_config_writes::{
     apply_patch, check_app_path, check_expected_revision, params_to_redact, path_param_write_lock,
     refuse_sealed_secret_key, suspect_params,
 };
-use crate::config_path_permits::{covering_permits, revealable_paths};
-use crate::error::invalid_param;
-use crate::params::params;
+use crate::shared::config_path_permits::{covering_permits, revealable_paths};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::ConfigPath;

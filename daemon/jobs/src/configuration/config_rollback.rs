@@ -4,8 +4,8 @@
 
 use super::rollback_writes::{self, missing_rights_reason};
 use crate::configuration::rollback_rules;
-use crate::error::invalid_param;
-use crate::params::params;
+use crate::framework::error::invalid_param;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::config::path::path;

@@ -1,8 +1,8 @@
 //! `config_schema_set`: sets the JSON Schema of a path below `app`.
 
-use crate::app_config_writes::{check_app_path, child_path, has_secret_mark};
-use crate::error::invalid_param;
-use crate::params::params;
+use crate::framework::error::invalid_param;
+use crate::framework::params::params;
+use crate::shared::app_config_writes::{check_app_path, child_path, has_secret_mark};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config::path::path;

@@ -1,11 +1,11 @@
 //! `config_set`: sets a value below `app`.
 
-use crate::app_config_writes::{
+use crate::framework::params::params;
+use crate::shared::app_config_writes::{
     check_app_path, check_expected_revision, params_to_redact, path_param_write_lock,
     refuse_sealed_secret_key, suspect_params, write_value_sealing_secrets,
 };
-use crate::config_path_permits::{covering_permits, revealable_paths};
-use crate::params::params;
+use crate::shared::config_path_permits::{covering_permits, revealable_paths};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::ConfigPath;

@@ -2,10 +2,10 @@
 
 use super::config_get::redacted_config_at_revision;
 use super::rollback_writes::{self, missing_rights_reason};
-use crate::config_path_permits::{covering_permits, permitted_paths};
 use crate::configuration::rollback_rules;
-use crate::params::params;
-use crate::template_changes::{
+use crate::framework::params::params;
+use crate::shared::config_path_permits::{covering_permits, permitted_paths};
+use crate::shared::template_changes::{
     changed_templates, check_files_are_free, retract_files, with_config,
 };
 use crate::{Job, JobError, Run};

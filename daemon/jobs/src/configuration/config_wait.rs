@@ -1,7 +1,8 @@
 //! `config_wait`: waits until nodes have written a config revision to their `config/cluster.yaml`.
 
-use crate::params::params;
-use crate::{Job, JobError, Run, node_selector};
+use crate::framework::params::params;
+use crate::shared::node_selector;
+use crate::{Job, JobError, Run};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tiebeam_core::job::declaration::{Declaration, ExecutionMode};

@@ -2,7 +2,7 @@
 //! `confirm_within_s`.
 
 use super::config_schema_set::plaintext_secret_paths;
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -95,7 +95,7 @@ async fn config_revert(run: Run) -> Result<Value, JobError> {
         }
     }
     seal_newly_marked_values(&run)?;
-    crate::template_changes::retract_files(&run, revision.unwrap_or(run.state().revision));
+    crate::shared::template_changes::retract_files(&run, revision.unwrap_or(run.state().revision));
     Ok(json!(run.config_changes()))
 }
 

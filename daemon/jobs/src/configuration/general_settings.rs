@@ -1,7 +1,7 @@
 //! `general_settings`: changes the cluster-wide settings.
 
-use crate::error::invalid_param;
-use crate::params::params;
+use crate::framework::error::invalid_param;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config::general_settings::{Setting, SettingError};

@@ -2,8 +2,8 @@
 //! now.
 
 use crate::Run;
-use crate::app_config_writes::secret_paths;
-use crate::config_path_permits::revealable_paths;
+use crate::shared::app_config_writes::secret_paths;
+use crate::shared::config_path_permits::revealable_paths;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tiebeam_core::ConfigPath;

@@ -5,7 +5,7 @@
 //! (`now`). Everything that is not restored is reported in `left_out`, for the job's warnings.
 //! `then` holds only a hash of each secret, while `now` holds the encrypted secrets.
 
-use crate::app_config_writes::secret_commitment_digest;
+use crate::shared::app_config_writes::secret_commitment_digest;
 use serde_json::{Map, Value, json};
 use tiebeam_core::ConfigPath;
 use tiebeam_core::config::tree::sealed_secret_digest;

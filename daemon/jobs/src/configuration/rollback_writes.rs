@@ -4,9 +4,9 @@
 //! the job's pending config changes. It writes each restored subtree as a single value, and only if
 //! that value differs from the current one.
 
-use crate::app_config_writes::{secret_paths, value_at, without_secrets};
 use crate::configuration::config_schema_set::plaintext_secret_paths;
 use crate::configuration::rollback_rules;
+use crate::shared::app_config_writes::{secret_paths, value_at, without_secrets};
 use crate::{JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::config::path::path;

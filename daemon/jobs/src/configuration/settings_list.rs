@@ -1,7 +1,7 @@
 //! `settings_list`: lists the general settings.
 
-use crate::error::invalid_param;
-use crate::params::{Strings, params};
+use crate::framework::error::invalid_param;
+use crate::framework::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;

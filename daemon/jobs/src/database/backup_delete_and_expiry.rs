@@ -4,8 +4,8 @@
 use super::backup_lookup::{self, RemoteVolumeBackups, backup_path};
 use super::backup_params::{self, VOLUME_ID, VOLUME_NAME, resolve_backup_volume};
 use super::database_lookup::{self, DB_NAME};
-use crate::backup_store_lookup::{SECTION, backup_store_client, remote_volume_operation};
-use crate::params::{Strings, params};
+use crate::framework::params::{Strings, params};
+use crate::shared::backup_store_lookup::{SECTION, backup_store_client, remote_volume_operation};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -161,7 +161,7 @@ async fn plan_deletion(run: &Run) -> Result<BackupStoreOperationPlan, JobError> 
 }
 
 async fn plan_backup_expiry_change(run: &Run) -> Result<BackupStoreOperationPlan, JobError> {
-    let node = crate::backup_store_lookup::choose_pgbackrest_node(run);
+    let node = crate::shared::backup_store_lookup::choose_pgbackrest_node(run);
     let volume = resolve_backup_volume(&run.state(), run.params())?;
     let volume = backup_lookup::list_backups_on_volume(run, node, volume, None).await?;
     let expires_s = backup_params::parse_expiry_s(

@@ -1,8 +1,8 @@
 //! Finds backups on the remote volumes, and formats their ids and paths like the legacy ConfD
 //! daemon.
 
-use crate::backup_store_lookup::{can_hold_backups, list_stored_backups, remote_volumes};
-use crate::data_volume_access::is_online;
+use crate::shared::backup_store_lookup::{can_hold_backups, list_stored_backups, remote_volumes};
+use crate::shared::data_volume_access::is_online;
 use crate::{JobError, Run};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;

@@ -2,7 +2,7 @@
 //! level (0 for a full backup, higher for a partial one) and the expiry.
 
 use super::database_lookup::{self, database_name};
-use crate::backup_store_lookup::{can_hold_backups, find_remote_volume};
+use crate::shared::backup_store_lookup::{can_hold_backups, find_remote_volume};
 use serde_json::Value;
 use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::job::path_lock::PathLock;

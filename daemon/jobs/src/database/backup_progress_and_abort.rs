@@ -3,7 +3,7 @@
 use super::backup_params;
 use super::database_lookup::{self, database_name};
 use super::db_backup_start::{self, DatabaseBackupPlan, PLAN_KEY};
-use crate::data_volume_access::DataVolumeNodeRequestSender;
+use crate::shared::data_volume_access::VolumeRequester;
 use crate::{Job, JobError, Run};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -54,9 +54,8 @@ async fn db_backup_progress(run: Run) -> Result<Value, JobError> {
     if let Some(Ok(plan)) = job.recorded.get(PLAN_KEY).map(DatabaseBackupPlan::deserialize) {
         let question =
             DatabaseNodeOperation::BackupProgress { directory: plan.options.instance.directory };
-        percent = DataVolumeNodeRequestSender::for_database(&run, &database)
-            .query(plan.primary, question)
-            .await?;
+        percent =
+            VolumeRequester::for_database(&run, &database).query(plan.primary, question).await?;
     }
     Ok(json!({"Comment": format!("job {}", job.record.job), "Progress": percent, "Type": "Backup"}))
 }

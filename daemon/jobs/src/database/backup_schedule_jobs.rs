@@ -5,7 +5,7 @@
 use super::backup_params::{self, EXPIRE, LEVEL, VOLUME_ID, VOLUME_NAME, resolve_backup_volume};
 use super::database_lookup::{self, DB_NAME, database_name};
 use super::db_backup_start;
-use crate::params::params;
+use crate::framework::params::params;
 use crate::schedules::cron_pattern::{self, UTC, ZONE};
 use crate::schedules::schedule_add::write_schedule;
 use crate::schedules::schedule_config::{ScheduleConfig, all_schedules};

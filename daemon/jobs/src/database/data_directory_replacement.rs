@@ -3,8 +3,8 @@
 
 use super::{database_lookup, db_set, node_capacity_checks};
 use crate::JobError;
-use crate::data_volume_access::{DataVolumeNodeRequestSender, is_online};
-use crate::database_handle::JobDatabaseHandle;
+use crate::shared::data_volume_access::{VolumeRequester, is_online};
+use crate::shared::database_handle::DatabaseHandle;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tiebeam_core::database_failover::DatabaseFailoverStep;
@@ -36,7 +36,7 @@ impl DatabaseSeedNode {
     /// Chooses the node that builds the new data directory. It is the first node in the database's
     /// `active` list whose PostgreSQL instance has stopped. Declines the job if there is none.
     pub(super) fn choose(
-        database: &JobDatabaseHandle<'_>,
+        database: &DatabaseHandle<'_>,
         health: &DatabaseHealthView,
     ) -> Result<DatabaseSeedNode, JobError> {
         let mut active = health.database.config.active.iter().copied();
@@ -52,7 +52,7 @@ impl DatabaseSeedNode {
     /// has moved it into place. The old directory is kept under another name.
     pub(super) async fn switch_to_new_data_directory(
         &self,
-        database: &JobDatabaseHandle<'_>,
+        database: &DatabaseHandle<'_>,
         timeline: u32,
         version: u32,
     ) -> Result<(), JobError> {
@@ -83,7 +83,7 @@ impl DatabaseSeedNode {
 }
 
 pub(super) async fn set_postgres_version(
-    database: &JobDatabaseHandle<'_>,
+    database: &DatabaseHandle<'_>,
     version: u32,
 ) -> Result<(), JobError> {
     db_set::run_db_set_job(database, "version", json!({"set": {"version": version}}))
@@ -94,7 +94,7 @@ pub(super) async fn set_postgres_version(
 /// Declines the job unless each online node has this version of PostgreSQL, and each active one has
 /// room for `bytes` beside its old data.
 pub(super) async fn check_version_and_disk_space(
-    requester: &DataVolumeNodeRequestSender<'_>,
+    requester: &VolumeRequester<'_>,
     database: &ResolvedDatabase,
     version: u32,
     bytes: u64,

@@ -2,8 +2,8 @@
 //! for it.
 
 use super::{db_configure, node_change_jobs};
-use crate::database_handle::JobDatabaseHandle;
-use crate::params::params;
+use crate::framework::params::params;
+use crate::shared::database_handle::DatabaseHandle;
 use crate::{JobError, Run};
 use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::job::path_lock::PathLock;
@@ -53,7 +53,7 @@ pub(super) const ACT: Declaration = Declaration {
         if node_change_jobs::WithNodeListArgs::read(params).node_list.is_some() {
             // Ignore a selector that cannot be resolved. `node_list` may hold the id of a node that
             // has left the cluster, which the job function accepts.
-            let named = crate::node_selector::job_targets_from_nodes(
+            let named = crate::shared::node_selector::job_targets_from_nodes(
                 state,
                 params,
                 node_change_jobs::WithNodeListArgs::node_list,
@@ -98,15 +98,15 @@ pub(super) fn find_database(state: &State, params: &Params) -> Result<ResolvedDa
 }
 
 /// The database that the job names.
-pub(super) fn database_handle_from_params(run: &Run) -> Result<JobDatabaseHandle<'_>, JobError> {
+pub(super) fn database_handle_from_params(run: &Run) -> Result<DatabaseHandle<'_>, JobError> {
     let database = find_database(&run.state(), run.params())?;
-    Ok(JobDatabaseHandle::new(run, &database).with_timeout_param())
+    Ok(DatabaseHandle::new(run, &database).with_timeout_param())
 }
 
 /// Returns the database's current health. Declines the job if the database has no data yet, or is
 /// on hold after a recovery or restore of the cluster.
 pub(super) async fn ensure_initialized_and_not_held(
-    database: &JobDatabaseHandle<'_>,
+    database: &DatabaseHandle<'_>,
 ) -> Result<DatabaseHealthView, JobError> {
     let health = database.health().await?;
     if health.database.is_held_after_recovery() || health.database.failover.is_none() {
@@ -120,7 +120,7 @@ pub(super) async fn ensure_initialized_and_not_held(
 /// Returns the node of the database's primary. Declines the job unless the primary is running and
 /// its node's agent responds.
 pub(super) fn require_running_primary(
-    database: &JobDatabaseHandle<'_>,
+    database: &DatabaseHandle<'_>,
     health: &DatabaseHealthView,
 ) -> Result<u32, JobError> {
     let name = &database.name;

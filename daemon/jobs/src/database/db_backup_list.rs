@@ -3,7 +3,7 @@
 use super::backup_lookup::{self, RemoteVolumeBackups, format_time};
 use super::backup_params;
 use super::database_lookup::{self, DB_NAME};
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job::declaration::Declaration;

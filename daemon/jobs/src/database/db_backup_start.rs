@@ -3,10 +3,10 @@
 use super::backup_params::{self, EXPIRE, LEVEL, VOLUME_ID, VOLUME_NAME, resolve_backup_volume};
 use super::database_lookup::{self, DB_NAME};
 use super::{backup_lookup, db_set, rolling_restart};
-use crate::backup_store_lookup::{list_stored_backups, remote_volume_operation};
-use crate::data_volume_access::{DataVolumeNodeRequestSender, is_online};
-use crate::database_handle::{JobDatabaseHandle, declined_to_failed};
-use crate::params::params;
+use crate::framework::params::params;
+use crate::shared::backup_store_lookup::{list_stored_backups, remote_volume_operation};
+use crate::shared::data_volume_access::{VolumeRequester, is_online};
+use crate::shared::database_handle::{DatabaseHandle, declined_to_failed};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -61,7 +61,7 @@ pub(super) struct DatabaseBackupPlan {
     is_new_archive: bool,
 }
 
-async fn plan_backup(database: &JobDatabaseHandle<'_>) -> Result<DatabaseBackupPlan, JobError> {
+async fn plan_backup(database: &DatabaseHandle<'_>) -> Result<DatabaseBackupPlan, JobError> {
     let run = database.run;
     let health = database_lookup::ensure_initialized_and_not_held(database).await?;
     let primary = database_lookup::require_running_primary(database, &health)?;
@@ -119,7 +119,7 @@ async fn check_standbys_reach_wal_archive(
 }
 
 async fn start_wal_archiving(
-    database: &JobDatabaseHandle<'_>,
+    database: &DatabaseHandle<'_>,
     resolved: &ResolvedDatabase,
     plan: &DatabaseBackupPlan,
 ) -> Result<(), JobError> {
@@ -129,7 +129,7 @@ async fn start_wal_archiving(
     let create =
         DatabaseBackupStoreOperation::CreateArchive { instance, archive: archive.name.clone() };
     let create = remote_volume_operation(&archive.volume, create);
-    DataVolumeNodeRequestSender::for_database(run, resolved)
+    VolumeRequester::for_database(run, resolved)
         .run_command("archive", plan.primary, create)
         .await?;
     run.memoize_across_reruns("shared", check_standbys_reach_wal_archive(run, resolved, plan))
@@ -156,7 +156,7 @@ async fn db_backup_start(run: Run) -> Result<Value, JobError> {
         &volume,
         DatabaseBackupStoreOperation::Backup(plan.options.clone()),
     );
-    let requester = DataVolumeNodeRequestSender::for_database(&run, &resolved);
+    let requester = VolumeRequester::for_database(&run, &resolved);
     let output = requester.run_command_for_output("backup", plan.primary, operation).await?;
     let backup: DatabaseBackupCatalogEntry = backup_lookup::parse_command_output(&output)?;
     if backup.level != plan.options.level {

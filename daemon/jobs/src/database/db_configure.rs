@@ -4,9 +4,9 @@ use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::parameter_checks::{self, PostgresParameterValidator};
 use super::rolling_restart::{self, DatabaseRollingRestart};
 use super::{db_set, major_upgrade, node_capacity_checks};
-use crate::data_volume_access::{self, DataVolumeNodeRequestSender};
-use crate::database_handle::{JobDatabaseHandle, declined_to_failed};
-use crate::params::{Strings, params};
+use crate::framework::params::{Strings, params};
+use crate::shared::data_volume_access::{self, VolumeRequester};
+use crate::shared::database_handle::{DatabaseHandle, declined_to_failed};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -135,7 +135,7 @@ async fn merge_postgres_parameters(
 /// Checks on each online node that an instance could start with the new memory size, port and
 /// PostgreSQL parameters.
 async fn check_config_on_nodes(
-    requester: &DataVolumeNodeRequestSender<'_>,
+    requester: &VolumeRequester<'_>,
     health: &DatabaseHealthView,
     new: &DatabaseConfig,
 ) -> Result<(), JobError> {
@@ -170,7 +170,7 @@ async fn check_config_on_nodes(
 }
 
 async fn plan_change(
-    database: &JobDatabaseHandle<'_>,
+    database: &DatabaseHandle<'_>,
 ) -> Result<DatabaseReconfigurationPlan, JobError> {
     let run = database.run;
     database_lookup::ensure_initialized_and_not_held(database).await?;
@@ -194,7 +194,7 @@ async fn plan_change(
     }
     let primary = password.map(|_| database_lookup::require_running_primary(database, &health));
     let password_node = primary.transpose()?;
-    let requester = DataVolumeNodeRequestSender::for_database(run, &health.database);
+    let requester = VolumeRequester::for_database(run, &health.database);
     let nodes = old.active.iter().copied();
     let node =
         nodes.min_by_key(|node| !data_volume_access::is_online(run, *node)).unwrap_or_default();
@@ -209,7 +209,7 @@ async fn plan_change(
     Ok(DatabaseReconfigurationPlan { old, new, fallback, password_node, warnings })
 }
 
-async fn set_password(database: &JobDatabaseHandle<'_>, primary: u32) -> Result<(), JobError> {
+async fn set_password(database: &DatabaseHandle<'_>, primary: u32) -> Result<(), JobError> {
     let run = database.run;
     let resolved = database_lookup::find_database(&run.state(), run.params())?;
     let password = Args::read(run.params()).password.unwrap_or_default();
@@ -218,9 +218,7 @@ async fn set_password(database: &JobDatabaseHandle<'_>, primary: u32) -> Result<
         port: resolved.config.port,
         password: password.to_owned(),
     });
-    DataVolumeNodeRequestSender::for_database(run, &resolved)
-        .run_command("password", primary, change)
-        .await?;
+    VolumeRequester::for_database(run, &resolved).run_command("password", primary, change).await?;
     db_set::run_db_set_job(database, "password", json!({"admin_password": password})).await
 }
 

@@ -3,9 +3,9 @@
 use super::database_lookup::{self, database_name};
 use super::db_create_checks::{self, NewDatabasePlan, VOLUME_FIELDS};
 use super::db_set;
-use crate::data_volume_access::{self, DataVolumeNodeRequestSender, IGNORED};
-use crate::database_handle::JobDatabaseHandle;
-use crate::params::{Strings, params};
+use crate::framework::params::{Strings, params};
+use crate::shared::data_volume_access::{self, IGNORED, VolumeRequester};
+use crate::shared::database_handle::DatabaseHandle;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::database_failover::DatabaseFailoverStep;
@@ -82,8 +82,12 @@ pub(crate) static JOB: Job = Job {
         targets: |state, _, params| {
             let mut targets = data_volume_access::volume_job_targets(state, params, VOLUME_FIELDS)?;
             if Args::read(params).nodes.is_some() {
-                targets.nodes =
-                    crate::node_selector::job_targets_from_nodes(state, params, Args::nodes)?.nodes;
+                targets.nodes = crate::shared::node_selector::job_targets_from_nodes(
+                    state,
+                    params,
+                    Args::nodes,
+                )?
+                .nodes;
             }
             Ok(targets)
         },
@@ -97,8 +101,7 @@ async fn db_create(run: Run) -> Result<Value, JobError> {
     let name = database_name(run.params());
     let (volume_name, volume) =
         data_volume_access::find_volume(&run.state(), run.params(), VOLUME_FIELDS)?;
-    let requester =
-        DataVolumeNodeRequestSender { run: &run, disk: &volume.disk, volume: &volume_name };
+    let requester = VolumeRequester { run: &run, disk: &volume.disk, volume: &volume_name };
     let checks = db_create_checks::plan_new_database(&requester, &volume);
     let plan: NewDatabasePlan = run.memoize_across_reruns("plan", checks).await?;
     data_volume_access::warn_about_ignored_params(&run, JOB.declaration.params);
@@ -119,7 +122,7 @@ async fn db_create(run: Run) -> Result<Value, JobError> {
         volume: volume.clone(),
         ..ResolvedDatabase::default()
     };
-    let handle = JobDatabaseHandle::new(&run, &database);
+    let handle = DatabaseHandle::new(&run, &database);
     db_set::run_db_set_job(&handle, "create", entry).await?;
     let first = plan.config.active.first().copied().unwrap_or_default();
     let options = NewPostgresDataDirOptions {
@@ -150,7 +153,7 @@ async fn db_create(run: Run) -> Result<Value, JobError> {
 }
 
 async fn create_directories(
-    requester: &DataVolumeNodeRequestSender<'_>,
+    requester: &VolumeRequester<'_>,
     plan: &NewDatabasePlan,
     first: u32,
     options: NewPostgresDataDirOptions,
@@ -164,9 +167,7 @@ async fn create_directories(
 /// Waits until the new database's instances are ready. If the wait times out but the primary takes
 /// writes, the job succeeds with a warning. Failing instead would lose the generated admin
 /// password, which only a successful job returns.
-async fn wait_for_instances(
-    database: &JobDatabaseHandle<'_>,
-) -> Result<DatabaseHealthView, JobError> {
+async fn wait_for_instances(database: &DatabaseHandle<'_>) -> Result<DatabaseHealthView, JobError> {
     let waited = database.wait_until("come up", |now| Ok(is_creation_complete(now))).await;
     let Err(JobError::Timeout(why)) = waited else { return waited };
     let health = database.health().await?;

@@ -4,7 +4,7 @@
 use super::database_lookup::database_name;
 use super::parameter_checks::{self, PostgresParameterValidator};
 use super::{db_create, node_capacity_checks};
-use crate::data_volume_access::{self, DataVolumeNodeRequestSender};
+use crate::shared::data_volume_access::{self, VolumeRequester};
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -123,7 +123,7 @@ fn requested_config(
 /// Checks the job's parameters and every node, and chooses the PostgreSQL version and the candidate
 /// ports.
 pub(super) async fn plan_new_database(
-    requester: &DataVolumeNodeRequestSender<'_>,
+    requester: &VolumeRequester<'_>,
     volume: &DatabaseVolumeConfig,
 ) -> Result<NewDatabasePlan, JobError> {
     let run = requester.run;
@@ -171,7 +171,7 @@ pub(super) async fn plan_new_database(
 }
 
 fn choose_version(
-    requester: &DataVolumeNodeRequestSender<'_>,
+    requester: &VolumeRequester<'_>,
     installed: &BTreeMap<u32, Vec<u32>>,
     warnings: &mut Vec<String>,
 ) -> Result<u32, JobError> {

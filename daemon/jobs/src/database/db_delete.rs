@@ -2,9 +2,9 @@
 
 use super::database_lookup::{self, DB_NAME, database_name};
 use super::db_set;
-use crate::data_volume_access::{self, DataVolumeNodeRequestSender};
-use crate::database_handle::JobDatabaseHandle;
-use crate::params::params;
+use crate::framework::params::params;
+use crate::shared::data_volume_access::{self, VolumeRequester};
+use crate::shared::database_handle::DatabaseHandle;
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -70,14 +70,14 @@ async fn plan_deletion(run: &Run) -> Result<DatabaseDeletionPlan, JobError> {
 async fn db_delete(run: Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
     let database = database_lookup::find_database(&run.state(), run.params())?;
-    let handle = JobDatabaseHandle::new(&run, &database);
+    let handle = DatabaseHandle::new(&run, &database);
     let plan: DatabaseDeletionPlan = run.memoize_across_reruns("plan", plan_deletion(&run)).await?;
     handle.propose_step(plan.epoch, DatabaseFailoverStep::Deleted).await?;
     if run.environment().latest_state().databases.contains_key(&handle.id) {
         return Err(JobError::Conflict(format!("another job has started {}", database.name)));
     }
     let volume = &database.config.volume;
-    let requester = DataVolumeNodeRequestSender::for_database(&run, &database);
+    let requester = VolumeRequester::for_database(&run, &database);
     let directory = database.directory_name();
     for node in plan.online {
         let remove = DatabaseNodeOperation::RemoveInstance { directory: directory.clone() };

@@ -2,9 +2,9 @@
 
 use super::data_directory_replacement::{self, DatabaseSeedNode};
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
-use crate::data_volume_access::DataVolumeNodeRequestSender;
-use crate::database_handle::JobDatabaseHandle;
-use crate::params::params;
+use crate::framework::params::params;
+use crate::shared::data_volume_access::VolumeRequester;
+use crate::shared::database_handle::DatabaseHandle;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job::declaration::Declaration;
@@ -28,7 +28,7 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(db_reset(run)),
 };
 
-async fn plan_reset(database: &JobDatabaseHandle<'_>) -> Result<DatabaseSeedNode, JobError> {
+async fn plan_reset(database: &DatabaseHandle<'_>) -> Result<DatabaseSeedNode, JobError> {
     let health = database_lookup::ensure_initialized_and_not_held(database).await?;
     database_lookup::ensure_stopped(&health, "db_reset")?;
     DatabaseSeedNode::choose(database, &health)
@@ -41,9 +41,7 @@ async fn db_reset(run: Run) -> Result<Value, JobError> {
     let version = resolved.config.version;
     let options = NewPostgresDataDirOptions::for_database(&resolved, run.job_id(), version);
     let create = DatabaseNodeOperation::CreateInstance(options);
-    DataVolumeNodeRequestSender::for_database(&run, &resolved)
-        .run_command("initdb", seed.node, create)
-        .await?;
+    VolumeRequester::for_database(&run, &resolved).run_command("initdb", seed.node, create).await?;
     seed.switch_to_new_data_directory(&database, 1, version).await?;
     Ok(Value::Null)
 }

@@ -2,7 +2,7 @@
 
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::rolling_restart::{self, DatabaseRollingRestart};
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job::declaration::Declaration;

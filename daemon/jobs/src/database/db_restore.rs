@@ -4,10 +4,10 @@ use super::backup_lookup::{self, RemoteVolumeBackups};
 use super::data_directory_replacement::{self, DatabaseSeedNode};
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::{db_set, hold};
-use crate::backup_store_lookup::remote_volume_operation;
-use crate::data_volume_access::DataVolumeNodeRequestSender;
-use crate::database_handle::{JobDatabaseHandle, database_accepts_writes, declined_to_failed};
-use crate::params::params;
+use crate::framework::params::params;
+use crate::shared::backup_store_lookup::remote_volume_operation;
+use crate::shared::data_volume_access::VolumeRequester;
+use crate::shared::database_handle::{DatabaseHandle, database_accepts_writes, declined_to_failed};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -82,7 +82,7 @@ struct DatabaseRestorePlan {
 }
 
 async fn choose_restore_node(
-    database: &JobDatabaseHandle<'_>,
+    database: &DatabaseHandle<'_>,
     is_held: bool,
 ) -> Result<DatabaseSeedNode, JobError> {
     if is_held {
@@ -101,17 +101,14 @@ async fn choose_restore_node(
 async fn archive_latest_wal(run: &Run, source: &str) -> Result<(), JobError> {
     let Some(source) = database_config::database(&run.state(), source) else { return Ok(()) };
     let find_primary = async {
-        let health = JobDatabaseHandle::new(run, &source).health().await?;
+        let health = DatabaseHandle::new(run, &source).health().await?;
         Ok(health.database.active_wal_archive().and(health.primary()).map(|(node, _)| node))
     };
     let Some(primary) = run.memoize_across_reruns("source", find_primary).await? else {
         return Ok(());
     };
     let commit = DatabaseNodeOperation::ArchiveCommit((&source).into());
-    match DataVolumeNodeRequestSender::for_database(run, &source)
-        .run_command("commit", primary, commit)
-        .await
-    {
+    match VolumeRequester::for_database(run, &source).run_command("commit", primary, commit).await {
         Err(JobError::Failed(why)) => run.warn(format!("the newest commits may be missing: {why}")),
         result => result?,
     }
@@ -228,7 +225,7 @@ async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<DatabaseRest
         return Err(JobError::Declined("this backup did not finish, and is not usable".to_owned()));
     }
     let database = database_lookup::find_database(&state, run.params())?;
-    let requester = DataVolumeNodeRequestSender::for_database(run, &database);
+    let requester = VolumeRequester::for_database(run, &database);
     data_directory_replacement::check_version_and_disk_space(
         &requester,
         &database,
@@ -262,7 +259,7 @@ async fn db_restore(run: Run) -> Result<Value, JobError> {
         source: backup.database,
         target,
     });
-    let requester = DataVolumeNodeRequestSender::for_database(&run, &resolved);
+    let requester = VolumeRequester::for_database(&run, &resolved);
     let restore = remote_volume_operation(&volume, restore);
     let output = requester.run_command_for_output("restore", seed.node, restore).await?;
     let restored: DatabaseRestoreResult = backup_lookup::parse_command_output(&output)?;

@@ -3,9 +3,9 @@
 use super::backup_schedule_jobs::{backup_schedules, schedule_path};
 use super::database_lookup::{self, DB_NAME};
 use super::node_capacity_checks::database_using_port;
-use crate::database_handle::JobDatabaseHandle;
-use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
-use crate::params::params;
+use crate::framework::environment::{ChildJobOptions, ChildJobRequest};
+use crate::framework::params::params;
+use crate::shared::database_handle::DatabaseHandle;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::config::path::path;
@@ -53,7 +53,7 @@ pub(crate) static JOB: Job = Job {
 /// Runs `db_set` as a child job, with `params` plus the database's name and id. `key` identifies
 /// the child within the parent job.
 pub(super) async fn run_db_set_job(
-    database: &JobDatabaseHandle<'_>,
+    database: &DatabaseHandle<'_>,
     key: &str,
     mut params: Value,
 ) -> Result<(), JobError> {
@@ -66,7 +66,7 @@ pub(super) async fn run_db_set_job(
 
 /// Writes the fields in which `new` differs from `old`, unless another job has changed them since.
 pub(super) async fn write_changed_fields(
-    database: &JobDatabaseHandle<'_>,
+    database: &DatabaseHandle<'_>,
     key: &str,
     old: &DatabaseConfig,
     new: &DatabaseConfig,

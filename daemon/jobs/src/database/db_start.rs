@@ -2,8 +2,8 @@
 
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::db_set;
-use crate::database_handle::database_accepts_writes;
-use crate::params::params;
+use crate::framework::params::params;
+use crate::shared::database_handle::database_accepts_writes;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job::declaration::Declaration;

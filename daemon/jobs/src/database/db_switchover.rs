@@ -1,10 +1,11 @@
 //! `db_switchover`: makes a standby the primary, without a crash of the old one.
 
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
-use crate::database_handle::JobDatabaseHandle;
-use crate::database_switchover::PostgresRestartRequest;
-use crate::params::params;
-use crate::{Job, JobError, Run, node_selector};
+use crate::framework::params::params;
+use crate::shared::database_handle::DatabaseHandle;
+use crate::shared::database_switchover::RestartRequest;
+use crate::shared::node_selector;
+use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_databases::database_health::DatabaseHealthView;
@@ -32,14 +33,14 @@ pub(crate) static JOB: Job = Job {
 
 /// Plans a switchover to the standby with the least lag among `allowed`.
 pub(super) fn plan_switchover(
-    database: &JobDatabaseHandle<'_>,
+    database: &DatabaseHandle<'_>,
     health: &DatabaseHealthView,
     mut allowed: Vec<u32>,
-) -> Result<PostgresRestartRequest, JobError> {
+) -> Result<RestartRequest, JobError> {
     let primary = database_lookup::require_running_primary(database, health)?;
     let target = health.switchover_candidates().into_iter().find(|node| allowed.contains(node));
     if target.is_some() {
-        return Ok(PostgresRestartRequest::new(health, primary, target));
+        return Ok(RestartRequest::new(health, primary, target));
     }
     allowed.retain(|node| *node != primary);
     let why = match allowed.is_empty() {
@@ -50,8 +51,8 @@ pub(super) fn plan_switchover(
 }
 
 async fn plan_requested_switchover(
-    database: &JobDatabaseHandle<'_>,
-) -> Result<PostgresRestartRequest, JobError> {
+    database: &DatabaseHandle<'_>,
+) -> Result<RestartRequest, JobError> {
     let health = database_lookup::ensure_initialized_and_not_held(database).await?;
     let primary = database_lookup::require_running_primary(database, &health)?;
     let active = &health.database.config.active;

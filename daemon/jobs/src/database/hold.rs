@@ -3,8 +3,8 @@
 
 use super::{database_lookup, db_create, db_set};
 use crate::JobError;
-use crate::data_volume_access::{DataVolumeNodeRequestSender, is_online};
-use crate::database_handle::JobDatabaseHandle;
+use crate::shared::data_volume_access::{VolumeRequester, is_online};
+use crate::shared::database_handle::DatabaseHandle;
 use serde_json::json;
 use tiebeam_core::database_failover::SECTION;
 use tiebeam_core::feature_level::SITE_SAFETY;
@@ -17,10 +17,10 @@ const REPORT_TIMEOUT_S: u64 = 60;
 /// A restore without the cluster's keys loses the stored passwords. In that case a new superuser
 /// password is generated, and the new primary's agent sets it in PostgreSQL.
 pub(super) async fn set_running(
-    database: &JobDatabaseHandle<'_>,
+    database: &DatabaseHandle<'_>,
     running: bool,
 ) -> Result<(), JobError> {
-    let JobDatabaseHandle { run, name, id, .. } = database;
+    let DatabaseHandle { run, name, id, .. } = database;
     let mut change = json!({"set": {"running": running, "stop_immediately": null}});
     if run.state().config.get_by_segments(&[SECTION, name, PASSWORDS_KEY]).is_none() {
         let superuser = run.secrets().derive_secret_plaintext(db_create::SUPERUSER_PURPOSE, id)?;
@@ -32,10 +32,10 @@ pub(super) async fn set_running(
 /// Waits until `is_ready` holds for each online node, and returns those nodes. Declines the job if
 /// an instance has survived, because its commits may be newer than any backup.
 pub(super) async fn wait_for_empty_instances(
-    database: &JobDatabaseHandle<'_>,
+    database: &DatabaseHandle<'_>,
     is_ready: fn(&DatabaseHealthView, u32) -> bool,
 ) -> Result<Vec<u32>, JobError> {
-    let JobDatabaseHandle { run, name, .. } = database;
+    let DatabaseHandle { run, name, .. } = database;
     let online = |health: &DatabaseHealthView| {
         Vec::from_iter(health.instances.keys().copied().filter(|node| is_online(run, *node)))
     };
@@ -47,7 +47,7 @@ pub(super) async fn wait_for_empty_instances(
             database.node_name(node)
         ))),
     };
-    let waiter = JobDatabaseHandle::new(run, &database.health().await?.database);
+    let waiter = DatabaseHandle::new(run, &database.health().await?.database);
     let waiter = waiter.with_timeout_s(REPORT_TIMEOUT_S);
     match waiter.wait_until("heard from its instances", is_done).await {
         Err(JobError::Timeout(_)) => {
@@ -62,7 +62,7 @@ pub(super) async fn wait_for_empty_instances(
 /// Prepares the new disks of a held database for a forced `db_restore`. Returns false for any other
 /// restore. The database stays held until it has its new data.
 pub(super) async fn prepare_restore(
-    database: &JobDatabaseHandle<'_>,
+    database: &DatabaseHandle<'_>,
     resolved: &ResolvedDatabase,
 ) -> Result<bool, JobError> {
     let run = database.run;
@@ -88,7 +88,7 @@ pub(super) async fn prepare_restore(
             database.node_name(node)
         ));
     }
-    let requester = DataVolumeNodeRequestSender::for_database(run, resolved);
+    let requester = VolumeRequester::for_database(run, resolved);
     for node in nodes {
         requester.run_command("volume", node, DatabaseNodeOperation::CreateVolume).await?;
     }

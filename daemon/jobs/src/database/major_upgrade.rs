@@ -2,8 +2,8 @@
 
 use super::data_directory_replacement::{self, DatabaseSeedNode};
 use super::{database_lookup, db_configure};
-use crate::data_volume_access::DataVolumeNodeRequestSender;
-use crate::database_handle::JobDatabaseHandle;
+use crate::shared::data_volume_access::VolumeRequester;
+use crate::shared::database_handle::DatabaseHandle;
 use crate::{JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -44,7 +44,7 @@ async fn run_upgrade_prechecks(
 ) -> Result<(DatabaseSeedNode, PgUpgradeCheckResult), JobError> {
     let database = &health.database;
     let state = database.failover.clone().unwrap_or_default();
-    let requester = DataVolumeNodeRequestSender::for_database(run, database);
+    let requester = VolumeRequester::for_database(run, database);
     data_directory_replacement::check_version_and_disk_space(&requester, database, version, 0)
         .await?;
     let parameters = database.config.parameters.clone();
@@ -75,7 +75,7 @@ fn warn_about_backups(run: &Run, database: &ResolvedDatabase, checked: &PgUpgrad
 }
 
 async fn plan_upgrade(
-    database: &JobDatabaseHandle<'_>,
+    database: &DatabaseHandle<'_>,
     version: u32,
 ) -> Result<(DatabaseSeedNode, PgUpgradeCheckResult), JobError> {
     let health = database_lookup::ensure_initialized_and_not_held(database).await?;
@@ -84,7 +84,7 @@ async fn plan_upgrade(
 }
 
 pub(super) async fn upgrade(
-    database: &JobDatabaseHandle<'_>,
+    database: &DatabaseHandle<'_>,
     version: u32,
 ) -> Result<Value, JobError> {
     let run = database.run;
@@ -121,7 +121,7 @@ pub(super) async fn upgrade(
         return Ok(done);
     }
     let upgrade = DatabaseNodeOperation::Upgrade(upgrade_options(run, &resolved, version));
-    DataVolumeNodeRequestSender::for_database(run, &resolved)
+    VolumeRequester::for_database(run, &resolved)
         .run_command("upgrade", seed.node, upgrade)
         .await?;
     seed.switch_to_new_data_directory(database, 1, version).await?;

@@ -1,7 +1,7 @@
 //! Checks that a node can take an instance: its PostgreSQL, disk space, memory, port and locale.
 
 use crate::JobError;
-use crate::data_volume_access::DataVolumeNodeRequestSender;
+use crate::shared::data_volume_access::VolumeRequester;
 use std::collections::BTreeMap;
 use tiebeam_databases::agent_rules::FREE_BYTES_MIN;
 use tiebeam_databases::database_config::{self, DatabaseConfig, ResolvedDatabase};
@@ -17,7 +17,7 @@ const FREE_BYTES_NEEDED: u64 = 2 * FREE_BYTES_MIN;
 /// Queries a node's PostgreSQL versions, disk space, memory and free ports. Declines the job if the
 /// node is offline, or lacks PostgreSQL or the volume's disk.
 pub(super) async fn inspect_node(
-    requester: &DataVolumeNodeRequestSender<'_>,
+    requester: &VolumeRequester<'_>,
     node: u32,
     ports: &[u16],
 ) -> Result<DatabasePlacementNodeFacts, JobError> {
@@ -30,7 +30,7 @@ pub(super) async fn inspect_node(
 }
 
 pub(super) fn check_disk_space(
-    requester: &DataVolumeNodeRequestSender<'_>,
+    requester: &VolumeRequester<'_>,
     node: u32,
     found: &DatabasePlacementNodeFacts,
 ) -> Result<(), JobError> {
@@ -47,7 +47,7 @@ pub(super) fn check_disk_space(
 }
 
 pub(super) fn check_memory(
-    requester: &DataVolumeNodeRequestSender<'_>,
+    requester: &VolumeRequester<'_>,
     node: u32,
     found: &DatabasePlacementNodeFacts,
     config: &DatabaseConfig,
@@ -63,7 +63,7 @@ pub(super) fn check_memory(
 /// Declines the job if the node lacks the database's locale. PostgreSQL checks the value of
 /// `lc_time` against the same locales.
 pub(super) async fn check_locale(
-    requester: &DataVolumeNodeRequestSender<'_>,
+    requester: &VolumeRequester<'_>,
     node: u32,
     config: &DatabaseConfig,
 ) -> Result<(), JobError> {
@@ -93,7 +93,7 @@ pub(super) fn database_using_port<'a>(
 /// that nothing listens on them, but that check misses stopped databases. Declines the job if no
 /// port is left. `given` is the port that the user requested, if any, for the error message.
 pub(super) fn exclude_assigned_ports(
-    requester: &DataVolumeNodeRequestSender<'_>,
+    requester: &VolumeRequester<'_>,
     node: u32,
     mut ports: Vec<u16>,
     given: Option<u16>,

@@ -3,8 +3,8 @@
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::db_set;
 use super::node_change_plan::{DatabaseNodeChangeKind, DatabaseNodeChangePlan, plan_change};
-use crate::data_volume_access::DataVolumeNodeRequestSender;
-use crate::params::{Strings, params};
+use crate::framework::params::{Strings, params};
+use crate::shared::data_volume_access::VolumeRequester;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job::declaration::Declaration;
@@ -113,7 +113,7 @@ async fn change_nodes(run: Run, operation: DatabaseNodeChangeKind) -> Result<Val
     let change = run.memoize_across_reruns("plan", plan_change(&database, operation)).await?;
     change.warnings.iter().for_each(|warning| run.warn(warning));
     let resolved = database_lookup::find_database(&run.state(), run.params())?;
-    let requester = DataVolumeNodeRequestSender::for_database(&run, &resolved);
+    let requester = VolumeRequester::for_database(&run, &resolved);
     for node in &change.without_volume {
         requester.run_command("volume", *node, DatabaseNodeOperation::CreateVolume).await?;
     }

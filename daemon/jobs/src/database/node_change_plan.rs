@@ -2,10 +2,11 @@
 //! database's health allows the change.
 
 use super::{database_lookup, db_switchover, node_capacity_checks, node_change_jobs};
-use crate::data_volume_access::{self, DataVolumeNodeRequestSender};
-use crate::database_handle::JobDatabaseHandle;
-use crate::database_switchover::PostgresRestartRequest;
-use crate::{JobError, node_selector};
+use crate::JobError;
+use crate::shared::data_volume_access::{self, VolumeRequester};
+use crate::shared::database_handle::DatabaseHandle;
+use crate::shared::database_switchover::RestartRequest;
+use crate::shared::node_selector;
 use serde::{Deserialize, Serialize};
 use tiebeam_databases::database_config::{DatabaseConfig, INSTANCES_MAX};
 use tiebeam_databases::database_health::DatabaseHealthView;
@@ -25,7 +26,7 @@ pub(super) enum DatabaseNodeChangeKind {
 pub(super) struct DatabaseNodeChangePlan {
     pub old: DatabaseConfig,
     pub new: DatabaseConfig,
-    pub switchover: Option<PostgresRestartRequest>,
+    pub switchover: Option<RestartRequest>,
     /// The nodes on which the directory of the database's data volume does not exist yet.
     pub without_volume: Vec<u32>,
     /// The removed nodes whose instance directory has no data.
@@ -35,7 +36,7 @@ pub(super) struct DatabaseNodeChangePlan {
 
 /// Plans one change of a database's nodes, based on the database's current health.
 struct DatabaseNodeChangePlanner<'a> {
-    database: &'a JobDatabaseHandle<'a>,
+    database: &'a DatabaseHandle<'a>,
     health: DatabaseHealthView,
     change: DatabaseNodeChangePlan,
 }
@@ -81,7 +82,7 @@ impl DatabaseNodeChangePlanner<'_> {
     async fn add_reserve_nodes(&mut self) -> Result<(), JobError> {
         let database = &self.health.database;
         let config = &database.config;
-        let requester = DataVolumeNodeRequestSender::for_database(self.database.run, database);
+        let requester = VolumeRequester::for_database(self.database.run, database);
         for node in
             self.requested_nodes()?.into_iter().filter(|node| !config.reserve.contains(node))
         {
@@ -204,7 +205,7 @@ impl DatabaseNodeChangePlanner<'_> {
 }
 
 pub(super) async fn plan_change(
-    database: &JobDatabaseHandle<'_>,
+    database: &DatabaseHandle<'_>,
     operation: DatabaseNodeChangeKind,
 ) -> Result<DatabaseNodeChangePlan, JobError> {
     let health = database_lookup::ensure_initialized_and_not_held(database).await?;

@@ -3,7 +3,7 @@
 
 use super::database_lookup;
 use crate::JobError;
-use crate::data_volume_access::{self, DataVolumeNodeRequestSender};
+use crate::shared::data_volume_access::{self, VolumeRequester};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::job::declaration::{Param, Params};
@@ -39,7 +39,7 @@ fn parse_postgres_parameters(
 
 /// Validates PostgreSQL configuration parameters with the PostgreSQL that is installed on one node.
 pub(super) struct PostgresParameterValidator<'a> {
-    pub requester: &'a DataVolumeNodeRequestSender<'a>,
+    pub requester: &'a VolumeRequester<'a>,
     pub node: u32,
     pub version: u32,
 }

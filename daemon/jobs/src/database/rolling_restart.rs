@@ -3,10 +3,10 @@
 
 use super::{database_lookup, db_set};
 use crate::JobError;
-use crate::database_handle::{
-    JobDatabaseHandle, declined_to_failed, ensure_desired_run_state, has_serving_primary,
+use crate::shared::database_handle::{
+    DatabaseHandle, declined_to_failed, ensure_desired_run_state, has_serving_primary,
 };
-use crate::database_switchover::PostgresRestartRequest;
+use crate::shared::database_switchover::RestartRequest;
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::database_config::DatabaseConfig;
 use tiebeam_databases::database_health::DatabaseHealthView;
@@ -24,7 +24,7 @@ pub(super) fn effective_config(health: &DatabaseHealthView) -> DatabaseConfig {
 
 /// Waits until each running instance has loaded the newest configuration.
 pub(super) async fn wait_for_config_reload(
-    database: &JobDatabaseHandle<'_>,
+    database: &DatabaseHandle<'_>,
 ) -> Result<DatabaseHealthView, JobError> {
     let has_loaded = |health: &DatabaseHealthView, node: u32| {
         let loaded = health.status(node).and_then(|status| status.loaded.as_ref());
@@ -48,7 +48,7 @@ fn may_stream_soon(health: &DatabaseHealthView, node: u32) -> bool {
 }
 
 pub(super) struct DatabaseRollingRestart<'a> {
-    pub database: &'a JobDatabaseHandle<'a>,
+    pub database: &'a DatabaseHandle<'a>,
     /// The memory and the parameters to go back to if an instance does not start.
     pub fallback: &'a DatabaseConfig,
 }
@@ -125,7 +125,7 @@ impl DatabaseRollingRestart<'_> {
             let health = database.wait_until("got a primary", has_serving_primary).await?;
             let is_primary = health.primary().is_some_and(|(primary, _)| primary == node);
             let successor = health.switchover_candidates().first().copied();
-            Ok(PostgresRestartRequest::new(&health, node, successor.filter(|_| is_primary)))
+            Ok(RestartRequest::new(&health, node, successor.filter(|_| is_primary)))
         };
         let restart = run.memoize_across_reruns(&format!("{verb} n{node}"), plan).await?;
         let key = format!("result of {verb} n{node}");

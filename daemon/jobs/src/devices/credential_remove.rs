@@ -1,7 +1,7 @@
 //! `credential_remove`: deletes a credential.
 
 use super::registry_edit::{self, DeviceRegistryEditSummary};
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::config::path::path;

@@ -1,7 +1,7 @@
 //! `credential_set`: stores a credential for BMCs, ssh or programs.
 
 use super::registry_edit::{self, DeviceRegistryEditSummary};
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config::path::path;

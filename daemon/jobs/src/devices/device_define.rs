@@ -2,7 +2,7 @@
 
 use super::registry_edit::{self, DeviceRegistryEditSummary};
 use super::status_advice;
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};

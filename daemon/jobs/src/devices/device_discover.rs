@@ -3,7 +3,7 @@
 use super::register_discovered::{DeviceDiscoveryOutput, DiscoveredRedfishSystem};
 use super::result_summary::MultiDeviceResultSummary;
 use super::{probe_requests, register_discovered, shared_params};
-use crate::params::{Strings, params};
+use crate::framework::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! `device_event_log`: reads the event log of a device's BMC.
 
 use super::{access_rights, probe_requests};
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job::declaration::{Caller, Declaration, Params};

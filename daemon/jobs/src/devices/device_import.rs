@@ -2,7 +2,7 @@
 
 use super::registry_edit::{self, DeviceRegistryEditSummary};
 use crate::Job;
-use crate::params::{Strings, params};
+use crate::framework::params::{Strings, params};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::job::declaration::{Declaration, Params};

@@ -2,7 +2,7 @@
 
 use super::access_rights::{self, VIEWER_GROUPS};
 use super::shared_params::{self, DEVICES_OR_ALL};
-use crate::params::{Strings, params};
+use crate::framework::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 
 use super::result_summary::MultiDeviceResultSummary;
 use super::shared_params::{self, DEVICES};
-use crate::params::{Strings, params};
+use crate::framework::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::config::path::path;

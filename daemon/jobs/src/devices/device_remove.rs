@@ -3,7 +3,7 @@
 use super::registry_edit::{self, DeviceRegistryEditSummary};
 use super::shared_params::{self, DEVICES};
 use crate::Job;
-use crate::params::{Strings, params};
+use crate::framework::params::{Strings, params};
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::registry::DeviceRegistry;

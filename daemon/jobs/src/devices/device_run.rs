@@ -4,7 +4,7 @@ use super::action;
 use super::action::action_params::{self, BATCH, BUSY, FORCE, STOP_AFTER_FAILURES};
 use super::shared_params::DEVICES;
 use crate::Job;
-use crate::params::{Strings, params};
+use crate::framework::params::{Strings, params};
 use tiebeam_core::job::declaration::Declaration;
 
 params! { struct Args<'a> {

@@ -3,7 +3,7 @@
 use super::registry_edit::{self, DeviceRegistryEditSummary};
 use super::shared_params::{self, DEVICES};
 use crate::Job;
-use crate::params::{Strings, params};
+use crate::framework::params::{Strings, params};
 use serde_json::Value;
 use tiebeam_core::config::tree::merge_patch;
 use tiebeam_core::device_action_state::PAST_ACTS_MAX;

@@ -4,7 +4,7 @@ use super::access_rights::{self, VIEWER_GROUPS};
 use super::probe_requests;
 use super::shared_params::{self, DEVICES_OR_ALL};
 use super::status_advice::{self, DeviceRemediationAdviser};
-use crate::params::{Strings, params};
+use crate::framework::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;

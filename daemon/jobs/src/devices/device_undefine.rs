@@ -2,7 +2,7 @@
 
 use super::device_define::{WHAT_PARAM, definition_section};
 use super::registry_edit::{self, DeviceRegistryEditSummary};
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job::declaration::{Declaration, Params};

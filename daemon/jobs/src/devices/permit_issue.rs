@@ -3,7 +3,7 @@
 use super::action::action_params::{MAINTENANCE_GRANT, NETWORK_GRANT, ParsedDeviceAction};
 use super::permit_list::permit_to_json;
 use super::shared_params::{self, DEVICES};
-use crate::params::{Strings, params};
+use crate::framework::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::access::permits::Permit;
@@ -81,7 +81,7 @@ fn parse_path_permit(state: &State, params: &Params, permit: Permit) -> Result<P
     if permit.bytes_max.is_some() && state.feature_level < feature_level::SITE_SAFETY {
         return Err(RpcError::not_in_this_version("bytes_max"));
     }
-    let jobs = crate::config_path_permits::JOBS;
+    let jobs = crate::shared::config_path_permits::JOBS;
     if permit.may.is_empty() || !permit.may.iter().all(|may| jobs.contains(&may.as_str())) {
         return Err(RpcError::invalid("may", format!("give some of {}", jobs.join(", "))));
     }

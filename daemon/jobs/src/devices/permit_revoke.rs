@@ -1,7 +1,7 @@
 //! `permit_revoke`: revokes a permit, which delegates rights on devices or config paths.
 
 use super::permit_list::permit_to_json;
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::feature_level;

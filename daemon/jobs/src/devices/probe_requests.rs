@@ -1,6 +1,7 @@
 //! Probes devices through the nodes that can reach them.
 
-use crate::{Run, node_selector};
+use crate::Run;
+use crate::shared::node_selector;
 use futures_util::future::{join, join_all};
 use serde_json::json;
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 //! in the same way.
 
 use super::access_rights;
-use crate::params::{Strings, params};
+use crate::framework::params::{Strings, params};
 use serde_json::Value;
 use tiebeam_core::State;
 use tiebeam_core::job::declaration::{Caller, Param, ParamType, Params};

@@ -1,6 +1,6 @@
 //! The configuration of a notification feed, and the declarations that the feed jobs share.
 
-use crate::params::params;
+use crate::framework::params::params;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -106,7 +106,7 @@ impl NotificationFeedFilter {
         }
         if self.names.is_empty() {
             return record.part_of().is_some()
-                || crate::job_affected_resources::is_bookkeeping_job(record);
+                || crate::shared::affected_resources::is_bookkeeping_job(record);
         }
         ancestor_names().iter().any(|name| self.names.contains(name))
     }

@@ -2,7 +2,7 @@
 //! it has delivered messages.
 
 use super::feed_config::{self, configured_feeds};
-use crate::environment_traits::TaskKind;
+use crate::framework::environment::TaskKind;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config::path::path;

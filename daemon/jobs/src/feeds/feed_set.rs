@@ -1,7 +1,7 @@
 //! `feed_set`: creates a feed, or changes its fields.
 
 use super::feed_config::{self, NotificationFeedFilter, NotificationFormat, configured_feeds};
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};

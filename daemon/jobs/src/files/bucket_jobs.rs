@@ -1,7 +1,7 @@
 //! `bucket_add`, `bucket_modify` and `bucket_delete`: create, change and delete file buckets.
 
 use super::shared_params::{self, BUCKETFS_NAME, check_bucket_exists};
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::ConfigPath;

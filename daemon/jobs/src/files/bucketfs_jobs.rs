@@ -2,7 +2,7 @@
 //! compatible with ConfD's API.
 
 use super::shared_params::{self, BUCKETFS, BUCKETFS_NAME};
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::bucket_files;

@@ -1,7 +1,7 @@
 //! `file_get` and `file_list`: return the metadata of bucket files from the replicated state.
 
 use super::shared_params::{self, path_param};
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::bucket_files::{self, ReplicatedBucketFileMetadata};

@@ -3,7 +3,7 @@
 
 use super::precondition::{self, IF_MATCH, IF_NONE_MATCH};
 use super::shared_params::{self, PATH, path_param};
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! Makes the change of a file depend on its present content, as in RFC 9110, section 13.1.
 
 use super::shared_params::path_param;
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{JobError, Run};
 use serde::Serialize;
 use tiebeam_core::State;

@@ -1,6 +1,6 @@
 //! The declarations, parameters and checks that the jobs on buckets and files share.
 
-use crate::params::params;
+use crate::framework::params::params;
 use tiebeam_core::bucket_files::{self, SECTION};
 use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::job::path_lock::PathLock;

@@ -4,8 +4,9 @@
 use super::preconditions;
 use super::shared_job_params::{self, DEVICE};
 use crate::devices::action::preconditions::decline_if;
-use crate::params::{Strings, params};
-use crate::{Job, JobError, Run, node_selector};
+use crate::framework::params::{Strings, params};
+use crate::shared::node_selector;
+use crate::{Job, JobError, Run};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tiebeam_core::State;

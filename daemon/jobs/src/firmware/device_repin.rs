@@ -2,7 +2,7 @@
 
 use super::shared_job_params::{self, DEVICE};
 use crate::devices::shared_params;
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config::path::path;

@@ -12,7 +12,7 @@ use crate::devices::action::action_context::{DeviceActionContext, EXTERNAL_POLIC
 use crate::devices::action::action_params::DeviceActionParams;
 use crate::devices::action::poll_timer::PollTimer;
 use crate::devices::action::{quorum_guard, slurm_drain, vcenter};
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;

@@ -4,7 +4,7 @@ use super::shared_job_params::{self, DEVICE, LIMIT_S};
 use super::{flash, image_and_plan_lookup, preconditions};
 use crate::Job;
 use crate::devices::action::action_params::machine_locks;
-use crate::params::params;
+use crate::framework::params::params;
 use tiebeam_core::State;
 use tiebeam_core::device_action_state::{ActionOnDevice, PermitsCoveringJob};
 use tiebeam_core::job::declaration::{Caller, Declaration, Params};

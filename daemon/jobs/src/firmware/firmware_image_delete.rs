@@ -1,7 +1,7 @@
 //! `firmware_image_delete`: deletes a stored firmware image.
 
 use super::{image_and_plan_lookup, shared_job_params};
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::config::path::path;

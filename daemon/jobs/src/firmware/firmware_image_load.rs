@@ -6,7 +6,7 @@
 
 use super::{dell_catalog_selection, image_and_plan_lookup, image_replicas, shared_job_params};
 use crate::devices::probe_requests;
-use crate::params::{Strings, params};
+use crate::framework::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

@@ -1,7 +1,7 @@
 //! `firmware_image_set`: changes an image's metadata.
 
 use super::{image_and_plan_lookup, shared_job_params};
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::State;

@@ -6,7 +6,7 @@ use crate::devices::action::action_context::{
     DeviceActionContext, DeviceRequestDeliveryStatus, EXTERNAL_POLICY,
 };
 use crate::devices::action::preconditions::{check_device_not_held, decline_if};
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;

@@ -2,7 +2,7 @@
 
 use super::{device_filter, image_and_plan_lookup, plan_rows, shared_job_params};
 use crate::devices::shared_params::{self, DEVICES};
-use crate::params::{Strings, params};
+use crate::framework::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde::Serialize;
 use serde_json::{Value, json};

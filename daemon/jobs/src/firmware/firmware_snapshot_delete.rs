@@ -1,7 +1,7 @@
 //! `firmware_snapshot_delete`: deletes a firmware snapshot.
 
 use super::{firmware_snapshot_create, image_and_plan_lookup, shared_job_params};
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::config::path::path;

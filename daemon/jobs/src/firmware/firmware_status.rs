@@ -6,7 +6,7 @@ use super::plan_rows::{self, ANY_TARGET};
 use super::shared_job_params::{self, TAG, TARGETS};
 use crate::devices::access_rights;
 use crate::devices::shared_params::{self, DEVICES_OR_ALL};
-use crate::params::{Strings, params};
+use crate::framework::params::{Strings, params};
 use crate::{Job, JobError, Run};
 use serde::Serialize;
 use serde_json::{Value, json};

@@ -9,9 +9,10 @@ use crate::devices::action::action_context::{
     DeviceActionContext, DeviceRequestDeliveryStatus, RESTORE_POLICY,
 };
 use crate::devices::shared_params::{self, DEVICES_OR_ALL};
-use crate::params::{Strings, params};
-use crate::saved_plan_records::applies_firmware_plan;
-use crate::{Job, JobError, Run, node_batches};
+use crate::framework::params::{Strings, params};
+use crate::shared::node_batches;
+use crate::shared::saved_plan_records::applies_firmware_plan;
+use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::device_action_state::PermitsCoveringJob;
 use tiebeam_core::job::declaration::{Caller, Declaration, Params};
@@ -80,7 +81,9 @@ fn check_param_combination(params: &Params) -> Result<(), RpcError> {
         return Err(RpcError::invalid("devices", "give `devices`, `snapshot` or `plan`"));
     }
     for name in params.keys() {
-        let why = match crate::saved_plan_records::FIRMWARE_APPLY_PARAMS.contains(&name.as_str()) {
+        let why = match crate::shared::saved_plan_records::FIRMWARE_APPLY_PARAMS
+            .contains(&name.as_str())
+        {
             false if args.plan.is_some() => {
                 "a plan is done as it was made; give this when you plan"
             }

@@ -3,7 +3,8 @@
 
 use super::{firmware_full_update, firmware_update, shared_job_params};
 use crate::firmware::target_result::FirmwareTargetOutcome;
-use crate::{JobError, Run, saved_plan_records};
+use crate::shared::saved_plan_records;
+use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -10,7 +10,7 @@ use crate::devices::action::action_context::{
 use crate::devices::action::poll_timer::{PollTimer, STALL_POLLS};
 use crate::devices::action::preconditions::decline_if;
 use crate::devices::action::{quorum_guard, slurm_drain, vcenter};
-use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
+use crate::framework::environment::{ChildJobOptions, ChildJobRequest};
 use serde_json::json;
 use std::collections::BTreeSet;
 use tiebeam_devices::check_result::DeviceCheckFailure;

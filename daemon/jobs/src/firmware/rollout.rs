@@ -10,10 +10,10 @@ use crate::devices::action::action_context::DeviceActionContext;
 use crate::devices::action::child_jobs::{Mark, Rollout, Window};
 use crate::devices::action::multi_device::{CONCURRENCY_MAX, split_off_cluster_node_devices};
 use crate::devices::action::slurm_drain;
-use crate::environment_traits::{ChildJobOptions, ChildJobRequest, TaskKind};
 use crate::firmware::target_result::FirmwareTargetOutcome;
-use crate::node_batches::RollingNodeBatchLimits;
-use crate::saved_plan_records::FIRMWARE_UPDATE;
+use crate::framework::environment::{ChildJobOptions, ChildJobRequest, TaskKind};
+use crate::shared::node_batches::BatchLimits;
+use crate::shared::saved_plan_records::FIRMWARE_UPDATE;
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -168,9 +168,8 @@ pub async fn run_rollout(
         count,
         term,
     };
-    let at_once = args
-        .batch
-        .map_or(1, |_| RollingNodeBatchLimits::from_params(run, count).size.min(CONCURRENCY_MAX));
+    let at_once =
+        args.batch.map_or(1, |_| BatchLimits::from_params(run, count).size.min(CONCURRENCY_MAX));
     let failures_max = args.stop_after_failures;
     let mut window = Window::new(run, &rollout, usize::try_from(failures_max).unwrap_or(0));
     window.run(&others, at_once).await?;

@@ -3,7 +3,7 @@
 
 use super::{device_claim, device_return, firmware_flash, firmware_snapshot_create};
 use crate::devices::action::action_params::{DeviceActionParams, ParsedDeviceAction};
-use crate::params::{Strings, params};
+use crate::framework::params::{Strings, params};
 use serde::Deserialize;
 use serde_json::Value;
 use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};

@@ -2,7 +2,7 @@
 
 use super::shared_job_params;
 use crate::devices::registry_edit::{self, DeviceRegistryEditSummary};
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config::path::path;

@@ -6,7 +6,7 @@
 use super::shared_job_params;
 use crate::devices::result_summary::MultiDeviceResultSummary;
 use crate::devices::{probe_requests, registry_edit, shared_params};
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config::path::path;

@@ -2,8 +2,8 @@
 //! console displays these fields.
 
 use crate::Run;
-use crate::job_affected_resources;
-use crate::job_summary::{describe_changes, describe_params};
+use crate::shared::affected_resources;
+use crate::shared::job_summary::{describe_changes, describe_params};
 use serde_json::{Value, json};
 use tiebeam_proto::timeline::narrow_changes_to_path;
 
@@ -12,7 +12,7 @@ use tiebeam_proto::timeline::narrow_changes_to_path;
 pub(super) fn add_job_details(run: &Run, row: &mut Value, path: &str) {
     let job = row["job"].as_str().filter(|_| row["kind"] != "event");
     let Some(record) = job.and_then(|job| run.history().job_record(job)) else { return };
-    job_affected_resources::add_subject_fields(row, &record);
+    affected_resources::add_subject_fields(row, &record);
     row["outcome"] = json!(record.outcome);
     if let Some((parent, _)) = record.part_of() {
         row["whole"] = json!(parent);
@@ -22,7 +22,7 @@ pub(super) fn add_job_details(run: &Run, row: &mut Value, path: &str) {
     } else {
         narrow_changes_to_path(&record.change, path)
     };
-    row["summary"] = json!(match job_affected_resources::short_error(&record) {
+    row["summary"] = json!(match affected_resources::short_error(&record) {
         Some(error) => error,
         None if changes.is_empty() => describe_params(&record),
         None => describe_changes(&changes),

@@ -3,8 +3,8 @@
 use super::reader::JobHistoryReader;
 use super::timeline_job_details;
 use super::timeline_source::JobHistoryTimelineSource;
-use crate::error::invalid_param;
-use crate::params::params;
+use crate::framework::error::invalid_param;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::config::path::PATH_BYTES_MAX;

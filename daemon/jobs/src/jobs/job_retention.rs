@@ -1,7 +1,7 @@
 //! `job_retention`: sets the retention limits of the history.
 
-use crate::error::invalid_param;
-use crate::params::params;
+use crate::framework::error::invalid_param;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::config::general_settings::{

@@ -1,7 +1,7 @@
 //! `lock_release`: releases the locks that a job still holds after ending as indeterminate.
 
-use crate::error::invalid_param;
-use crate::params::params;
+use crate::framework::error::invalid_param;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job::declaration::Declaration;

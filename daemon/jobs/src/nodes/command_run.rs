@@ -1,9 +1,10 @@
 //! `command_run`: runs a program on nodes.
 
-use crate::error::invalid_param;
-use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits, run_in_batches};
-use crate::params::{Strings, params};
-use crate::{Job, JobError, JobOsCommandRequest, Run, node_selector};
+use crate::framework::error::invalid_param;
+use crate::framework::params::{Strings, params};
+use crate::shared::node_batches::{self, BatchLimits, NodeResult, run_in_batches};
+use crate::shared::node_selector;
+use crate::{CommandRequest, Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::feature_level;
@@ -61,7 +62,7 @@ pub(crate) static JOB: Job = Job {
                 "batch": "20%", "stop_after_failures": 1, "timeout_s": 30}"#,
         ],
         precheck: check_params,
-        targets: crate::node_selector::unsuspended_node_targets,
+        targets: crate::shared::node_selector::unsuspended_node_targets,
         ..Declaration::ACT
     },
     run: |run| Box::pin(command_run(run)),
@@ -105,7 +106,7 @@ async fn command_run(run: Run) -> Result<Value, JobError> {
         .flatten()
         .filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned())))
         .collect();
-    let request = JobOsCommandRequest {
+    let request = CommandRequest {
         argv: args.argv.to_vec(),
         user: args.user.map(str::to_owned),
         cwd: args.cwd.map(str::to_owned),
@@ -115,10 +116,10 @@ async fn command_run(run: Run) -> Result<Value, JobError> {
         timeout_s: args.timeout_s,
         output_bytes_max: args.output_bytes_max,
         leave: args.leave,
-        ..JobOsCommandRequest::default()
+        ..CommandRequest::default()
     };
     let each = |node: u32| {
-        let request = JobOsCommandRequest { key: format!("run-n{node}"), node, ..request.clone() };
+        let request = CommandRequest { key: format!("run-n{node}"), node, ..request.clone() };
         let run = run.clone();
         Box::pin(async move {
             let ended = run.run_command(request).await;
@@ -127,8 +128,8 @@ async fn command_run(run: Run) -> Result<Value, JobError> {
             {
                 run.warn(format!("node {node}: {remark}"));
             }
-            JobResultOnNode::from_result(&ended)
+            NodeResult::from_result(&ended)
         }) as _
     };
-    run_in_batches(&run, &nodes, RollingNodeBatchLimits::from_params(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, BatchLimits::from_params(&run, nodes.len()), each).await
 }

@@ -1,10 +1,11 @@
 //! `debug_collect`: collects a support archive.
 
-use crate::environment_traits::SupportArchiveRequest;
-use crate::error::invalid_param;
+use crate::framework::environment::SupportArchiveRequest;
+use crate::framework::error::invalid_param;
+use crate::framework::params::params;
 use crate::nodes::journalctl;
-use crate::params::params;
-use crate::{Job, JobError, Run, node_selector};
+use crate::shared::node_selector;
+use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_proto::time::Time;
@@ -43,7 +44,7 @@ pub(crate) static JOB: Job = Job {
         always_recorded: true,
         precheck: check_params,
         targets: |state, _, params| {
-            crate::node_selector::job_targets_from_nodes(state, params, Args::nodes)
+            crate::shared::node_selector::job_targets_from_nodes(state, params, Args::nodes)
         },
         ..Declaration::ACT
     },

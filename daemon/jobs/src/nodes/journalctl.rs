@@ -6,7 +6,7 @@
 
 use super::log_collect;
 use crate::Run;
-use crate::error::invalid_param;
+use crate::framework::error::invalid_param;
 use crate::nodes::systemctl;
 use tiebeam_proto::{RpcError, time::Time};
 

@@ -1,13 +1,14 @@
 //! `log_collect`: collects the journal entries of services from nodes.
 
-use crate::error::invalid_param;
-use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits, run_in_batches};
+use crate::framework::error::invalid_param;
+use crate::framework::params::{Strings, params};
 use crate::nodes::journalctl::{
     self, is_syslog_identifier, parse_duration_s, parse_priority, parse_timestamp,
 };
 use crate::nodes::systemctl;
-use crate::params::{Strings, params};
-use crate::{Job, JobError, JobOsCommandRequest, Run, node_selector};
+use crate::shared::node_batches::{self, BatchLimits, NodeResult, run_in_batches};
+use crate::shared::node_selector;
+use crate::{CommandRequest, Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job::declaration::{Declaration, ExecutionMode, Params};
 use tiebeam_proto::RpcError;
@@ -107,11 +108,11 @@ async fn log_collect(run: Run) -> Result<Value, JobError> {
     let argv = journalctl::build_argv(&run);
     let each = |node: u32| {
         let request = systemctl::builtin_command_request(&run, format!("log-n{node}"), node, &[]);
-        let command = run.run_command(JobOsCommandRequest { argv: argv.clone(), ..request });
+        let command = run.run_command(CommandRequest { argv: argv.clone(), ..request });
         let run = run.clone();
         Box::pin(async move {
             let gathered = command.await;
-            let end = JobResultOnNode::from_result(&gathered);
+            let end = NodeResult::from_result(&gathered);
             let Some(record) = gathered.ok().filter(|r| r.result == "ok") else { return end };
             let Some(lines) = journalctl::parse_journal_output(&record.output) else {
                 return end.into_failure("it keeps no journal");
@@ -120,11 +121,8 @@ async fn log_collect(run: Run) -> Result<Value, JobError> {
                 let hint = format!("`tiebeam file ID --command log-n{node}` prints them all");
                 run.warn(format!("lines of node {node} are left out: {hint}"));
             }
-            JobResultOnNode {
-                output: json!({"lines": lines, "truncated": record.truncated}),
-                ..end
-            }
+            NodeResult { output: json!({"lines": lines, "truncated": record.truncated}), ..end }
         }) as _
     };
-    run_in_batches(&run, &nodes, RollingNodeBatchLimits::from_params(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, BatchLimits::from_params(&run, nodes.len()), each).await
 }

@@ -1,9 +1,10 @@
 //! `service_list`: lists the services of nodes.
 
-use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits, run_in_batches};
+use crate::framework::params::params;
 use crate::nodes::systemctl;
-use crate::params::params;
-use crate::{Job, JobError, Run, node_selector};
+use crate::shared::node_batches::{self, BatchLimits, NodeResult, run_in_batches};
+use crate::shared::node_selector;
+use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job::declaration::{Declaration, ExecutionMode};
 
@@ -39,10 +40,10 @@ async fn service_list(run: Run) -> Result<Value, JobError> {
         let run = run.clone();
         Box::pin(async move { list_units_on_node(&run, node).await }) as _
     };
-    run_in_batches(&run, &nodes, RollingNodeBatchLimits::from_params(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, BatchLimits::from_params(&run, nodes.len()), each).await
 }
 
-async fn list_units_on_node(run: &Run, node: u32) -> JobResultOnNode {
+async fn list_units_on_node(run: &Run, node: u32) -> NodeResult {
     let argv = [
         "systemctl",
         "list-units",
@@ -55,10 +56,10 @@ async fn list_units_on_node(run: &Run, node: u32) -> JobResultOnNode {
     let listed = run
         .run_command(systemctl::builtin_command_request(run, format!("list-n{node}"), node, &argv))
         .await;
-    let end = JobResultOnNode::from_result(&listed);
+    let end = NodeResult::from_result(&listed);
     let Some(record) = listed.ok().filter(|record| record.result == "ok") else { return end };
     if record.truncated {
         run.warn(format!("the list of node {node} is not complete"));
     }
-    JobResultOnNode { output: systemctl::parse_unit_list(&record), ..end }
+    NodeResult { output: systemctl::parse_unit_list(&record), ..end }
 }

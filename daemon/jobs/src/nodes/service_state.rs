@@ -1,8 +1,9 @@
 //! `service_state`: reports the state of a service on nodes.
 
-use crate::node_batches::{RollingNodeBatchLimits, run_in_batches};
 use crate::nodes::systemctl;
-use crate::{Job, JobError, Run, node_selector};
+use crate::shared::node_batches::{BatchLimits, run_in_batches};
+use crate::shared::node_selector;
+use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job::declaration::{Declaration, ExecutionMode};
 
@@ -38,5 +39,5 @@ async fn service_state(run: Run) -> Result<Value, JobError> {
         let service = service.clone();
         Box::pin(async move { systemctl::service_state_on_node(&run, node, &service).await }) as _
     };
-    run_in_batches(&run, &nodes, RollingNodeBatchLimits::from_params(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, BatchLimits::from_params(&run, nodes.len()), each).await
 }

@@ -20,7 +20,7 @@ pub(crate) static JOB: Job = Job {
         ],
         locks: systemctl::service_write_locks,
         precheck: systemctl::check_service_params,
-        targets: crate::node_selector::unsuspended_node_targets,
+        targets: crate::shared::node_selector::unsuspended_node_targets,
         ..Declaration::ACT
     },
     run: |run| Box::pin(systemctl::control_service(run, "stop")),

@@ -3,10 +3,11 @@
 //! All service jobs share this module. A unit name is validated before it is put into a command, so
 //! it cannot be an option or a path.
 
-use crate::error::invalid_param;
-use crate::node_batches::{self, JobResultOnNode, RollingNodeBatchLimits, run_in_batches};
-use crate::params::params;
-use crate::{JobError, JobOsCommandRequest, Run, node_selector};
+use crate::framework::error::invalid_param;
+use crate::framework::params::params;
+use crate::shared::node_batches::{self, BatchLimits, NodeResult, run_in_batches};
+use crate::shared::node_selector;
+use crate::{CommandRequest, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::State;
 use tiebeam_core::job::declaration::{Param, ParamType, Params};
@@ -131,10 +132,10 @@ pub(crate) fn builtin_command_request(
     key: String,
     node: u32,
     argv: &[&str],
-) -> JobOsCommandRequest {
+) -> CommandRequest {
     let timeout_s = Args::read(run.params()).timeout_s;
     let argv = argv.iter().map(|argument| (*argument).to_owned()).collect();
-    JobOsCommandRequest { key, node, argv, timeout_s, own: true, ..JobOsCommandRequest::default() }
+    CommandRequest { key, node, argv, timeout_s, own: true, ..CommandRequest::default() }
 }
 
 /// Starts, stops or restarts the service on each node, and reports its resulting state.
@@ -148,7 +149,7 @@ pub(crate) async fn control_service(run: Run, verb: &'static str) -> Result<Valu
         let service = service.clone();
         Box::pin(async move { control_service_on_node(&run, node, &service, verb).await }) as _
     };
-    run_in_batches(&run, &nodes, RollingNodeBatchLimits::from_params(&run, nodes.len()), each).await
+    run_in_batches(&run, &nodes, BatchLimits::from_params(&run, nodes.len()), each).await
 }
 
 /// Declines a job with a deferred start if its node selector now matches a node on which the job
@@ -167,16 +168,11 @@ fn check_service_locked_on_nodes(run: &Run, service: &str, nodes: &[u32]) -> Res
     }
 }
 
-async fn control_service_on_node(
-    run: &Run,
-    node: u32,
-    service: &str,
-    verb: &str,
-) -> JobResultOnNode {
+async fn control_service_on_node(run: &Run, node: u32, service: &str, verb: &str) -> NodeResult {
     let argv = ["systemctl", verb, "--", service];
     let acted =
         run.run_command(builtin_command_request(run, format!("{verb}-n{node}"), node, &argv)).await;
-    let end = JobResultOnNode::from_result(&acted);
+    let end = NodeResult::from_result(&acted);
     if !acted.is_ok_and(|record| ["ok", "failed"].contains(&record.result.as_str())) {
         return end;
     }
@@ -195,7 +191,7 @@ async fn control_service_on_node(
     output["result"] = json!("failed");
     output["output"] = end.output["output"].clone();
     let why = failure_message(&end);
-    JobResultOnNode { output, ..end }.into_failure(why)
+    NodeResult { output, ..end }.into_failure(why)
 }
 
 /// Waits `settle_s` and checks that the started service has not failed. A service that exited
@@ -204,15 +200,15 @@ async fn verify_service_started(
     run: &Run,
     node: u32,
     service: &str,
-    begun: JobResultOnNode,
-) -> JobResultOnNode {
+    begun: NodeResult,
+) -> NodeResult {
     let begun = fail_if_service_failed(begun, service);
     let settle_s = StartArgs::read(run.params()).settle_s;
     if begun.outcome != Outcome::Ok || begun.output["active"] == "inactive" || settle_s == 0 {
         return begun;
     }
     run.clock().sleep(settle_s.saturating_mul(1_000)).await;
-    let restarts = |end: &JobResultOnNode| end.output["restarts"].as_i64();
+    let restarts = |end: &NodeResult| end.output["restarts"].as_i64();
     let mut after =
         fail_if_service_failed(query_unit_state(run, "settled", node, service).await, service);
     if after.outcome == Outcome::Ok && restarts(&after) > restarts(&begun) {
@@ -225,7 +221,7 @@ async fn verify_service_started(
 
 /// Marks the result as failed if the service has failed. That includes a service that is waiting
 /// for an automatic restart, which systemd does not report as `failed`.
-fn fail_if_service_failed(mut after: JobResultOnNode, service: &str) -> JobResultOnNode {
+fn fail_if_service_failed(mut after: NodeResult, service: &str) -> NodeResult {
     let sub = after.output["sub"].as_str().unwrap_or_default();
     if after.output["active"] != "failed" && !sub.starts_with("auto-restart") {
         return after;
@@ -236,7 +232,7 @@ fn fail_if_service_failed(mut after: JobResultOnNode, service: &str) -> JobResul
 
 /// Returns the exit status and the first line of systemctl's output. The remaining lines are only
 /// advice.
-fn failure_message(end: &JobResultOnNode) -> String {
+fn failure_message(end: &NodeResult) -> String {
     let output = end.output["output"].as_str().unwrap_or_default();
     match output.lines().next().map(str::trim) {
         Some(line) if !line.is_empty() => format!("{}: {line}", end.error),
@@ -250,36 +246,31 @@ fn is_unknown_unit(state: &Value) -> bool {
     state["load"] == "not-found" && state["active"] == "inactive"
 }
 
-fn unknown_service_failure(mut after: JobResultOnNode, service: &str) -> JobResultOnNode {
+fn unknown_service_failure(mut after: NodeResult, service: &str) -> NodeResult {
     after.output["result"] = json!("failed");
     after.into_failure(format!("there is no service {service}"))
 }
 
 /// The state of the service on a node; a unit that systemd does not know is a failure.
-pub(crate) async fn service_state_on_node(run: &Run, node: u32, service: &str) -> JobResultOnNode {
+pub(crate) async fn service_state_on_node(run: &Run, node: u32, service: &str) -> NodeResult {
     let state = query_unit_state(run, "state", node, service).await;
     if is_unknown_unit(&state.output) { unknown_service_failure(state, service) } else { state }
 }
 
 /// Queries systemd for the service's state on a node. `key_prefix` is the prefix of the key that
 /// identifies this command within the job.
-async fn query_unit_state(
-    run: &Run,
-    key_prefix: &str,
-    node: u32,
-    service: &str,
-) -> JobResultOnNode {
+async fn query_unit_state(run: &Run, key_prefix: &str, node: u32, service: &str) -> NodeResult {
     let names: Vec<&str> = PROPERTIES.iter().map(|(property, _)| *property).collect();
     let properties = format!("--property={}", names.join(","));
     let argv = ["systemctl", "show", "--no-pager", &properties, "--", service];
     let shown = run
         .run_command(builtin_command_request(run, format!("{key_prefix}-n{node}"), node, &argv))
         .await;
-    let end = JobResultOnNode::from_result(&shown);
+    let end = NodeResult::from_result(&shown);
     let Some(record) = shown.ok().filter(|record| record.result == "ok") else { return end };
     let mut output = parse_unit_state(&record.output);
     output["result"] = json!("ok");
-    JobResultOnNode { output, ..end }
+    NodeResult { output, ..end }
 }
 
 /// Reads `systemctl show`: lines of `Property=value`.

@@ -1,9 +1,9 @@
 //! `plugin_add`: installs an archive from the bucket `plugins`, or replaces an older version.
 
 use super::plugin_list_and_info::{self, plugin_os_user_by_node, schedules_using_jobs};
-use crate::app_config_writes::refuse_sealed_secret_key;
-use crate::params::params;
-use crate::plugin_job_definitions::{jobs_of_plugin, warn_if_plugin_feeds_template};
+use crate::framework::params::params;
+use crate::shared::app_config_writes::refuse_sealed_secret_key;
+use crate::shared::plugin_job_definitions::{jobs_of_plugin, warn_if_plugin_feeds_template};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;

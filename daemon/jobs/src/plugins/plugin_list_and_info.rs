@@ -1,7 +1,7 @@
 //! `plugin_list` and `plugin_info`, and the declarations and lookups that all plug-in management
 //! jobs share.
 
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use futures_util::future::join_all;
 use serde_json::{Map, Value, json};

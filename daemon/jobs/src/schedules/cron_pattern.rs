@@ -1,6 +1,6 @@
 //! Parses a cron pattern, and computes its due times in a time zone.
 
-use crate::params::params;
+use crate::framework::params::params;
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::tz::TimeZone;

@@ -2,7 +2,7 @@
 //! job that has already started.
 
 use super::schedule_config::{self, accessible_schedule_path};
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job::declaration::Declaration;

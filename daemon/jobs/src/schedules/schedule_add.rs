@@ -2,7 +2,7 @@
 
 use super::cron_pattern::{self, CRON, CronPattern, ZONE};
 use super::schedule_config::{self, SECRETS_KEY, ScheduleConfig, all_schedules, name_param};
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::State;

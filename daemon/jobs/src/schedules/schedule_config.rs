@@ -1,6 +1,6 @@
 //! The config entry of a cron schedule, and the access rules for reading and changing it.
 
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::json;

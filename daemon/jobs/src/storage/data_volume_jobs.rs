@@ -1,8 +1,8 @@
 //! The ConfD-compatible jobs on data volumes, which are the directories that hold databases.
 
-use crate::data_volume_access::{self, DataVolumeNodeRequestSender, IGNORED};
-use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
-use crate::params::params;
+use crate::framework::environment::{ChildJobOptions, ChildJobRequest};
+use crate::framework::params::params;
+use crate::shared::data_volume_access::{self, IGNORED, VolumeRequester};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config::path::path;
@@ -85,7 +85,7 @@ pub(crate) static CREATE: Job = Job {
         state_check: |state, _, params| check_volume_name(state, params),
         since_level: feature_level::DATABASES,
         targets: |state, _, params| {
-            crate::node_selector::job_targets_from_nodes(state, params, CreateArgs::nodes)
+            crate::shared::node_selector::job_targets_from_nodes(state, params, CreateArgs::nodes)
         },
         ..Declaration::ACT
     },
@@ -217,7 +217,7 @@ async fn st_volume_create(run: Run) -> Result<Value, JobError> {
     let args = CreateArgs::read(run.params());
     let name = args.name;
     let disk = args.disk;
-    let requester = DataVolumeNodeRequestSender { run: &run, disk, volume: name };
+    let requester = VolumeRequester { run: &run, disk, volume: name };
     let volume = run.memoize_across_reruns("volume", plan_new_volume_config(&requester)).await?;
     data_volume_access::warn_about_ignored_params(&run, CREATE.declaration.params);
     if volume.redundancy == 1 && volume.nodes.len() > 1 {
@@ -234,7 +234,7 @@ async fn st_volume_create(run: Run) -> Result<Value, JobError> {
 }
 
 async fn plan_new_volume_config(
-    requester: &DataVolumeNodeRequestSender<'_>,
+    requester: &VolumeRequester<'_>,
 ) -> Result<DatabaseVolumeConfig, JobError> {
     let run = requester.run;
     let state = run.state();
@@ -288,7 +288,7 @@ async fn st_volume_delete(run: Run) -> Result<Value, JobError> {
     let state = run.state();
     let (name, volume) = data_volume_access::find_volume(&state, run.params(), FIELDS)?;
     decline_if_volume_has_database(&state, &name)?;
-    let requester = DataVolumeNodeRequestSender { run: &run, disk: &volume.disk, volume: &name };
+    let requester = VolumeRequester { run: &run, disk: &volume.disk, volume: &name };
     let with_directory = async {
         let mut nodes = Vec::new();
         // Inspect every member, because a database may have created the volume's directory on nodes

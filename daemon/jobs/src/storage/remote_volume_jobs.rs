@@ -1,8 +1,8 @@
 //! The ConfD-compatible jobs on remote volumes, which are file stores outside the cluster.
 
-use crate::backup_store_lookup::{self, SECTION};
-use crate::data_volume_access::{self, IGNORED};
-use crate::params::params;
+use crate::framework::params::params;
+use crate::shared::backup_store_lookup::{self, SECTION};
+use crate::shared::data_volume_access::{self, IGNORED};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config::path::path;

@@ -2,8 +2,9 @@
 //! the volume's databases wait for a standby.
 
 use super::data_volume_jobs::{FIELDS, SINGLE_VOLUME, VID, VNAME};
-use crate::params::params;
-use crate::{Job, JobError, Run, data_volume_access};
+use crate::framework::params::params;
+use crate::shared::data_volume_access;
+use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config::path::path;
 use tiebeam_core::database_failover::SECTION;

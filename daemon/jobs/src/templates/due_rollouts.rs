@@ -1,8 +1,8 @@
 //! Decides from the replicated state which templates need a rollout to their nodes, and which
 //! unconfirmed config changes must be reverted because their rollout failed.
 
-use crate::node_selector::{is_suspended_in_state, nodes_matching_any};
-use crate::template_changes::input_digests;
+use crate::shared::node_selector::{is_suspended_in_state, nodes_matching_any};
+use crate::shared::template_changes::input_digests;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -7,7 +7,7 @@ pub(crate) mod template_list;
 pub(crate) mod template_set;
 pub(crate) mod template_wait;
 
-use crate::params::params;
+use crate::framework::params::params;
 use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::templates::{Template, all_templates, find_template};
 use tiebeam_core::{State, feature_level};

@@ -1,9 +1,9 @@
 //! Runs one step of a rollout on one node.
 
 use super::{name_param, template_apply};
-use crate::environment_traits::{OfflineWait, TemplateRolloutStepRequest};
-use crate::node_batches::{JobResultOnNode, failed_command_last_line};
-use crate::{JobError, JobOsCommandRequest, Run};
+use crate::framework::environment::{OfflineWait, RolloutRequest};
+use crate::shared::node_batches::{NodeResult, failed_command_last_line};
+use crate::{CommandRequest, JobError, Run};
 use serde::Deserialize;
 use serde_json::Value;
 use std::time::Duration;
@@ -41,7 +41,7 @@ pub(super) struct Failure {
 
 pub(super) type StepResult = Result<TemplateRolloutStepResult, Failure>;
 
-fn request(run: &Run, node: u32, step: TemplateRolloutStep, key: &str) -> JobOsCommandRequest {
+fn request(run: &Run, node: u32, step: TemplateRolloutStep, key: &str) -> CommandRequest {
     let (timeout_s, wait) = match step {
         TemplateRolloutStep::Install => (INSTALL_TIMEOUT_S, &INSTALL_WAIT),
         TemplateRolloutStep::Restore => (RESTORE_TIMEOUT_S, &RESTORE_WAIT),
@@ -51,23 +51,23 @@ fn request(run: &Run, node: u32, step: TemplateRolloutStep, key: &str) -> JobOsC
     let force = template_apply::Args::read(run.params()).force;
     // Below that level, State would not note that a skipped node must catch up.
     let may_skip = run.state().feature_level >= SITE_SAFETY;
-    JobOsCommandRequest {
+    CommandRequest {
         key: key.to_owned(),
         node,
         timeout_s,
         offline_wait: may_skip.then_some(wait),
-        template: Some(Box::new(TemplateRolloutStepRequest { name, step, force })),
+        template: Some(Box::new(RolloutRequest { name, step, force })),
         terms: DeviceCommandExecutionFlags {
             restores: step == TemplateRolloutStep::Restore,
             ..Default::default()
         },
-        ..JobOsCommandRequest::default()
+        ..CommandRequest::default()
     }
 }
 
 /// Runs a command, and records if its node went silent. A new master must take the same way through
 /// the job, even if the node has reported meanwhile.
-async fn run_command(run: &Run, request: JobOsCommandRequest) -> Result<CommandRecord, JobError> {
+async fn run_command(run: &Run, request: CommandRequest) -> Result<CommandRecord, JobError> {
     let marker = format!("silent/{}", request.key);
     let command = run.run_command(request);
     if let Some(Value::String(why)) = run.environment().recorded_value(&marker) {
@@ -85,7 +85,7 @@ async fn run_once(run: &Run, node: u32, step: TemplateRolloutStep, label: &str) 
     let request = request(run, node, step, &key);
     let may_skip = request.offline_wait.is_some();
     let ended = run_command(run, request).await;
-    let JobResultOnNode { outcome, error, .. } = JobResultOnNode::from_result(&ended);
+    let NodeResult { outcome, error, .. } = NodeResult::from_result(&ended);
     let only_renders = matches!(step, TemplateRolloutStep::Prepare | TemplateRolloutStep::Diff);
     let is_untouched = match ended {
         Err(JobError::NotRun(_)) => step != TemplateRolloutStep::Restore,

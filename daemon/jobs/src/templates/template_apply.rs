@@ -4,9 +4,11 @@
 
 use super::step::{Failure, StepResult, run_step};
 use super::{NAME, find_template_from_params, name_param};
-use crate::node_selector::{self, format_nodes, nodes_matching_any};
-use crate::params::params;
-use crate::template_changes::{input_digests, result_name, templates_sharing_a_node, warn_by_text};
+use crate::framework::params::params;
+use crate::shared::node_selector::{self, format_nodes, nodes_matching_any};
+use crate::shared::template_changes::{
+    input_digests, result_name, templates_sharing_a_node, warn_by_text,
+};
 use crate::{Job, JobError, Run};
 use futures_util::future::join_all;
 use serde_json::{Map, Value, json};

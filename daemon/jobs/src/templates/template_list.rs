@@ -1,8 +1,8 @@
 //! `template_list`: lists the templates, each with its last rollout and the rendered files that
 //! were changed locally on a node (drift).
 
-use crate::node_selector::nodes_matching_any;
-use crate::template_changes::input_digests;
+use crate::shared::node_selector::nodes_matching_any;
+use crate::shared::template_changes::input_digests;
 use crate::{Job, Run};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeSet;

@@ -2,13 +2,14 @@
 //! render files.
 
 use super::{NAME, find_template_from_params, name_param};
-use crate::node_selector::{self, NODES_HELP};
-use crate::params::{Strings, params};
-use crate::template_changes::node_work::dialect;
-use crate::template_changes::{
+use crate::framework::params::{Strings, params};
+use crate::shared::node_selector::{self, NODES_HELP};
+use crate::shared::plugin_job_definitions;
+use crate::shared::template_changes::node_work::dialect;
+use crate::shared::template_changes::{
     check_files_are_free, dropped_files, warn_that_files_stay, with_config,
 };
-use crate::{Job, JobError, Run, plugin_job_definitions};
+use crate::{Job, JobError, Run};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

@@ -1,9 +1,9 @@
 //! `template_wait`: waits for the rollouts that a change has caused, and fails with them.
 
 use super::template_list::stale_nodes;
-use crate::node_selector::format_nodes;
-use crate::params::params;
-use crate::template_changes::{
+use crate::framework::params::params;
+use crate::shared::node_selector::format_nodes;
+use crate::shared::template_changes::{
     changed_templates, input_digests, warn_of_manual_template, with_config,
 };
 use crate::{Job, JobError, Run};

@@ -1,7 +1,7 @@
 //! Tests of jobs that run commands on nodes: node selection, order and results.
 
 use super::cluster::{Cluster, command_record, parse_path};
-use crate::error::JobError;
+use crate::framework::error::JobError;
 use serde_json::{Value, json};
 use tiebeam_core::job::call_validation::check_params;
 use tiebeam_core::job::path_lock::PathLock;

@@ -1,7 +1,7 @@
 //! Tests of the device registry's rules, and of how `device_power` handles each response.
 
 use super::cluster::{Cluster, command_record};
-use crate::{JobError, JobOsCommandRequest};
+use crate::{CommandRequest, JobError};
 use serde_json::{Value, json};
 use tiebeam_core::{Job, device_action_state, feature_level, fixture};
 use tiebeam_devices::check_kind::DeviceCheckKind;
@@ -158,5 +158,5 @@ fn the_polled_power_state_decides_the_outcome_and_reruns_match() {
 fn a_command_without_an_act_serializes_as_in_the_first_release() {
     let released = json!({"key": "", "node": 0, "argv": [], "user": null, "cwd": null, "env": {},
         "stdin": "", "timeout_s": 0, "output_bytes_max": null, "own": false});
-    assert_eq!(json!(JobOsCommandRequest::default()), released);
+    assert_eq!(json!(CommandRequest::default()), released);
 }

@@ -1,18 +1,16 @@
 //! A fake environment for job tests, with scripted command results and an in-memory history.
 
-use crate::JobOsCommandRequest;
-use crate::environment_traits::{
-    ChildJobRequest, ClusterAccessForJobs, CommandAccessForJobs, CryptoOperationsForJobs,
-    DerivedSecretHashAndNonce, DeviceAccessForJobs, HistoryAccessForJobs, JobClock, SealedSecret,
-    ServerCertificateValidationRequest, SupportArchiveRequest, ValidatedTlsCertificateChain,
-    WrittenSupportArchive, stub,
+use crate::CommandRequest;
+use crate::framework::environment::{
+    CertificateCheck, ChildJobRequest, Clock, Cluster, Commands, DerivedSecret, Devices, History,
+    SealedSecret, Secrets, SupportArchiveRequest, ValidChain, WrittenSupportArchive, stub,
 };
-use crate::error::JobError;
-use crate::node_facts::NodeFacts;
+use crate::framework::error::JobError;
 use crate::reader::{
     ConfigChangeQuery, HistoryReadFn, HistoryScanCoverage, JobHistoryReader, RecordVisitor,
     ScannedHistoryRecord, TimelineScanFilter,
 };
+use crate::shared::node_facts::NodeFacts;
 use futures_util::future::{BoxFuture, ready};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -39,7 +37,7 @@ pub(super) struct FakeJobEnvironment {
     /// Scripted command results by key. All other commands succeed.
     script: Mutex<BTreeMap<String, Result<CommandRecord, JobError>>>,
     /// Requested commands, in order.
-    requests: Mutex<Vec<JobOsCommandRequest>>,
+    requests: Mutex<Vec<CommandRequest>>,
     /// Queued probe results. Each survey returns the next one for its first device.
     pub findings: Mutex<VecDeque<DeviceCheckReport>>,
     /// The running job's entry in `State`, for job functions that read it.
@@ -82,7 +80,7 @@ impl FakeJobEnvironment {
         self.script.lock().unwrap().insert(key.to_owned(), end);
     }
 
-    pub fn take_requests(&self) -> Vec<JobOsCommandRequest> {
+    pub fn take_requests(&self) -> Vec<CommandRequest> {
         std::mem::take(&mut self.requests.lock().unwrap())
     }
 
@@ -91,7 +89,7 @@ impl FakeJobEnvironment {
     }
 }
 
-fn success_record(request: &JobOsCommandRequest) -> CommandRecord {
+fn success_record(request: &CommandRequest) -> CommandRecord {
     let output = match request.argv.get(1).map(String::as_str) {
         Some("show") => "Id=x.service\nLoadState=loaded\nActiveState=active\nSubState=running\n",
         Some("list-units") => "x.service loaded active running The service x\n",
@@ -138,27 +136,27 @@ impl JobHistoryReader for FakeJobEnvironment {
 }
 
 impl stub::StubJobEnvironment for FakeJobEnvironment {
-    fn commands(&self) -> &dyn CommandAccessForJobs {
+    fn commands(&self) -> &dyn Commands {
         self
     }
 
-    fn clock(&self) -> &dyn JobClock {
+    fn clock(&self) -> &dyn Clock {
         self
     }
 
-    fn secrets(&self) -> &dyn CryptoOperationsForJobs {
+    fn secrets(&self) -> &dyn Secrets {
         self
     }
 
-    fn history(&self) -> &dyn HistoryAccessForJobs {
+    fn history(&self) -> &dyn History {
         self
     }
 
-    fn cluster(&self) -> &dyn ClusterAccessForJobs {
+    fn cluster(&self) -> &dyn Cluster {
         self
     }
 
-    fn devices(&self) -> &dyn DeviceAccessForJobs {
+    fn devices(&self) -> &dyn Devices {
         self
     }
 
@@ -203,7 +201,7 @@ impl stub::StubJobEnvironment for FakeJobEnvironment {
 impl stub::StubCommands for FakeJobEnvironment {
     fn run_command(
         &self,
-        request: JobOsCommandRequest,
+        request: CommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
         let scripted = self.script.lock().unwrap().get(&request.key).cloned();
         let end = scripted.unwrap_or_else(|| Ok(success_record(&request)));
@@ -257,21 +255,18 @@ impl stub::StubSecrets for FakeJobEnvironment {
         Ok(SealedSecret { text: format!("sealed {}", sha256_hex(&value.to_string())), digest })
     }
 
-    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecretHashAndNonce {
+    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret {
         let hash = sha256_hex(&format!("{purpose} of {subject}"));
-        DerivedSecretHashAndNonce { hash, nonce: "nonce".to_owned() }
+        DerivedSecret { hash, nonce: "nonce".to_owned() }
     }
 
-    fn check_certificate(
-        &self,
-        offer: &ServerCertificateValidationRequest,
-    ) -> Result<ValidatedTlsCertificateChain, JobError> {
+    fn check_certificate(&self, offer: &CertificateCheck) -> Result<ValidChain, JobError> {
         if offer.names != ["127.0.0.11", "127.0.0.12", "127.0.0.13"] {
             return Err(JobError::Failed(format!("the names are {:?}", offer.names)));
         }
         let warnings = vec!["it expires soon".to_owned()];
         let chain = offer.cert.clone();
-        Ok(ValidatedTlsCertificateChain { facts: json!({"subject": "CN=x"}), warnings, chain })
+        Ok(ValidChain { facts: json!({"subject": "CN=x"}), warnings, chain })
     }
 
     fn certificates(&self) -> Value {

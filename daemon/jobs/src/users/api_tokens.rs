@@ -1,7 +1,7 @@
 //! `token_create`, `token_list` and `token_revoke`: manage the API tokens with which programs log
 //! in.
 
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run, users};
 use serde_json::{Value, json};
 use tiebeam_core::access::api_tokens::{ApiToken, ID_DIGITS, PREFIX};

@@ -1,7 +1,7 @@
 //! `group_delete`: deletes a group.
 
-use crate::error::list_some;
-use crate::params::params;
+use crate::framework::error::list_some;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run, users};
 use serde_json::Value;
 use tiebeam_core::config::path::path;

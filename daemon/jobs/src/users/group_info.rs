@@ -1,6 +1,6 @@
 //! `group_info`: shows a group.
 
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run, users};
 use serde_json::{Value, json};
 use tiebeam_core::job::declaration::Declaration;

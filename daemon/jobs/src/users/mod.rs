@@ -18,8 +18,8 @@ pub mod user_list;
 pub mod user_modify;
 pub mod user_passwd;
 
-use crate::error::invalid_param;
-use crate::params::{Strings, params};
+use crate::framework::error::invalid_param;
+use crate::framework::params::{Strings, params};
 use crate::{JobError, Run};
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};

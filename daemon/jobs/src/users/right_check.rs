@@ -1,7 +1,7 @@
 //! `right_check`: reports whether a user may run a job, and by which rule.
 
-use crate::error::invalid_param;
-use crate::params::params;
+use crate::framework::error::invalid_param;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run, users};
 use serde_json::{Map, Value, json};
 use tiebeam_core::State;

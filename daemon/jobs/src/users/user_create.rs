@@ -1,6 +1,6 @@
 //! `user_create`: creates a user.
 
-use crate::params::{Strings, params};
+use crate::framework::params::{Strings, params};
 use crate::{Job, JobError, Run, users};
 use serde_json::{Value, json};
 use tiebeam_core::config::tree::TreeNode;

@@ -1,7 +1,8 @@
 //! `user_delete`: deletes a user.
 
-use crate::params::params;
-use crate::{Job, JobError, Run, leavers, users};
+use crate::framework::params::params;
+use crate::shared::leavers;
+use crate::{Job, JobError, Run, users};
 use serde_json::Value;
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::raft_proposal::PlannedStateWrite;

@@ -3,7 +3,7 @@
 //! This job is not in the catalogue. The RPC method `user_init` runs it as the affected user, who
 //! cannot log in yet.
 
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run, users};
 use serde_json::Value;
 use sha2::{Digest, Sha256};

@@ -1,8 +1,9 @@
 //! `user_modify`: changes a user's groups, keys or login.
 
-use crate::error::invalid_param;
-use crate::params::{Strings, params};
-use crate::{Job, JobError, Run, leavers, users};
+use crate::framework::error::invalid_param;
+use crate::framework::params::{Strings, params};
+use crate::shared::leavers;
+use crate::{Job, JobError, Run, users};
 use serde_json::{Value, json};
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_proto::RpcError;

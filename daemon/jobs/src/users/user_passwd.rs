@@ -1,6 +1,6 @@
 //! `user_passwd`: sets a user's password.
 
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{Job, JobError, Run, users};
 use serde_json::Value;
 use tiebeam_core::job::declaration::{Declaration, Redaction};

@@ -16,9 +16,7 @@ use tiebeam_core::State;
 use tiebeam_core::config::path::path;
 use tiebeam_core::config::{self, general_settings};
 use tiebeam_jobs::JobError;
-use tiebeam_jobs::environment_traits::{
-    ServerCertificateValidationRequest, ValidatedTlsCertificateChain,
-};
+use tiebeam_jobs::framework::environment::{CertificateCheck, ValidChain};
 use tiebeam_proto::report;
 use tiebeamd_front::tls_config::{ClientCertMode, ClientListenerTlsConfig};
 
@@ -247,8 +245,8 @@ const FOREIGN_CA_WARNING: &str = "\
 /// The certificate is invalid. The message names the offending parameter.
 pub fn validate_certificate(
     engine: &Engine,
-    offer: &ServerCertificateValidationRequest,
-) -> Result<ValidatedTlsCertificateChain, JobError> {
+    offer: &CertificateCheck,
+) -> Result<ValidChain, JobError> {
     let key = Secret::new(offer.key.clone());
     let now = crate::local::wall_clock::wall_now();
     let names = &offer.names;
@@ -287,7 +285,7 @@ pub fn validate_certificate(
         warnings.push(FOREIGN_CA_WARNING.to_owned());
     }
     warnings.extend(missing_issuer_warning(engine, &chain, offer.ca.as_deref()));
-    Ok(ValidatedTlsCertificateChain { facts: certificate_to_json(&summary), warnings, chain })
+    Ok(ValidChain { facts: certificate_to_json(&summary), warnings, chain })
 }
 
 /// The warning for a certificate that comes without its issuer's certificate. A certificate issued

@@ -19,7 +19,7 @@ use tiebeam_core::State;
 use tiebeam_core::config::size_limit;
 use tiebeam_core::replicated_state::{HistoryChainEnds, HistoryDigestChainHead, Member};
 use tiebeam_jobs::JobError;
-use tiebeam_jobs::node_facts::NodeFacts;
+use tiebeam_jobs::shared::node_facts::NodeFacts;
 use tiebeam_proto::chain::to_text as text_of;
 use tiebeam_proto::limits::CONFIG_LIMITS;
 use tiebeam_proto::record::Archived;

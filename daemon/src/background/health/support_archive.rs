@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_jobs::JobError;
-use tiebeam_jobs::environment_traits::{SupportArchiveRequest, WrittenSupportArchive};
+use tiebeam_jobs::framework::environment::{SupportArchiveRequest, WrittenSupportArchive};
 use tiebeam_proto::time::Time;
 use tiebeamd_store::durable_file::{self, DurableFileWriteError};
 use tiebeamd_store::history::{History, HistoryRecordIndexFields};

@@ -33,7 +33,7 @@ use tiebeam_core::membership::{AutomaticMemberStatusChange, MemberChange, RaftId
 use tiebeam_core::raft_proposal::{Body, RaiseFeatureLevelProposal};
 use tiebeam_core::replicated_state::Member;
 use tiebeam_core::{State, feature_level};
-use tiebeam_jobs::node_facts::NodeFacts;
+use tiebeam_jobs::shared::node_facts::NodeFacts;
 use tokio::task::JoinHandle;
 
 /// The loop also polls, because a lost message or an unresponsive member causes no event.

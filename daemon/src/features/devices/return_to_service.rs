@@ -4,7 +4,7 @@
 use crate::features::DueJob;
 use serde_json::json;
 use tiebeam_core::State;
-use tiebeam_jobs::environment_traits::TaskKind;
+use tiebeam_jobs::framework::environment::TaskKind;
 
 pub(super) struct JobHold {
     device: String,

@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tiebeam_core::public_url::WebConsolePublicUrl;
 use tiebeam_devices::check_result::sanitize_line;
-use tiebeam_jobs::job_affected_resources::{JobAffectedResources, is_firmware_plan};
+use tiebeam_jobs::shared::affected_resources::{AffectedResources, is_firmware_plan};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::checkpoint::SignedCheckpoint;
 use tiebeam_proto::record::JobRecord;
@@ -98,7 +98,7 @@ impl Notification {
     }
 
     pub fn for_job(engine: &Engine, index: u64, record: &JobRecord) -> Notification {
-        let subject = JobAffectedResources::from_record(record);
+        let subject = AffectedResources::from_record(record);
         let data = json!({
             "job": record.job,
             "name": record.name,

@@ -4,7 +4,7 @@ use super::delivery_error::{DeliveryError, DeliveryErrorKind};
 use crate::engine::Engine;
 use crate::engine::background_task_errors::TaskLastErrorHandle;
 use std::time::{Duration, Instant};
-use tiebeam_jobs::environment_traits::TaskKind;
+use tiebeam_jobs::framework::environment::TaskKind;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::timeline::Seen;
 use tiebeamd_store::history::HistoryFilter;

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use tiebeam_core::State;
 use tiebeam_core::templates::NodeConfigFileTemplate;
 use tiebeam_executor::job_function_driver::state_visible_to_job;
-use tiebeam_jobs::environment_traits::{NodeWork, TemplateRolloutStepRequest};
+use tiebeam_jobs::framework::environment::{NodeWork, RolloutRequest};
 use tiebeam_proto::rollout::TemplateRolloutStep;
 use tiebeamd_host::managed_files::{
     self, ManagedFileSpec, PostInstallVoterReachabilityCheck, TemplateHookCommand,
@@ -180,7 +180,7 @@ pub(crate) fn preview_input(
 
 pub(crate) fn prepare(
     engine: &Engine,
-    command: &TemplateRolloutStepRequest,
+    command: &RolloutRequest,
     start: &mut CommandStartRequest,
 ) -> Result<(), SetupError> {
     use SetupError::Failed;

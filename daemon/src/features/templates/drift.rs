@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::templates::{SECTION, rollout_lock};
-use tiebeam_jobs::template_changes::node_work::template_on_node;
+use tiebeam_jobs::shared::template_changes::node_work::template_on_node;
 use tiebeamd_host::managed_files::install_record::{
     FOLDER, LockedTemplateInstallRecordDir, owned_paths,
 };

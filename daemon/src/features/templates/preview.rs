@@ -9,7 +9,7 @@ use std::io;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_jobs::environment_traits::NodeWork;
+use tiebeam_jobs::framework::environment::NodeWork;
 use tiebeam_proto::rollout::TemplateRolloutStepResult;
 use tiebeamd_host::managed_files::{SUBCOMMAND, TemplateRolloutSubprocessInput};
 use tokio::io::AsyncWriteExt;

@@ -16,7 +16,7 @@ use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_history::index_fields::add_unindexed_fields;
 use tiebeam_history::job_counts::GroupedJobCounts;
 use tiebeam_history::search_request::JobListingOptions;
-use tiebeam_jobs::job_affected_resources;
+use tiebeam_jobs::shared::affected_resources;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{Outcome, RpcError, Stage, canonical};
@@ -253,8 +253,8 @@ fn add_unindexed_summary_fields(
     listing: JobListingOptions,
 ) {
     if listing.has_details {
-        job_affected_resources::add_subject_fields(summary, record);
-        if let Some(error) = job_affected_resources::short_error(record) {
+        affected_resources::add_subject_fields(summary, record);
+        if let Some(error) = affected_resources::short_error(record) {
             summary["error"] = json!(error);
         }
     }

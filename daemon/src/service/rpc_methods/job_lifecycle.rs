@@ -413,7 +413,7 @@ async fn job_info(
         }
     }
     child_job_fields::add_parent_fields(&mut info, &record);
-    tiebeam_jobs::job_affected_resources::add_subject_fields(&mut info, &record);
+    tiebeam_jobs::shared::affected_resources::add_subject_fields(&mut info, &record);
     let children = child_job_fields::live_child_summaries(&engine, &state, id);
     if !children.is_empty() {
         info["parts"] = json!(children);

@@ -2,7 +2,7 @@
 
 use super::action_params::DeviceActionParams;
 use crate::devices::probe_requests;
-use crate::{JobError, JobOsCommandRequest, Run};
+use crate::{CommandRequest, JobError, Run};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -312,7 +312,7 @@ impl<'a> DeviceActionContext<'a> {
             };
         match self
             .run
-            .run_command(JobOsCommandRequest {
+            .run_command(CommandRequest {
                 node,
                 terms: policy,
                 ..self.build_command_request(key, step)
@@ -336,7 +336,7 @@ impl<'a> DeviceActionContext<'a> {
         }
     }
 
-    fn build_command_request(&self, key: &str, mut to: DeviceActionRequest) -> JobOsCommandRequest {
+    fn build_command_request(&self, key: &str, mut to: DeviceActionRequest) -> CommandRequest {
         if let DeviceActionRequest::Program { words, .. } = &mut to {
             let reason = self.current_job().ok().and_then(|job| job.record.reason.clone());
             words.insert("reason".to_owned(), reason.unwrap_or_default());
@@ -346,11 +346,6 @@ impl<'a> DeviceActionContext<'a> {
         let logins = self.registry.credentials_by_names(to.required_credential_names(&target));
         let timeout_s = to.time_limit_s();
         let act = Some(Box::new(PreparedDeviceRequest { target, logins, to, grant: None }));
-        JobOsCommandRequest {
-            key: key.to_owned(),
-            act,
-            timeout_s,
-            ..JobOsCommandRequest::default()
-        }
+        CommandRequest { key: key.to_owned(), act, timeout_s, ..CommandRequest::default() }
     }
 }

@@ -3,8 +3,8 @@
 use crate::JobError;
 use crate::devices::access_rights::CallerDevicePermits;
 use crate::devices::{device_power, device_reboot, device_run, shared_params};
-use crate::node_batches::{self, RollingNodeBatchLimits};
-use crate::params::{Strings, params};
+use crate::framework::params::{Strings, params};
+use crate::shared::node_batches::{self, BatchLimits};
 use tiebeam_core::device_action_state::{self, ActionOnDevice, PermitsCoveringJob};
 use tiebeam_core::job::declaration::{Caller, Declaration, Param, ParamType, Params};
 use tiebeam_core::job::path_lock::PathLock;
@@ -123,7 +123,7 @@ impl DeviceActionParams {
     pub fn parse(params: &Params) -> Result<DeviceActionParams, RpcError> {
         let args = SharedArgs::read(params);
         if args.batch.is_some()
-            && RollingNodeBatchLimits::parse_size(args.batch.unwrap_or_default(), 1).is_none()
+            && BatchLimits::parse_size(args.batch.unwrap_or_default(), 1).is_none()
         {
             return Err(RpcError::invalid(
                 "batch",

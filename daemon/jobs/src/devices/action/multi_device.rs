@@ -4,8 +4,8 @@
 use super::action_params;
 use super::action_params::{DURATION_MAX_S, DeviceActionParams};
 use super::child_jobs::{Rollout, Window};
-use crate::environment_traits::{ChildJobOptions, ChildJobRequest};
-use crate::node_batches::RollingNodeBatchLimits;
+use crate::framework::environment::{ChildJobOptions, ChildJobRequest};
+use crate::shared::node_batches::BatchLimits;
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -110,8 +110,7 @@ pub(crate) async fn run_on_many_devices(
     };
     let [others, members] = run.memoize_across_reruns("order", order).await?;
     let count = others.len() + members.len();
-    let RollingNodeBatchLimits { size, mut failures_max } =
-        RollingNodeBatchLimits::from_params(run, count);
+    let BatchLimits { size, mut failures_max } = BatchLimits::from_params(run, count);
     if args.stop_after_failures.is_none() && call.is_restart() && count > LARGE_RESTART_LIMIT.0 {
         failures_max = LARGE_RESTART_LIMIT.1;
     }

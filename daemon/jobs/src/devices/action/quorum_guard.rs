@@ -4,8 +4,8 @@
 use super::action_context::DeviceActionContext;
 use super::action_params::ParsedDeviceAction;
 use crate::JobError;
-use crate::database_switchover::NodeDatabaseEvacuation;
-use crate::node_facts::Machine;
+use crate::shared::database_switchover::Evacuation;
+use crate::shared::node_facts::Machine;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use tiebeam_core::State;
@@ -29,12 +29,10 @@ pub(crate) fn affected_cluster_node(machine: &DeviceActionContext<'_>) -> Option
     machine.device.entry.node.filter(|_| machine.call.is_disruptive()).filter(is_member)
 }
 
-fn database_evacuation_for_device<'a>(
-    machine: &DeviceActionContext<'a>,
-) -> Option<NodeDatabaseEvacuation<'a>> {
+fn database_evacuation_for_device<'a>(machine: &DeviceActionContext<'a>) -> Option<Evacuation<'a>> {
     let node = affected_cluster_node(machine)?;
     let remedy = (!machine.call.is_forced).then_some("bring a standby back, or use db_stop");
-    Some(NodeDatabaseEvacuation { run: machine.run, node, stops_instances: true, remedy })
+    Some(Evacuation { run: machine.run, node, stops_instances: true, remedy })
 }
 
 /// Declines the job if a database would take no writes while the device is down. Returns the names

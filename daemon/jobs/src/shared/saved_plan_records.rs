@@ -1,7 +1,7 @@
 //! Looks up a plan in the job history by the id of the job that created it. A plan is either a
 //! saved dry run or a firmware update plan.
 
-use crate::environment_traits::HistoryAccessForJobs;
+use crate::framework::environment::History;
 use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_proto::Outcome;
@@ -16,7 +16,7 @@ pub(crate) const FIRMWARE_APPLY_PARAMS: [&str; 7] =
 
 /// Returns the record of job `id` if that job succeeded and was a dry run or created a firmware
 /// update plan.
-pub fn find_plan(history: &dyn HistoryAccessForJobs, id: &str) -> Option<Arc<JobRecord>> {
+pub fn find_plan(history: &dyn History, id: &str) -> Option<Arc<JobRecord>> {
     let is_plan = |record: &Arc<JobRecord>| record.mode == Mode::DryRun || is_firmware_plan(record);
     history.job_record(id).filter(|record| record.outcome == Some(Outcome::Ok)).filter(is_plan)
 }

@@ -2,8 +2,8 @@
 
 use super::{changed_templates, result_name, warn_by_text, with_config};
 use crate::Run;
-use crate::environment_traits::NodeWork;
-use crate::node_selector::{is_suspended_in_state, nodes_matching_any};
+use crate::framework::environment::NodeWork;
+use crate::shared::node_selector::{is_suspended_in_state, nodes_matching_any};
 use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
 use tiebeam_core::templates::{SECTION, Template, find_template};

@@ -2,7 +2,7 @@
 //! waits for the instances. Jobs on nodes and devices use it too, so it is outside the `database`
 //! module.
 
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{JobError, Run};
 use tiebeam_core::database_failover::{DatabaseFailoverStep, DatabaseFailoverStepProposal};
 use tiebeam_databases::database_config::ResolvedDatabase;
@@ -15,7 +15,7 @@ params! { struct SharedArgs {
     timeout: Option<u64> = optional(Int);
 }}
 
-pub(crate) struct JobDatabaseHandle<'a> {
+pub(crate) struct DatabaseHandle<'a> {
     pub run: &'a Run,
     pub name: String,
     pub id: String,
@@ -23,23 +23,18 @@ pub(crate) struct JobDatabaseHandle<'a> {
     timeout_s: u64,
 }
 
-impl<'a> JobDatabaseHandle<'a> {
-    pub(crate) fn new(run: &'a Run, database: &ResolvedDatabase) -> JobDatabaseHandle<'a> {
+impl<'a> DatabaseHandle<'a> {
+    pub(crate) fn new(run: &'a Run, database: &ResolvedDatabase) -> DatabaseHandle<'a> {
         let name = database.name.clone();
-        JobDatabaseHandle {
-            run,
-            name,
-            id: database.config.id.clone(),
-            timeout_s: TIMEOUT_DEFAULT_S,
-        }
+        DatabaseHandle { run, name, id: database.config.id.clone(), timeout_s: TIMEOUT_DEFAULT_S }
     }
 
-    pub(crate) fn with_timeout_s(self, timeout_s: u64) -> JobDatabaseHandle<'a> {
-        JobDatabaseHandle { timeout_s, ..self }
+    pub(crate) fn with_timeout_s(self, timeout_s: u64) -> DatabaseHandle<'a> {
+        DatabaseHandle { timeout_s, ..self }
     }
 
     /// Takes the timeout from the job's parameter `timeout`. 0 means the default.
-    pub(crate) fn with_timeout_param(self) -> JobDatabaseHandle<'a> {
+    pub(crate) fn with_timeout_param(self) -> DatabaseHandle<'a> {
         let given_s = SharedArgs::read(self.run.params()).timeout;
         let timeout_s = given_s.filter(|seconds| *seconds > 0).unwrap_or(self.timeout_s);
         self.with_timeout_s(timeout_s)

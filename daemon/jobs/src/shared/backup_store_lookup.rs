@@ -1,7 +1,7 @@
 //! Looks up the remote volumes (directories or S3 buckets) that store database backups, and lists
 //! their contents. Shared by the `storage` and `database` jobs.
 
-use crate::data_volume_access::{DataVolumeNodeRequestSender, is_online};
+use super::data_volume_access::{VolumeRequester, is_online};
 use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -62,8 +62,8 @@ pub(crate) fn choose_pgbackrest_node(run: &Run) -> u32 {
 /// Returns a client that asks nodes to run operations on a backup store (a remote directory or S3
 /// bucket). It reuses the client type for local data volumes. The fields `disk` and `volume` are
 /// empty, because backup store operations use no local volume.
-pub(crate) fn backup_store_client(run: &Run) -> DataVolumeNodeRequestSender<'_> {
-    DataVolumeNodeRequestSender { run, disk: "", volume: "" }
+pub(crate) fn backup_store_client(run: &Run) -> VolumeRequester<'_> {
+    VolumeRequester { run, disk: "", volume: "" }
 }
 
 /// Asks `node` to list the backups on the remote volume `volume`. The outer error means that the

@@ -1,8 +1,8 @@
 //! Derives one node's part of a rollout from State.
 
 use super::input_digests;
-use crate::environment_traits::NodeWork;
-use crate::node_selector::nodes_matching_any;
+use crate::framework::environment::NodeWork;
+use crate::shared::node_selector::nodes_matching_any;
 use serde_json::{Value, json};
 use tiebeam_core::templates::{Template, all_templates, find_template};
 use tiebeam_core::{ConfigTree, State, feature_level};

@@ -7,9 +7,9 @@
 #[cfg(any(test, feature = "stub"))]
 pub mod stub;
 
-use crate::error::JobError;
-use crate::node_facts::NodeFacts;
+use super::error::JobError;
 use crate::reader::HistoryReadFn;
+use crate::shared::node_facts::NodeFacts;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -39,7 +39,7 @@ use tiebeam_proto::timeline::Seen;
 
 /// A request to run a command on a node.
 #[derive(Clone, Debug, PartialEq, Default, serde::Serialize, serde::Deserialize)]
-pub struct JobOsCommandRequest {
+pub struct CommandRequest {
     /// The key that identifies the command, such as `run-n12` or `restart-n11`. The key must be
     /// unique within the job. It must not come from a counter, because a rerun of the job function
     /// must produce the same key.
@@ -86,7 +86,7 @@ pub struct JobOsCommandRequest {
     pub plugin: Option<Box<PluginRunRequest>>,
     /// A step of a template's rollout to perform instead of running `argv`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub template: Option<Box<TemplateRolloutStepRequest>>,
+    pub template: Option<Box<RolloutRequest>>,
     /// The execution flags of a device request, such as whether it may still be sent after its
     /// deadline. They are stored in the raft log entry that is written before the command runs.
     /// They are left out of the digest that detects a command key being reused with other
@@ -125,7 +125,7 @@ pub struct PluginRunRequest {
 /// A request to run one step of a template's rollout on a node. The node reads the template and its
 /// values from the config revision at which the job started.
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
-pub struct TemplateRolloutStepRequest {
+pub struct RolloutRequest {
     pub name: String,
     pub step: tiebeam_proto::rollout::TemplateRolloutStep,
     pub force: bool,
@@ -158,7 +158,7 @@ const COMMON_VALUES: [&str; 6] = ["true", "false", "yes", "no", "on", "off"];
 /// A number with up to this many digits, such as a port, is not treated as a secret.
 const NUMBER_DIGITS_MAX: usize = 5;
 
-impl JobOsCommandRequest {
+impl CommandRequest {
     /// The values of the variables that are redacted from the command's output.
     pub fn secret_env_values(&self) -> impl Iterator<Item = &str> {
         let others = self.env.iter().filter(|(name, _)| !self.env_public.contains(name));
@@ -187,7 +187,7 @@ pub struct SealedSecret {
 /// Describes a secret, such as a one-time password, that the daemon derives from the cluster key
 /// and a per-job nonce. Only the secret's hash and that nonce are stored, never the secret itself.
 #[derive(Clone, Debug)]
-pub struct DerivedSecretHashAndNonce {
+pub struct DerivedSecret {
     /// The hex SHA-256 of the secret. The replicated state stores this hash, and `user_init` checks
     /// a one-time secret against it.
     pub hash: String,
@@ -198,7 +198,7 @@ pub struct DerivedSecretHashAndNonce {
 
 /// A certificate that has passed validation.
 #[derive(Clone, Debug, PartialEq)]
-pub struct ValidatedTlsCertificateChain {
+pub struct ValidChain {
     /// The subject, names, validity, fingerprint and issuer.
     pub facts: Value,
     /// The certificate with its chain up to the CA, in PEM, as it is presented to clients.
@@ -207,7 +207,7 @@ pub struct ValidatedTlsCertificateChain {
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct ServerCertificateValidationRequest {
+pub struct CertificateCheck {
     /// The private key, PEM.
     pub key: String,
     /// The certificate or chain, PEM.
@@ -303,20 +303,20 @@ pub struct WrittenSupportArchive {
 /// the other services.
 pub trait JobEnvironment: Send + Sync {
     /// Wall clock and cluster time.
-    fn clock(&self) -> &dyn JobClock;
+    fn clock(&self) -> &dyn Clock;
     /// Hashing, encryption and certificates.
-    fn secrets(&self) -> &dyn CryptoOperationsForJobs;
+    fn secrets(&self) -> &dyn Secrets;
     /// Access to archived jobs and old config revisions.
-    fn history(&self) -> &dyn HistoryAccessForJobs;
+    fn history(&self) -> &dyn History;
     /// Access to the cluster's nodes and their status, as seen from the master.
-    fn cluster(&self) -> &dyn ClusterAccessForJobs;
+    fn cluster(&self) -> &dyn Cluster;
     /// The interface for requests to the nodes' device probe processes and firmware image stores.
-    fn devices(&self) -> &dyn DeviceAccessForJobs;
+    fn devices(&self) -> &dyn Devices;
     /// Access to the databases' statuses and failover state.
-    fn databases(&self) -> &dyn DatabaseAccessForJobs;
+    fn databases(&self) -> &dyn Databases;
     /// Access to the bytes of the buckets' files.
-    fn files(&self) -> &dyn ReplicatedFileAccessForJobs;
-    fn commands(&self) -> &dyn CommandAccessForJobs;
+    fn files(&self) -> &dyn Files;
+    fn commands(&self) -> &dyn Commands;
     /// The running job's own entry in the latest replicated state. Returns `None` for a short job,
     /// which is submitted and finished in a single raft log entry.
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>>;
@@ -350,13 +350,13 @@ pub trait JobEnvironment: Send + Sync {
 }
 
 /// Runs a job's operating system commands on nodes, and reads their results.
-pub trait CommandAccessForJobs: Send + Sync {
+pub trait Commands: Send + Sync {
     /// Runs a command on a node. The command's intent, start and result are each stored durably. If
     /// a result is already stored, returns that result immediately. Jobs call `Run::run_command`
     /// instead, which tracks the requested keys.
     fn run_command(
         &self,
-        request: JobOsCommandRequest,
+        request: CommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>>;
     /// Returns the structured result that the program of the finished command `key` wrote, such as
     /// a plug-in's output and config patch. The result is empty if the program wrote none.
@@ -370,7 +370,7 @@ pub trait CommandAccessForJobs: Send + Sync {
 }
 
 /// Wall clock and cluster time.
-pub trait JobClock: Send + Sync {
+pub trait Clock: Send + Sync {
     /// The wall-clock time. A long-running job always gets its start time, so that a rerun sees the
     /// same value.
     fn now(&self) -> Time;
@@ -392,7 +392,7 @@ pub trait JobClock: Send + Sync {
 }
 
 /// Hashing, encryption and certificates. A job never sees a key.
-pub trait CryptoOperationsForJobs: Send + Sync {
+pub trait Secrets: Send + Sync {
     /// Hashes a password (argon2id), off the async threads.
     fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>>;
     /// Validates a precomputed password hash, such as one from a migration. The error lists the
@@ -405,16 +405,13 @@ pub trait CryptoOperationsForJobs: Send + Sync {
     /// Derives a secret from the cluster key, the job's nonce, `purpose` and `subject` (such as a
     /// user name), and returns its hash and the nonce. The user who submitted the job receives the
     /// secret itself, which is never stored.
-    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecretHashAndNonce;
+    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret;
     /// Returns the plaintext of the secret whose hash `derive` returns. A job needs the plaintext
     /// to encrypt it or to pass it to a command. Every rerun of the job function gets the same
     /// value.
     fn derive_secret_plaintext(&self, purpose: &str, subject: &str) -> Result<String, JobError>;
     /// Checks a certificate before it is used.
-    fn check_certificate(
-        &self,
-        offer: &ServerCertificateValidationRequest,
-    ) -> Result<ValidatedTlsCertificateChain, JobError>;
+    fn check_certificate(&self, offer: &CertificateCheck) -> Result<ValidChain, JobError>;
     /// The certificates in use: those of the client port, of this node and of the cluster's CA.
     fn certificates(&self) -> Value;
     /// Hex SHA-256 of the cluster's CA certificate, as a join token carries it.
@@ -422,7 +419,7 @@ pub trait CryptoOperationsForJobs: Send + Sync {
 }
 
 /// Access to archived jobs and old config revisions.
-pub trait HistoryAccessForJobs: Send + Sync {
+pub trait History: Send + Sync {
     /// The record of the job that created this config revision. `None` for a cluster's first
     /// revision.
     fn record_of_revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError>;
@@ -450,7 +447,7 @@ pub trait HistoryAccessForJobs: Send + Sync {
 }
 
 /// Access to the cluster's nodes and their status, as seen from the master.
-pub trait ClusterAccessForJobs: Send + Sync {
+pub trait Cluster: Send + Sync {
     /// The id of the master, which runs this job, and its raft term.
     fn master_and_term(&self) -> (u32, u64);
     /// Runtime information about an online node, such as its version, applied raft index, uptime,
@@ -508,7 +505,7 @@ pub trait ClusterAccessForJobs: Send + Sync {
 
 /// Requests to the nodes' device probe processes and firmware image stores. These requests write
 /// nothing to the raft log.
-pub trait DeviceAccessForJobs: Send + Sync {
+pub trait Devices: Send + Sync {
     /// Asks a node to probe devices.
     fn send_probe_request(
         &self,
@@ -524,7 +521,7 @@ pub trait DeviceAccessForJobs: Send + Sync {
 }
 
 /// Access to the databases' statuses and failover state.
-pub trait DatabaseAccessForJobs: Send + Sync {
+pub trait Databases: Send + Sync {
     /// The newest configuration of a database, with the statuses of its instances.
     fn health(&self, name: String) -> BoxFuture<'static, Option<DatabaseHealthView>>;
     /// Sends a read-only request about a data volume to a node. Nothing is written to the raft log.
@@ -546,7 +543,7 @@ pub trait DatabaseAccessForJobs: Send + Sync {
 
 /// Access to the contents of bucket files and plug-in archives. The replicated state holds only
 /// their metadata.
-pub trait ReplicatedFileAccessForJobs: Send + Sync {
+pub trait Files: Send + Sync {
     /// Stores the bytes durably on a majority of the voters. A dry run stores nothing.
     fn store_on_majority(
         &self,

@@ -1,7 +1,7 @@
 //! Defines `Job`, which pairs a job's declaration with its job function.
 
-use crate::error::JobError;
-use crate::job_context::Run;
+use super::context::Run;
+use super::error::JobError;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 use tiebeam_core::job::declaration::Declaration;

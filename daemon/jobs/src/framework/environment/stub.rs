@@ -4,9 +4,9 @@
 //! Every other method returns an error or an empty value, or panics if its return type allows
 //! neither.
 
+use super::TaskKind;
 use super::*;
-use crate::environment_traits::TaskKind;
-use crate::node_facts::NodeFacts;
+use crate::shared::node_facts::NodeFacts;
 use tiebeam_devices::check_result::DeviceCheckFailureKind;
 
 type StubFuture<T> = BoxFuture<'static, T>;
@@ -55,14 +55,14 @@ macro_rules! stub {
 
 stub! {
     StubJobEnvironment for JobEnvironment;
-    fn clock(&self) -> &dyn JobClock { &DefaultJobEnvironmentStub }
-    fn secrets(&self) -> &dyn CryptoOperationsForJobs { &DefaultJobEnvironmentStub }
-    fn history(&self) -> &dyn HistoryAccessForJobs { &DefaultJobEnvironmentStub }
-    fn cluster(&self) -> &dyn ClusterAccessForJobs { &DefaultJobEnvironmentStub }
-    fn devices(&self) -> &dyn DeviceAccessForJobs { &DefaultJobEnvironmentStub }
-    fn databases(&self) -> &dyn DatabaseAccessForJobs { &DefaultJobEnvironmentStub }
-    fn files(&self) -> &dyn ReplicatedFileAccessForJobs { &DefaultJobEnvironmentStub }
-    fn commands(&self) -> &dyn CommandAccessForJobs { &DefaultJobEnvironmentStub }
+    fn clock(&self) -> &dyn Clock { &DefaultJobEnvironmentStub }
+    fn secrets(&self) -> &dyn Secrets { &DefaultJobEnvironmentStub }
+    fn history(&self) -> &dyn History { &DefaultJobEnvironmentStub }
+    fn cluster(&self) -> &dyn Cluster { &DefaultJobEnvironmentStub }
+    fn devices(&self) -> &dyn Devices { &DefaultJobEnvironmentStub }
+    fn databases(&self) -> &dyn Databases { &DefaultJobEnvironmentStub }
+    fn files(&self) -> &dyn Files { &DefaultJobEnvironmentStub }
+    fn commands(&self) -> &dyn Commands { &DefaultJobEnvironmentStub }
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> { None }
     fn try_acquire_lock(&self, lock: PathLock) -> StubFuture<Result<(), JobError>> {
         Box::pin(async { Err(not_provided_error("try_acquire_lock")) })
@@ -79,8 +79,8 @@ stub! {
 }
 
 stub! {
-    StubCommands for CommandAccessForJobs;
-    fn run_command(&self, request: JobOsCommandRequest)
+    StubCommands for Commands;
+    fn run_command(&self, request: CommandRequest)
         -> StubFuture<Result<CommandRecord, JobError>> {
         Box::pin(async { Err(not_provided_error("run_command")) })
     }
@@ -91,7 +91,7 @@ stub! {
 }
 
 stub! {
-    StubClock for JobClock;
+    StubClock for Clock;
     fn now(&self) -> Time { Time::default() }
     fn suspect_offset_us(&self) -> Option<i64> { None }
     fn clock_error_us(&self) -> i64 { StubClock::suspect_offset_us(self).unwrap_or(0) }
@@ -105,7 +105,7 @@ stub! {
 }
 
 stub! {
-    StubSecrets for CryptoOperationsForJobs;
+    StubSecrets for Secrets;
     fn hash_password(&self, password: String) -> StubFuture<Result<String, JobError>> {
         Box::pin(async { Err(not_provided_error("hash_password")) })
     }
@@ -116,14 +116,14 @@ stub! {
         Err(not_provided_error("seal"))
     }
     fn is_current_ciphertext_of(&self, sealed: &str, value: &Value) -> bool { false }
-    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecretHashAndNonce {
+    fn derive(&self, purpose: &str, subject: &str) -> DerivedSecret {
         panic_not_provided("derive")
     }
     fn derive_secret_plaintext(&self, purpose: &str, subject: &str) -> Result<String, JobError> {
         Err(not_provided_error("derive_secret_plaintext"))
     }
-    fn check_certificate(&self, offer: &ServerCertificateValidationRequest)
-        -> Result<ValidatedTlsCertificateChain, JobError>
+    fn check_certificate(&self, offer: &CertificateCheck)
+        -> Result<ValidChain, JobError>
     {
         Err(not_provided_error("check_certificate"))
     }
@@ -134,7 +134,7 @@ stub! {
 }
 
 stub! {
-    StubHistory for HistoryAccessForJobs;
+    StubHistory for History;
     fn record_of_revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
         Err(not_provided_error("record_of_revision"))
     }
@@ -162,7 +162,7 @@ stub! {
 }
 
 stub! {
-    StubCluster for ClusterAccessForJobs;
+    StubCluster for Cluster;
     fn master_and_term(&self) -> (u32, u64) { panic_not_provided("master_and_term") }
     fn node_facts(&self, node: u32) -> NodeFacts { panic_not_provided("node_facts") }
     fn node_state(&self, node: u32) -> MemberLiveness { panic_not_provided("node_state") }
@@ -200,7 +200,7 @@ stub! {
 }
 
 stub! {
-    StubDevices for DeviceAccessForJobs;
+    StubDevices for Devices;
     fn send_probe_request(&self, node: u32, survey: DevicePollRequest)
         -> StubFuture<DevicePollResult> {
         let failure = DeviceCheckFailureKind::Failed.into_failure("the test has no devices");
@@ -214,7 +214,7 @@ stub! {
 }
 
 stub! {
-    StubDatabases for DatabaseAccessForJobs;
+    StubDatabases for Databases;
     fn health(&self, name: String) -> StubFuture<Option<DatabaseHealthView>> {
         Box::pin(async { None })
     }
@@ -234,7 +234,7 @@ stub! {
 }
 
 stub! {
-    StubFiles for ReplicatedFileAccessForJobs;
+    StubFiles for Files;
     fn store_on_majority(&self, bytes: Vec<u8>) -> StubFuture<Result<FileDigestAndSize, JobError>> {
         Box::pin(async { Err(not_provided_error("store_on_majority")) })
     }

@@ -27,8 +27,8 @@ macro_rules! params {
         #[allow(dead_code, non_upper_case_globals, unused_imports)]
         impl $(<$life>)? $name $(<$life>)? {
             $(pub const $field: tiebeam_core::job::declaration::Param = {
-                use tiebeam_core::job::declaration::ParamType::{*};
-                use $crate::params::{declare, mandatory, optional};
+                use tiebeam_core::job::declaration::ParamType::*;
+                use $crate::framework::params::{declare, mandatory, optional};
                 declare::<$type>($param, stringify!($field), concat!($($help),*))
             };)+
 
@@ -40,7 +40,7 @@ macro_rules! params {
                 Self {$(
                     $field: params
                         .get(Self::$field.name)
-                        .and_then(<$type as $crate::params::Field>::read)
+                        .and_then(<$type as $crate::framework::params::Field>::read)
                         $(.or(Some($default)))?
                         .unwrap_or_default(),
                 )+}

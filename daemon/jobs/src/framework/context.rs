@@ -1,11 +1,10 @@
 //! The context of a job function: its parameters, a transaction on the configuration, and the
 //! [`JobEnvironment`].
 
-use crate::environment_traits::{
-    ChildJobRequest, ClusterAccessForJobs, CryptoOperationsForJobs, DeviceAccessForJobs,
-    HistoryAccessForJobs, JobClock, JobEnvironment, JobOsCommandRequest,
+use super::environment::{
+    ChildJobRequest, Clock, Cluster, CommandRequest, Devices, History, JobEnvironment, Secrets,
 };
-use crate::error::JobError;
+use super::error::JobError;
 use crate::reader::JobHistoryReader;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -27,10 +26,10 @@ use tiebeam_proto::record::{Change, CommandRecord};
 /// The context of one execution of a job function. A clone is another handle to the same execution.
 #[derive(Clone)]
 pub struct Run {
-    shared: Arc<JobRunSharedState>,
+    shared: Arc<Shared>,
 }
 
-struct JobRunSharedState {
+struct Shared {
     caller: String,
     params: Params,
     draft: Mutex<Transaction>,
@@ -52,7 +51,7 @@ impl Run {
         let draft = Mutex::new(Transaction::new(base));
         let requested = Mutex::default();
         Run {
-            shared: Arc::new(JobRunSharedState {
+            shared: Arc::new(Shared {
                 caller,
                 params,
                 draft,
@@ -151,27 +150,27 @@ impl Run {
     }
 
     /// Wall clock and cluster time.
-    pub fn clock(&self) -> &dyn JobClock {
+    pub fn clock(&self) -> &dyn Clock {
         self.environment().clock()
     }
 
     /// Hashing, encryption and certificates.
-    pub fn secrets(&self) -> &dyn CryptoOperationsForJobs {
+    pub fn secrets(&self) -> &dyn Secrets {
         self.environment().secrets()
     }
 
     /// Access to archived jobs and old config revisions.
-    pub fn history(&self) -> &dyn HistoryAccessForJobs {
+    pub fn history(&self) -> &dyn History {
         self.environment().history()
     }
 
     /// Access to the cluster's nodes and their status, as seen from the master.
-    pub fn cluster(&self) -> &dyn ClusterAccessForJobs {
+    pub fn cluster(&self) -> &dyn Cluster {
         self.environment().cluster()
     }
 
     /// The interface for requests to the nodes' device probe processes and firmware image stores.
-    pub fn probe_and_image_access(&self) -> &dyn DeviceAccessForJobs {
+    pub fn probe_and_image_access(&self) -> &dyn Devices {
         self.environment().devices()
     }
 
@@ -333,7 +332,7 @@ impl Run {
     /// Runs a command on a node and waits until it finishes.
     pub fn run_command(
         &self,
-        request: JobOsCommandRequest,
+        request: CommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
         self.shared.requested.lock().insert(request.key.clone());
         self.shared.environment.commands().run_command(request)

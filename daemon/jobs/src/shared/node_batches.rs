@@ -3,9 +3,10 @@
 //! If any node fails, the job fails, and the output has each node's result. If any node's result is
 //! unknown, the job is indeterminate.
 
-use crate::error::invalid_param;
-use crate::params::params;
-use crate::{JobError, Run, node_selector};
+use super::node_selector;
+use crate::framework::error::invalid_param;
+use crate::framework::params::params;
+use crate::{JobError, Run};
 use futures_util::future::{BoxFuture, join_all};
 use serde_json::{Map, Value, json};
 use tiebeam_core::job::declaration::{Param, ParamType, Params};
@@ -38,7 +39,7 @@ params! { struct SharedArgs<'a> {
 /// Checks [`BATCH`] and [`STOP_AFTER_FAILURES`].
 pub(crate) fn check_batch_params(params: &Params) -> Result<(), RpcError> {
     let batch = SharedArgs::read(params).batch;
-    if batch.is_some_and(|text| RollingNodeBatchLimits::parse_size(text, 1).is_none()) {
+    if batch.is_some_and(|text| BatchLimits::parse_size(text, 1).is_none()) {
         return Err(invalid_param(
             "batch",
             "`batch` must be a number of nodes or a share: 3 or \"20%\"",
@@ -48,7 +49,7 @@ pub(crate) fn check_batch_params(params: &Params) -> Result<(), RpcError> {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct JobResultOnNode {
+pub(crate) struct NodeResult {
     /// This node's entry in the job's output.
     pub output: Value,
     pub outcome: Outcome,
@@ -59,12 +60,12 @@ pub(crate) struct JobResultOnNode {
     pub stops_job: bool,
 }
 
-impl JobResultOnNode {
+impl NodeResult {
     /// Builds a node's result from its command's record, or from the error that prevented a record.
-    pub fn from_result(result: &Result<CommandRecord, JobError>) -> JobResultOnNode {
+    pub fn from_result(result: &Result<CommandRecord, JobError>) -> NodeResult {
         match result {
-            Ok(record) => JobResultOnNode::from_record(record),
-            Err(error) => JobResultOnNode {
+            Ok(record) => NodeResult::from_record(record),
+            Err(error) => NodeResult {
                 output: json!({"result": error_result_name(error), "error": error.to_string()}),
                 outcome: error.outcome(),
                 error: error.to_string(),
@@ -76,7 +77,7 @@ impl JobResultOnNode {
         }
     }
 
-    fn from_record(record: &CommandRecord) -> JobResultOnNode {
+    fn from_record(record: &CommandRecord) -> NodeResult {
         let mut output = json!({
             "result": record.result,
             "status": record.status,
@@ -100,12 +101,12 @@ impl JobResultOnNode {
             "indeterminate" | "open" => (Outcome::Indeterminate, format!("unknown: {detail}")),
             _ => (Outcome::Failed, detail),
         };
-        JobResultOnNode { output, outcome, error: why, stops_job: outcome == Outcome::Cancelled }
+        NodeResult { output, outcome, error: why, stops_job: outcome == Outcome::Cancelled }
     }
 
     /// Turns this result into a failure with the given reason.
-    pub fn into_failure(self, why: impl Into<String>) -> JobResultOnNode {
-        JobResultOnNode { outcome: Outcome::Failed, error: why.into(), ..self }
+    pub fn into_failure(self, why: impl Into<String>) -> NodeResult {
+        NodeResult { outcome: Outcome::Failed, error: why.into(), ..self }
     }
 }
 
@@ -128,20 +129,20 @@ fn error_result_name(error: &JobError) -> &'static str {
 
 /// The batch size, and the number of failures after which to stop.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct RollingNodeBatchLimits {
+pub(crate) struct BatchLimits {
     /// The number of nodes per batch.
     pub size: usize,
     /// The number of failed nodes at which no further batch is started.
     pub failures_max: usize,
 }
 
-impl RollingNodeBatchLimits {
+impl BatchLimits {
     /// Reads [`BATCH`] and [`STOP_AFTER_FAILURES`]. By default all nodes run at once.
-    pub fn from_params(run: &Run, nodes: usize) -> RollingNodeBatchLimits {
+    pub fn from_params(run: &Run, nodes: usize) -> BatchLimits {
         let args = SharedArgs::read(run.params());
-        let size = args.batch.and_then(|text| RollingNodeBatchLimits::parse_size(text, nodes));
+        let size = args.batch.and_then(|text| BatchLimits::parse_size(text, nodes));
         let failures = args.stop_after_failures;
-        RollingNodeBatchLimits {
+        BatchLimits {
             size: size.unwrap_or(usize::MAX),
             failures_max: failures.unwrap_or(usize::MAX),
         }
@@ -165,10 +166,10 @@ impl RollingNodeBatchLimits {
 pub(crate) async fn run_in_batches(
     run: &Run,
     nodes: &[u32],
-    batches: RollingNodeBatchLimits,
-    each: impl Fn(u32) -> BoxFuture<'static, JobResultOnNode>,
+    batches: BatchLimits,
+    each: impl Fn(u32) -> BoxFuture<'static, NodeResult>,
 ) -> Result<Value, JobError> {
-    let mut ends: Vec<(u32, JobResultOnNode)> = Vec::new();
+    let mut ends: Vec<(u32, NodeResult)> = Vec::new();
     for batch in nodes.chunks(batches.size.max(1)) {
         let failures = ends.iter().filter(|(_, end)| end.outcome != Outcome::Ok).count();
         if failures >= batches.failures_max || ends.iter().any(|(_, end)| end.stops_job) {
@@ -198,11 +199,11 @@ fn batch_progress_text(run: &Run, batch: &[u32]) -> String {
     format!("{named}; {} offline and waited for", node_selector::format_nodes_is_or_are(&offline))
 }
 
-fn merge_node_results(ends: &[(u32, JobResultOnNode)], not_run: &[u32]) -> Result<Value, JobError> {
+fn merge_node_results(ends: &[(u32, NodeResult)], not_run: &[u32]) -> Result<Value, JobError> {
     let mut output: Map<String, Value> =
         ends.iter().map(|(node, end)| (node.to_string(), end.output.clone())).collect();
     output.extend(not_run.iter().map(|node| (node.to_string(), json!({"result": "not_run"}))));
-    let bad: Vec<&(u32, JobResultOnNode)> =
+    let bad: Vec<&(u32, NodeResult)> =
         ends.iter().filter(|(_, end)| end.outcome != Outcome::Ok).collect();
     let output = Value::Object(output);
     if bad.is_empty() {

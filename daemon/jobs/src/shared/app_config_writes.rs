@@ -6,7 +6,7 @@
 //! value is written in two steps: first without its secret fields, then each secret in encrypted
 //! form. The list of writes therefore never contains a plaintext secret.
 
-use crate::params::params;
+use crate::framework::params::params;
 use crate::{JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;

@@ -1,8 +1,9 @@
 //! Looks up data volumes, and runs operations on them through the nodes. Shared by the `storage`
 //! and `database` jobs.
 
-use crate::params::{Strings, params};
-use crate::{JobError, JobOsCommandRequest, Run, node_selector};
+use super::node_selector;
+use crate::framework::params::{Strings, params};
+use crate::{CommandRequest, JobError, Run};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -144,19 +145,15 @@ pub(crate) fn is_online(run: &Run, node: u32) -> bool {
 }
 
 /// Sends requests about one volume to nodes.
-pub(crate) struct DataVolumeNodeRequestSender<'a> {
+pub(crate) struct VolumeRequester<'a> {
     pub run: &'a Run,
     pub disk: &'a str,
     pub volume: &'a str,
 }
 
-impl<'a> DataVolumeNodeRequestSender<'a> {
+impl<'a> VolumeRequester<'a> {
     pub(crate) fn for_database(run: &'a Run, database: &'a ResolvedDatabase) -> Self {
-        DataVolumeNodeRequestSender {
-            run,
-            disk: &database.volume.disk,
-            volume: &database.config.volume,
-        }
+        VolumeRequester { run, disk: &database.volume.disk, volume: &database.config.volume }
     }
 
     fn request(&self, operation: DatabaseNodeOperation) -> DatabaseNodeRequest {
@@ -209,13 +206,13 @@ impl<'a> DataVolumeNodeRequestSender<'a> {
         node: u32,
         operation: DatabaseNodeOperation,
     ) -> Result<String, JobError> {
-        let request = JobOsCommandRequest {
+        let request = CommandRequest {
             key: format!("{verb}-n{node}"),
             node,
             timeout_s: operation.timeout_s(),
             own: true,
             volume: Some(Box::new(self.request(operation))),
-            ..JobOsCommandRequest::default()
+            ..CommandRequest::default()
         };
         let record = self.run.run_command(request).await?;
         let warnings = record.output.lines().filter_map(|line| line.strip_prefix(WARNING_PREFIX));

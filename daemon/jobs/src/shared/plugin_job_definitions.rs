@@ -3,9 +3,10 @@
 //! A job declaration holds `&'static str` references. Each version of a plug-in is therefore
 //! converted once and leaked, which costs about as much memory as its `plugin.yaml`.
 
-use crate::error::JobError;
-use crate::job_definition::Job;
-use crate::{Run, node_batches};
+use super::node_batches;
+use crate::Run;
+use crate::framework::definition::Job;
+use crate::framework::error::JobError;
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::BTreeMap;

@@ -3,8 +3,8 @@
 pub mod node_work;
 pub(crate) mod preview;
 
+use super::node_selector::{format_nodes, nodes_matching_any};
 use crate::Run;
-use crate::node_selector::{format_nodes, nodes_matching_any};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::config::path::path;

@@ -1,14 +1,12 @@
 //! Runs a plug-in's job. Depending on the job's declaration, its program runs on every selected
 //! node or only on the first one that is online.
 
-use crate::app_config_writes::{apply_patch, refuse_sealed_secret_key, secret_paths};
-use crate::config_path_permits::revealable_paths;
-use crate::environment_traits::PluginRunRequest;
-use crate::node_batches::{
-    JobResultOnNode, RollingNodeBatchLimits, failed_command_last_line, run_in_batches,
-};
-use crate::node_selector::{self, format_nodes};
-use crate::{JobError, JobOsCommandRequest, Run};
+use super::app_config_writes::{apply_patch, refuse_sealed_secret_key, secret_paths};
+use super::config_path_permits::revealable_paths;
+use super::node_batches::{BatchLimits, NodeResult, failed_command_last_line, run_in_batches};
+use super::node_selector::{self, format_nodes};
+use crate::framework::environment::PluginRunRequest;
+use crate::{CommandRequest, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::bucket_files::FileDigestAndSize;
 use tiebeam_core::config::path::path;
@@ -52,7 +50,7 @@ fn build_request(
     run: &Run,
     job: &InstalledPluginJob,
     dry_run: bool,
-) -> Result<JobOsCommandRequest, JobError> {
+) -> Result<CommandRequest, JobError> {
     let spec = &job.spec;
     let mut params = run.params().clone();
     params.retain(|name, _| spec.params.iter().any(|param| param.name == *name));
@@ -78,11 +76,11 @@ fn build_request(
         memory_mib: spec.memory_mib,
         processes: spec.processes,
     };
-    Ok(JobOsCommandRequest {
+    Ok(CommandRequest {
         argv: job.build_command_line(run.params())?,
         timeout_s: spec.timeout_s,
         plugin: Some(Box::new(command)),
-        ..JobOsCommandRequest::default()
+        ..CommandRequest::default()
     })
 }
 
@@ -91,13 +89,13 @@ fn build_request(
 /// moved into the node's result.
 async fn run_on_node(
     run: Run,
-    request: JobOsCommandRequest,
+    request: CommandRequest,
     node: u32,
-) -> (JobResultOnNode, Option<PluginResultFile>) {
+) -> (NodeResult, Option<PluginResultFile>) {
     let key = format!("run-n{node}");
     let timeout_s = request.timeout_s;
-    let ended = run.run_command(JobOsCommandRequest { key: key.clone(), node, ..request }).await;
-    let mut end = JobResultOnNode::from_result(&ended);
+    let ended = run.run_command(CommandRequest { key: key.clone(), node, ..request }).await;
+    let mut end = NodeResult::from_result(&ended);
     let Ok(record) = ended else { return (end, None) };
     let mut written = match run.environment().commands().command_program_result(&key).await {
         Ok(written) => written,
@@ -153,7 +151,7 @@ fn apply_plugin_config_patch(
 async fn run_on_first_online_node(
     run: &Run,
     job: &InstalledPluginJob,
-    request: JobOsCommandRequest,
+    request: CommandRequest,
 ) -> Result<Value, JobError> {
     let first_online = async {
         let nodes = node_selector::without_suspended(run, selected_plugin_nodes(run, job)?)?;
@@ -186,5 +184,5 @@ pub(crate) async fn run_plugin_job(
         let ended = run_on_node(run.clone(), request.clone(), node);
         Box::pin(async move { ended.await.0 }) as _
     };
-    run_in_batches(run, &nodes, RollingNodeBatchLimits::from_params(run, nodes.len()), each).await
+    run_in_batches(run, &nodes, BatchLimits::from_params(run, nodes.len()), each).await
 }

@@ -1,9 +1,9 @@
 //! What stops when a user is deleted, disabled or demoted, and how an administrator takes it over.
 
-use crate::error::list_some;
-use crate::params::params;
+use super::template_changes::with_config;
+use crate::framework::error::list_some;
+use crate::framework::params::params;
 use crate::schedules::schedule_config::{ScheduleConfig, all_schedules, give_to_caller};
-use crate::template_changes::with_config;
 use crate::{JobError, Run};
 use tiebeam_core::access::api_tokens::ApiToken;
 use tiebeam_core::access::permits::{ISSUERS, Permit};

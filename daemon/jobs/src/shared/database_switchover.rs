@@ -3,7 +3,7 @@
 //! A switchover is a restart of the primary. The primary shuts down cleanly, so its standbys have
 //! all of its WAL, and the preferred one wins the election that follows.
 
-use crate::database_handle::{JobDatabaseHandle, ensure_desired_run_state, has_serving_primary};
+use super::database_handle::{DatabaseHandle, ensure_desired_run_state, has_serving_primary};
 use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
 use tiebeam_core::database_failover::DatabaseFailoverStep;
@@ -20,7 +20,7 @@ const STANDBY_POLL_MS: u64 = 250;
 /// A request to restart one PostgreSQL instance. It carries a sequence number, so the state machine
 /// applies it only once even if it is proposed repeatedly.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct PostgresRestartRequest {
+pub(crate) struct RestartRequest {
     pub node: u32,
     /// For a primary, the standby that should take over.
     pub prefer: Option<u32>,
@@ -29,9 +29,9 @@ pub(crate) struct PostgresRestartRequest {
     number: u64,
 }
 
-/// The result of a [`PostgresRestartRequest`].
+/// The result of a [`RestartRequest`].
 #[derive(Serialize, Deserialize)]
-pub(crate) struct PostgresRestartResult {
+pub(crate) struct RestartResult {
     /// The node that won the database's most recent primary election.
     pub primary: u32,
     /// Whether the instance runs again. Otherwise it has failed, or its node has gone away.
@@ -40,14 +40,14 @@ pub(crate) struct PostgresRestartResult {
     pub start_error: Option<String>,
 }
 
-impl PostgresRestartRequest {
+impl RestartRequest {
     pub(crate) fn new(
         health: &DatabaseHealthView,
         node: u32,
         prefer: Option<u32>,
-    ) -> PostgresRestartRequest {
+    ) -> RestartRequest {
         let state = health.database.failover.clone().unwrap_or_default();
-        PostgresRestartRequest {
+        RestartRequest {
             node,
             prefer,
             is_primary: state.primary == Some(node),
@@ -59,9 +59,9 @@ impl PostgresRestartRequest {
     /// Requests the restart, and waits until the database takes writes and the instance is back.
     pub(crate) async fn run(
         self,
-        database: &JobDatabaseHandle<'_>,
-    ) -> Result<PostgresRestartResult, JobError> {
-        let PostgresRestartRequest { node, prefer, number, .. } = self;
+        database: &DatabaseHandle<'_>,
+    ) -> Result<RestartResult, JobError> {
+        let RestartRequest { node, prefer, number, .. } = self;
         let run = database.run;
         let what = if prefer.is_some() { "a switchover" } else { "a restart" };
         let why = format!("{} asked for {what} by job {}", run.caller(), run.job_id());
@@ -74,7 +74,7 @@ impl PostgresRestartRequest {
             health.role(node),
             PostgresInstanceRole::Primary | PostgresInstanceRole::Standby
         );
-        Ok(PostgresRestartResult { primary, is_back, start_error: self.start_error(&health) })
+        Ok(RestartResult { primary, is_back, start_error: self.start_error(&health) })
     }
 
     fn start_error(&self, health: &DatabaseHealthView) -> Option<String> {
@@ -112,7 +112,7 @@ impl PostgresRestartRequest {
     }
 
     /// Runs a switchover. Returns the new primary, and fails if the old one stays.
-    async fn switch_over(self, database: &JobDatabaseHandle<'_>) -> Result<u32, JobError> {
+    async fn switch_over(self, database: &DatabaseHandle<'_>) -> Result<u32, JobError> {
         let name = &database.name;
         let old = database.node_name(self.node);
         let result = self.run(database).await?;
@@ -130,7 +130,7 @@ impl PostgresRestartRequest {
     /// it. Fails unless the preferred standby becomes the primary.
     pub(crate) async fn switch_over_to_preferred_standby(
         self,
-        database: &JobDatabaseHandle<'_>,
+        database: &DatabaseHandle<'_>,
     ) -> Result<(), JobError> {
         let switchover = self.switch_over(database);
         let winner = database.run.memoize_across_reruns("winner", switchover).await?;
@@ -172,7 +172,7 @@ fn reason_writes_would_stop(
 }
 
 /// The running databases that have an instance on a node which is about to go down.
-pub(crate) struct NodeDatabaseEvacuation<'a> {
+pub(crate) struct Evacuation<'a> {
     pub run: &'a Run,
     pub node: u32,
     /// Whether the node's PostgreSQL goes down too, and not only its daemon.
@@ -182,8 +182,8 @@ pub(crate) struct NodeDatabaseEvacuation<'a> {
     pub remedy: Option<&'a str>,
 }
 
-impl NodeDatabaseEvacuation<'_> {
-    fn affected_database_handles(&self) -> Vec<JobDatabaseHandle<'_>> {
+impl Evacuation<'_> {
+    fn affected_database_handles(&self) -> Vec<DatabaseHandle<'_>> {
         let state = self.run.environment().latest_state();
         // Skip all databases until the cluster's feature level supports switchovers. A node with an
         // older version could not read a switchover's raft log entry.
@@ -192,7 +192,7 @@ impl NodeDatabaseEvacuation<'_> {
         }
         let mut databases = database_config::databases(&state);
         databases.retain(|_, one| one.config.running && one.instance_nodes().contains(&self.node));
-        databases.values().map(|database| JobDatabaseHandle::new(self.run, database)).collect()
+        databases.values().map(|database| DatabaseHandle::new(self.run, database)).collect()
     }
 
     fn is_primary(&self, health: &DatabaseHealthView) -> bool {
@@ -222,7 +222,7 @@ impl NodeDatabaseEvacuation<'_> {
     /// standby that is catching up. Returns the database's current health.
     async fn check_database_stays_writable(
         &self,
-        database: &JobDatabaseHandle<'_>,
+        database: &DatabaseHandle<'_>,
     ) -> Result<DatabaseHealthView, JobError> {
         let clock = self.run.clock();
         let deadline_us = clock.cluster_time_us() + BRIEF_WAIT_S * 1_000_000;
@@ -283,10 +283,7 @@ impl NodeDatabaseEvacuation<'_> {
             if target.is_none() {
                 continue;
             }
-            match PostgresRestartRequest::new(&health, self.node, target)
-                .switch_over(&database)
-                .await
-            {
+            match RestartRequest::new(&health, self.node, target).switch_over(&database).await {
                 Err(JobError::Failed(why) | JobError::Conflict(why) | JobError::Timeout(why))
                     if is_forced =>
                 {

@@ -1,10 +1,9 @@
 //! Calls a job's function. For an act (a job that acts on nodes or devices), a dry run also records
 //! the job's targets, and a job that applies the saved dry run checks that they are unchanged.
 
-use crate::template_changes::preview::preview_rollouts;
-use crate::{
-    Job, JobError, Run, config_path_permits, leavers, plugin_job_execution, secret_warnings,
-};
+use crate::shared::template_changes::preview::preview_rollouts;
+use crate::shared::{config_path_permits, leavers, plugin_job_execution, secret_warnings};
+use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::feature_level;
@@ -75,7 +74,7 @@ fn review_changes(job: &Job, run: &Run) -> Result<(), JobError> {
 }
 
 async fn call_job_function(job: &Job, run: &Run, dry_run: bool) -> Result<Value, JobError> {
-    crate::params::check_readable(&job.declaration, run.params())?;
+    super::params::check_readable(&job.declaration, run.params())?;
     match job.declaration.plugin {
         Some(installed) => plugin_job_execution::run_plugin_job(run, installed, dry_run).await,
         None => (job.run)(run.clone()).await,

@@ -20,7 +20,7 @@ const DEVICE_ACTIONS: [&str; 3] = ["device_power", "device_reboot", "device_run"
 
 /// The things that a job acted on, changed or tried to change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct JobAffectedResources {
+pub struct AffectedResources {
     /// The names of devices.
     pub devices: Vec<String>,
     /// The affected paths in the configuration or in a bucket. Changes to device entries are listed
@@ -33,8 +33,8 @@ pub struct JobAffectedResources {
     name_param: Option<String>,
 }
 
-impl JobAffectedResources {
-    pub fn from_record(record: &JobRecord) -> JobAffectedResources {
+impl AffectedResources {
+    pub fn from_record(record: &JobRecord) -> AffectedResources {
         let text_param = |name: &str| Some(record.parameters.get(name)?.as_str()?.to_owned());
         let selectors = device_selectors(record);
         let mut devices = devices_touched_by_job(record);
@@ -43,7 +43,7 @@ impl JobAffectedResources {
         }
         let host_list = hostlist::compress_names(devices.iter().map(String::as_str));
         let commands = record.commands.iter().filter(|command| command.name != "config_change");
-        JobAffectedResources {
+        AffectedResources {
             devices: devices.into_iter().take(DEVICES_MAX).collect(),
             paths: changed_paths(record, text_param("path")),
             database: text_param("db_name"),
@@ -68,7 +68,7 @@ impl JobAffectedResources {
 
     fn describe_nodes(&self) -> Option<String> {
         let nodes = Vec::from_iter(self.nodes.iter().copied());
-        (!nodes.is_empty()).then(|| crate::node_selector::format_nodes(&nodes))
+        (!nodes.is_empty()).then(|| super::node_selector::format_nodes(&nodes))
     }
 }
 
@@ -146,7 +146,7 @@ fn sole_section_entry_path(change: &Change) -> Option<String> {
 pub fn is_firmware_plan(record: &JobRecord) -> bool {
     &*record.name == "firmware_update"
         && record.outcome == Some(Outcome::Ok)
-        && !crate::saved_plan_records::applies_firmware_plan(&record.parameters)
+        && !super::saved_plan_records::applies_firmware_plan(&record.parameters)
 }
 
 /// Whether this is an internal job that only records state for another job, such as the hold
@@ -164,7 +164,7 @@ pub fn is_bookkeeping_job(record: &JobRecord) -> bool {
 /// the things that the job affected. `planned` marks a job that only created a firmware update
 /// plan, and `bookkeeping` marks an internal job that only recorded state for another job.
 pub fn add_subject_fields(row: &mut Value, record: &JobRecord) {
-    let subject = JobAffectedResources::from_record(record);
+    let subject = AffectedResources::from_record(record);
     if let Some(target) = subject.describe() {
         if subject.device_text.is_some() {
             row["devices"] = json!(target);
@@ -189,7 +189,7 @@ pub fn short_error(record: &JobRecord) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn subject(name: &str, parameters: Value, more: Value) -> JobAffectedResources {
+    fn subject(name: &str, parameters: Value, more: Value) -> AffectedResources {
         let scheduling =
             json!({"base_revision": 1, "locks": [], "master": 11, "term": 1, "waited_us": 0});
         let record = json!({
@@ -198,7 +198,7 @@ mod tests {
             "scheduling": scheduling, "stages": {}, "user": "alice",
         });
         let record = tiebeam_core::config::tree::merge_patch(Some(record), &more);
-        JobAffectedResources::from_record(&serde_json::from_value(record).unwrap())
+        AffectedResources::from_record(&serde_json::from_value(record).unwrap())
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Warns of secrets that are stored in clear, or that will be. No job erases a record, so only the
 //! caller can mend such a leak.
 
+use super::app_config_writes::{paths_marked_by, secret_paths};
 use crate::Run;
-use crate::app_config_writes::{paths_marked_by, secret_paths};
-use crate::error::list_some;
+use crate::framework::error::list_some;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use tiebeam_core::config::path::path;

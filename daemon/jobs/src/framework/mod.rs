@@ -1,0 +1,8 @@
+//! What every job is made of: its definition, parameters, context, environment and errors.
+
+pub mod context;
+pub(crate) mod definition;
+pub mod environment;
+pub mod error;
+pub(crate) mod execution;
+pub(crate) mod params;
