@@ -9,10 +9,10 @@ use super::bucket_request_types::{
 use super::byte_range::RangeResponseHead;
 use super::http_connection::{AcceptedHttpConnection, HttpConnectionEndpointScope};
 use super::http_response::{self, ByteStream, HttpResponse};
-use super::request_audit_details::request_facts;
-use super::request_body;
-use super::request_credentials::{self, HttpCredentialParseResult};
-use super::request_router::discard_body_and_respond;
+use super::request::audit_details::request_facts;
+use super::request::body;
+use super::request::credentials::{self, ParsedCredentials};
+use super::request::router::discard_body_and_respond;
 use super::service_trait::RpcCallContext;
 use http::header::{
     CONTENT_RANGE, ETAG, EXPECT, HeaderValue, IF_MATCH, IF_NONE_MATCH, IF_RANGE, RANGE,
@@ -68,7 +68,7 @@ pub(super) async fn handle_request(
     if body.is_arriving {
         // Drain the rest of the upload, because many clients read the response only after they have
         // sent the whole file.
-        request_body::discard_up_to(&mut body.incoming, usize::MAX).await;
+        body::discard_up_to(&mut body.incoming, usize::MAX).await;
     }
     let mut response = render_reply(parts, reply);
     // Forbid MIME sniffing, so that a browser never renders an uploaded file as a page. Such a page
@@ -93,13 +93,12 @@ fn parse_request(
     if parts.headers.contains_key(CONTENT_RANGE) {
         return Err(bad_request("an upload cannot be resumed; send the whole file"));
     }
-    let credentials =
-        match request_credentials::extract_credentials(&parts.headers, &connection.peer) {
-            HttpCredentialParseResult::Login(credentials) => Some(credentials),
-            HttpCredentialParseResult::None | HttpCredentialParseResult::Malformed => None,
-        };
+    let credentials = match credentials::extract_credentials(&parts.headers, &connection.peer) {
+        ParsedCredentials::Login(credentials) => Some(credentials),
+        ParsedCredentials::None | ParsedCredentials::Malformed => None,
+    };
     let node = connection.shared.service.node_id();
-    let bytes = request_body::content_length(&parts.headers).unwrap_or(0);
+    let bytes = body::content_length(&parts.headers).unwrap_or(0);
     let call = RpcCallContext {
         caller: None,
         facts: Arc::new(request_facts(FILES_PROTOCOL, parts, &connection.peer, node, None, bytes)),
@@ -117,7 +116,7 @@ fn parse_request(
         operation,
         path: path.into_owned(),
         credentials,
-        scheme: request_credentials::auth_scheme(&parts.headers),
+        scheme: credentials::auth_scheme(&parts.headers),
         is_bucketfs_port: connection.role == HttpConnectionEndpointScope::BucketFs,
         call,
     })
@@ -137,7 +136,7 @@ fn render_reply(
             http_response::unavailable(&text)
         }
         Err(BucketEndpointErrorResponse { status: StatusCode::UNAUTHORIZED, text }) => {
-            let mut response = request_credentials::basic_challenge_response(parts);
+            let mut response = credentials::basic_challenge_response(parts);
             let (head, body) = http_response::text(StatusCode::UNAUTHORIZED, text).into_parts();
             response.headers_mut().extend(head.headers);
             response.map(|_| body)

@@ -2,7 +2,7 @@
 //! daemon.
 
 use super::http_response::ByteStream;
-use super::request_body;
+use super::request::body;
 use super::service_trait::{RequestCredentials, RpcCallContext};
 use bytes::Bytes;
 use http::StatusCode;
@@ -84,7 +84,7 @@ impl IncomingBucketUploadBody {
     /// # Errors
     /// The body broke off, or the client fell silent.
     pub async fn next_chunk(&mut self) -> Result<Option<Bytes>, BucketEndpointErrorResponse> {
-        let next = tokio::time::timeout(SILENCE_MAX, request_body::next_chunk(&mut self.incoming));
+        let next = tokio::time::timeout(SILENCE_MAX, body::next_chunk(&mut self.incoming));
         let next = next.await;
         self.is_arriving = next.is_ok();
         match next {

@@ -4,8 +4,8 @@
 
 use super::ApiServerSharedState;
 use super::graceful_shutdown::IDLE_WHILE_DRAINING;
-use super::idle_timeout::{ActivityTrackingStream, ConnectionIdleTracker};
-use super::request_router;
+use super::listener::idle_timeout::{IdleTracker, TrackedStream};
+use super::request::router;
 use super::service_trait::{ClientCertificate, LoginSourceAddress};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -142,15 +142,15 @@ pub async fn serve_connection<S>(
 {
     let timers = connection.shared.timers;
     let head_limit = (version == HttpVersion::Http1).then_some(timers.head);
-    let activity = ConnectionIdleTracker::new(timers.idle, head_limit);
-    let io = TokioIo::new(ActivityTrackingStream::new(stream, Arc::clone(&activity)));
+    let activity = IdleTracker::new(timers.idle, head_limit);
+    let io = TokioIo::new(TrackedStream::new(stream, Arc::clone(&activity)));
     let stop = connection.shared.drain.stop_token().clone();
     let requests = Arc::clone(&activity);
     let service = service_fn(move |request| {
         let open = requests.begin_request();
         let connection = Arc::clone(&connection);
         async move {
-            let answer = request_router::handle_request(&connection, request).await;
+            let answer = router::handle_request(&connection, request).await;
             drop(open);
             Ok::<_, Infallible>(answer)
         }
@@ -178,7 +178,7 @@ fn hyper_server_builder(version: HttpVersion) -> Builder<TokioExecutor> {
         HttpVersion::Http2 => Builder::new(TokioExecutor::new()).http2_only(),
     };
     // Disable hyper's header timeout, because it also runs between requests and would close idle
-    // connections. `ConnectionIdleTracker` enforces that timeout instead.
+    // connections. `IdleTracker` enforces that timeout instead.
     builder.http1().header_read_timeout(None).max_buf_size(HEAD_BYTES_MAX);
     builder
         .http2()

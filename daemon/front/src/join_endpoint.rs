@@ -6,9 +6,9 @@
 
 use super::http_connection::AcceptedHttpConnection;
 use super::http_response::{self, HttpResponse};
-use super::request_audit_details::request_facts;
-use super::request_body;
-use super::request_router::{body_error_response, discard_body_and_respond};
+use super::request::audit_details::request_facts;
+use super::request::body;
+use super::request::router::{body_error_response, discard_body_and_respond};
 use super::service_trait::{MasterLocation, NodeJoinHttpRequest};
 use http::request::Parts;
 use hyper::body::Incoming;
@@ -35,8 +35,7 @@ pub async fn handle_join(
             return discard_body_and_respond(&parts, body, redirect).await;
         }
     }
-    let read =
-        request_body::read_body(&mut body, &mut parts, BODY_BYTES_MAX, &shared.admission).await;
+    let read = body::read_body(&mut body, &mut parts, BODY_BYTES_MAX, &shared.admission).await;
     let mut charged = match read {
         Ok(charged) => charged,
         Err(error) => return body_error_response(&parts, body, &error, BODY_BYTES_MAX).await,

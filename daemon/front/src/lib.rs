@@ -21,46 +21,32 @@ pub mod bucket_endpoint;
 pub mod bucket_request_types;
 pub mod byte_range;
 pub mod call_memory_limit;
-pub mod confd_rest;
-pub mod connection_limits;
 mod fas;
 pub mod graceful_shutdown;
 pub mod http_connection;
 pub mod http_response;
-pub mod idle_timeout;
 pub mod join_endpoint;
-mod jsonrpc;
-pub mod method_table;
-mod origin_check;
-pub mod request_audit_details;
-pub mod request_body;
-pub mod request_credentials;
-pub mod request_router;
-pub mod rpc_body;
-pub mod rpc_dispatch;
+pub mod listener;
+pub mod request;
+pub mod rpc;
 pub mod service_trait;
 pub mod status_endpoints;
-pub mod tcp_listener;
-pub mod tls_config;
-pub mod tls_handshake;
-pub mod unix_listener;
 pub mod web_console;
 pub mod websocket;
-pub mod xmlrpc;
 
 #[cfg(test)]
 mod tests;
 
-use connection_limits::ApiConnectionLimiter;
 use graceful_shutdown::ServerShutdownSignals;
 use http_connection::HttpConnectionTimeouts;
-use method_table::JsonRpcMethodTable;
+use listener::connection_limits::Limiter;
+use listener::tls_config::TlsConfig;
+use listener::tls_handshake::PeerConnectionHandler;
+use rpc::method_table::MethodTable;
 use service_trait::{DaemonApiService, RpcMethodPlacement};
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use tls_config::ClientListenerTlsConfig;
-use tls_handshake::PeerConnectionHandler;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -69,9 +55,9 @@ pub struct ApiServerSharedState {
     /// The daemon's implementation of logins and RPC methods.
     pub service: Arc<dyn DaemonApiService>,
     /// The JSON-RPC method table.
-    pub table: JsonRpcMethodTable,
+    pub table: MethodTable,
     /// Limits on concurrent connections, handshakes and request bodies.
-    pub admission: Arc<ApiConnectionLimiter>,
+    pub admission: Arc<Limiter>,
     /// The graceful shutdown signals.
     pub drain: ServerShutdownSignals,
     /// Connection timeouts.
@@ -91,7 +77,7 @@ impl ApiServerSharedState {
 
     /// Whether this is the name of an RPC method.
     pub fn is_rpc_method(&self, name: &str) -> bool {
-        rpc_dispatch::BUILTIN_METHODS.contains(&name)
+        rpc::dispatch::BUILTIN_METHODS.contains(&name)
             || self.service.method_placement(name) != RpcMethodPlacement::Unknown
     }
 }
@@ -110,7 +96,7 @@ pub enum ApiServerStartError {
     Methods(#[source] jsonrpsee::core::RegisterMethodError),
     /// The unix socket cannot be created.
     #[error("the unix socket cannot be served")]
-    Socket(#[source] unix_listener::UnixSocketBindError),
+    Socket(#[source] listener::unix::BindError),
 }
 
 /// The daemon's API server. It serves requests from the time it gets its first listener until
@@ -163,12 +149,12 @@ impl ApiServer {
         service: Arc<dyn DaemonApiService>,
         timers: HttpConnectionTimeouts,
     ) -> Result<ApiServer, ApiServerStartError> {
-        let table = JsonRpcMethodTable::new(&service.method_names())
-            .map_err(ApiServerStartError::Methods)?;
+        let table =
+            MethodTable::new(&service.method_names()).map_err(ApiServerStartError::Methods)?;
         let shared = ApiServerSharedState {
             service,
             table,
-            admission: ApiConnectionLimiter::new(),
+            admission: Limiter::new(),
             drain: ServerShutdownSignals::new(),
             timers,
             sessions: AtomicUsize::new(0),
@@ -187,38 +173,30 @@ impl ApiServer {
 
     /// Serves clients on `listener` over TLS. The configuration in `tls` may be replaced at any
     /// time. Like the other `serve_` methods, this must be called inside a tokio runtime.
-    pub fn serve_tls(
-        &self,
-        listener: TcpListener,
-        tls: Arc<ClientListenerTlsConfig>,
-    ) -> ApiListenerHandle {
-        self.spawn_accept_loop(listener, tcp_listener::TcpListenerKind::Tls(tls))
+    pub fn serve_tls(&self, listener: TcpListener, tls: Arc<TlsConfig>) -> ApiListenerHandle {
+        self.spawn_accept_loop(listener, listener::tcp::ListenerKind::Tls(tls))
     }
 
     /// Serves only the file buckets on `listener`, without the prefix `/files`. Clients of Exasol's
     /// BucketFS expect those paths.
-    pub fn serve_bucketfs(
-        &self,
-        listener: TcpListener,
-        tls: Arc<ClientListenerTlsConfig>,
-    ) -> ApiListenerHandle {
-        self.spawn_accept_loop(listener, tcp_listener::TcpListenerKind::BucketFs(tls))
+    pub fn serve_bucketfs(&self, listener: TcpListener, tls: Arc<TlsConfig>) -> ApiListenerHandle {
+        self.spawn_accept_loop(listener, listener::tcp::ListenerKind::BucketFs(tls))
     }
 
     /// Serves `GET /metrics` without TLS or login. The caller must ensure that `listener` is bound
     /// to a loopback address.
     pub fn serve_metrics(&self, listener: TcpListener) -> ApiListenerHandle {
-        self.spawn_accept_loop(listener, tcp_listener::TcpListenerKind::Metrics)
+        self.spawn_accept_loop(listener, listener::tcp::ListenerKind::Metrics)
     }
 
     fn spawn_accept_loop(
         &self,
         listener: TcpListener,
-        kind: tcp_listener::TcpListenerKind,
+        kind: listener::tcp::ListenerKind,
     ) -> ApiListenerHandle {
         let close = self.shared.drain.new_listener_close_token();
         let work =
-            tcp_listener::accept_loop(listener, kind, Arc::clone(&self.shared), close.clone());
+            listener::tcp::accept_loop(listener, kind, Arc::clone(&self.shared), close.clone());
         ApiListenerHandle { close, ended: self.shared.drain.spawn_stoppable_listener(work) }
     }
 
@@ -228,10 +206,10 @@ impl ApiServer {
     ///
     /// If the socket cannot be made.
     pub fn serve_unix(&self, path: &Path) -> Result<ApiListenerHandle, ApiServerStartError> {
-        let listener = unix_listener::bind(path).map_err(ApiServerStartError::Socket)?;
+        let listener = listener::unix::bind(path).map_err(ApiServerStartError::Socket)?;
         let close = self.shared.drain.new_listener_close_token();
         let shared = Arc::clone(&self.shared);
-        let work = unix_listener::accept_loop(listener, path.to_owned(), shared, close.clone());
+        let work = listener::unix::accept_loop(listener, path.to_owned(), shared, close.clone());
         Ok(ApiListenerHandle { close, ended: self.shared.drain.spawn_stoppable_listener(work) })
     }
 

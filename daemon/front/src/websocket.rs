@@ -9,16 +9,16 @@
 use super::graceful_shutdown::IDLE_WHILE_DRAINING;
 use super::http_connection::AcceptedHttpConnection;
 use super::http_response::{self, HttpResponse};
-use super::jsonrpc;
-use super::method_table::{
-    SerializedJsonRpcResponse, WebSocketSubscriber, error_reply, login_ended_error,
+use super::request::audit_details::request_facts;
+use super::request::credentials::{
+    ParsedCredentials, basic_challenge_response, extract_credentials,
 };
-use super::request_audit_details::request_facts;
-use super::request_credentials::{
-    HttpCredentialParseResult, basic_challenge_response, extract_credentials,
+use super::request::router::{authenticate, redirect_if_master_required};
+use super::rpc::dispatch::{self, DispatchContext};
+use super::rpc::json;
+use super::rpc::method_table::{
+    SerializedResponse, WebSocketSubscriber, error_reply, login_ended_error,
 };
-use super::request_router::{authenticate, redirect_if_master_required};
-use super::rpc_dispatch::{self, RpcDispatchContext};
 use super::service_trait::{
     AuthenticatedCaller, MasterLocation, RpcMethodPlacement, WebSocketLoginValidity,
 };
@@ -63,7 +63,7 @@ pub async fn handle_upgrade(
     connection: &Arc<AcceptedHttpConnection>,
     parts: Parts,
 ) -> HttpResponse {
-    let HttpCredentialParseResult::Login(credentials) =
+    let ParsedCredentials::Login(credentials) =
         extract_credentials(&parts.headers, &connection.peer)
     else {
         return basic_challenge_response(&parts);
@@ -228,16 +228,13 @@ impl WebSocketSession {
     async fn handle_message(self: Arc<Self>, body: Vec<u8>) {
         let mut charge = self.connection.shared.admission.new_body_memory_permit();
         let message = if charge.try_add(body.len()) {
-            jsonrpc::parse_message(&body)
+            json::parse_message(&body)
         } else {
-            jsonrpc::JsonRpcRequestBody::Refused(RpcError::new(
-                ErrorCode::TooBusy,
-                "too many bodies now",
-            ))
+            json::JsonBody::Refused(RpcError::new(ErrorCode::TooBusy, "too many bodies now"))
         };
         let facts = RequestFacts { bytes: body.len() as u64, ..self.facts.clone() };
         drop((body, charge));
-        let context = Arc::new(RpcDispatchContext {
+        let context = Arc::new(DispatchContext {
             shared: Arc::clone(&self.connection.shared),
             caller: Some(Arc::clone(&self.caller)),
             facts: Arc::new(facts),
@@ -257,11 +254,11 @@ impl WebSocketSession {
 
     async fn call(
         &self,
-        context: &Arc<RpcDispatchContext>,
+        context: &Arc<DispatchContext>,
         id: &Value,
         method: &str,
         params: Params,
-    ) -> Option<SerializedJsonRpcResponse> {
+    ) -> Option<SerializedResponse> {
         if let Err(error) = self.check_login_and_routing(method, &params) {
             return Some(error_reply(id, &error));
         }
@@ -282,7 +279,7 @@ impl WebSocketSession {
         if service.login_status(&self.caller) != WebSocketLoginValidity::Valid {
             return Err(login_ended_error());
         }
-        if rpc_dispatch::call_placement(shared, method, params) != RpcMethodPlacement::Master
+        if dispatch::call_placement(shared, method, params) != RpcMethodPlacement::Master
             || self.connection.peer.is_unix()
             || service.forwards_to_master()
         {

@@ -52,7 +52,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_jobs::shared::node_facts::NodeFacts;
-use tiebeamd_front::tls_config::ClientListenerTlsConfig;
+use tiebeamd_front::listener::tls_config::TlsConfig;
 use tiebeamd_host::LocalCommandRunner;
 use tiebeamd_store::history::{History, HistoryWriterHandle};
 use tokio::sync::watch;
@@ -123,7 +123,7 @@ pub struct Engine {
     pub space: Arc<DiskSpaceMonitor>,
     pub metrics: Arc<NodeMetrics>,
     /// The certificate that clients see.
-    pub tls: Arc<ClientListenerTlsConfig>,
+    pub tls: Arc<TlsConfig>,
     /// The certificate that peers see.
     pub peer_tls: Arc<crate::cluster::peer::ReloadablePeerTlsConfig>,
     /// Cancelled when the node begins to shut down.

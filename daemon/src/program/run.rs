@@ -33,7 +33,7 @@ use std::time::{Duration, Instant};
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::node_audit_events::NodeObservedClusterEvent;
 use tiebeam_proto::report;
-use tiebeamd_front::tls_config::ClientListenerTlsConfig;
+use tiebeamd_front::listener::tls_config::TlsConfig;
 use tiebeamd_front::{ApiListenerHandle, ApiServer};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -351,7 +351,7 @@ async fn serve_in_damaged_mode(
 async fn start_listeners(
     data: &Path,
     settings: &NodeSettings,
-    tls: &Arc<ClientListenerTlsConfig>,
+    tls: &Arc<TlsConfig>,
     front: &ApiServer,
 ) -> Result<Vec<ApiListenerHandle>, DaemonRunError> {
     let address = settings.listen;

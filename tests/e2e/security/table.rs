@@ -300,7 +300,7 @@ fn every_method_and_every_job_has_a_row() {
     let rows: BTreeSet<&str> = METHODS.iter().map(|(name, _, _)| *name).collect();
     let methods = tiebeamd::service::rpc_methods::METHODS.iter().map(|method| method.name);
     let there: BTreeSet<&str> =
-        methods.chain(tiebeamd_front::rpc_dispatch::BUILTIN_METHODS).collect();
+        methods.chain(tiebeamd_front::rpc::dispatch::BUILTIN_METHODS).collect();
     assert_eq!(rows, there, "methods");
 
     let rows: Vec<&str> = JOBS.iter().map(|(name, _)| *name).collect();

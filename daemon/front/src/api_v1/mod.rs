@@ -11,13 +11,13 @@ mod routes;
 
 use super::http_connection::AcceptedHttpConnection;
 use super::http_response::{self, HttpResponse};
-use super::origin_check;
-use super::request_audit_details::request_facts;
-use super::request_credentials::{
-    HttpCredentialParseResult, basic_challenge_response, extract_credentials,
+use super::request::audit_details::request_facts;
+use super::request::credentials::{
+    ParsedCredentials, basic_challenge_response, extract_credentials,
 };
-use super::request_router::authenticate;
-use super::rpc_dispatch::RpcDispatchContext;
+use super::request::origin_check;
+use super::request::router::authenticate;
+use super::rpc::dispatch::DispatchContext;
 use super::service_trait::API_V1_PROTOCOL;
 use super::web_console;
 use http::header::{ALLOW, HeaderValue, RETRY_AFTER};
@@ -115,22 +115,22 @@ pub async fn handle_request(connection: &AcceptedHttpConnection, parts: &Parts) 
 pub(crate) async fn log_in(
     connection: &AcceptedHttpConnection,
     parts: &Parts,
-) -> Result<RpcDispatchContext, HttpResponse> {
-    let HttpCredentialParseResult::Login(credentials) =
+) -> Result<DispatchContext, HttpResponse> {
+    let ParsedCredentials::Login(credentials) =
         extract_credentials(&parts.headers, &connection.peer)
     else {
         return Err(basic_challenge_response(parts));
     };
     let caller = authenticate(connection, parts, credentials).await?;
     let node_id = connection.shared.service.node_id();
-    let bytes = super::request_body::content_length(&parts.headers).unwrap_or(0);
+    let bytes = super::request::body::content_length(&parts.headers).unwrap_or(0);
     let facts =
         request_facts(API_V1_PROTOCOL, parts, &connection.peer, node_id, Some(&caller), bytes);
-    Ok(RpcDispatchContext::new(connection, Some(caller), Arc::new(facts)))
+    Ok(DispatchContext::new(connection, Some(caller), Arc::new(facts)))
 }
 
 async fn serve_route(
-    context: &RpcDispatchContext,
+    context: &DispatchContext,
     parts: &Parts,
     query: &ParsedApiQueryString,
 ) -> Result<HttpResponse, ApiHttpError> {
@@ -177,7 +177,7 @@ async fn serve_route(
 
 /// Runs a read-only job without writing a history record, and returns the job's output.
 pub(crate) async fn run_unrecorded_read_job(
-    context: &RpcDispatchContext,
+    context: &DispatchContext,
     job: &str,
     params: Value,
 ) -> Result<Value, ApiHttpError> {
@@ -190,7 +190,7 @@ pub(crate) async fn run_unrecorded_read_job(
     Ok(result["result_output"].take())
 }
 
-async fn fetch_job_status(context: &RpcDispatchContext, id: &str) -> Result<Value, RpcError> {
+async fn fetch_job_status(context: &DispatchContext, id: &str) -> Result<Value, RpcError> {
     let record = context.dispatch_rpc_call("job_info", Params::Positional(vec![id.into()])).await?;
     let result = &record["result"];
     let is_running = record["outcome"].is_null() || result["result_code"] == UNFINISHED;

@@ -3,7 +3,7 @@
 use super::routes::{ApiResponseFormat, ParsedApiQueryString};
 use super::{ApiHttpError, PREFIX, run_unrecorded_read_job};
 use crate::http_response::{self, HttpResponse};
-use crate::rpc_dispatch::RpcDispatchContext;
+use crate::rpc::dispatch::DispatchContext;
 use http::header::{CONTENT_LENGTH, HeaderValue, LOCATION, TRANSFER_ENCODING};
 use http::request::Parts;
 use http::{Method, StatusCode};
@@ -24,7 +24,7 @@ pub fn reject_post_body(parts: &Parts) -> Result<(), RpcError> {
 
 /// Starts the job that a validated query specifies.
 pub(super) async fn start_job_from_post(
-    context: &RpcDispatchContext,
+    context: &DispatchContext,
     query: &ParsedApiQueryString,
 ) -> Result<HttpResponse, ApiHttpError> {
     let device = query.last_value("tc_worker_id").or(query.last_value("h")).unwrap_or_default();
@@ -107,7 +107,7 @@ fn fallback_job_call(device: &str, task: &str, reason: Option<&str>) -> Option<V
 /// status to a suggested action. The rule is evaluated again, because the HTML page that offered
 /// the action may be hours old.
 async fn job_call_from_advice_rule(
-    context: &RpcDispatchContext,
+    context: &DispatchContext,
     device: &str,
     rule: &str,
 ) -> Result<Value, ApiHttpError> {

@@ -3,7 +3,7 @@
 use super::Result;
 use super::format::{items, text};
 use crate::api_v1::{ApiHttpError, run_unrecorded_read_job};
-use crate::rpc_dispatch::RpcDispatchContext;
+use crate::rpc::dispatch::DispatchContext;
 use http::StatusCode;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -18,7 +18,7 @@ const REQUEST_KEYS: [(&str, &str); 5] = [
     ("expires_in_s", "expirationTime"),
 ];
 
-pub struct Calls(pub RpcDispatchContext);
+pub struct Calls(pub DispatchContext);
 
 impl Calls {
     pub async fn call(&self, method: &str, arguments: Vec<Value>) -> Result<Value> {

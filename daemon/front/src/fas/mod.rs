@@ -14,9 +14,9 @@ mod snapshots;
 use crate::api_v1::{self, ApiHttpError};
 use crate::http_connection::AcceptedHttpConnection;
 use crate::http_response::{self, HttpResponse};
-use crate::request_body;
-use crate::request_credentials::basic_challenge_response;
-use crate::request_router::{body_error_response, discard_body_and_respond};
+use crate::request::body;
+use crate::request::credentials::basic_challenge_response;
+use crate::request::router::{body_error_response, discard_body_and_respond};
 use calls::Calls;
 use http::StatusCode;
 use http::header::{LOCATION, WWW_AUTHENTICATE};
@@ -55,14 +55,14 @@ pub async fn handle_request(
     let segments = Vec::from_iter(path.split('/'));
     let served = if parts.method == "POST" && matches!(segments[0], "actions" | "snapshots") {
         let limiter = &connection.shared.admission;
-        match request_body::read_body(&mut body, &mut parts, BODY_BYTES_MAX, limiter).await {
+        match body::read_body(&mut body, &mut parts, BODY_BYTES_MAX, limiter).await {
             Ok(read) => {
                 post(&calls, &segments, parts.uri.query().unwrap_or_default(), &read.bytes).await
             }
             Err(error) => return body_error_response(&parts, body, &error, BODY_BYTES_MAX).await,
         }
     } else {
-        request_body::discard_remaining_body(&mut body, &parts.headers).await;
+        body::discard_remaining_body(&mut body, &parts.headers).await;
         serve(&calls, parts.method.as_str(), &segments).await
     };
     match served {

@@ -3,7 +3,7 @@
 use super::service::{PASSWORD, ServiceDouble, ServiceDoubleHandle};
 use crate::ApiServer;
 use crate::http_connection::HttpConnectionTimeouts;
-use crate::tls_config::{ClientCertMode, ClientListenerTlsConfig};
+use crate::listener::tls_config::{ClientCertMode, TlsConfig};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -58,7 +58,7 @@ pub struct RunningFront {
     pub front: Arc<ApiServer>,
     pub double: Arc<ServiceDouble>,
     pub authority: FrontTestCa,
-    pub tls: Arc<ClientListenerTlsConfig>,
+    pub tls: Arc<TlsConfig>,
     pub address: SocketAddr,
 }
 
@@ -77,7 +77,7 @@ pub async fn start_with_timers(
     let authority = FrontTestCa::new();
     let (chain, key) = authority.issue("first", None);
     let ca = [authority.certificate.clone()];
-    let tls = Arc::new(ClientListenerTlsConfig::new(chain, key, &ca, mode).unwrap());
+    let tls = Arc::new(TlsConfig::new(chain, key, &ca, mode).unwrap());
     let double = ServiceDouble::new();
     let front = Arc::new(
         ApiServer::with_timeouts(Arc::new(ServiceDoubleHandle(Arc::clone(&double))), timers)

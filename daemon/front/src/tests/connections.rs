@@ -2,8 +2,8 @@
 
 use super::client::{admin, read_response, start, start_with_timers};
 use crate::http_connection::HttpConnectionTimeouts;
-use crate::tls_config::ClientCertMode;
-use crate::tls_handshake::PeerConnectionHandler;
+use crate::listener::tls_config::ClientCertMode;
+use crate::listener::tls_handshake::PeerConnectionHandler;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;

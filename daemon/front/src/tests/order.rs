@@ -1,8 +1,8 @@
 //! Tests of the order of request checks, of redirects, and of the non-RPC endpoints.
 
 use super::client::{RawHttpResponse, admin, basic, collect, start, start_with_client_auth};
+use crate::listener::tls_config::ClientCertMode;
 use crate::service_trait::MasterLocation;
-use crate::tls_config::ClientCertMode;
 use std::sync::atomic::Ordering;
 use tiebeam_proto::limits::BODIES_BYTES_MAX;
 use tokio::io::AsyncWriteExt;

@@ -4,11 +4,11 @@
 
 use crate::http_connection::AcceptedHttpConnection;
 use crate::http_response::{self, HttpResponse};
-use crate::request_audit_details::request_facts;
-use crate::request_body;
-use crate::request_credentials::HttpCredentialParseResult;
-use crate::request_router::authenticate;
-use crate::rpc_dispatch::RpcDispatchContext;
+use crate::request;
+use crate::request::audit_details::request_facts;
+use crate::request::credentials::ParsedCredentials;
+use crate::request::router::authenticate;
+use crate::rpc::dispatch::DispatchContext;
 use crate::service_trait::{
     DaemonApiService, LoginError, RequestCredentials, WebConsoleLoginCredential,
 };
@@ -57,10 +57,10 @@ fn session_token_from_cookie(
 pub fn extract_session_credentials(
     headers: &HeaderMap,
     service: &dyn DaemonApiService,
-) -> HttpCredentialParseResult {
+) -> ParsedCredentials {
     let both = session_token_from_cookie(headers, service).zip(session_key_from_header(headers));
-    both.map_or(HttpCredentialParseResult::Malformed, |(token, key)| {
-        HttpCredentialParseResult::Login(RequestCredentials::Session { token, key })
+    both.map_or(ParsedCredentials::Malformed, |(token, key)| {
+        ParsedCredentials::Login(RequestCredentials::Session { token, key })
     })
 }
 
@@ -86,9 +86,13 @@ pub async fn handle_session(
     let Some(key) = session_key_from_header(&parts.headers) else {
         return http_response::unauthorized(None);
     };
-    let read =
-        request_body::read_body(body, parts, BODY_BYTES_BEFORE_LOGIN, &connection.shared.admission)
-            .await;
+    let read = request::body::read_body(
+        body,
+        parts,
+        BODY_BYTES_BEFORE_LOGIN,
+        &connection.shared.admission,
+    )
+    .await;
     let form = read.ok().and_then(|body| serde_json::from_slice(&body.bytes).ok());
     let proof = match (&parts.method, form, session_token_from_cookie(&parts.headers, service)) {
         (&Method::DELETE, _, Some(token)) => {
@@ -138,7 +142,7 @@ async fn end_session(
     let mut facts =
         request_facts("json-rpc", parts, &connection.peer, service.node_id(), Some(&caller), 0);
     facts.path = super::RPC.to_owned();
-    let ended = RpcDispatchContext::new(connection, Some(caller), Arc::new(facts))
+    let ended = DispatchContext::new(connection, Some(caller), Arc::new(facts))
         .dispatch_rpc_call("user_logout", params)
         .await;
     let answer = ended.map_or_else(

@@ -11,7 +11,7 @@ pub use static_files::FOLDER_VARIABLE;
 
 use super::http_connection::AcceptedHttpConnection;
 use super::http_response::{self, HttpResponse};
-use super::request_router::discard_body_and_respond;
+use super::request::router::discard_body_and_respond;
 use http::header::{ACCEPT, CONTENT_DISPOSITION, HeaderValue};
 use http::request::Parts;
 use http::{Method, StatusCode};

@@ -18,7 +18,7 @@ use tiebeam_core::config::{self, general_settings};
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::framework::environment::{CertificateCheck, ValidChain};
 use tiebeam_proto::report;
-use tiebeamd_front::tls_config::{ClientCertMode, ClientListenerTlsConfig};
+use tiebeamd_front::listener::tls_config::{ClientCertMode, TlsConfig};
 
 /// Days before an expiry at which warnings begin.
 const WARN_DAYS: i64 = 30;
@@ -34,7 +34,7 @@ pub enum ClientListenerTlsLoadError {
     Open(#[source] crate::local::keys::KeyManagementError),
     /// The TLS library rejects the certificates.
     #[error("the certificates cannot be served")]
-    Serve(#[source] tiebeamd_front::tls_config::ServerTlsConfigError),
+    Serve(#[source] tiebeamd_front::listener::tls_config::TlsConfigError),
     /// A stored certificate or key cannot be parsed.
     #[error("a certificate or key is malformed")]
     Malformed(#[source] CertError),
@@ -144,10 +144,10 @@ pub fn build_tls_config(
     data: &Path,
     keys: &NodeKeys,
     state: &State,
-) -> Result<Arc<ClientListenerTlsConfig>, ClientListenerTlsLoadError> {
+) -> Result<Arc<TlsConfig>, ClientListenerTlsLoadError> {
     let serving = select_certificate(data, keys, state)?;
     let (chain, key, authorities) = parse_tls_material(&serving)?;
-    let tls = ClientListenerTlsConfig::new(chain, key, &authorities, serving.mode);
+    let tls = TlsConfig::new(chain, key, &authorities, serving.mode);
     let tls = tls.map_err(ClientListenerTlsLoadError::Serve)?;
     set_cert_for_joining_nodes(data, keys, &tls)?;
     Ok(Arc::new(tls))
@@ -157,7 +157,7 @@ pub fn build_tls_config(
 fn set_cert_for_joining_nodes(
     data: &Path,
     keys: &NodeKeys,
-    tls: &ClientListenerTlsConfig,
+    tls: &TlsConfig,
 ) -> Result<(), ClientListenerTlsLoadError> {
     let own =
         |name: &str| ca::read_certificate(data, name).map_err(ClientListenerTlsLoadError::Read);

@@ -13,8 +13,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_proto::report;
-use tiebeamd_front::connection_limits::{ApiConnectionLimiter, TlsHandshakeSlot};
-use tiebeamd_front::tls_handshake::PeerConnectionHandler;
+use tiebeamd_front::listener::connection_limits::{HandshakeSlot, Limiter};
+use tiebeamd_front::listener::tls_handshake::PeerConnectionHandler;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::StartHandshake;
@@ -51,7 +51,7 @@ enum PeerAcceptError {
 /// Accepts this node's incoming peer connections.
 pub struct PeerConnectionAcceptor {
     shared: Arc<PeerConnectionManagerState>,
-    admission: Arc<ApiConnectionLimiter>,
+    admission: Arc<Limiter>,
 }
 
 impl std::fmt::Debug for PeerConnectionAcceptor {
@@ -87,13 +87,13 @@ impl PeerConnectionHandler for PeerConnectionAcceptor {
 
 impl PeerConnectionAcceptor {
     pub(super) fn new(shared: Arc<PeerConnectionManagerState>) -> PeerConnectionAcceptor {
-        PeerConnectionAcceptor { shared, admission: ApiConnectionLimiter::new() }
+        PeerConnectionAcceptor { shared, admission: Limiter::new() }
     }
 }
 
 async fn handle_connection(
     shared: Arc<PeerConnectionManagerState>,
-    permit: TlsHandshakeSlot,
+    permit: HandshakeSlot,
     hello: StartHandshake<TcpStream>,
     address: SocketAddr,
 ) {

@@ -16,7 +16,7 @@ use rustls::server::NoServerSessionStorage;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use std::sync::Arc;
-use tiebeamd_front::tls_config::ALPN_PEER;
+use tiebeamd_front::listener::tls_config::ALPN_PEER;
 
 #[derive(Debug, thiserror::Error)]
 pub enum PeerTlsError {

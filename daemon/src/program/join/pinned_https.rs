@@ -20,7 +20,7 @@ use rustls::{
 };
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeamd_front::tls_config::ALPN_JOIN;
+use tiebeamd_front::listener::tls_config::ALPN_JOIN;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 

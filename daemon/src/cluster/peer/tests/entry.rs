@@ -6,7 +6,7 @@ use crate::cluster::peer::connection_state::is_same_key_hash;
 use crate::program::damaged_mode::DamagedNodeService;
 use tiebeam_proto::report;
 use tiebeamd_front::ApiServer;
-use tiebeamd_front::tls_config::{ClientCertMode, ClientListenerTlsConfig};
+use tiebeamd_front::listener::tls_config::{ClientCertMode, TlsConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// The greeting that opens a stream in the current protocol version.
@@ -89,7 +89,7 @@ async fn peers_connect_on_the_client_port_and_survive_its_drain() {
     let chain =
         crate::local::cert_parsing::chain_from_pem(&one.certificate, "cert").expect("a chain");
     let key = crate::local::cert_parsing::parse_private_key(&one.key).expect("a key");
-    let tls = ClientListenerTlsConfig::new(chain, key, &[], ClientCertMode::None).expect("a pair");
+    let tls = TlsConfig::new(chain, key, &[], ClientCertMode::None).expect("a pair");
     let listener = TcpListener::bind(one.address).await.expect("the port");
     let one = RunningPeer::without_listener(&site, one, &known);
     let service = DamagedNodeService { node_id: 1, damage: "nothing".to_owned() };

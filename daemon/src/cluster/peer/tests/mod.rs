@@ -19,7 +19,7 @@ use std::time::SystemTime;
 use tiebeam_proto::report;
 use tiebeam_proto::time::Time;
 use tiebeam_testkit::eventually_async;
-use tiebeamd_front::tls_handshake::PeerConnectionHandler;
+use tiebeamd_front::listener::tls_handshake::PeerConnectionHandler;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::LazyConfigAcceptor;
 
@@ -281,7 +281,7 @@ pub async fn connect_raw(
             config.with_client_cert_resolver(key)
         }
     };
-    config.alpn_protocols = vec![tiebeamd_front::tls_config::ALPN_PEER.to_vec()];
+    config.alpn_protocols = vec![tiebeamd_front::listener::tls_config::ALPN_PEER.to_vec()];
     let name = rustls::pki_types::ServerName::try_from("127.0.0.1").expect("a name");
     let tcp = TcpStream::connect(address).await?;
     tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, tcp).await

@@ -4,9 +4,9 @@
 //! controls at this address. Such requests carry `Origin`, `Sec-Fetch-Site` or a foreign `Host`.
 //! `request_router` runs this check before any other.
 
-use super::api_v1::is_browser_navigation;
-use super::http_response::{self, HttpResponse};
-use super::service_trait::DaemonApiService;
+use crate::api_v1::is_browser_navigation;
+use crate::http_response::{self, HttpResponse};
+use crate::service_trait::DaemonApiService;
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN,
     HeaderValue, VARY,
@@ -15,21 +15,21 @@ use http::request::Parts;
 use http::uri::Authority;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OriginOrHostHeaderError {
+pub enum OriginError {
     /// The request comes from a page whose origin is not in `rpc.origins`.
     Origin,
     /// The request names a host that does not belong to this cluster.
     Host,
 }
 
-impl OriginOrHostHeaderError {
+impl OriginError {
     /// The human-readable error message.
     pub const fn message(self) -> &'static str {
         match self {
-            OriginOrHostHeaderError::Origin => {
+            OriginError::Origin => {
                 "requests of web pages are refused; rpc.origins lists those allowed"
             }
-            OriginOrHostHeaderError::Host => {
+            OriginError::Host => {
                 "this host name is not a node's; rpc.hosts lists those allowed. \
                  For a reverse proxy, set the general setting console.public_url"
             }
@@ -48,7 +48,7 @@ pub fn check_origin(
     parts: &Parts,
     service: &dyn DaemonApiService,
     check_host: bool,
-) -> Result<(), OriginOrHostHeaderError> {
+) -> Result<(), OriginError> {
     let header = |name: &str| parts.headers.get(name).map(|value| value.to_str().unwrap_or(""));
     let origin = header("origin");
     let site = header("sec-fetch-site");
@@ -65,7 +65,7 @@ pub fn check_origin(
     if (origin.is_some() || foreign_site)
         && !origin.is_some_and(|text| service.origin_allowed(text) || is_own(text))
     {
-        return Err(OriginOrHostHeaderError::Origin);
+        return Err(OriginError::Origin);
     }
     match named {
         // Accept a request without a `Host` header, which load balancers send as HTTP/1.0 health
@@ -75,7 +75,7 @@ pub fn check_origin(
         Some(_) if !check_host => Ok(()),
         Some(named) => match named.parse::<Authority>() {
             Ok(authority) if service.host_allowed(&normalized_host(&authority)) => Ok(()),
-            _ => Err(OriginOrHostHeaderError::Host),
+            _ => Err(OriginError::Host),
         },
     }
 }

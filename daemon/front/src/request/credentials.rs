@@ -1,14 +1,14 @@
 //! Extracts a request's credentials: `Authorization`, else the client certificate, else the
 //! socket's peer.
 //!
-//! Nothing is verified here; [`super::service_trait::CallerAuthenticator::login`] does that. A
+//! Nothing is verified here; [`crate::service_trait::CallerAuthenticator::login`] does that. A
 //! header that cannot be parsed counts as wrong credentials rather than missing ones.
 //! [`basic_challenge_response`] tells a refused client how to log in.
 
-use super::http_connection::HttpClientTransportIdentity;
-use super::http_response::{self, HttpResponse};
 use super::origin_check;
-use super::service_trait::RequestCredentials;
+use crate::http_connection::HttpClientTransportIdentity;
+use crate::http_response::{self, HttpResponse};
+use crate::service_trait::RequestCredentials;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderMap;
@@ -17,7 +17,7 @@ use http::request::Parts;
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
-pub enum HttpCredentialParseResult {
+pub enum ParsedCredentials {
     /// The request has no credentials.
     None,
     /// The credentials cannot be parsed. The response is the same as for a wrong password.
@@ -30,23 +30,21 @@ pub enum HttpCredentialParseResult {
 pub fn extract_credentials(
     headers: &HeaderMap,
     peer: &HttpClientTransportIdentity,
-) -> HttpCredentialParseResult {
+) -> ParsedCredentials {
     if let HttpClientTransportIdentity::Unix { uid, pid } = peer {
         // On the unix socket, the kernel reports the client's user id. Ignore any `Authorization`
         // header, so that the client cannot act as a different user.
-        return HttpCredentialParseResult::Login(RequestCredentials::Unix { uid: *uid, pid: *pid });
+        return ParsedCredentials::Login(RequestCredentials::Unix { uid: *uid, pid: *pid });
     }
     if let Some(header) = headers.get(AUTHORIZATION) {
         return parse_authorization(header.as_bytes())
-            .map_or(HttpCredentialParseResult::Malformed, HttpCredentialParseResult::Login);
+            .map_or(ParsedCredentials::Malformed, ParsedCredentials::Login);
     }
     match peer {
         HttpClientTransportIdentity::Tcp { certificate: Some(certificate), .. } => {
-            HttpCredentialParseResult::Login(RequestCredentials::Certificate(Arc::clone(
-                certificate,
-            )))
+            ParsedCredentials::Login(RequestCredentials::Certificate(Arc::clone(certificate)))
         }
-        _ => HttpCredentialParseResult::None,
+        _ => ParsedCredentials::None,
     }
 }
 

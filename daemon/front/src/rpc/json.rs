@@ -7,8 +7,8 @@
 //!
 //! The HTTP and WebSocket handlers both use this module, and differ in how they run a single call.
 
-use super::http_response;
-use super::method_table::{SerializedJsonRpcResponse, error_reply};
+use super::method_table::{SerializedResponse, error_reply};
+use crate::http_response;
 use futures_util::future::join_all;
 use serde_json::{Map, Value};
 use std::future::Future;
@@ -18,18 +18,18 @@ use tiebeam_proto::{ErrorCode, Params, RpcError};
 
 /// A parsed JSON-RPC request body.
 #[derive(Debug)]
-pub enum JsonRpcRequestBody {
+pub enum JsonBody {
     /// A single call outside a batch.
-    Single(JsonRpcCall),
+    Single(JsonCall),
     /// A batch with at least one member.
-    Batch(Vec<JsonRpcCall>),
+    Batch(Vec<JsonCall>),
     /// The body is invalid. The response is one error with a null id.
     Refused(RpcError),
 }
 
 /// One call of a message.
 #[derive(Debug)]
-pub struct JsonRpcCall {
+pub struct JsonCall {
     /// The request id. `None` marks a notification.
     pub id: Option<Value>,
     /// The method and parameters, or the reason that the call is invalid.
@@ -38,7 +38,7 @@ pub struct JsonRpcCall {
 
 /// The response. It is empty if there were only notifications.
 #[derive(Debug, Default)]
-pub struct CombinedJsonRpcResponse {
+pub struct CombinedResponse {
     /// The JSON text.
     pub json: Option<String>,
     /// The error code, if every call (including notifications) failed with the same code. The
@@ -48,10 +48,10 @@ pub struct CombinedJsonRpcResponse {
 }
 
 /// Parses a body, enforcing the nesting and batch size limits.
-pub fn parse_message(body: &[u8]) -> JsonRpcRequestBody {
+pub fn parse_message(body: &[u8]) -> JsonBody {
     match parse_json(body) {
         Ok(value) => message_from_value(value),
-        Err(error) => JsonRpcRequestBody::Refused(error),
+        Err(error) => JsonBody::Refused(error),
     }
 }
 
@@ -72,8 +72,8 @@ pub fn parse_json(body: &[u8]) -> Result<Value, RpcError> {
     })
 }
 
-fn message_from_value(value: Value) -> JsonRpcRequestBody {
-    let refused = |code, text: &str| JsonRpcRequestBody::Refused(RpcError::new(code, text));
+fn message_from_value(value: Value) -> JsonBody {
+    let refused = |code, text: &str| JsonBody::Refused(RpcError::new(code, text));
     match value {
         Value::Array(members) if members.is_empty() => {
             refused(ErrorCode::InvalidRequest, "a batch has at least one call")
@@ -81,32 +81,30 @@ fn message_from_value(value: Value) -> JsonRpcRequestBody {
         Value::Array(members) if members.len() > BATCH_MAX => {
             refused(ErrorCode::TooLarge, &format!("a batch has at most {BATCH_MAX} calls"))
         }
-        Value::Array(members) => {
-            JsonRpcRequestBody::Batch(members.into_iter().map(parse_call).collect())
-        }
-        other => JsonRpcRequestBody::Single(parse_call(other)),
+        Value::Array(members) => JsonBody::Batch(members.into_iter().map(parse_call).collect()),
+        other => JsonBody::Single(parse_call(other)),
     }
 }
 
 /// Parses one call from its JSON value.
-pub fn parse_call(value: Value) -> JsonRpcCall {
+pub fn parse_call(value: Value) -> JsonCall {
     let invalid = |text: &str| Err(RpcError::new(ErrorCode::InvalidRequest, text));
     let Value::Object(mut call) = value else {
-        return JsonRpcCall { id: Some(Value::Null), call: invalid("a call is an object") };
+        return JsonCall { id: Some(Value::Null), call: invalid("a call is an object") };
     };
     let id = match call.remove("id") {
         None => None,
         Some(id @ (Value::Null | Value::Number(_) | Value::String(_))) => Some(id),
         Some(_) => {
             let call = invalid("an id is a string, a number or null");
-            return JsonRpcCall { id: Some(Value::Null), call };
+            return JsonCall { id: Some(Value::Null), call };
         }
     };
     let call = extract_method_and_params(call);
     // An invalid call always gets an error response, even if it has no id and so looks like a
     // notification. The response then has the id null.
     let id = if call.is_err() { Some(id.unwrap_or_default()) } else { id };
-    JsonRpcCall { id, call }
+    JsonCall { id, call }
 }
 
 fn extract_method_and_params(mut call: Map<String, Value>) -> Result<(String, Params), RpcError> {
@@ -126,30 +124,28 @@ fn extract_method_and_params(mut call: Map<String, Value>) -> Result<(String, Pa
     Ok((method, params))
 }
 
-impl JsonRpcRequestBody {
+impl JsonBody {
     /// The calls that can be run.
     pub fn valid_calls(&self) -> impl Iterator<Item = &(String, Params)> {
-        let members: &[JsonRpcCall] = match self {
-            JsonRpcRequestBody::Single(member) => std::slice::from_ref(member),
-            JsonRpcRequestBody::Batch(members) => members,
-            JsonRpcRequestBody::Refused(_) => &[],
+        let members: &[JsonCall] = match self {
+            JsonBody::Single(member) => std::slice::from_ref(member),
+            JsonBody::Batch(members) => members,
+            JsonBody::Refused(_) => &[],
         };
         members.iter().filter_map(|member| member.call.as_ref().ok())
     }
 
     /// Runs every call with `run` and combines the responses. `run` returns `None` if it has sent
     /// the response itself.
-    pub async fn run_calls<F, R>(self, run: F) -> CombinedJsonRpcResponse
+    pub async fn run_calls<F, R>(self, run: F) -> CombinedResponse
     where
         F: Fn(Value, String, Params) -> R,
-        R: Future<Output = Option<SerializedJsonRpcResponse>>,
+        R: Future<Output = Option<SerializedResponse>>,
     {
         match self {
-            JsonRpcRequestBody::Refused(error) => {
-                into_reply(Some(error_reply(&Value::Null, &error)))
-            }
-            JsonRpcRequestBody::Single(member) => run_single_call(member, &run).await,
-            JsonRpcRequestBody::Batch(members) => {
+            JsonBody::Refused(error) => into_reply(Some(error_reply(&Value::Null, &error))),
+            JsonBody::Single(member) => run_single_call(member, &run).await,
+            JsonBody::Batch(members) => {
                 let running = members.into_iter().map(|member| run_single_call(member, &run));
                 combine_replies(join_all(running).await)
             }
@@ -157,10 +153,10 @@ impl JsonRpcRequestBody {
     }
 }
 
-async fn run_single_call<F, R>(member: JsonRpcCall, run: &F) -> CombinedJsonRpcResponse
+async fn run_single_call<F, R>(member: JsonCall, run: &F) -> CombinedResponse
 where
     F: Fn(Value, String, Params) -> R,
-    R: Future<Output = Option<SerializedJsonRpcResponse>>,
+    R: Future<Output = Option<SerializedResponse>>,
 {
     let is_notification = member.id.is_none();
     let id = member.id.unwrap_or_default();
@@ -168,30 +164,30 @@ where
         Err(error) => Some(error_reply(&id, &error)),
         Ok((method, params)) => run(id, method, params).await,
     };
-    let CombinedJsonRpcResponse { json, common_error: every } = into_reply(answered);
-    CombinedJsonRpcResponse { json: json.filter(|_text| !is_notification), common_error: every }
+    let CombinedResponse { json, common_error: every } = into_reply(answered);
+    CombinedResponse { json: json.filter(|_text| !is_notification), common_error: every }
 }
 
-fn into_reply(answered: Option<SerializedJsonRpcResponse>) -> CombinedJsonRpcResponse {
-    answered.map_or_else(CombinedJsonRpcResponse::default, |one| CombinedJsonRpcResponse {
+fn into_reply(answered: Option<SerializedResponse>) -> CombinedResponse {
+    answered.map_or_else(CombinedResponse::default, |one| CombinedResponse {
         json: Some(one.json),
         common_error: one.code,
     })
 }
 
-fn combine_replies(replies: Vec<CombinedJsonRpcResponse>) -> CombinedJsonRpcResponse {
+fn combine_replies(replies: Vec<CombinedResponse>) -> CombinedResponse {
     let first = replies.first().and_then(|one| one.common_error);
     let common_error =
         first.filter(|code| replies.iter().all(|one| one.common_error == Some(*code)));
     let texts: Vec<String> = replies.into_iter().filter_map(|one| one.json).collect();
-    CombinedJsonRpcResponse {
+    CombinedResponse {
         json: (!texts.is_empty()).then(|| format!("[{}]", texts.join(","))),
         common_error,
     }
 }
 
-impl From<CombinedJsonRpcResponse> for http_response::HttpResponse {
-    fn from(reply: CombinedJsonRpcResponse) -> http_response::HttpResponse {
+impl From<CombinedResponse> for http_response::HttpResponse {
+    fn from(reply: CombinedResponse) -> http_response::HttpResponse {
         match reply.json {
             Some(json) => http_response::with_body(
                 http::StatusCode::OK,
@@ -211,7 +207,7 @@ mod tests {
     async fn partly_executed_batch_is_not_redirected() {
         let run = |id: Value, method: String, _params: Params| async move {
             Some(match method.as_str() {
-                "done" => SerializedJsonRpcResponse { json: "done".to_owned(), code: None },
+                "done" => SerializedResponse { json: "done".to_owned(), code: None },
                 _ => error_reply(&id, &RpcError::new(ErrorCode::NoMaster, "not here")),
             })
         };

@@ -3,12 +3,12 @@
 //! The kernel reports the peer's user id, which the login maps to access rights. This module
 //! creates the socket file with its mode, accepts connections, and removes the file.
 
-use super::ApiServerSharedState;
-use super::http_connection::{
+use super::tcp::ACCEPT_PAUSE;
+use crate::ApiServerSharedState;
+use crate::http_connection::{
     AcceptedHttpConnection, HttpClientTransportIdentity, HttpConnectionEndpointScope, HttpVersion,
     serve_connection,
 };
-use super::tcp_listener::ACCEPT_PAUSE;
 use nix::unistd::{Group, chown};
 use std::fs::Permissions;
 use std::io;
@@ -24,7 +24,7 @@ const GROUP: &str = "tiebeam";
 const MODE: u32 = 0o660;
 
 #[derive(Debug, thiserror::Error)]
-pub enum UnixSocketBindError {
+pub enum BindError {
     /// The path exists and is not a socket.
     #[error("{0} exists and is no socket")]
     NotASocket(PathBuf),
@@ -46,13 +46,12 @@ pub enum UnixSocketBindError {
 ///
 /// # Errors
 ///
-/// [`UnixSocketBindError`] with the path.
-pub fn bind(path: &Path) -> Result<UnixListener, UnixSocketBindError> {
+/// [`BindError`] with the path.
+pub fn bind(path: &Path) -> Result<UnixListener, BindError> {
     remove_stale_socket(path)?;
-    let listener =
-        UnixListener::bind(path).map_err(|e| UnixSocketBindError::Bind(path.into(), e))?;
+    let listener = UnixListener::bind(path).map_err(|e| BindError::Bind(path.into(), e))?;
     std::fs::set_permissions(path, Permissions::from_mode(MODE))
-        .map_err(|e| UnixSocketBindError::Mode(path.into(), e))?;
+        .map_err(|e| BindError::Mode(path.into(), e))?;
     if let Ok(Some(group)) = Group::from_name(GROUP)
         && let Err(error) = chown(path, None, Some(group.gid))
     {
@@ -63,21 +62,21 @@ pub fn bind(path: &Path) -> Result<UnixListener, UnixSocketBindError> {
     Ok(listener)
 }
 
-fn remove_stale_socket(path: &Path) -> Result<(), UnixSocketBindError> {
+fn remove_stale_socket(path: &Path) -> Result<(), BindError> {
     let Ok(found) = std::fs::symlink_metadata(path) else {
         return Ok(());
     };
     if !found.file_type().is_socket() {
-        return Err(UnixSocketBindError::NotASocket(path.into()));
+        return Err(BindError::NotASocket(path.into()));
     }
     if std::os::unix::net::UnixStream::connect(path).is_ok() {
-        return Err(UnixSocketBindError::InUse(path.into()));
+        return Err(BindError::InUse(path.into()));
     }
-    std::fs::remove_file(path).map_err(|e| UnixSocketBindError::Remove(path.into(), e))
+    std::fs::remove_file(path).map_err(|e| BindError::Remove(path.into(), e))
 }
 
 /// Accepts connections until `close` is cancelled, then removes the socket file.
-pub(super) async fn accept_loop(
+pub(crate) async fn accept_loop(
     listener: UnixListener,
     path: PathBuf,
     shared: Arc<ApiServerSharedState>,

@@ -1,17 +1,17 @@
 //! Handles an XML-RPC call and returns a response or a fault. The codec is in the `proto` crate,
 //! and the methods are the same as for JSON-RPC. Used by `rpc_body`.
 
-use super::http_response::{self, HttpResponse};
-use super::rpc_dispatch::RpcDispatchContext;
+use super::dispatch::DispatchContext;
+use crate::http_response::{self, HttpResponse};
 use http::StatusCode;
 use serde_json::Value;
 use tiebeam_proto::{ErrorCode, Params, RpcError, xml};
 
 /// A parsed XML-RPC call, or its parse error.
-pub type ParsedXmlRpcCall = Result<(String, Params), RpcError>;
+pub type XmlCall = Result<(String, Params), RpcError>;
 
 /// Parses an XML-RPC call, enforcing the codec's limits.
-pub fn parse(body: &[u8]) -> ParsedXmlRpcCall {
+pub fn parse(body: &[u8]) -> XmlCall {
     match xml::parse_call(body) {
         Ok(call) => Ok((call.method, Params::Positional(call.params))),
         Err(error) => Err(RpcError::new(error.code(), error.to_string())),
@@ -21,8 +21,8 @@ pub fn parse(body: &[u8]) -> ParsedXmlRpcCall {
 /// Runs the call. Faults are sent with HTTP 200. Returns the response and the call's error code, if
 /// any.
 pub async fn handle_call(
-    message: ParsedXmlRpcCall,
-    context: &RpcDispatchContext,
+    message: XmlCall,
+    context: &DispatchContext,
 ) -> (HttpResponse, Option<ErrorCode>) {
     let outcome = match message {
         Ok((method, params)) => context.dispatch_rpc_call(&method, params).await,
@@ -38,7 +38,7 @@ pub async fn handle_call(
 }
 
 /// Whether the client is Ruby's standard XML-RPC client, which fails on a response with `<nil/>`.
-fn client_rejects_nil(context: &RpcDispatchContext) -> bool {
+fn client_rejects_nil(context: &DispatchContext) -> bool {
     let agent = context.facts.user_agent.as_deref();
     agent.is_some_and(|agent| agent.starts_with("XMLRPC::Client (Ruby"))
 }

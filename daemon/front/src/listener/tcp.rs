@@ -4,14 +4,14 @@
 //! loop never waits for a client. It exits and drops its listener when its close token is
 //! cancelled.
 
-use super::ApiServerSharedState;
-use super::http_connection::{
+use super::tls_config::TlsConfig;
+use super::tls_handshake::{
+    HandshakeError, HandshakeOutcome, TlsConnection, accept_tls_connection,
+};
+use crate::ApiServerSharedState;
+use crate::http_connection::{
     AcceptedHttpConnection, HttpClientTransportIdentity, HttpConnectionEndpointScope, HttpVersion,
     serve_connection,
-};
-use super::tls_config::ClientListenerTlsConfig;
-use super::tls_handshake::{
-    ApiTlsHandshakeError, TlsConnection, TlsHandshakeOutcome, accept_tls_connection,
 };
 use std::io;
 use std::net::SocketAddr;
@@ -22,22 +22,22 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
 
 /// Delay after a failed accept. When file descriptors run out, an immediate retry would fail again.
-pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug)]
-pub(super) enum TcpListenerKind {
+pub(crate) enum ListenerKind {
     /// The full API over TLS.
-    Tls(Arc<ClientListenerTlsConfig>),
+    Tls(Arc<TlsConfig>),
     /// Serves only the file buckets, over TLS.
-    BucketFs(Arc<ClientListenerTlsConfig>),
+    BucketFs(Arc<TlsConfig>),
     /// Metrics in plain HTTP.
     Metrics,
 }
 
 /// Accepts TCP connections until `close` is cancelled.
-pub(super) async fn accept_loop(
+pub(crate) async fn accept_loop(
     listener: TcpListener,
-    kind: TcpListenerKind,
+    kind: ListenerKind,
     shared: Arc<ApiServerSharedState>,
     close: CancellationToken,
 ) {
@@ -64,7 +64,7 @@ fn is_aborted_by_client(error: &io::Error) -> bool {
 }
 
 /// The connection-limit permit that an accepted stream holds.
-enum TcpConnectionSlot {
+enum ConnectionSlot {
     Client(OwnedSemaphorePermit),
     /// All client permits are taken, so the connection is accepted only if it comes from a peer.
     PeerOnly {
@@ -73,21 +73,21 @@ enum TcpConnectionSlot {
 }
 
 fn try_acquire_connection_permit(
-    kind: &TcpListenerKind,
+    kind: &ListenerKind,
     shared: &ApiServerSharedState,
-) -> Option<TcpConnectionSlot> {
+) -> Option<ConnectionSlot> {
     if let Some(permit) = shared.admission.try_acquire_connection() {
-        return Some(TcpConnectionSlot::Client(permit));
+        return Some(ConnectionSlot::Client(permit));
     }
-    let takes_peers = matches!(kind, TcpListenerKind::Tls(_)) && shared.peers.get().is_some();
+    let takes_peers = matches!(kind, ListenerKind::Tls(_)) && shared.peers.get().is_some();
     let peer_only = takes_peers.then(|| shared.admission.try_acquire_peer_only_slot()).flatten();
-    peer_only.map(|held| TcpConnectionSlot::PeerOnly { _held: held })
+    peer_only.map(|held| ConnectionSlot::PeerOnly { _held: held })
 }
 
 fn admit_tcp_connection(
     stream: TcpStream,
     address: SocketAddr,
-    kind: &TcpListenerKind,
+    kind: &ListenerKind,
     shared: &Arc<ApiServerSharedState>,
 ) {
     let Some(slot) = try_acquire_connection_permit(kind, shared) else {
@@ -100,11 +100,11 @@ fn admit_tcp_connection(
     let drain = shared.drain.clone();
     drain.spawn_connection(async move {
         match (kind, slot) {
-            (TcpListenerKind::Tls(tls), slot) => {
+            (ListenerKind::Tls(tls), slot) => {
                 serve_tls(stream, address, (&tls, HttpConnectionEndpointScope::Rpc), shared, slot)
                     .await;
             }
-            (TcpListenerKind::BucketFs(tls), slot) => {
+            (ListenerKind::BucketFs(tls), slot) => {
                 serve_tls(
                     stream,
                     address,
@@ -114,7 +114,7 @@ fn admit_tcp_connection(
                 )
                 .await;
             }
-            (TcpListenerKind::Metrics, TcpConnectionSlot::Client(permit)) => {
+            (ListenerKind::Metrics, ConnectionSlot::Client(permit)) => {
                 let peer =
                     HttpClientTransportIdentity::Tcp { address, tls: None, certificate: None };
                 let connection = AcceptedHttpConnection {
@@ -125,7 +125,7 @@ fn admit_tcp_connection(
                 };
                 serve_connection(stream, HttpVersion::Http1, Arc::new(connection)).await;
             }
-            (TcpListenerKind::Metrics, TcpConnectionSlot::PeerOnly { .. }) => {}
+            (ListenerKind::Metrics, ConnectionSlot::PeerOnly { .. }) => {}
         }
     });
 }
@@ -149,24 +149,24 @@ fn set_socket_options(stream: &TcpStream) {
 async fn serve_tls(
     stream: TcpStream,
     address: SocketAddr,
-    (tls, scope): (&ClientListenerTlsConfig, HttpConnectionEndpointScope),
+    (tls, scope): (&TlsConfig, HttpConnectionEndpointScope),
     shared: Arc<ApiServerSharedState>,
-    slot: TcpConnectionSlot,
+    slot: ConnectionSlot,
 ) {
-    let has_permit = matches!(slot, TcpConnectionSlot::Client(_));
+    let has_permit = matches!(slot, ConnectionSlot::Client(_));
     let port = (tls, scope);
     let outcome = tokio::select! {
         () = shared.drain.stop_token().cancelled() => return,
         arrival = accept_tls_connection(stream, address, port, &shared, has_permit) => arrival,
     };
     match (outcome, slot) {
-        (Ok(TlsHandshakeOutcome::Client(secured)), TcpConnectionSlot::Client(permit)) => {
+        (Ok(HandshakeOutcome::Client(secured)), ConnectionSlot::Client(permit)) => {
             let TlsConnection { stream, version, role, peer } = *secured;
             let connection = AcceptedHttpConnection { shared, peer, role, permit };
             serve_connection(stream, version, Arc::new(connection)).await;
         }
-        (Ok(_) | Err(ApiTlsHandshakeError::Disconnected | ApiTlsHandshakeError::Plain), _) => {}
-        (Err(ApiTlsHandshakeError::Full), _) => {
+        (Ok(_) | Err(HandshakeError::Disconnected | HandshakeError::Plain), _) => {}
+        (Err(HandshakeError::Full), _) => {
             tracing::warn!(%address, "too many connections: closed");
         }
         (Err(error), _) => {

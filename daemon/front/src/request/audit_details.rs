@@ -1,9 +1,9 @@
 //! The details of an HTTP request that a job's record stores: allow-listed headers, the path
 //! without its query, and the login's scheme and user. No secret is among them.
 
-use super::http_connection::HttpClientTransportIdentity;
-use super::request_credentials;
-use super::service_trait::AuthenticatedCaller;
+use super::credentials;
+use crate::http_connection::HttpClientTransportIdentity;
+use crate::service_trait::AuthenticatedCaller;
 use http::HeaderMap;
 use http::header::{HOST, HeaderValue};
 use http::request::Parts;
@@ -31,8 +31,7 @@ pub fn request_facts(
     if let Some(host) = host.or_else(|| Some(parts.uri.authority()?.as_str().as_bytes())) {
         headers.insert("host".to_owned(), sanitize_header_value(strip_userinfo(host)));
     }
-    if let (Some(scheme), Some(caller)) = (request_credentials::auth_scheme(&parts.headers), caller)
-    {
+    if let (Some(scheme), Some(caller)) = (credentials::auth_scheme(&parts.headers), caller) {
         headers.insert("authorization".to_owned(), caller.redacted_authorization_header(scheme));
     }
     RequestFacts {

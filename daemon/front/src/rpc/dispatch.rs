@@ -1,14 +1,14 @@
 //! Dispatches one call of any protocol to a built-in method or to the service.
 //!
-//! [`RpcDispatchContext`] holds the state that the calls of one request share. The built-in methods
+//! [`DispatchContext`] holds the state that the calls of one request share. The built-in methods
 //! are XML-RPC's introspection, `system.multicall` and `rpc.discover`. They need no cluster state,
 //! so every node handles them. A panic in a call fails only that call.
 
-use super::ApiServerSharedState;
-use super::call_memory_limit::RpcMemoryQuotaGuard;
-use super::http_connection::AcceptedHttpConnection;
-use super::http_response::HttpResponseBody;
-use super::service_trait::{
+use crate::ApiServerSharedState;
+use crate::call_memory_limit::RpcMemoryQuotaGuard;
+use crate::http_connection::AcceptedHttpConnection;
+use crate::http_response::HttpResponseBody;
+use crate::service_trait::{
     AuthenticatedCaller, LoginSourceAddress, RpcCallContext, RpcMethodPlacement,
 };
 use futures_util::FutureExt;
@@ -36,7 +36,7 @@ pub const BUILTIN_METHODS: [&str; 6] = [
 ];
 
 #[derive(Clone)]
-pub struct RpcDispatchContext {
+pub struct DispatchContext {
     /// The state that all connections share.
     pub shared: Arc<ApiServerSharedState>,
     /// The caller; `None` only before a login.
@@ -108,17 +108,17 @@ fn extract_multicall_calls(params: &Params) -> Result<&Vec<Value>, RpcError> {
     Ok(calls)
 }
 
-impl RpcDispatchContext {
+impl DispatchContext {
     /// The context of one HTTP request.
     pub fn new(
         connection: &AcceptedHttpConnection,
         caller: Option<Arc<AuthenticatedCaller>>,
         facts: Arc<RequestFacts>,
-    ) -> RpcDispatchContext {
+    ) -> DispatchContext {
         let shared = Arc::clone(&connection.shared);
         let source = connection.peer.login_throttling_source();
         let stop = shared.drain.stop_token().clone();
-        RpcDispatchContext { shared, caller, facts, source, stop, response_charges: Arc::default() }
+        DispatchContext { shared, caller, facts, source, stop, response_charges: Arc::default() }
     }
 
     /// Calls a built-in RPC method or a method of the service.

@@ -3,11 +3,11 @@
 //! The bare format has `method` and `job` keys and returns the result without an envelope. The
 //! enveloped format is JSON-RPC whose method is the name of a job, run as `job_exec`.
 
-use super::ApiServerSharedState;
-use super::http_response::{self, HttpResponse};
-use super::jsonrpc::{self, JsonRpcCall};
-use super::method_table::{SerializedJsonRpcResponse, error_reply};
-use super::rpc_dispatch::RpcDispatchContext;
+use super::dispatch::DispatchContext;
+use super::json::JsonCall;
+use super::method_table::{SerializedResponse, error_reply};
+use crate::ApiServerSharedState;
+use crate::http_response::{self, HttpResponse};
 use http::StatusCode;
 use serde_json::{Map, Value, json};
 use tiebeam_proto::{ErrorCode, Params, RpcError};
@@ -30,21 +30,21 @@ const KWARGS: [&str; 11] = [
 
 /// A parsed `/rest` request body.
 #[derive(Debug)]
-pub enum ParsedLegacyConfdRestBody {
+pub enum RestBody {
     /// A bare request: `method`, `job` and `params` without a JSON-RPC envelope.
     Bare(Result<(String, Params), RpcError>),
     /// A JSON-RPC request, whose method may be the name of a job.
-    Enveloped(JsonRpcCall),
+    Enveloped(JsonCall),
 }
 
 /// Parses a bare or JSON-RPC body. `shared` is needed to distinguish method names from job names.
-pub fn parse(body: &[u8], shared: &ApiServerSharedState) -> ParsedLegacyConfdRestBody {
-    match jsonrpc::parse_json(body) {
-        Err(error) => ParsedLegacyConfdRestBody::Bare(Err(error)),
+pub fn parse(body: &[u8], shared: &ApiServerSharedState) -> RestBody {
+    match super::json::parse_json(body) {
+        Err(error) => RestBody::Bare(Err(error)),
         Ok(value) if value.get("jsonrpc").is_some() => {
-            ParsedLegacyConfdRestBody::Enveloped(parse_jsonrpc_rest_request(value, shared))
+            RestBody::Enveloped(parse_jsonrpc_rest_request(value, shared))
         }
-        Ok(value) => ParsedLegacyConfdRestBody::Bare(parse_plain_json_request(value)),
+        Ok(value) => RestBody::Bare(parse_plain_json_request(value)),
     }
 }
 
@@ -112,8 +112,8 @@ fn parse_method_params(given: Option<Value>) -> Result<Params, RpcError> {
     }
 }
 
-fn parse_jsonrpc_rest_request(value: Value, shared: &ApiServerSharedState) -> JsonRpcCall {
-    let JsonRpcCall { id, call } = jsonrpc::parse_call(value);
+fn parse_jsonrpc_rest_request(value: Value, shared: &ApiServerSharedState) -> JsonCall {
+    let JsonCall { id, call } = super::json::parse_call(value);
     let call = call.and_then(|(name, params)| {
         if shared.is_rpc_method(&name) {
             return Ok((name, params));
@@ -129,7 +129,7 @@ fn parse_jsonrpc_rest_request(value: Value, shared: &ApiServerSharedState) -> Js
         Ok(("job_exec".to_owned(), Params::Positional(vec![name.into(), kwargs])))
     });
     // Respond even to a request without an id, because ConfD's clients wait for a response.
-    JsonRpcCall { id: Some(id.unwrap_or_default()), call }
+    JsonCall { id: Some(id.unwrap_or_default()), call }
 }
 
 /// Wraps a job's parameters in a `kwargs` object, unless they already have exactly that form.
@@ -150,28 +150,28 @@ fn is_kwargs(map: &Map<String, Value>) -> bool {
         && map.keys().all(|key| key == "params" || KWARGS.contains(&key.as_str()))
 }
 
-impl ParsedLegacyConfdRestBody {
+impl RestBody {
     /// The method and its parameters, or `None` if the request is invalid.
     pub fn parsed_call(&self) -> Option<&(String, Params)> {
         match self {
-            ParsedLegacyConfdRestBody::Bare(call) => call.as_ref().ok(),
-            ParsedLegacyConfdRestBody::Enveloped(member) => member.call.as_ref().ok(),
+            RestBody::Bare(call) => call.as_ref().ok(),
+            RestBody::Enveloped(member) => member.call.as_ref().ok(),
         }
     }
 
     /// Runs the call. Returns the response and the call's error code, if any.
-    pub async fn run(self, context: &RpcDispatchContext) -> (HttpResponse, Option<ErrorCode>) {
+    pub async fn run(self, context: &DispatchContext) -> (HttpResponse, Option<ErrorCode>) {
         match self {
-            ParsedLegacyConfdRestBody::Bare(call) => {
+            RestBody::Bare(call) => {
                 let outcome = run_parsed_call(call, context).await;
                 let code = outcome.as_ref().err().map(|error| error.code);
                 let bare = outcome.unwrap_or_else(|error| json!({"error": error.to_json()}));
                 (http_response::json(StatusCode::OK, &bare), code)
             }
-            ParsedLegacyConfdRestBody::Enveloped(JsonRpcCall { id, call }) => {
+            RestBody::Enveloped(JsonCall { id, call }) => {
                 let id = id.unwrap_or_default();
                 let answered = match run_parsed_call(call, context).await {
-                    Ok(result) => SerializedJsonRpcResponse {
+                    Ok(result) => SerializedResponse {
                         json: json!({"jsonrpc": "2.0", "id": id, "result": result}).to_string(),
                         code: None,
                     },
@@ -189,7 +189,7 @@ impl ParsedLegacyConfdRestBody {
 
 async fn run_parsed_call(
     call: Result<(String, Params), RpcError>,
-    context: &RpcDispatchContext,
+    context: &DispatchContext,
 ) -> Result<Value, RpcError> {
     let (method, params) = call?;
     context.dispatch_rpc_call(&method, params).await

@@ -1,7 +1,7 @@
 //! The JSON-RPC method table, which wraps jsonrpsee's.
 //!
 //! Every method is registered once, with a closure that invokes
-//! `RpcDispatchContext::dispatch_rpc_call`. A call's context and parsed arguments travel in
+//! `DispatchContext::dispatch_rpc_call`. A call's context and parsed arguments travel in
 //! jsonrpsee's `Extensions`, which avoids serializing and parsing them again. jsonrpsee writes the
 //! response.
 //!
@@ -9,8 +9,8 @@
 //! non-negative integers, so other ids get a placeholder and the envelope is rewritten afterwards.
 //! Its server runs batches sequentially and does not run notifications (see `jsonrpc`).
 
-use super::rpc_dispatch::{BUILTIN_METHODS, RpcDispatchContext, unknown_method_error};
-use super::service_trait::{AuthenticatedCaller, SubscriberEventStream, WebSocketLoginValidity};
+use super::dispatch::{BUILTIN_METHODS, DispatchContext, unknown_method_error};
+use crate::service_trait::{AuthenticatedCaller, SubscriberEventStream, WebSocketLoginValidity};
 use futures_util::StreamExt;
 use jsonrpsee::Extensions;
 use jsonrpsee::core::id_providers::RandomIntegerIdProvider;
@@ -28,12 +28,12 @@ use std::sync::Arc;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tokio::sync::mpsc;
 
-struct JsonRpcHandlerInput {
-    context: Arc<RpcDispatchContext>,
+struct HandlerInput {
+    context: Arc<DispatchContext>,
     params: Mutex<Option<Params>>,
 }
 
-impl JsonRpcHandlerInput {
+impl HandlerInput {
     fn take_params(&self) -> Params {
         let mut params = self.params.lock();
         params.take().unwrap_or_else(Params::none)
@@ -42,7 +42,7 @@ impl JsonRpcHandlerInput {
 
 /// A serialized JSON-RPC response, with its error code if it is an error.
 #[derive(Debug)]
-pub struct SerializedJsonRpcResponse {
+pub struct SerializedResponse {
     /// The whole JSON-RPC response.
     pub json: String,
     /// The response's error code, or `None` if the call succeeded.
@@ -51,7 +51,7 @@ pub struct SerializedJsonRpcResponse {
 
 /// The JSON-RPC methods and subscriptions, shared by all connections.
 #[derive(Debug)]
-pub struct JsonRpcMethodTable {
+pub struct MethodTable {
     calls: Methods,
     subscriptions: Methods,
 }
@@ -67,20 +67,19 @@ pub struct WebSocketSubscriber {
     pub limit: BoundedSubscriptions,
 }
 
-impl JsonRpcMethodTable {
+impl MethodTable {
     /// Registers the service's `methods` and the built-in methods of the HTTP front end.
     ///
     /// # Errors
     ///
     /// If a method name is registered twice.
-    pub fn new(methods: &[&'static str]) -> Result<JsonRpcMethodTable, RegisterMethodError> {
+    pub fn new(methods: &[&'static str]) -> Result<MethodTable, RegisterMethodError> {
         let mut calls = RpcModule::new(());
         for method in BUILTIN_METHODS.iter().chain(methods) {
             let method: &'static str = method;
             calls.register_async_method(method, move |_raw, _module, extensions| async move {
-                let frame = extensions
-                    .get::<Arc<JsonRpcHandlerInput>>()
-                    .ok_or_else(missing_context_error)?;
+                let frame =
+                    extensions.get::<Arc<HandlerInput>>().ok_or_else(missing_context_error)?;
                 let params = frame.take_params();
                 frame
                     .context
@@ -96,17 +95,17 @@ impl JsonRpcMethodTable {
             "unsubscribe",
             |_raw, pending, _module, extensions| serve_subscription(pending, extensions),
         )?;
-        Ok(JsonRpcMethodTable { calls: calls.into(), subscriptions: subscriptions.into() })
+        Ok(MethodTable { calls: calls.into(), subscriptions: subscriptions.into() })
     }
 
     /// Calls a method and returns the serialized response with the request's `id`.
     pub async fn call(
         &self,
-        context: &Arc<RpcDispatchContext>,
+        context: &Arc<DispatchContext>,
         id: &Value,
         method: &str,
         params: Params,
-    ) -> SerializedJsonRpcResponse {
+    ) -> SerializedResponse {
         let Some(MethodCallback::Async(callback)) = self.calls.method(method) else {
             return error_reply(id, &unknown_method_error(method));
         };
@@ -122,11 +121,11 @@ impl JsonRpcMethodTable {
     pub async fn subscribe_or_unsubscribe(
         &self,
         subscriber: &WebSocketSubscriber,
-        context: &Arc<RpcDispatchContext>,
+        context: &Arc<DispatchContext>,
         id: &Value,
         method: &str,
         params: Params,
-    ) -> Option<SerializedJsonRpcResponse> {
+    ) -> Option<SerializedResponse> {
         let connection = ConnectionId(subscriber.connection);
         match self.subscriptions.method(method) {
             Some(MethodCallback::Subscription(callback)) => {
@@ -157,14 +156,13 @@ impl JsonRpcMethodTable {
 }
 
 /// Builds a JSON-RPC error response without going through jsonrpsee.
-pub fn error_reply(id: &Value, error: &RpcError) -> SerializedJsonRpcResponse {
+pub fn error_reply(id: &Value, error: &RpcError) -> SerializedResponse {
     let json = format!(r#"{{"jsonrpc":"2.0","id":{id},"error":{}}}"#, error.to_json());
-    SerializedJsonRpcResponse { json, code: Some(error.code) }
+    SerializedResponse { json, code: Some(error.code) }
 }
 
-fn build_call_extensions(context: &Arc<RpcDispatchContext>, params: Params) -> Extensions {
-    let frame =
-        JsonRpcHandlerInput { context: Arc::clone(context), params: Mutex::new(Some(params)) };
+fn build_call_extensions(context: &Arc<DispatchContext>, params: Params) -> Extensions {
+    let frame = HandlerInput { context: Arc::clone(context), params: Mutex::new(Some(params)) };
     let mut extensions = Extensions::new();
     extensions.insert(Arc::new(frame));
     extensions
@@ -180,7 +178,7 @@ fn missing_context_error() -> ErrorObjectOwned {
 
 /// Serves one subscription until its event stream ends, the connection closes or the daemon stops.
 async fn serve_subscription(pending: PendingSubscriptionSink, extensions: Extensions) -> Close {
-    let Some(frame) = extensions.get::<Arc<JsonRpcHandlerInput>>() else {
+    let Some(frame) = extensions.get::<Arc<HandlerInput>>() else {
         pending.reject(missing_context_error()).await;
         return Close::None;
     };
@@ -219,7 +217,7 @@ fn close_with(error: &RpcError) -> Close {
 async fn forward_events(
     pending: PendingSubscriptionSink,
     mut events: SubscriberEventStream,
-    context: &RpcDispatchContext,
+    context: &DispatchContext,
     caller: &AuthenticatedCaller,
 ) -> Close {
     let Ok(sink) = pending.accept().await else { return Close::None };
@@ -266,7 +264,7 @@ fn is_jsonrpsee_id(id: &Value) -> bool {
     id.is_null() || id.is_string() || id.is_u64()
 }
 
-fn to_serialized_response(response: MethodResponse, id: &Value) -> SerializedJsonRpcResponse {
+fn to_serialized_response(response: MethodResponse, id: &Value) -> SerializedResponse {
     let code = response
         .as_error_code()
         .map(|number| ErrorCode::from_number(i64::from(number)).unwrap_or(ErrorCode::Internal));
@@ -276,7 +274,7 @@ fn to_serialized_response(response: MethodResponse, id: &Value) -> SerializedJso
     } else {
         replace_response_id(&json, id)
     };
-    SerializedJsonRpcResponse { json, code }
+    SerializedResponse { json, code }
 }
 
 /// Rewrites a response's envelope with the id that the client sent.

@@ -5,11 +5,11 @@
 //! handed to the peer acceptor before it takes a permit and before any cryptography. Called by
 //! `tcp_listener`.
 
-use super::ApiServerSharedState;
-use super::http_connection::{
+use super::tls_config::{self, ALPN_H2, ALPN_JOIN, ALPN_PEER, TlsConfig};
+use crate::ApiServerSharedState;
+use crate::http_connection::{
     HttpClientTransportIdentity, HttpConnectionEndpointScope, HttpVersion,
 };
-use super::tls_config::{self, ALPN_H2, ALPN_JOIN, ALPN_PEER, ClientListenerTlsConfig};
 use rustls::ProtocolVersion;
 use rustls::server::Acceptor;
 use std::net::SocketAddr;
@@ -34,7 +34,7 @@ const PLAIN_HTTP_RESPONSE: &[u8] = b"HTTP/1.1 400 Bad Request\r\n\
     This port speaks TLS only: use https:// instead\n";
 
 #[derive(Debug, thiserror::Error)]
-pub enum ApiTlsHandshakeError {
+pub enum HandshakeError {
     /// The handshake timed out, waiting either for the client or for a handshake permit.
     #[error("the handshake took too long")]
     TimedOut,
@@ -55,11 +55,11 @@ pub enum ApiTlsHandshakeError {
     Tls(#[source] std::io::Error),
 }
 
-impl ApiTlsHandshakeError {
+impl HandshakeError {
     /// Whether the handshake failed because the client's certificate is invalid. The listener logs
     /// the cause of such a failure, because the client receives only a TLS alert without details.
     pub fn is_refused_certificate(&self) -> bool {
-        let ApiTlsHandshakeError::Tls(error) = self else { return false };
+        let HandshakeError::Tls(error) = self else { return false };
         let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
         matches!(inner, Some(rustls::Error::InvalidCertificate(_)))
     }
@@ -77,7 +77,7 @@ pub struct TlsConnection {
 }
 
 #[derive(Debug)]
-pub enum TlsHandshakeOutcome {
+pub enum HandshakeOutcome {
     /// A client connection that has completed its TLS handshake.
     Client(Box<TlsConnection>),
     /// A connection from another cluster node, which was handed to the peer acceptor.
@@ -98,28 +98,28 @@ pub trait PeerConnectionHandler: Send + Sync + 'static {
 ///
 /// # Errors
 ///
-/// [`ApiTlsHandshakeError`]; the stream is closed then.
+/// [`HandshakeError`]; the stream is closed then.
 pub async fn accept_tls_connection(
     stream: TcpStream,
     address: SocketAddr,
-    (tls, scope): (&ClientListenerTlsConfig, HttpConnectionEndpointScope),
+    (tls, scope): (&TlsConfig, HttpConnectionEndpointScope),
     shared: &Arc<ApiServerSharedState>,
     has_permit: bool,
-) -> Result<TlsHandshakeOutcome, ApiTlsHandshakeError> {
+) -> Result<HandshakeOutcome, HandshakeError> {
     let negotiation = async {
         // Wait for the client's first byte before taking one of the permits that limit concurrent
         // handshakes. Otherwise connections that send nothing could hold all of those permits.
         let mut first = [0];
-        match stream.peek(&mut first).await.map_err(ApiTlsHandshakeError::Stream)? {
-            0 => return Err(ApiTlsHandshakeError::Disconnected),
+        match stream.peek(&mut first).await.map_err(HandshakeError::Stream)? {
+            0 => return Err(HandshakeError::Disconnected),
             _ if !has_permit && first != [HANDSHAKE_RECORD] => {
-                return Err(ApiTlsHandshakeError::Full);
+                return Err(HandshakeError::Full);
             }
             _ if first != [HANDSHAKE_RECORD] => return reject_plain_http(stream).await,
             _ => {}
         }
         let hello = LazyConfigAcceptor::new(Acceptor::default(), stream);
-        let hello = hello.await.map_err(ApiTlsHandshakeError::Tls)?;
+        let hello = hello.await.map_err(HandshakeError::Tls)?;
         // Hand a connection from another cluster node to the handler for such connections. If this
         // listener has no handler, continue with the TLS configuration for clients, which does not
         // offer the node-to-node ALPN protocol. The other node then gets the alert
@@ -127,20 +127,18 @@ pub async fn accept_tls_connection(
         match shared.peers.get().filter(|_| scope == HttpConnectionEndpointScope::Rpc) {
             Some(acceptor) if offers_alpn(&hello, ALPN_PEER) => {
                 acceptor.accept(hello, address);
-                return Ok(TlsHandshakeOutcome::Peer);
+                return Ok(HandshakeOutcome::Peer);
             }
-            _ if !has_permit => return Err(ApiTlsHandshakeError::Full),
+            _ if !has_permit => return Err(HandshakeError::Full),
             _ => {}
         }
         let _permit = shared.admission.acquire_handshake_permit(address.ip()).await;
         complete_handshake(hello, address, tls, scope)
             .await
-            .map(|secured| TlsHandshakeOutcome::Client(Box::new(secured)))
+            .map(|secured| HandshakeOutcome::Client(Box::new(secured)))
     };
     let limit = if has_permit { HANDSHAKE } else { PEER_HELLO_TIMEOUT };
-    tokio::time::timeout(limit, negotiation)
-        .await
-        .map_err(|_late| ApiTlsHandshakeError::TimedOut)?
+    tokio::time::timeout(limit, negotiation).await.map_err(|_late| HandshakeError::TimedOut)?
 }
 
 fn offers_alpn(hello: &StartHandshake<TcpStream>, protocol: &[u8]) -> bool {
@@ -150,12 +148,11 @@ fn offers_alpn(hello: &StartHandshake<TcpStream>, protocol: &[u8]) -> bool {
 async fn complete_handshake(
     hello: StartHandshake<TcpStream>,
     address: SocketAddr,
-    tls: &ClientListenerTlsConfig,
+    tls: &TlsConfig,
     scope: HttpConnectionEndpointScope,
-) -> Result<TlsConnection, ApiTlsHandshakeError> {
+) -> Result<TlsConnection, HandshakeError> {
     let joins = scope == HttpConnectionEndpointScope::Rpc && offers_alpn(&hello, ALPN_JOIN);
-    let stream =
-        hello.into_stream(tls.current_config(joins)).await.map_err(ApiTlsHandshakeError::Tls)?;
+    let stream = hello.into_stream(tls.current_config(joins)).await.map_err(HandshakeError::Tls)?;
     let (_tcp, session) = stream.get_ref();
     let version = match session.alpn_protocol() {
         Some(protocol) if protocol == ALPN_H2 => HttpVersion::Http2,
@@ -202,9 +199,9 @@ fn iana_suite_name(suite: &str) -> String {
 
 /// Sends a plain-HTTP client a 400 response, then briefly discards its input. Closing with unread
 /// bytes would reset the connection and lose the response.
-async fn reject_plain_http<T>(mut stream: TcpStream) -> Result<T, ApiTlsHandshakeError> {
-    stream.write_all(PLAIN_HTTP_RESPONSE).await.map_err(ApiTlsHandshakeError::Stream)?;
-    stream.shutdown().await.map_err(ApiTlsHandshakeError::Stream)?;
+async fn reject_plain_http<T>(mut stream: TcpStream) -> Result<T, HandshakeError> {
+    stream.write_all(PLAIN_HTTP_RESPONSE).await.map_err(HandshakeError::Stream)?;
+    stream.shutdown().await.map_err(HandshakeError::Stream)?;
     let linger = async {
         let mut scrap = [0; 4096];
         let mut discarded = 0;
@@ -218,7 +215,7 @@ async fn reject_plain_http<T>(mut stream: TcpStream) -> Result<T, ApiTlsHandshak
     // The response is already sent, so it does not matter whether the client closes or the wait
     // times out.
     let _ended = tokio::time::timeout(PLAIN_LINGER, linger).await;
-    Err(ApiTlsHandshakeError::Plain)
+    Err(HandshakeError::Plain)
 }
 
 #[cfg(test)]

@@ -8,27 +8,21 @@
 //! If a response is ready before the body was read, the body is drained first. `http_connection`
 //! calls [`handle_request`] once per request.
 
-use super::api_v1;
-use super::bucket_endpoint;
-use super::fas;
-use super::http_connection::{AcceptedHttpConnection, HttpConnectionEndpointScope};
-use super::http_response::{self, HttpResponse, TIEBEAM_APPLIED};
-use super::join_endpoint;
+use super::audit_details::request_facts;
+use super::body::{self, BodyError, BufferedBody};
+use super::credentials::{ParsedCredentials, basic_challenge_response, extract_credentials};
 use super::origin_check;
-use super::request_audit_details::request_facts;
-use super::request_body::{self, BufferedHttpRequestBody, RequestBodyReadError};
-use super::request_credentials::{
-    HttpCredentialParseResult, basic_challenge_response, extract_credentials,
-};
-use super::rpc_body::AnyProtocolRpcRequest;
-use super::rpc_dispatch::RpcDispatchContext;
-use super::service_trait::{
+use crate::http_connection::{AcceptedHttpConnection, HttpConnectionEndpointScope};
+use crate::http_response::{self, HttpResponse, TIEBEAM_APPLIED};
+use crate::rpc::body::RpcRequest;
+use crate::rpc::dispatch::DispatchContext;
+use crate::service_trait::{
     AuthenticatedCaller, ClientCertificate, LoginError, MasterLocation, RequestCredentials,
     RpcMethodPlacement,
 };
-use super::status_endpoints;
-use super::web_console;
-use super::websocket;
+use crate::{
+    api_v1, bucket_endpoint, fas, join_endpoint, status_endpoints, web_console, websocket,
+};
 use http::header::{HeaderValue, ORIGIN};
 use http::request::Parts;
 use http::{Method, Request, StatusCode};
@@ -38,7 +32,7 @@ use tiebeam_proto::ErrorCode;
 use tiebeam_proto::limits::{BODY_BYTES_BEFORE_LOGIN, BODY_BYTES_MAX};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum HttpEndpointKind {
+enum Endpoint {
     Rpc,
     Rest,
     /// A route of `/api/v1`, with its allowed HTTP methods.
@@ -59,40 +53,35 @@ enum HttpEndpointKind {
     Metrics,
 }
 
-impl HttpEndpointKind {
-    fn from_path(path: &str) -> Option<HttpEndpointKind> {
+impl Endpoint {
+    fn from_path(path: &str) -> Option<Endpoint> {
         Some(match path {
-            "" | "/" | "/rpc2" | "/RPC2" | "/rpc" => HttpEndpointKind::Rpc,
-            "/rest" | "/jrpc" => HttpEndpointKind::Rest,
-            "/join" => HttpEndpointKind::Join,
-            "/ws" => HttpEndpointKind::WebSocket,
-            "/master" => HttpEndpointKind::Master,
-            "/is_master" => HttpEndpointKind::IsMaster,
-            "/health/live" => HttpEndpointKind::Live,
-            "/health/ready" => HttpEndpointKind::Ready,
-            "/metrics" => HttpEndpointKind::Metrics,
+            "" | "/" | "/rpc2" | "/RPC2" | "/rpc" => Endpoint::Rpc,
+            "/rest" | "/jrpc" => Endpoint::Rest,
+            "/join" => Endpoint::Join,
+            "/ws" => Endpoint::WebSocket,
+            "/master" => Endpoint::Master,
+            "/is_master" => Endpoint::IsMaster,
+            "/health/live" => Endpoint::Live,
+            "/health/ready" => Endpoint::Ready,
+            "/metrics" => Endpoint::Metrics,
             _ if status_endpoints::database_name_from_path(path).is_some() => {
-                HttpEndpointKind::DatabasePrimary
+                Endpoint::DatabasePrimary
             }
-            _ if api_v1::is_api_path(path) => {
-                HttpEndpointKind::Facade(api_v1::allowed_methods(path))
-            }
-            _ if path.starts_with(fas::PREFIX) => HttpEndpointKind::Fas,
-            web_console::RPC => HttpEndpointKind::ConsoleRpc,
-            _ => HttpEndpointKind::Console(web_console::allowed_methods(path)?),
+            _ if api_v1::is_api_path(path) => Endpoint::Facade(api_v1::allowed_methods(path)),
+            _ if path.starts_with(fas::PREFIX) => Endpoint::Fas,
+            web_console::RPC => Endpoint::ConsoleRpc,
+            _ => Endpoint::Console(web_console::allowed_methods(path)?),
         })
     }
 
     /// The allowed HTTP methods, formatted for the `Allow` header.
     const fn allowed_methods(self) -> &'static str {
         match self {
-            HttpEndpointKind::Rpc
-            | HttpEndpointKind::Rest
-            | HttpEndpointKind::Join
-            | HttpEndpointKind::ConsoleRpc => "POST",
-            HttpEndpointKind::WebSocket => "GET",
-            HttpEndpointKind::Fas => "GET, POST, PUT, DELETE",
-            HttpEndpointKind::Facade(methods) | HttpEndpointKind::Console(methods) => methods,
+            Endpoint::Rpc | Endpoint::Rest | Endpoint::Join | Endpoint::ConsoleRpc => "POST",
+            Endpoint::WebSocket => "GET",
+            Endpoint::Fas => "GET, POST, PUT, DELETE",
+            Endpoint::Facade(methods) | Endpoint::Console(methods) => methods,
             _ => "GET, HEAD",
         }
     }
@@ -131,12 +120,12 @@ pub async fn handle_request(
 }
 
 /// Drains the unread request body, then returns `answer`.
-pub(super) async fn discard_body_and_respond(
+pub(crate) async fn discard_body_and_respond(
     parts: &Parts,
     mut body: Incoming,
     answer: HttpResponse,
 ) -> HttpResponse {
-    request_body::discard_remaining_body(&mut body, &parts.headers).await;
+    body::discard_remaining_body(&mut body, &parts.headers).await;
     answer
 }
 
@@ -145,11 +134,11 @@ fn find_endpoint(
     scope: HttpConnectionEndpointScope,
     path: &str,
     has_console: impl Fn() -> bool,
-) -> Option<HttpEndpointKind> {
-    HttpEndpointKind::from_path(path).filter(|found| match found {
-        HttpEndpointKind::Metrics => true,
+) -> Option<Endpoint> {
+    Endpoint::from_path(path).filter(|found| match found {
+        Endpoint::Metrics => true,
         _ if scope == HttpConnectionEndpointScope::Metrics => false,
-        HttpEndpointKind::Console(_) | HttpEndpointKind::ConsoleRpc => has_console(),
+        Endpoint::Console(_) | Endpoint::ConsoleRpc => has_console(),
         _ => true,
     })
 }
@@ -173,13 +162,13 @@ async fn route_request(
         )
         .await;
     };
-    if connection.role == HttpConnectionEndpointScope::Join && found != HttpEndpointKind::Join {
+    if connection.role == HttpConnectionEndpointScope::Join && found != Endpoint::Join {
         let line = "a client certificate is required here (ssl.cert_verify)";
         return discard_body_and_respond(&parts, body, http_response::forbidden(line)).await;
     }
     if parts.method == Method::OPTIONS
         && parts.headers.contains_key(ORIGIN)
-        && !matches!(found, HttpEndpointKind::Facade(_))
+        && !matches!(found, Endpoint::Facade(_))
     {
         return origin_check::cors_preflight_response(found.allowed_methods());
     }
@@ -192,34 +181,30 @@ async fn route_request(
     }
     let service = connection.shared.service.as_ref();
     match found {
-        HttpEndpointKind::Rpc | HttpEndpointKind::Rest | HttpEndpointKind::ConsoleRpc => {
+        Endpoint::Rpc | Endpoint::Rest | Endpoint::ConsoleRpc => {
             handle_rpc(connection, parts, body, found).await
         }
         // Box the larger futures. This function's future is moved several times per call, so it
         // should stay small.
-        HttpEndpointKind::Console(_) => {
+        Endpoint::Console(_) => {
             Box::pin(web_console::handle_request(connection, parts, body)).await
         }
         // No `/api/v1` route reads a request body, so the body is only drained.
-        HttpEndpointKind::Facade(_) => {
+        Endpoint::Facade(_) => {
             let response = Box::pin(api_v1::handle_request(connection, &parts)).await;
             discard_body_and_respond(&parts, body, response).await
         }
-        HttpEndpointKind::Fas => Box::pin(fas::handle_request(connection, parts, body)).await,
-        HttpEndpointKind::Join => {
-            Box::pin(join_endpoint::handle_join(connection, parts, body)).await
-        }
-        HttpEndpointKind::WebSocket => Box::pin(websocket::handle_upgrade(connection, parts)).await,
-        HttpEndpointKind::Master => {
-            status_endpoints::master_address_response(service, parts.uri.query())
-        }
-        HttpEndpointKind::IsMaster => status_endpoints::leadership_check_response(service).await,
-        HttpEndpointKind::DatabasePrimary => {
+        Endpoint::Fas => Box::pin(fas::handle_request(connection, parts, body)).await,
+        Endpoint::Join => Box::pin(join_endpoint::handle_join(connection, parts, body)).await,
+        Endpoint::WebSocket => Box::pin(websocket::handle_upgrade(connection, parts)).await,
+        Endpoint::Master => status_endpoints::master_address_response(service, parts.uri.query()),
+        Endpoint::IsMaster => status_endpoints::leadership_check_response(service).await,
+        Endpoint::DatabasePrimary => {
             status_endpoints::database_primary_response(service, parts.uri.path())
         }
-        HttpEndpointKind::Live => status_endpoints::health_response(service.liveness()),
-        HttpEndpointKind::Ready => status_endpoints::health_response(service.readiness()),
-        HttpEndpointKind::Metrics => handle_metrics(connection, &parts).await,
+        Endpoint::Live => status_endpoints::health_response(service.liveness()),
+        Endpoint::Ready => status_endpoints::health_response(service.readiness()),
+        Endpoint::Metrics => handle_metrics(connection, &parts).await,
     }
 }
 
@@ -228,7 +213,7 @@ async fn handle_metrics(connection: &AcceptedHttpConnection, parts: &Parts) -> H
     if connection.role == HttpConnectionEndpointScope::Metrics {
         return status_endpoints::metrics_response(service, None, &parts.headers);
     }
-    let HttpCredentialParseResult::Login(credentials) =
+    let ParsedCredentials::Login(credentials) =
         extract_credentials(&parts.headers, &connection.peer)
     else {
         return basic_challenge_response(parts);
@@ -244,7 +229,7 @@ async fn handle_metrics(connection: &AcceptedHttpConnection, parts: &Parts) -> H
 /// # Errors
 ///
 /// The HTTP response for the failed login.
-pub(super) async fn authenticate(
+pub(crate) async fn authenticate(
     connection: &AcceptedHttpConnection,
     parts: &Parts,
     credentials: RequestCredentials,
@@ -266,7 +251,7 @@ pub(super) async fn authenticate(
 /// Returns a redirect or 503 if the call needs the master, and this node can neither run nor
 /// forward it. The call has not been proposed to raft at that point. Calls on the unix socket are
 /// never redirected.
-pub(super) fn redirect_if_master_required(
+pub(crate) fn redirect_if_master_required(
     connection: &AcceptedHttpConnection,
     parts: &Parts,
     class: RpcMethodPlacement,
@@ -298,10 +283,10 @@ pub(super) fn redirect_if_master_required(
 fn extract_rpc_credentials(
     connection: &AcceptedHttpConnection,
     parts: &Parts,
-    endpoint: HttpEndpointKind,
-) -> HttpCredentialParseResult {
+    endpoint: Endpoint,
+) -> ParsedCredentials {
     match endpoint {
-        HttpEndpointKind::ConsoleRpc => web_console::extract_session_credentials(
+        Endpoint::ConsoleRpc => web_console::extract_session_credentials(
             &parts.headers,
             connection.shared.service.as_ref(),
         ),
@@ -313,30 +298,30 @@ async fn handle_rpc(
     connection: &Arc<AcceptedHttpConnection>,
     mut parts: Parts,
     mut body: Incoming,
-    endpoint: HttpEndpointKind,
+    endpoint: Endpoint,
 ) -> HttpResponse {
-    use RequestBodyReadError::{AwaitsContinue, Broken, TimedOut, TooLarge};
-    if let Some(encoding) = request_body::content_encoding(&parts.headers) {
+    use BodyError::{AwaitsContinue, Broken, TimedOut, TooLarge};
+    if let Some(encoding) = body::content_encoding(&parts.headers) {
         let refusal = http_response::unsupported_encoding(encoding);
         return discard_body_and_respond(&parts, body, refusal).await;
     }
     let claim = extract_rpc_credentials(connection, &parts, endpoint);
     let max = match claim {
-        HttpCredentialParseResult::Malformed => {
+        ParsedCredentials::Malformed => {
             return discard_body_and_respond(&parts, body, basic_challenge_response(&parts)).await;
         }
-        HttpCredentialParseResult::None => BODY_BYTES_BEFORE_LOGIN,
-        HttpCredentialParseResult::Login(_) => BODY_BYTES_MAX,
+        ParsedCredentials::None => BODY_BYTES_BEFORE_LOGIN,
+        ParsedCredentials::Login(_) => BODY_BYTES_MAX,
     };
     let shared = &connection.shared;
-    let read = request_body::read_body(&mut body, &mut parts, max, &shared.admission).await;
+    let read = body::read_body(&mut body, &mut parts, max, &shared.admission).await;
     let (message, bytes) = match (read, &claim) {
         (Ok(charged), _) => (parse_rpc_body(&charged, endpoint, connection), charged.bytes.len()),
         // The client waits for `100 Continue` and has not sent its body. Respond with 417, so that
         // it retries without waiting. A 401 could be wrong even if the headers have no credentials,
         // because the unsent body may be a login call.
         (Err(AwaitsContinue), _) => return http_response::expectation_failed(),
-        (Err(TooLarge | TimedOut | Broken(_)), HttpCredentialParseResult::None) => {
+        (Err(TooLarge | TimedOut | Broken(_)), ParsedCredentials::None) => {
             return discard_body_and_respond(&parts, body, basic_challenge_response(&parts)).await;
         }
         (Err(error), _) => return body_error_response(&parts, body, &error, max).await,
@@ -346,12 +331,12 @@ async fn handle_rpc(
         // let the call's arguments authenticate the caller. Such a certificate may be present only
         // because the TLS settings require one from every client, even from one that logs in by
         // password.
-        HttpCredentialParseResult::Login(RequestCredentials::Certificate(own))
+        ParsedCredentials::Login(RequestCredentials::Certificate(own))
             if message.is_login_exempt_call() && lacks_cluster_identity_uri(&own) =>
         {
             None
         }
-        HttpCredentialParseResult::Login(credentials) => Some(credentials),
+        ParsedCredentials::Login(credentials) => Some(credentials),
         _ if message.is_login_exempt_call() => None,
         _ => return basic_challenge_response(&parts),
     };
@@ -380,27 +365,25 @@ fn lacks_cluster_identity_uri(certificate: &ClientCertificate) -> bool {
 }
 
 fn parse_rpc_body(
-    body: &BufferedHttpRequestBody,
-    endpoint: HttpEndpointKind,
+    body: &BufferedBody,
+    endpoint: Endpoint,
     connection: &AcceptedHttpConnection,
-) -> AnyProtocolRpcRequest {
+) -> RpcRequest {
     match endpoint {
-        HttpEndpointKind::Rest => {
-            AnyProtocolRpcRequest::parse_rest_endpoint_body(&body.bytes, &connection.shared)
-        }
-        _ => AnyProtocolRpcRequest::parse(&body.bytes),
+        Endpoint::Rest => RpcRequest::parse_rest_endpoint_body(&body.bytes, &connection.shared),
+        _ => RpcRequest::parse(&body.bytes),
     }
 }
 
 /// The error response for a body that could not be read. `max` is the size limit that applied.
-pub(super) async fn body_error_response(
+pub(crate) async fn body_error_response(
     parts: &Parts,
     body: Incoming,
-    error: &RequestBodyReadError,
+    error: &BodyError,
     max: usize,
 ) -> HttpResponse {
     match error {
-        RequestBodyReadError::TooLarge => {
+        BodyError::TooLarge => {
             let line = format!("a body has at most {max} bytes");
             discard_body_and_respond(
                 parts,
@@ -409,11 +392,11 @@ pub(super) async fn body_error_response(
             )
             .await
         }
-        RequestBodyReadError::OverBudget => {
+        BodyError::OverBudget => {
             discard_body_and_respond(parts, body, http_response::unavailable("too busy")).await
         }
-        RequestBodyReadError::AwaitsContinue => http_response::expectation_failed(),
-        RequestBodyReadError::TimedOut | RequestBodyReadError::Broken(_) => {
+        BodyError::AwaitsContinue => http_response::expectation_failed(),
+        BodyError::TimedOut | BodyError::Broken(_) => {
             http_response::text(StatusCode::BAD_REQUEST, error.to_string())
         }
     }
@@ -422,7 +405,7 @@ pub(super) async fn body_error_response(
 async fn run_rpc_message(
     connection: &Arc<AcceptedHttpConnection>,
     parts: &Parts,
-    message: AnyProtocolRpcRequest,
+    message: RpcRequest,
     class: RpcMethodPlacement,
     caller: Option<Arc<AuthenticatedCaller>>,
     bytes: usize,
@@ -433,7 +416,7 @@ async fn run_rpc_message(
     let node_id = service.node_id();
     let facts =
         request_facts(message.protocol_name(), parts, peer, node_id, caller.as_deref(), bytes);
-    let context = Arc::new(RpcDispatchContext::new(connection, caller, Arc::new(facts)));
+    let context = Arc::new(DispatchContext::new(connection, caller, Arc::new(facts)));
     let (mut answer, common_error) = message.run(Arc::clone(&context)).await;
     context.charge_response_memory(answer.body_mut());
     match common_error {

@@ -6,7 +6,7 @@
 //! itself.
 //!
 //! Writing response bytes counts as activity. A slow reader therefore gets the full response, and a
-//! client that stops reading becomes idle. `http_connection` creates one `ConnectionIdleTracker`
+//! client that stops reading becomes idle. `http_connection` creates one `IdleTracker`
 //! per connection.
 
 use parking_lot::Mutex;
@@ -19,8 +19,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 #[derive(Debug)]
-pub struct ConnectionIdleTracker {
-    state: Mutex<ConnectionIdleTrackerState>,
+pub struct IdleTracker {
+    state: Mutex<IdleState>,
     /// Idle timeout, which runs while no request is open.
     idle: Duration,
     /// Timeout from the first byte of a request head to its last. `None` for HTTP/2, where a byte
@@ -29,33 +29,32 @@ pub struct ConnectionIdleTracker {
 }
 
 #[derive(Debug)]
-struct ConnectionIdleTrackerState {
+struct IdleState {
     open: usize,
     idle_since: Instant,
     head_since: Option<Instant>,
 }
 
-impl ConnectionIdleTracker {
+impl IdleTracker {
     /// Starts tracking a new connection, which has no open request yet.
-    pub fn new(idle: Duration, head: Option<Duration>) -> Arc<ConnectionIdleTracker> {
-        let state =
-            ConnectionIdleTrackerState { open: 0, idle_since: Instant::now(), head_since: None };
-        Arc::new(ConnectionIdleTracker { state: Mutex::new(state), idle, head })
+    pub fn new(idle: Duration, head: Option<Duration>) -> Arc<IdleTracker> {
+        let state = IdleState { open: 0, idle_since: Instant::now(), head_since: None };
+        Arc::new(IdleTracker { state: Mutex::new(state), idle, head })
     }
 
-    fn with_state<T>(&self, change: impl FnOnce(&mut ConnectionIdleTrackerState) -> T) -> T {
+    fn with_state<T>(&self, change: impl FnOnce(&mut IdleState) -> T) -> T {
         let mut state = self.state.lock();
         change(&mut state)
     }
 
     /// Counts a request as open until the guard is dropped, which happens once its response is
     /// built.
-    pub fn begin_request(self: &Arc<Self>) -> OpenHttpRequestGuard {
+    pub fn begin_request(self: &Arc<Self>) -> RequestGuard {
         self.with_state(|now| {
             now.open += 1;
             now.head_since = None;
         });
-        OpenHttpRequestGuard(Arc::clone(self))
+        RequestGuard(Arc::clone(self))
     }
 
     /// Whether no request is open.
@@ -113,9 +112,9 @@ impl ConnectionIdleTracker {
 
 /// Counts a request as open until this guard is dropped.
 #[derive(Debug)]
-pub struct OpenHttpRequestGuard(Arc<ConnectionIdleTracker>);
+pub struct RequestGuard(Arc<IdleTracker>);
 
-impl Drop for OpenHttpRequestGuard {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
         self.0.with_state(|now| {
             now.open = now.open.saturating_sub(1);
@@ -126,15 +125,15 @@ impl Drop for OpenHttpRequestGuard {
 
 /// A stream that records its reads and writes as connection activity.
 #[derive(Debug)]
-pub struct ActivityTrackingStream<S> {
+pub struct TrackedStream<S> {
     stream: S,
-    activity: Arc<ConnectionIdleTracker>,
+    activity: Arc<IdleTracker>,
 }
 
-impl<S> ActivityTrackingStream<S> {
+impl<S> TrackedStream<S> {
     /// Wraps `stream` and reports its I/O to `activity`.
-    pub fn new(stream: S, activity: Arc<ConnectionIdleTracker>) -> ActivityTrackingStream<S> {
-        ActivityTrackingStream { stream, activity }
+    pub fn new(stream: S, activity: Arc<IdleTracker>) -> TrackedStream<S> {
+        TrackedStream { stream, activity }
     }
 
     fn record_write_activity(&self, written: &Poll<io::Result<usize>>) {
@@ -144,7 +143,7 @@ impl<S> ActivityTrackingStream<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for ActivityTrackingStream<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for TrackedStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -159,7 +158,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for ActivityTrackingStream<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for ActivityTrackingStream<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for TrackedStream<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -31,38 +31,38 @@ fn connections_max() -> usize {
 
 /// The connection, handshake and request body limits that all listeners of the API server share.
 #[derive(Debug)]
-pub struct ApiConnectionLimiter {
+pub struct Limiter {
     connections_max: usize,
     connections: Arc<Semaphore>,
     peer_reserve: Arc<Semaphore>,
     handshakes: Arc<Semaphore>,
-    sources: Mutex<HashMap<IpAddr, PerIpHandshakeSemaphore>>,
+    sources: Mutex<HashMap<IpAddr, SourceSemaphore>>,
     bodies_bytes: AtomicUsize,
     /// The memory that large calls and responses use, by user.
     pub open_calls: Arc<crate::call_memory_limit::RpcMemoryQuotaTracker>,
 }
 
 #[derive(Debug)]
-struct PerIpHandshakeSemaphore {
+struct SourceSemaphore {
     permits: Arc<Semaphore>,
     users: usize,
 }
 
 /// A permit for one handshake, released on drop.
 #[derive(Debug)]
-pub struct TlsHandshakeSlot {
+pub struct HandshakeSlot {
     _all: OwnedSemaphorePermit,
     _own: OwnedSemaphorePermit,
-    _entry: PerIpHandshakeGuard,
+    _entry: SourceGuard,
 }
 
 #[derive(Debug)]
-struct PerIpHandshakeGuard {
-    admission: Arc<ApiConnectionLimiter>,
+struct SourceGuard {
+    admission: Arc<Limiter>,
     source: IpAddr,
 }
 
-impl Drop for PerIpHandshakeGuard {
+impl Drop for SourceGuard {
     fn drop(&mut self) {
         let mut sources = self.admission.sources.lock();
         if let Some(entry) = sources.get_mut(&self.source) {
@@ -83,12 +83,12 @@ fn handshake_limit_key(address: IpAddr) -> IpAddr {
     }
 }
 
-impl ApiConnectionLimiter {
+impl Limiter {
     /// Creates the limits from `proto::limits`. The connection limit is lowered if file descriptors
     /// are scarce.
-    pub fn new() -> Arc<ApiConnectionLimiter> {
+    pub fn new() -> Arc<Limiter> {
         let connections_max = connections_max();
-        Arc::new(ApiConnectionLimiter {
+        Arc::new(Limiter {
             connections_max,
             connections: Arc::new(Semaphore::new(connections_max)),
             peer_reserve: Arc::new(Semaphore::new(PEER_RESERVE_MAX)),
@@ -121,57 +121,57 @@ impl ApiConnectionLimiter {
     pub async fn acquire_handshake_permit(
         self: &Arc<Self>,
         address: IpAddr,
-    ) -> Option<TlsHandshakeSlot> {
+    ) -> Option<HandshakeSlot> {
         let (turns, entry) = self.per_ip_handshake_semaphore(address);
         let own = turns.acquire_owned().await.ok()?;
         let all = Arc::clone(&self.handshakes).acquire_owned().await.ok()?;
-        Some(TlsHandshakeSlot { _all: all, _own: own, _entry: entry })
+        Some(HandshakeSlot { _all: all, _own: own, _entry: entry })
     }
 
     /// Acquires a handshake permit without waiting.
     pub fn try_acquire_handshake_permit(
         self: &Arc<Self>,
         address: IpAddr,
-    ) -> Option<TlsHandshakeSlot> {
+    ) -> Option<HandshakeSlot> {
         let (turns, entry) = self.per_ip_handshake_semaphore(address);
         let own = turns.try_acquire_owned().ok()?;
         let all = Arc::clone(&self.handshakes).try_acquire_owned().ok()?;
-        Some(TlsHandshakeSlot { _all: all, _own: own, _entry: entry })
+        Some(HandshakeSlot { _all: all, _own: own, _entry: entry })
     }
 
     fn per_ip_handshake_semaphore(
         self: &Arc<Self>,
         address: IpAddr,
-    ) -> (Arc<Semaphore>, PerIpHandshakeGuard) {
+    ) -> (Arc<Semaphore>, SourceGuard) {
         let source = handshake_limit_key(address);
         let turns = {
             let mut sources = self.sources.lock();
-            let entry = sources.entry(source).or_insert_with(|| PerIpHandshakeSemaphore {
+            let entry = sources.entry(source).or_insert_with(|| SourceSemaphore {
                 permits: Arc::new(Semaphore::new(HANDSHAKES_PER_SOURCE_MAX)),
                 users: 0,
             });
             entry.users += 1;
             Arc::clone(&entry.permits)
         };
-        (turns, PerIpHandshakeGuard { admission: Arc::clone(self), source })
+        (turns, SourceGuard { admission: Arc::clone(self), source })
     }
 
     /// Creates the guard that counts a request body's bytes against the memory limit. The count
     /// starts at zero.
-    pub fn new_body_memory_permit(self: &Arc<Self>) -> RequestBodyMemoryPermit {
-        RequestBodyMemoryPermit { admission: Arc::clone(self), bytes: 0 }
+    pub fn new_body_memory_permit(self: &Arc<Self>) -> BodyPermit {
+        BodyPermit { admission: Arc::clone(self), bytes: 0 }
     }
 }
 
 /// Counts the bytes of one body in memory, and releases them on drop. Only received bytes count, so
 /// a client that announces a large body and sends nothing cannot block others.
 #[derive(Debug)]
-pub struct RequestBodyMemoryPermit {
-    admission: Arc<ApiConnectionLimiter>,
+pub struct BodyPermit {
+    admission: Arc<Limiter>,
     bytes: usize,
 }
 
-impl RequestBodyMemoryPermit {
+impl BodyPermit {
     /// Adds `more` bytes. Returns false and adds nothing if that would exceed the limit for all
     /// bodies.
     pub fn try_add(&mut self, more: usize) -> bool {
@@ -185,7 +185,7 @@ impl RequestBodyMemoryPermit {
     }
 }
 
-impl Drop for RequestBodyMemoryPermit {
+impl Drop for BodyPermit {
     fn drop(&mut self) {
         self.admission.bodies_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
@@ -197,7 +197,7 @@ mod tests {
 
     #[tokio::test]
     async fn source_is_limited_to_16_handshakes_and_then_removed() {
-        let admission = ApiConnectionLimiter::new();
+        let admission = Limiter::new();
         let address: IpAddr = [127, 0, 0, 1].into();
         let mut turns = Vec::new();
         for _ in 0..HANDSHAKES_PER_SOURCE_MAX {
@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn bodies_together_are_bounded() {
-        let admission = ApiConnectionLimiter::new();
+        let admission = Limiter::new();
         let mut one = admission.new_body_memory_permit();
         let mut two = admission.new_body_memory_permit();
         assert!(one.try_add(BODIES_BYTES_MAX - 10));

@@ -1,12 +1,12 @@
 //! The API server's TLS configuration: server certificate, client certificates and ALPN. It can be
 //! replaced at run time.
 //!
-//! [`ClientListenerTlsConfig`] holds one complete rustls configuration behind an atomic pointer.
+//! [`TlsConfig`] holds one complete rustls configuration behind an atomic pointer.
 //! Each handshake uses the current one. A replacement therefore never affects open connections, and
 //! it invalidates the session tickets of the old configuration. This module reads neither files nor
 //! State. The daemon passes in certificates, keys and the mode.
 
-use super::service_trait::ClientCertificate;
+use crate::service_trait::ClientCertificate;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
@@ -40,7 +40,7 @@ pub enum ClientCertMode {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum ServerTlsConfigError {
+pub enum TlsConfigError {
     /// A client CA certificate is not usable as a trust anchor.
     #[error("a CA certificate for clients cannot be used")]
     Authority(#[source] rustls::Error),
@@ -58,27 +58,27 @@ pub enum ServerTlsConfigError {
 
 /// The current TLS configuration of client connections.
 #[derive(Debug)]
-pub struct ClientListenerTlsConfig {
+pub struct TlsConfig {
     config: ArcSwap<ServerConfig>,
     joining: ArcSwapOption<ServerConfig>,
     /// Whether `config` asks every client for a certificate.
     required: AtomicBool,
 }
 
-impl ClientListenerTlsConfig {
+impl TlsConfig {
     /// Creates a configuration that serves `chain` (leaf first). Client certificates are requested
     /// according to `mode` and verified against `client_ca`.
     ///
     /// # Errors
-    /// [`ServerTlsConfigError`] if the arguments do not form a valid configuration.
+    /// [`TlsConfigError`] if the arguments do not form a valid configuration.
     pub fn new(
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
         client_ca: &[CertificateDer<'static>],
         mode: ClientCertMode,
-    ) -> Result<ClientListenerTlsConfig, ServerTlsConfigError> {
+    ) -> Result<TlsConfig, TlsConfigError> {
         let config = build_server_config(chain, key, client_ca, mode)?;
-        Ok(ClientListenerTlsConfig {
+        Ok(TlsConfig {
             config: ArcSwap::from_pointee(config),
             joining: ArcSwapOption::empty(),
             required: AtomicBool::new(mode == ClientCertMode::Required),
@@ -89,7 +89,7 @@ impl ClientListenerTlsConfig {
     ///
     /// # Errors
     ///
-    /// Returns [`ServerTlsConfigError`] if the arguments are invalid. The previous configuration
+    /// Returns [`TlsConfigError`] if the arguments are invalid. The previous configuration
     /// then stays in use.
     pub fn replace_config(
         &self,
@@ -97,7 +97,7 @@ impl ClientListenerTlsConfig {
         key: PrivateKeyDer<'static>,
         client_ca: &[CertificateDer<'static>],
         mode: ClientCertMode,
-    ) -> Result<(), ServerTlsConfigError> {
+    ) -> Result<(), TlsConfigError> {
         let config = build_server_config(chain, key, client_ca, mode)?;
         self.required.store(mode == ClientCertMode::Required, Ordering::Relaxed);
         self.config.store(Arc::new(config));
@@ -108,12 +108,12 @@ impl ClientListenerTlsConfig {
     ///
     /// # Errors
     ///
-    /// [`ServerTlsConfigError`]. The previous chain then stays in use.
+    /// [`TlsConfigError`]. The previous chain then stays in use.
     pub fn set_join_certificate_chain(
         &self,
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
-    ) -> Result<(), ServerTlsConfigError> {
+    ) -> Result<(), TlsConfigError> {
         let mut config = build_server_config(chain, key, &[], ClientCertMode::None)?;
         config.alpn_protocols = vec![ALPN_JOIN.to_vec()];
         self.joining.store(Some(Arc::new(config)));
@@ -139,29 +139,27 @@ fn build_server_config(
     key: PrivateKeyDer<'static>,
     client_ca: &[CertificateDer<'static>],
     mode: ClientCertMode,
-) -> Result<ServerConfig, ServerTlsConfigError> {
+) -> Result<ServerConfig, TlsConfigError> {
     // Select the provider explicitly. Auto-detection panics if the process contains two providers.
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let versions = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
-        .map_err(ServerTlsConfigError::Versions)?;
+        .map_err(TlsConfigError::Versions)?;
     let verified = if mode == ClientCertMode::None {
         versions.with_no_client_auth()
     } else {
         let mut roots = RootCertStore::empty();
         for authority in client_ca {
-            roots.add(authority.clone()).map_err(ServerTlsConfigError::Authority)?;
+            roots.add(authority.clone()).map_err(TlsConfigError::Authority)?;
         }
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
         let verifier = match mode {
             ClientCertMode::Optional => verifier.allow_unauthenticated(),
             ClientCertMode::None | ClientCertMode::Required => verifier,
         };
-        versions
-            .with_client_cert_verifier(verifier.build().map_err(ServerTlsConfigError::Verifier)?)
+        versions.with_client_cert_verifier(verifier.build().map_err(TlsConfigError::Verifier)?)
     };
-    let mut config =
-        verified.with_single_cert(chain, key).map_err(ServerTlsConfigError::Certificate)?;
+    let mut config = verified.with_single_cert(chain, key).map_err(TlsConfigError::Certificate)?;
     config.alpn_protocols = vec![ALPN_H2.to_vec(), ALPN_HTTP1.to_vec()];
     Ok(config)
 }

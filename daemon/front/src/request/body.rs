@@ -4,7 +4,7 @@
 //! all bodies in memory is limited too. If the response does not need the body, the body is still
 //! drained within limits, because some HTTP/2 clients fail if the response arrives first.
 
-use super::connection_limits::{ApiConnectionLimiter, RequestBodyMemoryPermit};
+use crate::listener::connection_limits::{BodyPermit, Limiter};
 use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, EXPECT};
 use http::request::Parts;
 use http::{HeaderMap, Version};
@@ -24,13 +24,13 @@ const DRAIN_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// A request body, with the permit that counts it against the memory limit for all bodies.
 #[derive(Debug)]
-pub struct BufferedHttpRequestBody {
+pub struct BufferedBody {
     pub bytes: Vec<u8>,
-    _permit: RequestBodyMemoryPermit,
+    _permit: BodyPermit,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub enum RequestBodyReadError {
+pub enum BodyError {
     /// The body exceeds its size limit.
     #[error("the body is over its limit")]
     TooLarge,
@@ -64,16 +64,16 @@ pub fn content_encoding(headers: &HeaderMap) -> Option<&str> {
 ///
 /// # Errors
 ///
-/// [`RequestBodyReadError`]. Nothing is read from a body whose `Content-Length` exceeds `max`.
+/// [`BodyError`]. Nothing is read from a body whose `Content-Length` exceeds `max`.
 pub async fn read_body(
     body: &mut Incoming,
     parts: &mut Parts,
     max: usize,
-    admission: &Arc<ApiConnectionLimiter>,
-) -> Result<BufferedHttpRequestBody, RequestBodyReadError> {
+    admission: &Arc<Limiter>,
+) -> Result<BufferedBody, BodyError> {
     let length = content_length(&parts.headers).unwrap_or(0);
     if length > max {
-        return Err(RequestBodyReadError::TooLarge);
+        return Err(BodyError::TooLarge);
     }
     // A client that sent `Expect: 100-continue` sends the body once the server starts reading it.
     // Remove the header, so that `discard_remaining_body` does not treat the body as unsent.
@@ -86,30 +86,28 @@ pub async fn read_body(
         let mut next = match expects && parts.version == Version::HTTP_2 {
             true => tokio::time::timeout(CONTINUE_TIMEOUT, next_chunk(body))
                 .await
-                .map_err(|_silent| RequestBodyReadError::AwaitsContinue)??,
+                .map_err(|_silent| BodyError::AwaitsContinue)??,
             false => next_chunk(body).await?,
         };
         while let Some(chunk) = next {
             if bytes.len() + chunk.len() > max {
-                return Err(RequestBodyReadError::TooLarge);
+                return Err(BodyError::TooLarge);
             }
             if !permit.try_add(chunk.len()) {
-                return Err(RequestBodyReadError::OverBudget);
+                return Err(BodyError::OverBudget);
             }
             bytes.extend_from_slice(&chunk);
             next = next_chunk(body).await?;
         }
         Ok(())
     };
-    tokio::time::timeout(BODY_READ, reading)
-        .await
-        .map_err(|_late| RequestBodyReadError::TimedOut)??;
-    Ok(BufferedHttpRequestBody { bytes, _permit: permit })
+    tokio::time::timeout(BODY_READ, reading).await.map_err(|_late| BodyError::TimedOut)??;
+    Ok(BufferedBody { bytes, _permit: permit })
 }
 
-pub(crate) async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, RequestBodyReadError> {
+pub(crate) async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, BodyError> {
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(RequestBodyReadError::Broken)?;
+        let frame = frame.map_err(BodyError::Broken)?;
         if let Ok(chunk) = frame.into_data() {
             return Ok(Some(chunk));
         }
