@@ -125,8 +125,8 @@ fn parse_key_value(text: &str) -> Result<(String, String), String> {
 fn main() -> ExitCode {
     match std::env::args_os().nth(1).as_ref().and_then(|word| word.to_str()) {
         Some(tiebeamd_host::SHIM_ARGUMENT) => return tiebeamd_host::shim_main(),
-        Some(tiebeamd_host::managed_files::SUBCOMMAND) => {
-            return tiebeamd_host::managed_files::main();
+        Some(tiebeamd_host::templates::SUBCOMMAND) => {
+            return tiebeamd_host::templates::main();
         }
         Some(tiebeamd_probe::SUBCOMMAND) => return tiebeamd_probe::main(),
         Some(tiebeamd_postgres::SUBCOMMAND) => return tiebeamd_postgres::main(),

@@ -19,7 +19,7 @@ use std::path::PathBuf;
 /// One line of a command's journal.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "line", rename_all = "lowercase")]
-pub enum CommandJournalLine<P> {
+pub enum JournalLine<P> {
     /// The daemon is about to start a shim, which is the process that runs and supervises the
     /// command.
     Intent {
@@ -107,23 +107,23 @@ impl<P: Serialize + DeserializeOwned> CommandJournalSummary<P> {
     }
 
     /// Updates the summary with one journal line.
-    pub fn add_line(&mut self, line: CommandJournalLine<P>) {
+    pub fn add_line(&mut self, line: JournalLine<P>) {
         match line {
-            CommandJournalLine::Intent { nonce, epoch, digest, .. } => {
+            JournalLine::Intent { nonce, epoch, digest, .. } => {
                 self.intent = Some((nonce, epoch, digest));
             }
-            CommandJournalLine::Running { shim, cgroup, at_us, .. } => {
+            JournalLine::Running { shim, cgroup, at_us, .. } => {
                 self.running = Some((shim, cgroup, at_us));
             }
-            CommandJournalLine::Spawned { pid } => self.program = Some(pid),
-            CommandJournalLine::Ended(end) => self.ended = Some(end),
-            CommandJournalLine::Void { nonce, .. } => {
+            JournalLine::Spawned { pid } => self.program = Some(pid),
+            JournalLine::Ended(end) => self.ended = Some(end),
+            JournalLine::Void { nonce, .. } => {
                 if self.running.is_none() && self.intent.as_ref().is_some_and(|i| i.0 == nonce) {
                     self.intent = None;
                 }
             }
-            CommandJournalLine::Refused { why, .. } => self.refused = Some(why),
-            CommandJournalLine::Lost { evidence, .. } => self.lost = Some(evidence),
+            JournalLine::Refused { why, .. } => self.refused = Some(why),
+            JournalLine::Lost { evidence, .. } => self.lost = Some(evidence),
         }
     }
 
@@ -270,13 +270,13 @@ pub enum FailedCommandStartOutcome<'a> {
 /// # Errors
 /// The line cannot be written as JSON.
 pub fn encode_journal_line<P: Serialize>(
-    line: &CommandJournalLine<P>,
+    line: &JournalLine<P>,
 ) -> Result<Vec<u8>, serde_json::Error> {
     let json = serde_json::to_string(line)?;
     Ok(format!("{:08x} {json}\n", crc32c::crc32c(json.as_bytes())).into_bytes())
 }
 
-fn decode_journal_line<P: DeserializeOwned>(line: &[u8]) -> Option<CommandJournalLine<P>> {
+fn decode_journal_line<P: DeserializeOwned>(line: &[u8]) -> Option<JournalLine<P>> {
     let (sum, json) = std::str::from_utf8(line).ok()?.split_once(' ')?;
     let sum = u32::from_str_radix(sum, 16).ok()?;
     (sum == crc32c::crc32c(json.as_bytes())).then(|| serde_json::from_str(json).ok())?
@@ -305,20 +305,18 @@ mod tests {
     use super::*;
     use crate::fault_injection::NoFaults;
 
-    fn intent(nonce: &str) -> CommandJournalLine<u8> {
-        CommandJournalLine::Intent { nonce: nonce.into(), epoch: 3, digest: "d".into(), at_us: 1 }
+    fn intent(nonce: &str) -> JournalLine<u8> {
+        JournalLine::Intent { nonce: nonce.into(), epoch: 3, digest: "d".into(), at_us: 1 }
     }
 
-    fn summary(
-        lines: impl IntoIterator<Item = CommandJournalLine<u8>>,
-    ) -> CommandJournalSummary<u8> {
+    fn summary(lines: impl IntoIterator<Item = JournalLine<u8>>) -> CommandJournalSummary<u8> {
         let mut summary = CommandJournalSummary::default();
         lines.into_iter().for_each(|line| summary.add_line(line));
         summary
     }
 
-    fn running(nonce: &str) -> CommandJournalLine<u8> {
-        CommandJournalLine::Running { nonce: nonce.into(), shim: 7, cgroup: None, at_us: 2 }
+    fn running(nonce: &str) -> JournalLine<u8> {
+        JournalLine::Running { nonce: nonce.into(), shim: 7, cgroup: None, at_us: 2 }
     }
 
     #[test]
@@ -342,27 +340,23 @@ mod tests {
     #[test]
     fn only_the_current_attempt_may_begin() {
         let mut summary = summary([intent("a")]);
-        summary.add_line(CommandJournalLine::Void { nonce: "other".into(), why: String::new() });
+        summary.add_line(JournalLine::Void { nonce: "other".into(), why: String::new() });
         assert!(summary.is_attempt_pending("a"));
-        summary.add_line(CommandJournalLine::Void { nonce: "a".into(), why: String::new() });
+        summary.add_line(JournalLine::Void { nonce: "a".into(), why: String::new() });
         assert!(!summary.is_attempt_pending("a"));
         summary.add_line(intent("b"));
         assert!(summary.is_attempt_pending("b") && !summary.is_attempt_pending("a"));
-        summary.add_line(CommandJournalLine::Refused {
-            epoch: 4,
-            why: "cancelled".into(),
-            at_us: 2,
-        });
+        summary.add_line(JournalLine::Refused { epoch: 4, why: "cancelled".into(), at_us: 2 });
         assert!(!summary.is_attempt_pending("b"));
     }
 
     #[test]
     fn started_command_is_not_started_again() {
-        let begin = |lines: &[CommandJournalLine<u8>]| {
+        let begin = |lines: &[JournalLine<u8>]| {
             summary(lines.to_vec()).decide_command_start("d", &NoFaults)
         };
-        let void = CommandJournalLine::Void { nonce: "a".into(), why: String::new() };
-        let refused = CommandJournalLine::Refused { epoch: 4, why: String::new(), at_us: 2 };
+        let void = JournalLine::Void { nonce: "a".into(), why: String::new() };
+        let refused = JournalLine::Refused { epoch: 4, why: String::new(), at_us: 2 };
         assert_eq!(begin(&[]), CommandStartDecision::Begin);
         assert_eq!(begin(&[intent("a")]), CommandStartDecision::Known);
         assert_eq!(begin(&[intent("a"), void.clone()]), CommandStartDecision::Begin);

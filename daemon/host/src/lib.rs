@@ -8,7 +8,7 @@
 //! so it returns errors and never panics.
 //!
 //! To start a command, the daemon (1) checks it against the exec policy in the node settings
-//! ([`NodeCommandPolicy`]), (2) syncs an `intent` line to the command's journal, and (3) starts the
+//! ([`ExecPolicy`]), (2) syncs an `intent` line to the command's journal, and (3) starts the
 //! shim in its own process group and sends the whole request to the shim's standard input.
 //!
 //! The shim (4) claims the start attempt by syncing a `running` line, and only then starts the
@@ -20,44 +20,27 @@
 //! and may start another. After step 4 only an `ended` line in the journal counts as a result. If
 //! the shim exits without writing one, the command's result is reported as unknown.
 
-mod command_journal;
-mod command_launcher;
-mod command_spec;
-mod command_state_resolver;
+mod command;
 mod error;
-mod exec_policy;
-pub mod managed_files;
 pub mod open_file_limit;
-mod output_capture;
-mod output_drain;
-mod plugin_resource_limits;
-mod plugin_result_validation;
-pub mod plugin_run_folder;
-mod plugin_run_monitor;
-pub mod plugin_sandbox;
-mod process_tree;
+pub mod plugin;
 mod procfs;
-mod shim_supervisor;
-mod start_command;
-mod stdin_writer;
+pub mod templates;
 #[cfg(test)]
 mod tests;
 
-pub use command_spec::{
-    CommandFenceResult, CommandOutcomeKind, CommandProgramOrigin, CommandStartRequest,
-    NodeCommandProcessState, NodeCommandResult, OUTPUT_BYTES_MAX, ProcessSpawnSpec,
-    STDIN_BYTES_MAX, STOP_GRACE_US,
+pub use command::exec_policy::ExecPolicy;
+pub use command::output_capture::EXCERPT_BYTES;
+pub use command::shim_supervisor::{SHIM_ARGUMENT, shim_main};
+pub use command::spec::{
+    CommandFenceResult, CommandOutcomeKind, NodeCommandProcessState, NodeCommandResult,
+    OUTPUT_BYTES_MAX, ProgramOrigin, STDIN_BYTES_MAX, STOP_GRACE_US, SpawnSpec, StartRequest,
 };
 pub use error::CommandRunnerError;
-pub use exec_policy::NodeCommandPolicy;
-pub use output_capture::EXCERPT_BYTES;
-pub use shim_supervisor::{SHIM_ARGUMENT, shim_main};
 pub use tiebeamd_store::crash_point::crash_point;
 
 use arc_swap::ArcSwap;
-use command_journal::{
-    CommandJournalDir, CommandJournalLine, LockedCommandJournal, create_private_dir, list_subdirs,
-};
+use command::journal::{JournalDir, JournalLine, LockedJournal, create_private_dir, list_subdirs};
 use parking_lot::Mutex;
 use rustix::process::Signal;
 use std::{
@@ -138,7 +121,7 @@ struct LocalCommandRunnerInner {
     journal: PathBuf,
     blobs: CommandOutputBlobStore,
     shim: PathBuf,
-    policy: ArcSwap<NodeCommandPolicy>,
+    policy: ArcSwap<ExecPolicy>,
     /// Shims that this daemon started and that have not ended.
     shims: AtomicUsize,
     /// The directories of commands that an earlier daemon process began to start, and whose start
@@ -159,7 +142,7 @@ impl LocalCommandRunner {
     pub fn open(
         data: &Path,
         shim: PathBuf,
-        policy: NodeCommandPolicy,
+        policy: ExecPolicy,
     ) -> Result<(LocalCommandRunner, Vec<RecoveredCommand>), CommandRunnerError> {
         // Make the data directory's path absolute. Paths below it are passed to each command's
         // supervisor process, which has a different working directory.
@@ -193,13 +176,13 @@ impl LocalCommandRunner {
     }
 
     /// The current exec policy.
-    pub fn policy(&self) -> Arc<NodeCommandPolicy> {
+    pub fn policy(&self) -> Arc<ExecPolicy> {
         self.inner.policy.load_full()
     }
 
     /// Replaces the exec policy, for example after the node settings were reloaded. Running
     /// commands are unaffected.
-    pub fn set_policy(&self, policy: NodeCommandPolicy) {
+    pub fn set_policy(&self, policy: ExecPolicy) {
         self.inner.policy.store(Arc::new(policy));
     }
 
@@ -210,8 +193,8 @@ impl LocalCommandRunner {
     ///
     /// # Errors
     /// Every error except [`CommandRunnerError::Unknown`] guarantees that the command did not run.
-    pub async fn start(&self, command: CommandStartRequest) -> Result<(), CommandRunnerError> {
-        self.run_blocking(move |inner| start_command::start_command(inner, &command)).await
+    pub async fn start(&self, command: StartRequest) -> Result<(), CommandRunnerError> {
+        self.run_blocking(move |inner| command::start::start_command(inner, &command)).await
     }
 
     /// Waits until a command ends, even if an earlier daemon started it. A refused command, or one
@@ -237,7 +220,7 @@ impl LocalCommandRunner {
                 NodeCommandProcessState::Unknown { evidence } => {
                     return self
                         .run_blocking(move |_| {
-                            command_state_resolver::build_indeterminate_result(&dir, evidence)
+                            command::state_resolver::build_indeterminate_result(&dir, evidence)
                         })
                         .await;
                 }
@@ -253,7 +236,7 @@ impl LocalCommandRunner {
         }
     }
 
-    async fn wait_for_shim_exit(&self, dir: &CommandJournalDir) -> Result<(), CommandRunnerError> {
+    async fn wait_for_shim_exit(&self, dir: &JournalDir) -> Result<(), CommandRunnerError> {
         let Some((shim, ..)) = dir.read_summary()?.running else {
             return Ok(());
         };
@@ -286,11 +269,11 @@ impl LocalCommandRunner {
 
     async fn read_command_state(
         &self,
-        dir: CommandJournalDir,
+        dir: JournalDir,
     ) -> Result<NodeCommandProcessState, CommandRunnerError> {
         self.run_blocking(move |inner| {
             inner.retry_voiding_orphaned_attempt(&dir);
-            command_state_resolver::resolve_command_state(inner, &dir)
+            command::state_resolver::resolve_command_state(inner, &dir)
         })
         .await
     }
@@ -360,7 +343,7 @@ impl LocalCommandRunner {
         let dir = self.command_dir(job, key)?;
         self.run_blocking(move |inner| {
             let path = inner.output_path(&dir, &dir.read_summary()?);
-            let bytes = output_capture::read_file_range(&path, offset, TAIL_BYTES)
+            let bytes = command::output_capture::read_file_range(&path, offset, TAIL_BYTES)
                 .map_err(CommandRunnerError::wrap_file_error("read", &path))?;
             Ok(CommandOutputChunk { offset: offset + bytes.len() as u64, bytes })
         })
@@ -380,7 +363,7 @@ impl LocalCommandRunner {
             let path = inner.output_path(&dir, &dir.read_summary()?);
             let stored = fs::metadata(&path).map_or(0, |file| file.len());
             let from = stored.saturating_sub(bytes_max as u64);
-            let bytes = output_capture::read_file_range(&path, from, bytes_max)
+            let bytes = command::output_capture::read_file_range(&path, from, bytes_max)
                 .map_err(CommandRunnerError::wrap_file_error("read", &path))?;
             Ok(CommandOutputChunk { offset: from + bytes.len() as u64, bytes })
         })
@@ -400,7 +383,7 @@ impl LocalCommandRunner {
         let jobs =
             list_subdirs(journal).map_err(CommandRunnerError::wrap_file_error("list", journal))?;
         let mut dropped = 0;
-        for job in jobs.iter().filter(|job| command_journal::is_job_id(job)) {
+        for job in jobs.iter().filter(|job| command::journal::is_job_id(job)) {
             let old =
                 archived_us(job).is_some_and(|at| now_us.saturating_sub(at) > JOURNAL_RETENTION_US);
             match old.then(|| self.inner.remove_job_journals(job)) {
@@ -430,8 +413,8 @@ impl LocalCommandRunner {
         written.map(|file| file.mtime().saturating_mul(1_000_000)).max()
     }
 
-    fn command_dir(&self, job: &str, key: &str) -> Result<CommandJournalDir, CommandRunnerError> {
-        CommandJournalDir::new(&self.inner.journal, job, key)
+    fn command_dir(&self, job: &str, key: &str) -> Result<JournalDir, CommandRunnerError> {
+        JournalDir::new(&self.inner.journal, job, key)
     }
 
     async fn run_blocking<T: Send + 'static>(
@@ -457,7 +440,7 @@ impl LocalCommandRunnerInner {
             for key in list_subdirs(&folder)
                 .map_err(CommandRunnerError::wrap_file_error("list", &folder))?
             {
-                let Ok(dir) = CommandJournalDir::new(&self.journal, &job, &key) else {
+                let Ok(dir) = JournalDir::new(&self.journal, &job, &key) else {
                     tracing::warn!(folder = %folder.display(), key, "not a command's directory");
                     continue;
                 };
@@ -476,9 +459,9 @@ impl LocalCommandRunnerInner {
 
     fn recover_command(
         &self,
-        dir: &CommandJournalDir,
+        dir: &JournalDir,
     ) -> Result<(u64, RecoveredCommandState), CommandRunnerError> {
-        command_state_resolver::void_orphaned_attempt(dir).inspect_err(|_| {
+        command::state_resolver::void_orphaned_attempt(dir).inspect_err(|_| {
             self.orphans.lock().insert(dir.folder.clone());
         })?;
         let summary = dir.read_summary()?;
@@ -489,12 +472,12 @@ impl LocalCommandRunnerInner {
     /// Retries a journal write that failed at startup, for example on a full disk. The write
     /// records that a previous daemon process began to start the command, but that no shim
     /// (supervisor process) took it over. Does nothing for any other command.
-    fn retry_voiding_orphaned_attempt(&self, dir: &CommandJournalDir) {
+    fn retry_voiding_orphaned_attempt(&self, dir: &JournalDir) {
         // Hold the lock during the journal write, so that a start attempt that this daemon has just
         // made is never withdrawn by mistake.
         let mut orphans = self.orphans.lock();
         if orphans.contains(&dir.folder)
-            && command_state_resolver::void_orphaned_attempt(dir).is_ok()
+            && command::state_resolver::void_orphaned_attempt(dir).is_ok()
         {
             orphans.remove(&dir.folder);
         }
@@ -502,14 +485,14 @@ impl LocalCommandRunnerInner {
 
     fn command_state_after_restart(
         &self,
-        dir: &CommandJournalDir,
-        summary: &command_journal::JournalSummary,
+        dir: &JournalDir,
+        summary: &command::journal::JournalSummary,
     ) -> Result<RecoveredCommandState, CommandRunnerError> {
         if summary.ended.is_some() {
-            command_state_resolver::remove_stale_cgroup(summary);
+            command::state_resolver::remove_stale_cgroup(summary);
             return Ok(RecoveredCommandState::Ended);
         }
-        Ok(match command_state_resolver::resolve_command_state(self, dir)? {
+        Ok(match command::state_resolver::resolve_command_state(self, dir)? {
             NodeCommandProcessState::NotStarted | NodeCommandProcessState::Starting => {
                 RecoveredCommandState::NotStarted
             }
@@ -540,7 +523,7 @@ impl LocalCommandRunnerInner {
         for key in
             list_subdirs(&folder).map_err(CommandRunnerError::wrap_file_error("list", &folder))?
         {
-            let Ok(dir) = CommandJournalDir::new(&self.journal, job, &key) else {
+            let Ok(dir) = JournalDir::new(&self.journal, job, &key) else {
                 continue;
             };
             if dir.read_summary()?.running.is_some_and(|(shim, ..)| shim.is_running()) {
@@ -551,11 +534,7 @@ impl LocalCommandRunnerInner {
     }
 
     /// The path of a command's output, in its directory or in the blob store.
-    fn output_path(
-        &self,
-        dir: &CommandJournalDir,
-        summary: &command_journal::JournalSummary,
-    ) -> PathBuf {
+    fn output_path(&self, dir: &JournalDir, summary: &command::journal::JournalSummary) -> PathBuf {
         let own = dir.output_path();
         let digest = summary.ended.as_ref().and_then(|end| end.output_sha256.as_ref());
         match digest {
@@ -565,7 +544,7 @@ impl LocalCommandRunnerInner {
     }
 }
 
-fn stop_command(dir: &CommandJournalDir) -> Result<(), CommandRunnerError> {
+fn stop_command(dir: &JournalDir) -> Result<(), CommandRunnerError> {
     let summary = dir.read_summary()?;
     if !summary.has_active_attempt() {
         return Ok(());
@@ -589,22 +568,22 @@ fn stop_command(dir: &CommandJournalDir) -> Result<(), CommandRunnerError> {
 
 fn fence_command(
     inner: &LocalCommandRunnerInner,
-    dir: &CommandJournalDir,
+    dir: &JournalDir,
     epoch: u64,
     why: String,
 ) -> Result<CommandFenceResult, CommandRunnerError> {
     dir.create()?;
     {
-        let mut journal = LockedCommandJournal::lock(dir)?;
+        let mut journal = LockedJournal::lock(dir)?;
         if journal.summary.can_fence_command() {
-            journal.append(CommandJournalLine::Refused {
+            journal.append(JournalLine::Refused {
                 epoch,
                 why,
-                at_us: shim_supervisor::wall_clock_us(),
+                at_us: command::shim_supervisor::wall_clock_us(),
             })?;
         }
     }
-    Ok(match command_state_resolver::resolve_command_state(inner, dir)? {
+    Ok(match command::state_resolver::resolve_command_state(inner, dir)? {
         NodeCommandProcessState::Ended(end) => CommandFenceResult::Ended(end),
         NodeCommandProcessState::Unknown { evidence } => CommandFenceResult::Unknown { evidence },
         NodeCommandProcessState::Running => CommandFenceResult::Started,

@@ -3,12 +3,12 @@
 //! `TIEBEAM_SHIM` names the shim binary. The default is `tiebeamd` in the parent of the test
 //! binary's directory.
 
+use super::command::journal::{JournalDir, JournalLine, LockedJournal};
+use super::procfs::{ProcessIdentity, read_proc_stat};
 use super::{
-    CommandFenceResult, CommandOutcomeKind, CommandProgramOrigin, CommandRunnerError,
-    CommandStartRequest, LocalCommandRunner, NodeCommandPolicy, NodeCommandProcessState,
-    NodeCommandResult, ProcessSpawnSpec, RecoveredCommand, RecoveredCommandState,
-    command_journal::{CommandJournalDir, CommandJournalLine, LockedCommandJournal},
-    procfs::{ProcessIdentity, read_proc_stat},
+    CommandFenceResult, CommandOutcomeKind, CommandRunnerError, ExecPolicy, LocalCommandRunner,
+    NodeCommandProcessState, NodeCommandResult, ProgramOrigin, RecoveredCommand,
+    RecoveredCommandState, SpawnSpec, StartRequest,
 };
 use rustix::process::Signal;
 use sha2::{Digest, Sha256};
@@ -45,16 +45,16 @@ impl HostTestDir {
 
     fn open(&self) -> (LocalCommandRunner, Vec<RecoveredCommand>) {
         let own = nix::unistd::User::from_uid(nix::unistd::Uid::effective()).unwrap().unwrap();
-        let policy = NodeCommandPolicy {
+        let policy = ExecPolicy {
             allow: vec!["/bin/sh".into(), "/bin/cat".into()],
             users: vec![own.name, "nobody".into()],
-            ..NodeCommandPolicy::default()
+            ..ExecPolicy::default()
         };
         LocalCommandRunner::open(&self.folder, shim_path(), policy).unwrap()
     }
 
-    fn command_dir(&self, key: &str) -> CommandJournalDir {
-        CommandJournalDir::new(&self.folder.join("journal"), JOB, key).unwrap()
+    fn command_dir(&self, key: &str) -> JournalDir {
+        JournalDir::new(&self.folder.join("journal"), JOB, key).unwrap()
     }
 
     fn shim_process(&self, key: &str) -> ProcessIdentity {
@@ -78,22 +78,22 @@ fn shim_path() -> PathBuf {
     beside
 }
 
-fn shell(key: &str, script: &str) -> CommandStartRequest {
-    command(key, ProcessSpawnSpec::new(["/bin/sh", "-c", script]))
+fn shell(key: &str, script: &str) -> StartRequest {
+    command(key, SpawnSpec::new(["/bin/sh", "-c", script]))
 }
 
-fn command(key: &str, spec: ProcessSpawnSpec) -> CommandStartRequest {
-    CommandStartRequest {
+fn command(key: &str, spec: SpawnSpec) -> StartRequest {
+    StartRequest {
         job: JOB.into(),
         key: key.into(),
         epoch: 7,
         digest: "d".into(),
-        origin: CommandProgramOrigin::Caller,
+        origin: ProgramOrigin::Caller,
         spec,
     }
 }
 
-async fn run(host: &LocalCommandRunner, start: CommandStartRequest) -> NodeCommandResult {
+async fn run(host: &LocalCommandRunner, start: StartRequest) -> NodeCommandResult {
     let key = start.key.clone();
     host.start(start).await.unwrap();
     host.wait(JOB, &key).await.unwrap()
@@ -129,7 +129,7 @@ async fn a_command_reports_the_exit_status_and_output_of_its_program() {
     // Exit status 127 from the program is distinguished from a failure to start it.
     let end = run(&host, shell("own-127", "exit 127")).await;
     assert_eq!((end.status, end.evidence), (Some(127), None));
-    let mut spec = ProcessSpawnSpec::new(["/bin/cat"]);
+    let mut spec = SpawnSpec::new(["/bin/cat"]);
     spec.cwd = Some("/no/such/folder".into());
     let end = run(&host, command("no-folder", spec)).await;
     assert_eq!((end.result, end.status), (CommandOutcomeKind::Failed, None));
@@ -159,7 +159,7 @@ async fn starting_again_does_nothing_and_other_arguments_are_an_error() {
     run(&host, once.clone()).await;
     run(&host, once.clone()).await;
     assert_eq!(fs::read_to_string(&marker).unwrap(), "ran\n");
-    let other = CommandStartRequest { digest: "other".into(), ..once };
+    let other = StartRequest { digest: "other".into(), ..once };
     assert!(matches!(host.start(other).await, Err(CommandRunnerError::OtherArguments { .. })));
     assert!(matches!(host.wait(JOB, "never").await, Err(CommandRunnerError::NotStarted { .. })));
 }
@@ -171,7 +171,7 @@ async fn stdin_and_environment_reach_only_the_program() {
     let gate = data.folder.join("gate");
     let script =
         format!("while [ ! -e {} ]; do sleep 0.01; done; cat; echo $TOKEN", gate.display());
-    let mut spec = ProcessSpawnSpec::new(["/bin/sh", "-c", script.as_str()]);
+    let mut spec = SpawnSpec::new(["/bin/sh", "-c", script.as_str()]);
     spec.env.insert("TOKEN".into(), "environment-secret".into());
     spec.stdin = Zeroizing::new(b"input-secret ".to_vec());
     spec.secrets = vec![Zeroizing::new("input-secret".into())];
@@ -187,7 +187,7 @@ async fn stdin_and_environment_reach_only_the_program() {
     fs::write(&gate, "").unwrap();
     let end = host.wait(JOB, "secrets").await.unwrap();
     assert_eq!(end.output, "[secret] environment-secret\n");
-    let mut spec = ProcessSpawnSpec::new(["/bin/cat"]);
+    let mut spec = SpawnSpec::new(["/bin/cat"]);
     spec.stdin = Zeroizing::new(b"another input-secret\n".to_vec());
     spec.stdin_is_secret = true;
     assert_eq!(run(&host, command("input", spec)).await.output, "[secret]\n");
@@ -204,7 +204,7 @@ async fn large_stdin_arrives_intact_and_unread_stdin_does_not_block() {
     let data = HostTestDir::new();
     let (host, _) = data.open();
     let input: Vec<u8> = (0..1_000_000_u32).map(|n| b'a' + (n % 26) as u8).collect();
-    let mut spec = ProcessSpawnSpec::new(["/bin/cat"]);
+    let mut spec = SpawnSpec::new(["/bin/cat"]);
     spec.stdin = Zeroizing::new(input.clone());
     let end = run(&host, command("echo", spec)).await;
     assert_eq!((end.result, end.output_bytes), (CommandOutcomeKind::Ok, 1_000_000));
@@ -214,7 +214,7 @@ async fn large_stdin_arrives_intact_and_unread_stdin_does_not_block() {
     let tail = host.read_output_from(JOB, "echo", 999_990).await.unwrap();
     assert_eq!((tail.bytes.as_slice(), tail.offset), (&input[999_990..], 1_000_000));
     assert_eq!(host.latest_output(JOB, "echo", 10).await.unwrap(), tail);
-    let mut spec = ProcessSpawnSpec::new(["/bin/sh", "-c", "exit 0"]);
+    let mut spec = SpawnSpec::new(["/bin/sh", "-c", "exit 0"]);
     spec.stdin = Zeroizing::new(input);
     assert_eq!(run(&host, command("unread", spec)).await.result, CommandOutcomeKind::Ok);
 }
@@ -224,7 +224,7 @@ async fn output_beyond_the_limit_is_counted_and_its_end_is_shown() {
     let data = HostTestDir::new();
     let (host, _) = data.open();
     let script = "head -c 3000000 /dev/zero | tr '\\0' x; echo the end";
-    let mut spec = ProcessSpawnSpec::new(["/bin/sh", "-c", script]);
+    let mut spec = SpawnSpec::new(["/bin/sh", "-c", script]);
     spec.output_bytes_max = 100_000;
     let end = run(&host, command("much", spec)).await;
     assert_eq!((end.result, end.output_bytes), (CommandOutcomeKind::Ok, 3_000_008));
@@ -242,7 +242,7 @@ async fn a_result_is_reported_even_if_its_output_blob_cannot_be_stored() {
     // Put a directory in place of the blob's `.jobs` file, so that it can be neither read nor
     // written.
     fs::create_dir_all(data.folder.join(format!("blobs/{digest}.jobs/full"))).unwrap();
-    let mut spec = ProcessSpawnSpec::new(["/bin/cat"]);
+    let mut spec = SpawnSpec::new(["/bin/cat"]);
     spec.stdin = Zeroizing::new(output.clone());
     let end = run(&host, command("long", spec)).await;
     assert_eq!((end.result, end.status), (CommandOutcomeKind::Ok, Some(0)), "{end:?}");
@@ -424,7 +424,7 @@ async fn unsafe_names_are_rejected_and_old_journals_are_swept() {
     assert_eq!(host.prune_journals(week + 1, |_| None).unwrap(), 0);
     assert_eq!(host.prune_journals(week + 1, |_| Some(1)).unwrap(), 0);
     // Add an unreadable journal that sorts first.
-    let bad = CommandJournalDir::new(&data.folder.join("journal"), "11.1", "bad").unwrap();
+    let bad = JournalDir::new(&data.folder.join("journal"), "11.1", "bad").unwrap();
     fs::create_dir_all(bad.journal_path()).unwrap();
     assert_eq!(host.prune_journals(week + 2, |_| Some(1)).unwrap(), 1);
     assert_eq!(host.last_journal_write_us(JOB), None);

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tiebeam_jobs::framework::environment::PluginRunRequest;
-use tiebeamd_host::plugin_sandbox::{PluginSandboxSpec, is_landlock_available};
-use tiebeamd_host::{CommandProgramOrigin, CommandStartRequest, ProcessSpawnSpec};
+use tiebeamd_host::plugin::sandbox::{SandboxSpec, is_landlock_available};
+use tiebeamd_host::{ProgramOrigin, SpawnSpec, StartRequest};
 use zeroize::Zeroizing;
 
 const DEFAULT_USER: &str = "nobody";
@@ -77,7 +77,7 @@ fn build_plugin_stdin(
     engine: &Engine,
     job: &str,
     command: &PluginRunRequest,
-    spec: &mut ProcessSpawnSpec,
+    spec: &mut SpawnSpec,
 ) -> Option<()> {
     let state = engine.applied.state();
     let own = state.base_config_of(state.live_job(job)?).get_by_segments(&["app", &command.plugin]);
@@ -98,7 +98,7 @@ fn build_plugin_stdin(
 pub(crate) async fn prepare(
     engine: &Engine,
     command: PluginRunRequest,
-    start: &mut CommandStartRequest,
+    start: &mut StartRequest,
 ) -> Result<(), SetupError> {
     let failed =
         |what: &str, why: &dyn std::fmt::Display| SetupError::Failed(format!("{what}: {why}"));
@@ -127,7 +127,7 @@ pub(crate) async fn prepare(
         *program = unpacked.join(&*program).to_string_lossy().into_owned();
     }
     spec.cwd = Some(unpacked);
-    spec.sandbox = Some(PluginSandboxSpec {
+    spec.sandbox = Some(SandboxSpec {
         run_folder: folder.job_dir_path(&start.job),
         hidden: vec![data, folder.job_dirs_root()],
         writes,
@@ -135,7 +135,7 @@ pub(crate) async fn prepare(
         memory_mib: command.memory_mib,
         processes: command.processes,
     });
-    start.origin = CommandProgramOrigin::Declared;
+    start.origin = ProgramOrigin::Declared;
     Ok(())
 }
 

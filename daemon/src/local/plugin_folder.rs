@@ -8,7 +8,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use tiebeam_core::job::live::parse_job_id;
-use tiebeamd_host::plugin_run_folder::remove_run_folder;
+use tiebeamd_host::plugin::run_folder::remove_run_folder;
 use tiebeamd_store::blobs::is_digest;
 use tiebeamd_store::durable_file::{create_readable_dirs, sync_folder_io};
 

@@ -26,8 +26,8 @@ use tiebeam_executor::fault_injection::NoFaults;
 use tiebeam_executor::job_function_driver;
 use tiebeam_jobs::CommandRequest;
 use tiebeamd_host::{
-    CommandFenceResult, CommandProgramOrigin, CommandRunnerError, CommandStartRequest,
-    NodeCommandResult, ProcessSpawnSpec,
+    CommandFenceResult, CommandRunnerError, NodeCommandResult, ProgramOrigin, SpawnSpec,
+    StartRequest,
 };
 
 /// The interval for polling whether this node has caught up.
@@ -262,8 +262,8 @@ async fn build_command_start(
     id: &str,
     command: &NodeCommand,
     request: CommandRequest,
-) -> CommandStartRequest {
-    let mut spec = ProcessSpawnSpec::new(request.argv.iter().map(String::as_str));
+) -> StartRequest {
+    let mut spec = SpawnSpec::new(request.argv.iter().map(String::as_str));
     spec.env = request.env.clone();
     spec.cwd = request.cwd.as_ref().map(PathBuf::from);
     spec.user = request.user.clone();
@@ -278,19 +278,19 @@ async fn build_command_start(
     let authority = match (request.act, request.volume) {
         (_, Some(operation)) => {
             prepare_volume_command(engine, *operation, &mut spec);
-            CommandProgramOrigin::BuiltIn
+            ProgramOrigin::BuiltIn
         }
         (Some(act), None) => {
             crate::features::devices::probe_dispatch::prepare_device_action_command(
                 engine, *act, &mut spec,
             )
             .await;
-            CommandProgramOrigin::BuiltIn
+            ProgramOrigin::BuiltIn
         }
-        (None, None) if request.own => CommandProgramOrigin::Declared,
-        (None, None) => CommandProgramOrigin::Caller,
+        (None, None) if request.own => ProgramOrigin::Declared,
+        (None, None) => ProgramOrigin::Caller,
     };
-    CommandStartRequest {
+    StartRequest {
         job: id.to_owned(),
         key: command.key.clone(),
         epoch: command.epoch,

@@ -35,9 +35,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_proto::chain::Head;
-use tiebeamd_host::{
-    LocalCommandRunner, NodeCommandPolicy, RecoveredCommand, RecoveredCommandState,
-};
+use tiebeamd_host::{ExecPolicy, LocalCommandRunner, RecoveredCommand, RecoveredCommandState};
 use tiebeamd_store::history::{HistoryStoreOpenOptions, RunningHistoryStore};
 use tiebeamd_store::job_yaml;
 use tokio::sync::watch;
@@ -357,12 +355,12 @@ fn log_history_opened(history: &RunningHistoryStore) {
 }
 
 /// The policy for running commands, from the `exec` settings.
-pub fn exec_policy(settings: &NodeSettings) -> NodeCommandPolicy {
-    NodeCommandPolicy {
+pub fn exec_policy(settings: &NodeSettings) -> ExecPolicy {
+    ExecPolicy {
         enabled: settings.exec.enabled,
         allow: settings.exec.allow.iter().map(PathBuf::from).collect(),
         users: settings.exec.users.clone(),
-        ..NodeCommandPolicy::default()
+        ..ExecPolicy::default()
     }
 }
 

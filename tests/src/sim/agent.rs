@@ -17,7 +17,7 @@ use tiebeam_executor::command_agent::{
     CommandAgentAction, CommandAgentActionResult, NodeCommandStateMachine, TrackedNodeCommands,
 };
 use tiebeam_executor::command_journal::{
-    CommandJournalLine, CommandStartDecision, FailedCommandStartOutcome,
+    CommandStartDecision, FailedCommandStartOutcome, JournalLine,
 };
 use tiebeam_executor::command_result::{
     CommandOutcomeKind, NodeCommandProcessState, NodeCommandResult,
@@ -257,7 +257,7 @@ impl Simulation {
         let nonce = format!("attempt-{}", self.next_number());
         let epoch = command.epoch;
         let digest = command.digest.clone();
-        let line = CommandJournalLine::Intent { nonce: nonce.clone(), epoch, digest, at_us: 0 };
+        let line = JournalLine::Intent { nonce: nonce.clone(), epoch, digest, at_us: 0 };
         if let Err(why) = self.append(at, name, &line)? {
             return Ok(Some(CommandAgentActionResult::StartFailed(why)));
         }
@@ -293,7 +293,7 @@ impl Simulation {
                 CommandAgentActionResult::StartFailed(failed())
             }
             FailedCommandStartOutcome::Void => {
-                let line = CommandJournalLine::Void { nonce: nonce.to_owned(), why: failed() };
+                let line = JournalLine::Void { nonce: nonce.to_owned(), why: failed() };
                 self.append(at, name, &line)?
                     .map_or_else(CommandAgentActionResult::StartFailed, |()| {
                         CommandAgentActionResult::StartFailed(failed())
@@ -359,7 +359,7 @@ impl Simulation {
             return Ok(CommandAgentActionResult::Fenced(summary.refused.is_some()));
         }
         self.crash_point(at, "command.fence.before")?;
-        let line = CommandJournalLine::Refused { epoch, why, at_us: 0 };
+        let line = JournalLine::Refused { epoch, why, at_us: 0 };
         if let Err(why) = self.append(at, name, &line)? {
             return Ok(CommandAgentActionResult::Failed(why));
         }

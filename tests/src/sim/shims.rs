@@ -21,7 +21,7 @@ use tiebeam_replica::io_traits::{Disk, DiskError, RaftFileOpenMode};
 const FOLDER: &str = "journal";
 
 /// A line of a journal; a shim is named by the boot that it lives in.
-pub(super) type Line = command_journal::CommandJournalLine<u64>;
+pub(super) type Line = command_journal::JournalLine<u64>;
 type ParsedJournal = command_journal::CommandJournalSummary<u64>;
 
 /// The shims of a machine.

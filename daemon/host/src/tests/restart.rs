@@ -108,9 +108,8 @@ async fn a_daemon_that_died_before_the_shim_began_has_not_run_the_command() {
     // Simulate a daemon that died right after writing the intent.
     let dir = data.command_dir("half");
     dir.create().unwrap();
-    let intent =
-        CommandJournalLine::Intent { nonce: "n1".into(), epoch: 7, digest: "d".into(), at_us: 1 };
-    LockedCommandJournal::lock(&dir).unwrap().append(intent.clone()).unwrap();
+    let intent = JournalLine::Intent { nonce: "n1".into(), epoch: 7, digest: "d".into(), at_us: 1 };
+    LockedJournal::lock(&dir).unwrap().append(intent.clone()).unwrap();
     assert_eq!(host.status(JOB, "half").await.unwrap(), NodeCommandProcessState::Starting);
     // The shim starts, but no daemon sends it a command.
     let orphan = std::process::Command::new(shim_path())
@@ -122,9 +121,8 @@ async fn a_daemon_that_died_before_the_shim_began_has_not_run_the_command() {
     assert!(!orphan.status.success());
     assert_eq!(host.status(JOB, "half").await.unwrap(), NodeCommandProcessState::NotStarted);
     // Second case: the next daemon starts before the shim does.
-    let intent =
-        CommandJournalLine::Intent { nonce: "n2".into(), epoch: 7, digest: "d".into(), at_us: 2 };
-    LockedCommandJournal::lock(&dir).unwrap().append(intent).unwrap();
+    let intent = JournalLine::Intent { nonce: "n2".into(), epoch: 7, digest: "d".into(), at_us: 2 };
+    LockedJournal::lock(&dir).unwrap().append(intent).unwrap();
     let (host, found) = data.open();
     assert_eq!(found[0].state, RecoveredCommandState::NotStarted);
     assert_eq!(run(&host, shell("half", "echo ran")).await.output, "ran\n");
@@ -137,9 +135,8 @@ async fn a_stale_intent_is_voided_once_disk_space_is_available() {
     let data = HostTestDir::new();
     let dir = data.command_dir("half");
     fs::create_dir_all(&dir.folder).unwrap();
-    let intent =
-        CommandJournalLine::Intent { nonce: "n1".into(), epoch: 7, digest: "d".into(), at_us: 1 };
-    LockedCommandJournal::lock(&dir).unwrap().append(intent).unwrap();
+    let intent = JournalLine::Intent { nonce: "n1".into(), epoch: 7, digest: "d".into(), at_us: 1 };
+    LockedJournal::lock(&dir).unwrap().append(intent).unwrap();
     let lines = fs::read(dir.journal_path()).unwrap();
     // Replace the journal with a readable file that cannot grow.
     let mut full = fs::File::from(memfd_create("full", MemfdFlags::ALLOW_SEALING).unwrap());
@@ -167,16 +164,14 @@ async fn a_shim_with_another_boot_id_or_start_time_counts_as_dead() {
     for (key, shim, words) in marks {
         let dir = data.command_dir(key);
         dir.create().unwrap();
-        let mut journal = LockedCommandJournal::lock(&dir).unwrap();
+        let mut journal = LockedJournal::lock(&dir).unwrap();
         let nonce = "n".to_owned();
         let epoch = 7;
         let digest = "d".to_owned();
         journal
-            .append(CommandJournalLine::Intent { nonce: nonce.clone(), epoch, digest, at_us: 1 })
+            .append(JournalLine::Intent { nonce: nonce.clone(), epoch, digest, at_us: 1 })
             .unwrap();
-        journal
-            .append(CommandJournalLine::Running { nonce, shim, cgroup: None, at_us: 2 })
-            .unwrap();
+        journal.append(JournalLine::Running { nonce, shim, cgroup: None, at_us: 2 }).unwrap();
         drop(journal);
         host.stop(JOB, key).await.unwrap();
         match host.status(JOB, key).await.unwrap() {

@@ -11,7 +11,7 @@ use tiebeam_databases::backup_upgrade_node_requests::{
     BackupRepositoryConnection, DatabaseBackupStoreOperation, DatabaseRestoreOptions,
 };
 use tiebeam_databases::database_node_requests::{DatabaseNodeOperation, DatabaseNodeRequest};
-use tiebeamd_host::ProcessSpawnSpec;
+use tiebeamd_host::SpawnSpec;
 use zeroize::Zeroizing;
 
 pub async fn send_volume_query_to_node(
@@ -78,7 +78,7 @@ fn encode_volume_request_stdin(
 pub fn prepare_volume_command(
     engine: &Engine,
     mut request: DatabaseNodeRequest,
-    spec: &mut ProcessSpawnSpec,
+    spec: &mut SpawnSpec,
 ) {
     let password = match &mut request.operation {
         DatabaseNodeOperation::CreateInstance(options)

@@ -18,7 +18,7 @@ use tiebeam_devices::probe_protocol::{
 };
 use tiebeam_devices::site_program::{SiteDefinedDeviceProgram, SiteProgramRunLocation};
 use tiebeam_proto::report;
-use tiebeamd_host::ProcessSpawnSpec;
+use tiebeamd_host::SpawnSpec;
 use zeroize::Zeroizing;
 
 /// Runs a read-only probe request on the given node, either locally or through a peer request.
@@ -88,7 +88,7 @@ fn authorize_site_program(
 pub async fn prepare_device_action_command(
     engine: &Engine,
     mut act: PreparedDeviceRequest,
-    spec: &mut ProcessSpawnSpec,
+    spec: &mut SpawnSpec,
 ) {
     decrypt_credentials(engine, &mut act.logins).await;
     if let DeviceActionRequest::Program { program, .. } = &act.to {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_executor::command_agent::CommandId;
 use tiebeam_executor::device_request_expiry::remaining_send_time_us;
-use tiebeamd_host::ProcessSpawnSpec;
+use tiebeamd_host::SpawnSpec;
 use tiebeamd_probe::action_deadline::{DEADLINE_VAR, time_since_boot};
 
 /// Timeout for the master's response. This is long enough for the cluster to elect a new master if
@@ -43,7 +43,7 @@ async fn fetch_remaining_send_time(engine: &Engine, (job, key): &CommandId) -> O
 pub async fn apply_master_deadline(
     engine: &Engine,
     name: &CommandId,
-    spec: &mut ProcessSpawnSpec,
+    spec: &mut SpawnSpec,
 ) -> Result<(), &'static str> {
     let latest = time_since_boot() + Duration::from_micros(spec.timeout_us.unwrap_or(0));
     while time_since_boot() < latest && !engine.stop.is_cancelled() {

@@ -13,11 +13,8 @@ use tiebeam_core::templates::NodeConfigFileTemplate;
 use tiebeam_executor::job_function_driver::state_visible_to_job;
 use tiebeam_jobs::framework::environment::{NodeWork, RolloutRequest};
 use tiebeam_proto::rollout::TemplateRolloutStep;
-use tiebeamd_host::managed_files::{
-    self, ManagedFileSpec, PostInstallVoterReachabilityCheck, TemplateHookCommand,
-    TemplateRolloutSubprocessInput, install_record,
-};
-use tiebeamd_host::{CommandProgramOrigin, CommandStartRequest};
+use tiebeamd_host::templates::{self, FileSpec, Hook, QuorumCheck, RenderInput, install_record};
+use tiebeamd_host::{ProgramOrigin, StartRequest};
 use zeroize::Zeroizing;
 
 /// The folder, inside the data directory, for the old versions of files that were overwritten when
@@ -46,7 +43,7 @@ fn build_managed_file_spec(
     engine: &Engine,
     path: PathBuf,
     file: &NodeConfigFileTemplate,
-) -> Result<ManagedFileSpec, String> {
+) -> Result<FileSpec, String> {
     check_target_file_allowed(engine, &path)?;
     // To `chown`, the highest id means "no change".
     let number = |name: &str| name.parse::<u32>().ok().filter(|id| *id != u32::MAX);
@@ -63,7 +60,7 @@ fn build_managed_file_spec(
     };
     let (uid, primary_gid) = file.owner.as_deref().map(find_user).transpose()?.unzip();
     let gid = file.group.as_deref().map(find_group).transpose()?;
-    Ok(ManagedFileSpec {
+    Ok(FileSpec {
         path,
         text: file.text.clone(),
         uid: uid.unwrap_or_else(Uid::effective).as_raw(),
@@ -79,7 +76,7 @@ fn build_service_command(
     argv: &[String],
     user: Option<&String>,
     node_name: &str,
-) -> Result<Option<TemplateHookCommand>, String> {
+) -> Result<Option<Hook>, String> {
     if argv.is_empty() {
         return Ok(None);
     }
@@ -89,7 +86,7 @@ fn build_service_command(
     let (program, account) = allowed.map_err(|error| error.format_with_sources())?;
     let search =
         Vec::from_iter(policy.search.iter().filter_map(|folder| folder.to_str())).join(":");
-    Ok(Some(TemplateHookCommand { program, argv, account, search }))
+    Ok(Some(Hook { program, argv, account, search }))
 }
 
 /// The files to take back. A change is often reverted because this node refused it, so a path that
@@ -114,10 +111,7 @@ fn retracted_files(
     Ok(files)
 }
 
-fn build_quorum_reachability_check(
-    engine: &Engine,
-    state: &State,
-) -> PostInstallVoterReachabilityCheck {
+fn build_quorum_reachability_check(engine: &Engine, state: &State) -> QuorumCheck {
     let own = engine.identity.node_id;
     let others = Vec::from_iter(state.voters().map(|(node, _)| node).filter(|node| *node != own));
     let address = |node: &u32| {
@@ -125,10 +119,7 @@ fn build_quorum_reachability_check(
     };
     let is_voter = others.len() < state.voters().count();
     let needed = if is_voter { state.voters().count() / 2 } else { 1 };
-    PostInstallVoterReachabilityCheck {
-        addresses: others.iter().filter_map(address).collect(),
-        needed,
-    }
+    QuorumCheck { addresses: others.iter().filter_map(address).collect(), needed }
 }
 
 fn absolute(path: PathBuf) -> Result<PathBuf, SetupError> {
@@ -140,7 +131,7 @@ pub(crate) fn preview_input(
     engine: &Engine,
     work: NodeWork,
     secrets: &mut Vec<Zeroizing<String>>,
-) -> Result<TemplateRolloutSubprocessInput, SetupError> {
+) -> Result<RenderInput, SetupError> {
     use SetupError::{Failed, Refused};
     let name = work.masked_values["node"]["name"].as_str().unwrap_or_default().to_owned();
     let record_folder = absolute(engine.data.join(install_record::FOLDER).join(&work.name))?;
@@ -156,7 +147,7 @@ pub(crate) fn preview_input(
         build_service_command(engine, argv, template.user.as_ref(), &name).map_err(Refused)
     };
     let has_no_files = template.files.is_empty() && owned.is_empty();
-    Ok(TemplateRolloutSubprocessInput {
+    Ok(RenderInput {
         job: String::new(),
         step: TemplateRolloutStep::Diff,
         force: false,
@@ -181,7 +172,7 @@ pub(crate) fn preview_input(
 pub(crate) fn prepare(
     engine: &Engine,
     command: &RolloutRequest,
-    start: &mut CommandStartRequest,
+    start: &mut StartRequest,
 ) -> Result<(), SetupError> {
     use SetupError::Failed;
     let state = engine.applied.state();
@@ -190,7 +181,7 @@ pub(crate) fn prepare(
     let work = NodeWork::new(&state_visible_to_job(&state, job), &command.name, node);
     let result_path = engine.host.program_result_path(&start.job, &start.key);
     let result_path = result_path.map_err(|error| Failed(error.format_with_sources()))?;
-    let request = TemplateRolloutSubprocessInput {
+    let request = RenderInput {
         job: start.job.clone(),
         step: command.step,
         force: command.force,
@@ -199,7 +190,7 @@ pub(crate) fn prepare(
     };
     let spec = &mut start.spec;
     let program = engine.host.daemon_binary_path().to_string_lossy();
-    spec.argv = [&program, managed_files::SUBCOMMAND].map(String::from).into();
+    spec.argv = [&program, templates::SUBCOMMAND].map(String::from).into();
     spec.stdin = Zeroizing::new(serde_json::to_vec(&request).unwrap_or_default());
     spec.stdin_is_secret = false;
     // Leave child processes running when the command ends, because the template's `reload` command
@@ -209,6 +200,6 @@ pub(crate) fn prepare(
     for name in tiebeamd_store::crash_point::VARIABLES {
         spec.env.extend(std::env::var(name).map(|value| (name.to_owned(), value)));
     }
-    start.origin = CommandProgramOrigin::BuiltIn;
+    start.origin = ProgramOrigin::BuiltIn;
     Ok(())
 }

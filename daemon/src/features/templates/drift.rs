@@ -8,9 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::templates::{SECTION, rollout_lock};
 use tiebeam_jobs::shared::template_changes::node_work::template_on_node;
-use tiebeamd_host::managed_files::install_record::{
-    FOLDER, LockedTemplateInstallRecordDir, owned_paths,
-};
+use tiebeamd_host::templates::install_record::{FOLDER, LockedRecords, owned_paths};
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
 const START_POLL: Duration = Duration::from_millis(500);
@@ -48,7 +46,7 @@ pub fn drifted_files() -> BTreeMap<String, Vec<String>> {
 fn scan(engine: &Engine) -> BTreeMap<String, Vec<String>> {
     let mut drifted = BTreeMap::new();
     for entry in engine.data.join(FOLDER).read_dir().into_iter().flatten().flatten() {
-        let Some(folder) = LockedTemplateInstallRecordDir::try_lock(&entry.path()) else {
+        let Some(folder) = LockedRecords::try_lock(&entry.path()) else {
             continue;
         };
         let name = entry.file_name().to_string_lossy().into_owned();

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_jobs::framework::environment::NodeWork;
 use tiebeam_proto::rollout::TemplateRolloutStepResult;
-use tiebeamd_host::managed_files::{SUBCOMMAND, TemplateRolloutSubprocessInput};
+use tiebeamd_host::templates::{RenderInput, SUBCOMMAND};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Semaphore;
 use zeroize::Zeroizing;
@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// Each process may take 256 MiB, and every holder of a permit can ask for dry runs.
 static PROCESSES: Semaphore = Semaphore::const_new(2);
 
-async fn render(engine: &Engine, input: &TemplateRolloutSubprocessInput) -> io::Result<Vec<u8>> {
+async fn render(engine: &Engine, input: &RenderInput) -> io::Result<Vec<u8>> {
     let _permit = PROCESSES.acquire().await;
     let mut command = tokio::process::Command::new(engine.host.daemon_binary_path());
     command.arg(SUBCOMMAND).env_clear().kill_on_drop(true);

@@ -1,8 +1,8 @@
 //! Keeps the output of a template's command on the node. A checker may quote any part of a secret
 //! in any spelling, so masking cannot make that output safe for the history.
 
-use crate::output_drain::discard_rest;
-use crate::stdin_writer::set_nonblocking;
+use crate::command::output_drain::discard_rest;
+use crate::command::stdin_writer::set_nonblocking;
 use rustix::event::{PollFd, PollFlags, poll};
 use std::io::{self, PipeReader, PipeWriter, Read};
 use std::path::Path;

@@ -5,8 +5,8 @@
 //! the result file before the program starts and later reads from that descriptor. It therefore
 //! never follows a symbolic link that the program created.
 
-use crate::command_spec::OsAccount;
-use crate::plugin_sandbox::PluginSandboxSpec;
+use super::sandbox::SandboxSpec;
+use crate::command::spec::OsAccount;
 use nix::unistd::getuid;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read};
@@ -16,7 +16,7 @@ use tiebeam_proto::plugin::RESULT_BYTES_MAX;
 use zeroize::Zeroizing;
 
 /// The private folder of one plug-in run. Dropping this value removes the folder.
-pub(crate) struct PluginRunFolder {
+pub(crate) struct RunFolder {
     path: PathBuf,
     result: File,
 }
@@ -45,15 +45,15 @@ pub fn remove_run_folder(path: &Path) -> io::Result<()> {
     }
 }
 
-impl PluginRunFolder {
-    pub fn create(sandbox: &PluginSandboxSpec, account: &OsAccount) -> io::Result<PluginRunFolder> {
+impl RunFolder {
+    pub fn create(sandbox: &SandboxSpec, account: &OsAccount) -> io::Result<RunFolder> {
         // Remove any old folder at this path. The path contains the job's id, and a cluster that
         // was restored from a backup may reuse ids.
         let _ = remove_run_folder(&sandbox.run_folder);
         create_folder(&sandbox.run_folder, 0o711)?;
         let result =
             File::options().read(true).write(true).create_new(true).open(sandbox.result_file())?;
-        let folder = PluginRunFolder { path: sandbox.run_folder.clone(), result };
+        let folder = RunFolder { path: sandbox.run_folder.clone(), result };
         create_folder(&sandbox.home(), 0o700)?;
         create_folder(&sandbox.temporary_folder(), 0o700)?;
         if account.change {
@@ -73,7 +73,7 @@ impl PluginRunFolder {
     }
 }
 
-impl Drop for PluginRunFolder {
+impl Drop for RunFolder {
     fn drop(&mut self) {
         // Ignore errors, because the daemon later removes any run folder that is left.
         let _ = remove_run_folder(&self.path);

@@ -1,39 +1,36 @@
 //! Monitors a plug-in's run inside the shim (its supervisor process). It creates the run's folder,
 //! enforces the resource limits and stores the result.
 
-use crate::command_journal::CommandJournalDir;
-use crate::command_spec::CommandProcessLaunchSpec;
-use crate::output_capture::SecretStreamRedactor;
-use crate::plugin_resource_limits::{MEASURE_INTERVAL, describe_exceeded_limit};
-use crate::plugin_result_validation::parse_result;
-use crate::plugin_run_folder::PluginRunFolder;
-use crate::plugin_sandbox::{PluginSandboxSpec, is_landlock_available};
-use crate::process_tree::ProcessTree;
+use super::resource_limits::{MEASURE_INTERVAL, describe_exceeded_limit};
+use super::result_validation::parse_result;
+use super::run_folder::RunFolder;
+use super::sandbox::{SandboxSpec, is_landlock_available};
+use crate::command::journal::JournalDir;
+use crate::command::output_capture::Redactor;
+use crate::command::process_tree::ProcessTree;
+use crate::command::spec::LaunchSpec;
 use std::io;
 use std::time::Instant;
 use tiebeamd_store::durable_file::replace_atomically;
 use zeroize::Zeroizing;
 
-pub(crate) struct PluginResourceLimitMonitor {
-    sandbox: PluginSandboxSpec,
-    folder: PluginRunFolder,
-    redactor: SecretStreamRedactor,
+pub(crate) struct Monitor {
+    sandbox: SandboxSpec,
+    folder: RunFolder,
+    redactor: Redactor,
     pub measure_at: Instant,
     exceeded: Option<String>,
 }
 
-impl PluginResourceLimitMonitor {
+impl Monitor {
     /// Creates the private folder and the monitor for a plug-in's run. Returns `None` for an
     /// ordinary command, which has no plug-in sandbox.
-    pub fn begin(
-        launch: &CommandProcessLaunchSpec,
-        secrets: &[String],
-    ) -> io::Result<Option<PluginResourceLimitMonitor>> {
+    pub fn begin(launch: &LaunchSpec, secrets: &[String]) -> io::Result<Option<Monitor>> {
         let Some(sandbox) = &launch.sandbox else { return Ok(None) };
-        Ok(Some(PluginResourceLimitMonitor {
-            folder: PluginRunFolder::create(sandbox, &launch.account)?,
+        Ok(Some(Monitor {
+            folder: RunFolder::create(sandbox, &launch.account)?,
             sandbox: sandbox.clone(),
-            redactor: SecretStreamRedactor::new(secrets.to_vec(), &[]),
+            redactor: Redactor::new(secrets.to_vec(), &[]),
             measure_at: Instant::now() + MEASURE_INTERVAL,
             exceeded: None,
         }))
@@ -63,7 +60,7 @@ impl PluginResourceLimitMonitor {
     ///
     /// # Errors
     /// The reason why the run has failed, whatever its exit status.
-    pub fn finish(mut self, dir: &CommandJournalDir) -> Result<(), String> {
+    pub fn finish(mut self, dir: &JournalDir) -> Result<(), String> {
         if let Some(limit) = self.exceeded {
             return Err(format!("it was killed: {limit}"));
         }

@@ -5,7 +5,7 @@
 //! descendants until none is left. Both methods find a child that called `setsid`. Only the shim's
 //! descendants and the members of its cgroup are ever signalled.
 
-use super::procfs::{read_proc_stat, running_descendants};
+use crate::procfs::{read_proc_stat, running_descendants};
 use nix::{
     errno::Errno,
     sys::{
@@ -38,7 +38,7 @@ pub(crate) struct ProcessTree {
 
 /// A child of the shim that ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ChildProcessExitStatus {
+pub(crate) struct ChildExit {
     pub pid: i32,
     pub status: Option<i32>,
     pub signal: Option<i32>,
@@ -162,20 +162,16 @@ fn has_children() -> bool {
 }
 
 /// Reaps every exited child of this process, including orphans that were reparented to it.
-pub(crate) fn reap_exited_children() -> Vec<ChildProcessExitStatus> {
+pub(crate) fn reap_exited_children() -> Vec<ChildExit> {
     let mut exits = Vec::new();
     loop {
         match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
             Ok(WaitStatus::Exited(pid, status)) => {
-                exits.push(ChildProcessExitStatus {
-                    pid: pid.as_raw(),
-                    status: Some(status),
-                    signal: None,
-                });
+                exits.push(ChildExit { pid: pid.as_raw(), status: Some(status), signal: None });
             }
             Ok(WaitStatus::Signaled(pid, signal, _)) => {
                 let signal = Some(signal as i32);
-                exits.push(ChildProcessExitStatus { pid: pid.as_raw(), status: None, signal });
+                exits.push(ChildExit { pid: pid.as_raw(), status: None, signal });
             }
             Ok(WaitStatus::StillAlive) | Err(Errno::ECHILD) => return exits,
             Ok(_) | Err(Errno::EINTR) => {}

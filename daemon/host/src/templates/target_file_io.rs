@@ -25,16 +25,16 @@ pub(super) type Xattrs = BTreeMap<String, Vec<u8>>;
 /// A file's content hash, owner and mode. Two versions of a file count as equal if all of these
 /// match.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ManagedFileFingerprint {
+pub struct Fingerprint {
     pub sha256: String,
     pub uid: u32,
     pub gid: u32,
     pub mode: u32,
 }
 
-impl ManagedFileFingerprint {
-    pub fn new(content: &[u8], uid: u32, gid: u32, mode: u32) -> ManagedFileFingerprint {
-        ManagedFileFingerprint {
+impl Fingerprint {
+    pub fn new(content: &[u8], uid: u32, gid: u32, mode: u32) -> Fingerprint {
+        Fingerprint {
             sha256: tiebeam_proto::canonical::hex(&Sha256::digest(content)),
             uid,
             gid,
@@ -46,7 +46,7 @@ impl ManagedFileFingerprint {
 /// One version of a file, on the disk or still to be written.
 pub(super) struct FileVersion {
     pub content: Vec<u8>,
-    pub facts: ManagedFileFingerprint,
+    pub facts: Fingerprint,
     /// `None` for a new file, which gets what its directory gives it.
     pub xattrs: Option<Xattrs>,
 }
@@ -97,8 +97,7 @@ pub(super) fn read_file(path: &Path) -> io::Result<Option<FileVersion>> {
     }
     let mut content = Vec::new();
     file.read_to_end(&mut content)?;
-    let facts =
-        ManagedFileFingerprint::new(&content, found.uid(), found.gid(), found.mode() & 0o7777);
+    let facts = Fingerprint::new(&content, found.uid(), found.gid(), found.mode() & 0o7777);
     Ok(Some(FileVersion { content, facts, xattrs: Some(read_xattrs(&file)?) }))
 }
 
@@ -121,7 +120,7 @@ pub(super) fn remove_staged_files(path: &Path) -> io::Result<()> {
 
 /// Writes and syncs a version at a temporary path.
 pub(super) fn stage_file(staged: &Path, version: &FileVersion) -> io::Result<()> {
-    let ManagedFileFingerprint { uid, gid, mode, .. } = version.facts;
+    let Fingerprint { uid, gid, mode, .. } = version.facts;
     remove_file(staged)?;
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(staged)?;
     file.write_all(&version.content)?;

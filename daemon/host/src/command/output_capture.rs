@@ -34,7 +34,7 @@ const PIECE_BYTES: usize = 4 << 10;
 const PREFIX_HASH_BITS: u32 = 18;
 
 /// Replaces secrets in a byte stream, including secrets that span several chunks.
-pub(crate) struct SecretStreamRedactor {
+pub(crate) struct Redactor {
     /// Sorted, so that secrets with a common prefix are adjacent.
     secrets: Vec<Zeroizing<Vec<u8>>>,
     /// For each secret, the index of the longest other secret that is a prefix of it.
@@ -48,13 +48,13 @@ pub(crate) struct SecretStreamRedactor {
     replaced: usize,
 }
 
-impl SecretStreamRedactor {
+impl Redactor {
     /// Creates a redactor that treats `values` and `input` as secrets. Each secret is replaced
     /// where it appears in full. A line of a secret is also replaced on its own if it is a single
     /// word of at least 8 bytes, such as a password or a line of a key. Other lines are not
     /// redacted, because they may be a script or a filter's input. Overlapping secrets are replaced
     /// together.
-    pub fn new(values: Vec<String>, input: &[u8]) -> SecretStreamRedactor {
+    pub fn new(values: Vec<String>, input: &[u8]) -> Redactor {
         let values: Vec<_> =
             values.into_iter().map(|value| Zeroizing::new(value.into_bytes())).collect();
         let texts = values.iter().map(|value| value.as_slice()).chain([input]);
@@ -79,13 +79,7 @@ impl SecretStreamRedactor {
             prefix_filter[prefix_filter_slot(*four)] = true;
         }
         let longest_prefix = longest_prefix_secret_indexes(&secrets);
-        SecretStreamRedactor {
-            secrets,
-            longest_prefix,
-            prefix_filter,
-            held: Zeroizing::default(),
-            replaced: 0,
-        }
+        Redactor { secrets, longest_prefix, prefix_filter, held: Zeroizing::default(), replaced: 0 }
     }
 
     /// Redacts the next chunk and returns the bytes that are safe to emit. A possible start of a
@@ -175,10 +169,10 @@ fn split_secret(secret: &[u8]) -> std::slice::Chunks<'_, u8> {
 }
 
 /// Writes one command's output to its file.
-pub(crate) struct CommandOutputFileWriter {
+pub(crate) struct OutputWriter {
     file: File,
     end_path: PathBuf,
-    redactor: SecretStreamRedactor,
+    redactor: Redactor,
     digest: Sha256,
     /// The configured maximum size of the output file. `limit` is the effective maximum, which is
     /// lowered when the disk is full.
@@ -190,25 +184,25 @@ pub(crate) struct CommandOutputFileWriter {
     write_error: Option<String>,
 }
 
-pub(crate) struct CommandOutputCaptureSummary {
+pub(crate) struct OutputSummary {
     pub output_bytes: u64,
     pub kept_bytes: u64,
     pub sha256: Option<String>,
     pub write_error: Option<String>,
 }
 
-impl CommandOutputFileWriter {
+impl OutputWriter {
     /// Creates an output file of at most `limit` bytes. The tail of any further output goes to
     /// `end_path`.
     pub fn create(
         path: &Path,
         end_path: PathBuf,
         limit: u64,
-        redactor: SecretStreamRedactor,
-    ) -> io::Result<CommandOutputFileWriter> {
+        redactor: Redactor,
+    ) -> io::Result<OutputWriter> {
         let file =
             OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
-        Ok(CommandOutputFileWriter {
+        Ok(OutputWriter {
             file,
             end_path,
             redactor,
@@ -263,14 +257,14 @@ impl CommandOutputFileWriter {
 
     /// Writes the remaining buffered bytes, syncs the output file, and returns its sizes and
     /// digest.
-    pub fn finish(mut self) -> CommandOutputCaptureSummary {
+    pub fn finish(mut self) -> OutputSummary {
         let held = self.redactor.finish();
         self.store_up_to_limit(&held);
         let written = if self.tail.is_empty() { Ok(()) } else { self.write_tail() };
         if let Err(error) = written.and_then(|()| self.file.sync_all()) {
             self.write_error.get_or_insert(format!("the output could not be kept: {error}"));
         }
-        CommandOutputCaptureSummary {
+        OutputSummary {
             output_bytes: self.total,
             kept_bytes: self.stored_bytes,
             sha256: (self.stored_bytes > 0).then(|| hex(&self.digest.finalize())),
@@ -317,7 +311,7 @@ pub(crate) fn read_excerpt(
         return Ok(truncate_text(
             &String::from_utf8_lossy(&complete),
             2 * EXCERPT_BYTES,
-            TruncationKeepSide::First,
+            KeepSide::First,
         ));
     }
     let first = read_file_range(output, 0, EXCERPT_BYTES)?;
@@ -330,27 +324,24 @@ pub(crate) fn read_excerpt(
     }
     let between = total.saturating_sub((first.len() + last.len()) as u64);
     let (first, _) =
-        truncate_text(&String::from_utf8_lossy(&first), EXCERPT_BYTES, TruncationKeepSide::First);
-    let (last, _) =
-        truncate_text(&String::from_utf8_lossy(&last), EXCERPT_BYTES, TruncationKeepSide::Last);
+        truncate_text(&String::from_utf8_lossy(&first), EXCERPT_BYTES, KeepSide::First);
+    let (last, _) = truncate_text(&String::from_utf8_lossy(&last), EXCERPT_BYTES, KeepSide::Last);
     Ok((format!("{first}\n[{between} bytes not shown]\n{last}"), true))
 }
 
 /// Selects whether truncation keeps the beginning or the end of a string.
 #[derive(Clone, Copy)]
-enum TruncationKeepSide {
+enum KeepSide {
     First,
     Last,
 }
 
 /// Truncates a string to at most `bytes` bytes. Output that was read within a size limit can exceed
 /// it after `String::from_utf8_lossy`, which replaces an invalid byte with a three-byte character.
-fn truncate_text(text: &str, bytes: usize, side: TruncationKeepSide) -> (String, bool) {
+fn truncate_text(text: &str, bytes: usize, side: KeepSide) -> (String, bool) {
     let part = match side {
-        TruncationKeepSide::First => text.get(..text.floor_char_boundary(bytes)),
-        TruncationKeepSide::Last => {
-            text.get(text.ceil_char_boundary(text.len().saturating_sub(bytes))..)
-        }
+        KeepSide::First => text.get(..text.floor_char_boundary(bytes)),
+        KeepSide::Last => text.get(text.ceil_char_boundary(text.len().saturating_sub(bytes))..),
     };
     (part.unwrap_or_default().to_owned(), text.len() > bytes)
 }
@@ -375,10 +366,10 @@ mod tests {
 
     fn redact_secrets(secrets: &[&str], text: &str, size: usize) -> String {
         let secrets = secrets.iter().map(ToString::to_string).collect();
-        redact_in_chunks(SecretStreamRedactor::new(secrets, b""), text, size)
+        redact_in_chunks(Redactor::new(secrets, b""), text, size)
     }
 
-    fn redact_in_chunks(mut redactor: SecretStreamRedactor, text: &str, size: usize) -> String {
+    fn redact_in_chunks(mut redactor: Redactor, text: &str, size: usize) -> String {
         let mut out = Vec::new();
         for piece in text.as_bytes().chunks(size) {
             out.extend(redactor.redact(piece));
@@ -415,7 +406,7 @@ mod tests {
             });
             let others = text.char_indices().filter(|(at, _)| !is_in_one(*at));
             let others: String = others.map(|(_, letter)| letter).collect();
-            let out = redact_in_chunks(SecretStreamRedactor::new(secrets, b""), &text, size);
+            let out = redact_in_chunks(Redactor::new(secrets, b""), &text, size);
             prop_assert_eq!(out.replace("[secret]", ""), others);
         }
     }
@@ -423,7 +414,7 @@ mod tests {
     #[test]
     fn an_input_that_is_printed_is_withheld() {
         let printed = |input: &str, text: &str, size| {
-            redact_in_chunks(SecretStreamRedactor::new(Vec::new(), input.as_bytes()), text, size)
+            redact_in_chunks(Redactor::new(Vec::new(), input.as_bytes()), text, size)
         };
         for size in [1, 7, 100] {
             let one = printed("my pass phrase\n", "got 'my pass phrase', my pass", size);
@@ -446,7 +437,7 @@ mod tests {
     #[test]
     fn an_input_of_any_size_is_withheld_and_little_is_held_back() {
         let input: String = (0..90_000).map(|number| format!("row {number}\n")).collect();
-        let mut redactor = SecretStreamRedactor::new(Vec::new(), input.as_bytes());
+        let mut redactor = Redactor::new(Vec::new(), input.as_bytes());
         let mut out = Vec::new();
         for piece in input.as_bytes().chunks(1000) {
             out.extend(redactor.redact(piece));
@@ -466,10 +457,9 @@ mod tests {
         std::fs::create_dir_all(&folder).unwrap();
         let path = folder.join("output");
         let end = folder.join("output.end");
-        let redactor = SecretStreamRedactor::new(Vec::new(), b"");
+        let redactor = Redactor::new(Vec::new(), b"");
         let limit = 2 * EXCERPT_BYTES as u64;
-        let mut capture =
-            CommandOutputFileWriter::create(&path, end.clone(), limit, redactor).unwrap();
+        let mut capture = OutputWriter::create(&path, end.clone(), limit, redactor).unwrap();
         capture.write(b"0123456");
         capture.write(&vec![b'x'; 200_000]);
         capture.write(b"the end");
@@ -491,9 +481,8 @@ mod tests {
         let end = folder.join("output.end");
         for (limit, shown) in [(0, "\n[13 bytes not shown]\n"), (5, "custo\n[8 bytes not shown]\n")]
         {
-            let redactor = SecretStreamRedactor::new(Vec::new(), b"");
-            let mut capture =
-                CommandOutputFileWriter::create(&path, end.clone(), limit, redactor).unwrap();
+            let redactor = Redactor::new(Vec::new(), b"");
+            let mut capture = OutputWriter::create(&path, end.clone(), limit, redactor).unwrap();
             capture.write(b"customer list");
             let captured = capture.finish();
             assert_eq!(captured.kept_bytes, limit);
@@ -512,9 +501,8 @@ mod tests {
         let path = folder.join("output");
         let end = folder.join("output.end");
         let shown = |limit: u64, text: &str| {
-            let redactor = SecretStreamRedactor::new(Vec::new(), b"");
-            let mut capture =
-                CommandOutputFileWriter::create(&path, end.clone(), limit, redactor).unwrap();
+            let redactor = Redactor::new(Vec::new(), b"");
+            let mut capture = OutputWriter::create(&path, end.clone(), limit, redactor).unwrap();
             capture.write(text.as_bytes());
             let captured = capture.finish();
             assert_eq!(captured.kept_bytes, limit);

@@ -4,7 +4,7 @@
 //! Cgroup limits would need `DelegateSubgroup` in the daemon's systemd unit, and systemd versions
 //! before 254 lack that option.
 
-use crate::plugin_sandbox::PluginSandboxSpec;
+use super::sandbox::SandboxSpec;
 use std::fs;
 use std::time::Duration;
 
@@ -29,8 +29,8 @@ fn memory_kib(pid: i32, (file, names): MemorySource) -> Option<u64> {
 }
 
 /// Describes the limit that these processes exceed.
-pub(crate) fn describe_exceeded_limit(sandbox: &PluginSandboxSpec, pids: &[i32]) -> Option<String> {
-    let PluginSandboxSpec { processes, memory_mib, .. } = sandbox;
+pub(crate) fn describe_exceeded_limit(sandbox: &SandboxSpec, pids: &[i32]) -> Option<String> {
+    let SandboxSpec { processes, memory_mib, .. } = sandbox;
     if pids.len() as u64 > *processes {
         return Some(format!("it had {} processes, and `processes` is {processes}", pids.len()));
     }

@@ -1,12 +1,10 @@
 //! Decides what a step would change on this node, from the rendered texts, the disk and the node's
 //! record. Nothing is written here.
 
-use super::install_record::{Original, OwnVersions, TemplateInstallRecord, read_saved_version};
-use super::render::{READABLE_BY_OTHERS, RenderedTemplateFile, render_files};
-use super::target_file_io::{
-    FileVersion, ManagedFileFingerprint, prefix_error_with_path, read_file,
-};
-use super::{ManagedFileSpec, TemplateRolloutSubprocessInput};
+use super::install_record::{InstallRecord, Original, OwnVersions, read_saved_version};
+use super::render::{READABLE_BY_OTHERS, RenderedFile, render_files};
+use super::target_file_io::{FileVersion, Fingerprint, prefix_error_with_path, read_file};
+use super::{FileSpec, RenderInput};
 use nix::unistd::{Group, User};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -35,12 +33,12 @@ pub(super) struct Plan {
     refusal: Option<String>,
 }
 
-pub(super) fn facts_of(version: &Option<FileVersion>) -> Option<ManagedFileFingerprint> {
+pub(super) fn facts_of(version: &Option<FileVersion>) -> Option<Fingerprint> {
     version.as_ref().map(|version| version.facts.clone())
 }
 
 fn describe_access(version: &Option<FileVersion>) -> String {
-    let Some(ManagedFileFingerprint { uid, gid, mode, .. }) = facts_of(version) else {
+    let Some(Fingerprint { uid, gid, mode, .. }) = facts_of(version) else {
         return "absent".to_owned();
     };
     let user = User::from_uid(uid.into()).ok().flatten().map_or(uid.to_string(), |it| it.name);
@@ -79,8 +77,8 @@ impl FileChange {
 /// Gives a rendered text its owner, mode and attributes. A file with a secret inherits nothing,
 /// because whoever could read the old file was not chosen to read the secret.
 fn new_version(
-    spec: &ManagedFileSpec,
-    rendered: RenderedTemplateFile,
+    spec: &FileSpec,
+    rendered: RenderedFile,
     old: Option<&FileVersion>,
     original: Option<&Original>,
 ) -> FileVersion {
@@ -98,7 +96,7 @@ fn new_version(
     let xattrs = old.map(|old| &old.xattrs).or(original.map(|original| &original.xattrs));
     let content = rendered.content.into_bytes();
     FileVersion {
-        facts: ManagedFileFingerprint::new(&content, uid, gid, mode),
+        facts: Fingerprint::new(&content, uid, gid, mode),
         content,
         xattrs: xattrs.filter(|_| inherits).cloned().flatten(),
     }
@@ -106,9 +104,9 @@ fn new_version(
 
 /// The reason not to overwrite a file that was created or edited outside of this template.
 fn foreign_reason(
-    own: Option<&Vec<Option<ManagedFileFingerprint>>>,
-    old: &ManagedFileFingerprint,
-    new: &ManagedFileFingerprint,
+    own: Option<&Vec<Option<Fingerprint>>>,
+    old: &Fingerprint,
+    new: &Fingerprint,
 ) -> Option<&'static str> {
     match own {
         Some(own) if old == new || own.iter().flatten().any(|version| version == old) => None,
@@ -119,10 +117,7 @@ fn foreign_reason(
 }
 
 impl Plan {
-    pub fn new(
-        request: &TemplateRolloutSubprocessInput,
-        record: &TemplateInstallRecord,
-    ) -> Result<Plan, String> {
+    pub fn new(request: &RenderInput, record: &InstallRecord) -> Result<Plan, String> {
         let mut plan = Plan::default();
         for (spec, rendered) in request.files.iter().zip(render_files(request)?) {
             plan.add_rendered(request, record, spec, rendered)?;
@@ -139,10 +134,10 @@ impl Plan {
 
     fn add_rendered(
         &mut self,
-        request: &TemplateRolloutSubprocessInput,
-        record: &TemplateInstallRecord,
-        spec: &ManagedFileSpec,
-        rendered: RenderedTemplateFile,
+        request: &RenderInput,
+        record: &InstallRecord,
+        spec: &FileSpec,
+        rendered: RenderedFile,
     ) -> Result<(), String> {
         let path = &spec.path;
         let old = read_file(path).map_err(prefix_error_with_path(path))?;
@@ -188,7 +183,7 @@ impl Plan {
     fn add_retracted(
         &mut self,
         record_folder: &Path,
-        record: &TemplateInstallRecord,
+        record: &InstallRecord,
         path: &Path,
         since: u64,
     ) -> Result<(), String> {
@@ -212,7 +207,7 @@ impl Plan {
         self.files.iter().filter(|file| file.is_needed())
     }
 
-    pub fn report(&self, record: &TemplateInstallRecord) -> TemplateRolloutStepResult {
+    pub fn report(&self, record: &InstallRecord) -> TemplateRolloutStepResult {
         let mut report = TemplateRolloutStepResult::default();
         report.is_changed = self.changes().next().is_some() || record.is_reload_due;
         report.needs_install =
@@ -221,7 +216,7 @@ impl Plan {
         report
     }
 
-    pub fn report_with_diff(&self, record: &TemplateInstallRecord) -> TemplateRolloutStepResult {
+    pub fn report_with_diff(&self, record: &InstallRecord) -> TemplateRolloutStepResult {
         let mut report = self.report(record);
         let diff = String::from_iter(self.changes().map(FileChange::describe));
         report.diff = diff.chars().take(DIFF_CHARS_MAX).collect();

@@ -1,22 +1,19 @@
 //! Renders a template's files under a memory limit, and finds out which of them have a secret.
 
-use super::{ManagedFileSpec, TemplateRolloutSubprocessInput};
+use super::{FileSpec, RenderInput};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 const FILE_BYTES_MAX: usize = 4 << 20;
 const MEMORY_BYTES_MAX: u64 = 256 << 20;
 pub(super) const READABLE_BY_OTHERS: u32 = 0o004;
 
-pub(super) struct RenderedTemplateFile {
+pub(super) struct RenderedFile {
     pub content: String,
     pub has_secret: bool,
     pub warning: Option<String>,
 }
 
-fn render_file(
-    request: &TemplateRolloutSubprocessInput,
-    file: &ManagedFileSpec,
-) -> Result<RenderedTemplateFile, String> {
+fn render_file(request: &RenderInput, file: &FileSpec) -> Result<RenderedFile, String> {
     let render = |values| tiebeam_jinja::render(&file.text, values, request.dialect);
     let tiebeam_jinja::Rendered { text: content, warning } = render(&request.values)?;
     if content.len() > FILE_BYTES_MAX {
@@ -27,7 +24,7 @@ fn render_file(
     if has_secret && file.mode.is_some_and(|mode| mode & READABLE_BY_OTHERS != 0) {
         return Err("it has a secret, so its `mode` must not let others read it".to_owned());
     }
-    Ok(RenderedTemplateFile { content, has_secret, warning })
+    Ok(RenderedFile { content, has_secret, warning })
 }
 
 /// The size of this process's data segment (`VmData`) in bytes, which `RLIMIT_DATA` limits. Most of
@@ -40,14 +37,12 @@ fn data_segment_bytes() -> Option<u64> {
 
 /// Renders all files under a memory limit. The limit is lifted afterwards, because the template's
 /// `check`, `reload` and `verify` commands would inherit it.
-pub(super) fn render_files(
-    request: &TemplateRolloutSubprocessInput,
-) -> Result<Vec<RenderedTemplateFile>, String> {
+pub(super) fn render_files(request: &RenderInput) -> Result<Vec<RenderedFile>, String> {
     let limits = getrlimit(Resource::RLIMIT_DATA).ok();
     if let Some(((soft, hard), used)) = limits.zip(data_segment_bytes()) {
         let _ = setrlimit(Resource::RLIMIT_DATA, soft.min(used + MEMORY_BYTES_MAX), hard);
     }
-    let render = |file: &ManagedFileSpec| {
+    let render = |file: &FileSpec| {
         render_file(request, file).map_err(|why| format!("{}: {why}", file.path.display()))
     };
     let rendered = request.files.iter().map(render).collect();

@@ -1,14 +1,11 @@
 //! The exec policy: the programs that this node may run, and the OS users for them.
 //!
-//! [`NodeCommandPolicy`] is the `exec` section of the node settings. It is not replicated, so each
+//! [`ExecPolicy`] is the `exec` section of the node settings. It is not replicated, so each
 //! node's root user controls it. This module reads the file system and the user database, and
 //! starts no process.
 
-use super::{
-    CommandRunnerError,
-    command_spec::{CommandProcessLaunchSpec, CommandProgramOrigin, OsAccount, ProcessSpawnSpec},
-    open_file_limit,
-};
+use super::spec::{LaunchSpec, OsAccount, ProgramOrigin, SpawnSpec};
+use crate::{CommandRunnerError, open_file_limit};
 use nix::unistd::{Uid, User};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
@@ -57,7 +54,7 @@ const ENV_REFUSED_PREFIXES: &[&str] = &["BASH_FUNC_", "LD_", "PERL", "PYTHON", "
 /// The `exec` part of a node's own settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct NodeCommandPolicy {
+pub struct ExecPolicy {
     /// Whether this node runs commands at all.
     pub enabled: bool,
     /// Programs that callers may run: absolute paths.
@@ -69,11 +66,11 @@ pub struct NodeCommandPolicy {
     pub search: Vec<PathBuf>,
 }
 
-impl Default for NodeCommandPolicy {
-    fn default() -> NodeCommandPolicy {
+impl Default for ExecPolicy {
+    fn default() -> ExecPolicy {
         let search =
             ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
-        NodeCommandPolicy {
+        ExecPolicy {
             enabled: true,
             allow: Vec::new(),
             users: vec!["nobody".to_owned()],
@@ -82,7 +79,7 @@ impl Default for NodeCommandPolicy {
     }
 }
 
-impl NodeCommandPolicy {
+impl ExecPolicy {
     /// Checks that command execution is enabled on this node.
     ///
     /// # Errors
@@ -117,9 +114,9 @@ impl NodeCommandPolicy {
         argv: &[String],
         user: Option<String>,
     ) -> Result<(PathBuf, Option<(u32, u32)>), CommandRunnerError> {
-        let spec = ProcessSpawnSpec { user, ..ProcessSpawnSpec::new(argv) };
-        let CommandProcessLaunchSpec { program, account, .. } =
-            self.authorize_command(&spec, CommandProgramOrigin::Caller)?;
+        let spec = SpawnSpec { user, ..SpawnSpec::new(argv) };
+        let LaunchSpec { program, account, .. } =
+            self.authorize_command(&spec, ProgramOrigin::Caller)?;
         Ok((program, account.change.then_some((account.uid, account.gid))))
     }
 
@@ -130,19 +127,19 @@ impl NodeCommandPolicy {
     /// [`CommandRunnerError::BadSpec`] if there is no such program or user.
     pub(crate) fn authorize_command(
         &self,
-        spec: &ProcessSpawnSpec,
-        origin: CommandProgramOrigin,
-    ) -> Result<CommandProcessLaunchSpec, CommandRunnerError> {
-        if origin != CommandProgramOrigin::BuiltIn {
+        spec: &SpawnSpec,
+        origin: ProgramOrigin,
+    ) -> Result<LaunchSpec, CommandRunnerError> {
+        if origin != ProgramOrigin::BuiltIn {
             self.check_enabled()?;
         }
         let program = self.resolve_allowed_program(spec, origin)?;
         let account = self.resolve_os_account(spec, origin)?;
-        if origin == CommandProgramOrigin::Caller {
+        if origin == ProgramOrigin::Caller {
             reject_unsafe_env(spec)?;
         }
         let path: Vec<&str> = self.search.iter().filter_map(|folder| folder.to_str()).collect();
-        Ok(CommandProcessLaunchSpec {
+        Ok(LaunchSpec {
             program,
             argv: spec.argv.clone(),
             env: spec.env.clone(),
@@ -158,12 +155,12 @@ impl NodeCommandPolicy {
 
     fn resolve_allowed_program(
         &self,
-        spec: &ProcessSpawnSpec,
-        origin: CommandProgramOrigin,
+        spec: &SpawnSpec,
+        origin: ProgramOrigin,
     ) -> Result<PathBuf, CommandRunnerError> {
         let named = spec.argv.first().map(String::as_str).unwrap_or_default();
         let found = self.find_program(named)?;
-        if origin != CommandProgramOrigin::Caller {
+        if origin != ProgramOrigin::Caller {
             return Ok(found);
         }
         if self.allow.iter().filter_map(|path| canonicalize_parent(path)).any(|path| path == found)
@@ -196,14 +193,14 @@ impl NodeCommandPolicy {
 
     fn resolve_os_account(
         &self,
-        spec: &ProcessSpawnSpec,
-        origin: CommandProgramOrigin,
+        spec: &SpawnSpec,
+        origin: ProgramOrigin,
     ) -> Result<OsAccount, CommandRunnerError> {
         let own = Uid::effective();
         let name = match (&spec.user, origin) {
             (Some(name), _) => Some(name.as_str()),
-            (None, CommandProgramOrigin::Caller) => self.users.first().map(String::as_str),
-            (None, CommandProgramOrigin::Declared | CommandProgramOrigin::BuiltIn) => None,
+            (None, ProgramOrigin::Caller) => self.users.first().map(String::as_str),
+            (None, ProgramOrigin::Declared | ProgramOrigin::BuiltIn) => None,
         };
         let Some(user) = lookup_user(name, own)? else {
             let reason = format!("this node has no user {:?}", name.unwrap_or_default());
@@ -211,7 +208,7 @@ impl NodeCommandPolicy {
         };
         let refused =
             |reason: String| CommandRunnerError::NotAllowed { setting: "exec.users", reason };
-        if origin == CommandProgramOrigin::Caller {
+        if origin == ProgramOrigin::Caller {
             // The user's name must be listed in `exec.users`. A user with uid 0 has root's rights
             // under any name, so for such a user `root` must be listed too.
             let is_listed = |wanted: &str| self.users.iter().any(|allowed| allowed == wanted);
@@ -256,7 +253,7 @@ fn canonicalize_parent(path: &Path) -> Option<PathBuf> {
     Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?))
 }
 
-fn reject_unsafe_env(spec: &ProcessSpawnSpec) -> Result<(), CommandRunnerError> {
+fn reject_unsafe_env(spec: &SpawnSpec) -> Result<(), CommandRunnerError> {
     let refused = |name: &str| {
         ENV_REFUSED.contains(&name)
             || ENV_REFUSED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
@@ -274,11 +271,11 @@ fn reject_unsafe_env(spec: &ProcessSpawnSpec) -> Result<(), CommandRunnerError> 
 mod tests {
     use super::*;
 
-    fn policy() -> NodeCommandPolicy {
-        NodeCommandPolicy { allow: vec!["/bin/ls".into()], ..NodeCommandPolicy::default() }
+    fn policy() -> ExecPolicy {
+        ExecPolicy { allow: vec!["/bin/ls".into()], ..ExecPolicy::default() }
     }
 
-    fn setting(result: Result<CommandProcessLaunchSpec, CommandRunnerError>) -> &'static str {
+    fn setting(result: Result<LaunchSpec, CommandRunnerError>) -> &'static str {
         match result {
             Err(CommandRunnerError::NotAllowed { setting, .. }) => setting,
             Err(other) => panic!("{other}"),
@@ -289,10 +286,9 @@ mod tests {
     #[test]
     fn only_named_programs_run_however_they_are_spelled() {
         let own = User::from_uid(Uid::effective()).unwrap().unwrap().name;
-        let policy = NodeCommandPolicy { users: vec![own], ..policy() };
-        let ask = |argv0: &str| {
-            policy.authorize_command(&ProcessSpawnSpec::new([argv0]), CommandProgramOrigin::Caller)
-        };
+        let policy = ExecPolicy { users: vec![own], ..policy() };
+        let ask =
+            |argv0: &str| policy.authorize_command(&SpawnSpec::new([argv0]), ProgramOrigin::Caller);
         assert_eq!(setting(ask("/bin/ls")), "");
         assert_eq!(setting(ask("ls")), "");
         assert_eq!(setting(ask("/bin/../bin/ls")), "");
@@ -300,12 +296,10 @@ mod tests {
         assert_eq!(setting(ask("sh")), "exec.allow");
         assert!(matches!(ask("bin/ls"), Err(CommandRunnerError::BadSpec { .. })));
         assert!(matches!(ask("no-such-program"), Err(CommandRunnerError::BadSpec { .. })));
-        let declared = policy
-            .authorize_command(&ProcessSpawnSpec::new(["sh"]), CommandProgramOrigin::Declared);
+        let declared = policy.authorize_command(&SpawnSpec::new(["sh"]), ProgramOrigin::Declared);
         assert_eq!(setting(declared), "");
-        let off = NodeCommandPolicy { enabled: false, ..policy.clone() };
-        let declared =
-            off.authorize_command(&ProcessSpawnSpec::new(["sh"]), CommandProgramOrigin::Declared);
+        let off = ExecPolicy { enabled: false, ..policy.clone() };
+        let declared = off.authorize_command(&SpawnSpec::new(["sh"]), ProgramOrigin::Declared);
         assert_eq!(setting(declared), "exec.enabled");
     }
 
@@ -319,10 +313,10 @@ mod tests {
         }
         let own = User::from_uid(Uid::effective()).unwrap().unwrap().name;
         let allow = vec![folder.join("allowed")];
-        let policy = NodeCommandPolicy { allow, users: vec![own], ..NodeCommandPolicy::default() };
+        let policy = ExecPolicy { allow, users: vec![own], ..ExecPolicy::default() };
         let ask = |name: &str| {
             let argv0 = folder.join(name).to_string_lossy().into_owned();
-            policy.authorize_command(&ProcessSpawnSpec::new([argv0]), CommandProgramOrigin::Caller)
+            policy.authorize_command(&SpawnSpec::new([argv0]), ProgramOrigin::Caller)
         };
         assert_eq!(setting(ask("allowed")), "");
         assert_eq!(setting(ask("other")), "exec.allow");
@@ -333,12 +327,8 @@ mod tests {
     fn root_must_be_named() {
         let ask = |users: &[&str], user: Option<&str>| {
             let users = users.iter().map(ToString::to_string).collect();
-            let spec = ProcessSpawnSpec {
-                user: user.map(str::to_owned),
-                ..ProcessSpawnSpec::new(["/bin/ls"])
-            };
-            NodeCommandPolicy { users, ..policy() }
-                .authorize_command(&spec, CommandProgramOrigin::Caller)
+            let spec = SpawnSpec { user: user.map(str::to_owned), ..SpawnSpec::new(["/bin/ls"]) };
+            ExecPolicy { users, ..policy() }.authorize_command(&spec, ProgramOrigin::Caller)
         };
         assert_eq!(setting(ask(&["nobody"], Some("root"))), "exec.users");
         assert!(
@@ -358,11 +348,11 @@ mod tests {
     #[test]
     fn the_environment_is_no_way_around_the_list() {
         for name in ["LD_PRELOAD", "PATH", "PYTHONPATH", "PERL5LIB", "BASH_ENV", "BASH_FUNC_ls%%"] {
-            let mut spec = ProcessSpawnSpec::new(["/bin/ls"]);
+            let mut spec = SpawnSpec::new(["/bin/ls"]);
             spec.env.insert(name.into(), "x".into());
             assert!(reject_unsafe_env(&spec).is_err(), "{name}");
         }
-        let mut spec = ProcessSpawnSpec::new(["/bin/ls"]);
+        let mut spec = SpawnSpec::new(["/bin/ls"]);
         spec.env.insert("BACKUP_TARGET".into(), "x".into());
         assert!(reject_unsafe_env(&spec).is_ok());
     }

@@ -1,7 +1,7 @@
 //! This node's record of a template's files and their previous versions: `<data>/templates/NAME`.
 
 use super::render::READABLE_BY_OTHERS;
-use super::target_file_io::{FileVersion, ManagedFileFingerprint, Xattrs, read_file};
+use super::target_file_io::{FileVersion, Fingerprint, Xattrs, read_file};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -15,17 +15,17 @@ const RECORD_FILE: &str = "record.json";
 
 /// For each managed file, the versions that this node expects on disk. Any other version counts as
 /// drift. `None` stands for an absent file.
-pub(super) type OwnVersions = BTreeMap<PathBuf, Vec<Option<ManagedFileFingerprint>>>;
+pub(super) type OwnVersions = BTreeMap<PathBuf, Vec<Option<Fingerprint>>>;
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct TemplateInstallRecord {
+pub(super) struct InstallRecord {
     pub own: OwnVersions,
     /// Whether the service needs a reload, because it may have loaded other versions than those on
     /// disk. The flag is saved before the first file is replaced, so the reload happens even after
     /// a power cut.
     pub is_reload_due: bool,
-    pub undo: Option<TemplateUndoRecord>,
+    pub undo: Option<UndoRecord>,
     /// A file that an older daemon took over has no entry.
     pub originals: BTreeMap<PathBuf, Original>,
     /// Whether a version in `own` has a secret. An older daemon did not record that.
@@ -39,7 +39,7 @@ pub(super) struct TemplateInstallRecord {
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct Original {
     /// `None` if the template created the file.
-    pub facts: Option<ManagedFileFingerprint>,
+    pub facts: Option<Fingerprint>,
     pub xattrs: Option<Xattrs>,
     /// The revision whose rollout took the path over.
     pub revision: u64,
@@ -52,7 +52,7 @@ pub(super) struct Failure {
     pub error: String,
 }
 
-impl TemplateInstallRecord {
+impl InstallRecord {
     pub fn replace_own(&mut self, own: OwnVersions) {
         self.former.append(&mut self.own);
         self.former.retain(|path, _| !own.contains_key(path) && path.exists());
@@ -65,11 +65,9 @@ impl TemplateInstallRecord {
     }
 }
 
-pub(super) fn read(folder: &Path) -> io::Result<TemplateInstallRecord> {
+pub(super) fn read(folder: &Path) -> io::Result<InstallRecord> {
     match fs::read(folder.join(RECORD_FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            Ok(TemplateInstallRecord::default())
-        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(InstallRecord::default()),
         bytes => Ok(serde_json::from_slice(&bytes?)?),
     }
 }
@@ -81,7 +79,7 @@ pub fn owned_paths(folder: &Path) -> Vec<PathBuf> {
 
 pub(super) fn read_saved_version(
     folder: &Path,
-    facts: &ManagedFileFingerprint,
+    facts: &Fingerprint,
     xattrs: Option<&Xattrs>,
 ) -> io::Result<FileVersion> {
     let content = fs::read(folder.join(&facts.sha256))?;
@@ -90,12 +88,12 @@ pub(super) fn read_saved_version(
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct TemplateUndoRecord {
+pub(super) struct UndoRecord {
     /// The id of the job whose installation this record can undo.
     pub job: String,
     /// The version of each file before the installation, or `None` if it did not exist. The
     /// template's folder stores each old content in a file named after its SHA-256.
-    pub files: BTreeMap<PathBuf, Option<ManagedFileFingerprint>>,
+    pub files: BTreeMap<PathBuf, Option<Fingerprint>>,
     pub xattrs: BTreeMap<PathBuf, Xattrs>,
     pub own: OwnVersions,
     pub originals: BTreeMap<PathBuf, Original>,
@@ -104,30 +102,30 @@ pub(super) struct TemplateUndoRecord {
 
 /// The folder with a template's record and previous file contents, exclusively locked until this
 /// value is dropped.
-pub struct LockedTemplateInstallRecordDir {
+pub struct LockedRecords {
     path: PathBuf,
     _lock: File,
 }
 
-impl LockedTemplateInstallRecordDir {
-    pub(super) fn lock(path: &Path) -> io::Result<LockedTemplateInstallRecordDir> {
+impl LockedRecords {
+    pub(super) fn lock(path: &Path) -> io::Result<LockedRecords> {
         for folder in path.parent().into_iter().chain([path]) {
             ensure_dir(folder, 0o700).map_err(|error| error.source)?;
         }
         let lock = File::open(path)?;
         lock.lock()?;
-        Ok(LockedTemplateInstallRecordDir { path: path.to_owned(), _lock: lock })
+        Ok(LockedRecords { path: path.to_owned(), _lock: lock })
     }
 
     /// Locks the folder without waiting. Returns `None` if it does not exist, or if a rollout step
     /// holds the lock.
-    pub fn try_lock(path: &Path) -> Option<LockedTemplateInstallRecordDir> {
+    pub fn try_lock(path: &Path) -> Option<LockedRecords> {
         let lock = File::open(path).ok().filter(|lock| lock.try_lock().is_ok())?;
-        Some(LockedTemplateInstallRecordDir { path: path.to_owned(), _lock: lock })
+        Some(LockedRecords { path: path.to_owned(), _lock: lock })
     }
 
     /// Writes the record, and deletes the saved file contents that it no longer refers to.
-    pub(super) fn write(&self, record: &TemplateInstallRecord) -> io::Result<()> {
+    pub(super) fn write(&self, record: &InstallRecord) -> io::Result<()> {
         self.write_file(RECORD_FILE, &serde_json::to_vec(record)?)?;
         let previous = record.undo.iter().flat_map(|undo| undo.files.values().flatten());
         let originals = record.undo.iter().flat_map(|undo| undo.originals.values());
@@ -145,7 +143,7 @@ impl LockedTemplateInstallRecordDir {
 
     /// The files whose content, owner or mode is not what this node wrote.
     pub fn drifted_paths(&self) -> Vec<PathBuf> {
-        let is_own = |path: &Path, versions: &[Option<ManagedFileFingerprint>]| {
+        let is_own = |path: &Path, versions: &[Option<Fingerprint>]| {
             read_file(path).is_ok_and(|found| versions.contains(&found.map(|file| file.facts)))
         };
         let files = read(&self.path).unwrap_or_default().own.into_iter();
@@ -159,7 +157,7 @@ impl LockedTemplateInstallRecordDir {
             return Ok(());
         }
         record.replace_own(OwnVersions::new());
-        self.write(&TemplateInstallRecord { former: record.former, ..Default::default() })
+        self.write(&InstallRecord { former: record.former, ..Default::default() })
     }
 
     pub fn remove(self) -> io::Result<()> {

@@ -1,16 +1,16 @@
 //! The specification of an OS command, its result, and the request that passes the command to the
 //! shim (its supervisor process).
 //!
-//! Each stage gets only the data that it needs. The agent passes a [`CommandStartRequest`] with its
-//! [`ProcessSpawnSpec`]. The shim gets a `CommandSupervisorRequest`. The shim's child, which
-//! executes the program, gets only the `CommandProcessLaunchSpec` from that request.
+//! Each stage gets only the data that it needs. The agent passes a [`StartRequest`] with its
+//! [`SpawnSpec`]. The shim gets a `ShimRequest`. The shim's child, which
+//! executes the program, gets only the `LaunchSpec` from that request.
 //!
 //! This module also defines the frame that is sent to the shim's standard input. Arguments,
 //! environment and secrets reach the shim only in that frame, never in a command line, an
 //! environment or a file.
 
-use super::CommandRunnerError;
-use super::plugin_sandbox::PluginSandboxSpec;
+use crate::CommandRunnerError;
+use crate::plugin::sandbox::SandboxSpec;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -23,7 +23,7 @@ pub use tiebeam_executor::command_result::{
 };
 use zeroize::Zeroizing;
 
-/// Default of [`ProcessSpawnSpec::output_bytes_max`].
+/// Default of [`SpawnSpec::output_bytes_max`].
 pub const OUTPUT_BYTES_MAX: u64 = 16 << 20;
 /// Default time between SIGTERM and SIGKILL, microseconds.
 pub const STOP_GRACE_US: u64 = 10_000_000;
@@ -35,7 +35,7 @@ pub const STDIN_BYTES_MAX: usize = 4 << 20;
 const FRAME_JSON_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Clone)]
-pub struct ProcessSpawnSpec {
+pub struct SpawnSpec {
     /// The program (an absolute path, or a name to be found on the search path) and arguments.
     pub argv: Vec<String>,
     /// Environment variables, in addition to PATH, LANG, HOME, USER and LOGNAME.
@@ -61,13 +61,13 @@ pub struct ProcessSpawnSpec {
     pub stdin_is_secret: bool,
     /// Whether processes that outlive the program are left running instead of being killed.
     pub leave_running: bool,
-    pub sandbox: Option<PluginSandboxSpec>,
+    pub sandbox: Option<SandboxSpec>,
 }
 
-impl ProcessSpawnSpec {
+impl SpawnSpec {
     /// A command without input, environment, timeout or secrets.
-    pub fn new(argv: impl IntoIterator<Item = impl Into<String>>) -> ProcessSpawnSpec {
-        ProcessSpawnSpec {
+    pub fn new(argv: impl IntoIterator<Item = impl Into<String>>) -> SpawnSpec {
+        SpawnSpec {
             argv: argv.into_iter().map(Into::into).collect(),
             env: BTreeMap::new(),
             cwd: None,
@@ -110,10 +110,10 @@ impl ProcessSpawnSpec {
     }
 }
 
-impl std::fmt::Debug for ProcessSpawnSpec {
+impl std::fmt::Debug for SpawnSpec {
     /// Omits arguments and environment, because they may contain secrets.
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("ProcessSpawnSpec")
+        out.debug_struct("SpawnSpec")
             .field("program", &self.argv.first())
             .field("user", &self.user)
             .finish_non_exhaustive()
@@ -122,7 +122,7 @@ impl std::fmt::Debug for ProcessSpawnSpec {
 
 /// The source of a command's program, which determines the exec policy rules that apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CommandProgramOrigin {
+pub enum ProgramOrigin {
     /// The caller chose the program (`command_run`). `exec.allow` and `exec.users` apply.
     Caller,
     /// The job's declaration specifies the program and its arguments, as in `systemctl start …`. Of
@@ -136,7 +136,7 @@ pub enum CommandProgramOrigin {
 
 /// A command to start.
 #[derive(Clone, Debug)]
-pub struct CommandStartRequest {
+pub struct StartRequest {
     /// The id of the job that runs the command.
     pub job: String,
     /// The command's key, which identifies it within the job.
@@ -147,8 +147,8 @@ pub struct CommandStartRequest {
     /// The digest of the command's arguments, from the raft log entry that requested the command.
     /// Starting the same job and key again with a different digest is an error.
     pub digest: String,
-    pub origin: CommandProgramOrigin,
-    pub spec: ProcessSpawnSpec,
+    pub origin: ProgramOrigin,
+    pub spec: SpawnSpec,
 }
 
 /// The OS user whose rights a program gets.
@@ -163,7 +163,7 @@ pub(crate) struct OsAccount {
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct CommandProcessLaunchSpec {
+pub(crate) struct LaunchSpec {
     pub program: PathBuf,
     pub argv: Vec<String>,
     pub env: BTreeMap<String, String>,
@@ -176,12 +176,12 @@ pub(crate) struct CommandProcessLaunchSpec {
     #[serde(default)]
     pub open_files_max: Option<u64>,
     #[serde(default)]
-    pub sandbox: Option<PluginSandboxSpec>,
+    pub sandbox: Option<SandboxSpec>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct CommandSupervisorRequest {
-    pub launch: CommandProcessLaunchSpec,
+pub(crate) struct ShimRequest {
+    pub launch: LaunchSpec,
     pub timeout_us: Option<u64>,
     pub grace_us: u64,
     pub output_bytes_max: u64,
@@ -250,7 +250,7 @@ mod tests {
 
     #[test]
     fn a_spec_shows_no_argument_and_no_environment() {
-        let mut spec = ProcessSpawnSpec::new(["/bin/login", "hunter2"]);
+        let mut spec = SpawnSpec::new(["/bin/login", "hunter2"]);
         spec.env.insert("TOKEN".into(), "hunter3".into());
         spec.stdin = Zeroizing::new(b"hunter4".to_vec());
         let text = format!("{spec:?}");
@@ -259,9 +259,9 @@ mod tests {
 
     #[test]
     fn invalid_specs_fail_validation() {
-        assert!(ProcessSpawnSpec::new([""; 0]).validate().is_err());
-        assert!(ProcessSpawnSpec::new(["/bin/ls", "a\0b"]).validate().is_err());
-        let mut spec = ProcessSpawnSpec::new(["/bin/ls"]);
+        assert!(SpawnSpec::new([""; 0]).validate().is_err());
+        assert!(SpawnSpec::new(["/bin/ls", "a\0b"]).validate().is_err());
+        let mut spec = SpawnSpec::new(["/bin/ls"]);
         spec.env.insert("A=B".into(), "c".into());
         assert!(spec.validate().is_err());
         spec.env.clear();

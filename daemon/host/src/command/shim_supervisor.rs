@@ -6,17 +6,17 @@
 //! it as `tiebeamd exec-shim`. The shim knows nothing of jobs or the cluster, and uses none of the
 //! daemon's files outside its command's directory.
 
-use super::CommandRunnerError;
-use super::command_journal::{CommandJournalDir, CommandJournalLine, LockedCommandJournal};
-use super::command_spec::{
-    CommandExitDetails, CommandOutcomeKind, CommandProcessLaunchSpec, CommandSupervisorRequest,
-    read_shim_frame, write_shim_frame,
+use super::journal::{JournalDir, JournalLine, LockedJournal};
+use super::output_capture::{OutputWriter, Redactor};
+use super::process_tree::{ChildExit, ProcessTree, reap_exited_children};
+use super::spec::{
+    CommandExitDetails, CommandOutcomeKind, LaunchSpec, ShimRequest, read_shim_frame,
+    write_shim_frame,
 };
-use super::output_capture::{CommandOutputFileWriter, SecretStreamRedactor};
-use super::plugin_run_monitor::PluginResourceLimitMonitor;
-use super::process_tree::{ChildProcessExitStatus, ProcessTree, reap_exited_children};
-use super::procfs::ProcessIdentity;
 use super::stdin_writer::{StdinWriter, set_nonblocking};
+use crate::CommandRunnerError;
+use crate::plugin::run_monitor::Monitor;
+use crate::procfs::ProcessIdentity;
 use nix::sys::{
     prctl,
     resource::{Resource, setrlimit},
@@ -62,15 +62,15 @@ const READ_BYTES: usize = 64 << 10;
 /// Entry point of `tiebeamd exec-shim`: to be called from `main` before any thread or runtime is
 /// started. Reads its arguments from the process.
 pub fn shim_main() -> ExitCode {
-    let Some(arguments) = CommandSupervisorArguments::parse(std::env::args_os().skip(2)) else {
+    let Some(arguments) = ShimArguments::parse(std::env::args_os().skip(2)) else {
         let _ = writeln!(io::stderr(), "{SHIM_ARGUMENT} is started by the daemon only");
         return ExitCode::from(2);
     };
-    let dir = CommandJournalDir { folder: arguments.folder };
+    let dir = JournalDir { folder: arguments.folder };
     let Some(nonce) = arguments.nonce else {
-        return super::command_launcher::exec_or_report_error(&dir);
+        return super::launcher::exec_or_report_error(&dir);
     };
-    match CommandSupervisor::claim_attempt_and_start(&dir, &nonce) {
+    match Supervisor::claim_attempt_and_start(&dir, &nonce) {
         Ok(Some(supervisor)) => supervisor.run(),
         Ok(None) => ExitCode::SUCCESS,
         Err(reason) => {
@@ -81,15 +81,15 @@ pub fn shim_main() -> ExitCode {
     }
 }
 
-struct CommandSupervisorArguments {
+struct ShimArguments {
     folder: PathBuf,
     /// The nonce that identifies this attempt to start the command. `None` if this process is the
     /// shim's child, which executes the program.
     nonce: Option<String>,
 }
 
-impl CommandSupervisorArguments {
-    fn parse(mut from: impl Iterator<Item = OsString>) -> Option<CommandSupervisorArguments> {
+impl ShimArguments {
+    fn parse(mut from: impl Iterator<Item = OsString>) -> Option<ShimArguments> {
         let mut folder = None;
         let mut nonce = None;
         while let Some(name) = from.next() {
@@ -99,17 +99,17 @@ impl CommandSupervisorArguments {
                 _ => return None,
             }
         }
-        Some(CommandSupervisorArguments { folder: folder?, nonce })
+        Some(ShimArguments { folder: folder?, nonce })
     }
 }
 
 /// Marks a pending start attempt as void in the journal, to record that the program did not run.
-fn void_start_attempt(dir: &CommandJournalDir, nonce: &str, why: &str) {
-    let Ok(mut journal) = LockedCommandJournal::lock(dir) else {
+fn void_start_attempt(dir: &JournalDir, nonce: &str, why: &str) {
+    let Ok(mut journal) = LockedJournal::lock(dir) else {
         return;
     };
     if journal.summary.is_attempt_pending(nonce) {
-        let line = CommandJournalLine::Void { nonce: nonce.to_owned(), why: why.to_owned() };
+        let line = JournalLine::Void { nonce: nonce.to_owned(), why: why.to_owned() };
         let _ = journal.append(line);
     }
 }
@@ -170,7 +170,7 @@ pub(crate) fn wall_clock_us() -> i64 {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum CommandStopCause {
+enum StopCause {
     Timeout,
     Cancelled,
     /// A process other than the daemon sent SIGTERM to the shim, for example at system shutdown.
@@ -178,26 +178,26 @@ enum CommandStopCause {
 }
 
 /// Supervises one running command.
-struct CommandSupervisor<'a> {
-    dir: &'a CommandJournalDir,
+struct Supervisor<'a> {
+    dir: &'a JournalDir,
     signals: SignalFd,
     tree: ProcessTree,
     program: i32,
     stdin: StdinWriter,
     output_pipe: Option<PipeReader>,
-    capture: CommandOutputFileWriter,
+    capture: OutputWriter,
     started: Instant,
     started_us: i64,
     deadline: Option<Instant>,
     grace: Duration,
-    stop: Option<CommandStopCause>,
+    stop: Option<StopCause>,
     kill_at: Option<Instant>,
-    exit: Option<(ChildProcessExitStatus, Instant)>,
+    exit: Option<(ChildExit, Instant)>,
     leave_running: bool,
-    sandbox: Option<PluginResourceLimitMonitor>,
+    sandbox: Option<Monitor>,
 }
 
-impl<'a> CommandSupervisor<'a> {
+impl<'a> Supervisor<'a> {
     /// Reads the daemon's request, records in the command's journal that this process takes over
     /// the start attempt, and starts the program.
     ///
@@ -205,9 +205,9 @@ impl<'a> CommandSupervisor<'a> {
     /// stopped early or could not start. On error the program did not run, and the caller may mark
     /// the attempt as abandoned in the journal.
     fn claim_attempt_and_start(
-        dir: &'a CommandJournalDir,
+        dir: &'a JournalDir,
         nonce: &str,
-    ) -> Result<Option<CommandSupervisor<'a>>, String> {
+    ) -> Result<Option<Supervisor<'a>>, String> {
         let signals = harden_process()?;
         let (mut request, input) = read_shim_request()?;
         let mut tree = ProcessTree::for_own_descendants(&cgroup_name(dir, nonce));
@@ -230,7 +230,7 @@ impl<'a> CommandSupervisor<'a> {
         tree.create_cgroup();
         request.launch.cgroup.clone_from(&tree.cgroup);
         request.launch.parent = nix::unistd::getpid().as_raw();
-        match CommandSupervisor::spawn_program(dir, signals, tree.clone(), request, &input) {
+        match Supervisor::spawn_program(dir, signals, tree.clone(), request, &input) {
             Ok(supervisor) => Ok(Some(supervisor)),
             Err(error) => {
                 let why = format!("the program could not be started: {error}");
@@ -241,24 +241,23 @@ impl<'a> CommandSupervisor<'a> {
     }
 
     fn spawn_program(
-        dir: &'a CommandJournalDir,
+        dir: &'a JournalDir,
         signals: SignalFd,
         tree: ProcessTree,
-        request: CommandSupervisorRequest,
+        request: ShimRequest,
         input: &[u8],
-    ) -> io::Result<CommandSupervisor<'a>> {
+    ) -> io::Result<Supervisor<'a>> {
         let output = dir.output_path();
         let end = dir.output_tail_path();
         let secret_input: &[u8] = if request.stdin_is_secret { input } else { &[] };
-        let sandbox = PluginResourceLimitMonitor::begin(&request.launch, &request.secrets)?;
-        let redactor = SecretStreamRedactor::new(request.secrets, secret_input);
-        let capture =
-            CommandOutputFileWriter::create(&output, end, request.output_bytes_max, redactor)?;
+        let sandbox = Monitor::begin(&request.launch, &request.secrets)?;
+        let redactor = Redactor::new(request.secrets, secret_input);
+        let capture = OutputWriter::create(&output, end, request.output_bytes_max, redactor)?;
         let started = Instant::now();
         let started_us = wall_clock_us();
         let timeout = request.timeout_us.map(Duration::from_micros);
         let (program, stdin, output_pipe) = spawn_launcher(dir, &request.launch, input)?;
-        Ok(CommandSupervisor {
+        Ok(Supervisor {
             dir,
             signals,
             tree,
@@ -280,8 +279,8 @@ impl<'a> CommandSupervisor<'a> {
 
     /// Supervises until the program and its process tree have ended, then journals the result.
     fn run(mut self) -> ExitCode {
-        if let Ok(mut journal) = LockedCommandJournal::lock(self.dir) {
-            let _ = journal.append_unsynced(CommandJournalLine::Spawned { pid: self.program });
+        if let Ok(mut journal) = LockedJournal::lock(self.dir) {
+            let _ = journal.append_unsynced(JournalLine::Spawned { pid: self.program });
         }
         crash_point("shim.spawned");
         while !self.is_finished() {
@@ -348,11 +347,7 @@ impl<'a> CommandSupervisor<'a> {
                 // Distinguish a cancellation from a SIGTERM that another process sent. Only the
                 // daemon writes the stop marker file, and it does so before it sends the signal.
                 let asked = self.dir.stop_marker_path().exists();
-                self.begin_stop(if asked {
-                    CommandStopCause::Cancelled
-                } else {
-                    CommandStopCause::External
-                });
+                self.begin_stop(if asked { StopCause::Cancelled } else { StopCause::External });
             }
         }
         for exit in reap_exited_children() {
@@ -387,7 +382,7 @@ impl<'a> CommandSupervisor<'a> {
     fn enforce_deadlines(&mut self) {
         let now = Instant::now();
         if self.deadline.is_some_and(|at| now >= at) {
-            self.begin_stop(CommandStopCause::Timeout);
+            self.begin_stop(StopCause::Timeout);
         }
         if self.kill_at.is_some_and(|at| now >= at) {
             self.tree.kill();
@@ -396,7 +391,7 @@ impl<'a> CommandSupervisor<'a> {
     }
 
     /// Begins to stop the command's processes. They are killed after the grace period.
-    fn begin_stop(&mut self, why: CommandStopCause) {
+    fn begin_stop(&mut self, why: StopCause) {
         if self.stop.is_some() || self.exit.is_some() {
             return;
         }
@@ -425,20 +420,18 @@ impl<'a> CommandSupervisor<'a> {
         if !launched {
             remarks.insert(0, format!("the program could not be started: {}", refusal.trim()));
         }
-        if self.stop == Some(CommandStopCause::External) {
+        if self.stop == Some(StopCause::External) {
             remarks.push("stopped by SIGTERM from outside, as when its host shuts down".to_owned());
         }
-        remarks.extend(
-            self.sandbox.as_ref().and_then(PluginResourceLimitMonitor::missing_landlock_warning),
-        );
+        remarks.extend(self.sandbox.as_ref().and_then(Monitor::missing_landlock_warning));
         let failure = self.sandbox.and_then(|sandbox| sandbox.finish(self.dir).err());
         let is_sound = launched && failure.is_none();
         remarks.splice(..0, failure);
         let result = match (self.stop, status) {
-            (Some(CommandStopCause::Timeout), _) => CommandOutcomeKind::Timeout,
-            (Some(CommandStopCause::Cancelled), _) => CommandOutcomeKind::Cancelled,
+            (Some(StopCause::Timeout), _) => CommandOutcomeKind::Timeout,
+            (Some(StopCause::Cancelled), _) => CommandOutcomeKind::Cancelled,
             (None, Some(0)) if is_sound => CommandOutcomeKind::Ok,
-            (None | Some(CommandStopCause::External), _) => CommandOutcomeKind::Failed,
+            (None | Some(StopCause::External), _) => CommandOutcomeKind::Failed,
         };
         let took = i64::try_from(self.started.elapsed().as_micros()).unwrap_or(i64::MAX);
         let end = CommandExitDetails {
@@ -480,10 +473,10 @@ fn describe_processes(pids: &[i32]) -> String {
 
 /// Reads the complete request and the program's input. Fails if the daemon died while sending them,
 /// so that nothing is started.
-fn read_shim_request() -> Result<(CommandSupervisorRequest, Zeroizing<Vec<u8>>), String> {
+fn read_shim_request() -> Result<(ShimRequest, Zeroizing<Vec<u8>>), String> {
     let mut from =
         io::stdin().as_fd().try_clone_to_owned().map(File::from).map_err(error_context("stdin"))?;
-    let (request, bytes): (CommandSupervisorRequest, usize) =
+    let (request, bytes): (ShimRequest, usize) =
         read_shim_frame(&mut from).map_err(error_context("the order is incomplete"))?;
     let mut input = Zeroizing::new(vec![0; bytes]);
     from.read_exact(&mut input).map_err(error_context("the order is incomplete"))?;
@@ -491,7 +484,7 @@ fn read_shim_request() -> Result<(CommandSupervisorRequest, Zeroizing<Vec<u8>>),
 }
 
 /// A readable cgroup name that is unique to this command and attempt.
-fn cgroup_name(dir: &CommandJournalDir, nonce: &str) -> String {
+fn cgroup_name(dir: &JournalDir, nonce: &str) -> String {
     let part = |name: Option<&std::ffi::OsStr>| {
         name.map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
     };
@@ -502,24 +495,15 @@ fn cgroup_name(dir: &CommandJournalDir, nonce: &str) -> String {
 
 /// Appends a `running` line to the journal. Fails if the start attempt was voided or the command
 /// was refused meanwhile.
-fn claim_start_attempt(
-    dir: &CommandJournalDir,
-    nonce: &str,
-    tree: &ProcessTree,
-) -> Result<(), String> {
-    let mut journal =
-        LockedCommandJournal::lock(dir).map_err(|error| error.format_with_sources())?;
+fn claim_start_attempt(dir: &JournalDir, nonce: &str, tree: &ProcessTree) -> Result<(), String> {
+    let mut journal = LockedJournal::lock(dir).map_err(|error| error.format_with_sources())?;
     if !journal.summary.can_start_program(nonce, &NoFaults) {
         return Err("the attempt was taken back".to_owned());
     }
     let shim = ProcessIdentity::current().map_err(error_context("this process's start"))?;
     let cgroup = tree.cgroup.clone();
-    let line = CommandJournalLine::Running {
-        nonce: nonce.to_owned(),
-        shim,
-        cgroup,
-        at_us: wall_clock_us(),
-    };
+    let line =
+        JournalLine::Running { nonce: nonce.to_owned(), shim, cgroup, at_us: wall_clock_us() };
     journal.append(line).map_err(|error| error.format_with_sources())
 }
 
@@ -527,8 +511,8 @@ fn claim_start_attempt(
 /// program. A separate launcher lets the switch happen in a fresh process, without a `fork` that
 /// would copy the shim's memory.
 fn spawn_launcher(
-    dir: &CommandJournalDir,
-    launch: &CommandProcessLaunchSpec,
+    dir: &JournalDir,
+    launch: &LaunchSpec,
     input: &[u8],
 ) -> io::Result<(i32, StdinWriter, PipeReader)> {
     // Write a blank line to allocate a disk block for this file. The child process can then store
@@ -555,7 +539,7 @@ fn spawn_launcher(
 
 /// Journals the result of a command whose program did not start, and removes its cgroup.
 fn record_not_started(
-    dir: &CommandJournalDir,
+    dir: &JournalDir,
     tree: &ProcessTree,
     result: CommandOutcomeKind,
     why: String,
@@ -578,10 +562,10 @@ fn record_not_started(
 }
 
 /// Appends the result to the journal, retrying for up to an hour.
-fn append_result_with_retry(dir: &CommandJournalDir, end: CommandExitDetails) {
+fn append_result_with_retry(dir: &JournalDir, end: CommandExitDetails) {
     let begun = Instant::now();
     let append = || -> Result<(), CommandRunnerError> {
-        LockedCommandJournal::lock(dir)?.append(CommandJournalLine::Ended(Box::new(end.clone())))
+        LockedJournal::lock(dir)?.append(JournalLine::Ended(Box::new(end.clone())))
     };
     while let Err(error) = append() {
         // Give up if the command's directory was removed, because no process waits for the result

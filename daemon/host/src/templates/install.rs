@@ -4,11 +4,10 @@
 //! any point, each file is therefore complete, is recognized as written by this node, and can be
 //! restored.
 
-use super::TemplateRolloutSubprocessInput;
-use super::hook_commands::TemplateHookCommand;
+use super::RenderInput;
+use super::hook_commands::Hook;
 use super::install_record::{
-    self, Failure, LockedTemplateInstallRecordDir, TemplateInstallRecord, TemplateUndoRecord,
-    read_saved_version,
+    self, Failure, InstallRecord, LockedRecords, UndoRecord, read_saved_version,
 };
 use super::plan::{FileChange, Plan, facts_of};
 use super::target_file_io::{
@@ -24,35 +23,27 @@ use tiebeamd_store::durable_file::{ensure_dir, replace_atomically};
 /// The folder beside `replaced-files` for the output of failed commands that may quote a secret.
 const OUTPUT_FOLDER: &str = "template-output";
 
-pub(super) struct ManagedFileInstaller<'a> {
-    request: &'a TemplateRolloutSubprocessInput,
-    folder: LockedTemplateInstallRecordDir,
-    record: TemplateInstallRecord,
+pub(super) struct Installer<'a> {
+    request: &'a RenderInput,
+    folder: LockedRecords,
+    record: InstallRecord,
     /// Whether the service that uses the template's files may have loaded their new versions. If
     /// so, restoring the old files must also run the template's `reload` command.
     has_reloaded: bool,
 }
 
-impl<'a> ManagedFileInstaller<'a> {
-    pub fn new(
-        request: &'a TemplateRolloutSubprocessInput,
-        folder: LockedTemplateInstallRecordDir,
-    ) -> Result<ManagedFileInstaller<'a>, String> {
+impl<'a> Installer<'a> {
+    pub fn new(request: &'a RenderInput, folder: LockedRecords) -> Result<Installer<'a>, String> {
         let record = install_record::read(&request.record_folder)
             .map_err(prefix_error_with_path(&request.record_folder))?;
-        Ok(ManagedFileInstaller { request, folder, has_reloaded: record.is_reload_due, record })
+        Ok(Installer { request, folder, has_reloaded: record.is_reload_due, record })
     }
 
     fn save_record(&self) -> Result<(), String> {
         self.folder.write(&self.record).map_err(prefix_error_with_path(&self.request.record_folder))
     }
 
-    fn run_hook(
-        &self,
-        name: &str,
-        command: Option<&TemplateHookCommand>,
-        staged: &Path,
-    ) -> Result<(), String> {
+    fn run_hook(&self, name: &str, command: Option<&Hook>, staged: &Path) -> Result<(), String> {
         let Some(command) = command else { return Ok(()) };
         let had_secret = self.record.undo.as_ref().is_some_and(|it| it.has_secret == Some(true));
         let template = self.request.record_folder.file_name().unwrap_or_default().display();
@@ -112,11 +103,11 @@ impl<'a> ManagedFileInstaller<'a> {
     fn record_undo_state(&mut self, plan: &Plan) -> Result<(), String> {
         let had_secret = self.record.may_have_secret();
         let unfinished = self.record.undo.take().filter(|_| self.record.is_reload_due);
-        let mut undo = unfinished.unwrap_or_else(|| TemplateUndoRecord {
+        let mut undo = unfinished.unwrap_or_else(|| UndoRecord {
             own: self.record.own.clone(),
             originals: self.record.originals.clone(),
             has_secret: Some(had_secret),
-            ..TemplateUndoRecord::default()
+            ..UndoRecord::default()
         });
         undo.job.clone_from(&self.request.job);
         for file in &plan.files {
@@ -257,7 +248,7 @@ impl<'a> ManagedFileInstaller<'a> {
         }
         let reload = self.request.reload.as_ref().filter(|_| self.has_reloaded);
         self.run_hook("reload", reload, Path::new(""))?;
-        self.record = TemplateInstallRecord {
+        self.record = InstallRecord {
             own: undo.own,
             originals: undo.originals,
             has_secret: undo.has_secret,

@@ -1,6 +1,6 @@
 //! Validates the JSON result file that a plug-in's program wrote, and redacts the secrets in it.
 
-use crate::output_capture::SecretStreamRedactor;
+use crate::command::output_capture::Redactor;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use tiebeam_proto::plugin::{PluginResultFile, RESULT_BYTES_MAX};
@@ -12,21 +12,21 @@ const NESTING_MAX: usize = 32;
 const MESSAGE_CHARS_MAX: usize = 1000;
 const WARNINGS_MAX: usize = 20;
 
-fn redact_text(redactor: &mut SecretStreamRedactor, text: &str) -> String {
+fn redact_text(redactor: &mut Redactor, text: &str) -> String {
     let mut bytes = redactor.redact(text.as_bytes());
     bytes.extend(redactor.finish());
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
 /// An error or warning is shown in a terminal, so it becomes one line of limited length.
-fn sanitize_message(redactor: &mut SecretStreamRedactor, text: &str) -> String {
+fn sanitize_message(redactor: &mut Redactor, text: &str) -> String {
     let printable = |c: char| if c.is_control() { ' ' } else { c };
     redact_text(redactor, text).chars().map(printable).take(MESSAGE_CHARS_MAX).collect()
 }
 
 /// Returns the path, as a list of keys, of each value in `members` that contains a secret.
 fn find_secret_paths(
-    redactor: &mut SecretStreamRedactor,
+    redactor: &mut Redactor,
     members: &Map<String, Value>,
 ) -> Result<Vec<Vec<String>>, String> {
     let mut paths = Vec::new();
@@ -44,7 +44,7 @@ fn find_secret_paths(
     Ok(paths)
 }
 
-fn redact_value(redactor: &mut SecretStreamRedactor, value: Value) -> Value {
+fn redact_value(redactor: &mut Redactor, value: Value) -> Value {
     match value {
         Value::String(text) => redact_text(redactor, &text).into(),
         Value::Number(number) => match redact_text(redactor, &number.to_string()) {
@@ -86,7 +86,7 @@ fn fits_depth_and_integer_limits(value: &Value, depth: usize) -> bool {
 pub(crate) fn parse_result(
     bytes: &[u8],
     may_merge: bool,
-    redactor: &mut SecretStreamRedactor,
+    redactor: &mut Redactor,
 ) -> Result<Option<PluginResultFile>, String> {
     if bytes.len() > RESULT_BYTES_MAX {
         return Err("its result has more than 64 KiB; print long texts instead".to_owned());
@@ -129,8 +129,7 @@ mod tests {
     use serde_json::json;
 
     fn parse(text: &str, may_merge: bool) -> Result<Value, String> {
-        let mut redactor =
-            SecretStreamRedactor::new(vec!["hunter22".to_owned(), "4711".to_owned()], b"");
+        let mut redactor = Redactor::new(vec!["hunter22".to_owned(), "4711".to_owned()], b"");
         parse_result(text.as_bytes(), may_merge, &mut redactor).map(|result| json!(result))
     }
 

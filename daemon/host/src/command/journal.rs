@@ -6,7 +6,8 @@
 //! [`tiebeam_executor::command_journal`] defines their meaning and the allowed transitions. This
 //! module neither starts nor signals processes.
 
-use super::{CommandRunnerError, procfs::ProcessIdentity};
+use crate::CommandRunnerError;
+use crate::procfs::ProcessIdentity;
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Read, Seek, SeekFrom, Write},
@@ -19,28 +20,23 @@ use tiebeamd_store::durable_file::{self, sync_folder_io};
 const JOURNAL_BYTES_MAX: u64 = 1 << 20;
 
 /// A line of a command's journal file.
-pub type CommandJournalLine =
-    tiebeam_executor::command_journal::CommandJournalLine<ProcessIdentity>;
+pub type JournalLine = tiebeam_executor::command_journal::JournalLine<ProcessIdentity>;
 pub type JournalSummary = tiebeam_executor::command_journal::CommandJournalSummary<ProcessIdentity>;
 
 /// The directory that holds one command's journal and output files.
 #[derive(Clone, Debug)]
-pub struct CommandJournalDir {
+pub struct JournalDir {
     /// The folder with one command's journal and output: `<journal>/<job>/<name of the command>`.
     pub folder: PathBuf,
 }
 
-impl CommandJournalDir {
+impl JournalDir {
     /// The folder of (`job`, `key`) under `journal`.
     ///
     /// # Errors
     /// [`CommandRunnerError::BadName`] unless the id is `<number>.<number>` and the key has 1 to 64
     /// characters of `a-z 0-9 . _ -`, not all of them dots.
-    pub fn new(
-        journal: &Path,
-        job: &str,
-        key: &str,
-    ) -> Result<CommandJournalDir, CommandRunnerError> {
+    pub fn new(journal: &Path, job: &str, key: &str) -> Result<JournalDir, CommandRunnerError> {
         if !is_job_id(job) {
             return Err(CommandRunnerError::BadName { what: "job id", text: truncate_name(job) });
         }
@@ -50,7 +46,7 @@ impl CommandJournalDir {
                 text: truncate_name(key),
             });
         }
-        Ok(CommandJournalDir { folder: journal.join(job).join(key) })
+        Ok(JournalDir { folder: journal.join(job).join(key) })
     }
 
     /// Creates the directory durably, if it does not exist.
@@ -109,7 +105,7 @@ impl CommandJournalDir {
 
     /// Reads the command's journal and summarizes its state. This takes no lock, so the result may
     /// already be stale. Code that acts on the state must read it through
-    /// [`LockedCommandJournal::lock`] instead.
+    /// [`LockedJournal::lock`] instead.
     pub fn read_summary(&self) -> Result<JournalSummary, CommandRunnerError> {
         let path = self.journal_path();
         match File::open(&path) {
@@ -124,7 +120,7 @@ impl CommandJournalDir {
 
 /// A command's journal, exclusively locked until this value is dropped.
 #[derive(Debug)]
-pub struct LockedCommandJournal {
+pub struct LockedJournal {
     file: File,
     path: PathBuf,
     /// The length of the complete lines. Anything after them is a torn write.
@@ -132,10 +128,10 @@ pub struct LockedCommandJournal {
     pub summary: JournalSummary,
 }
 
-impl LockedCommandJournal {
+impl LockedJournal {
     /// Locks and reads a command's journal. Its directory must exist. Blocks while the daemon or
     /// the shim holds the lock.
-    pub fn lock(dir: &CommandJournalDir) -> Result<LockedCommandJournal, CommandRunnerError> {
+    pub fn lock(dir: &JournalDir) -> Result<LockedJournal, CommandRunnerError> {
         let path = dir.journal_path();
         let mut file = OpenOptions::new()
             .read(true)
@@ -147,12 +143,12 @@ impl LockedCommandJournal {
         file.lock().map_err(CommandRunnerError::wrap_file_error("lock", &path))?;
         let (summary, valid_len) =
             read_summary(&mut file).map_err(CommandRunnerError::wrap_file_error("read", &path))?;
-        Ok(LockedCommandJournal { file, path, valid_len, summary })
+        Ok(LockedJournal { file, path, valid_len, summary })
     }
 
     /// Appends a line and syncs it, so that it survives a power cut. On error the file is left
     /// unchanged.
-    pub fn append(&mut self, line: CommandJournalLine) -> Result<(), CommandRunnerError> {
+    pub fn append(&mut self, line: JournalLine) -> Result<(), CommandRunnerError> {
         self.write(&line).map_err(CommandRunnerError::wrap_file_error("append to", &self.path))?;
         if let Err(error) = self.sync() {
             // Remove the unsynced line, so that a later reader does not mistake it for a durable
@@ -175,12 +171,12 @@ impl LockedCommandJournal {
     }
 
     /// Appends a line without syncing. The line survives a process crash, but not a power cut.
-    pub fn append_unsynced(&mut self, line: CommandJournalLine) -> Result<(), CommandRunnerError> {
+    pub fn append_unsynced(&mut self, line: JournalLine) -> Result<(), CommandRunnerError> {
         self.write(&line).map_err(CommandRunnerError::wrap_file_error("append to", &self.path))?;
         self.apply_appended_line(line)
     }
 
-    fn write(&mut self, line: &CommandJournalLine) -> io::Result<()> {
+    fn write(&mut self, line: &JournalLine) -> io::Result<()> {
         let bytes = tiebeam_executor::command_journal::encode_journal_line(line)
             .map_err(io::Error::other)?;
         if self.file.metadata()?.len() != self.valid_len {
@@ -193,7 +189,7 @@ impl LockedCommandJournal {
         Ok(())
     }
 
-    fn apply_appended_line(&mut self, line: CommandJournalLine) -> Result<(), CommandRunnerError> {
+    fn apply_appended_line(&mut self, line: JournalLine) -> Result<(), CommandRunnerError> {
         let length = self
             .file
             .metadata()
@@ -257,26 +253,21 @@ fn truncate_name(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn intent(nonce: &str) -> CommandJournalLine {
-        CommandJournalLine::Intent {
-            nonce: nonce.into(),
-            epoch: 3,
-            digest: String::new(),
-            at_us: 1,
-        }
+    fn intent(nonce: &str) -> JournalLine {
+        JournalLine::Intent { nonce: nonce.into(), epoch: 3, digest: String::new(), at_us: 1 }
     }
 
     #[test]
     fn names_that_are_no_safe_folders_are_refused() {
         let journal = Path::new("/j");
         for job in ["", "11", "11.", ".1", "11.1.1", "../1.1", "11.1/..", "a.1", "11.v7", "1 .1"] {
-            assert!(CommandJournalDir::new(journal, job, "k").is_err(), "{job:?}");
+            assert!(JournalDir::new(journal, job, "k").is_err(), "{job:?}");
         }
         let long = "k".repeat(65);
         for key in ["", ".", "..", "...", "a/b", "A", "a b", "a\0", "ä", long.as_str()] {
-            assert!(CommandJournalDir::new(journal, "11.1", key).is_err(), "{key:?}");
+            assert!(JournalDir::new(journal, "11.1", key).is_err(), "{key:?}");
         }
-        let dir = CommandJournalDir::new(journal, "11.48213", "node-11.run_2").unwrap();
+        let dir = JournalDir::new(journal, "11.48213", "node-11.run_2").unwrap();
         assert_eq!(dir.folder, Path::new("/j/11.48213/node-11.run_2"));
     }
 
@@ -285,14 +276,14 @@ mod tests {
         let folder = std::env::temp_dir().join(format!("tiebeam-journal-{}", std::process::id()));
         let _ = fs::remove_dir_all(&folder);
         fs::create_dir_all(&folder).unwrap();
-        let dir = CommandJournalDir::new(&folder, "11.1", "k").unwrap();
+        let dir = JournalDir::new(&folder, "11.1", "k").unwrap();
         dir.create().unwrap();
-        LockedCommandJournal::lock(&dir).unwrap().append(intent("a")).unwrap();
+        LockedJournal::lock(&dir).unwrap().append(intent("a")).unwrap();
         let mut file = OpenOptions::new().append(true).open(dir.journal_path()).unwrap();
         file.write_all(b"0000 {\"line\":\"refu").unwrap();
-        let mut journal = LockedCommandJournal::lock(&dir).unwrap();
+        let mut journal = LockedJournal::lock(&dir).unwrap();
         assert!(journal.summary.is_attempt_pending("a"));
-        journal.append(CommandJournalLine::Void { nonce: "a".into(), why: "x".into() }).unwrap();
+        journal.append(JournalLine::Void { nonce: "a".into(), why: "x".into() }).unwrap();
         let summary = dir.read_summary().unwrap();
         assert_eq!((summary.intent, summary.damaged), (None, 0));
         fs::remove_dir_all(&folder).unwrap();
@@ -303,9 +294,9 @@ mod tests {
         let folder = std::env::temp_dir().join(format!("tiebeam-unsynced-{}", std::process::id()));
         let _ = fs::remove_dir_all(&folder);
         fs::create_dir_all(&folder).unwrap();
-        let dir = CommandJournalDir::new(&folder, "11.1", "k").unwrap();
+        let dir = JournalDir::new(&folder, "11.1", "k").unwrap();
         dir.create().unwrap();
-        let mut journal = LockedCommandJournal::lock(&dir).unwrap();
+        let mut journal = LockedJournal::lock(&dir).unwrap();
         // After the rename, syncing the directory under its old path fails.
         fs::rename(&dir.folder, folder.join("moved")).unwrap();
         assert!(journal.append(intent("a")).is_err());

@@ -16,7 +16,7 @@ mod private_output;
 mod render;
 mod target_file_io;
 
-use install_record::LockedTemplateInstallRecordDir;
+use install_record::LockedRecords;
 use nix::sys::resource::{Resource, setrlimit};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -25,14 +25,14 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use tiebeam_proto::rollout::{TemplateRolloutStep, TemplateRolloutStepResult};
 
-pub use hook_commands::{PostInstallVoterReachabilityCheck, TemplateHookCommand};
+pub use hook_commands::{Hook, QuorumCheck};
 pub use tiebeam_jinja::Dialect;
 
 /// The first argument of `tiebeamd` that selects [`main`].
 pub const SUBCOMMAND: &str = "render";
 
 #[derive(Clone, Serialize, Deserialize)]
-pub struct ManagedFileSpec {
+pub struct FileSpec {
     /// The file's destination. The daemon has already checked this path against the node setting
     /// `files.allow`.
     pub path: PathBuf,
@@ -49,19 +49,19 @@ pub struct ManagedFileSpec {
 
 /// The input of `tiebeamd render` for one rollout step. It contains secrets in plaintext.
 #[derive(Serialize, Deserialize)]
-pub struct TemplateRolloutSubprocessInput {
+pub struct RenderInput {
     pub job: String,
     pub step: TemplateRolloutStep,
     pub force: bool,
-    pub files: Vec<ManagedFileSpec>,
+    pub files: Vec<FileSpec>,
     pub values: Value,
     /// A copy of `values` with placeholders for the secrets. A file contains a secret if it renders
     /// differently with this copy.
     pub masked_values: Value,
-    pub check: Option<TemplateHookCommand>,
-    pub reload: Option<TemplateHookCommand>,
-    pub verify: Option<TemplateHookCommand>,
-    pub peers: PostInstallVoterReachabilityCheck,
+    pub check: Option<Hook>,
+    pub reload: Option<Hook>,
+    pub verify: Option<Hook>,
+    pub peers: QuorumCheck,
     pub record_folder: PathBuf,
     /// The folder for backups of files that were created or edited outside of the template. A
     /// rollout overwrites such files only if `force` is set.
@@ -84,16 +84,15 @@ pub struct TemplateRolloutSubprocessInput {
     pub siblings: Vec<String>,
 }
 
-fn run_step(request: &TemplateRolloutSubprocessInput) -> Result<TemplateRolloutStepResult, String> {
+fn run_step(request: &RenderInput) -> Result<TemplateRolloutStepResult, String> {
     let unreadable = |error| format!("the node's record: {error}");
     if request.step == TemplateRolloutStep::Diff {
         // A dry run takes no lock, so that it does not wait for a rollout's commands.
         let record = install_record::read(&request.record_folder).map_err(unreadable)?;
         return Ok(plan::Plan::new(request, &record)?.report_with_diff(&record));
     }
-    let folder =
-        LockedTemplateInstallRecordDir::lock(&request.record_folder).map_err(unreadable)?;
-    let mut rollout = install::ManagedFileInstaller::new(request, folder)?;
+    let folder = LockedRecords::lock(&request.record_folder).map_err(unreadable)?;
+    let mut rollout = install::Installer::new(request, folder)?;
     match request.step {
         TemplateRolloutStep::Restore => {
             rollout.undo_install_by_current_job().map(|()| TemplateRolloutStepResult::default())
@@ -110,7 +109,7 @@ pub fn main() -> ExitCode {
     let _ = nix::sys::prctl::set_dumpable(false);
     let _ = setrlimit(Resource::RLIMIT_CORE, 0, 0);
     let input = std::io::read_to_string(std::io::stdin()).unwrap_or_default();
-    let Ok(request) = serde_json::from_str::<TemplateRolloutSubprocessInput>(&input) else {
+    let Ok(request) = serde_json::from_str::<RenderInput>(&input) else {
         eprintln!("tiebeamd: only the daemon starts `render`");
         return ExitCode::FAILURE;
     };

@@ -2,7 +2,7 @@
 //! reach the other nodes afterwards.
 
 use super::private_output::PrivateOutput;
-use crate::command_launcher::switch_user;
+use crate::command::launcher::switch_user;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, Uid, User};
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ pub(super) const AS_USER: &str = "--as-user";
 /// A template's `check`, `reload` or `verify` command, already authorized by the node's exec
 /// policy.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct TemplateHookCommand {
+pub struct Hook {
     pub program: PathBuf,
     pub argv: Vec<String>,
     /// The uid and gid to switch to.
@@ -33,7 +33,7 @@ pub struct TemplateHookCommand {
     pub search: String,
 }
 
-impl TemplateHookCommand {
+impl Hook {
     pub(super) fn has_staged_file_placeholder(&self) -> bool {
         self.argv.iter().any(|word| word.contains(STAGED))
     }
@@ -64,7 +64,7 @@ impl TemplateHookCommand {
     ) -> Result<(), String> {
         println!("{}{name}", tiebeam_proto::rollout::HEADING_PREFIX);
         let argv = self.argv.iter().map(|word| word.replace(STAGED, &staged.to_string_lossy()));
-        let hook = TemplateHookCommand { argv: argv.collect(), ..self.clone() };
+        let hook = Hook { argv: argv.collect(), ..self.clone() };
         let mut command = hook.to_command();
         if self.account.is_some() {
             // The standard library cannot give a child the supplementary groups of a user.
@@ -104,7 +104,7 @@ fn run_with_timeout(name: &str, mut command: Command) -> Result<(), String> {
 pub(super) fn exec_as_user() -> ExitCode {
     let exec = || -> Result<std::convert::Infallible, String> {
         let json = std::env::args().next_back().unwrap_or_default();
-        let hook: TemplateHookCommand = serde_json::from_str(&json).map_err(|it| it.to_string())?;
+        let hook: Hook = serde_json::from_str(&json).map_err(|it| it.to_string())?;
         let ((uid, gid), user) = hook.account.zip(hook.user()).ok_or("its user is gone")?;
         // Give the user ownership of the output pipe. Otherwise the program could not open
         // `/dev/stderr`.
@@ -120,7 +120,7 @@ pub(super) fn exec_as_user() -> ExitCode {
 /// The addresses of the other voters, and the number of them that this node must reach after an
 /// installation. A voter needs enough to form a majority, and a learner needs one.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct PostInstallVoterReachabilityCheck {
+pub struct QuorumCheck {
     pub addresses: Vec<String>,
     pub needed: usize,
 }
@@ -130,7 +130,7 @@ fn accepts_connection(address: &str) -> bool {
     found.any(|socket| TcpStream::connect_timeout(&socket, CONNECT_TIMEOUT).is_ok())
 }
 
-impl PostInstallVoterReachabilityCheck {
+impl QuorumCheck {
     /// Fails unless enough voters accept a TCP connection in time. The check opens new connections,
     /// because a faulty firewall rule usually still lets established ones pass.
     pub(super) fn check(&self) -> Result<(), String> {

@@ -4,14 +4,14 @@
 //! This is the daemon's side of a start. It blocks on the disk and on a pipe, so it runs on a
 //! blocking thread. The shim must be started with `posix_spawn`. Avoid options that make the
 //! standard library fork, because copying a large daemon's page tables stalls all its threads.
-//! Called only by [`super::LocalCommandRunner::start`].
+//! Called only by [`crate::LocalCommandRunner::start`].
 
-use super::command_journal::{CommandJournalDir, CommandJournalLine, LockedCommandJournal};
-use super::command_spec::{CommandStartRequest, CommandSupervisorRequest, write_shim_frame};
-use super::procfs::ProcessIdentity;
+use super::journal::{JournalDir, JournalLine, LockedJournal};
 use super::shim_supervisor::{RUNNING, SHIM_ARGUMENT, wall_clock_us};
-use super::{COMMANDS_MAX, CommandRunnerError, LocalCommandRunnerInner, command_state_resolver};
-use crate::NodeCommandProcessState;
+use super::spec::{ShimRequest, StartRequest, write_shim_frame};
+use super::state_resolver;
+use crate::procfs::ProcessIdentity;
+use crate::{COMMANDS_MAX, CommandRunnerError, LocalCommandRunnerInner, NodeCommandProcessState};
 use std::{
     fs::OpenOptions,
     io::{BufRead, BufReader, Read},
@@ -27,17 +27,17 @@ use tiebeamd_store::crash_point::crash_point;
 const MESSAGE_BYTES_MAX: u64 = 4096;
 
 /// Starts a command, unless it was already started.
-pub(super) fn start_command(
+pub(crate) fn start_command(
     inner: &Arc<LocalCommandRunnerInner>,
-    command: &CommandStartRequest,
+    command: &StartRequest,
 ) -> Result<(), CommandRunnerError> {
-    let dir = CommandJournalDir::new(&inner.journal, &command.job, &command.key)?;
+    let dir = JournalDir::new(&inner.journal, &command.job, &command.key)?;
     command.spec.validate()?;
     let launch = inner.policy.load().authorize_command(&command.spec, command.origin)?;
     if inner.shims.load(Ordering::Relaxed) >= COMMANDS_MAX {
         return Err(CommandRunnerError::TooMany { limit: COMMANDS_MAX });
     }
-    let request = CommandSupervisorRequest {
+    let request = ShimRequest {
         launch,
         timeout_us: command.spec.timeout_us,
         grace_us: command.spec.grace_us,
@@ -61,13 +61,13 @@ pub(super) fn start_command(
 /// start attempt. Returns `None` if the command is already running or has ended.
 fn append_start_intent_to_journal(
     inner: &LocalCommandRunnerInner,
-    dir: &CommandJournalDir,
-    command: &CommandStartRequest,
+    dir: &JournalDir,
+    command: &StartRequest,
 ) -> Result<Option<String>, CommandRunnerError> {
     dir.create()?;
     let job = command.job.clone();
     let key = command.key.clone();
-    let mut journal = LockedCommandJournal::lock(dir)?;
+    let mut journal = LockedJournal::lock(dir)?;
     match journal.summary.decide_command_start(&command.digest, &NoFaults) {
         CommandStartDecision::OtherArguments => {
             return Err(CommandRunnerError::OtherArguments { job, key });
@@ -77,18 +77,13 @@ fn append_start_intent_to_journal(
             let epoch = command.epoch;
             let digest = command.digest.clone();
             let at_us = wall_clock_us();
-            journal.append(CommandJournalLine::Intent {
-                nonce: nonce.clone(),
-                epoch,
-                digest,
-                at_us,
-            })?;
+            journal.append(JournalLine::Intent { nonce: nonce.clone(), epoch, digest, at_us })?;
             return Ok(Some(nonce));
         }
         CommandStartDecision::Known => {}
     }
     drop(journal);
-    match command_state_resolver::resolve_command_state(inner, dir)? {
+    match state_resolver::resolve_command_state(inner, dir)? {
         NodeCommandProcessState::Refused { why } => {
             Err(CommandRunnerError::Refused { job, key, why })
         }
@@ -102,9 +97,9 @@ fn append_start_intent_to_journal(
 /// Spawns the shim, sends it the request and waits for its confirmation.
 fn launch_and_confirm_shim(
     inner: &Arc<LocalCommandRunnerInner>,
-    dir: &CommandJournalDir,
+    dir: &JournalDir,
     nonce: &str,
-    request: &CommandSupervisorRequest,
+    request: &ShimRequest,
     input: &[u8],
 ) -> Result<(), CommandRunnerError> {
     let mut child = spawn_shim(inner, dir, nonce)?;
@@ -133,7 +128,7 @@ fn launch_and_confirm_shim(
 
 fn spawn_shim(
     inner: &LocalCommandRunnerInner,
-    dir: &CommandJournalDir,
+    dir: &JournalDir,
     nonce: &str,
 ) -> Result<Child, CommandRunnerError> {
     let path = dir.shim_stderr_path();
@@ -181,17 +176,17 @@ fn reap_in_background(inner: &Arc<LocalCommandRunnerInner>, mut child: Child) {
 /// Withdraws a failed start attempt by writing a `void` line to the journal. Writes nothing if the
 /// supervising shim process started the command despite the error.
 fn void_failed_start(
-    dir: &CommandJournalDir,
+    dir: &JournalDir,
     nonce: &str,
-    command: &CommandStartRequest,
+    command: &StartRequest,
     error: CommandRunnerError,
 ) -> Result<(), CommandRunnerError> {
     let job = command.job.clone();
     let key = command.key.clone();
-    let mut journal = LockedCommandJournal::lock(dir)?;
+    let mut journal = LockedJournal::lock(dir)?;
     match journal.summary.classify_failed_start(nonce) {
         FailedCommandStartOutcome::Void => {
-            journal.append(CommandJournalLine::Void {
+            journal.append(JournalLine::Void {
                 nonce: nonce.to_owned(),
                 why: error.format_with_sources(),
             })?;

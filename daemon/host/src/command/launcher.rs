@@ -7,11 +7,9 @@
 //! and it is opened before the user changes. A failed start can therefore always be distinguished
 //! from a program that exits with 127, even on a full disk.
 
-use super::{
-    command_journal::CommandJournalDir,
-    command_spec::{CommandProcessLaunchSpec, read_shim_frame},
-    plugin_sandbox::is_landlock_available,
-};
+use super::journal::JournalDir;
+use super::spec::{LaunchSpec, read_shim_frame};
+use crate::plugin::sandbox::is_landlock_available;
 use nix::{
     sys::{
         prctl,
@@ -35,7 +33,7 @@ const EXIT_LAUNCH_FAILED: u8 = 127;
 const OOM_SCORE_ADJUST: &str = "500";
 
 /// Replaces this process with the program. Returns only on failure.
-pub(crate) fn exec_or_report_error(dir: &CommandJournalDir) -> ExitCode {
+pub(crate) fn exec_or_report_error(dir: &JournalDir) -> ExitCode {
     let _ = prctl::set_dumpable(false);
     super::shim_supervisor::close_inherited_fds();
     // Open the file for a launch error without truncating it. The shim (the command's supervisor
@@ -52,7 +50,7 @@ pub(crate) fn exec_or_report_error(dir: &CommandJournalDir) -> ExitCode {
 fn exec_program() -> Result<std::convert::Infallible, String> {
     let mut input =
         io::stdin().as_fd().try_clone_to_owned().map(File::from).map_err(error_context("stdin"))?;
-    let (launch, _): (CommandProcessLaunchSpec, usize) =
+    let (launch, _): (LaunchSpec, usize) =
         read_shim_frame(&mut input).map_err(error_context("the launch order"))?;
     drop(input);
     SigSet::empty().thread_set_mask().map_err(error_context("the signal mask"))?;
@@ -68,7 +66,7 @@ fn exec_program() -> Result<std::convert::Infallible, String> {
     let _ = fs::write("/proc/self/oom_score_adj", OOM_SCORE_ADJUST);
     umask(Mode::from_bits_truncate(0o022));
     if let Some(limit) = launch.open_files_max {
-        super::open_file_limit::lower_limit(limit)
+        crate::open_file_limit::lower_limit(limit)
             .map_err(error_context("the limit of open files"))?;
     }
     let shares_user = !launch.account.change && launch.account.uid != 0;
@@ -120,7 +118,7 @@ fn explain_missing_interpreter(program: &Path, error: &io::Error) -> Option<Stri
     })
 }
 
-fn build_command(launch: &CommandProcessLaunchSpec) -> Command {
+fn build_command(launch: &LaunchSpec) -> Command {
     let mut command = Command::new(&launch.program);
     let mut argv = launch.argv.iter();
     if let Some(name) = argv.next() {
@@ -144,7 +142,7 @@ fn build_command(launch: &CommandProcessLaunchSpec) -> Command {
     command
 }
 
-fn change_user(launch: &CommandProcessLaunchSpec) -> Result<(), String> {
+fn change_user(launch: &LaunchSpec) -> Result<(), String> {
     let account = &launch.account;
     if !account.change {
         return Ok(());

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 const RIGHTS_OF: ABI = ABI::V3;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct PluginSandboxSpec {
+pub struct SandboxSpec {
     /// The folder for the run's `HOME`, `TMPDIR` and result. The shim creates and removes it.
     pub run_folder: PathBuf,
     /// The folders that the program cannot read, by their canonical paths.
@@ -46,7 +46,7 @@ fn add_path_rule(
     rules.add_rule(PathBeneath::new(handle, rights)).map(drop)
 }
 
-impl PluginSandboxSpec {
+impl SandboxSpec {
     pub(crate) fn home(&self) -> PathBuf {
         self.run_folder.join("home")
     }

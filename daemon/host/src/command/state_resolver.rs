@@ -5,17 +5,15 @@
 //! outputs to the blob store. `LocalCommandRunner` calls it for every status query. It starts no
 //! process.
 
-use super::{
+use super::journal::{JournalDir, JournalLine, JournalSummary, LockedJournal};
+use super::output_capture::read_excerpt;
+use super::process_tree::ProcessTree;
+use super::shim_supervisor::wall_clock_us;
+use super::spec::CommandExitDetails;
+use crate::procfs::ProcessIdentity;
+use crate::{
     CommandOutcomeKind, CommandRunnerError, LocalCommandRunnerInner, NodeCommandProcessState,
     NodeCommandResult,
-    command_journal::{
-        CommandJournalDir, CommandJournalLine, JournalSummary, LockedCommandJournal,
-    },
-    command_spec::CommandExitDetails,
-    output_capture::read_excerpt,
-    process_tree::ProcessTree,
-    procfs::ProcessIdentity,
-    shim_supervisor::wall_clock_us,
 };
 use std::{
     fs,
@@ -27,9 +25,9 @@ use tiebeamd_store::durable_file::sync_folder_io;
 
 /// Returns the command's state. If its shim (supervisor process) exited without a result, this
 /// kills the leftover processes and appends a `lost` line to the journal.
-pub(super) fn resolve_command_state(
+pub(crate) fn resolve_command_state(
     inner: &LocalCommandRunnerInner,
-    dir: &CommandJournalDir,
+    dir: &JournalDir,
 ) -> Result<NodeCommandProcessState, CommandRunnerError> {
     let summary = dir.read_summary()?;
     if let Some(state) = state_from_journal(inner, dir, &summary)? {
@@ -38,13 +36,12 @@ pub(super) fn resolve_command_state(
     // The shim (the command's supervisor process) has exited, but it may have written its result
     // just after the read above. Read the journal again, under the lock, before recording the
     // result as lost.
-    let mut journal = LockedCommandJournal::lock(dir)?;
+    let mut journal = LockedJournal::lock(dir)?;
     if let Some(state) = state_from_journal(inner, dir, &journal.summary)? {
         return Ok(state);
     }
     let evidence = kill_leftover_processes(&journal.summary);
-    journal
-        .append(CommandJournalLine::Lost { evidence: evidence.clone(), at_us: wall_clock_us() })?;
+    journal.append(JournalLine::Lost { evidence: evidence.clone(), at_us: wall_clock_us() })?;
     Ok(NodeCommandProcessState::Unknown { evidence })
 }
 
@@ -52,7 +49,7 @@ pub(super) fn resolve_command_state(
 /// supervisor process) has exited without a result and the journal has no `lost` line yet.
 fn state_from_journal(
     inner: &LocalCommandRunnerInner,
-    dir: &CommandJournalDir,
+    dir: &JournalDir,
     summary: &JournalSummary,
 ) -> Result<Option<NodeCommandProcessState>, CommandRunnerError> {
     Ok(Some(match summary.status(ProcessIdentity::is_running) {
@@ -100,8 +97,8 @@ fn kill_leftover_processes(summary: &JournalSummary) -> String {
 
 /// Builds the result of a command whose outcome is unknown, from `evidence` and the captured
 /// output.
-pub(super) fn build_indeterminate_result(
-    dir: &CommandJournalDir,
+pub(crate) fn build_indeterminate_result(
+    dir: &JournalDir,
     evidence: String,
 ) -> Result<NodeCommandResult, CommandRunnerError> {
     let path = dir.output_path();
@@ -122,15 +119,15 @@ pub(super) fn build_indeterminate_result(
 /// command's supervisor process) has already taken the attempt over. Call this only for attempts by
 /// an earlier daemon process, because this process may still be starting the shim for one of its
 /// own.
-pub(super) fn void_orphaned_attempt(dir: &CommandJournalDir) -> Result<(), CommandRunnerError> {
+pub(crate) fn void_orphaned_attempt(dir: &JournalDir) -> Result<(), CommandRunnerError> {
     if dir.read_summary()?.orphaned_attempt_nonce().is_none() {
         return Ok(());
     }
-    let mut journal = LockedCommandJournal::lock(dir)?;
+    let mut journal = LockedJournal::lock(dir)?;
     match journal.summary.orphaned_attempt_nonce().map(str::to_owned) {
         Some(nonce) => {
             let why = "the daemon ended before the shim began".to_owned();
-            journal.append(CommandJournalLine::Void { nonce, why })
+            journal.append(JournalLine::Void { nonce, why })
         }
         None => Ok(()),
     }
@@ -140,7 +137,7 @@ pub(super) fn void_orphaned_attempt(dir: &CommandJournalDir) -> Result<(), Comma
 /// full output is moved to the node's content-addressed blob store.
 fn build_command_result(
     inner: &LocalCommandRunnerInner,
-    dir: &CommandJournalDir,
+    dir: &JournalDir,
     summary: &JournalSummary,
     end: &CommandExitDetails,
 ) -> Result<NodeCommandResult, CommandRunnerError> {
@@ -177,7 +174,7 @@ fn build_command_result(
 
 /// Removes the cgroup of a shim that was killed after its last journal line but before its own
 /// cleanup.
-pub(super) fn remove_stale_cgroup(summary: &JournalSummary) {
+pub(crate) fn remove_stale_cgroup(summary: &JournalSummary) {
     if let Some((shim, Some(cgroup), _)) = &summary.running
         && cgroup.exists()
         && !shim.is_running()
@@ -193,7 +190,7 @@ pub(super) fn remove_stale_cgroup(summary: &JournalSummary) {
 /// shim (the command's supervisor process) has already synced the file. The call is idempotent.
 fn move_output_to_blobs(
     inner: &LocalCommandRunnerInner,
-    dir: &CommandJournalDir,
+    dir: &JournalDir,
     end: &CommandExitDetails,
 ) -> Result<(PathBuf, bool), CommandRunnerError> {
     let own = dir.output_path();
@@ -221,7 +218,7 @@ fn move_output_to_blobs(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{LocalCommandRunner, NodeCommandPolicy};
+    use crate::{ExecPolicy, LocalCommandRunner};
     use sha2::{Digest, Sha256};
     use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
@@ -229,10 +226,9 @@ mod tests {
     fn incomplete_excerpt_makes_the_output_a_blob() {
         let data = ScratchFolder::new();
         let (host, _) =
-            LocalCommandRunner::open(data.path(), "/none".into(), NodeCommandPolicy::default())
-                .unwrap();
+            LocalCommandRunner::open(data.path(), "/none".into(), ExecPolicy::default()).unwrap();
         let end_flags = |key: &str, kept: &[u8], output_bytes: usize| {
-            let dir = CommandJournalDir::new(&data.path().join("journal"), "11.1", key).unwrap();
+            let dir = JournalDir::new(&data.path().join("journal"), "11.1", key).unwrap();
             dir.create().unwrap();
             fs::write(dir.output_path(), kept).unwrap();
             let digest = tiebeam_proto::canonical::hex(&Sha256::digest(kept));
@@ -247,10 +243,7 @@ mod tests {
                 output_sha256: Some(digest.clone()),
                 evidence: None,
             };
-            LockedCommandJournal::lock(&dir)
-                .unwrap()
-                .append(CommandJournalLine::Ended(Box::new(end)))
-                .unwrap();
+            LockedJournal::lock(&dir).unwrap().append(JournalLine::Ended(Box::new(end))).unwrap();
             let first = resolve_command_state(&host.inner, &dir).unwrap();
             assert_eq!(resolve_command_state(&host.inner, &dir).unwrap(), first, "asked again");
             let NodeCommandProcessState::Ended(end) = &first else { panic!("{first:?}") };
