@@ -20,8 +20,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tiebeam_proto::report::chain;
 use tiebeamd_store::history::{
-    HistoryBackfillBatch, HistoryBackfillBatchDecodeError, HistoryBackfillStoreOutcome,
-    HistoryError, HistoryWriterHandle,
+    DecodeError, HistoryBackfillBatch, HistoryBackfillStoreOutcome, HistoryError,
+    HistoryWriterHandle,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -71,7 +71,7 @@ pub struct HistoryBackfillFetchError {
 #[derive(Debug, thiserror::Error)]
 enum HistoryBatchRejection {
     #[error("it sent no parcel")]
-    Malformed(#[source] HistoryBackfillBatchDecodeError),
+    Malformed(#[source] DecodeError),
     #[error("it sent records {0} to {1}")]
     WrongRange(u64, u64),
     #[error("what it sent does not belong there")]

@@ -25,15 +25,14 @@ use super::block_format::{
     HEADER_BYTES, HistoryBlockHeader, HistoryBlockRecord, HistoryRecordBlock, ZSTD_LEVEL,
 };
 use super::lookup::HistorySharedState;
-use super::segment_index_writer::sync_folder;
-use super::segment_reader::{
-    HistoryBlockLocation, HistorySegment, HistorySegmentMetadata, segment_path,
-};
-use super::segment_set::HistorySegmentSet;
-use super::segment_writer::{list_folder, remove_if_exists};
+use super::segment::index_writer::sync_folder;
+use super::segment::reader::{BlockLocation, Segment, SegmentMetadata, segment_path};
+use super::segment::scan;
+use super::segment::set::SegmentSet;
+use super::segment::writer::{list_folder, remove_if_exists};
 use super::write_queue::HistoryWriterCommand;
 use super::writer_thread::HistoryWriterHandle;
-use super::{BLOCK_RAW_BYTES, HistoryError, hot_indexer, segment_scan};
+use super::{BLOCK_RAW_BYTES, HistoryError, hot_indexer};
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufWriter, Write};
@@ -90,7 +89,7 @@ struct StoredHistoryBackfillBatch {
 
 /// The fetched batches of one gap. They are contiguous and ordered oldest first.
 pub(super) struct FetchedBackfillBatches {
-    segment_set: Arc<HistorySegmentSet>,
+    segment_set: Arc<SegmentSet>,
     segment_bytes: u64,
     batches: VecDeque<StoredHistoryBackfillBatch>,
     compressor: zstd::bulk::Compressor<'static>,
@@ -210,7 +209,7 @@ impl FetchedBackfillBatches {
     /// Loads the fetched batches that the previous daemon process saved as `.part` files. Deletes
     /// the files that are incomplete or not contiguous with the newer ones.
     pub(super) fn load_saved_batches(
-        segment_set: &Arc<HistorySegmentSet>,
+        segment_set: &Arc<SegmentSet>,
         segment_bytes: u64,
     ) -> Result<FetchedBackfillBatches, HistoryError> {
         let folder = &segment_set.folder;
@@ -345,7 +344,7 @@ impl FetchedBackfillBatches {
             return self.discard_batches();
         };
         fs::rename(&draft, &path).map_err(HistoryError::io("rename", &draft))?;
-        let extent = HistorySegmentMetadata {
+        let extent = SegmentMetadata {
             previous: oldest.previous,
             last: newest.last,
             head: newest.head,
@@ -353,7 +352,7 @@ impl FetchedBackfillBatches {
             locations: places,
             sealed: None,
         };
-        let segment = Arc::new(HistorySegment::new(folder, oldest.first, extent));
+        let segment = Arc::new(Segment::new(folder, oldest.first, extent));
         if let Err(error) = sync_folder(folder).and_then(|()| hot_indexer::seal_segment(&segment)) {
             // Remove the new segment file. A retry may start at an older record and so use another
             // file name, and the next startup would treat two overlapping segments as corruption.
@@ -361,7 +360,7 @@ impl FetchedBackfillBatches {
             return Err(error);
         }
         tracing::info!(from = oldest.first, to = newest.last, "missing history is here now");
-        let insert = |list: &mut Vec<Arc<HistorySegment>>| {
+        let insert = |list: &mut Vec<Arc<Segment>>| {
             let at = list.partition_point(|other| other.first < segment.first);
             list.insert(at, Arc::clone(&segment));
         };
@@ -374,7 +373,7 @@ impl FetchedBackfillBatches {
     fn concatenate_batches(
         &self,
         draft: &Path,
-    ) -> Result<Option<(Vec<HistoryBlockLocation>, u64)>, HistoryError> {
+    ) -> Result<Option<(Vec<BlockLocation>, u64)>, HistoryError> {
         let mut out = BufWriter::new(create_file(draft)?);
         let mut places = Vec::new();
         let mut offset = 0;
@@ -383,7 +382,7 @@ impl FetchedBackfillBatches {
             let bytes = fs::read(&path).map_err(HistoryError::io("read", &path))?;
             let mut rest = bytes.as_slice();
             while let Some((header, stored)) = split_first_block(&mut rest) {
-                places.push(HistoryBlockLocation { first: header.first, offset });
+                places.push(BlockLocation { first: header.first, offset });
                 out.write_all(&header.encode_for_relocated_block(offset, stored))
                     .and_then(|()| out.write_all(stored))
                     .map_err(HistoryError::io("write", draft))?;
@@ -413,7 +412,7 @@ fn split_first_block<'a>(bytes: &mut &'a [u8]) -> Option<(HistoryBlockHeader, &'
 /// file is incomplete or corrupt.
 fn read_batch_file(path: &Path) -> Option<StoredHistoryBackfillBatch> {
     let first = path.file_stem()?.to_str()?.parse().ok()?;
-    let scan = segment_scan::scan_segment(path, first, true).ok()?;
+    let scan = scan::scan_segment(path, first, true).ok()?;
     (scan.torn == 0 && scan.last >= first).then_some(StoredHistoryBackfillBatch {
         first,
         last: scan.last,

@@ -30,7 +30,7 @@ const VERSION: u8 = 1;
 pub struct HistoryBackfillBatch(pub(super) HistoryRecordBlock);
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum HistoryBackfillBatchDecodeError {
+pub enum DecodeError {
     /// The sender has none of the records that were asked for.
     #[error("it is empty")]
     Empty,
@@ -46,25 +46,23 @@ impl HistoryBackfillBatch {
     /// Reads a batch.
     ///
     /// # Errors
-    /// [`HistoryBackfillBatchDecodeError`].
-    pub fn decode(bytes: &[u8]) -> Result<HistoryBackfillBatch, HistoryBackfillBatchDecodeError> {
-        let (version, block) = bytes.split_first().ok_or(HistoryBackfillBatchDecodeError::Empty)?;
+    /// [`DecodeError`].
+    pub fn decode(bytes: &[u8]) -> Result<HistoryBackfillBatch, DecodeError> {
+        let (version, block) = bytes.split_first().ok_or(DecodeError::Empty)?;
         if *version != VERSION {
-            return Err(HistoryBackfillBatchDecodeError::Version(*version));
+            return Err(DecodeError::Version(*version));
         }
         let (head, stored) = block
             .split_first_chunk::<HEADER_BYTES>()
-            .ok_or(HistoryBackfillBatchDecodeError::Broken("it is cut off"))?;
-        let header = HistoryBlockHeader::parse(head)
-            .ok_or(HistoryBackfillBatchDecodeError::Broken("no block begins it"))?;
+            .ok_or(DecodeError::Broken("it is cut off"))?;
+        let header =
+            HistoryBlockHeader::parse(head).ok_or(DecodeError::Broken("no block begins it"))?;
         if header.raw_bytes > BATCH_RAW_BYTES_MAX {
-            return Err(HistoryBackfillBatchDecodeError::Broken(
-                "it is larger than a parcel may be",
-            ));
+            return Err(DecodeError::Broken("it is larger than a parcel may be"));
         }
         HistoryRecordBlock::decode(&header, stored)
             .map(HistoryBackfillBatch)
-            .map_err(HistoryBackfillBatchDecodeError::Broken)
+            .map_err(DecodeError::Broken)
     }
 
     /// The bytes for the wire.
@@ -156,14 +154,8 @@ mod tests {
     #[test]
     fn an_incomplete_batch_is_refused() {
         let encoded = batch().encode().unwrap();
-        assert_eq!(
-            HistoryBackfillBatch::decode(&[]).unwrap_err(),
-            HistoryBackfillBatchDecodeError::Empty
-        );
-        assert_eq!(
-            HistoryBackfillBatch::decode(&[2, 0]).unwrap_err(),
-            HistoryBackfillBatchDecodeError::Version(2)
-        );
+        assert_eq!(HistoryBackfillBatch::decode(&[]).unwrap_err(), DecodeError::Empty);
+        assert_eq!(HistoryBackfillBatch::decode(&[2, 0]).unwrap_err(), DecodeError::Version(2));
         for cut in 1..encoded.len() {
             assert!(HistoryBackfillBatch::decode(&encoded[..cut]).is_err(), "{cut}");
         }

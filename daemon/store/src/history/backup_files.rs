@@ -3,8 +3,9 @@
 //! This module only reads, and is safe next to a running daemon. Segments are append-only, and each
 //! file is held open, so it stays readable if it is deleted or replaced in the meantime.
 
-use super::segment_reader::{index_path, segment_path};
-use super::{HistoryError, segment_scan, segment_writer};
+use super::HistoryError;
+use super::segment::reader::{index_path, segment_path};
+use super::segment::{scan, writer};
 use std::fs::File;
 use std::path::Path;
 
@@ -28,7 +29,7 @@ pub fn open_backup_files(folder: &Path, upto: u64) -> Result<Vec<HistoryBackupFi
     if upto == 0 {
         return Ok(Vec::new());
     }
-    let mut firsts = segment_writer::list_segment_first_indexes(folder)?;
+    let mut firsts = writer::list_segment_first_indexes(folder)?;
     let growing = firsts.last().copied();
     firsts.retain(|first| *first <= upto);
     let mut files = Vec::new();
@@ -37,7 +38,7 @@ pub fn open_backup_files(folder: &Path, upto: u64) -> Result<Vec<HistoryBackupFi
         let mut file = open_backup_file(&path)?;
         let last = nth + 1 == firsts.len();
         if last {
-            let scan = segment_scan::scan_segment(&path, *first, Some(*first) == growing)?;
+            let scan = scan::scan_segment(&path, *first, Some(*first) == growing)?;
             let next = scan.locations.iter().find(|place| place.first > upto);
             file.bytes = next.map_or(scan.bytes, |place| place.offset);
         }

@@ -7,7 +7,7 @@
 use super::HistoryError;
 use super::block_format::{FullOrPrunedRecord, HistoryRecordBlock};
 use super::lookup::History;
-use super::segment_reader::{HistoryBlockLocation, HistorySegment};
+use super::segment::reader::{BlockLocation, Segment};
 use parking_lot::RwLockReadGuard;
 use std::fs::File;
 use std::sync::Arc;
@@ -25,9 +25,9 @@ pub struct HistoryRecordReader<'a> {
 }
 
 struct HistorySegmentReadHandle {
-    segment: Arc<HistorySegment>,
+    segment: Arc<Segment>,
     file: File,
-    locations: Vec<HistoryBlockLocation>,
+    locations: Vec<BlockLocation>,
     /// The index of the last record that the segment had when the block offsets in `locations` were
     /// read. The segment may have grown since.
     last: u64,

@@ -13,9 +13,9 @@ use super::hot_index::{
     HotIndexError, HotIndexRowSlot, HotIndexStore, HotIndexWriteBatch, SledHotIndex, addendum_key,
     block_summary_key, decode_slot_row, encode_slot_row, trailing_u64, watermark_key,
 };
-use super::segment_index_writer;
-use super::segment_reader::HistorySegment;
-use super::segment_writer::HistorySegmentWriter;
+use super::segment::index_writer;
+use super::segment::reader::Segment;
+use super::segment::writer::SegmentWriter;
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -41,7 +41,7 @@ pub(super) struct OpenedHotIndex {
 /// not match the history's segments is deleted and rebuilt.
 pub(super) fn open(
     folder: &Path,
-    segments: &HistorySegmentWriter,
+    segments: &SegmentWriter,
 ) -> Result<OpenedHotIndex, HistoryError> {
     let (index, applied, from, rebuilt) = match open_existing(folder, segments) {
         Ok((index, applied, from)) => (index, applied, from, None),
@@ -69,7 +69,7 @@ pub(super) fn open(
 /// unusable.
 fn open_existing(
     folder: &Path,
-    segments: &HistorySegmentWriter,
+    segments: &SegmentWriter,
 ) -> Result<(SledHotIndex, u64, u64), String> {
     let index = SledHotIndex::open(folder).map_err(|error| chain(&error))?;
     let read = |name| index.get(&watermark_key(name)).map_err(|error| chain(&error));
@@ -98,7 +98,7 @@ impl OpenedHotIndex {
     /// file is built now instead.
     fn catch_up_with_segments(
         &mut self,
-        segments: &HistorySegmentWriter,
+        segments: &SegmentWriter,
         applied: u64,
     ) -> Result<(), HistoryError> {
         for segment in segments.segments_to_seal() {
@@ -143,7 +143,7 @@ impl OpenedHotIndex {
     /// newest history records). The index is empty because every segment has its own index file.
     /// The newest record is therefore stored as already indexed, and the next record as the first
     /// one that the hot index covers.
-    fn init_watermarks(&mut self, segments: &HistorySegmentWriter) -> Result<(), HotIndexError> {
+    fn init_watermarks(&mut self, segments: &SegmentWriter) -> Result<(), HotIndexError> {
         let newest = segments.segment_set.segments().pop();
         let Some(segment) = newest.filter(|_| self.from == 0) else {
             return Ok(());
@@ -275,17 +275,17 @@ pub(super) fn extract_block_index_fields(
 }
 
 /// Seals a finished segment by building its index file, on the calling thread.
-pub(super) fn seal_segment(segment: &Arc<HistorySegment>) -> Result<(), HistoryError> {
+pub(super) fn seal_segment(segment: &Arc<Segment>) -> Result<(), HistoryError> {
     seal_segment_cancellable(segment, &AtomicBool::new(false))
 }
 
 /// Seals a finished segment by building its index file. Returns an error early if `stop` is set.
 pub(super) fn seal_segment_cancellable(
-    segment: &Arc<HistorySegment>,
+    segment: &Arc<Segment>,
     stop: &AtomicBool,
 ) -> Result<(), HistoryError> {
     let locations = segment.block_locations()?;
-    let sealed = Arc::new(segment_index_writer::build_index_file(segment, &locations, stop)?);
+    let sealed = Arc::new(index_writer::build_index_file(segment, &locations, stop)?);
     segment.update_extent(|extent| {
         extent.sealed = Some(sealed);
         extent.locations = Vec::new();

@@ -17,9 +17,9 @@ use super::hot_index::{
 };
 use super::hot_indexer::OpenedHotIndex;
 use super::read_job_pruning::ReadJobPruneBounds;
-use super::segment_index::SegmentIndexSectionKind;
-use super::segment_reader::HistorySegment;
-use super::segment_set::HistorySegmentSet;
+use super::segment::index::SectionKind;
+use super::segment::reader::Segment;
+use super::segment::set::SegmentSet;
 use super::verify::{
     HistoryDigestChainBounds, HistoryVerifyCursor, HistoryVerifyReport, verify_segments_with_lock,
 };
@@ -47,7 +47,7 @@ const LINK_BYTES: usize = 100;
 const REVISIONS_SCANNED_MAX: usize = 2_000;
 
 pub(super) struct HistorySharedState {
-    pub(super) segment_set: Arc<HistorySegmentSet>,
+    pub(super) segment_set: Arc<SegmentSet>,
     pub(super) hot: RwLock<Option<OpenedHotIndex>>,
     pub(super) queue: HistoryWriteQueue,
     pub(super) metrics: HistoryMetrics,
@@ -175,8 +175,7 @@ impl History {
         let _reading = self.shared.segment_set.lock_files_shared();
         for segment in self.shared.segments_above_floor().iter().rev() {
             if let Some(sealed) = segment.verify_or_rebuild_index()?
-                && let Some(index) =
-                    sealed.job_record_indexes(SegmentIndexSectionKind::Jobs, id)?.pop()
+                && let Some(index) = sealed.job_record_indexes(SectionKind::Jobs, id)?.pop()
             {
                 return Ok(Some(index));
             }
@@ -220,7 +219,7 @@ impl History {
         let mut found = Vec::new();
         for segment in self.shared.segments_above_floor() {
             if let Some(sealed) = segment.verify_or_rebuild_index()? {
-                found.extend(sealed.job_record_indexes(SegmentIndexSectionKind::Addenda, id)?);
+                found.extend(sealed.job_record_indexes(SectionKind::Addenda, id)?);
             }
         }
         Ok(found)
@@ -371,7 +370,7 @@ impl History {
     }
 
     fn record_with_link(&self, index: u64) -> Result<Option<RecordWithChainLink>, HistoryError> {
-        let since = |segment: Arc<HistorySegment>| {
+        let since = |segment: Arc<Segment>| {
             segment.index_file_if_sealed().map(|sealed| sealed.footer.times.0)
         };
         let since_us =

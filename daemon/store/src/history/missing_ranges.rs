@@ -7,7 +7,7 @@
 
 use super::HistoryError;
 use super::lookup::{History, HistorySharedState};
-use super::segment_writer::HistorySegmentWriter;
+use super::segment::writer::SegmentWriter;
 use std::sync::atomic::Ordering::Relaxed;
 use tiebeam_proto::chain::{Hash, Head};
 
@@ -55,7 +55,7 @@ impl HistorySharedState {
     }
 }
 
-impl HistorySegmentWriter {
+impl SegmentWriter {
     /// If `head` is beyond the newest record, continues the history after `head` and returns true.
     /// The caller must have synced all appended records.
     pub(super) fn skip_to(&mut self, head: Head) -> Result<bool, HistoryError> {

@@ -53,12 +53,7 @@ mod read_job_pruning;
 mod retention;
 mod search;
 mod search_block_skipping;
-mod segment_index;
-mod segment_index_writer;
-mod segment_reader;
-mod segment_scan;
-mod segment_set;
-mod segment_writer;
+mod segment;
 mod signed_checkpoints;
 mod verify;
 mod write_queue;
@@ -70,9 +65,7 @@ pub mod fixture;
 mod tests;
 
 pub use backfill::{HistoryBackfillChainError, HistoryBackfillStoreOutcome};
-pub use backfill_batch_format::{
-    BATCH_BYTES, HistoryBackfillBatch, HistoryBackfillBatchDecodeError,
-};
+pub use backfill_batch_format::{BATCH_BYTES, DecodeError, HistoryBackfillBatch};
 pub use block_format::FullOrPrunedRecord;
 pub use bulk_record_reader::HistoryRecordReader;
 pub use hot_index::{HotIndexError, HotIndexStore, HotIndexWriteBatch, IndexRow, SledHotIndex};
@@ -81,7 +74,7 @@ pub use lookup::{
 };
 pub use options::HistoryStoreOpenOptions;
 pub use search::{HistorySearchPage, IndexFieldsSearchPage, format_cursor, parse_cursor};
-pub use segment_writer::HistoryOpenReport;
+pub use segment::writer::OpenReport;
 pub use tiebeam_history::index_fields::{HistoryRecordIndexFields, HistoryRecordType, JobId};
 pub use tiebeam_history::search_filter::{HistoryFilter, HistoryRecordTypeFilter};
 pub use tiebeam_history::search_request::{HistorySearchRequest, PAGE_RECORDS_MAX};

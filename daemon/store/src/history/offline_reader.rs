@@ -3,16 +3,17 @@
 //! Nothing is written, and no index is needed. A damaged segment is skipped, so that everything
 //! else can be rescued.
 
+use super::HistoryError;
 use super::block_format::FullOrPrunedRecord;
-use super::segment_reader::{HistorySegment, segment_path};
-use super::segment_scan::{HistorySegmentScanResult, scan_segment};
-use super::{HistoryError, segment_writer};
+use super::segment::reader::{Segment, segment_path};
+use super::segment::scan::{ScanResult, scan_segment};
+use super::segment::writer;
 use std::ops::ControlFlow;
 use std::path::Path;
 
 /// The segments of a history that can be read, oldest first.
 pub struct OfflineHistoryReader {
-    segments: Vec<HistorySegment>,
+    segments: Vec<Segment>,
     /// One error for each segment that cannot be read.
     pub errors: Vec<HistoryError>,
 }
@@ -23,13 +24,13 @@ impl OfflineHistoryReader {
     /// # Errors
     /// The folder cannot be listed.
     pub fn open(folder: &Path) -> Result<OfflineHistoryReader, HistoryError> {
-        let firsts = segment_writer::list_segment_first_indexes(folder)?;
+        let firsts = writer::list_segment_first_indexes(folder)?;
         let mut records = OfflineHistoryReader { segments: Vec::new(), errors: Vec::new() };
         for first in &firsts {
             let is_newest = Some(first) == firsts.last();
             let scan = scan_segment(&segment_path(folder, *first), *first, is_newest);
-            match scan.map(HistorySegmentScanResult::into_extent) {
-                Ok(extent) => records.segments.push(HistorySegment::new(folder, *first, extent)),
+            match scan.map(ScanResult::into_extent) {
+                Ok(extent) => records.segments.push(Segment::new(folder, *first, extent)),
                 Err(error) => records.errors.push(error),
             }
         }
@@ -38,7 +39,7 @@ impl OfflineHistoryReader {
 
     /// The index of the newest record, or 0.
     pub fn last_index(&self) -> u64 {
-        self.segments.last().map_or(0, HistorySegment::last_index)
+        self.segments.last().map_or(0, Segment::last_index)
     }
 
     /// Visits every record with its index, oldest first.

@@ -15,13 +15,11 @@ use super::block_format::{
     FullOrPrunedRecord, HistoryBlockRecord, HistoryRecordBlock, RECORD_OVERHEAD, ZSTD_LEVEL,
 };
 use super::lookup::HistorySharedState;
-use super::segment_index::HistorySegmentIndexFile;
-use super::segment_index_writer::{self, sync_folder};
-use super::segment_reader::{
-    HistoryBlockLocation, HistorySegment, HistorySegmentMetadata, index_path,
-};
-use super::segment_set::HistorySegmentSet;
-use super::segment_writer::remove_if_exists;
+use super::segment::index::IndexFile;
+use super::segment::index_writer::{self, sync_folder};
+use super::segment::reader::{BlockLocation, Segment, SegmentMetadata, index_path};
+use super::segment::set::SegmentSet;
+use super::segment::writer::remove_if_exists;
 use super::write_queue::HistoryWriterCommand;
 use super::{BLOCK_RAW_BYTES, History, HistoryError, HistoryWriterHandle};
 use parking_lot::{Mutex, RwLockWriteGuard};
@@ -132,7 +130,7 @@ impl History {
 }
 
 /// Whether the segment ends before index `below` and may hold records of read jobs.
-pub(super) fn needs_pruning(segment: &HistorySegment, below: u64) -> bool {
+pub(super) fn needs_pruning(segment: &Segment, below: u64) -> bool {
     segment.last_index() < below
         && segment.index_file_if_sealed().is_some_and(|sealed| sealed.footer.reads != Some(0))
 }
@@ -144,8 +142,8 @@ pub(super) fn needs_pruning(segment: &HistorySegment, below: u64) -> bool {
 /// if readers never released the lock on the segment files. The segment is then unchanged. If only
 /// installing the index file fails, the segment becomes unsealed and is sealed again.
 pub(super) fn prune_segment(
-    segment_set: &HistorySegmentSet,
-    segment: &HistorySegment,
+    segment_set: &SegmentSet,
+    segment: &Segment,
     digests_from: u64,
     stop: &AtomicBool,
 ) -> Result<(), HistoryError> {
@@ -172,7 +170,7 @@ pub(super) fn prune_segment(
 /// Polls for the exclusive lock on the segment files. Returns `None` if all attempts fail or `stop`
 /// is set.
 fn wait_for_exclusive_lock<'a>(
-    segment_set: &'a HistorySegmentSet,
+    segment_set: &'a SegmentSet,
     stop: &AtomicBool,
 ) -> Option<RwLockWriteGuard<'a, ()>> {
     for _ in 0..LOCK_ATTEMPTS {
@@ -189,20 +187,16 @@ fn wait_for_exclusive_lock<'a>(
 
 /// The temporary files of a segment that is being rewritten.
 struct SegmentRewriteFiles {
-    segment: HistorySegment,
+    segment: Segment,
     index: PathBuf,
 }
 
 impl SegmentRewriteFiles {
-    fn for_segment(segment: &HistorySegment) -> SegmentRewriteFiles {
+    fn for_segment(segment: &Segment) -> SegmentRewriteFiles {
         let extent = segment.read_lock_extent().clone();
-        let extent =
-            HistorySegmentMetadata { locations: Vec::new(), sealed: None, bytes: 0, ..extent };
-        let draft = HistorySegment::with_path(
-            segment.path.with_extension("seg.tmp"),
-            segment.first,
-            extent,
-        );
+        let extent = SegmentMetadata { locations: Vec::new(), sealed: None, bytes: 0, ..extent };
+        let draft =
+            Segment::with_path(segment.path.with_extension("seg.tmp"), segment.first, extent);
         SegmentRewriteFiles { segment: draft, index: segment.path.with_extension("pruned.tmp") }
     }
 
@@ -216,35 +210,29 @@ impl SegmentRewriteFiles {
     /// after the swap.
     fn write(
         &self,
-        old: &HistorySegment,
+        old: &Segment,
         digests_from: u64,
         stop: &AtomicBool,
-    ) -> Result<HistorySegment, HistoryError> {
+    ) -> Result<Segment, HistoryError> {
         let since_us = old.index_file_if_sealed().map_or(0, |sealed| sealed.footer.times.0);
         let written = write_pruned_copy(old, &self.segment, digests_from, stop).and_then(|()| {
             let locations = self.segment.block_locations()?;
-            segment_index_writer::write_index_file(
-                &self.segment,
-                &locations,
-                &self.index,
-                since_us,
-                stop,
-            )
+            index_writer::write_index_file(&self.segment, &locations, &self.index, since_us, stop)
         });
         if let Err(error) = written {
             self.discard();
             return Err(error);
         }
         let folder = old.path.parent().unwrap_or(Path::new("."));
-        Ok(HistorySegment::new(folder, old.first, self.segment.read_lock_extent().clone()))
+        Ok(Segment::new(folder, old.first, self.segment.read_lock_extent().clone()))
     }
 
     /// Replaces a segment's files with the pruned ones. After a crash at any point, an index file
     /// either matches its segment or is absent.
     fn replace_segment_files(
         self,
-        segment_set: &HistorySegmentSet,
-        pruned: HistorySegment,
+        segment_set: &SegmentSet,
+        pruned: Segment,
     ) -> Result<(), HistoryError> {
         let index = index_path(&segment_set.folder, pruned.first);
         let aside = index.with_extension("old.tmp");
@@ -264,7 +252,7 @@ impl SegmentRewriteFiles {
             .and_then(|()| rename(&self.index, &index))
             .and_then(|()| remove_if_exists(&aside))
             .and_then(|()| sync_folder(&segment_set.folder))
-            .and_then(|()| HistorySegmentIndexFile::open(&index, pruned.read_lock_extent().bytes))
+            .and_then(|()| IndexFile::open(&index, pruned.read_lock_extent().bytes))
             .map(|sealed| sealed.map(Arc::new));
         if let Ok(Some(sealed)) = &installed {
             pruned.update_extent(|extent| {
@@ -324,7 +312,7 @@ impl PrunedHistoryBlockBuilder {
     fn flush(
         &mut self,
         out: &mut BufWriter<File>,
-        draft: &HistorySegment,
+        draft: &Segment,
         compressor: &mut zstd::bulk::Compressor<'_>,
     ) -> Result<(), HistoryError> {
         if self.records.is_empty() {
@@ -344,7 +332,7 @@ impl PrunedHistoryBlockBuilder {
             .map_err(HistoryError::io("compress for", &draft.path))?;
         out.write_all(&bytes).map_err(HistoryError::io("write", &draft.path))?;
         draft.update_extent(|extent| {
-            extent.locations.push(HistoryBlockLocation { first: self.first, offset });
+            extent.locations.push(BlockLocation { first: self.first, offset });
             extent.bytes = offset + bytes.len() as u64;
         });
         *self = PrunedHistoryBlockBuilder::default();
@@ -355,8 +343,8 @@ impl PrunedHistoryBlockBuilder {
 /// Copies the segment's records to the temporary file, and syncs the file. The records of read-only
 /// jobs are replaced by their hashes.
 fn write_pruned_copy(
-    old: &HistorySegment,
-    draft: &HistorySegment,
+    old: &Segment,
+    draft: &Segment,
     digests_from: u64,
     stop: &AtomicBool,
 ) -> Result<(), HistoryError> {

@@ -13,17 +13,17 @@
 
 use super::HistoryError;
 use super::lookup::{History, HistorySharedState};
-use super::segment_index_writer::sync_folder;
-use super::segment_reader::{HistorySegment, index_path};
-use super::segment_set::HistorySegmentSet;
-use super::segment_writer::{HistorySegmentWriter, remove_if_exists};
+use super::segment::index_writer::sync_folder;
+use super::segment::reader::{Segment, index_path};
+use super::segment::set::SegmentSet;
+use super::segment::writer::{SegmentWriter, remove_if_exists};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use tiebeam_proto::chain::Hash;
 use tiebeam_proto::record::TreeRecord;
 
-impl HistorySegment {
+impl Segment {
     /// Bytes of the segment and its index file.
     fn total_bytes(&self) -> u64 {
         let extent = self.read_lock_extent();
@@ -31,13 +31,13 @@ impl HistorySegment {
     }
 }
 
-impl HistorySegmentSet {
+impl SegmentSet {
     fn total_bytes(&self) -> u64 {
         self.segments().iter().map(|segment| segment.total_bytes()).sum()
     }
 }
 
-impl HistorySegmentWriter {
+impl SegmentWriter {
     /// Removes the segments that end below the record index `floor`, and returns how many were
     /// removed. The background thread that builds index files must not be working on any of them.
     ///
@@ -45,15 +45,14 @@ impl HistorySegmentWriter {
     /// Fails on an I/O error. Files that were not deleted are removed after the next start.
     pub(super) fn delete_segments_below(&mut self, floor: u64) -> Result<u64, HistoryError> {
         let segments = self.segment_set.segments();
-        let old = |segment: &&Arc<HistorySegment>| segment.last_index() < floor;
+        let old = |segment: &&Arc<Segment>| segment.last_index() < floor;
         let count = segments.iter().take_while(old).count().min(segments.len().saturating_sub(1));
         let Some(dropped) = segments.get(..count).filter(|dropped| !dropped.is_empty()) else {
             return Ok(0);
         };
         // Remove the segments from the list by identity, not by position. Another thread may insert
         // an older segment that it fetched from a peer, which shifts the positions.
-        let is_dropped =
-            |own: &Arc<HistorySegment>| dropped.iter().any(|other| Arc::ptr_eq(other, own));
+        let is_dropped = |own: &Arc<Segment>| dropped.iter().any(|other| Arc::ptr_eq(other, own));
         self.segment_set.update(|list| list.retain(|own| !is_dropped(own)), true);
         for segment in dropped {
             remove_if_exists(&index_path(&self.segment_set.folder, segment.first))?;
@@ -88,7 +87,7 @@ impl HistorySharedState {
     }
 
     /// The segments that readers see, oldest first.
-    pub(super) fn segments_above_floor(&self) -> Vec<Arc<HistorySegment>> {
+    pub(super) fn segments_above_floor(&self) -> Vec<Arc<Segment>> {
         let floor = self.floor();
         let mut segments = self.segment_set.segments();
         segments.retain(|segment| segment.last_index() >= floor);

@@ -12,9 +12,9 @@ use super::block_summary::HistoryBlockSummary;
 use super::hot_index::{HotIndexError, block_summary_key};
 use super::lookup::History;
 use super::search_block_skipping::{may_match_block, required_index_terms};
-use super::segment_index::{HistorySegmentIndexFile, lookup_posting_list};
-use super::segment_index_writer::{HAS_EVENT_TERMS, encode_term};
-use super::segment_reader::HistorySegment;
+use super::segment::index::{IndexFile, lookup_posting_list};
+use super::segment::index_writer::{HAS_EVENT_TERMS, encode_term};
+use super::segment::reader::Segment;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -203,7 +203,7 @@ impl History {
     fn search_unsealed_segment(
         &self,
         walk: &mut HistorySearchState<'_>,
-        segment: &Arc<HistorySegment>,
+        segment: &Arc<Segment>,
     ) -> Result<SearchControlFlow, HistoryError> {
         loop {
             let from = block_summary_key(segment.first);
@@ -238,8 +238,8 @@ impl History {
 
 fn search_sealed_segment(
     walk: &mut HistorySearchState<'_>,
-    segment: &Arc<HistorySegment>,
-    sealed: &HistorySegmentIndexFile,
+    segment: &Arc<Segment>,
+    sealed: &IndexFile,
 ) -> Result<SearchControlFlow, HistoryError> {
     walk.budget = walk.budget.saturating_sub(4);
     if !walk.filter.overlaps_time_range(sealed.footer.times) || walk.next < segment.first {

@@ -1,7 +1,7 @@
 //! Decides which blocks, and which groups of consecutive records, a history search can skip.
 
 use super::block_summary::HistoryBlockSummary;
-use super::segment_index_writer::encode_term;
+use super::segment::index_writer::encode_term;
 use tiebeam_history::search_filter::{
     HistoryFilter, HistoryRecordTypeFilter, is_device_job, may_match_event_name,
 };

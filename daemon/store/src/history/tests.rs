@@ -231,7 +231,7 @@ fn a_record_is_readable_as_soon_as_it_is_archived() {
     assert_all_found(&thread.history, &records);
     thread.stop().unwrap();
     let thread = spawn(&folder);
-    assert_eq!(thread.opened, HistoryOpenReport { last: 800, ..HistoryOpenReport::default() });
+    assert_eq!(thread.opened, OpenReport { last: 800, ..OpenReport::default() });
     assert_all_found(&thread.history, &records);
     let report = thread.history.verify(Default::default()).unwrap();
     assert_eq!((report.records, report.to, report.problem_count), (800, 800, 0));
@@ -320,7 +320,7 @@ fn a_flipped_bit_is_never_silently_dropped() {
 fn blocks_that_were_never_synced_may_be_lost_in_any_order() {
     let (folder, _) = sealed_history(0);
     let mut maker = RecordGenerator::new();
-    let (mut segments, _) = segment_writer::HistorySegmentWriter::open(
+    let (mut segments, _) = segment::writer::SegmentWriter::open(
         &folder.path().join("history"),
         (None, false),
         1 << 20,
@@ -331,7 +331,7 @@ fn blocks_that_were_never_synced_may_be_lost_in_any_order() {
         let entries: Vec<_> = maker
             .next_jobs(5)
             .iter()
-            .map(|record| segment_writer::RecordToAppend::from_archived(record).unwrap())
+            .map(|record| segment::writer::RecordToAppend::from_archived(record).unwrap())
             .collect();
         offsets.push(segments.open_segment_size());
         segments.append(&entries).unwrap();

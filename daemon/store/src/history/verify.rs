@@ -4,11 +4,11 @@
 //! record) and the offline check. It reports each corruption with file and offset, and continues
 //! with the next segment. Unreadable records do not count as verified.
 
+use super::HistoryError;
 use super::block_format::{HistoryBlockRecord, HistoryRecordBlock};
-use super::segment_index::HistorySegmentIndexFile;
-use super::segment_reader::{HistorySegment, index_path, segment_path};
-use super::segment_scan;
-use super::{HistoryError, segment_writer};
+use super::segment::index::IndexFile;
+use super::segment::reader::{Segment, index_path, segment_path};
+use super::segment::{scan, writer};
 use serde::Serialize;
 use std::path::{Path, PathBuf};
 use tiebeam_proto::chain::{self, Hash, Head};
@@ -199,7 +199,7 @@ pub(super) fn verify_segments_with_lock<T>(
     lock: impl Fn() -> T,
 ) -> Result<HistoryVerifyReport, HistoryError> {
     let mut report = HistoryVerifyReport::default();
-    let firsts = segment_writer::list_segment_first_indexes(folder)?;
+    let firsts = writer::list_segment_first_indexes(folder)?;
     for (nth, first) in firsts.iter().enumerate() {
         if walk.upto.is_some_and(|upto| *first > upto) {
             break;
@@ -210,7 +210,7 @@ pub(super) fn verify_segments_with_lock<T>(
         // gets its index file during the scan would otherwise be compared with an index that covers
         // more than was scanned.
         let is_sealed = index_path(folder, *first).exists();
-        match segment_scan::scan_segment(&path, *first, nth + 1 == firsts.len()) {
+        match scan::scan_segment(&path, *first, nth + 1 == firsts.len()) {
             Ok(scan) => {
                 report.torn_bytes += if walk.upto.is_none() { scan.torn } else { 0 };
                 if is_sealed {
@@ -235,11 +235,11 @@ pub(super) fn verify_segments_with_lock<T>(
 fn verify_index_file(
     folder: &Path,
     first: u64,
-    scan: &segment_scan::HistorySegmentScanResult,
+    scan: &scan::ScanResult,
     report: &mut HistoryVerifyReport,
 ) {
     let path = index_path(folder, first);
-    let sealed = match HistorySegmentIndexFile::open(&path, scan.bytes) {
+    let sealed = match IndexFile::open(&path, scan.bytes) {
         Ok(Some(sealed)) => sealed,
         Ok(None) if path.exists() => {
             return report.add_problem(&path, "the index file does not fit its segment");
@@ -263,13 +263,13 @@ fn verify_index_file(
 fn verify_segment_blocks(
     folder: &Path,
     first: u64,
-    scan: segment_scan::HistorySegmentScanResult,
+    scan: scan::ScanResult,
     walk: &mut HistoryVerifyCursor,
     report: &mut HistoryVerifyReport,
 ) {
     report.segments += 1;
     let locations = scan.locations.clone();
-    let segment = HistorySegment::new(folder, first, scan.into_extent());
+    let segment = Segment::new(folder, first, scan.into_extent());
     let file = match segment.open() {
         Ok(file) => file,
         Err(error) => return report.add_problem(&segment.path, chain(&error)),

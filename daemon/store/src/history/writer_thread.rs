@@ -14,8 +14,8 @@ use super::hot_index::{HotIndexError, HotIndexWriteBatch, drop_failed_index, wat
 use super::hot_indexer::{self, OpenedHotIndex};
 use super::lookup::{History, HistorySharedState};
 use super::read_job_pruning::{self, ReadJobPruneBounds};
-use super::segment_reader::HistorySegment;
-use super::segment_writer::{HistoryOpenReport, HistorySegmentWriter, RecordToAppend};
+use super::segment::reader::Segment;
+use super::segment::writer::{OpenReport, RecordToAppend, SegmentWriter};
 use super::write_queue::{
     HistorySyncCallback, HistoryWriteQueue, HistoryWriterCommand, HistoryWriterWorkBatch,
 };
@@ -97,7 +97,7 @@ pub struct RunningHistoryStore {
     pub handle: HistoryWriterHandle,
     /// The read handle, which is cheap to clone.
     pub history: History,
-    pub opened: HistoryOpenReport,
+    pub opened: OpenReport,
     join: JoinHandle<()>,
 }
 
@@ -116,7 +116,7 @@ impl RunningHistoryStore {
     /// the stored record at the replicated state's hash chain head has a different hash, or an I/O
     /// error.
     pub fn spawn(options: &HistoryStoreOpenOptions) -> Result<RunningHistoryStore, HistoryError> {
-        let (segments, mut opened) = HistorySegmentWriter::open(
+        let (segments, mut opened) = SegmentWriter::open(
             &options.folder,
             (options.expected, options.keep_beyond),
             options.segment_bytes,
@@ -291,7 +291,7 @@ type HistorySyncWaiter = (u64, HistorySyncCallback);
 
 struct HistoryWriter {
     shared: Arc<HistorySharedState>,
-    segments: HistorySegmentWriter,
+    segments: SegmentWriter,
     index_folder: PathBuf,
     waiters: Vec<HistorySyncWaiter>,
     /// The thread that seals or prunes a segment. At most one runs at a time.

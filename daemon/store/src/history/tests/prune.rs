@@ -108,7 +108,7 @@ fn reads_are_hidden_at_once_and_deleted_after_release() {
     thread.stop().unwrap();
 
     let thread = spawn(&folder);
-    assert_eq!(thread.opened, HistoryOpenReport { last: 800, ..HistoryOpenReport::default() });
+    assert_eq!(thread.opened, OpenReport { last: 800, ..OpenReport::default() });
     assert_eq!(thread.history.disk_bytes(), after);
     // The replay delivers the same records again, and the pruned ones stay pruned.
     records.iter().for_each(|record| thread.handle.archive(record.clone()).unwrap());

@@ -12,7 +12,7 @@ impl HistoryWriter {
         if self.sealing.is_some() {
             return;
         }
-        let is_next = |segment: &Arc<HistorySegment>| {
+        let is_next = |segment: &Arc<Segment>| {
             !self.tried.contains(&(HistorySegmentTaskKind::Seal, segment.first))
         };
         let unsealed = self.segments.segments_to_seal().into_iter().find(is_next);
@@ -79,12 +79,12 @@ impl HistoryWriter {
 
     /// The oldest sealed segment that ends before index `below`, holds records of read jobs, and
     /// has no failed pruning attempt.
-    pub(super) fn next_prunable_segment(&mut self, below: u64) -> Option<Arc<HistorySegment>> {
+    pub(super) fn next_prunable_segment(&mut self, below: u64) -> Option<Arc<Segment>> {
         let segments = self.shared.segments_above_floor();
         if below <= self.prune_checked.0 && segments.len() == self.prune_checked.1 {
             return None;
         }
-        let is_next = |segment: &&Arc<HistorySegment>| {
+        let is_next = |segment: &&Arc<Segment>| {
             let attempt = (HistorySegmentTaskKind::Prune(below), segment.first);
             !self.tried.contains(&attempt) && read_job_pruning::needs_pruning(segment, below)
         };

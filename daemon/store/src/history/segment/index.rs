@@ -1,6 +1,6 @@
 //! Reads the index file of a sealed segment, which has sorted tables by user, job and time.
 //!
-//! The file is written once by [`super::segment_index_writer`] and never changes. Only its footer
+//! The file is written once by [`super::index_writer`] and never changes. Only its footer
 //! stays in memory, about 300 bytes per segment. Tables are searched on disk. The file holds only
 //! derived data, and is rebuilt from the segment if it is missing or corrupt.
 //!
@@ -11,9 +11,9 @@
 //! order. `terms` maps a name, user, node or outcome to the runs that contain it. A run is one
 //! block summary of about 512 records.
 
-use super::HistoryError;
-use super::block_summary::VarintReader;
-use super::segment_reader::HistoryBlockLocation;
+use super::reader::BlockLocation;
+use crate::history::HistoryError;
+use crate::history::block_summary::VarintReader;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -25,14 +25,14 @@ use tiebeam_proto::chain::Hash;
 const MAGIC: &[u8; 4] = b"TBX1";
 
 /// Bytes of the footer.
-pub(super) const FOOTER_BYTES: usize = 4 + 4 + 10 * 8 + 64 + SECTIONS * 20;
+pub(in crate::history) const FOOTER_BYTES: usize = 4 + 4 + 10 * 8 + 64 + SECTIONS * 20;
 
 /// The number of sections in the file.
-pub(super) const SECTIONS: usize = 7;
+pub(in crate::history) const SECTIONS: usize = 7;
 
 /// The sections of an index file, in file order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum SegmentIndexSectionKind {
+pub(in crate::history) enum SectionKind {
     /// The block summaries, one after the other. Each holds the searchable fields of a group of
     /// consecutive records.
     Summaries,
@@ -52,48 +52,48 @@ pub(super) enum SegmentIndexSectionKind {
     Revisions,
 }
 
-impl SegmentIndexSectionKind {
+impl SectionKind {
     /// The size of a row, or 1 for a section without fixed-size rows.
-    pub(super) const fn row_bytes(self) -> usize {
+    pub(in crate::history) const fn row_bytes(self) -> usize {
         match self {
-            SegmentIndexSectionKind::Summaries | SegmentIndexSectionKind::Terms => 1,
-            SegmentIndexSectionKind::Runs => 24,
-            SegmentIndexSectionKind::Locations | SegmentIndexSectionKind::Revisions => 16,
-            SegmentIndexSectionKind::Jobs | SegmentIndexSectionKind::Addenda => 20,
+            SectionKind::Summaries | SectionKind::Terms => 1,
+            SectionKind::Runs => 24,
+            SectionKind::Locations | SectionKind::Revisions => 16,
+            SectionKind::Jobs | SectionKind::Addenda => 20,
         }
     }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct HistoryIndexSectionSpan {
-    pub(super) offset: u64,
-    pub(super) bytes: u64,
-    pub(super) crc: u32,
+pub(in crate::history) struct SectionSpan {
+    pub(in crate::history) offset: u64,
+    pub(in crate::history) bytes: u64,
+    pub(in crate::history) crc: u32,
 }
 
 /// The footer of an index file, which stays in memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct SegmentIndexFooter {
-    pub(super) first: u64,
-    pub(super) last: u64,
-    pub(super) segment_bytes: u64,
+pub(in crate::history) struct Footer {
+    pub(in crate::history) first: u64,
+    pub(in crate::history) last: u64,
+    pub(in crate::history) segment_bytes: u64,
     /// The earliest and latest end time of the segment's records.
-    pub(super) times: (i64, i64),
+    pub(in crate::history) times: (i64, i64),
     /// The lowest and highest config revision that the segment's jobs created, or `(u64::MAX, 0)`
     /// if they created none.
-    pub(super) revisions: (u64, u64),
+    pub(in crate::history) revisions: (u64, u64),
     /// The lowest and highest job sequence number among the segment's job records and addenda.
-    pub(super) sequences: (u64, u64),
+    pub(in crate::history) sequences: (u64, u64),
     /// The number of records of read-only jobs that the segment still holds in full, or `None` if
     /// they were not counted.
-    pub(super) reads: Option<u64>,
-    pub(super) previous: Hash,
-    pub(super) head: Hash,
-    pub(super) spans: [HistoryIndexSectionSpan; SECTIONS],
+    pub(in crate::history) reads: Option<u64>,
+    pub(in crate::history) previous: Hash,
+    pub(in crate::history) head: Hash,
+    pub(in crate::history) spans: [SectionSpan; SECTIONS],
 }
 
-impl SegmentIndexFooter {
-    pub(super) fn encode(&self) -> Vec<u8> {
+impl Footer {
+    pub(in crate::history) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(FOOTER_BYTES);
         let numbers = [
             self.first,
@@ -120,14 +120,14 @@ impl SegmentIndexFooter {
         bytes
     }
 
-    fn decode(bytes: &[u8; FOOTER_BYTES]) -> Option<SegmentIndexFooter> {
+    fn decode(bytes: &[u8; FOOTER_BYTES]) -> Option<Footer> {
         let u64_at = |at: usize| u64::from_be_bytes(std::array::from_fn(|i| bytes[at + i]));
         let u32_at = |at: usize| u32::from_be_bytes(std::array::from_fn(|i| bytes[at + i]));
         let body = FOOTER_BYTES - 8;
         if !bytes.ends_with(MAGIC) || u32_at(body) != crc32c::crc32c(&bytes[..body]) {
             return None;
         }
-        Some(SegmentIndexFooter {
+        Some(Footer {
             first: u64_at(0),
             last: u64_at(8),
             segment_bytes: u64_at(16),
@@ -139,11 +139,7 @@ impl SegmentIndexFooter {
             head: std::array::from_fn(|i| bytes[112 + i]),
             spans: std::array::from_fn(|nth| {
                 let at = 144 + nth * 20;
-                HistoryIndexSectionSpan {
-                    offset: u64_at(at),
-                    bytes: u64_at(at + 8),
-                    crc: u32_at(at + 16),
-                }
+                SectionSpan { offset: u64_at(at), bytes: u64_at(at + 8), crc: u32_at(at + 16) }
             }),
         })
     }
@@ -151,26 +147,26 @@ impl SegmentIndexFooter {
 
 /// An index file.
 #[derive(Debug)]
-pub(super) struct HistorySegmentIndexFile {
+pub(in crate::history) struct IndexFile {
     path: PathBuf,
-    pub(super) footer: SegmentIndexFooter,
+    pub(in crate::history) footer: Footer,
     /// Whether the checksums of all sections have been verified.
     verified: AtomicBool,
 }
 
 /// The location of one block summary in the file.
-pub(super) struct HistoryBlockSummaryLocation {
-    pub(super) first: u64,
+pub(in crate::history) struct SummaryLocation {
+    pub(in crate::history) first: u64,
     offset: u64,
     bytes: u32,
 }
 
-impl HistorySegmentIndexFile {
+impl IndexFile {
     /// Opens an index file. Returns `None` if the file is missing or does not match the segment.
-    pub(super) fn open(
+    pub(in crate::history) fn open(
         path: &Path,
         segment_bytes: u64,
-    ) -> Result<Option<HistorySegmentIndexFile>, HistoryError> {
+    ) -> Result<Option<IndexFile>, HistoryError> {
         let file = match File::open(path) {
             Ok(file) => file,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
@@ -182,14 +178,13 @@ impl HistorySegmentIndexFile {
         };
         let mut bytes = [0; FOOTER_BYTES];
         file.read_exact_at(&mut bytes, at).map_err(HistoryError::io("read", path))?;
-        let footer = SegmentIndexFooter::decode(&bytes)
-            .filter(|footer| footer.segment_bytes == segment_bytes);
+        let footer = Footer::decode(&bytes).filter(|footer| footer.segment_bytes == segment_bytes);
         let verified = AtomicBool::new(false);
-        Ok(footer.map(|footer| HistorySegmentIndexFile { path: path.to_owned(), footer, verified }))
+        Ok(footer.map(|footer| IndexFile { path: path.to_owned(), footer, verified }))
     }
 
     /// Bytes of the file.
-    pub(super) fn file_size(&self) -> u64 {
+    pub(in crate::history) fn file_size(&self) -> u64 {
         self.footer.spans.iter().map(|span| span.bytes).sum::<u64>() + FOOTER_BYTES as u64
     }
 
@@ -198,7 +193,7 @@ impl HistorySegmentIndexFile {
     }
 
     /// Compares every section with its checksum, the first time it is called.
-    pub(super) fn verify_checksums(&self) -> Result<(), HistoryError> {
+    pub(in crate::history) fn verify_checksums(&self) -> Result<(), HistoryError> {
         if self.verified.load(Ordering::Relaxed) {
             return Ok(());
         }
@@ -227,18 +222,18 @@ impl HistorySegmentIndexFile {
         HistoryError::damaged(&self.path, offset, "the index file is not what was written")
     }
 
-    fn section_span(&self, section: SegmentIndexSectionKind) -> HistoryIndexSectionSpan {
+    fn section_span(&self, section: SectionKind) -> SectionSpan {
         self.footer.spans.get(section as usize).copied().unwrap_or_default()
     }
 
-    fn row_count(&self, section: SegmentIndexSectionKind) -> u64 {
+    fn row_count(&self, section: SectionKind) -> u64 {
         self.section_span(section).bytes / section.row_bytes() as u64
     }
 
     fn read_row<const N: usize>(
         &self,
         file: &File,
-        section: SegmentIndexSectionKind,
+        section: SectionKind,
         nth: u64,
     ) -> Result<[u8; N], HistoryError> {
         let mut row = [0; N];
@@ -251,7 +246,7 @@ impl HistorySegmentIndexFile {
     fn count_rows_up_to_key<const N: usize>(
         &self,
         file: &File,
-        section: SegmentIndexSectionKind,
+        section: SectionKind,
         key: &[u8],
     ) -> Result<u64, HistoryError> {
         let mut low = 0;
@@ -267,7 +262,7 @@ impl HistorySegmentIndexFile {
         Ok(low)
     }
 
-    fn read_section(&self, section: SegmentIndexSectionKind) -> Result<Vec<u8>, HistoryError> {
+    fn read_section(&self, section: SectionKind) -> Result<Vec<u8>, HistoryError> {
         let span = self.section_span(section);
         let mut bytes = vec![0; span.bytes as usize];
         self.open_file()?
@@ -277,36 +272,31 @@ impl HistorySegmentIndexFile {
     }
 
     /// The location of the block with this record.
-    pub(super) fn block_location(
+    pub(in crate::history) fn block_location(
         &self,
         index: u64,
-    ) -> Result<Option<HistoryBlockLocation>, HistoryError> {
+    ) -> Result<Option<BlockLocation>, HistoryError> {
         let file = self.open_file()?;
-        let after = self.count_rows_up_to_key::<16>(
-            &file,
-            SegmentIndexSectionKind::Locations,
-            &index.to_be_bytes(),
-        )?;
-        let row = after
-            .checked_sub(1)
-            .map(|nth| self.read_row::<16>(&file, SegmentIndexSectionKind::Locations, nth));
+        let after =
+            self.count_rows_up_to_key::<16>(&file, SectionKind::Locations, &index.to_be_bytes())?;
+        let row =
+            after.checked_sub(1).map(|nth| self.read_row::<16>(&file, SectionKind::Locations, nth));
         Ok(row
             .transpose()?
-            .map(|row| HistoryBlockLocation { first: u64_at(&row, 0), offset: u64_at(&row, 8) }))
+            .map(|row| BlockLocation { first: u64_at(&row, 0), offset: u64_at(&row, 8) }))
     }
 
     /// The locations of all blocks, oldest first.
-    pub(super) fn block_locations(&self) -> Result<Vec<HistoryBlockLocation>, HistoryError> {
-        let bytes = self.read_section(SegmentIndexSectionKind::Locations)?;
-        let place =
-            |row: &[u8]| HistoryBlockLocation { first: u64_at(row, 0), offset: u64_at(row, 8) };
+    pub(in crate::history) fn block_locations(&self) -> Result<Vec<BlockLocation>, HistoryError> {
+        let bytes = self.read_section(SectionKind::Locations)?;
+        let place = |row: &[u8]| BlockLocation { first: u64_at(row, 0), offset: u64_at(row, 8) };
         Ok(bytes.chunks_exact(16).map(place).collect())
     }
 
     /// The record indexes for job `id` in the jobs section or the addenda section, oldest first.
-    pub(super) fn job_record_indexes(
+    pub(in crate::history) fn job_record_indexes(
         &self,
-        section: SegmentIndexSectionKind,
+        section: SectionKind,
         id: JobId,
     ) -> Result<Vec<u64>, HistoryError> {
         let (low, high) = self.footer.sequences;
@@ -331,7 +321,7 @@ impl HistorySegmentIndexFile {
     }
 
     /// The highest config revision up to `revision`, and the index of its record.
-    pub(super) fn revision_at_most(
+    pub(in crate::history) fn revision_at_most(
         &self,
         revision: u64,
     ) -> Result<Option<(u64, u64)>, HistoryError> {
@@ -341,27 +331,26 @@ impl HistorySegmentIndexFile {
         let file = self.open_file()?;
         let after = self.count_rows_up_to_key::<16>(
             &file,
-            SegmentIndexSectionKind::Revisions,
+            SectionKind::Revisions,
             &revision.to_be_bytes(),
         )?;
-        let row = after
-            .checked_sub(1)
-            .map(|nth| self.read_row::<16>(&file, SegmentIndexSectionKind::Revisions, nth));
+        let row =
+            after.checked_sub(1).map(|nth| self.read_row::<16>(&file, SectionKind::Revisions, nth));
         Ok(row.transpose()?.map(|row| (u64_at(&row, 0), u64_at(&row, 8))))
     }
 
     /// Reads the terms section, so that the caller can look up several terms in it.
-    pub(super) fn read_search_terms_section(&self) -> Result<Vec<u8>, HistoryError> {
-        self.read_section(SegmentIndexSectionKind::Terms)
+    pub(in crate::history) fn read_search_terms_section(&self) -> Result<Vec<u8>, HistoryError> {
+        self.read_section(SectionKind::Terms)
     }
 
     /// Reads the locations of the index file's summaries, oldest first. Each summary covers one
     /// group of consecutive records (a run).
-    pub(super) fn read_summary_locations(
+    pub(in crate::history) fn read_summary_locations(
         &self,
-    ) -> Result<Vec<HistoryBlockSummaryLocation>, HistoryError> {
-        let bytes = self.read_section(SegmentIndexSectionKind::Runs)?;
-        let run = |row: &[u8]| HistoryBlockSummaryLocation {
+    ) -> Result<Vec<SummaryLocation>, HistoryError> {
+        let bytes = self.read_section(SectionKind::Runs)?;
+        let run = |row: &[u8]| SummaryLocation {
             first: u64_at(row, 0),
             offset: u64_at(row, 8),
             bytes: (u64_at(row, 16) >> 32) as u32,
@@ -370,22 +359,22 @@ impl HistorySegmentIndexFile {
     }
 
     /// Reads the encoded block summary at the location `run`.
-    pub(super) fn read_summary(
+    pub(in crate::history) fn read_summary(
         &self,
         file: &File,
-        run: &HistoryBlockSummaryLocation,
+        run: &SummaryLocation,
     ) -> Result<Vec<u8>, HistoryError> {
         let mut bytes = vec![0; run.bytes as usize];
         file.read_exact_at(
             &mut bytes,
-            self.section_span(SegmentIndexSectionKind::Summaries).offset + run.offset,
+            self.section_span(SectionKind::Summaries).offset + run.offset,
         )
         .map_err(HistoryError::io("read", &self.path))?;
         Ok(bytes)
     }
 
     /// Opens the file for use with `read_summary`.
-    pub(super) fn open_for_summaries(&self) -> Result<File, HistoryError> {
+    pub(in crate::history) fn open_for_summaries(&self) -> Result<File, HistoryError> {
         self.open_file()
     }
 }
@@ -398,7 +387,7 @@ fn u64_at(row: &[u8], at: usize) -> u64 {
 
 /// Looks up a search term, and returns the numbers of the runs (groups of consecutive records) that
 /// contain it, oldest first.
-pub(super) fn lookup_posting_list(terms: &[u8], term: &[u8]) -> Vec<usize> {
+pub(in crate::history) fn lookup_posting_list(terms: &[u8], term: &[u8]) -> Vec<usize> {
     let mut reader = VarintReader(terms);
     while let (Some(key), Some(packed)) =
         (reader.read_length_prefixed(), reader.read_length_prefixed())

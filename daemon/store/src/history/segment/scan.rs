@@ -6,47 +6,49 @@
 //! reported as corrupt. Otherwise nothing from the invalid block on was acknowledged as durable,
 //! and the tail is truncated. This runs when the history is opened.
 
-use super::HistoryError;
-use super::block_format::{FORMATS, HEADER_BYTES, HistoryBlockHeader, HistoryRecordBlock, MAGIC};
-use super::segment_reader::{HistoryBlockLocation, HistorySegmentMetadata};
+use super::reader::{BlockLocation, SegmentMetadata};
+use crate::history::HistoryError;
+use crate::history::block_format::{
+    FORMATS, HEADER_BYTES, HistoryBlockHeader, HistoryRecordBlock, MAGIC,
+};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use tiebeam_proto::chain::{GENESIS, Hash};
 
 #[derive(Debug)]
-pub(super) struct HistorySegmentScanResult {
-    pub(super) locations: Vec<HistoryBlockLocation>,
+pub(in crate::history) struct ScanResult {
+    pub(in crate::history) locations: Vec<BlockLocation>,
     /// The chain hash that precedes the first record.
-    pub(super) previous: Hash,
+    pub(in crate::history) previous: Hash,
     /// The index of the segment's last record. In an empty segment, it is one less than the index
     /// that the first record will have.
-    pub(super) last: u64,
-    pub(super) head: Hash,
+    pub(in crate::history) last: u64,
+    pub(in crate::history) head: Hash,
     /// Bytes of valid blocks from the start.
-    pub(super) bytes: u64,
+    pub(in crate::history) bytes: u64,
     /// Bytes after the valid blocks, which must be truncated.
-    pub(super) torn: u64,
+    pub(in crate::history) torn: u64,
 }
 
-impl HistorySegmentScanResult {
+impl ScanResult {
     /// Converts the scan result into the metadata of an unsealed segment: its size, last record and
     /// block locations.
-    pub(super) fn into_extent(self) -> HistorySegmentMetadata {
-        let HistorySegmentScanResult { locations, previous, last, head, bytes, .. } = self;
-        HistorySegmentMetadata { previous, last, head, bytes, locations, sealed: None }
+    pub(in crate::history) fn into_extent(self) -> SegmentMetadata {
+        let ScanResult { locations, previous, last, head, bytes, .. } = self;
+        SegmentMetadata { previous, last, head, bytes, locations, sealed: None }
     }
 }
 
 /// Reads every block of the file. `tail` says whether the file may end in a torn tail.
-pub(super) fn scan_segment(
+pub(in crate::history) fn scan_segment(
     path: &Path,
     first: u64,
     tail: bool,
-) -> Result<HistorySegmentScanResult, HistoryError> {
-    let mut window = BufferedHistorySegmentReader::open(path)?;
+) -> Result<ScanResult, HistoryError> {
+    let mut window = BufferedReader::open(path)?;
     let length = window.length;
-    let mut scan = HistorySegmentScanResult {
+    let mut scan = ScanResult {
         locations: Vec::new(),
         previous: GENESIS,
         last: first.saturating_sub(1),
@@ -66,7 +68,7 @@ pub(super) fn scan_segment(
         if scan.locations.is_empty() {
             scan.previous = header.previous;
         }
-        scan.locations.push(HistoryBlockLocation { first: header.first, offset: scan.bytes });
+        scan.locations.push(BlockLocation { first: header.first, offset: scan.bytes });
         scan.last = header.last_record_index();
         scan.bytes += header.size_on_disk();
         newest = Some(header);
@@ -91,7 +93,7 @@ const WINDOW_BYTES: usize = 1 << 20;
 
 /// A buffered reader for a segment file. It reads large chunks, because a block can be as small as
 /// one record and one system call per block would be slow.
-struct BufferedHistorySegmentReader<'a> {
+struct BufferedReader<'a> {
     file: File,
     path: &'a Path,
     length: u64,
@@ -100,11 +102,11 @@ struct BufferedHistorySegmentReader<'a> {
     bytes: Vec<u8>,
 }
 
-impl<'a> BufferedHistorySegmentReader<'a> {
-    fn open(path: &'a Path) -> Result<BufferedHistorySegmentReader<'a>, HistoryError> {
+impl<'a> BufferedReader<'a> {
+    fn open(path: &'a Path) -> Result<BufferedReader<'a>, HistoryError> {
         let file = File::open(path).map_err(HistoryError::io("open", path))?;
         let length = file.metadata().map_err(HistoryError::io("read", path))?.len();
-        Ok(BufferedHistorySegmentReader { file, path, length, begin: 0, bytes: Vec::new() })
+        Ok(BufferedReader { file, path, length, begin: 0, bytes: Vec::new() })
     }
 
     /// Returns `count` bytes at `offset`, or `None` if the file is too short.
@@ -145,7 +147,7 @@ impl<'a> BufferedHistorySegmentReader<'a> {
 /// Checks the bytes after the last valid block. Fails if they are corruption rather than a torn
 /// tail.
 fn reject_unless_torn_tail(
-    window: &mut BufferedHistorySegmentReader,
+    window: &mut BufferedReader,
     from: u64,
     tail: bool,
 ) -> Result<(), HistoryError> {

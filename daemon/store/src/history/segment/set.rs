@@ -4,9 +4,9 @@
 //! truncated at startup. The cache holds a few decompressed blocks: the newest blocks, which the
 //! writer inserts, and the most recently read blocks. Any thread may read.
 
-use super::HistoryError;
-use super::block_format::HistoryRecordBlock;
-use super::segment_reader::HistorySegment;
+use super::reader::Segment;
+use crate::history::HistoryError;
+use crate::history::block_format::HistoryRecordBlock;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -18,9 +18,9 @@ const CACHE_BYTES: usize = 2 << 20;
 
 /// All segments of one history folder.
 #[derive(Debug)]
-pub(super) struct HistorySegmentSet {
-    pub(super) folder: PathBuf,
-    segments: RwLock<Vec<Arc<HistorySegment>>>,
+pub(in crate::history) struct SegmentSet {
+    pub(in crate::history) folder: PathBuf,
+    segments: RwLock<Vec<Arc<Segment>>>,
     /// A cache of decompressed blocks, with the most recently used block first.
     cache: Mutex<VecDeque<Arc<HistoryRecordBlock>>>,
     /// Guards the files of sealed segments. Reading the files takes the read lock, and replacing
@@ -28,35 +28,35 @@ pub(super) struct HistorySegmentSet {
     files: RwLock<()>,
 }
 
-impl HistorySegmentSet {
+impl SegmentSet {
     /// Creates a set from segments that are sorted oldest first.
-    pub(super) fn new(folder: PathBuf, segments: Vec<Arc<HistorySegment>>) -> HistorySegmentSet {
+    pub(in crate::history) fn new(folder: PathBuf, segments: Vec<Arc<Segment>>) -> SegmentSet {
         let segments = RwLock::new(segments);
         let cache = Mutex::default();
-        HistorySegmentSet { folder, segments, cache, files: RwLock::new(()) }
+        SegmentSet { folder, segments, cache, files: RwLock::new(()) }
     }
 
     /// Takes the shared lock that prevents the files of sealed segments from being replaced. Take
     /// it before reading the segment list, and never twice on one thread.
-    pub(super) fn lock_files_shared(&self) -> RwLockReadGuard<'_, ()> {
+    pub(in crate::history) fn lock_files_shared(&self) -> RwLockReadGuard<'_, ()> {
         self.files.read()
     }
 
     /// Takes the exclusive lock on the files of sealed segments, if no reader holds it. This never
     /// waits for the lock, because a waiting writer would block new readers.
-    pub(super) fn try_lock_files_exclusive(&self) -> Option<RwLockWriteGuard<'_, ()>> {
+    pub(in crate::history) fn try_lock_files_exclusive(&self) -> Option<RwLockWriteGuard<'_, ()>> {
         self.files.try_write()
     }
 
     /// The segments as they are now, oldest first.
-    pub(super) fn segments(&self) -> Vec<Arc<HistorySegment>> {
+    pub(in crate::history) fn segments(&self) -> Vec<Arc<Segment>> {
         self.segments.read().clone()
     }
 
     /// Modifies the segment list. Set `clear_cache` if records may have been removed.
-    pub(super) fn update(
+    pub(in crate::history) fn update(
         &self,
-        change: impl FnOnce(&mut Vec<Arc<HistorySegment>>),
+        change: impl FnOnce(&mut Vec<Arc<Segment>>),
         clear_cache: bool,
     ) {
         change(&mut self.segments.write());
@@ -66,14 +66,14 @@ impl HistorySegmentSet {
     }
 
     /// The segment that would hold this record.
-    pub(super) fn segment_for_record(&self, index: u64) -> Option<Arc<HistorySegment>> {
+    pub(in crate::history) fn segment_for_record(&self, index: u64) -> Option<Arc<Segment>> {
         let segments = self.segments.read();
         let after = segments.partition_point(|segment| segment.first <= index);
         after.checked_sub(1).and_then(|at| segments.get(at)).cloned()
     }
 
     /// The block with this record; `None` if the record is not here.
-    pub(super) fn block_for_record(
+    pub(in crate::history) fn block_for_record(
         &self,
         index: u64,
     ) -> Result<Option<Arc<HistoryRecordBlock>>, HistoryError> {
@@ -95,7 +95,7 @@ impl HistorySegmentSet {
 
     fn read_and_cache_block(
         &self,
-        segment: &HistorySegment,
+        segment: &Segment,
         index: u64,
     ) -> Result<Option<Arc<HistoryRecordBlock>>, HistoryError> {
         let Some(location) = segment.block_location(index)? else {
@@ -106,13 +106,13 @@ impl HistorySegmentSet {
         Ok(Some(block))
     }
 
-    fn contains(&self, segment: &Arc<HistorySegment>) -> bool {
+    fn contains(&self, segment: &Arc<Segment>) -> bool {
         let segments = self.segments.read();
         segments.iter().any(|other| Arc::ptr_eq(other, segment))
     }
 
     /// The record with this index; `None` if it is not here or was pruned.
-    pub(super) fn record(&self, index: u64) -> Result<Option<Archived>, HistoryError> {
+    pub(in crate::history) fn record(&self, index: u64) -> Result<Option<Archived>, HistoryError> {
         let block = self.block_for_record(index)?;
         Ok(block.and_then(|block| block.stored_record(index)?.to_archived()))
     }
@@ -126,7 +126,7 @@ impl HistorySegmentSet {
     }
 
     /// Puts a block into the cache and drops the least recently used ones over its limit.
-    pub(super) fn cache_block(&self, block: Arc<HistoryRecordBlock>) {
+    pub(in crate::history) fn cache_block(&self, block: Arc<HistoryRecordBlock>) {
         let mut cache = self.cache.lock();
         if !cache.iter().any(|other| other.first == block.first) {
             cache.push_front(block);

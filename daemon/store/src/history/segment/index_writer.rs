@@ -4,14 +4,10 @@
 //! or absent. Building reads only the segment, so the same code handles a full segment, an
 //! interrupted seal and a lost index file. Sealing runs on its own thread.
 
-use super::HistoryError;
-use super::block_summary;
-use super::segment_index::{
-    HistoryIndexSectionSpan, HistorySegmentIndexFile, SECTIONS, SegmentIndexFooter,
-    SegmentIndexSectionKind,
-};
-use super::segment_reader::{HistoryBlockLocation, HistorySegment, index_path};
+use super::index::{Footer, IndexFile, SECTIONS, SectionKind, SectionSpan};
+use super::reader::{BlockLocation, Segment, index_path};
 use crate::durable_file;
+use crate::history::{HistoryError, block_summary};
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{BufWriter, Write};
@@ -28,11 +24,11 @@ const RUN_RECORDS: usize = 512;
 ///
 /// # Errors
 /// Fails on an I/O error or a corrupt block, or with `Interrupted` once `stop` is set.
-pub(super) fn build_index_file(
-    segment: &HistorySegment,
-    locations: &[HistoryBlockLocation],
+pub(in crate::history) fn build_index_file(
+    segment: &Segment,
+    locations: &[BlockLocation],
     stop: &AtomicBool,
-) -> Result<HistorySegmentIndexFile, HistoryError> {
+) -> Result<IndexFile, HistoryError> {
     let folder = segment.path.parent().unwrap_or(Path::new("."));
     let path = index_path(folder, segment.first);
     let draft = path.with_extension(format!("{:?}.tmp", std::thread::current().id()));
@@ -40,12 +36,12 @@ pub(super) fn build_index_file(
     fs::rename(&draft, &path).map_err(HistoryError::io("rename", &draft))?;
     sync_folder(folder)?;
     let bytes = segment.read_lock_extent().bytes;
-    HistorySegmentIndexFile::open(&path, bytes)?
+    IndexFile::open(&path, bytes)?
         .ok_or_else(|| HistoryError::damaged(&path, 0, "it does not read back"))
 }
 
 /// Syncs a directory, so that its entries are durable.
-pub(super) fn sync_folder(folder: &Path) -> Result<(), HistoryError> {
+pub(in crate::history) fn sync_folder(folder: &Path) -> Result<(), HistoryError> {
     durable_file::sync_folder_io(folder).map_err(HistoryError::io("sync", folder))
 }
 
@@ -53,9 +49,9 @@ pub(super) fn sync_folder(folder: &Path) -> Result<(), HistoryError> {
 /// failure. A pruned record has lost its timestamp, so it is indexed under the time of the
 /// preceding record. Pruned records at the segment's start have no such predecessor and are indexed
 /// under `since_us`.
-pub(super) fn write_index_file(
-    segment: &HistorySegment,
-    locations: &[HistoryBlockLocation],
+pub(in crate::history) fn write_index_file(
+    segment: &Segment,
+    locations: &[BlockLocation],
     draft: &Path,
     since_us: i64,
     stop: &AtomicBool,
@@ -69,8 +65,8 @@ pub(super) fn write_index_file(
 }
 
 fn write_sections(
-    segment: &HistorySegment,
-    locations: &[HistoryBlockLocation],
+    segment: &Segment,
+    locations: &[BlockLocation],
     draft: &Path,
     since_us: i64,
     stop: &AtomicBool,
@@ -82,19 +78,14 @@ fn write_sections(
         .mode(0o600)
         .open(draft)
         .map_err(HistoryError::io("create", draft))?;
-    let mut out = HistoryIndexFileWriter {
-        out: BufWriter::new(file),
-        at: 0,
-        span: HistoryIndexSectionSpan::default(),
-    };
-    let mut tables =
-        HistorySegmentIndexBuilder { newest_us: since_us, ..HistorySegmentIndexBuilder::default() };
+    let mut out = IndexWriter { out: BufWriter::new(file), at: 0, span: SectionSpan::default() };
+    let mut tables = IndexBuilder { newest_us: since_us, ..IndexBuilder::default() };
     write_block_summaries(segment, locations, stop, &mut tables, &mut |outline| out.put(outline))?;
-    let put = |out: &mut HistoryIndexFileWriter, bytes: &[u8]| {
+    let put = |out: &mut IndexWriter, bytes: &[u8]| {
         out.put(bytes).map_err(HistoryError::io("write", draft))
     };
-    let mut spans = [HistoryIndexSectionSpan::default(); SECTIONS];
-    spans[SegmentIndexSectionKind::Summaries as usize] = out.end_section();
+    let mut spans = [SectionSpan::default(); SECTIONS];
+    spans[SectionKind::Summaries as usize] = out.end_section();
     for (section, bytes) in tables.encode_sections(locations) {
         put(&mut out, &bytes)?;
         spans[section as usize] = out.end_section();
@@ -106,13 +97,13 @@ fn write_sections(
 }
 
 /// Writes an index file and tracks the span of the current section.
-struct HistoryIndexFileWriter {
+struct IndexWriter {
     out: BufWriter<File>,
     at: u64,
-    span: HistoryIndexSectionSpan,
+    span: SectionSpan,
 }
 
-impl HistoryIndexFileWriter {
+impl IndexWriter {
     fn put(&mut self, bytes: &[u8]) -> std::io::Result<()> {
         self.span.crc = crc32c::crc32c_append(self.span.crc, bytes);
         self.at += bytes.len() as u64;
@@ -121,17 +112,14 @@ impl HistoryIndexFileWriter {
     }
 
     /// Ends the current section and returns its span.
-    fn end_section(&mut self) -> HistoryIndexSectionSpan {
-        std::mem::replace(
-            &mut self.span,
-            HistoryIndexSectionSpan { offset: self.at, ..HistoryIndexSectionSpan::default() },
-        )
+    fn end_section(&mut self) -> SectionSpan {
+        std::mem::replace(&mut self.span, SectionSpan { offset: self.at, ..SectionSpan::default() })
     }
 }
 
 /// Accumulates all sections except the block summaries while a segment is read.
 #[derive(Default)]
-struct HistorySegmentIndexBuilder {
+struct IndexBuilder {
     runs: Vec<u8>,
     run_count: u64,
     summary_bytes: u64,
@@ -148,10 +136,10 @@ struct HistorySegmentIndexBuilder {
 }
 
 fn write_block_summaries(
-    segment: &HistorySegment,
-    locations: &[HistoryBlockLocation],
+    segment: &Segment,
+    locations: &[BlockLocation],
     stop: &AtomicBool,
-    tables: &mut HistorySegmentIndexBuilder,
+    tables: &mut IndexBuilder,
     put: &mut dyn FnMut(&[u8]) -> std::io::Result<()>,
 ) -> Result<(), HistoryError> {
     let file = segment.open()?;
@@ -174,7 +162,7 @@ fn write_block_summaries(
     Ok(())
 }
 
-impl HistorySegmentIndexBuilder {
+impl IndexBuilder {
     /// Extracts a record's index fields, and counts the records of read-only jobs. A pruned record
     /// has lost its timestamp, so it is indexed under the time of the preceding record.
     fn extract_fields(&mut self, canonical: Option<&[u8]>) -> HistoryRecordIndexFields {
@@ -230,9 +218,9 @@ impl HistorySegmentIndexBuilder {
 
     fn encode_sections(
         &mut self,
-        locations: &[HistoryBlockLocation],
-    ) -> [(SegmentIndexSectionKind, Vec<u8>); SECTIONS - 1] {
-        let place = |place: &HistoryBlockLocation| {
+        locations: &[BlockLocation],
+    ) -> [(SectionKind, Vec<u8>); SECTIONS - 1] {
+        let place = |place: &BlockLocation| {
             [place.first.to_be_bytes(), place.offset.to_be_bytes()].concat()
         };
         let mut terms = Vec::new();
@@ -243,25 +231,21 @@ impl HistorySegmentIndexBuilder {
         self.revisions.sort_unstable();
         let pair = |(a, b): &(u64, u64)| [a.to_be_bytes(), b.to_be_bytes()].concat();
         [
-            (SegmentIndexSectionKind::Runs, std::mem::take(&mut self.runs)),
-            (SegmentIndexSectionKind::Locations, locations.iter().flat_map(place).collect()),
-            (SegmentIndexSectionKind::Terms, terms),
-            (SegmentIndexSectionKind::Jobs, encode_job_rows(&mut self.jobs)),
-            (SegmentIndexSectionKind::Addenda, encode_job_rows(&mut self.addenda)),
-            (SegmentIndexSectionKind::Revisions, self.revisions.iter().flat_map(pair).collect()),
+            (SectionKind::Runs, std::mem::take(&mut self.runs)),
+            (SectionKind::Locations, locations.iter().flat_map(place).collect()),
+            (SectionKind::Terms, terms),
+            (SectionKind::Jobs, encode_job_rows(&mut self.jobs)),
+            (SectionKind::Addenda, encode_job_rows(&mut self.addenda)),
+            (SectionKind::Revisions, self.revisions.iter().flat_map(pair).collect()),
         ]
     }
 
-    fn build_footer(
-        &self,
-        segment: &HistorySegment,
-        spans: [HistoryIndexSectionSpan; SECTIONS],
-    ) -> SegmentIndexFooter {
+    fn build_footer(&self, segment: &Segment, spans: [SectionSpan; SECTIONS]) -> Footer {
         let extent = segment.read_lock_extent();
         let numbers = || self.jobs.iter().chain(&self.addenda).map(|(_, sequence, _)| *sequence);
         let first = self.revisions.first();
         let last = self.revisions.last();
-        SegmentIndexFooter {
+        Footer {
             first: segment.first,
             last: extent.last,
             segment_bytes: extent.bytes,
@@ -278,7 +262,7 @@ impl HistorySegmentIndexBuilder {
 
 fn encode_job_rows(jobs: &mut [(u32, u64, u64)]) -> Vec<u8> {
     jobs.sort_unstable();
-    let mut rows = Vec::with_capacity(jobs.len() * SegmentIndexSectionKind::Jobs.row_bytes());
+    let mut rows = Vec::with_capacity(jobs.len() * SectionKind::Jobs.row_bytes());
     for (node, sequence, index) in jobs.iter() {
         rows.extend_from_slice(&node.to_be_bytes());
         rows.extend_from_slice(&sequence.to_be_bytes());
@@ -299,11 +283,11 @@ fn search_terms(fields: &HistoryRecordIndexFields) -> impl Iterator<Item = Vec<u
 
 /// A search term that only marks an index file as having event names among its terms. Index files
 /// of older daemon versions lack the marker, so a search cannot use them to look up events by name.
-pub(super) const HAS_EVENT_TERMS: &[u8] = b"e";
+pub(in crate::history) const HAS_EVENT_TERMS: &[u8] = b"e";
 
 /// Encodes a search term. `field` is `n` for name, `u` for user, `d` for node, `o` for outcome or
 /// `e` for event.
-pub(super) fn encode_term(field: u8, value: &[u8]) -> Vec<u8> {
+pub(in crate::history) fn encode_term(field: u8, value: &[u8]) -> Vec<u8> {
     let mut term = Vec::with_capacity(1 + value.len());
     term.push(field);
     term.extend_from_slice(value);

@@ -8,16 +8,13 @@
 //! head that the replicated state expects. Records beyond that head are truncated, and records
 //! missing below the head become a gap.
 
-use super::HistoryError;
-use super::block_format::{HistoryRecordBlock, ZSTD_LEVEL};
-use super::retention;
-use super::segment_index::HistorySegmentIndexFile;
-use super::segment_index_writer::sync_folder;
-use super::segment_reader::{
-    HistoryBlockLocation, HistorySegment, HistorySegmentMetadata, index_path, segment_path,
-};
-use super::segment_scan;
-use super::segment_set::HistorySegmentSet;
+use super::index::IndexFile;
+use super::index_writer::sync_folder;
+use super::reader::{BlockLocation, Segment, SegmentMetadata, index_path, segment_path};
+use super::scan;
+use super::set::SegmentSet;
+use crate::history::block_format::{HistoryRecordBlock, ZSTD_LEVEL};
+use crate::history::{HistoryError, retention};
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -26,7 +23,7 @@ use tiebeam_proto::chain::{self, GENESIS, Hash, Head};
 use tiebeam_proto::record::Archived;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct HistoryOpenReport {
+pub struct OpenReport {
     /// The newest record's index; 0 if there is none.
     pub last: u64,
     /// The number of bytes of an incomplete last write (a torn tail) that were truncated. Replaying
@@ -47,16 +44,18 @@ pub struct HistoryOpenReport {
 
 /// A history record to append, with its own and its predecessor's hash parsed.
 #[derive(Clone, Debug)]
-pub(super) struct RecordToAppend {
-    pub(super) index: u64,
-    pub(super) previous: Hash,
-    pub(super) this: Hash,
-    pub(super) canonical: Arc<[u8]>,
+pub(in crate::history) struct RecordToAppend {
+    pub(in crate::history) index: u64,
+    pub(in crate::history) previous: Hash,
+    pub(in crate::history) this: Hash,
+    pub(in crate::history) canonical: Arc<[u8]>,
 }
 
 impl RecordToAppend {
     /// Converts an archived record, parsing the hashes of its hash chain link.
-    pub(super) fn from_archived(record: &Archived) -> Result<RecordToAppend, HistoryError> {
+    pub(in crate::history) fn from_archived(
+        record: &Archived,
+    ) -> Result<RecordToAppend, HistoryError> {
         let link = &record.link;
         let hashes = chain::from_text(&link.previous).zip(chain::from_text(&link.this));
         let (previous, this) = hashes.ok_or(HistoryError::InvalidLink { index: link.index })?;
@@ -70,21 +69,21 @@ impl RecordToAppend {
 }
 
 /// The writer of the history segments.
-pub(super) struct HistorySegmentWriter {
-    pub(super) segment_set: Arc<HistorySegmentSet>,
+pub(in crate::history) struct SegmentWriter {
+    pub(in crate::history) segment_set: Arc<SegmentSet>,
     /// The segment being appended to. After a full segment or a gap, it is `None` until the next
     /// append.
-    pub(super) open: Option<(Arc<HistorySegment>, File)>,
+    pub(in crate::history) open: Option<(Arc<Segment>, File)>,
     /// The hash chain head: the newest stored record, or the replicated state's newest record if
     /// that is newer. `None` in an empty directory.
-    pub(super) head: Option<Head>,
+    pub(in crate::history) head: Option<Head>,
     /// Offset in the open segment below which everything is synced.
     durable_to: u64,
-    pub(super) segment_bytes: u64,
+    pub(in crate::history) segment_bytes: u64,
     compressor: zstd::bulk::Compressor<'static>,
 }
 
-impl HistorySegmentWriter {
+impl SegmentWriter {
     /// Opens or creates the history directory. `expected`, if given, is the hash chain head
     /// according to the replicated state. Records beyond that head are truncated unless
     /// `keep_beyond` is set. A segment is full at `segment_bytes`.
@@ -92,11 +91,11 @@ impl HistorySegmentWriter {
     /// # Errors
     /// [`HistoryError::Damaged`] for corruption other than a torn tail, [`HistoryError::Forked`] if
     /// the record at State's head has a different hash, or an I/O error.
-    pub(super) fn open(
+    pub(in crate::history) fn open(
         folder: &Path,
         (expected, keep_beyond): (Option<Head>, bool),
         segment_bytes: u64,
-    ) -> Result<(HistorySegmentWriter, HistoryOpenReport), HistoryError> {
+    ) -> Result<(SegmentWriter, OpenReport), HistoryError> {
         let mut builder = DirBuilder::new();
         builder
             .recursive(true)
@@ -106,12 +105,12 @@ impl HistorySegmentWriter {
         // Sync the directory first. The previous process may have crashed after it renamed a
         // segment fetched from a peer into place, but before it synced the directory.
         sync_folder(folder)?;
-        let mut opened = HistoryOpenReport::default();
+        let mut opened = OpenReport::default();
         let segments = load_segments(folder, &mut opened)?;
-        let segment_set = Arc::new(HistorySegmentSet::new(folder.to_owned(), segments));
+        let segment_set = Arc::new(SegmentSet::new(folder.to_owned(), segments));
         let compressor = zstd::bulk::Compressor::new(ZSTD_LEVEL)
             .map_err(HistoryError::io("compress for", folder))?;
-        let mut writer = HistorySegmentWriter {
+        let mut writer = SegmentWriter {
             segment_set,
             open: None,
             head: None,
@@ -140,7 +139,7 @@ impl HistorySegmentWriter {
         &mut self,
         expected: Head,
         keep_beyond: bool,
-        opened: &mut HistoryOpenReport,
+        opened: &mut OpenReport,
     ) -> Result<(), HistoryError> {
         let here = self.stored_chain_head().unwrap_or(Head::EMPTY);
         if here.index >= expected.index {
@@ -159,7 +158,11 @@ impl HistorySegmentWriter {
     }
 
     /// Checks that the record at `index` has this hash, if it is stored.
-    pub(super) fn verify_record_hash(&self, index: u64, hash: &Hash) -> Result<(), HistoryError> {
+    pub(in crate::history) fn verify_record_hash(
+        &self,
+        index: u64,
+        hash: &Hash,
+    ) -> Result<(), HistoryError> {
         let block = self.segment_set.block_for_record(index)?;
         match block.as_ref().and_then(|block| block.stored_record(index)) {
             Some(stored) if stored.this != *hash => Err(HistoryError::Forked { index }),
@@ -187,11 +190,7 @@ impl HistorySegmentWriter {
         Ok(removed)
     }
 
-    fn truncate_segment(
-        &mut self,
-        segment: &HistorySegment,
-        index: u64,
-    ) -> Result<(), HistoryError> {
+    fn truncate_segment(&mut self, segment: &Segment, index: u64) -> Result<(), HistoryError> {
         let file = open_writable(&segment.path)?;
         segment.unseal()?;
         remove_if_exists(&index_path(&self.segment_set.folder, segment.first))?;
@@ -241,7 +240,7 @@ impl HistorySegmentWriter {
 
     /// Returns those `entries` that are not stored yet. Fails if an entry is already stored with a
     /// different hash.
-    pub(super) fn filter_new_records(
+    pub(in crate::history) fn filter_new_records(
         &self,
         entries: Vec<RecordToAppend>,
     ) -> Result<Vec<RecordToAppend>, HistoryError> {
@@ -263,7 +262,7 @@ impl HistorySegmentWriter {
     /// [`HistoryError::OutOfOrder`] or [`HistoryError::Forked`] if the records do not follow the
     /// newest one, or an I/O error. After an error other than a full disk, nothing more may be
     /// appended.
-    pub(super) fn append(
+    pub(in crate::history) fn append(
         &mut self,
         entries: &[RecordToAppend],
     ) -> Result<Arc<HistoryRecordBlock>, HistoryError> {
@@ -285,7 +284,7 @@ impl HistorySegmentWriter {
         let offset = segment.read_lock_extent().bytes;
         file.write_all_at(&bytes, offset).map_err(HistoryError::io("write", &segment.path))?;
         segment.update_extent(|extent| {
-            extent.locations.push(HistoryBlockLocation { first: first.index, offset });
+            extent.locations.push(BlockLocation { first: first.index, offset });
             extent.bytes = offset + bytes.len() as u64;
             (extent.last, extent.head) = (last.index, last.this);
         });
@@ -323,7 +322,7 @@ impl HistorySegmentWriter {
             .open(&path)
             .map_err(HistoryError::io("create", &path))?;
         sync_folder(&folder)?;
-        let extent = HistorySegmentMetadata {
+        let extent = SegmentMetadata {
             previous: entry.previous,
             last: entry.index - 1,
             head: entry.previous,
@@ -331,7 +330,7 @@ impl HistorySegmentWriter {
             locations: Vec::new(),
             sealed: None,
         };
-        let segment = Arc::new(HistorySegment::new(&folder, entry.index, extent));
+        let segment = Arc::new(Segment::new(&folder, entry.index, extent));
         self.segment_set.update(|list| list.push(Arc::clone(&segment)), false);
         self.durable_to = 0;
         self.open = Some((segment, file));
@@ -342,7 +341,7 @@ impl HistorySegmentWriter {
     ///
     /// # Errors
     /// An I/O error. The segment must then not be reported as durable.
-    pub(super) fn sync(&mut self) -> Result<(), HistoryError> {
+    pub(in crate::history) fn sync(&mut self) -> Result<(), HistoryError> {
         if let Some((segment, file)) = &self.open {
             let bytes = segment.read_lock_extent().bytes;
             if self.durable_to < bytes {
@@ -355,8 +354,8 @@ impl HistorySegmentWriter {
 
     /// Syncs and closes the open segment if it is full, so that it can be sealed. Returns whether
     /// it was closed.
-    pub(super) fn close_if_full(&mut self) -> Result<bool, HistoryError> {
-        let full = |(segment, _): &(Arc<HistorySegment>, File)| {
+    pub(in crate::history) fn close_if_full(&mut self) -> Result<bool, HistoryError> {
+        let full = |(segment, _): &(Arc<Segment>, File)| {
             segment.read_lock_extent().bytes >= self.segment_bytes
         };
         if !self.open.as_ref().is_some_and(full) {
@@ -368,12 +367,12 @@ impl HistorySegmentWriter {
     }
 
     /// The size of the open segment in bytes.
-    pub(super) fn open_segment_size(&self) -> u64 {
+    pub(in crate::history) fn open_segment_size(&self) -> u64 {
         self.open.as_ref().map_or(0, |(segment, _)| segment.read_lock_extent().bytes)
     }
 
     /// The first record that no index file covers.
-    pub(super) fn first_unsealed_record(&self) -> u64 {
+    pub(in crate::history) fn first_unsealed_record(&self) -> u64 {
         let segments = self.segment_set.segments();
         let unsealed = segments.iter().find(|segment| segment.index_file_if_sealed().is_none());
         let next = || segments.last().map_or(0, |segment| segment.last_index() + 1);
@@ -381,7 +380,7 @@ impl HistorySegmentWriter {
     }
 
     /// The segments that no longer grow and are not sealed, oldest first.
-    pub(super) fn segments_to_seal(&self) -> Vec<Arc<HistorySegment>> {
+    pub(in crate::history) fn segments_to_seal(&self) -> Vec<Arc<Segment>> {
         let open = self.open.as_ref().map(|(segment, _)| segment.first);
         let mut segments = self.segment_set.segments();
         segments.retain(|own| Some(own.first) != open && own.index_file_if_sealed().is_none());
@@ -393,7 +392,7 @@ fn open_writable(path: &Path) -> Result<File, HistoryError> {
     OpenOptions::new().read(true).write(true).open(path).map_err(HistoryError::io("open", path))
 }
 
-pub(super) fn remove_if_exists(path: &Path) -> Result<(), HistoryError> {
+pub(in crate::history) fn remove_if_exists(path: &Path) -> Result<(), HistoryError> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(HistoryError::io("remove", path)(error))
@@ -406,19 +405,19 @@ pub(super) fn remove_if_exists(path: &Path) -> Result<(), HistoryError> {
 /// files.
 fn load_segments(
     folder: &Path,
-    opened: &mut HistoryOpenReport,
-) -> Result<Vec<Arc<HistorySegment>>, HistoryError> {
+    opened: &mut OpenReport,
+) -> Result<Vec<Arc<Segment>>, HistoryError> {
     remove_temp_files(folder)?;
     let files = list_segment_first_indexes(folder)?;
     retention::remove_orphan_index_files(folder, &list_folder(folder)?, &files)?;
-    let mut segments: Vec<Arc<HistorySegment>> = Vec::with_capacity(files.len());
+    let mut segments: Vec<Arc<Segment>> = Vec::with_capacity(files.len());
     for (nth, first) in files.iter().enumerate() {
         let tail = nth + 1 == files.len();
         let path = segment_path(folder, *first);
         let bytes = fs::metadata(&path).map_err(HistoryError::io("read", &path))?.len();
-        let sealed = HistorySegmentIndexFile::open(&index_path(folder, *first), bytes)?;
+        let sealed = IndexFile::open(&index_path(folder, *first), bytes)?;
         let extent = match sealed {
-            Some(sealed) => HistorySegmentMetadata {
+            Some(sealed) => SegmentMetadata {
                 previous: sealed.footer.previous,
                 last: sealed.footer.last,
                 head: sealed.footer.head,
@@ -437,7 +436,7 @@ fn load_segments(
             continue;
         }
         opened.unindexed += usize::from(!tail && extent.sealed.is_none());
-        segments.push(Arc::new(HistorySegment::new(folder, *first, extent)));
+        segments.push(Arc::new(Segment::new(folder, *first, extent)));
     }
     Ok(segments)
 }
@@ -446,9 +445,9 @@ fn scan_and_repair_segment(
     path: &Path,
     first: u64,
     tail: bool,
-    opened: &mut HistoryOpenReport,
-) -> Result<HistorySegmentMetadata, HistoryError> {
-    let scan = segment_scan::scan_segment(path, first, tail)?;
+    opened: &mut OpenReport,
+) -> Result<SegmentMetadata, HistoryError> {
+    let scan = scan::scan_segment(path, first, tail)?;
     if scan.torn > 0 {
         opened.torn_bytes = scan.torn;
         let file = open_writable(path)?;
@@ -456,7 +455,7 @@ fn scan_and_repair_segment(
             .and_then(|()| file.sync_all())
             .map_err(HistoryError::io("cut", path))?;
     }
-    Ok(HistorySegmentMetadata {
+    Ok(SegmentMetadata {
         previous: scan.previous,
         last: scan.last,
         head: scan.head,
@@ -467,7 +466,9 @@ fn scan_and_repair_segment(
 }
 
 /// Returns the index of the first record of each segment file in the directory, sorted.
-pub(super) fn list_segment_first_indexes(folder: &Path) -> Result<Vec<u64>, HistoryError> {
+pub(in crate::history) fn list_segment_first_indexes(
+    folder: &Path,
+) -> Result<Vec<u64>, HistoryError> {
     let mut firsts = Vec::new();
     for path in list_folder(folder)? {
         let first = path.file_stem().and_then(|stem| stem.to_str()?.parse::<u64>().ok());
@@ -479,7 +480,7 @@ pub(super) fn list_segment_first_indexes(folder: &Path) -> Result<Vec<u64>, Hist
     Ok(firsts)
 }
 
-pub(super) fn list_folder(folder: &Path) -> Result<Vec<PathBuf>, HistoryError> {
+pub(in crate::history) fn list_folder(folder: &Path) -> Result<Vec<PathBuf>, HistoryError> {
     let entries = fs::read_dir(folder).map_err(HistoryError::io("list", folder))?;
     let paths = entries.map(|entry| entry.map(|entry| entry.path()));
     paths.collect::<Result<_, _>>().map_err(HistoryError::io("list", folder))
