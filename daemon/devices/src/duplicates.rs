@@ -1,6 +1,6 @@
 //! Finds machines that are registered under several names, from what `device_trust` has stored.
 
-use crate::device_config::is_placeholder_serial;
+use crate::config::is_placeholder_serial;
 use std::collections::BTreeMap;
 use tiebeam_core::ConfigTree;
 use tiebeam_core::config::tree::TreeNode;

@@ -1,6 +1,6 @@
 //! A BMC's event log, in one form for Redfish and IPMI.
 
-use crate::check_result::{sanitize_line, sanitized_string};
+use crate::check::{sanitize_line, sanitized_string};
 use crate::firmware::bmc_inventory::resource_id;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

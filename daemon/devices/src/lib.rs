@@ -12,17 +12,13 @@
 //!
 //! This crate does no I/O. It runs on the request path, so it returns errors and never panics.
 
-pub mod check_condition;
-pub mod check_kind;
-pub mod check_result;
-pub mod device_config;
-pub mod device_hold;
-pub mod device_liveness;
-pub mod device_selector;
-pub mod device_status_report;
+pub mod check;
+pub mod config;
 pub mod duplicates;
 pub mod event_log;
 pub mod firmware;
+pub mod hold;
+pub mod liveness;
 pub mod network_address;
 pub mod pdu;
 mod pdu_outlet_lookup;
@@ -35,9 +31,11 @@ pub mod registry;
 mod registry_validation;
 pub mod remediation_advice;
 pub mod restart_detection;
+pub mod selector;
 pub mod signs_of_life;
 pub mod site_program;
 pub mod slurm_node_state;
+pub mod status_report;
 pub mod vcenter;
 
 pub use tiebeam_inventory::{self as inventory, hostlist};

@@ -1,10 +1,10 @@
 //! Finds the PDU outlets that power a device, and whether other devices share them.
 
-use crate::device_config::Device;
-use crate::device_selector::json_array_strings;
+use crate::config::Device;
 use crate::network_address::ValidatedNetworkAddress;
 use crate::pdu::ResolvedPduOutlet;
 use crate::registry::{DeviceRegistry, find_entry};
+use crate::selector::json_array_strings;
 use std::collections::BTreeMap;
 use tiebeam_proto::RpcError;
 

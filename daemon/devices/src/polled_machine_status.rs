@@ -1,25 +1,25 @@
 //! A machine's status from one poll. Jobs store the status in the log, so the fields must stay
 //! backward compatible.
 
-use crate::check_kind::DeviceCheckKind;
-use crate::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
-use crate::device_liveness::DeviceLivenessState;
+use crate::check::kind::CheckKind;
+use crate::check::{Failure, FailureKind};
+use crate::liveness::Liveness;
 use crate::probe_protocol::DeviceCheckReport;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// The device checks from which a machine's status is derived.
-pub const CHECKS: [DeviceCheckKind; 4] =
-    [DeviceCheckKind::State, DeviceCheckKind::Power, DeviceCheckKind::Ssh, DeviceCheckKind::Boot];
+pub const CHECKS: [CheckKind; 4] =
+    [CheckKind::State, CheckKind::Power, CheckKind::Ssh, CheckKind::Boot];
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MachinePowerAndBootStatus {
     /// The device's state; `None` if no node could poll it.
-    pub state: Option<DeviceLivenessState>,
+    pub state: Option<Liveness>,
     /// The power state that the BMC reports.
-    pub power: Result<String, DeviceCheckFailure>,
+    pub power: Result<String, Failure>,
     /// Whether ssh worked.
-    pub login: Result<(), DeviceCheckFailure>,
+    pub login: Result<(), Failure>,
     /// The boot id.
     pub boot: Option<String>,
 }
@@ -27,32 +27,30 @@ pub struct MachinePowerAndBootStatus {
 impl MachinePowerAndBootStatus {
     /// Builds the status from a report's results for [`CHECKS`].
     pub fn from_report(report: &DeviceCheckReport) -> MachinePowerAndBootStatus {
-        let text =
-            |check: DeviceCheckKind, part: &str| match report.cells.get(&check) {
-                Some(Ok(Value::String(text))) if !text.is_empty() => Ok(text.clone()),
-                Some(Err(failure)) => Err(failure.clone()),
-                _ => Err(DeviceCheckFailureKind::Skipped
-                    .into_failure(format!("the device has no {part}"))),
-            };
+        let text = |check: CheckKind, part: &str| match report.cells.get(&check) {
+            Some(Ok(Value::String(text))) if !text.is_empty() => Ok(text.clone()),
+            Some(Err(failure)) => Err(failure.clone()),
+            _ => Err(FailureKind::Skipped.into_failure(format!("the device has no {part}"))),
+        };
         // If the poll timed out, the check `State` has failed and `report.state` holds only the
         // last known state. Discard that stale state.
-        let is_fresh = !matches!(report.cells.get(&DeviceCheckKind::State), Some(Err(_)));
+        let is_fresh = !matches!(report.cells.get(&CheckKind::State), Some(Err(_)));
         MachinePowerAndBootStatus {
             state: report.state.filter(|_| is_fresh),
-            power: text(DeviceCheckKind::Power, "BMC"),
-            login: text(DeviceCheckKind::Ssh, "ssh").map(drop),
-            boot: text(DeviceCheckKind::Boot, "ssh").ok(),
+            power: text(CheckKind::Power, "BMC"),
+            login: text(CheckKind::Ssh, "ssh").map(drop),
+            boot: text(CheckKind::Boot, "ssh").ok(),
         }
     }
 
     /// Whether the state is up.
     pub fn is_up(&self) -> bool {
-        self.state == Some(DeviceLivenessState::Up)
+        self.state == Some(Liveness::Up)
     }
 
     /// Whether the machine itself responds to any check, as opposed to its BMC.
     pub fn is_responsive(&self) -> bool {
-        matches!(self.state, Some(DeviceLivenessState::Up | DeviceLivenessState::Partly))
+        matches!(self.state, Some(Liveness::Up | Liveness::Partly))
     }
 
     /// Whether the BMC reports this power state.
@@ -62,14 +60,14 @@ impl MachinePowerAndBootStatus {
 
     /// Whether sshd runs with a host key other than the pinned one.
     pub fn has_new_host_key(&self) -> bool {
-        self.login.as_ref().is_err_and(|failure| failure.fault == DeviceCheckFailureKind::Changed)
+        self.login.as_ref().is_err_and(|failure| failure.fault == FailureKind::Changed)
     }
 
     /// Whether sshd runs but the login or host key is rejected. A restart cannot fix that.
     pub fn is_ssh_login_or_key_rejected(&self) -> bool {
         self.login.as_ref().is_err_and(|failure| match failure.fault {
-            DeviceCheckFailureKind::Refused => !failure.is_closed(),
-            fault => fault == DeviceCheckFailureKind::Changed,
+            FailureKind::Refused => !failure.is_closed(),
+            fault => fault == FailureKind::Changed,
         })
     }
 }

@@ -5,7 +5,7 @@
 //! therefore be omitted when it has its default value. Otherwise a job that an older version
 //! started would find a different digest, and end as indeterminate.
 
-use crate::device_config::DeviceConnectionTarget;
+use crate::config::Target;
 use crate::firmware::image::FirmwareImageFileInfo;
 use crate::pdu::ResolvedPduOutlet;
 use crate::probe_protocol::{DeviceCredentials, SiteProgramExecPermission};
@@ -33,7 +33,7 @@ const SEND_WINDOW_S: u64 = 30;
 /// One request to a device, with everything that the probe needs for it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PreparedDeviceRequest {
-    pub target: DeviceConnectionTarget,
+    pub target: Target,
     /// The credentials needed to send the request.
     pub logins: DeviceCredentials,
     pub to: DeviceActionRequest,
@@ -236,10 +236,7 @@ impl DeviceActionRequest {
     }
 
     /// The names of the credentials needed to send this request.
-    pub fn required_credential_names<'a>(
-        &'a self,
-        target: &'a DeviceConnectionTarget,
-    ) -> Vec<&'a String> {
+    pub fn required_credential_names<'a>(&'a self, target: &'a Target) -> Vec<&'a String> {
         let of_ssh = target.ssh.iter().flat_map(|ssh| &ssh.credential);
         match self {
             DeviceActionRequest::Cycle { feeds, .. } | DeviceActionRequest::Feed(feeds)

@@ -3,12 +3,12 @@
 //! These types are sent as JSON between nodes of different versions, and to a probe binary that may
 //! be newer than the daemon. Fields may therefore only be added, each with a default.
 
-use crate::check_kind::DeviceCheckKind;
-use crate::check_result::{DeviceCheckFailure, DeviceCheckResult};
-use crate::device_config::{DeviceConnectionTarget, DeviceTrustPins, HardwareIdentity};
-use crate::device_liveness::DeviceLivenessState;
+use crate::check::kind::CheckKind;
+use crate::check::{CheckResult, Failure};
+use crate::config::{HardwareIdentity, Pins, Target};
 use crate::event_log::{self, EventLog};
 use crate::firmware::bmc_inventory::{BmcFirmwareInventory, FirmwarePollDepth};
+use crate::liveness::Liveness;
 use crate::site_program::SiteDefinedDeviceProgram;
 use crate::vcenter::VcenterHost;
 use serde::{Deserialize, Serialize};
@@ -58,7 +58,7 @@ pub type DeviceCredentials = BTreeMap<String, DeviceCredential>;
 pub struct DevicePollRequest {
     pub question: DeviceProbeOperation,
     /// The devices, each with its checks.
-    pub targets: Vec<(DeviceConnectionTarget, Vec<DeviceCheckKind>)>,
+    pub targets: Vec<(Target, Vec<CheckKind>)>,
     /// The credentials that the devices and programs refer to.
     pub logins: DeviceCredentials,
     /// The administrator's own programs that the checks run.
@@ -127,19 +127,19 @@ pub struct ProbeRequestEnvelope {
 }
 
 /// The reports by device name, or the failure of the entire probe request.
-pub type DevicePollResult = Result<BTreeMap<String, DeviceCheckReport>, DeviceCheckFailure>;
+pub type DevicePollResult = Result<BTreeMap<String, DeviceCheckReport>, Failure>;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct DeviceCheckReport {
     /// The result of each check.
-    pub cells: BTreeMap<DeviceCheckKind, DeviceCheckResult>,
+    pub cells: BTreeMap<CheckKind, CheckResult>,
     /// Additional keys for the device's row in the table.
     pub details: Map<String, Value>,
     /// The state, if the check `state` was asked for.
-    pub state: Option<DeviceLivenessState>,
+    pub state: Option<Liveness>,
     /// The public keys that the device presented.
-    pub pins: DeviceTrustPins,
+    pub pins: Pins,
     /// The device's machine as its BMC describes it. A discovery scan lists every machine that the
     /// BMC manages.
     pub systems: Vec<BmcComputerSystem>,
@@ -160,24 +160,21 @@ pub struct DeviceCheckReport {
 
 impl DeviceCheckReport {
     /// The report for a device that no node could poll. Every check has the same failure.
-    pub fn with_all_checks_failed(
-        checks: &[DeviceCheckKind],
-        failure: &DeviceCheckFailure,
-    ) -> DeviceCheckReport {
+    pub fn with_all_checks_failed(checks: &[CheckKind], failure: &Failure) -> DeviceCheckReport {
         DeviceCheckReport {
             cells: checks.iter().map(|check| (check.clone(), Err(failure.clone()))).collect(),
-            state: checks.contains(&DeviceCheckKind::State).then_some(DeviceLivenessState::Unknown),
+            state: checks.contains(&CheckKind::State).then_some(Liveness::Unknown),
             ..DeviceCheckReport::default()
         }
     }
 
     /// The failures of checks that gave no value.
-    pub fn failures(&self) -> impl Iterator<Item = &DeviceCheckFailure> {
+    pub fn failures(&self) -> impl Iterator<Item = &Failure> {
         self.cells.values().filter_map(|cell| cell.as_ref().err())
     }
 
     /// The value of a check; null if there is none.
-    pub fn value_of_check(&self, check: &DeviceCheckKind) -> &Value {
+    pub fn value_of_check(&self, check: &CheckKind) -> &Value {
         self.cells.get(check).and_then(|cell| cell.as_ref().ok()).unwrap_or(&Value::Null)
     }
 }
@@ -212,7 +209,7 @@ pub struct BmcComputerSystem {
     pub has_told_tasks: bool,
     /// The reason why the list of tasks could not be read.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub tasks_failure: Option<DeviceCheckFailure>,
+    pub tasks_failure: Option<Failure>,
     /// The vendor's model number, in hex. Only [`DeviceProbeOperation::Firmware`] sets `system_id`,
     /// `alias` and `models_share_ids`.
     #[serde(skip_serializing_if = "Option::is_none")]

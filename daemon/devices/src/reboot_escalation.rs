@@ -1,6 +1,6 @@
 //! Restart escalation: maps each step, from gentle to hard, to a request that the machine supports.
 
-use crate::device_config::Device;
+use crate::config::Device;
 use crate::pdu::ResolvedPduOutlet;
 use crate::polled_machine_status::MachinePowerAndBootStatus;
 use crate::probe_action_request::{BmcPowerAction, DeviceActionRequest};

@@ -3,8 +3,9 @@
 //! A job reads a [`DeviceRegistry`], edits its copy, validates the result with
 //! [`DeviceRegistry::validate`], and writes the difference.
 
-use crate::check_kind::{self, DeviceCheckKind};
-use crate::device_config::{Device, DeviceConfigEntry, deserialize_fields};
+use crate::check;
+use crate::check::kind::CheckKind;
+use crate::config::{Device, DeviceEntry, deserialize_fields};
 use crate::firmware::image_store_protocol::RemoteVolumeConfig;
 use crate::probe_protocol::{DeviceCredential, DeviceCredentials};
 use crate::site_program::SiteDefinedDeviceProgram;
@@ -135,10 +136,8 @@ impl DeviceRegistry {
         let profile = profile.map(|name| find_entry(&self.profiles, ("profile", "profile"), name));
         let layers = [self.profiles.get(DEFAULT_PROFILE), profile.transpose()?, Some(own)];
         let merge = |below, layer| merge_patch(Some(below), layer);
-        deserialize_fields::<DeviceConfigEntry>(
-            &layers.into_iter().flatten().fold(json!({}), merge),
-        )?
-        .into_device(name)
+        deserialize_fields::<DeviceEntry>(&layers.into_iter().flatten().fold(json!({}), merge))?
+            .into_device(name)
     }
 
     /// A hash of the settings that decide which machine an action on this device reaches.
@@ -182,12 +181,12 @@ impl DeviceRegistry {
     ///
     /// # Errors
     /// The name is neither built in nor a program's.
-    pub fn resolve_check(&self, field: &str, name: &str) -> Result<DeviceCheckKind, RpcError> {
-        let check = DeviceCheckKind::from_name(name);
-        if matches!(check, DeviceCheckKind::Program(_))
+    pub fn resolve_check(&self, field: &str, name: &str) -> Result<CheckKind, RpcError> {
+        let check = CheckKind::from_name(name);
+        if matches!(check, CheckKind::Program(_))
             && !self.program_names(false).any(|own| own == name)
         {
-            let built_in = check_kind::SIMPLE_CHECKS.map(|(name, _)| name).into_iter();
+            let built_in = check::kind::SIMPLE_CHECKS.map(|(name, _)| name).into_iter();
             let known = built_in.chain(["port:N", "df:/PATH", "mount:/PATH"]);
             let own = self.program_names(false);
             return Err(RpcError::no_such(field, "check", name, known.chain(own)));

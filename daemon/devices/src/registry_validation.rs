@@ -1,9 +1,7 @@
 //! Validates the rules that span several entries of the device registry.
 
-use crate::check_kind::DeviceCheckKind;
-use crate::device_config::{
-    BmcProtocol, Device, DeviceConfigEntry, OWN_FIELDS, check_name, deserialize_fields,
-};
+use crate::check::kind::CheckKind;
+use crate::config::{BmcProtocol, Device, DeviceEntry, OWN_FIELDS, check_name, deserialize_fields};
 use crate::pdu::PduConfig;
 use crate::reboot_escalation_step::RebootEscalationStep;
 use crate::registry::{DeviceRegistry, find_entry};
@@ -85,7 +83,7 @@ impl DeviceRegistry {
     }
 
     fn validate_site_program(&self, name: &str, fields: &Value) -> Result<(), RpcError> {
-        let is_built_in = !matches!(DeviceCheckKind::from_name(name), DeviceCheckKind::Program(_));
+        let is_built_in = !matches!(CheckKind::from_name(name), CheckKind::Program(_));
         if is_built_in || RESERVED_NAMES.contains(&name) || name.contains('.') {
             return Err(RpcError::invalid("name", "take a name without `.` that no column has"));
         }
@@ -101,7 +99,7 @@ impl DeviceRegistry {
         }
     }
 
-    fn validate_device_entry(&self, entry: &DeviceConfigEntry) -> Result<(), RpcError> {
+    fn validate_device_entry(&self, entry: &DeviceEntry) -> Result<(), RpcError> {
         entry.validate()?;
         entry.host.iter().try_for_each(|host| self.resolve_vcenter_host(host).map(drop))?;
         entry.ladder.iter().try_for_each(|rungs| self.validate_escalation_steps(rungs))?;

@@ -1,8 +1,8 @@
 //! Advice rules, which suggest an action for a device's status, and their success counts.
 
-use crate::device_config::deserialize_fields;
-use crate::device_status_report::DeviceStatusRowFilter;
+use crate::config::deserialize_fields;
 use crate::registry::DeviceRegistry;
+use crate::status_report::RowFilter;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use tiebeam_core::device_action_state::{DAY_US, PastDeviceAction};
@@ -26,7 +26,7 @@ pub struct DeviceStatusRemediationRule {
     /// The parsed form of the rule's field `when`: the conditions that a device's status must meet
     /// for the rule to apply.
     #[serde(skip)]
-    pub filter: DeviceStatusRowFilter,
+    pub filter: RowFilter,
 }
 
 impl DeviceStatusRemediationRule {
@@ -49,7 +49,7 @@ impl DeviceStatusRemediationRule {
         if let Some(program) = rule.with.get("program").and_then(Value::as_str) {
             registry.find_device_action_program("with", program)?;
         }
-        let filter = DeviceStatusRowFilter::parse(registry, "when", &fields["when"])?;
+        let filter = RowFilter::parse(registry, "when", &fields["when"])?;
         Ok(DeviceStatusRemediationRule { name: name.to_owned(), filter, ..rule })
     }
 

@@ -1,6 +1,6 @@
 //! Detects a restart from polls alone: the machine was down, and then up again.
 
-use crate::device_config::Device;
+use crate::config::Device;
 use crate::polled_machine_status::MachinePowerAndBootStatus;
 use serde::{Deserialize, Serialize};
 
@@ -130,8 +130,8 @@ impl<'a> DeviceRestartTracker<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::check_result::DeviceCheckFailureKind;
-    use crate::device_config::{DeviceConfigEntry, deserialize_fields};
+    use crate::check::FailureKind;
+    use crate::config::{DeviceEntry, deserialize_fields};
     use serde_json::json;
 
     /// Parses a status from `state power boot`, with `-` for an unknown value.
@@ -139,15 +139,14 @@ mod tests {
         let mut words = words.split(' ').map(|word| Some(word.to_owned()).filter(|w| w != "-"));
         let mut next = || words.next().flatten();
         let state = serde_json::from_value(json!(next())).unwrap();
-        let power = next().ok_or(DeviceCheckFailureKind::Silent.into_failure(""));
+        let power = next().ok_or(FailureKind::Silent.into_failure(""));
         MachinePowerAndBootStatus { state, power, login: Ok(()), boot: next() }
     }
 
     /// The outcome for polls that are 5 s apart. The first poll precedes the request.
     fn outcome_of(checks: &[&str], polls: &str) -> Option<DeviceRestartOutcome> {
         let fields = json!({"checks": checks, "down_s": 15, "up_s": 25});
-        let device =
-            deserialize_fields::<DeviceConfigEntry>(&fields).unwrap().into_device("n1").unwrap();
+        let device = deserialize_fields::<DeviceEntry>(&fields).unwrap().into_device("n1").unwrap();
         let polls: Vec<MachinePowerAndBootStatus> = polls.split(", ").map(parse_status).collect();
         let mut watch = DeviceRestartTracker::new(&device, &polls[0]);
         polls[1..].iter().zip(1..).find_map(|(seen, nth)| watch.process_poll(seen, 5 * nth))

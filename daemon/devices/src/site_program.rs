@@ -1,6 +1,6 @@
 //! Site-defined programs that run as checks or actions, and the parsing of their output.
 
-use crate::check_result::{self, DeviceCheckFailureKind, DeviceCheckResult};
+use crate::check::{self, CheckResult, FailureKind};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Number, Value};
 use tiebeam_proto::RpcError;
@@ -56,7 +56,7 @@ pub enum SiteProgramOutputFormat {
 }
 
 /// A program's result, and additional values by name.
-pub type SiteProgramCheckResult = (DeviceCheckResult, Map<String, Value>);
+pub type SiteProgramCheckResult = (CheckResult, Map<String, Value>);
 
 impl SiteDefinedDeviceProgram {
     /// The timeout in seconds. Checks default to 10, which Nagios plug-ins expect.
@@ -99,36 +99,33 @@ impl SiteProgramOutputFormat {
         let first = output.lines().next().unwrap_or_default();
         let message = first.split('|').next().filter(|text| !text.is_empty()).unwrap_or(errors);
         let unreadable =
-            |form: &str| DeviceCheckFailureKind::Failed.into_failure(format!("no {form}: {first}"));
+            |form: &str| FailureKind::Failed.into_failure(format!("no {form}: {first}"));
         let cell = match (self, status) {
-            (SiteProgramOutputFormat::Nagios, Some(0)) => check_result::ok_check_result(),
+            (SiteProgramOutputFormat::Nagios, Some(0)) => check::ok_check_result(),
             (SiteProgramOutputFormat::Nagios, Some(1)) => {
-                Err(DeviceCheckFailureKind::Bad.into_failure(format!("warning: {message}")))
+                Err(FailureKind::Bad.into_failure(format!("warning: {message}")))
             }
             (SiteProgramOutputFormat::Nagios, Some(2)) => {
-                Err(DeviceCheckFailureKind::Bad.into_failure(format!("critical: {message}")))
+                Err(FailureKind::Bad.into_failure(format!("critical: {message}")))
             }
-            (SiteProgramOutputFormat::Text, Some(0)) => {
-                Ok(check_result::sanitize_line(first).into())
-            }
+            (SiteProgramOutputFormat::Text, Some(0)) => Ok(check::sanitize_line(first).into()),
             (SiteProgramOutputFormat::Number, Some(0)) => {
                 parse_number(first).ok_or_else(|| unreadable("number"))
             }
             (SiteProgramOutputFormat::Json, Some(0)) => match serde_json::from_str(output) {
                 Ok(Value::Object(members)) => {
                     let flat = members.iter().map(|(key, value)| {
-                        (check_result::sanitize_line(key), to_sanitized_scalar(value))
+                        (check::sanitize_line(key), to_sanitized_scalar(value))
                     });
-                    return (check_result::ok_check_result(), flat.take(DETAILS_MAX).collect());
+                    return (check::ok_check_result(), flat.take(DETAILS_MAX).collect());
                 }
                 Ok(value) => Ok(to_sanitized_scalar(&value)),
                 Err(_) => Err(unreadable("JSON")),
             },
-            (_, Some(status)) => Err(DeviceCheckFailureKind::Failed
-                .into_failure(format!("exit status {status}: {message}"))),
-            (_, None) => {
-                Err(DeviceCheckFailureKind::Failed.into_failure("a signal ended the program"))
+            (_, Some(status)) => {
+                Err(FailureKind::Failed.into_failure(format!("exit status {status}: {message}")))
             }
+            (_, None) => Err(FailureKind::Failed.into_failure("a signal ended the program")),
         };
         (
             cell,
@@ -152,8 +149,8 @@ fn to_sanitized_scalar(value: &Value) -> Value {
     match value {
         Value::Null | Value::Bool(_) => value.clone(),
         Value::Number(given) => parse_number(&given.to_string()).into(),
-        Value::String(text) => check_result::sanitize_line(text).into(),
-        nested => check_result::sanitize_line(&nested.to_string()).into(),
+        Value::String(text) => check::sanitize_line(text).into(),
+        nested => check::sanitize_line(&nested.to_string()).into(),
     }
 }
 
@@ -172,7 +169,7 @@ fn parse_nagios_perfdata(output: &str) -> Map<String, Value> {
     let read = |item: &str| {
         let (label, value) = item.rsplit_once('=')?;
         let value = value.split(';').next()?.trim_end_matches(|c: char| !c.is_ascii_digit());
-        Some((check_result::sanitize_line(label.trim_matches('\'')), parse_number(value)?))
+        Some((check::sanitize_line(label.trim_matches('\'')), parse_number(value)?))
     };
     items.filter_map(read).take(DETAILS_MAX).collect()
 }
@@ -186,7 +183,7 @@ mod tests {
     fn a_plug_in_is_read_by_status_line_and_performance_data() {
         let output = "DISK low | '/my disk'=2643MB;5;6 x=U\nmore text\n| time=0.25s\nn=-3%";
         let (cell, details) = SiteProgramOutputFormat::Nagios.parse_output(Some(1), output, "");
-        assert_eq!(cell, Err(DeviceCheckFailureKind::Bad.into_failure("warning: DISK low")));
+        assert_eq!(cell, Err(FailureKind::Bad.into_failure("warning: DISK low")));
         assert_eq!(json!(details), json!({"/my disk": 2643, "time": 0.25, "n": -3}));
     }
 
@@ -201,7 +198,7 @@ mod tests {
         ] {
             assert_eq!(
                 form.parse_output(status, output, "").0.unwrap_err().fault,
-                DeviceCheckFailureKind::Failed
+                FailureKind::Failed
             );
         }
         assert_eq!(

@@ -1,9 +1,6 @@
 //! A vCenter, and the devices that are its hosts.
 
-use crate::device_config::{
-    BmcConnectionSettings, Device, DeviceConfigEntry, DeviceConnectionTarget, DeviceTrustPins,
-    HardwareIdentity,
-};
+use crate::config::{BmcSettings, Device, DeviceEntry, HardwareIdentity, Pins, Target};
 use crate::network_address::ValidatedNetworkAddress;
 use crate::registry::{DeviceRegistry, find_entry};
 use serde::{Deserialize, Serialize};
@@ -69,16 +66,10 @@ impl DeviceRegistry {
             .map_err(|why| RpcError::invalid("address", why))?;
         let address = address.with_default_port(Some(443));
         let credential = Some(credential);
-        let bmc =
-            Some(BmcConnectionSettings { address, credential, ..BmcConnectionSettings::default() });
-        let pins = DeviceTrustPins { bmc: pin, ..DeviceTrustPins::default() };
-        let target = DeviceConnectionTarget {
-            name: name.to_owned(),
-            bmc,
-            pins,
-            ..DeviceConnectionTarget::default()
-        };
-        Ok(Device { entry: DeviceConfigEntry::default(), target })
+        let bmc = Some(BmcSettings { address, credential, ..BmcSettings::default() });
+        let pins = Pins { bmc: pin, ..Pins::default() };
+        let target = Target { name: name.to_owned(), bmc, pins, ..Target::default() };
+        Ok(Device { entry: DeviceEntry::default(), target })
     }
 
     /// Resolves a device's field `host` into the vCenter and the host's name.

@@ -3,7 +3,7 @@
 
 use rustix::time::{ClockId, clock_gettime};
 use std::time::Duration;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::check::{Failure, FailureKind};
 
 /// The environment variable that holds the deadline, in milliseconds since the machine booted.
 pub const DEADLINE_VAR: &str = "TIEBEAM_ACT_UNTIL_MS";
@@ -14,12 +14,12 @@ pub fn time_since_boot() -> Duration {
 }
 
 /// Fails unless more than `needed_s` seconds remain. Call it immediately before each request.
-pub(crate) fn ensure_time_left(needed_s: u64) -> Result<(), DeviceCheckFailure> {
+pub(crate) fn ensure_time_left(needed_s: u64) -> Result<(), Failure> {
     let Ok(end) = std::env::var(DEADLINE_VAR) else { return Ok(()) };
     match time_since_boot() + Duration::from_secs(needed_s)
         < Duration::from_millis(end.parse().unwrap_or(0))
     {
         true => Ok(()),
-        false => Err(DeviceCheckFailureKind::Late.into_failure("the request's time is over")),
+        false => Err(FailureKind::Late.into_failure("the request's time is over")),
     }
 }

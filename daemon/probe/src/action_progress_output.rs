@@ -2,10 +2,10 @@
 //! reads it.
 
 use std::io::Write;
-use tiebeam_devices::check_result::DeviceCheckFailure;
+use tiebeam_devices::check::Failure;
 
 /// Whether a device action completed fully. An error means that nothing was sent to the device.
-pub type DeviceActionCompletedResult = Result<bool, DeviceCheckFailure>;
+pub type DeviceActionCompletedResult = Result<bool, Failure>;
 
 /// Prints a progress line to standard output for the job to read. Write errors are ignored, so that
 /// a closed pipe cannot abort a power cycle halfway.

@@ -8,7 +8,7 @@ use crate::subprocess::SubprocessOutput;
 use crate::{action_deadline, site_program, slurm, ssh, vcenter};
 use std::collections::BTreeMap;
 use std::process::ExitCode;
-use tiebeam_devices::check_result::{self, DeviceCheckFailureKind};
+use tiebeam_devices::check::{self, FailureKind};
 use tiebeam_devices::probe_action_request::{
     BMC_RESPONSE_S, DeviceActionRequest, INCOMPLETE, NOT_SENT, PreparedDeviceRequest,
 };
@@ -29,8 +29,7 @@ pub async fn main() -> ExitCode {
 async fn execute_request() -> DeviceActionCompletedResult {
     let input = std::io::read_to_string(std::io::stdin()).unwrap_or_default();
     // Discard the parse error, because it might quote a secret.
-    let unreadable =
-        |_| DeviceCheckFailureKind::Failed.into_failure("this version cannot read the action");
+    let unreadable = |_| FailureKind::Failed.into_failure("this version cannot read the action");
     let act: PreparedDeviceRequest = serde_json::from_str(&input).map_err(unreadable)?;
     match &act.to {
         DeviceActionRequest::Power(to) => {
@@ -83,7 +82,7 @@ async fn reboot_via_ssh(
     action_deadline::ensure_time_left(ssh::LOGIN_TIMEOUT.as_secs())?;
     match ssh::run_script(target, logins, &format!("exec {line}"), ssh::LOGIN_TIMEOUT).await {
         Ok(SubprocessOutput { errors, .. }) => {
-            print_progress(check_result::sanitize_line(&format!("sent {line} {errors}")))
+            print_progress(check::sanitize_line(&format!("sent {line} {errors}")))
         }
         // The reboot command may have run although the ssh login appears to have failed.
         // `run_script` recognizes a successful login by a marker line that the script prints first.
@@ -100,7 +99,7 @@ async fn run_site_program(
 ) -> DeviceActionCompletedResult {
     let grant =
         act.grant.clone().unwrap_or(Err("the node does not allow any program to run".to_owned()));
-    let grant = grant.map_err(|why| DeviceCheckFailureKind::Refused.into_failure(why))?;
+    let grant = grant.map_err(|why| FailureKind::Refused.into_failure(why))?;
     action_deadline::ensure_time_left(program.effective_timeout_s())?;
     let ended =
         site_program::run_site_program((program, &grant), &act.target, &act.logins, words).await?;

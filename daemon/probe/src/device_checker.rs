@@ -11,24 +11,20 @@ use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::time::Instant;
-use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::{
-    self, DeviceCheckFailure, DeviceCheckFailureKind, DeviceCheckResult,
-};
-use tiebeam_devices::device_config::DeviceConnectionTarget;
-use tiebeam_devices::device_liveness::{self, DeviceLivenessState};
+use tiebeam_devices::check::kind::CheckKind;
+use tiebeam_devices::check::{self, CheckResult, Failure, FailureKind};
+use tiebeam_devices::config::Target;
+use tiebeam_devices::liveness::{self, Liveness};
 use tiebeam_devices::probe_protocol::{BmcComputerSystem, DeviceCheckReport};
 use tiebeam_devices::site_program::SiteProgramCheckResult;
 
-static CELLS: ProbeResultCache<DeviceCheckResult> = ProbeResultCache::new();
+static CELLS: ProbeResultCache<CheckResult> = ProbeResultCache::new();
 static LOGINS: ProbeResultCache<SshFacts> = ProbeResultCache::new();
-static BMCS: ProbeResultCache<Result<BmcOperationReport, DeviceCheckFailure>> =
-    ProbeResultCache::new();
+static BMCS: ProbeResultCache<Result<BmcOperationReport, Failure>> = ProbeResultCache::new();
 static READINGS: ProbeResultCache<SiteProgramCheckResult> = ProbeResultCache::new();
 /// The last known state of each device, and the time at which it was determined. A probe request
 /// reports this state if it times out before it can determine the current one.
-static STATES: Mutex<BTreeMap<String, (Instant, DeviceLivenessState)>> =
-    Mutex::new(BTreeMap::new());
+static STATES: Mutex<BTreeMap<String, (Instant, Liveness)>> = Mutex::new(BTreeMap::new());
 
 /// The time at which a poll last determined the device's state.
 pub fn state_last_determined_at(device: &str) -> Option<Instant> {
@@ -40,9 +36,9 @@ pub struct SingleDeviceCheckRunner<'a> {
     /// The probe request that the checks belong to.
     pub context: &'a DevicePollContext,
     /// The device to check.
-    pub target: &'a DeviceConnectionTarget,
+    pub target: &'a Target,
     /// The checks that were asked for.
-    pub checks: &'a [DeviceCheckKind],
+    pub checks: &'a [CheckKind],
 }
 
 impl SingleDeviceCheckRunner<'_> {
@@ -51,7 +47,7 @@ impl SingleDeviceCheckRunner<'_> {
         let readings =
             join_all(self.checks.iter().map(|check| self.run_builtin_or_program_check(check)));
         let state = async {
-            if self.checks.contains(&DeviceCheckKind::State) {
+            if self.checks.contains(&CheckKind::State) {
                 Some(self.determine_state().await)
             } else {
                 None
@@ -75,10 +71,8 @@ impl SingleDeviceCheckRunner<'_> {
                 let last = states.get(&self.target.name);
                 let age = last.map(|(when, _)| json!(when.elapsed().as_secs()));
                 report.details.extend(age.map(|age| ("state_age_s".to_owned(), age)));
-                report.state = Some(last.map_or(DeviceLivenessState::Unknown, |(_, state)| *state));
-                report
-                    .cells
-                    .insert(DeviceCheckKind::State, Err(crate::poll_context::deadline_failure()));
+                report.state = Some(last.map_or(Liveness::Unknown, |(_, state)| *state));
+                report.cells.insert(CheckKind::State, Err(crate::poll_context::deadline_failure()));
             }
             None => {}
         }
@@ -87,49 +81,44 @@ impl SingleDeviceCheckRunner<'_> {
 
     /// Determines the device's state. The remaining checks are skipped as soon as a check proves
     /// that the device is up.
-    async fn determine_state(&self) -> Option<DeviceLivenessState> {
-        let ports: Vec<DeviceCheckKind> =
-            self.target.ports.iter().copied().map(DeviceCheckKind::Port).collect();
+    async fn determine_state(&self) -> Option<Liveness> {
+        let ports: Vec<CheckKind> =
+            self.target.ports.iter().copied().map(CheckKind::Port).collect();
         let (proofs, hints) = match self.target.ssh {
-            Some(_) => (vec![DeviceCheckKind::Ssh], [ports, vec![DeviceCheckKind::Echo]].concat()),
-            None => (ports, vec![DeviceCheckKind::Echo]),
+            Some(_) => (vec![CheckKind::Ssh], [ports, vec![CheckKind::Echo]].concat()),
+            None => (ports, vec![CheckKind::Echo]),
         };
         let proofs = join_all(proofs.iter().map(|check| self.run_check(check))).await;
         if proofs.iter().any(Result::is_ok) {
-            return Some(DeviceLivenessState::Up);
+            return Some(Liveness::Up);
         }
         let hints = join_all(hints.iter().map(|check| self.run_check(check)));
-        let (hints, power) = tokio::join!(hints, self.run_check(&DeviceCheckKind::Power));
-        device_liveness::derive_not_up_device_state(&[proofs, hints].concat(), &power)
+        let (hints, power) = tokio::join!(hints, self.run_check(&CheckKind::Power));
+        liveness::derive_not_up_device_state(&[proofs, hints].concat(), &power)
     }
 
-    async fn run_builtin_or_program_check(
-        &self,
-        check: &DeviceCheckKind,
-    ) -> SiteProgramCheckResult {
-        let DeviceCheckKind::Program(name) = check else {
+    async fn run_builtin_or_program_check(&self, check: &CheckKind) -> SiteProgramCheckResult {
+        let CheckKind::Program(name) = check else {
             return (self.run_check(check).await, Map::new());
         };
         let reading = self.context.with_deadline(self.run_check_program(name).boxed()).await;
         reading.unwrap_or_else(|failure| (Err(failure), Map::new()))
     }
 
-    async fn run_check(&self, check: &DeviceCheckKind) -> DeviceCheckResult {
-        let DeviceConnectionTarget { address, bmc, ssh, .. } = self.target;
+    async fn run_check(&self, check: &CheckKind) -> CheckResult {
+        let Target { address, bmc, ssh, .. } = self.target;
         // Box the futures, so that thousands of queued polls use little memory.
         let probe = match (check, bmc) {
-            (DeviceCheckKind::Echo, _) => {
+            (CheckKind::Echo, _) => {
                 self.run_cached(&CELLS, json!(check), ping::ping(&address.host)).boxed()
             }
-            (DeviceCheckKind::Port(port), _) => self
+            (CheckKind::Port(port), _) => self
                 .run_cached(&CELLS, json!(check), net::probe_tcp_port(&address.host, *port))
                 .boxed(),
-            (DeviceCheckKind::Bmc, Some(bmc)) => {
+            (CheckKind::Bmc, Some(bmc)) => {
                 self.run_cached(&CELLS, json!(check), bmc::check_reachable(bmc)).boxed()
             }
-            (DeviceCheckKind::Power | DeviceCheckKind::Health, Some(_)) => {
-                self.check_via_bmc(check).boxed()
-            }
+            (CheckKind::Power | CheckKind::Health, Some(_)) => self.check_via_bmc(check).boxed(),
             _ if check.uses_ssh() && ssh.is_some() => self.check_via_ssh(check).boxed(),
             _ => return Ok(Value::Null),
         };
@@ -151,49 +140,41 @@ impl SingleDeviceCheckRunner<'_> {
         async move { cache.get_or_compute(&key, self.context.fresh, compute).await }
     }
 
-    async fn check_via_bmc(&self, check: &DeviceCheckKind) -> DeviceCheckResult {
+    async fn check_via_bmc(&self, check: &CheckKind) -> CheckResult {
         let status =
             bmc::run_operation(self.target, &self.context.survey.logins, BmcOperation::ReadStatus);
         let report = self.run_cached(&BMCS, Value::Null, status).await?;
         let BmcComputerSystem { power, health, .. } =
             report.systems.into_iter().next().unwrap_or_default();
         match (check, health.as_deref()) {
-            (DeviceCheckKind::Power, _) => power.map(Value::from).ok_or_else(|| {
-                DeviceCheckFailureKind::Failed.into_failure("the BMC names no power state")
-            }),
+            (CheckKind::Power, _) => power
+                .map(Value::from)
+                .ok_or_else(|| FailureKind::Failed.into_failure("the BMC names no power state")),
             (_, None) => Ok(Value::Null),
-            (_, Some("OK")) => check_result::ok_check_result(),
-            (_, Some(word)) => {
-                Err(DeviceCheckFailureKind::Bad.into_failure(format!("the BMC says {word}")))
-            }
+            (_, Some("OK")) => check::ok_check_result(),
+            (_, Some(word)) => Err(FailureKind::Bad.into_failure(format!("the BMC says {word}"))),
         }
     }
 
-    async fn check_via_ssh(&self, check: &DeviceCheckKind) -> DeviceCheckResult {
-        let mut wanted = vec![&DeviceCheckKind::Ssh];
+    async fn check_via_ssh(&self, check: &CheckKind) -> CheckResult {
+        let mut wanted = vec![&CheckKind::Ssh];
         wanted.extend(
-            self.checks.iter().filter(|check| check.uses_ssh() && **check != DeviceCheckKind::Ssh),
+            self.checks.iter().filter(|check| check.uses_ssh() && **check != CheckKind::Ssh),
         );
         let login = facts::collect_facts(self.target, &self.context.survey.logins, &wanted);
         match self.run_cached(&LOGINS, json!(wanted), login).await {
             Ok(mut cells) => cells.remove(check).unwrap_or(Ok(Value::Null)),
-            Err(failure) if *check == DeviceCheckKind::Ssh => Err(failure),
-            Err(failure) => {
-                Err(DeviceCheckFailure { fault: DeviceCheckFailureKind::Skipped, ..failure })
-            }
+            Err(failure) if *check == CheckKind::Ssh => Err(failure),
+            Err(failure) => Err(Failure { fault: FailureKind::Skipped, ..failure }),
         }
     }
 
-    async fn run_check_program(
-        &self,
-        name: &str,
-    ) -> Result<SiteProgramCheckResult, DeviceCheckFailure> {
+    async fn run_check_program(&self, name: &str) -> Result<SiteProgramCheckResult, Failure> {
         let DevicePollContext { survey, grants, .. } = self.context;
         let known = survey.programs.get(name).zip(grants.get(name));
-        let (program, grant) = known
-            .ok_or_else(|| DeviceCheckFailureKind::Failed.into_failure("no such check here"))?;
-        let grant =
-            grant.as_ref().map_err(|why| DeviceCheckFailureKind::Failed.into_failure(why))?;
+        let (program, grant) =
+            known.ok_or_else(|| FailureKind::Failed.into_failure("no such check here"))?;
+        let grant = grant.as_ref().map_err(|why| FailureKind::Failed.into_failure(why))?;
         let run = async {
             match site_program::run_site_program(
                 (program, grant),

@@ -5,9 +5,7 @@ use crate::concurrency_limits::with_socket_permit;
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
-use tiebeam_devices::check_result::{
-    self, CLOSED, DeviceCheckFailure, DeviceCheckFailureKind, DeviceCheckResult,
-};
+use tiebeam_devices::check::{self, CLOSED, CheckResult, Failure, FailureKind};
 use tokio::net::{TcpStream, UdpSocket, lookup_host};
 use tokio::time::timeout;
 
@@ -30,27 +28,24 @@ pub async fn resolve_all_addresses(host: &str) -> Vec<IpAddr> {
 /// Resolves a host to its first address. A name that cannot be resolved gives the failure kind
 /// `Failed`, which means that this node could not run the check. A DNS failure does not show that
 /// the device is down.
-pub async fn resolve_first_address(
-    host: &str,
-    port: u16,
-) -> Result<SocketAddr, DeviceCheckFailure> {
+pub async fn resolve_first_address(host: &str, port: u16) -> Result<SocketAddr, Failure> {
     let first = resolve_all_addresses(host).await.first().map(|ip| SocketAddr::new(*ip, port));
     first.ok_or_else(|| {
-        DeviceCheckFailureKind::Failed.into_failure(format!("the name {host} cannot be resolved"))
+        FailureKind::Failed.into_failure(format!("the name {host} cannot be resolved"))
     })
 }
 
 /// Opens a TCP connection with a timeout, and classifies a failure.
-pub async fn connect_tcp(address: SocketAddr) -> Result<TcpStream, DeviceCheckFailure> {
+pub async fn connect_tcp(address: SocketAddr) -> Result<TcpStream, Failure> {
     let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
     let stream = connected.map_err(io::Error::from).flatten().map_err(|error| {
         let port = address.port();
         match error.kind() {
             ErrorKind::ConnectionRefused => {
-                DeviceCheckFailureKind::Refused.into_failure(format!("port {port} is {CLOSED}"))
+                FailureKind::Refused.into_failure(format!("port {port} is {CLOSED}"))
             }
             ErrorKind::TimedOut | ErrorKind::HostUnreachable => {
-                DeviceCheckFailureKind::Silent.into_failure(format!("no answer on port {port}"))
+                FailureKind::Silent.into_failure(format!("no answer on port {port}"))
             }
             _ => local_send_failure(&error),
         }
@@ -60,15 +55,15 @@ pub async fn connect_tcp(address: SocketAddr) -> Result<TcpStream, DeviceCheckFa
 }
 
 /// The failure for a request that this node could not send.
-pub fn local_send_failure(error: &io::Error) -> DeviceCheckFailure {
-    DeviceCheckFailureKind::Failed
+pub fn local_send_failure(error: &io::Error) -> Failure {
+    FailureKind::Failed
         .into_failure(format!("this node cannot send to that address (see `via`): {error}"))
 }
 
 /// Checks that a TCP port accepts connections.
-pub async fn probe_tcp_port(host: &str, port: u16) -> DeviceCheckResult {
+pub async fn probe_tcp_port(host: &str, port: u16) -> CheckResult {
     let address = resolve_first_address(host, port).await?;
-    with_socket_permit(connect_tcp(address)).await.and(check_result::ok_check_result())
+    with_socket_permit(connect_tcp(address)).await.and(check::ok_check_result())
 }
 
 /// Sends a datagram up to twice, and returns whether a matching reply arrived.
@@ -76,7 +71,7 @@ pub async fn send_datagram_and_await_reply(
     socket: &UdpSocket,
     (address, request): (SocketAddr, &[u8]),
     is_reply: impl Fn(&[u8]) -> bool,
-) -> Result<bool, DeviceCheckFailure> {
+) -> Result<bool, Failure> {
     socket.connect(address).await.map_err(|error| local_send_failure(&error))?;
     let mut buffer = [0; 256];
     for _ in 0..2 {

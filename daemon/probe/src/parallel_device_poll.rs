@@ -8,9 +8,9 @@ use crate::{net, slurm, ssh, vcenter};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::{self, DeviceCheckFailureKind};
-use tiebeam_devices::device_config::DeviceConnectionTarget;
+use tiebeam_devices::check::kind::CheckKind;
+use tiebeam_devices::check::{self, FailureKind};
+use tiebeam_devices::config::Target;
 use tiebeam_devices::probe_protocol::{
     DeviceCheckReport, DevicePollResult, DeviceProbeOperation, ProbeRequestEnvelope,
 };
@@ -40,7 +40,7 @@ pub async fn run_probe_request(
     // then come first in the next request.
     targets
         .sort_by_cached_key(|(target, _)| device_checker::state_last_determined_at(&target.name));
-    let start = |(target, checks): (DeviceConnectionTarget, Vec<DeviceCheckKind>)| {
+    let start = |(target, checks): (Target, Vec<CheckKind>)| {
         let scope = scope.clone();
         (
             target.name.clone(),
@@ -51,19 +51,14 @@ pub async fn run_probe_request(
     for (name, task) in targets.into_iter().map(start).collect::<Vec<_>>() {
         findings.insert(
             name,
-            task.await
-                .map_err(|_| DeviceCheckFailureKind::Failed.into_failure("the probe failed"))?,
+            task.await.map_err(|_| FailureKind::Failed.into_failure("the probe failed"))?,
         );
     }
     Ok(findings)
 }
 
 impl DevicePollContext {
-    async fn probe_device(
-        &self,
-        target: &DeviceConnectionTarget,
-        checks: &[DeviceCheckKind],
-    ) -> DeviceCheckReport {
+    async fn probe_device(&self, target: &Target, checks: &[CheckKind]) -> DeviceCheckReport {
         match &self.survey.question {
             DeviceProbeOperation::Checks | DeviceProbeOperation::Slurm => {
                 SingleDeviceCheckRunner { context: self, target, checks }.run_checks().await
@@ -97,18 +92,13 @@ impl DevicePollContext {
 
     /// Queries the device's BMC. The report's entry `bmc` says whether connecting, logging in and
     /// querying succeeded.
-    async fn query_bmc(
-        &self,
-        target: &DeviceConnectionTarget,
-        operation: BmcOperation<'_>,
-    ) -> DeviceCheckReport {
+    async fn query_bmc(&self, target: &Target, operation: BmcOperation<'_>) -> DeviceCheckReport {
         if target.bmc.is_none() {
             return DeviceCheckReport::default();
         }
         let report =
             self.with_deadline(bmc::run_operation(target, &self.survey.logins, operation)).await;
-        let cells =
-            [(DeviceCheckKind::Bmc, report.clone().and(check_result::ok_check_result()))].into();
+        let cells = [(CheckKind::Bmc, report.clone().and(check::ok_check_result()))].into();
         let bmc::BmcOperationReport { pins, systems, firmware, event_log, .. } =
             report.unwrap_or_default();
         DeviceCheckReport {
@@ -121,7 +111,7 @@ impl DevicePollContext {
         }
     }
 
-    async fn fetch_keys_to_pin(&self, target: &DeviceConnectionTarget) -> DeviceCheckReport {
+    async fn fetch_keys_to_pin(&self, target: &Target) -> DeviceCheckReport {
         let host_key = async {
             target.ssh.as_ref()?;
             Some(self.with_deadline(ssh::fetch_host_key(target)).await)
@@ -130,16 +120,14 @@ impl DevicePollContext {
             tokio::join!(self.query_bmc(target, BmcOperation::Trust), host_key);
         if let Some(host_key) = host_key {
             finding.pins.ssh = host_key.clone().ok();
-            finding
-                .cells
-                .insert(DeviceCheckKind::Ssh, host_key.and(check_result::ok_check_result()));
+            finding.cells.insert(CheckKind::Ssh, host_key.and(check::ok_check_result()));
         }
         finding
     }
 
     async fn discover_bmc_credential(
         &self,
-        target: &DeviceConnectionTarget,
+        target: &Target,
         credentials: &[String],
     ) -> DeviceCheckReport {
         let mut target = target.clone();
@@ -151,7 +139,7 @@ impl DevicePollContext {
                 credential,
                 ..self.query_bmc(&target, BmcOperation::Discover).await
             };
-            if !finding.failures().any(check_result::DeviceCheckFailure::is_login_denied) {
+            if !finding.failures().any(check::Failure::is_login_denied) {
                 break;
             }
         }

@@ -3,7 +3,7 @@
 use crate::concurrency_limits::with_socket_permit;
 use crate::net;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, ipproto, socket_with};
-use tiebeam_devices::check_result::{self, DeviceCheckFailureKind, DeviceCheckResult};
+use tiebeam_devices::check::{self, CheckResult, FailureKind};
 use tokio::net::UdpSocket;
 
 /// An echo request without payload: type, code, checksum, identifier, sequence number. The sequence
@@ -13,7 +13,7 @@ const REQUEST_V4: [u8; 8] = [8, 0, 0x83, 0x9d, 0, 0, 0x74, 0x62];
 const REQUEST_V6: [u8; 8] = [128, 0, 0, 0, 0, 0, 0x74, 0x62];
 
 /// Checks that the host answers at least one of two ICMP echo requests.
-pub async fn ping(host: &str) -> DeviceCheckResult {
+pub async fn ping(host: &str) -> CheckResult {
     let address = net::resolve_first_address(host, 0).await?;
     let (request, reply) = if address.is_ipv4() { (REQUEST_V4, 0) } else { (REQUEST_V6, 129) };
     // Read the reply from the end of the packet, because a raw IPv4 socket also receives the IP
@@ -24,11 +24,11 @@ pub async fn ping(host: &str) -> DeviceCheckResult {
     with_socket_permit(async {
         let socket = open_icmp_socket(address.is_ipv4()).map_err(|error| {
             let help = "give the daemon CAP_NET_RAW, or add its group to net.ipv4.ping_group_range";
-            DeviceCheckFailureKind::Failed.into_failure(format!("{help}: {error}"))
+            FailureKind::Failed.into_failure(format!("{help}: {error}"))
         })?;
         match net::send_datagram_and_await_reply(&socket, (address, &request), is_reply).await? {
-            true => check_result::ok_check_result(),
-            false => Err(DeviceCheckFailureKind::Silent.into_failure("no answer to two pings")),
+            true => check::ok_check_result(),
+            false => Err(FailureKind::Silent.into_failure("no answer to two pings")),
         }
     })
     .await

@@ -3,7 +3,7 @@
 use crate::result_cache::ProbeCacheAgeLimit;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::check::{Failure, FailureKind};
 use tiebeam_devices::probe_protocol::{DevicePollRequest, SiteProgramExecPermission};
 use tokio::time::timeout_at;
 
@@ -16,16 +16,16 @@ pub struct DevicePollContext {
 }
 
 /// The failure reported for a check that did not finish before the probe request's deadline.
-pub fn deadline_failure() -> DeviceCheckFailure {
-    DeviceCheckFailureKind::Late.into_failure("no time; ask for fewer devices, or raise timeout_s")
+pub fn deadline_failure() -> Failure {
+    FailureKind::Late.into_failure("no time; ask for fewer devices, or raise timeout_s")
 }
 
 impl DevicePollContext {
     /// Runs `work`, and fails if the probe request's deadline passes first.
     pub async fn with_deadline<T>(
         &self,
-        work: impl Future<Output = Result<T, DeviceCheckFailure>>,
-    ) -> Result<T, DeviceCheckFailure> {
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
         let deadline = self.fresh.began + Duration::from_secs(self.survey.timeout_s);
         timeout_at(deadline, work).await.unwrap_or_else(|_| Err(deadline_failure()))
     }

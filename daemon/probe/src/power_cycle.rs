@@ -9,7 +9,7 @@ use crate::bmc::{self, BmcOperation};
 use crate::{action_deadline, snmp_outlet};
 use futures_util::future::{join_all, try_join_all};
 use std::time::Duration;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::check::{Failure, FailureKind};
 use tiebeam_devices::pdu::ResolvedPduOutlet;
 use tiebeam_devices::probe_action_request::{
     BmcPowerAction, POWER_ON_RESERVE_S, PreparedDeviceRequest,
@@ -68,10 +68,7 @@ impl MachinePowerController<'_> {
     async fn send_power_on(&self) {
         let began = Instant::now();
         while let Err(failure) = self.send_power_request(BmcPowerAction::On, 0).await {
-            let is_hopeless = matches!(
-                failure.fault,
-                DeviceCheckFailureKind::Late | DeviceCheckFailureKind::Changed
-            );
+            let is_hopeless = matches!(failure.fault, FailureKind::Late | FailureKind::Changed);
             if is_hopeless || began.elapsed() >= SEND_ON_WITHIN {
                 return print_progress(failure);
             }
@@ -79,11 +76,7 @@ impl MachinePowerController<'_> {
         }
     }
 
-    async fn send_power_request(
-        &self,
-        to: BmcPowerAction,
-        needed_s: u64,
-    ) -> Result<(), DeviceCheckFailure> {
+    async fn send_power_request(&self, to: BmcPowerAction, needed_s: u64) -> Result<(), Failure> {
         let PreparedDeviceRequest { target, logins, .. } = self.act;
         if self.feeds.is_empty() {
             let report =
@@ -106,7 +99,7 @@ impl MachinePowerController<'_> {
 
     /// Reads the power state once, and returns whether it equals `power`. With PDU outlets, all
     /// outlets must match.
-    async fn has_power_state(&self, power: BmcPowerAction) -> Result<bool, DeviceCheckFailure> {
+    async fn has_power_state(&self, power: BmcPowerAction) -> Result<bool, Failure> {
         let PreparedDeviceRequest { target, logins, .. } = self.act;
         if self.feeds.is_empty() {
             let systems =

@@ -5,7 +5,7 @@ use crate::parallel_device_poll;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::process::ExitCode;
-use tiebeam_devices::check_result::DeviceCheckFailureKind;
+use tiebeam_devices::check::FailureKind;
 use tiebeam_devices::probe_protocol::DevicePollResult;
 use tokio::sync::mpsc;
 
@@ -50,6 +50,6 @@ async fn handle_request(line: &str) -> (Value, DevicePollResult) {
     match serde_json::from_value(request) {
         Ok(request) => (number, parallel_device_poll::run_probe_request(request).await),
         // Discard the parse error, because it might quote a secret.
-        Err(_) => (number, Err(DeviceCheckFailureKind::Failed.into_failure(UNREADABLE_REQUEST))),
+        Err(_) => (number, Err(FailureKind::Failed.into_failure(UNREADABLE_REQUEST))),
     }
 }

@@ -5,27 +5,27 @@ use crate::{credential_lookup, ssh};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::device_config::DeviceConnectionTarget;
+use tiebeam_devices::check::{Failure, FailureKind};
+use tiebeam_devices::config::Target;
 use tiebeam_devices::probe_protocol::{DeviceCredentials, SiteProgramExecPermission};
 use tiebeam_devices::site_program::{SiteDefinedDeviceProgram, SiteProgramRunLocation};
 
 /// The failure for a program that timed out.
-pub fn timeout_failure(program: &SiteDefinedDeviceProgram) -> DeviceCheckFailure {
-    DeviceCheckFailureKind::Silent
+pub fn timeout_failure(program: &SiteDefinedDeviceProgram) -> Failure {
+    FailureKind::Silent
         .into_failure(format!("the program did not end within {} s", program.effective_timeout_s()))
 }
 
 /// Runs a program for one device. An error means that the program did not start.
 pub async fn run_site_program(
     (program, grant): (&SiteDefinedDeviceProgram, &SiteProgramExecPermission),
-    target: &DeviceConnectionTarget,
+    target: &Target,
     logins: &DeviceCredentials,
     placeholders: &BTreeMap<String, String>,
-) -> Result<SubprocessOutput, DeviceCheckFailure> {
+) -> Result<SubprocessOutput, Failure> {
     let argv: Result<Vec<_>, _> =
         program.argv.iter().map(|word| target.expand_placeholders(word, placeholders)).collect();
-    let argv = argv.map_err(|why| DeviceCheckFailureKind::Failed.into_failure(why))?;
+    let argv = argv.map_err(|why| FailureKind::Failed.into_failure(why))?;
     // Placeholder values come from the caller. Reject a value that would turn an argument into a
     // command-line option.
     if argv
@@ -33,8 +33,9 @@ pub async fn run_site_program(
         .zip(&program.argv)
         .any(|(word, own)| tiebeam_proto::placeholders::causes_option_injection(own, word))
     {
-        return Err(DeviceCheckFailureKind::Refused
-            .into_failure("a placeholder would begin an argument with `-`"));
+        return Err(
+            FailureKind::Refused.into_failure("a placeholder would begin an argument with `-`")
+        );
     }
     let limit = Duration::from_secs(program.effective_timeout_s());
     match program.on {
@@ -46,10 +47,7 @@ pub async fn run_site_program(
                 limit,
             )
             .await;
-            ended.map_err(|failure| DeviceCheckFailure {
-                fault: DeviceCheckFailureKind::Skipped,
-                ..failure
-            })
+            ended.map_err(|failure| Failure { fault: FailureKind::Skipped, ..failure })
         }
         SiteProgramRunLocation::Member => {
             run_locally((program, grant), &argv, target, logins, limit).await
@@ -60,10 +58,10 @@ pub async fn run_site_program(
 async fn run_locally(
     (program, grant): (&SiteDefinedDeviceProgram, &SiteProgramExecPermission),
     argv: &[String],
-    target: &DeviceConnectionTarget,
+    target: &Target,
     logins: &DeviceCredentials,
     limit: Duration,
-) -> Result<SubprocessOutput, DeviceCheckFailure> {
+) -> Result<SubprocessOutput, Failure> {
     let mut command = subprocess::new_command(&grant.program);
     command.args(argv.iter().skip(1)).current_dir("/").env_remove("SSH_AUTH_SOCK").env("HOME", "/");
     if let Some((uid, gid)) = grant.account {

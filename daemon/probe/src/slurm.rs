@@ -6,8 +6,8 @@ use crate::{action_deadline, subprocess};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::{self, DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::check::kind::CheckKind;
+use tiebeam_devices::check::{self, Failure, FailureKind};
 use tiebeam_devices::probe_action_request::{NOT_RESPONDING, REASON_KEPT, SlurmDrainRequest};
 use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollResult};
 use tiebeam_devices::{hostlist, slurm_node_state};
@@ -25,10 +25,7 @@ const OUTPUT_BYTES_MAX: u64 = 32 << 20;
 const RECORD_SEPARATOR: char = '\u{1e}';
 
 /// Runs one of Slurm's programs and returns its output.
-async fn run_slurm_command(
-    program: &str,
-    arguments: &[&str],
-) -> Result<String, DeviceCheckFailure> {
+async fn run_slurm_command(program: &str, arguments: &[&str]) -> Result<String, Failure> {
     let mut command = subprocess::new_command(program);
     command.args(arguments).env("TZ", "UTC");
     let ended = subprocess::run_with_limits(
@@ -38,13 +35,11 @@ async fn run_slurm_command(
     )
     .await?;
     if ended.timed_out || ended.errors.contains("Unable to contact slurm controller") {
-        return Err(
-            DeviceCheckFailureKind::Silent.into_failure("Slurm's controller does not answer")
-        );
+        return Err(FailureKind::Silent.into_failure("Slurm's controller does not answer"));
     }
     match ended.status {
         Some(0) => Ok(ended.output),
-        _ => Err(DeviceCheckFailureKind::Failed
+        _ => Err(FailureKind::Failed
             .into_failure(format!("{program} failed: {}", ended.last_error_line()))),
     }
 }
@@ -67,19 +62,19 @@ pub async fn query_nodes_with_jobs() -> DevicePollResult {
     let counts = count_jobs_per_node().await;
     for (name, report) in &mut nodes {
         let count = counts.as_ref().map(|counts| json!(counts.get(name).unwrap_or(&0)));
-        report.cells.insert(DeviceCheckKind::Jobs, count.map_err(DeviceCheckFailure::clone));
+        report.cells.insert(CheckKind::Jobs, count.map_err(Failure::clone));
     }
     Ok(nodes)
 }
 
-async fn count_jobs_per_node() -> Result<BTreeMap<String, u64>, DeviceCheckFailure> {
+async fn count_jobs_per_node() -> Result<BTreeMap<String, u64>, Failure> {
     // By default `squeue` lists every job that has not ended. A pending job has no nodes.
     let queue = run_slurm_command("squeue", &["--noheader", "--all", "--format", "%N"]).await?;
     let mut counts = BTreeMap::new();
     for list in queue.lines() {
         let names = hostlist::expand(list);
-        let names = names
-            .map_err(|why| DeviceCheckFailureKind::Failed.into_failure(format!("squeue: {why}")))?;
+        let names =
+            names.map_err(|why| FailureKind::Failed.into_failure(format!("squeue: {why}")))?;
         names.into_iter().for_each(|name| *counts.entry(name).or_default() += 1);
     }
     Ok(counts)
@@ -92,10 +87,9 @@ pub async fn drain_or_resume(
     our_reason: &str,
 ) -> DeviceActionCompletedResult {
     let found = query_nodes().await?.remove(node);
-    let found = found
-        .ok_or_else(|| DeviceCheckFailureKind::Failed.into_failure("Slurm has no such node"))?;
-    let state = found.value_of_check(&DeviceCheckKind::Slurm).as_str().unwrap_or_default();
-    let reason = found.value_of_check(&DeviceCheckKind::Reason).as_str();
+    let found = found.ok_or_else(|| FailureKind::Failed.into_failure("Slurm has no such node"))?;
+    let state = found.value_of_check(&CheckKind::Slurm).as_str().unwrap_or_default();
+    let reason = found.value_of_check(&CheckKind::Reason).as_str();
     let reason_arg = format!("Reason={our_reason}");
     let same_reason = format!("Reason={}", reason.unwrap_or_default());
     let is_ours = |reason: &str| {
@@ -141,9 +135,7 @@ async fn run_scontrol_update(node: &str, update: &[&str]) -> bool {
         run_slurm_command("scontrol", &[&["update", &format!("NodeName={node}")], update].concat())
             .await;
     print_progress(
-        result
-            .as_ref()
-            .map_or_else(DeviceCheckFailure::to_string, |_| format!("sent {}", update[0])),
+        result.as_ref().map_or_else(Failure::to_string, |_| format!("sent {}", update[0])),
     );
     result.is_ok()
 }
@@ -154,13 +146,13 @@ pub fn parse_sinfo(output: &str) -> BTreeMap<String, DeviceCheckReport> {
         let [name, state, since, reason] = record.splitn(4, '|').collect::<Vec<_>>()[..] else {
             return None;
         };
-        let reason = Some(check_result::printable_chars(reason).collect::<String>());
+        let reason = Some(check::printable_chars(reason).collect::<String>());
         let reason = reason.filter(|reason| !["", "none"].contains(&reason.as_str()));
         let since = since.starts_with(char::is_numeric).then(|| format!("{}Z", since.trim()));
-        let cells: [(DeviceCheckKind, Value); 3] = [
-            (DeviceCheckKind::Slurm, json!(check_result::sanitize_line(state))),
-            (DeviceCheckKind::Since, json!(since)),
-            (DeviceCheckKind::Reason, json!(reason)),
+        let cells: [(CheckKind, Value); 3] = [
+            (CheckKind::Slurm, json!(check::sanitize_line(state))),
+            (CheckKind::Since, json!(since)),
+            (CheckKind::Reason, json!(reason)),
         ];
         let cells = cells.map(|(check, value)| (check, Ok(value))).into();
         Some((name.trim().to_owned(), DeviceCheckReport { cells, ..DeviceCheckReport::default() }))

@@ -3,7 +3,7 @@
 use crate::{credential_lookup, net};
 use snmp2::{AsyncSession, Oid, Value};
 use std::time::Duration;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::check::{Failure, FailureKind};
 use tiebeam_devices::pdu::{PduOutletSnmpObject, ResolvedPduOutlet};
 use tiebeam_devices::probe_action_request::BmcPowerAction;
 use tiebeam_devices::probe_protocol::DeviceCredentials;
@@ -22,14 +22,14 @@ fn power_to_snmp_value(switch: &PduOutletSnmpObject, power: BmcPowerAction) -> i
 pub async fn read_outlet(
     feed: &ResolvedPduOutlet,
     logins: &DeviceCredentials,
-) -> Result<BmcPowerAction, DeviceCheckFailure> {
+) -> Result<BmcPowerAction, Failure> {
     let PduOutletSnmpObject { oid, on, off, .. } = &feed.status;
     let value = get_or_set_oid(feed, logins, oid, None).await?;
     let power = [BmcPowerAction::On, BmcPowerAction::Off]
         .into_iter()
         .find(|one| power_to_snmp_value(&feed.status, *one) == value);
     power.ok_or_else(|| {
-        DeviceCheckFailureKind::Failed.into_failure(format!(
+        FailureKind::Failed.into_failure(format!(
             "{} reads {value}, which is neither on ({on}) nor off ({off}); see `pdu.status`",
             feed.name
         ))
@@ -41,7 +41,7 @@ pub async fn switch_outlet(
     feed: &ResolvedPduOutlet,
     logins: &DeviceCredentials,
     to: BmcPowerAction,
-) -> Result<(), DeviceCheckFailure> {
+) -> Result<(), Failure> {
     let off_oid = feed.control.off_oid.as_ref().filter(|_| to == BmcPowerAction::Off);
     let oid = off_oid.unwrap_or(&feed.control.oid);
     get_or_set_oid(feed, logins, oid, Some(power_to_snmp_value(&feed.control, to))).await.map(drop)
@@ -52,9 +52,9 @@ async fn get_or_set_oid(
     logins: &DeviceCredentials,
     object: &[u64],
     new: Option<i64>,
-) -> Result<i64, DeviceCheckFailure> {
+) -> Result<i64, Failure> {
     let failed = |why: &dyn std::fmt::Display| {
-        DeviceCheckFailureKind::Failed.into_failure(format!("{}: {why}", feed.name))
+        FailureKind::Failed.into_failure(format!("{}: {why}", feed.name))
     };
     let community =
         credential_lookup::find_credential(logins, Some(&feed.credential))?.secret.as_bytes();
@@ -81,6 +81,6 @@ async fn get_or_set_oid(
             return answer;
         }
     }
-    Err(DeviceCheckFailureKind::Silent
+    Err(FailureKind::Silent
         .into_failure(format!("{}: no answer to SNMP, or a wrong community", feed.name)))
 }

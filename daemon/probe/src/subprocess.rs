@@ -8,7 +8,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::process::Stdio;
 use std::time::Duration;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::check::{Failure, FailureKind};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Command;
 
@@ -53,7 +53,7 @@ pub fn new_command(program: impl AsRef<OsStr>) -> Command {
 }
 
 /// Creates an in-memory file as input for a program, so that secrets never reach a disk.
-pub fn create_memory_file(content: &str) -> Result<File, DeviceCheckFailure> {
+pub fn create_memory_file(content: &str) -> Result<File, Failure> {
     let make = || -> std::io::Result<File> {
         let file = File::from(memfd_create("input", MemfdFlags::CLOEXEC)?);
         fchmod(&file, Mode::RUSR)?;
@@ -61,8 +61,7 @@ pub fn create_memory_file(content: &str) -> Result<File, DeviceCheckFailure> {
         Ok(file)
     };
     make().map_err(|error| {
-        DeviceCheckFailureKind::Failed
-            .into_failure(format!("cannot make a file in memory: {error}"))
+        FailureKind::Failed.into_failure(format!("cannot make a file in memory: {error}"))
     })
 }
 
@@ -71,13 +70,12 @@ pub async fn run_with_limits(
     mut command: Command,
     limit: Duration,
     bytes_max: u64,
-) -> Result<SubprocessOutput, DeviceCheckFailure> {
+) -> Result<SubprocessOutput, Failure> {
     with_process_permit(async {
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0);
         let mut child = command.spawn().map_err(|error| {
             let program = command.as_std().get_program().display();
-            DeviceCheckFailureKind::Failed
-                .into_failure(format!("install {program} on the node: {error}"))
+            FailureKind::Failed.into_failure(format!("install {program} on the node: {error}"))
         })?;
         let mut group =
             ProcessGroupGuard(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));

@@ -10,7 +10,7 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
-use tiebeam_devices::check_result::DeviceCheckFailureKind;
+use tiebeam_devices::check::FailureKind;
 use tiebeam_devices::probe_protocol::{DevicePollResult, ProbeRequestEnvelope};
 use tiebeamd_probe::{INHERITED_ENV, PAUSE_AFTER_DENIAL, SUBCOMMAND, SURVEY};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -77,9 +77,8 @@ impl DeviceProbeProcessHandle {
     /// # Errors
     /// The probe cannot be started, has exited, or does not respond.
     pub async fn request(&self, mut request: ProbeRequestEnvelope) -> DevicePollResult {
-        let failed = |why: &str| {
-            DeviceCheckFailureKind::Failed.into_failure(format!("the node's probe process {why}"))
-        };
+        let failed =
+            |why: &str| FailureKind::Failed.into_failure(format!("the node's probe process {why}"));
         let _permit = self.permits.try_acquire().map_err(|_| failed("has too many requests"))?;
         request.number = self.next_number.fetch_add(1, Relaxed);
         let line = Zeroizing::new(serde_json::to_vec(&request).unwrap_or_default());

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use tiebeam_core::State;
 use tiebeam_core::device_action_state::device_action_lock;
-use tiebeam_devices::device_hold::DeviceHold;
+use tiebeam_devices::hold::Hold;
 
 /// The last probed state of each device, by device name.
 pub type ProbedDeviceStates = BTreeMap<String, ProbedDeviceState>;
@@ -19,6 +19,6 @@ pub struct ProbedDeviceState {
 
 /// Whether the device has a hold (reservation), or a job has locked it for an action.
 pub fn is_in_maintenance(state: &State, device: &str) -> bool {
-    DeviceHold::for_device(&state.config, device).is_some()
+    Hold::for_device(&state.config, device).is_some()
         || state.locks_held.conflicts_with_any(&[device_action_lock(device)])
 }

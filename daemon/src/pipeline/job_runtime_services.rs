@@ -25,7 +25,7 @@ use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::raft_proposal::{AcquireJobLockProposal, Body};
 use tiebeam_core::{ConfigPath, ConfigTree, State, config};
-use tiebeam_devices::check_result::DeviceCheckFailureKind;
+use tiebeam_devices::check::FailureKind;
 use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
 use tiebeam_executor::node_command_next_step::{find_unrequested_logged_command, recorded_value};
@@ -518,7 +518,7 @@ impl Devices for DaemonJobEnvironment {
                 () = engine.stop.cancelled(), if !is_live => None,
             }
         });
-        let stopped = || Err(DeviceCheckFailureKind::Late.into_failure("the probe was stopped"));
+        let stopped = || Err(FailureKind::Late.into_failure("the probe was stopped"));
         Box::pin(async move { pending.await.flatten().unwrap_or_else(stopped) })
     }
 

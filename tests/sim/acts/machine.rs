@@ -3,10 +3,10 @@
 use super::clock::SECOND;
 use super::site::{ActFault, SimulatedSite};
 use serde_json::{Value, json};
-use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::{DeviceCheckFailureKind, DeviceCheckResult};
-use tiebeam_devices::device_config::DeviceConnectionTarget;
-use tiebeam_devices::device_liveness::DeviceLivenessState;
+use tiebeam_devices::check::kind::CheckKind;
+use tiebeam_devices::check::{CheckResult, FailureKind};
+use tiebeam_devices::config::Target;
+use tiebeam_devices::liveness::Liveness;
 use tiebeam_devices::probe_protocol::{
     DeviceCheckReport, DevicePollRequest, DevicePollResult, DeviceProbeOperation,
 };
@@ -128,7 +128,7 @@ impl SimulatedSite {
 
     pub fn survey(&self, node: u32, survey: &DevicePollRequest) -> DevicePollResult {
         self.current_boot(node)
-            .ok_or_else(|| DeviceCheckFailureKind::Failed.into_failure("the member is down"))?;
+            .ok_or_else(|| FailureKind::Failed.into_failure("the member is down"))?;
         if survey.question == DeviceProbeOperation::Slurm {
             return Ok(DEVICES.map(|name| (name.to_owned(), self.slurm_report(name))).into());
         }
@@ -146,45 +146,37 @@ impl SimulatedSite {
             (false, true) => "drained",
             (false, false) => "idle",
         };
-        let cells = [
-            (DeviceCheckKind::Slurm, Ok(json!(word))),
-            (DeviceCheckKind::Reason, Ok(json!(machine.drain))),
-        ];
+        let cells =
+            [(CheckKind::Slurm, Ok(json!(word))), (CheckKind::Reason, Ok(json!(machine.drain)))];
         DeviceCheckReport { cells: cells.into(), ..DeviceCheckReport::default() }
     }
 
-    fn probe_device(
-        &self,
-        target: &DeviceConnectionTarget,
-        checks: &[DeviceCheckKind],
-    ) -> DeviceCheckReport {
+    fn probe_device(&self, target: &Target, checks: &[CheckKind]) -> DeviceCheckReport {
         let state = match self.machines[target.name.as_str()].phase {
-            Phase::Up if target.has_liveness_check() => DeviceLivenessState::Up,
-            Phase::Up => DeviceLivenessState::Partly,
-            Phase::Booting | Phase::Hung => DeviceLivenessState::Hung,
-            Phase::Off => DeviceLivenessState::Off,
-            Phase::Unpowered => DeviceLivenessState::Unknown,
+            Phase::Up if target.has_liveness_check() => Liveness::Up,
+            Phase::Up => Liveness::Partly,
+            Phase::Booting | Phase::Hung => Liveness::Hung,
+            Phase::Off => Liveness::Off,
+            Phase::Unpowered => Liveness::Unknown,
         };
         let cells = checks.iter().map(|check| (check.clone(), self.cell(target, check))).collect();
         DeviceCheckReport { cells, state: Some(state), ..DeviceCheckReport::default() }
     }
 
-    fn cell(&self, target: &DeviceConnectionTarget, check: &DeviceCheckKind) -> DeviceCheckResult {
+    fn cell(&self, target: &Target, check: &CheckKind) -> CheckResult {
         let machine = &self.machines[target.name.as_str()];
         let is_planted = self.plant == Some(ActFault::NewBootIds);
         let boot = if is_planted { self.now_us() } else { machine.boots };
         match (check, machine.phase) {
-            (DeviceCheckKind::Power | DeviceCheckKind::Bmc, Phase::Unpowered) => {
-                Err(DeviceCheckFailureKind::Silent.into_failure("no answer"))
+            (CheckKind::Power | CheckKind::Bmc, Phase::Unpowered) => {
+                Err(FailureKind::Silent.into_failure("no answer"))
             }
-            (DeviceCheckKind::Power, Phase::Off) => Ok(json!("off")),
-            (DeviceCheckKind::Power, _) => Ok(json!("on")),
+            (CheckKind::Power, Phase::Off) => Ok(json!("off")),
+            (CheckKind::Power, _) => Ok(json!("on")),
             _ if target.ssh.is_none() => Ok(Value::Null),
-            (DeviceCheckKind::Ssh | DeviceCheckKind::Boot, Phase::Up) => {
-                Ok(json!(boot.to_string()))
-            }
-            (DeviceCheckKind::Ssh | DeviceCheckKind::Boot, _) => {
-                Err(DeviceCheckFailureKind::Silent.into_failure("no answer"))
+            (CheckKind::Ssh | CheckKind::Boot, Phase::Up) => Ok(json!(boot.to_string())),
+            (CheckKind::Ssh | CheckKind::Boot, _) => {
+                Err(FailureKind::Silent.into_failure("no answer"))
             }
             _ => Ok(Value::Null),
         }

@@ -16,7 +16,7 @@ use tiebeam_core::raft_proposal::{
     NodeCommandIntentProposal,
 };
 use tiebeam_core::{ConfigPath, Job, State};
-use tiebeam_devices::check_result::DeviceCheckFailureKind;
+use tiebeam_devices::check::FailureKind;
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
 use tiebeam_executor::device_request_expiry;
 use tiebeam_executor::job_function_driver::ProposalOutcome;
@@ -308,7 +308,7 @@ impl stub::StubDevices for SimulatedJobEnvironment {
             let takes_us = world.sim.site().dice.below(2 * SECOND);
             let is_stopped = world.is_stopped_within(takes_us).await;
             if is_stopped {
-                Err(DeviceCheckFailureKind::Late.into_failure("the look was stopped"))
+                Err(FailureKind::Late.into_failure("the look was stopped"))
             } else {
                 found
             }

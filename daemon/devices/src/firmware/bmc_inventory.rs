@@ -4,7 +4,7 @@
 use super::bmc_task::BmcTask;
 use super::image::{FirmwareComponentKind, matches_any_pattern};
 use super::vendor_profiles::BmcVendorProfile;
-use crate::check_result::sanitized_string;
+use crate::check::sanitized_string;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

@@ -1,8 +1,8 @@
 //! A BMC's Redfish task or job. Tiebeam's jobs store these types in the log, so the fields must
 //! stay backward compatible.
 
-use crate::check_result::sanitized_string;
-use crate::device_selector::json_array_strings;
+use crate::check::sanitized_string;
+use crate::selector::json_array_strings;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

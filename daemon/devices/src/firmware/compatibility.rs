@@ -3,9 +3,9 @@
 
 use super::bmc_inventory::FirmwareInventoryItem;
 use super::image::matches_any_pattern;
-use crate::device_config::HardwareIdentity;
-use crate::device_selector::glob_matches;
+use crate::config::HardwareIdentity;
 use crate::probe_protocol::BmcComputerSystem;
+use crate::selector::glob_matches;
 use serde::Deserialize;
 use std::collections::BTreeSet;
 

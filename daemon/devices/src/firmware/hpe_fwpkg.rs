@@ -3,7 +3,7 @@
 
 use super::image::{FirmwareComponentKind, FirmwareImageMetadata};
 use super::version_ordering::FirmwareVersionSortKey;
-use crate::device_selector::json_array_strings;
+use crate::selector::json_array_strings;
 use serde_json::{Value, json};
 use tiebeam_core::config::tree::merge_patch;
 

@@ -3,9 +3,9 @@
 use super::bmc_inventory::FirmwareInventoryItem;
 use super::compatibility::FirmwareMatchPatterns;
 use super::version_ordering::{FirmwareVersionSortKey, is_at_least};
-use crate::device_config::deserialize_fields;
-use crate::device_selector;
+use crate::config::deserialize_fields;
 use crate::registry::parse_config_entries;
+use crate::selector;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -150,7 +150,7 @@ pub fn images_from_config(config: &ConfigTree) -> FirmwareImagesByName {
 /// Whether any pattern matches `text`, ignoring case and surrounding whitespace.
 pub fn matches_any_pattern(patterns: &[String], text: &str) -> bool {
     let plain = |text: &str| text.trim().to_lowercase();
-    patterns.iter().any(|pattern| device_selector::glob_matches(&plain(pattern), &plain(text)))
+    patterns.iter().any(|pattern| selector::glob_matches(&plain(pattern), &plain(text)))
 }
 
 impl FirmwareImageMetadata {

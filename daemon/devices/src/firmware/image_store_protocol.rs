@@ -197,7 +197,7 @@ impl FirmwareImportResult {
     /// Adds warnings about one image. They may quote a foreign file.
     pub fn warn(&mut self, image: &str, warnings: impl IntoIterator<Item = String>) {
         for text in warnings {
-            let text = crate::check_result::printable_chars(&text).take(1000).collect();
+            let text = crate::check::printable_chars(&text).take(1000).collect();
             self.warnings.entry(text).or_default().insert(image.to_owned());
         }
     }

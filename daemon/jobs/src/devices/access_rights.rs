@@ -7,8 +7,8 @@ use tiebeam_core::State;
 use tiebeam_core::access::permits::Permit;
 use tiebeam_core::device_action_state::PermitsCoveringJob;
 use tiebeam_core::job::declaration::{Caller, Params};
-use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::selector::Resolver;
 
 /// The groups that may view all devices.
 pub(crate) const VIEWER_GROUPS: &[&str] = &["root", "exaadm", "monitor"];
@@ -37,7 +37,7 @@ impl<'a> CallerDevicePermits<'a> {
         registry: &DeviceRegistry,
     ) -> CallerDevicePermits<'a> {
         let selector = LazyCell::new(|| {
-            let mut selector = DeviceSelectorResolver::new(&registry.devices);
+            let mut selector = Resolver::new(&registry.devices);
             selector.skips_unknown = true;
             selector
         });

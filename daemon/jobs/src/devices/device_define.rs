@@ -6,7 +6,7 @@ use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
-use tiebeam_devices::device_config::check_name;
+use tiebeam_devices::config::check_name;
 use tiebeam_devices::registry::{DeviceRegistry, STRING_FIELDS, stringify_scalars};
 use tiebeam_devices::remediation_advice::DeviceStatusRemediationRule;
 use tiebeam_proto::RpcError;

@@ -11,10 +11,8 @@ use std::collections::BTreeMap;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{State, feature_level};
-use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::device_config::{
-    BmcConnectionSettings, BmcProtocol, Device, DeviceConnectionTarget,
-};
+use tiebeam_devices::check::kind::CheckKind;
+use tiebeam_devices::config::{BmcProtocol, BmcSettings, Device, Target};
 use tiebeam_devices::network_address::{self, ValidatedNetworkAddress};
 use tiebeam_devices::probe_protocol::{
     BmcComputerSystem, DeviceCheckReport, DevicePollRequest, DeviceProbeOperation,
@@ -169,10 +167,7 @@ async fn devices_with_resolved_ips(
     let bmc_as_host = |Device { entry, target }: &Device| {
         let name = target.name.clone();
         let address = target.bmc.as_ref()?.address.clone();
-        Some(Device {
-            entry: entry.clone(),
-            target: DeviceConnectionTarget { name, address, ..DeviceConnectionTarget::default() },
-        })
+        Some(Device { entry: entry.clone(), target: Target { name, address, ..Target::default() } })
     };
     let hosts: Vec<Device> = devices.iter().filter_map(bmc_as_host).collect();
     let base = DevicePollRequest {
@@ -195,10 +190,10 @@ async fn devices_with_resolved_ips(
 async fn probe_address(
     run: &Run,
     base: &DevicePollRequest,
-    target: DeviceConnectionTarget,
+    target: Target,
 ) -> Result<BTreeMap<String, DeviceCheckReport>, JobError> {
     let survey =
-        DevicePollRequest { targets: vec![(target, vec![DeviceCheckKind::Bmc])], ..base.clone() };
+        DevicePollRequest { targets: vec![(target, vec![CheckKind::Bmc])], ..base.clone() };
     probe_requests::send_probe_request(run, &Args::read(run.params()).via.to_vec(), survey)
         .await
         .map_err(|failure| JobError::Failed(failure.why))
@@ -206,22 +201,13 @@ async fn probe_address(
 
 /// Builds the probe target for a scanned address. If a device is registered at that address, the
 /// target carries the device's pinned BMC key.
-fn build_probe_target(
-    address: ValidatedNetworkAddress,
-    devices: &[Device],
-) -> DeviceConnectionTarget {
-    let mut target =
-        DeviceConnectionTarget { name: address.to_string(), ..DeviceConnectionTarget::default() };
+fn build_probe_target(address: ValidatedNetworkAddress, devices: &[Device]) -> Target {
+    let mut target = Target { name: address.to_string(), ..Target::default() };
     let address = address.with_default_port(Some(BmcProtocol::Redfish.default_port()));
-    let is_there = |known: &&DeviceConnectionTarget| {
-        known.bmc.as_ref().is_some_and(|bmc| bmc.address == address)
-    };
+    let is_there = |known: &&Target| known.bmc.as_ref().is_some_and(|bmc| bmc.address == address);
     let mut known = devices.iter().map(|device| &device.target).filter(is_there);
     target.pins.bmc = known.find_map(|known| known.pins.bmc.clone());
-    DeviceConnectionTarget {
-        bmc: Some(BmcConnectionSettings { address, ..BmcConnectionSettings::default() }),
-        ..target
-    }
+    Target { bmc: Some(BmcSettings { address, ..BmcSettings::default() }), ..target }
 }
 
 fn build_discovered_system(
@@ -233,7 +219,7 @@ fn build_discovered_system(
     let here = ValidatedNetworkAddress::parse(address)
         .ok()
         .map(|a| a.with_default_port(Some(BmcProtocol::Redfish.default_port())));
-    let is_same_device = |known: &&DeviceConnectionTarget| {
+    let is_same_device = |known: &&Target| {
         let Some(bmc) = &known.bmc else { return false };
         // Compare the hardware identity as well as the BMC's TLS key. Many BMCs of one vendor share
         // a key, so the key alone does not identify a device.

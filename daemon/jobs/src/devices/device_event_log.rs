@@ -6,12 +6,12 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::{State, feature_level};
-use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_selector::DeviceSelectorResolver;
+use tiebeam_devices::check::kind::CheckKind;
+use tiebeam_devices::config::Device;
 use tiebeam_devices::event_log::{EventLog, Query};
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::selector::Resolver;
 use tiebeam_proto::RpcError;
 
 params! { struct Args<'a> {
@@ -48,7 +48,7 @@ fn find_device(
 ) -> Result<(DeviceRegistry, Device), RpcError> {
     let registry = access_rights::visible_registry(state, caller);
     let name = Args::read(params).device.unwrap_or_default();
-    let name = DeviceSelectorResolver::new(&registry.devices).canonical_name(name).unwrap_or(name);
+    let name = Resolver::new(&registry.devices).canonical_name(name).unwrap_or(name);
     let device = registry.resolve_device(name).map_err(|error| error.field("device"))?;
     if device.target.bmc.is_none() {
         let error = RpcError::invalid("device", format!("{name} has no `bmc`"));
@@ -66,7 +66,7 @@ async fn device_event_log(run: Run) -> Result<Value, JobError> {
     });
     let timeout_s = question.timeout_s();
     let request = DevicePollRequest { question, timeout_s, ..DevicePollRequest::default() };
-    let checks = |_: &Device| vec![DeviceCheckKind::Bmc];
+    let checks = |_: &Device| vec![CheckKind::Bmc];
     let mut found =
         probe_requests::probe_devices(&run, &registry, &[device], &request, &checks).await;
     let (name, report) = found.pop_first().unwrap_or_default();

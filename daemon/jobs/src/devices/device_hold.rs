@@ -9,8 +9,8 @@ use tiebeam_core::config::path::path;
 use tiebeam_core::feature_level;
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_hold::DeviceHold;
+use tiebeam_devices::config::Device;
+use tiebeam_devices::hold::Hold;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::limits::HOLD_WHY_BYTES_MAX;
@@ -55,19 +55,19 @@ async fn device_hold(run: Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
     run.last_change_revision(&path(&["devices"]));
     let why = args.why.trim().to_owned();
-    let hold = DeviceHold { by: run.caller().to_owned(), why, ..DeviceHold::default() };
+    let hold = Hold { by: run.caller().to_owned(), why, ..Hold::default() };
     let mut tally = MultiDeviceResultSummary::default();
     for Device { target, .. } in shared_params::selected_devices(
         &DeviceRegistry::from_config(&run.state().config),
         run.params(),
     )? {
-        let held = DeviceHold::for_device(&run.state().config, &target.name);
+        let held = Hold::for_device(&run.state().config, &target.name);
         let strict = args.strict.unwrap_or(held.as_ref().is_some_and(|held| held.strict));
         if let Some(other) = held.filter(|other| other.job.is_some() || other.by != hold.by) {
             let name = target.name;
             return Err(JobError::Declined(format!("{name} is {other}; see device_release")));
         }
-        let hold = DeviceHold { strict, ..hold.clone() };
+        let hold = Hold { strict, ..hold.clone() };
         run.set_config(&path(&["devices", &target.name, "held"]), json!(hold))?;
         tally.add_device("held", &target.name);
     }

@@ -6,12 +6,12 @@ use crate::framework::params::{Strings, params};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::job::declaration::{Declaration, Params};
-use tiebeam_devices::device_selector::{DeviceSelectorResolver, json_array_strings};
 use tiebeam_devices::hostlist::compress_names;
 use tiebeam_devices::inventory::{
     self, ParsedDeviceInventory, device_fields::merge_missing_fields,
 };
 use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::selector::{Resolver, json_array_strings};
 use tiebeam_proto::RpcError;
 
 params! { struct Args<'a> {
@@ -58,7 +58,7 @@ pub(crate) static JOB: Job = Job {
 /// Inventory formats name one machine differently: a hosts file has the long name first, while a
 /// genders file uses the short one.
 fn rename_to_registered_name(
-    known: &DeviceSelectorResolver<'_>,
+    known: &Resolver<'_>,
     name: String,
     mut fields: Value,
 ) -> (String, Value) {
@@ -105,14 +105,14 @@ fn import_devices(
     let (ParsedDeviceInventory { devices: mut listed, lines, mut warnings, .. }, groups) =
         inventory::parse_with_groups(format, args.text)?;
     if args.only.is_some() {
-        let mut selector = DeviceSelectorResolver::new(&listed);
+        let mut selector = Resolver::new(&listed);
         selector.field = "only";
         let wanted = selector.select_device_names(&args.only.unwrap_or_default().to_vec())?;
         listed.retain(|name, _| wanted.contains(name));
     }
     let shared = json!({"profile": args.profile, "groups": args.groups});
     registry_edit::check_config_size_limit(listed.len(), &shared)?;
-    let known = DeviceSelectorResolver::new(&registry.devices);
+    let known = Resolver::new(&registry.devices);
     let named = |(name, mut fields): (String, Value)| {
         merge_missing_fields(&mut fields, &shared);
         rename_to_registered_name(&known, name, fields)

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::feature_level;
 use tiebeam_core::job::declaration::Declaration;
-use tiebeam_devices::device_config::Device;
+use tiebeam_devices::config::Device;
 use tiebeam_devices::hostlist::compress_names;
 use tiebeam_proto::RpcError;
 

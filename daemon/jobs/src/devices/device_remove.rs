@@ -5,8 +5,8 @@ use super::shared_params::{self, DEVICES};
 use crate::Job;
 use crate::framework::params::{Strings, params};
 use tiebeam_core::job::declaration::{Declaration, Params};
-use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::selector::Resolver;
 use tiebeam_proto::RpcError;
 
 params! { struct Args<'a> {
@@ -32,7 +32,7 @@ fn remove_devices(
     registry: &mut DeviceRegistry,
     params: &Params,
 ) -> Result<DeviceRegistryEditSummary, RpcError> {
-    let names = DeviceSelectorResolver::new(&registry.devices)
+    let names = Resolver::new(&registry.devices)
         .select_device_names(&shared_params::device_selectors(params))?;
     if let Some(name) = names.iter().find(|name| registry.devices[*name]["held"]["job"].is_string())
     {

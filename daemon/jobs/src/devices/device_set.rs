@@ -8,8 +8,8 @@ use serde_json::Value;
 use tiebeam_core::config::tree::merge_patch;
 use tiebeam_core::device_action_state::PAST_ACTS_MAX;
 use tiebeam_core::job::declaration::{Declaration, Params};
-use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::registry::{DeviceRegistry, stringify_scalars};
+use tiebeam_devices::selector::Resolver;
 use tiebeam_proto::RpcError;
 
 params! { struct Args<'a> {
@@ -99,7 +99,7 @@ fn set_device_fields(
         }
         removal[field] = Value::Null;
     }
-    let mut selector = DeviceSelectorResolver::new(&registry.devices);
+    let mut selector = Resolver::new(&registry.devices);
     selector.accepts_new = true;
     let names = selector.select_device_names(&shared_params::device_selectors(params))?;
     registry_edit::check_config_size_limit(names.len(), &patch)?;

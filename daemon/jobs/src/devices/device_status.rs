@@ -10,13 +10,13 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::{State, feature_level};
-use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::DeviceCheckFailure;
-use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_selector::{self, DeviceSelectorResolver, SINFO};
-use tiebeam_devices::device_status_report::DeviceStatusQuery;
+use tiebeam_devices::check::Failure;
+use tiebeam_devices::check::kind::CheckKind;
+use tiebeam_devices::config::Device;
 use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest};
 use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::selector::{self, Resolver, SINFO};
+use tiebeam_devices::status_report::StatusQuery;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::limits::{PROBE_MAX_AGE_S_MAX, PROBE_TIMEOUT_S_MAX};
 
@@ -58,13 +58,10 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(device_status(run)),
 };
 
-fn parse_status_query(
-    registry: &DeviceRegistry,
-    params: &Params,
-) -> Result<DeviceStatusQuery, RpcError> {
+fn parse_status_query(registry: &DeviceRegistry, params: &Params) -> Result<StatusQuery, RpcError> {
     let args = Args::read(params);
     let filter = args.r#where.unwrap_or(&Value::Null);
-    DeviceStatusQuery::parse(registry, &args.checks.to_vec(), filter)
+    StatusQuery::parse(registry, &args.checks.to_vec(), filter)
 }
 
 fn select_device_names(
@@ -72,7 +69,7 @@ fn select_device_names(
     params: &Params,
     sinfo: Vec<&str>,
 ) -> Result<Vec<String>, RpcError> {
-    let mut selector = DeviceSelectorResolver::new(&registry.devices);
+    let mut selector = Resolver::new(&registry.devices);
     selector.sinfo = Some(sinfo);
     selector.select_device_names(&shared_params::device_selectors(params)).map(Vec::from_iter)
 }
@@ -86,13 +83,13 @@ fn check_params(state: &State, caller: Caller<'_>, params: &Params) -> Result<()
 /// The devices that have a drain reason in Slurm. An unreachable Slurm controller gives an error
 /// rather than an empty table.
 fn drained_devices(
-    reports: &BTreeMap<String, Result<DeviceCheckReport, DeviceCheckFailure>>,
+    reports: &BTreeMap<String, Result<DeviceCheckReport, Failure>>,
 ) -> Result<Vec<&str>, JobError> {
     let mut names = Vec::new();
     for (name, finding) in reports {
         let finding = finding.as_ref().map_err(|failure| JobError::failed(&failure.why))?;
         names.extend(
-            finding.value_of_check(&DeviceCheckKind::Reason).is_string().then_some(name.as_str()),
+            finding.value_of_check(&CheckKind::Reason).is_string().then_some(name.as_str()),
         );
     }
     Ok(names)
@@ -112,7 +109,7 @@ async fn device_status(run: Run) -> Result<Value, JobError> {
         ..DevicePollRequest::default()
     };
     let mut reports = BTreeMap::new();
-    if device_selector::split_selectors(&shared_params::device_selectors(params))
+    if selector::split_selectors(&shared_params::device_selectors(params))
         .any(|item| item.ends_with(SINFO))
     {
         let all = shared_params::selected_devices(&registry, &Params::new())?;
@@ -122,9 +119,8 @@ async fn device_status(run: Run) -> Result<Value, JobError> {
     let devices: Vec<Device> =
         names.iter().map(|n| registry.resolve_device(n)).collect::<Result<_, _>>()?;
     let columns = query.checks_to_run(&devices);
-    let is_slow = |c: &DeviceCheckKind| {
-        c.uses_ssh() || matches!(c, DeviceCheckKind::State | DeviceCheckKind::Program(_))
-    };
+    let is_slow =
+        |c: &CheckKind| c.uses_ssh() || matches!(c, CheckKind::State | CheckKind::Program(_));
     let base =
         limits(if columns.iter().any(is_slow) { PROBE_TIMEOUT_S_MAX } else { QUICK_TIMEOUT_S });
     let findings =

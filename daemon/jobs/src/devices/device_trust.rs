@@ -13,8 +13,8 @@ use tiebeam_core::config::path::path;
 use tiebeam_core::config::tree::merge_patch;
 use tiebeam_core::feature_level;
 use tiebeam_core::job::declaration::Declaration;
-use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::device_config::Device;
+use tiebeam_devices::check::kind::CheckKind;
+use tiebeam_devices::config::Device;
 use tiebeam_devices::duplicates;
 use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
@@ -65,7 +65,7 @@ async fn device_trust(run: Run) -> Result<Value, JobError> {
         timeout_s: POLL_TIMEOUT_S,
         ..DevicePollRequest::default()
     };
-    let checks = |_: &Device| vec![DeviceCheckKind::Bmc];
+    let checks = |_: &Device| vec![CheckKind::Bmc];
     let findings = probe_requests::probe_devices(&run, &registry, &devices, &base, &checks).await;
     run.last_change_revision(&path(&["profiles"]));
     let mut tally = MultiDeviceResultSummary::default();

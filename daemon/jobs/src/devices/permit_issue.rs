@@ -11,8 +11,8 @@ use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::{ConfigPath, State, feature_level};
-use tiebeam_devices::device_selector;
 use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::selector;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::limits::PERMITS_BYTES_MAX;
 use tiebeam_proto::time::Time;
@@ -103,7 +103,7 @@ fn parse_permit(state: &State, caller: Caller<'_>, params: &Params) -> Result<Pe
     let args = Args::read(params);
     let permit = Permit {
         to: args.to.to_owned(),
-        may: device_selector::split_selectors(&args.may.to_vec()).map(str::to_owned).collect(),
+        may: selector::split_selectors(&args.may.to_vec()).map(str::to_owned).collect(),
         devices: shared_params::device_selectors(params),
         by: caller.user.to_owned(),
         expires_us: args.ttl_s.map(|seconds| seconds * 1_000_000),

@@ -6,31 +6,27 @@ use futures_util::future::{join, join_all};
 use serde_json::json;
 use std::collections::BTreeMap;
 use tiebeam_core::membership::MemberLiveness;
-use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_status_report::DeviceStatusQuery;
+use tiebeam_devices::check::kind::CheckKind;
+use tiebeam_devices::check::{Failure, FailureKind};
+use tiebeam_devices::config::Device;
 use tiebeam_devices::probe_protocol::{
     DeviceCheckReport, DevicePollRequest, DevicePollResult, DeviceProbeOperation,
 };
 use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::status_report::StatusQuery;
 
 /// Maximum number of devices in one request to a node. The size of a request body is limited.
 const TARGETS_MAX: usize = 1000;
 
 /// Returns the online nodes among `via`, with the master first. `via` selects the cluster nodes
 /// that can reach a device, and an empty `via` selects only the master.
-pub(crate) fn online_nodes_reaching_device(
-    run: &Run,
-    via: &[String],
-) -> Result<Vec<u32>, DeviceCheckFailure> {
+pub(crate) fn online_nodes_reaching_device(run: &Run, via: &[String]) -> Result<Vec<u32>, Failure> {
     let (master, _) = run.cluster().master_and_term();
     if via.is_empty() {
         return Ok(vec![master]);
     }
     let named = node_selector::nodes_from_selectors(run, "via", &json!(via));
-    let mut nodes =
-        named.map_err(|error| DeviceCheckFailureKind::Failed.into_failure(error.to_string()))?;
+    let mut nodes = named.map_err(|error| FailureKind::Failed.into_failure(error.to_string()))?;
     nodes.retain(|node| run.cluster().node_state(*node) == MemberLiveness::Online);
     nodes.sort_by_key(|node| *node != master);
     Ok(nodes)
@@ -38,8 +34,8 @@ pub(crate) fn online_nodes_reaching_device(
 
 /// The failure that a device's health checks report if all cluster nodes that can reach the device
 /// are offline.
-fn no_node_online_failure() -> DeviceCheckFailure {
-    DeviceCheckFailureKind::Failed.into_failure("no node of `via` is online")
+fn no_node_online_failure() -> Failure {
+    FailureKind::Failed.into_failure("no node of `via` is online")
 }
 
 /// Sends the probe request to each online node in `via` in turn, until one node can run it.
@@ -56,11 +52,11 @@ pub(crate) async fn send_probe_and_return_node_id(
     run: &Run,
     via: &[String],
     survey: DevicePollRequest,
-) -> Result<(u32, BTreeMap<String, DeviceCheckReport>), DeviceCheckFailure> {
+) -> Result<(u32, BTreeMap<String, DeviceCheckReport>), Failure> {
     let mut first_failure = None;
     for node in online_nodes_reaching_device(run, via)? {
         match run.probe_and_image_access().send_probe_request(node, survey.clone()).await {
-            Err(failure) if failure.fault == DeviceCheckFailureKind::Failed => {
+            Err(failure) if failure.fault == FailureKind::Failed => {
                 first_failure.get_or_insert(failure);
             }
             answer => return Ok((node, answer?)),
@@ -85,12 +81,12 @@ pub(crate) fn build_probe_request(
     registry: &DeviceRegistry,
     devices: &[&Device],
     base: &DevicePollRequest,
-    checks: impl Fn(&Device) -> Vec<DeviceCheckKind>,
+    checks: impl Fn(&Device) -> Vec<CheckKind>,
 ) -> DevicePollRequest {
     let mut survey = base.clone();
     survey.targets = devices.iter().map(|device| (device.target.clone(), checks(device))).collect();
     for check in survey.targets.iter().flat_map(|(_, checks)| checks) {
-        if let DeviceCheckKind::Program(name) = check
+        if let CheckKind::Program(name) = check
             && !survey.programs.contains_key(name)
         {
             survey
@@ -111,7 +107,7 @@ pub(crate) async fn probe_devices(
     registry: &DeviceRegistry,
     devices: &[Device],
     base: &DevicePollRequest,
-    checks: &(impl Fn(&Device) -> Vec<DeviceCheckKind> + Sync),
+    checks: &(impl Fn(&Device) -> Vec<CheckKind> + Sync),
 ) -> BTreeMap<String, DeviceCheckReport> {
     let groups = group_by_proxy_nodes(devices.iter());
     let mut requests = Vec::new();
@@ -141,12 +137,12 @@ pub(crate) async fn probe_devices(
 pub(crate) async fn collect_status_reports(
     run: &Run,
     registry: &DeviceRegistry,
-    (query, chosen): (&DeviceStatusQuery, &[Device]),
+    (query, chosen): (&StatusQuery, &[Device]),
     base: &DevicePollRequest,
-    reports: BTreeMap<String, Result<DeviceCheckReport, DeviceCheckFailure>>,
+    reports: BTreeMap<String, Result<DeviceCheckReport, Failure>>,
 ) -> BTreeMap<String, DeviceCheckReport> {
-    let slurm_checks: Vec<DeviceCheckKind> =
-        query.checks_to_run(chosen).into_iter().filter(DeviceCheckKind::uses_slurm).collect();
+    let slurm_checks: Vec<CheckKind> =
+        query.checks_to_run(chosen).into_iter().filter(CheckKind::uses_slurm).collect();
     let unasked = if slurm_checks.is_empty() || !reports.is_empty() { &[] } else { chosen };
     let checks = |device: &Device| query.checks_to_run(std::slice::from_ref(device));
     let probes = probe_devices(run, registry, chosen, base, &checks);
@@ -171,7 +167,7 @@ pub(crate) async fn query_slurm(
     run: &Run,
     devices: &[Device],
     base: &DevicePollRequest,
-) -> BTreeMap<String, Result<DeviceCheckReport, DeviceCheckFailure>> {
+) -> BTreeMap<String, Result<DeviceCheckReport, Failure>> {
     let groups =
         group_by_proxy_nodes(devices.iter().filter(|device| device.entry.scheduler.is_some()));
     let survey = DevicePollRequest { question: DeviceProbeOperation::Slurm, ..base.clone() };
@@ -183,17 +179,16 @@ pub(crate) async fn query_slurm(
     }
     let answers = join_all(requests).await;
     let unknown = DeviceCheckReport::with_all_checks_failed(
-        &[DeviceCheckKind::Slurm],
-        &DeviceCheckFailureKind::Failed.into_failure("Slurm has no such node"),
+        &[CheckKind::Slurm],
+        &FailureKind::Failed.into_failure("Slurm has no such node"),
     );
     let mut reports = BTreeMap::new();
     for (devices, answer) in groups.values().zip(answers) {
         for Device { entry, target } in devices {
             let mut names = [&target.name].into_iter().chain(&entry.also);
             let found = answer.as_ref().map(|nodes| names.find_map(|name| nodes.get(name)));
-            let found = found
-                .map(|found| found.unwrap_or(&unknown).clone())
-                .map_err(DeviceCheckFailure::clone);
+            let found =
+                found.map(|found| found.unwrap_or(&unknown).clone()).map_err(Failure::clone);
             reports.insert(target.name.clone(), found);
         }
     }

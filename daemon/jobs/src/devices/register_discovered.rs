@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use tiebeam_core::config::path::path;
 use tiebeam_core::config::tree::merge_patch;
-use tiebeam_devices::device_config::check_name;
-use tiebeam_devices::device_selector::DeviceSelectorResolver;
+use tiebeam_devices::config::check_name;
 use tiebeam_devices::hostlist::compress_names;
 use tiebeam_devices::network_address::ValidatedNetworkAddress;
 use tiebeam_devices::probe_protocol::BmcComputerSystem;
 use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::selector::Resolver;
 
 /// The output of `device_discover`.
 #[derive(Serialize, Deserialize)]
@@ -50,7 +50,7 @@ pub(super) fn register_discovered_systems(
     let rows = output.systems.clone();
     let mut added = Vec::new();
     let stored = registry.devices.clone();
-    let taken = DeviceSelectorResolver::new(&stored);
+    let taken = Resolver::new(&stored);
     for (at, row) in rows.iter().enumerate().filter(|(_, row)| row.device.is_none()) {
         let has_neighbours = rows.iter().filter(|other| other.address == row.address).count() > 1;
         let system = row.details.system.as_deref().filter(|_| has_neighbours);

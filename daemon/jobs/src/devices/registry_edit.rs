@@ -10,8 +10,8 @@ use tiebeam_core::config::path::path;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{State, config, feature_level};
-use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_hold::{DeviceEvacuationStep, DeviceHold};
+use tiebeam_devices::config::Device;
+use tiebeam_devices::hold::{EvacuationStep, Hold};
 use tiebeam_devices::inventory::DeviceLineNumbers;
 use tiebeam_devices::registry::{DeviceRegistry, DeviceRegistrySection};
 use tiebeam_proto::RpcError;
@@ -209,12 +209,10 @@ pub(crate) fn check_config_size_limit(devices: usize, fields: &Value) -> Result<
 /// field names out of service. `device_return` reads the field to undo that, and after a change it
 /// would act on the wrong host or node.
 pub(crate) fn conflicts_with_job_hold(state: &State, name: &str, field: &str, new: &Value) -> bool {
-    let Some(hold) = DeviceHold::for_device(&state.config, name).filter(|hold| hold.job.is_some())
-    else {
+    let Some(hold) = Hold::for_device(&state.config, name).filter(|hold| hold.job.is_some()) else {
         return false;
     };
-    let step =
-        if field == "host" { DeviceEvacuationStep::Vcenter } else { DeviceEvacuationStep::Node };
+    let step = if field == "host" { EvacuationStep::Vcenter } else { EvacuationStep::Node };
     (!new.is_null() || hold.undo.contains(&step))
         && state
             .config

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::check::{Failure, FailureKind};
 use tiebeam_devices::hostlist::compress_names;
 
 /// Device names, grouped by result and by failure reason.
@@ -27,7 +27,7 @@ impl MultiDeviceResultSummary {
     pub fn add_failures<'a>(
         &mut self,
         name: &str,
-        failures: impl Iterator<Item = &'a DeviceCheckFailure>,
+        failures: impl Iterator<Item = &'a Failure>,
     ) -> bool {
         let mut faults = Vec::new();
         for failure in failures {
@@ -36,11 +36,7 @@ impl MultiDeviceResultSummary {
         }
         let Some(first) = faults.first() else { return false };
         self.add_device(
-            if faults.contains(&DeviceCheckFailureKind::Changed) {
-                "changed"
-            } else {
-                first.as_str()
-            },
+            if faults.contains(&FailureKind::Changed) { "changed" } else { first.as_str() },
             name,
         );
         true

@@ -7,9 +7,9 @@ use serde_json::Value;
 use tiebeam_core::State;
 use tiebeam_core::job::declaration::{Caller, Param, ParamType, Params};
 use tiebeam_core::saved_plan_targets::JobTargets;
-use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_selector::DeviceSelectorResolver;
+use tiebeam_devices::config::Device;
 use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::selector::Resolver;
 use tiebeam_proto::RpcError;
 
 /// The parameter that chooses devices.
@@ -43,8 +43,7 @@ pub(crate) fn selected_devices(
     registry: &DeviceRegistry,
     params: &Params,
 ) -> Result<Vec<Device>, RpcError> {
-    let names = DeviceSelectorResolver::new(&registry.devices)
-        .select_device_names(&device_selectors(params))?;
+    let names = Resolver::new(&registry.devices).select_device_names(&device_selectors(params))?;
     names.iter().map(|name| registry.resolve_device(name)).collect()
 }
 
@@ -92,8 +91,7 @@ pub(crate) fn resolve_targets_default_all(
     params: &Params,
 ) -> Result<JobTargets, RpcError> {
     let registry = access_rights::visible_registry(state, caller);
-    let names = DeviceSelectorResolver::new(&registry.devices)
-        .select_device_names(&device_selectors(params))?;
+    let names = Resolver::new(&registry.devices).select_device_names(&device_selectors(params))?;
     Ok(JobTargets { devices: names.into_iter().collect(), ..JobTargets::default() })
 }
 

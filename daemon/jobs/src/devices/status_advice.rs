@@ -13,12 +13,12 @@ use tiebeam_core::access::user_name_reuse::Visibility;
 use tiebeam_core::device_action_state::PastDeviceAction;
 use tiebeam_core::job::call_validation::check_params;
 use tiebeam_core::job::declaration::{Caller, Params};
-use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_status_report::DeviceStatusQuery;
+use tiebeam_devices::check::kind::CheckKind;
+use tiebeam_devices::config::Device;
 use tiebeam_devices::probe_protocol::DevicePollRequest;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::remediation_advice::DeviceStatusRemediationRule;
+use tiebeam_devices::status_report::StatusQuery;
 use tiebeam_proto::{Outcome, RpcError};
 
 /// Maximum age in seconds of the cached probe results that are used to find out whether an advice
@@ -49,7 +49,7 @@ pub(super) fn recommended_action_params(
 }
 
 /// The device health checks that the advice rules' conditions refer to.
-pub(super) fn checks_used_by_rules(rules: &[DeviceStatusRemediationRule]) -> Vec<DeviceCheckKind> {
+pub(super) fn checks_used_by_rules(rules: &[DeviceStatusRemediationRule]) -> Vec<CheckKind> {
     rules.iter().flat_map(|rule| rule.filter.checks.clone()).collect()
 }
 
@@ -70,7 +70,7 @@ pub(super) async fn find_recommending_rule(
     if !rules.iter().any(advises) {
         return None;
     }
-    let mut query = DeviceStatusQuery::parse(registry, &[], &Value::Null).ok()?;
+    let mut query = StatusQuery::parse(registry, &[], &Value::Null).ok()?;
     query.hidden_checks = checks_used_by_rules(&rules);
     let base = DevicePollRequest {
         timeout_s: ADVICE_MAX_AGE_S,
@@ -158,7 +158,7 @@ impl<'a> DeviceRemediationAdviser<'a> {
     ) {
         let Ok(Some((call, params))) = recommended_action_params(rule, &device.target.name) else {
             return row["advice"] =
-                json!(rule.say.as_deref().map(tiebeam_devices::check_result::sanitize_line));
+                json!(rule.say.as_deref().map(tiebeam_devices::check::sanitize_line));
         };
         let over_limit = restart_limit_reason(self.state, device, self.caller.now.clock_us)
             .filter(|_| call.is_restart());

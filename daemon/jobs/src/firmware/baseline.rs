@@ -7,8 +7,8 @@ use crate::JobError;
 use crate::devices::action::action_context::DeviceActionContext;
 use crate::devices::action::boot_wait;
 use crate::devices::action::poll_timer::PollTimer;
-use tiebeam_devices::device_hold::Baseline;
 use tiebeam_devices::firmware::bmc_inventory::FirmwarePollDepth;
+use tiebeam_devices::hold::Baseline;
 use tiebeam_devices::polled_machine_status::MachinePowerAndBootStatus;
 use tiebeam_proto::canonical;
 

@@ -5,7 +5,7 @@
 use super::{firmware_image_load, inventory};
 use crate::{JobError, Run};
 use std::collections::BTreeMap;
-use tiebeam_devices::device_config::{BmcProtocol, Device, HardwareIdentity};
+use tiebeam_devices::config::{BmcProtocol, Device, HardwareIdentity};
 use tiebeam_devices::firmware::bmc_inventory::FirmwareInventoryItem;
 use tiebeam_devices::firmware::image_store_protocol::DellCatalogImportOptions;
 use tiebeam_devices::hostlist::compress_names;

@@ -13,7 +13,7 @@ use tiebeam_core::State;
 use tiebeam_core::config::path::path;
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_devices::device_hold::{DeviceEvacuationStep, DeviceHold};
+use tiebeam_devices::hold::{EvacuationStep, Hold};
 
 params! { struct Args<'a> {
     device: &'a str = DEVICE;
@@ -36,7 +36,7 @@ pub(crate) static JOB: Job = Job {
 async fn device_claim(run: Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
     let (_, device) = shared_job_params::resolve_device(&run.state(), run.params())?;
-    let mut hold = DeviceHold::deserialize(Args::read(run.params()).hold)
+    let mut hold = Hold::deserialize(Args::read(run.params()).hold)
         .map_err(|error| JobError::failed(error.to_string()))?;
     decline_if(preconditions::hold_refusal_reason(
         &run.state(),
@@ -44,18 +44,14 @@ async fn device_claim(run: Run) -> Result<Value, JobError> {
         run.caller(),
     ))?;
     for name in args.neighbours.to_vec() {
-        set_hold(
-            &run,
-            &name,
-            DeviceHold { undo: [].into(), was: None, before: None, ..hold.clone() },
-        )?;
+        set_hold(&run, &name, Hold { undo: [].into(), was: None, before: None, ..hold.clone() })?;
     }
     let serves = |node: &u32| {
         run.has_config_path(&State::node_path(*node)) && !node_selector::is_suspended(&run, *node)
     };
     if let Some(node) = device.entry.node.filter(serves) {
         run.set_config(&State::node_path(node).child("suspended"), json!(true))?;
-        hold.undo.insert(DeviceEvacuationStep::Node);
+        hold.undo.insert(EvacuationStep::Node);
     }
     set_hold(&run, &device.target.name, hold)?;
     Ok(Value::Null)
@@ -63,12 +59,12 @@ async fn device_claim(run: Run) -> Result<Value, JobError> {
 
 /// Places a hold (reservation) on a device. The new hold inherits the undo steps of any hold that
 /// it replaces.
-fn set_hold(run: &Run, name: &str, mut hold: DeviceHold) -> Result<(), JobError> {
+fn set_hold(run: &Run, name: &str, mut hold: Hold) -> Result<(), JobError> {
     let at = path(&["devices", name]);
     let state = run.state();
     decline_if((!run.has_config_path(&at)).then(|| format!("{name} is not registered any more")))?;
     decline_if(preconditions::own_hold_refusal_reason(&state, name, run.caller()))?;
-    if let Some(earlier) = DeviceHold::for_device(&state.config, name) {
+    if let Some(earlier) = Hold::for_device(&state.config, name) {
         hold.over = earlier.user_hold().cloned().map(Box::new);
         hold.undo.extend(earlier.undo);
         hold.was = earlier.was.or(hold.was);

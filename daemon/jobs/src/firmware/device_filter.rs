@@ -7,11 +7,11 @@ use serde::Deserialize;
 use std::collections::BTreeSet;
 use tiebeam_core::job::declaration::{Param, ParamType, Params};
 use tiebeam_core::{State, feature_level};
-use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_selector::json_array_strings;
+use tiebeam_devices::config::Device;
 use tiebeam_devices::inventory::xname;
 use tiebeam_devices::probe_protocol::BmcComputerSystem;
 use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::selector::json_array_strings;
 use tiebeam_proto::RpcError;
 
 pub const FILTER: Param = Param::optional(

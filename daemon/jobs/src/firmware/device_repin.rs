@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tiebeam_core::config::path::path;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_devices::device_config::Device;
+use tiebeam_devices::config::Device;
 use tiebeam_devices::registry::DeviceRegistry;
 
 params! { struct Args<'a> {

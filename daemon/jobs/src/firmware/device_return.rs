@@ -21,9 +21,9 @@ use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::live::parse_job_id;
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::membership::MemberLiveness;
-use tiebeam_devices::device_hold::{DeviceEvacuationStep, DeviceHold};
 use tiebeam_devices::firmware::bmc_inventory::FirmwarePollDepth;
 use tiebeam_devices::firmware::flash_outcome::{AGREEING_POLLS, UNRESPONSIVE_POLLS};
+use tiebeam_devices::hold::{EvacuationStep, Hold};
 use tiebeam_devices::probe_action_request::{BmcPowerAction, DeviceActionRequest};
 use tiebeam_devices::signs_of_life::Sign;
 
@@ -58,9 +58,8 @@ async fn device_return(run: Run) -> Result<Value, JobError> {
     let call = DeviceActionParams { is_forced: args.force, ..ACT_PARAMS.clone() };
     let machine = DeviceActionContext::new(&run, &registry, &call, &device);
     call.check_force_has_reason(machine.current_job()?.record.reason.as_deref())?;
-    let is_requested =
-        |hold: &&DeviceHold| args.after.is_none_or(|job| hold.job.as_deref() == Some(job));
-    let current = DeviceHold::for_device(&run.state().config, machine.name());
+    let is_requested = |hold: &&Hold| args.after.is_none_or(|job| hold.job.as_deref() == Some(job));
+    let current = Hold::for_device(&run.state().config, machine.name());
     let Some(hold) = current.as_ref().filter(is_requested) else {
         return Ok(json!({"result": "not held"}));
     };
@@ -87,7 +86,7 @@ async fn device_return(run: Run) -> Result<Value, JobError> {
             .memoize("started", wait_for_bmc_idle_and_host_back(&machine, hold, false))
             .await?;
     }
-    let mut undone: Vec<&DeviceEvacuationStep> = Vec::new();
+    let mut undone: Vec<&EvacuationStep> = Vec::new();
     for step in &hold.undo {
         match Box::pin(undo_evacuation_step(&machine, *step)).await {
             Err(JobError::Failed(why)) if call.is_forced => run.warn(why),
@@ -109,7 +108,7 @@ async fn device_return(run: Run) -> Result<Value, JobError> {
 /// stays off, returns `None` so that the caller can power the machine on.
 async fn wait_for_bmc_idle_and_host_back(
     machine: &DeviceActionContext<'_>,
-    hold: &DeviceHold,
+    hold: &Hold,
     may_start: bool,
 ) -> Result<Option<Value>, JobError> {
     let describe = |why: &str| format!("{}: {why}", machine.name());
@@ -161,11 +160,11 @@ async fn wait_for_bmc_idle_and_host_back(
 /// The reason why the machine cannot return to service yet.
 async fn obstacle(
     machine: &DeviceActionContext<'_>,
-    hold: &DeviceHold,
+    hold: &Hold,
     polled: &BmcFirmwarePollResult,
 ) -> Result<Option<String>, JobError> {
     let needs_daemon =
-        hold.undo.contains(&DeviceEvacuationStep::Node) && hold.was.as_deref() != Some("off");
+        hold.undo.contains(&EvacuationStep::Node) && hold.was.as_deref() != Some("off");
     Ok(if let Some(why) = polled.firmware.busy_reason() {
         Some(why)
     } else if let Some(why) = baseline::regression(machine, &hold.baseline(), polled).await? {
@@ -188,17 +187,17 @@ fn is_node_offline(machine: &DeviceActionContext<'_>) -> bool {
 /// because the machine has since been taken out of service for another reason.
 async fn undo_evacuation_step(
     machine: &DeviceActionContext<'_>,
-    step: DeviceEvacuationStep,
+    step: EvacuationStep,
 ) -> Result<bool, JobError> {
     match (step, &machine.device.entry) {
-        (DeviceEvacuationStep::Vcenter, entry) if entry.host.is_some() => {
+        (EvacuationStep::Vcenter, entry) if entry.host.is_some() => {
             vcenter::return_to_service(machine).await?;
             Ok(true)
         }
-        (DeviceEvacuationStep::Scheduler, entry) if entry.scheduler.is_some() => {
+        (EvacuationStep::Scheduler, entry) if entry.scheduler.is_some() => {
             slurm_drain::resume_in_slurm(machine).await
         }
-        (DeviceEvacuationStep::Node, entry) if entry.node.is_some() => {
+        (EvacuationStep::Node, entry) if entry.node.is_some() => {
             let flag_path = entry.node.map(|node| State::node_path(node).child("suspended"));
             if let Some(at) = flag_path
                 && machine.run.state().config.get(&at).is_some()

@@ -14,7 +14,7 @@ use tiebeam_core::config::path::path;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{State, feature_level};
-use tiebeam_devices::device_config::check_name;
+use tiebeam_devices::config::check_name;
 use tiebeam_devices::firmware::image::{
     FirmwareImageMetadata, FirmwareImagesByName, STRING_FIELDS, images_from_config,
 };

@@ -11,8 +11,8 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::feature_level;
 use tiebeam_core::job::declaration::Declaration;
-use tiebeam_devices::device_hold::DeviceHold;
 use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
+use tiebeam_devices::hold::Hold;
 use tiebeam_devices::probe_action_request::{BmcFirmwareUpdateOperation, DeviceActionRequest};
 
 params! { struct Args<'a> {
@@ -73,8 +73,7 @@ async fn list_clearable_bmc_jobs(
     // A finished update keeps its hold (reservation) on the device while the BMC's queue is stuck.
     // Such a hold must not block this job.
     let state = machine.run.environment().latest_state();
-    if DeviceHold::for_device(&state.config, machine.name()).is_some_and(|hold| hold.job.is_some())
-    {
+    if Hold::for_device(&state.config, machine.name()).is_some_and(|hold| hold.job.is_some()) {
         decline_if(super::preconditions::hold_refusal_reason(
             &state,
             machine.name(),

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use tiebeam_core::config::path::path;
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_devices::device_config::check_name;
+use tiebeam_devices::config::check_name;
 use tiebeam_devices::firmware::image::images_from_config;
 use tiebeam_devices::firmware::image_selection::FirmwareImageSelector;
 use tiebeam_devices::firmware::version_ordering::means_no_firmware_installed;

@@ -18,7 +18,7 @@ use tiebeam_core::device_action_state::PermitsCoveringJob;
 use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{State, saved_plans};
-use tiebeam_devices::device_config::Device;
+use tiebeam_devices::config::Device;
 use tiebeam_devices::firmware::image::images_from_config;
 use tiebeam_devices::probe_action_request::DeviceActionRequest;
 use tiebeam_devices::registry::DeviceRegistry;
@@ -37,7 +37,7 @@ params! { struct Args<'a> {
     /// what to install: newest, oldest, a version or an image (default: newest)
     to: &'a str = optional(Line);
     tag: Option<&'a str> = TAG;
-    /// how many machines to update at once: a number or \"10%\" (default: 1)
+    /// how many machines to update at once: a number or "10%" (default: 1)
     batch: Option<&'a str> = node_batches::BATCH;
     /// start no more machines after this many have failed (default: 1)
     stop_after_failures: i64 = node_batches::STOP_AFTER_FAILURES, default 1;

@@ -8,9 +8,9 @@ use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use tiebeam_core::job::declaration::Params;
-use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::device_config::Device;
+use tiebeam_devices::check::kind::CheckKind;
+use tiebeam_devices::check::{Failure, FailureKind};
+use tiebeam_devices::config::Device;
 use tiebeam_devices::firmware::bmc_inventory::{
     BmcFirmwareInventory, FirmwareInventoryItem, FirmwarePollDepth,
 };
@@ -33,14 +33,11 @@ pub struct BmcFirmwarePollResult {
 }
 
 impl BmcFirmwarePollResult {
-    fn from_report(
-        mut report: DeviceCheckReport,
-    ) -> Result<BmcFirmwarePollResult, DeviceCheckFailure> {
-        report.cells.remove(&DeviceCheckKind::Bmc).transpose()?;
+    fn from_report(mut report: DeviceCheckReport) -> Result<BmcFirmwarePollResult, Failure> {
+        report.cells.remove(&CheckKind::Bmc).transpose()?;
         let both = report.systems.pop().zip(report.firmware);
-        let (system, firmware) = both.ok_or_else(|| {
-            DeviceCheckFailureKind::Skipped.into_failure("it has no BMC with Redfish")
-        })?;
+        let (system, firmware) =
+            both.ok_or_else(|| FailureKind::Skipped.into_failure("it has no BMC with Redfish"))?;
         Ok(BmcFirmwarePollResult { system, firmware })
     }
 
@@ -94,9 +91,9 @@ impl BmcFirmwarePollResult {
 pub async fn poll_firmware_status(
     machine: &DeviceActionContext<'_>,
     depth: FirmwarePollDepth,
-) -> Result<Result<BmcFirmwarePollResult, DeviceCheckFailure>, JobError> {
+) -> Result<Result<BmcFirmwarePollResult, Failure>, JobError> {
     Ok(BmcFirmwarePollResult::from_report(
-        machine.probe_once(DeviceProbeOperation::Firmware(depth), &[DeviceCheckKind::Bmc]).await?,
+        machine.probe_once(DeviceProbeOperation::Firmware(depth), &[CheckKind::Bmc]).await?,
     ))
 }
 
@@ -117,10 +114,9 @@ pub async fn poll_fleet_firmware(
         let done = statuses.len();
         let count = devices.len();
         run.report_progress(done, count, &format!("{done} of {count} BMCs read"));
-        let mut found = probe_requests::probe_devices(run, registry, batch, &base, &|_| {
-            vec![DeviceCheckKind::Bmc]
-        })
-        .await;
+        let mut found =
+            probe_requests::probe_devices(run, registry, batch, &base, &|_| vec![CheckKind::Bmc])
+                .await;
         run.ensure_not_stopped()?;
         let findings = batch.iter().map(|one| found.remove(&one.target.name).unwrap_or_default());
         statuses.extend(findings.map(|finding| {

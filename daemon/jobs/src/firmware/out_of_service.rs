@@ -13,9 +13,9 @@ use crate::devices::action::{quorum_guard, slurm_drain, vcenter};
 use crate::framework::environment::{ChildJobOptions, ChildJobRequest};
 use serde_json::json;
 use std::collections::BTreeSet;
-use tiebeam_devices::check_result::DeviceCheckFailure;
-use tiebeam_devices::device_hold::{DeviceEvacuationStep, DeviceHold};
+use tiebeam_devices::check::Failure;
 use tiebeam_devices::firmware::image::{FirmwareImageMetadata, images_from_config};
+use tiebeam_devices::hold::{EvacuationStep, Hold};
 use tiebeam_devices::probe_action_request::SlurmDrainRequest;
 use tiebeam_devices::signs_of_life::Sign;
 
@@ -25,7 +25,7 @@ pub async fn enter_maintenance(
     machine: &DeviceActionContext<'_>,
     rows: &[FirmwarePlanRow],
     child_options: &ChildJobOptions,
-) -> Result<DeviceHold, JobError> {
+) -> Result<Hold, JobError> {
     let is_shared = rows.iter().any(|row| row.shared);
     let neighbours = if is_shared {
         shared_job_params::SharedArgs::read(machine.run.params()).neighbours.to_vec()
@@ -51,7 +51,7 @@ pub async fn enter_maintenance(
         machine.memoize("out", async { ensure_update_not_stopped(machine) }).await?;
         return Ok(hold);
     }
-    if hold.undo.contains(&DeviceEvacuationStep::Scheduler) {
+    if hold.undo.contains(&EvacuationStep::Scheduler) {
         let DeviceRequestResult { sent, message: said, .. } =
             slurm_drain::send_drain_request(machine, "drain", SlurmDrainRequest::Drain).await?;
         decline_if(
@@ -70,7 +70,7 @@ pub async fn enter_maintenance(
             .await?;
     }
     let mut vcenter_message = String::new();
-    if hold.undo.contains(&DeviceEvacuationStep::Vcenter) {
+    if hold.undo.contains(&EvacuationStep::Vcenter) {
         vcenter_message =
             vcenter::set_maintenance_mode(machine, vcenter::ENTER, EXTERNAL_POLICY).await?.message;
     }
@@ -96,10 +96,10 @@ async fn plan_maintenance_hold(
     machine: &DeviceActionContext<'_>,
     evacuates: bool,
     restarts_host: bool,
-) -> Result<DeviceHold, JobError> {
+) -> Result<Hold, JobError> {
     let run = machine.run;
     let wait = PollTimer::new(machine);
-    let declined = |failure: DeviceCheckFailure| JobError::Declined(failure.why);
+    let declined = |failure: Failure| JobError::Declined(failure.why);
     decline_if(preconditions::hold_refusal_reason(
         &run.environment().latest_state(),
         machine.name(),
@@ -122,7 +122,7 @@ async fn plan_maintenance_hold(
         && machine.device.entry.scheduler.is_some()
         && !slurm_drain::query_slurm_status(machine, 0).await.map_err(declined)?.has_reason
     {
-        undo.insert(DeviceEvacuationStep::Scheduler);
+        undo.insert(EvacuationStep::Scheduler);
     }
     if evacuates
         && vcenter::poll_host(machine)
@@ -131,7 +131,7 @@ async fn plan_maintenance_hold(
             .map_err(declined)?
             .is_some_and(|host| host.is_in_service())
     {
-        undo.insert(DeviceEvacuationStep::Vcenter);
+        undo.insert(EvacuationStep::Vcenter);
     }
     let status = machine.probe_status().await?;
     let mut before = baseline::read(machine, &polled, &status).await?;
@@ -146,7 +146,7 @@ async fn plan_maintenance_hold(
     };
     let by = run.caller().to_owned();
     let why = "firmware".to_owned();
-    Ok(DeviceHold {
+    Ok(Hold {
         by,
         why,
         job: Some(run.job_id()),

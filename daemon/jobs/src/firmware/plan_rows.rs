@@ -55,7 +55,7 @@ impl FirmwarePlanRow {
     /// Sets the row's result and reason.
     pub fn set_result(&mut self, result: FirmwareTargetOutcome, why: Option<&str>) {
         self.result = result;
-        self.why = why.map(tiebeam_devices::check_result::sanitize_line);
+        self.why = why.map(tiebeam_devices::check::sanitize_line);
     }
 }
 

@@ -10,13 +10,13 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::State;
 use tiebeam_core::job::declaration::Params;
-use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_hold::DeviceHold;
-use tiebeam_devices::device_status_report::DeviceStatusQuery;
+use tiebeam_devices::config::Device;
 use tiebeam_devices::duplicates;
 use tiebeam_devices::firmware::flash_outcome::UNRESPONSIVE_POLLS;
+use tiebeam_devices::hold::Hold;
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::status_report::StatusQuery;
 use tiebeam_proto::{Outcome, RpcError};
 
 /// The reason why this BMC cannot currently accept an image.
@@ -44,7 +44,7 @@ pub fn health_refusal_reason(polled: &BmcFirmwarePollResult, params: &Params) ->
 pub fn hold_refusal_reason(state: &State, device: &str, user: &str) -> Option<String> {
     own_hold_refusal_reason(state, device, user).or_else(|| {
         let others = duplicates::other_names(&state.config, device).into_iter();
-        let mut holds = others.filter_map(|name| DeviceHold::for_device(&state.config, name));
+        let mut holds = others.filter_map(|name| Hold::for_device(&state.config, name));
         let hold = holds.find(|hold| !hold.allows_action(user, None))?;
         Some(format!("under another name, {device} is {hold}"))
     })
@@ -52,7 +52,7 @@ pub fn hold_refusal_reason(state: &State, device: &str, user: &str) -> Option<St
 
 /// Like `hold_refusal_reason`, without the scan for other names of the machine.
 pub fn own_hold_refusal_reason(state: &State, device: &str, user: &str) -> Option<String> {
-    let hold = DeviceHold::for_device(&state.config, device)?;
+    let hold = Hold::for_device(&state.config, device)?;
     let is_live =
         hold.job.as_ref().and_then(|job| state.live_job(job)).is_some_and(|job| !job.has_ended());
     let other = hold
@@ -99,16 +99,15 @@ pub fn shared_bmc_refusal_reason(machine: &DeviceActionContext<'_>) -> Option<St
 pub fn parse_required_checks(
     registry: &DeviceRegistry,
     params: &Params,
-) -> Result<Option<DeviceStatusQuery>, RpcError> {
+) -> Result<Option<StatusQuery>, RpcError> {
     parse_checks(registry, &shared_job_params::InheritedArgs::read(params).require.to_vec())
 }
 
 fn parse_checks(
     registry: &DeviceRegistry,
     checks: &[String],
-) -> Result<Option<DeviceStatusQuery>, RpcError> {
-    let query =
-        (!checks.is_empty()).then(|| DeviceStatusQuery::parse(registry, checks, &Value::Null));
+) -> Result<Option<StatusQuery>, RpcError> {
+    let query = (!checks.is_empty()).then(|| StatusQuery::parse(registry, checks, &Value::Null));
     query.transpose().map_err(|error| error.field("require"))
 }
 

@@ -20,8 +20,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::State;
 use tiebeam_core::job::declaration::Params;
-use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_hold::DeviceHold;
+use tiebeam_devices::config::Device;
+use tiebeam_devices::hold::Hold;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 
@@ -323,7 +323,7 @@ impl FirmwareRollout<'_> {
         job: &str,
     ) -> Result<Option<String>, JobError> {
         let environment = self.run.environment();
-        while DeviceHold::for_device(&environment.latest_state().config, name)
+        while Hold::for_device(&environment.latest_state().config, name)
             .is_some_and(|hold| hold.job.as_deref() == Some(job))
         {
             let stopped =

@@ -3,7 +3,7 @@
 
 use super::plan_rows::{FirmwarePlanRow, FirmwarePlanRowsByDevice};
 use std::collections::BTreeMap;
-use tiebeam_devices::device_config::Device;
+use tiebeam_devices::config::Device;
 use tiebeam_devices::firmware::image::FirmwareComponentKind;
 
 /// The address of a device's BMC.

@@ -9,11 +9,11 @@ use serde_json::Value;
 use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{State, feature_level};
-use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_selector::DeviceSelectorResolver;
+use tiebeam_devices::config::Device;
 use tiebeam_devices::duplicates;
 use tiebeam_devices::firmware::image_selection::FirmwareSelectionOptions;
 use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::selector::Resolver;
 use tiebeam_proto::RpcError;
 
 /// The default and the maximum time for flashing one image to one target, in seconds.
@@ -128,7 +128,7 @@ pub fn resolve_device(
 ) -> Result<(DeviceRegistry, Device), RpcError> {
     let name = SharedArgs::read(params).device;
     let registry = DeviceRegistry::from_config_for_device(&state.config, name);
-    let own = DeviceSelectorResolver::new(&registry.devices).canonical_name(name).unwrap_or(name);
+    let own = Resolver::new(&registry.devices).canonical_name(name).unwrap_or(name);
     let device = registry.resolve_device(own).map_err(|error| error.field("device"))?;
     Ok((registry, device))
 }

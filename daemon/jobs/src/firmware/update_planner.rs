@@ -12,8 +12,8 @@ use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
-use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::device_config::Device;
+use tiebeam_devices::check::kind::CheckKind;
+use tiebeam_devices::config::Device;
 use tiebeam_devices::duplicates;
 use tiebeam_devices::firmware::image::{
     FirmwareComponentKind, FirmwareImageMetadata, FirmwareImagesByName, images_from_config,
@@ -361,13 +361,12 @@ async fn warn_of_active_users(
         timeout_s: DeviceProbeOperation::Checks.timeout_s(),
         ..DevicePollRequest::default()
     };
-    let found = probe_requests::probe_devices(run, registry, &devices, &base, &|_| {
-        vec![DeviceCheckKind::Users]
-    })
-    .await;
+    let found =
+        probe_requests::probe_devices(run, registry, &devices, &base, &|_| vec![CheckKind::Users])
+            .await;
     let used = found
         .iter()
-        .filter(|(_, report)| report.value_of_check(&DeviceCheckKind::Users).as_u64() > Some(0));
+        .filter(|(_, report)| report.value_of_check(&CheckKind::Users).as_u64() > Some(0));
     let names = Vec::from_iter(used.map(|(name, _)| name.as_str()));
     if !names.is_empty() {
         let text = "users are logged in, which declines a restart unless the plan has `busy`";

@@ -7,7 +7,7 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config::path::path;
 use tiebeam_core::job::declaration::{Declaration, Params};
-use tiebeam_devices::device_config::check_name;
+use tiebeam_devices::config::check_name;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::RpcError;
 

@@ -11,8 +11,8 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config::path::path;
 use tiebeam_core::job::declaration::{Declaration, Params};
-use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::device_config::{Device, HardwareIdentity};
+use tiebeam_devices::check::kind::CheckKind;
+use tiebeam_devices::config::{Device, HardwareIdentity};
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
 
@@ -51,10 +51,9 @@ async fn vcenter_sync(run: Run) -> Result<Value, JobError> {
         question,
         ..DevicePollRequest::default()
     };
-    let mut found = probe_requests::probe_devices(&run, &registry, &vcenter, &base, &|_| {
-        vec![DeviceCheckKind::Bmc]
-    })
-    .await;
+    let mut found =
+        probe_requests::probe_devices(&run, &registry, &vcenter, &base, &|_| vec![CheckKind::Bmc])
+            .await;
     let found = found.remove(name).unwrap_or_default();
     found.failures().next().map_or(Ok(()), |failure| Err(JobError::Failed(failure.to_string())))?;
     let at = path(&["vcenters", name]);

@@ -12,7 +12,7 @@ use tiebeam_core::config::path::path;
 use tiebeam_core::job::declaration::{Caller, Param, ParamType};
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::{State, feature_level, schedules};
-use tiebeam_devices::device_hold::DeviceHold;
+use tiebeam_devices::hold::Hold;
 use tiebeam_proto::RpcError;
 
 const NAMED_MAX: usize = 100;
@@ -95,7 +95,7 @@ fn devices_held_by(state: &State, user: &str) -> Vec<String> {
     let devices = state.config.get_by_segments(&["devices"]).and_then(|it| it.as_map());
     let names = devices.into_iter().flat_map(|it| it.iter()).map(|(name, _)| name.to_string());
     let is_held = |name: &String| {
-        let hold = DeviceHold::for_device(&state.config, name);
+        let hold = Hold::for_device(&state.config, name);
         hold.is_some_and(|hold| hold.user_hold().is_some_and(|own| own.by == user))
     };
     names.filter(is_held).collect()

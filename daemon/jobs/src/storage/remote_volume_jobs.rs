@@ -11,7 +11,7 @@ use tiebeam_core::job::declaration::{Declaration, Params, Redaction, no_locks};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{State, feature_level};
 use tiebeam_databases::database_config;
-use tiebeam_devices::device_config::check_name;
+use tiebeam_devices::config::check_name;
 use tiebeam_devices::firmware::image_store_protocol::RemoteVolumeConfig;
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
 use tiebeam_proto::{Kind, RpcError};

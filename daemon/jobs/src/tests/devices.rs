@@ -4,8 +4,8 @@ use super::cluster::{Cluster, command_record};
 use crate::{CommandRequest, JobError};
 use serde_json::{Value, json};
 use tiebeam_core::{Job, device_action_state, feature_level, fixture};
-use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::DeviceCheckFailureKind;
+use tiebeam_devices::check::FailureKind;
+use tiebeam_devices::check::kind::CheckKind;
 use tiebeam_devices::probe_protocol::{BmcComputerSystem, DeviceCheckReport};
 use tiebeam_proto::Outcome::{self, Declined, Failed, Indeterminate};
 use tiebeam_proto::record::CommandRecord;
@@ -95,14 +95,14 @@ fn devices_are_not_rolled_back_and_need_their_feature_level() {
 fn power_report(power: &str) -> DeviceCheckReport {
     if power == "silent" {
         return DeviceCheckReport::with_all_checks_failed(
-            &[DeviceCheckKind::Power],
-            &DeviceCheckFailureKind::Silent.into_failure("no answer"),
+            &[CheckKind::Power],
+            &FailureKind::Silent.into_failure("no answer"),
         );
     }
     let systems =
         vec![BmcComputerSystem { power: Some(power.into()), ..BmcComputerSystem::default() }];
     DeviceCheckReport {
-        cells: [(DeviceCheckKind::Power, Ok(power.into()))].into(),
+        cells: [(CheckKind::Power, Ok(power.into()))].into(),
         systems,
         ..DeviceCheckReport::default()
     }

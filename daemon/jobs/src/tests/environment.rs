@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex};
 use tiebeam_core::access::credential_expiry::Now;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
-use tiebeam_devices::check_result::DeviceCheckFailureKind;
+use tiebeam_devices::check::FailureKind;
 use tiebeam_devices::probe_protocol::{
     DeviceCheckReport, DevicePollRequest, DevicePollResult, DeviceProbeOperation,
 };
@@ -368,7 +368,7 @@ impl stub::StubDevices for FakeJobEnvironment {
         let next = self.findings.lock().unwrap().pop_front();
         let found = next.map(|finding| [(survey.targets[0].0.name.clone(), finding)].into());
         Box::pin(ready(
-            found.ok_or_else(|| DeviceCheckFailureKind::Failed.into_failure("nothing is scripted")),
+            found.ok_or_else(|| FailureKind::Failed.into_failure("nothing is scripted")),
         ))
     }
 }

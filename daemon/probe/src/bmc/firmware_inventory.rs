@@ -8,13 +8,13 @@ use super::update_service_discovery::RedfishUpdateServiceResources;
 use super::{image_upload, redfish_tasks};
 use serde_json::{Value, json};
 use std::time::{SystemTime, UNIX_EPOCH};
-use tiebeam_devices::check_result::{DeviceCheckFailure, sanitized_string};
-use tiebeam_devices::device_selector::json_array_strings;
+use tiebeam_devices::check::{Failure, sanitized_string};
 use tiebeam_devices::firmware::bmc_inventory::{
     BmcFirmwareInventory, FirmwareInventoryItem, FirmwarePollDepth, resource_id,
 };
 use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
 use tiebeam_devices::probe_protocol::BmcComputerSystem;
+use tiebeam_devices::selector::json_array_strings;
 use tiebeam_proto::time::Time;
 
 /// Reads the firmware inventory of the system at `path`. Also adds vendor-specific details to the
@@ -24,7 +24,7 @@ pub async fn read_inventory(
     (path, system): (&str, &Value),
     described: &mut BmcComputerSystem,
     depth: &FirmwarePollDepth,
-) -> Result<BmcFirmwareInventory, DeviceCheckFailure> {
+) -> Result<BmcFirmwareInventory, Failure> {
     let mut found = BmcFirmwareInventory::default();
     let mut bmc = RedfishUpdateServiceResources::fetch_from_bmc(client, system).await?;
     if let FirmwarePollDepth::Watch(Some(own)) = depth {
@@ -57,7 +57,7 @@ async fn read_update_preconditions(
     client: &mut RedfishClient<'_>,
     bmc: &mut RedfishUpdateServiceResources<'_>,
     found: &mut BmcFirmwareInventory,
-) -> Result<(), DeviceCheckFailure> {
+) -> Result<(), Failure> {
     let all_chassis = bmc.read_enclosure_and_list_chassis(client).await?;
     let profile = bmc.vendor_profile();
     let protocols =
@@ -95,7 +95,7 @@ async fn read_update_preconditions(
 async fn read_installed_firmware(
     client: &mut RedfishClient<'_>,
     bmc: &RedfishUpdateServiceResources<'_>,
-) -> Result<Vec<(String, Value)>, DeviceCheckFailure> {
+) -> Result<Vec<(String, Value)>, Failure> {
     let list = bmc.service.get("FirmwareInventory").unwrap_or(&bmc.service["SoftwareInventory"]);
     let mut listed = Vec::new();
     if let Some(path) = list["@odata.id"].as_str()
@@ -157,7 +157,7 @@ fn has_critical_health(part: &Value) -> bool {
 async fn find_failed_power_supply(
     client: &mut RedfishClient<'_>,
     chassis: Option<&String>,
-) -> Result<Option<String>, DeviceCheckFailure> {
+) -> Result<Option<String>, Failure> {
     let Some(path) = chassis else { return Ok(None) };
     let chassis = client.get(path).await?;
     let power = get_linked_resource(client, &chassis["Power"]).await?;

@@ -9,14 +9,14 @@ use crate::action_deadline;
 use http::{Method, Response};
 use serde_json::{Value, json};
 use std::time::Duration;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind, sanitized_string};
-use tiebeam_devices::device_selector::json_array_strings;
+use tiebeam_devices::check::{Failure, FailureKind, sanitized_string};
 use tiebeam_devices::firmware::bmc_inventory::resource_id;
 use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
 use tiebeam_devices::firmware::vendor_profiles::FirmwareTransferInputs;
 use tiebeam_devices::probe_action_request::{
     BmcFirmwareUpdateOperation, BmcFirmwareUpdateResponse,
 };
+use tiebeam_devices::selector::json_array_strings;
 
 /// A request that is ready to be sent.
 pub enum PreparedBmcUpdateRequest {
@@ -27,8 +27,8 @@ pub enum PreparedBmcUpdateRequest {
     Delete(String),
 }
 
-pub fn action_not_offered_error() -> DeviceCheckFailure {
-    DeviceCheckFailureKind::Refused.into_failure("the BMC offers no such action")
+pub fn action_not_offered_error() -> Failure {
+    FailureKind::Refused.into_failure("the BMC offers no such action")
 }
 
 /// Sends one firmware update request to the BMC. An error means that nothing was sent.
@@ -36,7 +36,7 @@ pub async fn send_update_request(
     client: &mut RedfishClient<'_>,
     system: &Value,
     update: &BmcFirmwareUpdateOperation,
-) -> Result<BmcFirmwareUpdateResponse, DeviceCheckFailure> {
+) -> Result<BmcFirmwareUpdateResponse, Failure> {
     let mut bmc = RedfishUpdateServiceResources::fetch_from_bmc(client, system).await?;
     bmc.read_manager(client).await?;
     let request = match update {
@@ -50,7 +50,7 @@ pub async fn send_update_request(
         BmcFirmwareUpdateOperation::Withdraw { task } => {
             let phase = redfish_tasks::read_task(client, &bmc, task).await?.map(|task| task.phase);
             if phase != Some(BmcTaskPhase::Staged) {
-                return Err(DeviceCheckFailureKind::Refused
+                return Err(FailureKind::Refused
                     .into_failure("the task does not wait for a restart any more"));
             }
             PreparedBmcUpdateRequest::Delete(task.clone())
@@ -98,7 +98,7 @@ pub async fn build_target_parameters(
     bmc: &RedfishUpdateServiceResources<'_>,
     item_path: &str,
     is_upload: bool,
-) -> Result<Value, DeviceCheckFailure> {
+) -> Result<Value, Failure> {
     let transfer = FirmwareTransferInputs {
         resources: bmc.vendor_detection_resources(),
         item_path,
@@ -109,7 +109,7 @@ pub async fn build_target_parameters(
     };
     bmc.vendor_profile()
         .build_update_target_parameters(transfer)
-        .map_err(|why| DeviceCheckFailureKind::Refused.into_failure(why))
+        .map_err(|why| FailureKind::Refused.into_failure(why))
 }
 
 /// Extracts the task's path from a response. Prefers the task itself to its monitor, because the
@@ -132,7 +132,7 @@ async fn build_simple_update_request(
     url: &str,
     item: &str,
     at_once: bool,
-) -> Result<PreparedBmcUpdateRequest, DeviceCheckFailure> {
+) -> Result<PreparedBmcUpdateRequest, Failure> {
     let action = bmc.simple_update_action();
     let components = allowed_parameter_values(client, action, "UpdateComponent").await?;
     let mut body = if components.is_empty() {
@@ -140,7 +140,7 @@ async fn build_simple_update_request(
     } else {
         let fitting = components.iter().filter(|one| resource_id(item).starts_with(*one)).max();
         let none = || {
-            DeviceCheckFailureKind::Refused
+            FailureKind::Refused
                 .into_failure(format!("the BMC updates only {}", components.join(", ")))
         };
         json!({"UpdateComponent": fitting.ok_or_else(none)?})
@@ -163,7 +163,7 @@ async fn build_simple_update_request(
 async fn build_bmc_restart_request(
     client: &mut RedfishClient<'_>,
     bmc: &RedfishUpdateServiceResources<'_>,
-) -> Result<PreparedBmcUpdateRequest, DeviceCheckFailure> {
+) -> Result<PreparedBmcUpdateRequest, Failure> {
     let action = &bmc.manager["Actions"]["#Manager.Reset"];
     let listed = allowed_parameter_values(client, action, "ResetType").await?;
     let is_graceful = listed.is_empty() || listed.iter().any(|kind| kind == "GracefulRestart");

@@ -11,9 +11,9 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use serde_json::{Value, json};
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind, sanitized_string};
-use tiebeam_devices::device_selector::json_array_strings;
+use tiebeam_devices::check::{Failure, FailureKind, sanitized_string};
 use tiebeam_devices::probe_action_request::BmcImageUploadRequest;
+use tiebeam_devices::selector::json_array_strings;
 use tokio::io::AsyncReadExt;
 
 const MULTIPART: &str = "MultipartHttpPushUri";
@@ -32,12 +32,13 @@ pub async fn build_upload_request(
     client: &mut RedfishClient<'_>,
     bmc: &RedfishUpdateServiceResources<'_>,
     upload: &BmcImageUploadRequest,
-) -> Result<PreparedBmcUpdateRequest, DeviceCheckFailure> {
+) -> Result<PreparedBmcUpdateRequest, Failure> {
     let service = &bmc.service;
     let max_bytes = service["MaxImageSizeBytes"].as_u64();
     if let Some(max_bytes) = max_bytes.filter(|max_bytes| upload.file.bytes > *max_bytes) {
-        return Err(DeviceCheckFailureKind::Refused
-            .into_failure(format!("the BMC takes {max_bytes} bytes at most")));
+        return Err(
+            FailureKind::Refused.into_failure(format!("the BMC takes {max_bytes} bytes at most"))
+        );
     }
     let Some(path) = sanitized_string(&service[MULTIPART]) else {
         let path = sanitized_string(&service[PLAIN]).ok_or_else(action_not_offered_error)?;
@@ -75,9 +76,8 @@ async fn streamed_file_payload(
     upload: &BmcImageUploadRequest,
     kind: String,
     (before, after): (String, String),
-) -> Result<RedfishRequestBody, DeviceCheckFailure> {
-    let lacking =
-        || DeviceCheckFailureKind::Failed.into_failure("the node has no complete copy of the file");
+) -> Result<RedfishRequestBody, Failure> {
+    let lacking = || FailureKind::Failed.into_failure("the node has no complete copy of the file");
     let file = tokio::fs::File::open(upload.copy.as_ref().ok_or_else(lacking)?).await;
     let pieces = stream::try_unfold(file.map_err(|_| lacking())?, |mut file| async {
         let mut piece = Vec::with_capacity(CHUNK_BYTES);

@@ -10,8 +10,8 @@ use crate::subprocess::{self, OUTPUT_BYTES_MAX, SubprocessOutput};
 use crate::{action_deadline, net};
 use std::net::SocketAddr;
 use std::time::Duration;
-use tiebeam_devices::check_result::{self, DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::device_config::{DeviceTrustPins, HardwareIdentity};
+use tiebeam_devices::check::{self, Failure, FailureKind};
+use tiebeam_devices::config::{HardwareIdentity, Pins};
 use tiebeam_devices::event_log::{self, EventLog};
 use tiebeam_devices::probe_action_request::{
     BMC_RESPONSE_S, BmcPowerAction, BootOverride, BootOverrideReport,
@@ -35,7 +35,7 @@ const EVENT_LOG_TIMEOUT: Duration = Duration::from_secs(55);
 const SET_BOOT_OPTION: [&str; 3] = ["raw", "0x00", "0x08"];
 
 /// Checks that a BMC responds at `address`.
-pub async fn check_bmc_responds(address: SocketAddr) -> Result<(), DeviceCheckFailure> {
+pub async fn check_bmc_responds(address: SocketAddr) -> Result<(), Failure> {
     with_socket_permit(async {
         let any = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
         let socket = UdpSocket::bind(any).await.map_err(|error| net::local_send_failure(&error))?;
@@ -44,9 +44,7 @@ pub async fn check_bmc_responds(address: SocketAddr) -> Result<(), DeviceCheckFa
             .await?
         {
             true => Ok(()),
-            false => {
-                Err(DeviceCheckFailureKind::Silent.into_failure("the BMC does not answer IPMI"))
-            }
+            false => Err(FailureKind::Silent.into_failure("the BMC does not answer IPMI")),
         }
     })
     .await
@@ -55,11 +53,9 @@ pub async fn check_bmc_responds(address: SocketAddr) -> Result<(), DeviceCheckFa
 /// Performs one BMC operation over IPMI.
 pub async fn run_operation(
     mut conversation: BmcOperationContext<'_>,
-) -> Result<BmcOperationReport, DeviceCheckFailure> {
+) -> Result<BmcOperationReport, Failure> {
     if !conversation.login.ipmi {
-        return Err(
-            DeviceCheckFailureKind::Failed.into_failure("the credential does not say `ipmi: true`")
-        );
+        return Err(FailureKind::Failed.into_failure("the credential does not say `ipmi: true`"));
     }
     check_bmc_responds(conversation.address).await?;
     let (cipher, power) = read_power_state(&mut conversation).await?;
@@ -81,10 +77,9 @@ pub async fn run_operation(
         action_deadline::ensure_time_left(needed_s)?;
         let ended = run_ipmitool(&conversation, cipher, &["chassis", "power", word]).await?;
         if ended.errors.contains("Insufficient privilege") {
-            return Err(DeviceCheckFailureKind::Refused.into_failure(ended.last_error_line()));
+            return Err(FailureKind::Refused.into_failure(ended.last_error_line()));
         }
-        sent =
-            check_result::sanitize_line(&format!("power {word}: {}{}", ended.output, ended.errors));
+        sent = check::sanitize_line(&format!("power {word}: {}{}", ended.output, ended.errors));
     }
     let mut report = BmcOperationReport::default();
     match conversation.operation {
@@ -97,7 +92,7 @@ pub async fn run_operation(
         _ => {}
     }
     Ok(BmcOperationReport {
-        pins: DeviceTrustPins { cipher: Some(cipher), ..DeviceTrustPins::default() },
+        pins: Pins { cipher: Some(cipher), ..Pins::default() },
         systems: vec![system],
         sent,
         ..report
@@ -109,7 +104,7 @@ async fn change_boot(
     conversation: &BmcOperationContext<'_>,
     cipher: u8,
     change: &BootOverride,
-) -> Result<BootOverrideReport, DeviceCheckFailure> {
+) -> Result<BootOverrideReport, Failure> {
     action_deadline::ensure_time_left(BMC_RESPONSE_S)?;
     // The first byte means "valid for one boot", with or without UEFI. The second is the device.
     let [flags, device] = match change {
@@ -133,7 +128,7 @@ async fn change_boot(
 async fn verify_network_boot(
     conversation: &BmcOperationContext<'_>,
     cipher: u8,
-) -> Result<BootOverrideReport, DeviceCheckFailure> {
+) -> Result<BootOverrideReport, Failure> {
     let get_boot_flags = ["raw", "0x00", "0x09", "0x05", "0x00", "0x00"];
     let ended = run_ipmitool(conversation, cipher, &get_boot_flags).await?;
     let failure = match Vec::from_iter(ended.output.split_whitespace())[..] {
@@ -148,10 +143,10 @@ async fn read_event_log(
     conversation: &BmcOperationContext<'_>,
     cipher: u8,
     query: &event_log::Query,
-) -> Result<EventLog, DeviceCheckFailure> {
+) -> Result<EventLog, Failure> {
     let log = "SEL".to_owned();
     if query.log.as_ref().is_some_and(|name| !name.eq_ignore_ascii_case(&log)) {
-        return Err(DeviceCheckFailureKind::Failed.into_failure("`log`: IPMI has only SEL"));
+        return Err(FailureKind::Failed.into_failure("`log`: IPMI has only SEL"));
     }
     let count = query.limit.to_string();
     // `elist` would name the sensors, but it writes to a BMC whose list of sensors is empty.
@@ -164,16 +159,16 @@ async fn read_event_log(
     Ok(EventLog { logs: vec![log.clone()], log, rows: rows.take(query.limit).collect() })
 }
 
-fn ipmitool_failure(ended: &SubprocessOutput) -> DeviceCheckFailure {
+fn ipmitool_failure(ended: &SubprocessOutput) -> Failure {
     let why = if ended.timed_out { "no answer in time" } else { ended.last_error_line() };
-    DeviceCheckFailureKind::Failed.into_failure(format!("ipmitool: {why}"))
+    FailureKind::Failed.into_failure(format!("ipmitool: {why}"))
 }
 
 async fn run_ipmitool(
     conversation: &BmcOperationContext<'_>,
     cipher: u8,
     args: &[&str],
-) -> Result<SubprocessOutput, DeviceCheckFailure> {
+) -> Result<SubprocessOutput, Failure> {
     let BmcOperationContext { address, login, operation: purpose, .. } = conversation;
     // Request the lowest privilege level that suffices, so that a read-only account can still poll.
     let level = if purpose.changes_device() { "OPERATOR" } else { "USER" };
@@ -195,7 +190,7 @@ async fn run_ipmitool(
 /// Reads the power state. Also returns the cipher suite with which the login succeeded.
 async fn read_power_state(
     conversation: &mut BmcOperationContext<'_>,
-) -> Result<(u8, BmcPowerAction), DeviceCheckFailure> {
+) -> Result<(u8, BmcPowerAction), Failure> {
     conversation.check_login_allowed("")?;
     let pinned =
         conversation.target.pins.cipher.filter(|_| conversation.operation != BmcOperation::Trust);
@@ -222,21 +217,18 @@ async fn read_power_state(
     let login = conversation.login;
     Err(match IpmiLoginFailure::from_stderr(&ended.errors) {
         Some(IpmiLoginFailure::Denied) => conversation.state.logins.record_denied(login, "", ""),
-        Some(IpmiLoginFailure::BmcKey) => DeviceCheckFailureKind::Refused
+        Some(IpmiLoginFailure::BmcKey) => FailureKind::Refused
             .into_failure("the BMC wants a BMC key (Kg); remove that key, or use `kind: redfish`"),
         Some(IpmiLoginFailure::Suite) if ended.errors.contains("Error in open session") => {
-            DeviceCheckFailureKind::Failed
+            FailureKind::Failed
                 .into_failure("the BMC opens no session with the cipher suites 17 and 3")
         }
-        Some(IpmiLoginFailure::Suite | IpmiLoginFailure::NoResponse) => {
-            DeviceCheckFailureKind::Silent
-                .into_failure("the BMC did not answer the login in time; see bmc.answer_s")
-        }
+        Some(IpmiLoginFailure::Suite | IpmiLoginFailure::NoResponse) => FailureKind::Silent
+            .into_failure("the BMC did not answer the login in time; see bmc.answer_s"),
         None if ended.timed_out => {
-            DeviceCheckFailureKind::Silent.into_failure("the BMC did not answer ipmitool in time")
+            FailureKind::Silent.into_failure("the BMC did not answer ipmitool in time")
         }
-        None => DeviceCheckFailureKind::Failed
-            .into_failure(format!("ipmitool: {}", ended.errors.trim())),
+        None => FailureKind::Failed.into_failure(format!("ipmitool: {}", ended.errors.trim())),
     })
 }
 
@@ -278,18 +270,18 @@ impl IpmiLoginFailure {
 async fn read_identity(
     conversation: &BmcOperationContext<'_>,
     cipher: u8,
-) -> Result<HardwareIdentity, DeviceCheckFailure> {
+) -> Result<HardwareIdentity, Failure> {
     let guid = run_ipmitool(conversation, cipher, &["raw", "0x06", "0x37"]).await?;
     let inventory = run_ipmitool(conversation, cipher, &["fru", "print", "0"]).await?;
     if guid.timed_out || guid.errors.contains("Unable to establish") {
-        return Err(DeviceCheckFailureKind::Silent
-            .into_failure("the BMC did not say which machine it manages"));
+        return Err(
+            FailureKind::Silent.into_failure("the BMC did not say which machine it manages")
+        );
     }
     let field = |name: &str| {
         let mut pairs = inventory.output.lines().filter_map(|line| line.split_once(':'));
-        let value = pairs
-            .find(|(key, _)| key.trim() == name)
-            .map(|(_, value)| check_result::sanitize_line(value));
+        let value =
+            pairs.find(|(key, _)| key.trim() == name).map(|(_, value)| check::sanitize_line(value));
         value.filter(|value| !value.is_empty())
     };
     let bytes = guid.output.split_whitespace().filter_map(|hex| u8::from_str_radix(hex, 16).ok());

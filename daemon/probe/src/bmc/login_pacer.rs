@@ -4,9 +4,7 @@
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use tiebeam_devices::check_result::{
-    DENIED, DeviceCheckFailure, DeviceCheckFailureKind, TRIED_AGAIN,
-};
+use tiebeam_devices::check::{DENIED, Failure, FailureKind, TRIED_AGAIN};
 use tiebeam_devices::probe_protocol::DeviceCredential;
 
 /// The pause after a denial of a credential that is assumed to be wrong.
@@ -26,7 +24,7 @@ fn credential_fingerprint(login: &DeviceCredential, key: &str) -> BmcCredentialH
 struct BmcLoginDenialHistory {
     has_worked: bool,
     denials_in_a_row: usize,
-    last_denial: Option<(Instant, DeviceCheckFailure)>,
+    last_denial: Option<(Instant, Failure)>,
 }
 
 impl BmcLoginDenialHistory {
@@ -73,7 +71,7 @@ impl BmcLoginPacer {
         login: &DeviceCredential,
         key: &str,
         pause_max: Duration,
-    ) -> Result<(), DeviceCheckFailure> {
+    ) -> Result<(), Failure> {
         let history = self.login_attempts_mut(login, key);
         match &history.last_denial {
             Some((when, failure)) if when.elapsed() < history.backoff_duration().min(pause_max) => {
@@ -91,12 +89,7 @@ impl BmcLoginPacer {
 
     /// Records that the BMC denied a login, and blocks further logins with this credential for a
     /// while. `detail` is empty, or describes the BMC's response for the error message.
-    pub fn record_denied(
-        &mut self,
-        login: &DeviceCredential,
-        key: &str,
-        detail: &str,
-    ) -> DeviceCheckFailure {
+    pub fn record_denied(&mut self, login: &DeviceCredential, key: &str, detail: &str) -> Failure {
         let history = self.login_attempts_mut(login, key);
         history.denials_in_a_row += 1;
         let pause = history.backoff_duration();
@@ -105,8 +98,7 @@ impl BmcLoginPacer {
             _ => format!("{TRIED_AGAIN} after {} s", pause.as_secs()),
         };
         let detail = if detail.is_empty() { String::new() } else { format!(" ({detail})") };
-        let failure =
-            DeviceCheckFailureKind::Refused.into_failure(format!("{DENIED}{detail}; {remedy}"));
+        let failure = FailureKind::Refused.into_failure(format!("{DENIED}{detail}; {remedy}"));
         history.last_denial = Some((Instant::now(), failure.clone()));
         self.accepted.take_if(|_| pause == PAUSE_AFTER_DENIAL);
         self.retry_after = (pause == SHORT_PAUSES[0]).then_some(pause);

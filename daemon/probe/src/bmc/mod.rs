@@ -23,12 +23,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tiebeam_devices::check_result::{
-    self, DeviceCheckFailure, DeviceCheckFailureKind, DeviceCheckResult,
-};
-use tiebeam_devices::device_config::{
-    BmcConnectionSettings, BmcProtocol, DeviceConnectionTarget, DeviceTrustPins,
-};
+use tiebeam_devices::check::{self, CheckResult, Failure, FailureKind};
+use tiebeam_devices::config::{BmcProtocol, BmcSettings, Pins, Target};
 use tiebeam_devices::event_log::{self, EventLog};
 use tiebeam_devices::firmware::bmc_inventory::{BmcFirmwareInventory, FirmwarePollDepth};
 use tiebeam_devices::probe_action_request::{
@@ -56,7 +52,7 @@ struct BmcLoginState {
     /// The time and the error of the BMC's last timeout. One BMC may manage several machines, and
     /// the requests that were already queued for them fail immediately instead of timing out one
     /// after another.
-    last_timeout: Option<(Instant, DeviceCheckFailure)>,
+    last_timeout: Option<(Instant, Failure)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,7 +91,7 @@ impl BmcOperation<'_> {
 pub struct BmcOperationReport {
     /// The TLS key, Redfish system path and IPMI cipher suite with which the system was reached.
     /// `device_trust` stores these values.
-    pub pins: DeviceTrustPins,
+    pub pins: Pins,
     /// The device's system, or all systems for a discovery.
     pub systems: Vec<BmcComputerSystem>,
     /// A description of the power request that was sent and of the BMC's response. Only a later
@@ -112,8 +108,8 @@ pub struct BmcOperationReport {
 }
 
 struct BmcOperationContext<'a> {
-    target: &'a DeviceConnectionTarget,
-    bmc: &'a BmcConnectionSettings,
+    target: &'a Target,
+    bmc: &'a BmcSettings,
     address: SocketAddr,
     login: &'a DeviceCredential,
     state: &'a mut BmcLoginState,
@@ -127,7 +123,7 @@ impl BmcOperationContext<'_> {
 
     /// Fails if the BMC has denied this credential and the waiting time before the next login has
     /// not passed yet.
-    fn check_login_allowed(&mut self, key: &str) -> Result<(), DeviceCheckFailure> {
+    fn check_login_allowed(&mut self, key: &str) -> Result<(), Failure> {
         let pause_max = match self.operation {
             BmcOperation::Switch { to: BmcPowerAction::On, .. } => PAUSE_BEFORE_ON,
             _ => self.bmc.denial_pause_ms.map_or(PAUSE_AFTER_DENIAL, Duration::from_millis),
@@ -137,18 +133,16 @@ impl BmcOperationContext<'_> {
 
     /// Fails if the system is not the expected machine. BMC addresses get reassigned, and a report
     /// on the wrong machine would be misleading.
-    fn check_identity(&self, system: &BmcComputerSystem) -> Result<(), DeviceCheckFailure> {
+    fn check_identity(&self, system: &BmcComputerSystem) -> Result<(), Failure> {
         let other = self.target.is.describe_mismatch(&system.is);
         other.map_or(Ok(()), |why| {
-            Err(DeviceCheckFailureKind::Changed.into_failure(format!("{why}; see device_trust")))
+            Err(FailureKind::Changed.into_failure(format!("{why}; see device_trust")))
         })
     }
 }
 
 /// Resolves the BMC's socket address.
-pub async fn resolve_address(
-    bmc: &BmcConnectionSettings,
-) -> Result<SocketAddr, DeviceCheckFailure> {
+pub async fn resolve_address(bmc: &BmcSettings) -> Result<SocketAddr, Failure> {
     net::resolve_first_address(
         &bmc.address.host,
         bmc.address.port.unwrap_or(bmc.kind.default_port()),
@@ -157,27 +151,27 @@ pub async fn resolve_address(
 }
 
 /// Checks that the BMC responds. No password is sent.
-pub async fn check_reachable(bmc: &BmcConnectionSettings) -> DeviceCheckResult {
+pub async fn check_reachable(bmc: &BmcSettings) -> CheckResult {
     let address = resolve_address(bmc).await?;
     let limit = Duration::from_secs(bmc.answer_s.unwrap_or(ANSWER_S).into());
     match bmc.kind {
         BmcProtocol::Ipmi => ipmi::check_bmc_responds(address).await?,
         BmcProtocol::Redfish => drop(with_socket_permit(tls::connect(bmc, address, limit)).await?),
     }
-    check_result::ok_check_result()
+    check::ok_check_result()
 }
 
 /// Performs one operation on a device's BMC. An error means that nothing was sent that could change
 /// the device.
 pub async fn run_operation(
-    target: &DeviceConnectionTarget,
+    target: &Target,
     logins: &DeviceCredentials,
     operation: BmcOperation<'_>,
-) -> Result<BmcOperationReport, DeviceCheckFailure> {
+) -> Result<BmcOperationReport, Failure> {
     let bmc = target
         .bmc
         .as_ref()
-        .ok_or_else(|| DeviceCheckFailureKind::Failed.into_failure("the device has no BMC"))?;
+        .ok_or_else(|| FailureKind::Failed.into_failure("the device has no BMC"))?;
     let login = credential_lookup::find_credential(logins, bmc.credential.as_ref())?;
     let address = resolve_address(bmc).await?;
     let memory = BMC_STATES.lock().entry(address).or_default().clone();
@@ -213,8 +207,7 @@ pub async fn run_operation(
         }
         has_retried = true;
     };
-    let silence =
-        report.as_ref().err().filter(|failure| failure.fault == DeviceCheckFailureKind::Silent);
+    let silence = report.as_ref().err().filter(|failure| failure.fault == FailureKind::Silent);
     memory.last_timeout = silence.map(|failure| (Instant::now(), failure.clone()));
     report
 }

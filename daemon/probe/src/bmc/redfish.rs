@@ -9,16 +9,14 @@ use super::{
 };
 use crate::action_deadline;
 use serde_json::{Value, json};
-use tiebeam_devices::check_result::{
-    self, DeviceCheckFailure, DeviceCheckFailureKind, sanitized_string,
-};
-use tiebeam_devices::device_config::{DeviceTrustPins, HardwareIdentity};
-use tiebeam_devices::device_selector::json_array_strings;
+use tiebeam_devices::check::{self, Failure, FailureKind, sanitized_string};
+use tiebeam_devices::config::{HardwareIdentity, Pins};
 use tiebeam_devices::firmware::bmc_inventory::resource_id;
 use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
 use tiebeam_devices::firmware::vendor_profiles::{self, VendorDetectionResources};
 use tiebeam_devices::probe_action_request::BmcPowerAction;
 use tiebeam_devices::probe_protocol::BmcComputerSystem;
+use tiebeam_devices::selector::json_array_strings;
 
 /// The Redfish service root, which is the only path that is the same on every BMC.
 pub const ROOT: &str = "/redfish/v1/";
@@ -32,7 +30,7 @@ const FINAL_STATUSES: [u16; 10] = [301, 307, 308, 403, 404, 405, 412, 415, 428, 
 /// Performs one BMC operation over Redfish.
 pub async fn run_operation(
     conversation: BmcOperationContext<'_>,
-) -> Result<BmcOperationReport, DeviceCheckFailure> {
+) -> Result<BmcOperationReport, Failure> {
     let mut client = RedfishClient::connect(conversation).await?;
     let report = match client.conversation.operation {
         BmcOperation::Discover => discover_systems(&mut client).await,
@@ -40,13 +38,10 @@ pub async fn run_operation(
     };
     let bmc = Some(client.key_pin());
     client.close().await;
-    report
-        .map(|report| BmcOperationReport { pins: DeviceTrustPins { bmc, ..report.pins }, ..report })
+    report.map(|report| BmcOperationReport { pins: Pins { bmc, ..report.pins }, ..report })
 }
 
-async fn discover_systems(
-    client: &mut RedfishClient<'_>,
-) -> Result<BmcOperationReport, DeviceCheckFailure> {
+async fn discover_systems(client: &mut RedfishClient<'_>) -> Result<BmcOperationReport, Failure> {
     let mut report = BmcOperationReport::default();
     for path in list_systems(client).await? {
         let resource = read_system(client, &path).await?;
@@ -58,7 +53,7 @@ async fn discover_systems(
 
 async fn run_system_operation(
     client: &mut RedfishClient<'_>,
-) -> Result<BmcOperationReport, DeviceCheckFailure> {
+) -> Result<BmcOperationReport, Failure> {
     let (path, resource) = find_system(client).await?;
     let mut system = parse_system(&path, &resource);
     client.conversation.check_identity(&system)?;
@@ -86,8 +81,7 @@ async fn run_system_operation(
         let task = Box::pin(find_running_update_task(client, &resource)).await;
         system.has_told_tasks =
             task.as_ref().is_ok_and(|running| running.is_some() || !client.has_unreadable_task);
-        let unreadable =
-            DeviceCheckFailureKind::Refused.into_failure("a task answers with an error");
+        let unreadable = FailureKind::Refused.into_failure("a task answers with an error");
         system.tasks_failure =
             task.clone().err().or((!system.has_told_tasks).then_some(unreadable));
         system.updating = task.unwrap_or_default();
@@ -116,7 +110,7 @@ async fn run_system_operation(
         }
         _ => {}
     }
-    let pins = DeviceTrustPins { system: Some(path), ..DeviceTrustPins::default() };
+    let pins = Pins { system: Some(path), ..Pins::default() };
     Ok(BmcOperationReport { pins, systems: vec![system], ..report })
 }
 
@@ -124,7 +118,7 @@ async fn run_system_operation(
 async fn find_running_update_task(
     client: &mut RedfishClient<'_>,
     system: &Value,
-) -> Result<Option<String>, DeviceCheckFailure> {
+) -> Result<Option<String>, Failure> {
     let bmc = RedfishUpdateServiceResources::fetch_from_bmc(client, system).await?;
     let writes = redfish_tasks::list_writes(client, &bmc).await?;
     Ok(writes
@@ -134,9 +128,7 @@ async fn find_running_update_task(
 }
 
 /// Finds the device's system, at its pinned path or otherwise among the systems that the BMC lists.
-async fn find_system(
-    client: &mut RedfishClient<'_>,
-) -> Result<(String, Value), DeviceCheckFailure> {
+async fn find_system(client: &mut RedfishClient<'_>) -> Result<(String, Value), Failure> {
     let BmcOperationContext { target, bmc, .. } = client.conversation;
     let is_selected = |path: &&String| bmc.system.as_ref().is_none_or(|id| id == resource_id(path));
     if let Some(path) = target.pins.system.as_ref().filter(is_selected)
@@ -147,35 +139,32 @@ async fn find_system(
     let paths = list_systems(client).await?;
     let [path] = paths.iter().filter(is_selected).collect::<Vec<_>>()[..] else {
         let ids: Vec<&str> = paths.iter().map(|path| resource_id(path)).collect();
-        return Err(DeviceCheckFailureKind::Failed
+        return Err(FailureKind::Failed
             .into_failure(format!("set bmc.system to one of {}", ids.join(", "))));
     };
     Ok((path.clone(), read_system(client, path).await?))
 }
 
-async fn read_system(
-    client: &mut RedfishClient<'_>,
-    path: &str,
-) -> Result<Value, DeviceCheckFailure> {
+async fn read_system(client: &mut RedfishClient<'_>, path: &str) -> Result<Value, Failure> {
     let resource = Some(client.get(path).await?).filter(Value::is_object);
     resource.ok_or_else(|| {
-        DeviceCheckFailureKind::Failed.into_failure(format!("the BMC lists {path} and lacks it"))
+        FailureKind::Failed.into_failure(format!("the BMC lists {path} and lacks it"))
     })
 }
 
 /// The paths of the BMC's Redfish systems. If the BMC lists no systems, returns the path of its
 /// enclosure chassis instead.
-async fn list_systems(client: &mut RedfishClient<'_>) -> Result<Vec<String>, DeviceCheckFailure> {
+async fn list_systems(client: &mut RedfishClient<'_>) -> Result<Vec<String>, Failure> {
     // Read the root without a login first, so that a web server that is not a BMC never sees a
     // password.
     let answer = client.get_unauthenticated(ROOT).await?;
     if matches!(answer.status().as_u16(), 401 | 403 | 429 | 500..) {
         let why = format!("the service root answers {}", client.describe_response(&answer));
-        return Err(DeviceCheckFailureKind::Failed.into_failure(why));
+        return Err(FailureKind::Failed.into_failure(why));
     }
     let root = answer.into_body();
     if !root["RedfishVersion"].is_string() {
-        return Err(DeviceCheckFailureKind::Failed.into_failure("no Redfish service answers there"));
+        return Err(FailureKind::Failed.into_failure("no Redfish service answers there"));
     }
     let systems = collection_member_paths(client, &root["Systems"]).await?;
     if !systems.is_empty() {
@@ -186,15 +175,14 @@ async fn list_systems(client: &mut RedfishClient<'_>) -> Result<Vec<String>, Dev
             return Ok(vec![path]);
         }
     }
-    Err(DeviceCheckFailureKind::Failed
-        .into_failure("the BMC lists neither a system nor an enclosure"))
+    Err(FailureKind::Failed.into_failure("the BMC lists neither a system nor an enclosure"))
 }
 
 /// Reads the resource that a link points to. Returns null if the link or the resource is missing.
 pub async fn get_linked_resource(
     client: &mut RedfishClient<'_>,
     link: &Value,
-) -> Result<Value, DeviceCheckFailure> {
+) -> Result<Value, Failure> {
     let Some(path) = link["@odata.id"].as_str() else { return Ok(Value::Null) };
     client.get(path).await
 }
@@ -203,12 +191,12 @@ pub async fn get_linked_resource(
 pub async fn collection_member_paths(
     client: &mut RedfishClient<'_>,
     link: &Value,
-) -> Result<Vec<String>, DeviceCheckFailure> {
+) -> Result<Vec<String>, Failure> {
     let entries = read_collection(client, link).await?;
     let paths =
         Vec::from_iter(entries.iter().filter_map(|entry| sanitized_string(&entry["@odata.id"])));
     if paths.len() > MEMBERS_MAX {
-        return Err(DeviceCheckFailureKind::Failed
+        return Err(FailureKind::Failed
             .into_failure(format!("the BMC lists more than {MEMBERS_MAX} members")));
     }
     Ok(paths)
@@ -218,14 +206,14 @@ pub async fn collection_member_paths(
 pub async fn read_collection(
     client: &mut RedfishClient<'_>,
     link: &Value,
-) -> Result<Vec<Value>, DeviceCheckFailure> {
+) -> Result<Vec<Value>, Failure> {
     let mut entries = Vec::new();
     let mut pages = Vec::new();
     let mut next = link["@odata.id"].as_str().map(str::to_owned);
     while let Some(path) = next.filter(|path| !pages.contains(path)) {
         if pages.len() == PAGES_MAX {
             let why = format!("{} has more than {PAGES_MAX} pages", pages[0]);
-            return Err(DeviceCheckFailureKind::Failed.into_failure(why));
+            return Err(FailureKind::Failed.into_failure(why));
         }
         let mut page = client.get(&path).await?;
         next = next_page(&page);
@@ -284,7 +272,7 @@ fn system_reset_action(system: &Value) -> &Value {
 async fn allowed_reset_types(
     client: &mut RedfishClient<'_>,
     system: &Value,
-) -> Result<Vec<String>, DeviceCheckFailure> {
+) -> Result<Vec<String>, Failure> {
     allowed_parameter_values(client, system_reset_action(system), "ResetType").await
 }
 
@@ -294,7 +282,7 @@ pub async fn allowed_parameter_values(
     client: &mut RedfishClient<'_>,
     action: &Value,
     name: &str,
-) -> Result<Vec<String>, DeviceCheckFailure> {
+) -> Result<Vec<String>, Failure> {
     let mut allowed = action[format!("{name}@Redfish.AllowableValues")].clone();
     if let (Value::Null, Some(path)) = (&allowed, action["@Redfish.ActionInfo"].as_str()) {
         let about = client.get(path).await?;
@@ -302,7 +290,7 @@ pub async fn allowed_parameter_values(
         let found = parameters.find(|parameter| parameter["Name"] == name);
         allowed = found.map(|found| found["AllowableValues"].clone()).unwrap_or_default();
     }
-    Ok(json_array_strings(&allowed).map(check_result::sanitize_line).take(MEMBERS_MAX).collect())
+    Ok(json_array_strings(&allowed).map(check::sanitize_line).take(MEMBERS_MAX).collect())
 }
 
 /// Sends a power request, using a reset type and a target URL that the BMC advertises.
@@ -311,7 +299,7 @@ async fn send_power_request(
     system: &Value,
     to: BmcPowerAction,
     needed_s: u64,
-) -> Result<String, DeviceCheckFailure> {
+) -> Result<String, Failure> {
     let Some(target_url) = system_reset_action(system)["target"].as_str() else {
         let reason = match system["Actions"].get("#Chassis.Reset") {
             Some(_) => {
@@ -320,7 +308,7 @@ async fn send_power_request(
             }
             None => "the BMC offers no power action",
         };
-        return Err(DeviceCheckFailureKind::Refused.into_failure(reason));
+        return Err(FailureKind::Refused.into_failure(reason));
     };
     let listed = allowed_reset_types(client, system).await?;
     let fitting: &[&str] = match to {
@@ -333,8 +321,9 @@ async fn send_power_request(
     };
     let is_listed = |kind: &&&str| listed.is_empty() || listed.iter().any(|one| one == **kind);
     let Some(kind) = fitting.iter().find(is_listed) else {
-        return Err(DeviceCheckFailureKind::Refused
-            .into_failure(format!("the BMC offers only {}", listed.join(", "))));
+        return Err(
+            FailureKind::Refused.into_failure(format!("the BMC offers only {}", listed.join(", ")))
+        );
     };
     action_deadline::ensure_time_left(needed_s)?;
     let answer = match client
@@ -351,7 +340,7 @@ async fn send_power_request(
         return Err(client.record_login_denied(&message));
     }
     if FINAL_STATUSES.contains(&answer.status().as_u16()) {
-        return Err(DeviceCheckFailureKind::Refused.into_failure(message));
+        return Err(FailureKind::Refused.into_failure(message));
     }
     Ok(message)
 }

@@ -5,9 +5,9 @@ use super::redfish_client::RedfishClient;
 use crate::action_deadline;
 use http::Method;
 use serde_json::{Value, json};
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::device_selector::json_array_strings;
+use tiebeam_devices::check::{Failure, FailureKind};
 use tiebeam_devices::probe_action_request::{BMC_RESPONSE_S, BootOverride, BootOverrideReport};
+use tiebeam_devices::selector::json_array_strings;
 
 const ENABLED: &str = "BootSourceOverrideEnabled";
 const TARGET: &str = "BootSourceOverrideTarget";
@@ -24,7 +24,7 @@ fn settings_link(system: &Value) -> &Value {
 async fn awaits_network_boot(
     client: &mut RedfishClient<'_>,
     system: &Value,
-) -> Result<bool, DeviceCheckFailure> {
+) -> Result<bool, Failure> {
     let pending = get_linked_resource(client, settings_link(system)).await?;
     Ok(is_network(&system["Boot"]) || is_network(&pending["Boot"]))
 }
@@ -34,7 +34,7 @@ pub async fn change(
     client: &mut RedfishClient<'_>,
     system: (&str, &Value),
     change: &BootOverride,
-) -> Result<BootOverrideReport, DeviceCheckFailure> {
+) -> Result<BootOverrideReport, Failure> {
     action_deadline::ensure_time_left(BMC_RESPONSE_S)?;
     match change {
         BootOverride::Network { uefi } => set_network(client, system, *uefi).await,
@@ -53,13 +53,13 @@ async fn set_network(
     client: &mut RedfishClient<'_>,
     (path, system): (&str, &Value),
     uefi: Option<bool>,
-) -> Result<BootOverrideReport, DeviceCheckFailure> {
+) -> Result<BootOverrideReport, Failure> {
     let boot = &system["Boot"];
     let allowed =
         Vec::from_iter(json_array_strings(&boot[format!("{TARGET}@Redfish.AllowableValues")]));
     if !allowed.is_empty() && !allowed.contains(&"Pxe") {
         let why = format!("the BMC offers no Pxe, only {}", allowed.join(", "));
-        return Err(DeviceCheckFailureKind::Refused.into_failure(why));
+        return Err(FailureKind::Refused.into_failure(why));
     }
     let mut wanted = json!({ENABLED: "Once", TARGET: "Pxe"});
     // Some BMCs refuse the whole request if it has a mode, even the present one.
@@ -91,7 +91,7 @@ async fn revert(
     (path, system): (&str, &Value),
     previous: Option<Value>,
     mode: Option<&str>,
-) -> Result<BootOverrideReport, DeviceCheckFailure> {
+) -> Result<BootOverrideReport, Failure> {
     // The one boot has replaced a permanent override, which does not come back by itself.
     let was_permanent = previous.as_ref().is_some_and(|boot| boot[ENABLED] == "Continuous");
     if !awaits_network_boot(client, system).await? && !was_permanent {
@@ -120,7 +120,7 @@ async fn patch<'a>(
     client: &mut RedfishClient<'_>,
     (mut path, system): (&'a str, &'a Value),
     boot: Value,
-) -> Result<Value, DeviceCheckFailure> {
+) -> Result<Value, Failure> {
     let body = json!({"Boot": boot});
     let mut answer =
         client.write(Method::PATCH, path, &body, system["@odata.etag"].as_str()).await?;
@@ -137,7 +137,7 @@ async fn patch<'a>(
     let is_stored = boot.as_object().into_iter().flatten().all(|(key, value)| now[key] == *value);
     if !answer.status().is_success() && !is_stored {
         let why = format!("the BMC answers {}", client.describe_response(&answer));
-        return Err(DeviceCheckFailureKind::Refused.into_failure(why));
+        return Err(FailureKind::Refused.into_failure(why));
     }
     Ok(now)
 }

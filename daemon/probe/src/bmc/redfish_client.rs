@@ -17,10 +17,8 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::time::Duration;
-use tiebeam_devices::check_result::{
-    self, DeviceCheckFailure, DeviceCheckFailureKind, sanitized_string,
-};
-use tiebeam_devices::device_config::BmcConnectionSettings;
+use tiebeam_devices::check::{self, Failure, FailureKind, sanitized_string};
+use tiebeam_devices::config::BmcSettings;
 
 /// Maximum size of a response. The largest system resource in recordings of real BMCs is about 2%
 /// of this limit.
@@ -57,7 +55,7 @@ impl From<&Value> for RedfishRequestBody {
 
 /// A reconnecting HTTPS connection that accepts only one server key.
 struct KeyPinnedBmcConnection {
-    bmc: BmcConnectionSettings,
+    bmc: BmcSettings,
     address: SocketAddr,
     key: String,
     timeout: Duration,
@@ -77,13 +75,12 @@ pub struct RedfishClient<'a> {
     link: KeyPinnedBmcConnection,
 }
 
-fn http_failure(error: impl std::fmt::Display) -> DeviceCheckFailure {
-    DeviceCheckFailureKind::Failed.into_failure(format!("HTTP to the BMC failed: {error}"))
+fn http_failure(error: impl std::fmt::Display) -> Failure {
+    FailureKind::Failed.into_failure(format!("HTTP to the BMC failed: {error}"))
 }
 
-fn certificate_changed_error() -> DeviceCheckFailure {
-    DeviceCheckFailureKind::Changed
-        .into_failure("the BMC's certificate has changed; see device_trust")
+fn certificate_changed_error() -> Failure {
+    FailureKind::Changed.into_failure("the BMC's certificate has changed; see device_trust")
 }
 
 /// The path of a link. Any host in the link is dropped, so that requests only go to the trusted
@@ -103,10 +100,7 @@ pub fn location_path(answer: &Response<Value>) -> Option<String> {
 }
 
 impl KeyPinnedBmcConnection {
-    async fn handshake(
-        &mut self,
-        peer: tls::UntrustedTlsConnection,
-    ) -> Result<(), DeviceCheckFailure> {
+    async fn handshake(&mut self, peer: tls::UntrustedTlsConnection) -> Result<(), Failure> {
         if peer.key != self.key {
             return Err(certificate_changed_error());
         }
@@ -119,9 +113,7 @@ impl KeyPinnedBmcConnection {
         Ok(())
     }
 
-    async fn take_or_open_http_connection(
-        &mut self,
-    ) -> Result<SendRequest<Body>, DeviceCheckFailure> {
+    async fn take_or_open_http_connection(&mut self) -> Result<SendRequest<Body>, Failure> {
         if let Some(mut sender) = self.open.take()
             && sender.ready().await.is_ok()
         {
@@ -138,7 +130,7 @@ impl KeyPinnedBmcConnection {
         method: Method,
         link: &str,
         RedfishRequestBody { type_and_length: about, body, if_match }: RedfishRequestBody,
-    ) -> Result<Response<Value>, DeviceCheckFailure> {
+    ) -> Result<Response<Value>, Failure> {
         let limit = if matches!(method, Method::POST | Method::PATCH) {
             self.timeout.max(ACTION_TIMEOUT)
         } else {
@@ -166,8 +158,9 @@ impl KeyPinnedBmcConnection {
             let bytes = match Limited::new(body, BODY_BYTES_MAX).collect().await {
                 Ok(body) => body.to_bytes(),
                 Err(error) if error.is::<LengthLimitError>() => {
-                    return Err(DeviceCheckFailureKind::Failed
-                        .into_failure("the BMC's answer is larger than 1 MiB"));
+                    return Err(
+                        FailureKind::Failed.into_failure("the BMC's answer is larger than 1 MiB")
+                    );
                 }
                 Err(error) => return Err(http_failure(error)),
             };
@@ -180,7 +173,7 @@ impl KeyPinnedBmcConnection {
             Ok(Response::from_parts(head, body))
         };
         let silent = |_| {
-            DeviceCheckFailureKind::Silent
+            FailureKind::Silent
                 .into_failure(format!("the BMC did not answer within {limit:?}; see bmc.answer_s"))
         };
         let answer = tokio::time::timeout(limit, exchange).await.map_err(silent)??;
@@ -188,10 +181,7 @@ impl KeyPinnedBmcConnection {
         Ok(answer)
     }
 
-    async fn get_with_redirects(
-        &mut self,
-        path: &str,
-    ) -> Result<Response<Value>, DeviceCheckFailure> {
+    async fn get_with_redirects(&mut self, path: &str) -> Result<Response<Value>, Failure> {
         let mut link = path.to_owned();
         for _ in 0..=REDIRECTS_MAX {
             let answer = self.send(Method::GET, &link, RedfishRequestBody::default()).await?;
@@ -202,7 +192,7 @@ impl KeyPinnedBmcConnection {
                 None => return Ok(answer),
             }
         }
-        Err(DeviceCheckFailureKind::Failed
+        Err(FailureKind::Failed
             .into_failure(format!("the BMC redirects more than {REDIRECTS_MAX} times")))
     }
 
@@ -234,7 +224,7 @@ impl<'a> RedfishClient<'a> {
     /// Connects, and fails unless the BMC's key is trusted to receive a password.
     pub async fn connect(
         conversation: BmcOperationContext<'a>,
-    ) -> Result<RedfishClient<'a>, DeviceCheckFailure> {
+    ) -> Result<RedfishClient<'a>, Failure> {
         let BmcOperationContext { bmc, address, target, operation: purpose, .. } = conversation;
         let limit = conversation.response_timeout();
         let peer = tls::connect(bmc, address, limit).await?;
@@ -244,7 +234,7 @@ impl<'a> RedfishClient<'a> {
             (None, BmcOperation::Trust | BmcOperation::Discover) => peer.key.clone(),
             (None, _) => {
                 let why = "the BMC's certificate is not pinned; run device_trust";
-                return Err(DeviceCheckFailureKind::Refused.into_failure(why));
+                return Err(FailureKind::Refused.into_failure(why));
             }
         };
         let bmc = bmc.clone();
@@ -267,10 +257,7 @@ impl<'a> RedfishClient<'a> {
     }
 
     /// Reads a resource without logging in first.
-    pub async fn get_unauthenticated(
-        &mut self,
-        path: &str,
-    ) -> Result<Response<Value>, DeviceCheckFailure> {
+    pub async fn get_unauthenticated(&mut self, path: &str) -> Result<Response<Value>, Failure> {
         self.link.get_with_redirects(path).await
     }
 
@@ -283,7 +270,7 @@ impl<'a> RedfishClient<'a> {
             .unwrap_or_default();
         let id =
             sanitized_string(&detail["MessageId"]).map(|id| format!("({id})")).unwrap_or_default();
-        check_result::sanitize_line(&format!(
+        check::sanitize_line(&format!(
             "{} {} {id}",
             answer.status(),
             self.conversation.login.mask_secret(&message)
@@ -291,7 +278,7 @@ impl<'a> RedfishClient<'a> {
     }
 
     /// Reads a resource; null if there is none.
-    pub async fn get(&mut self, path: &str) -> Result<Value, DeviceCheckFailure> {
+    pub async fn get(&mut self, path: &str) -> Result<Value, Failure> {
         if self.link.login.is_none() {
             self.log_in().await?;
         }
@@ -313,7 +300,7 @@ impl<'a> RedfishClient<'a> {
                     "the BMC's user may not read {path}: {}",
                     self.describe_response(&answer)
                 );
-                Err(DeviceCheckFailureKind::Refused.into_failure(why))
+                Err(FailureKind::Refused.into_failure(why))
             }
             StatusCode::NOT_FOUND => Ok(Value::Null),
             StatusCode::OK | StatusCode::ACCEPTED if answer.body().is_object() => {
@@ -330,7 +317,7 @@ impl<'a> RedfishClient<'a> {
                     "the BMC answers {}, no resource, at {path}",
                     self.describe_response(&answer)
                 );
-                Err(DeviceCheckFailureKind::Failed.into_failure(why))
+                Err(FailureKind::Failed.into_failure(why))
             }
         }
     }
@@ -343,7 +330,7 @@ impl<'a> RedfishClient<'a> {
         path: &str,
         body: &Value,
         etag: Option<&str>,
-    ) -> Result<Response<Value>, DeviceCheckFailure> {
+    ) -> Result<Response<Value>, Failure> {
         self.write(Method::POST, path, body, etag).await
     }
 
@@ -354,7 +341,7 @@ impl<'a> RedfishClient<'a> {
         path: &str,
         body: &Value,
         etag: Option<&str>,
-    ) -> Result<Response<Value>, DeviceCheckFailure> {
+    ) -> Result<Response<Value>, Failure> {
         let mut path = path.to_owned();
         let mut if_match = None;
         let mut repeats = 0;
@@ -386,7 +373,7 @@ impl<'a> RedfishClient<'a> {
 
     /// Reconnects if the BMC has closed the connection. If this call fails, the caller knows that
     /// no request was sent.
-    pub async fn reconnect_if_closed(&mut self) -> Result<(), DeviceCheckFailure> {
+    pub async fn reconnect_if_closed(&mut self) -> Result<(), Failure> {
         self.link.open = Some(self.link.take_or_open_http_connection().await?);
         Ok(())
     }
@@ -397,7 +384,7 @@ impl<'a> RedfishClient<'a> {
         method: Method,
         path: &str,
         body: RedfishRequestBody,
-    ) -> Result<Response<Value>, DeviceCheckFailure> {
+    ) -> Result<Response<Value>, Failure> {
         self.link.send(method, path, body).await
     }
 
@@ -406,14 +393,14 @@ impl<'a> RedfishClient<'a> {
     /// A 202 response without `TaskState` counts as a running task, because a task monitor may
     /// signal that by its HTTP status alone. Only 401 and 503 count as errors, because BMCs return
     /// all kinds of error statuses for an expired task.
-    pub async fn get_task(&mut self, path: &str) -> Result<Value, DeviceCheckFailure> {
+    pub async fn get_task(&mut self, path: &str) -> Result<Value, Failure> {
         let answer = self.link.get_with_redirects(path).await?;
         self.has_unreadable_task |= answer.status().is_server_error();
         match answer.status() {
             StatusCode::UNAUTHORIZED => Err(self.record_login_denied("")),
             StatusCode::SERVICE_UNAVAILABLE => {
                 let why = format!("the BMC is busy: {}", self.describe_response(&answer));
-                Err(DeviceCheckFailureKind::Failed.into_failure(why))
+                Err(FailureKind::Failed.into_failure(why))
             }
             StatusCode::ACCEPTED if answer.body()["TaskState"].is_null() => {
                 Ok(json!({"TaskState": "Running"}))
@@ -428,7 +415,7 @@ impl<'a> RedfishClient<'a> {
     }
 
     /// Records that the BMC has denied the login, and returns the failure.
-    pub fn record_login_denied(&mut self, detail: &str) -> DeviceCheckFailure {
+    pub fn record_login_denied(&mut self, detail: &str) -> Failure {
         self.conversation.state.logins.record_denied(
             self.conversation.login,
             &self.link.key,
@@ -437,7 +424,7 @@ impl<'a> RedfishClient<'a> {
     }
 
     /// Sets up authentication. HTTP Basic is preferred, because it leaves no session on the BMC.
-    async fn log_in(&mut self) -> Result<(), DeviceCheckFailure> {
+    async fn log_in(&mut self) -> Result<(), Failure> {
         let login = self.conversation.login;
         self.conversation.check_login_allowed(&self.link.key)?;
         if self.conversation.state.needs_session {
@@ -448,7 +435,7 @@ impl<'a> RedfishClient<'a> {
         Ok(())
     }
 
-    async fn open_session(&mut self) -> Result<(), DeviceCheckFailure> {
+    async fn open_session(&mut self) -> Result<(), Failure> {
         let login = self.conversation.login;
         self.link.login = None;
         let root = self.get_unauthenticated(ROOT).await?.into_body();
@@ -460,7 +447,7 @@ impl<'a> RedfishClient<'a> {
             if is_full || matches!(answer.status().as_u16(), 429 | 500..) {
                 let why =
                     format!("the BMC has no session free: {}", self.describe_response(&answer));
-                return Err(DeviceCheckFailureKind::Failed.into_failure(why));
+                return Err(FailureKind::Failed.into_failure(why));
             }
             // Count a failure to create a session as a denied login, even if its status is not 401.
             // The BMC has already rejected the same password with HTTP Basic authentication, so the

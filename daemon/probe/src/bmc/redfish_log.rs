@@ -5,7 +5,7 @@ use super::redfish_client::RedfishClient;
 use super::update_service_discovery::RedfishUpdateServiceResources;
 use serde_json::Value;
 use std::collections::BTreeSet;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::check::{Failure, FailureKind};
 use tiebeam_devices::event_log::{Entry, EventLog, Query, newest_first};
 use tiebeam_devices::firmware::bmc_inventory::resource_id;
 
@@ -13,15 +13,15 @@ use tiebeam_devices::firmware::bmc_inventory::resource_id;
 const HARDWARE_LOGS: [&str; 7] =
     ["IML", "PlatformLog", "StandardLog", "SEL", "EventLog", "Log1", "ActiveLog"];
 
-fn failure(why: String) -> DeviceCheckFailure {
-    DeviceCheckFailureKind::Failed.into_failure(why)
+fn failure(why: String) -> Failure {
+    FailureKind::Failed.into_failure(why)
 }
 
 pub async fn read(
     client: &mut RedfishClient<'_>,
     system: &Value,
     query: &Query,
-) -> Result<EventLog, DeviceCheckFailure> {
+) -> Result<EventLog, Failure> {
     let (logs, paths) = list_logs(client, system).await?;
     let find = |id: &str| logs.iter().position(|log| log.eq_ignore_ascii_case(id));
     let chosen = match &query.log {
@@ -52,7 +52,7 @@ pub async fn read(
 async fn list_logs(
     client: &mut RedfishClient<'_>,
     system: &Value,
-) -> Result<(Vec<String>, Vec<String>), DeviceCheckFailure> {
+) -> Result<(Vec<String>, Vec<String>), Failure> {
     let mut bmc = RedfishUpdateServiceResources::fetch_from_bmc(client, system).await?;
     // One unreadable list must not hide the logs in the others.
     let mut error = bmc.read_manager(client).await.err();
@@ -84,7 +84,7 @@ async fn read_newest_pages(
     client: &mut RedfishClient<'_>,
     link: &Value,
     limit: usize,
-) -> Result<Vec<Value>, DeviceCheckFailure> {
+) -> Result<Vec<Value>, Failure> {
     let mut page = get_linked_resource(client, link).await?;
     let Some(path) = link["@odata.id"].as_str().filter(|_| page.is_object()) else {
         return Err(failure("the log has no list of entries; see `log`".to_owned()));

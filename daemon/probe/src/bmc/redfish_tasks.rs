@@ -6,7 +6,7 @@ use super::redfish_client::RedfishClient;
 use super::update_service_discovery::RedfishUpdateServiceResources;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_devices::check_result::{DeviceCheckFailure, sanitized_string};
+use tiebeam_devices::check::{Failure, sanitized_string};
 use tiebeam_devices::firmware::bmc_inventory::resource_id;
 use tiebeam_devices::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 
@@ -20,7 +20,7 @@ pub async fn read_task(
     client: &mut RedfishClient<'_>,
     bmc: &RedfishUpdateServiceResources<'_>,
     path: &str,
-) -> Result<Option<BmcTask>, DeviceCheckFailure> {
+) -> Result<Option<BmcTask>, Failure> {
     let lists = bmc.vendor_profile().job_collection_paths(bmc.vendor_detection_resources());
     let jobs = lists.iter().map(|list| format!("{list}/{}", resource_id(path)));
     for candidate in [path.to_owned()].into_iter().chain(jobs) {
@@ -39,7 +39,7 @@ async fn parse_task_following_job_link(
     bmc: &RedfishUpdateServiceResources<'_>,
     path: &str,
     resource: &Value,
-) -> Result<Option<BmcTask>, DeviceCheckFailure> {
+) -> Result<Option<BmcTask>, Failure> {
     let task = bmc.vendor_profile().parse_task(path, resource);
     let Some(job) = BmcTask::successor_bmc_job_path(resource) else { return Ok(task) };
     let job = bmc.vendor_profile().parse_task(path, &client.get_task(job).await?);
@@ -54,7 +54,7 @@ async fn parse_task_following_job_link(
 pub async fn list_writes(
     client: &mut RedfishClient<'_>,
     bmc: &RedfishUpdateServiceResources<'_>,
-) -> Result<Vec<BmcTask>, DeviceCheckFailure> {
+) -> Result<Vec<BmcTask>, Failure> {
     let mut found = Found::default();
     let read = found.read_lists(client, bmc).await;
     let mut writes = found.writes;
@@ -83,7 +83,7 @@ impl Found {
         &mut self,
         client: &mut RedfishClient<'_>,
         bmc: &RedfishUpdateServiceResources<'_>,
-    ) -> Result<(), DeviceCheckFailure> {
+    ) -> Result<(), Failure> {
         // The root's link to the task service and the service's link to its collection are both
         // named `Tasks`.
         let service = get_linked_resource(client, &bmc.root["Tasks"]).await?;
@@ -102,7 +102,7 @@ impl Found {
         client: &mut RedfishClient<'_>,
         bmc: &RedfishUpdateServiceResources<'_>,
         list: &Value,
-    ) -> Result<bool, DeviceCheckFailure> {
+    ) -> Result<bool, Failure> {
         let paths = newest_task_paths(client, list).await?;
         let mut finished = 0;
         for path in &paths {
@@ -125,7 +125,7 @@ impl Found {
         client: &mut RedfishClient<'_>,
         bmc: &RedfishUpdateServiceResources<'_>,
         path: &str,
-    ) -> Result<bool, DeviceCheckFailure> {
+    ) -> Result<bool, Failure> {
         let resource = client.get_task(path).await?;
         let task = parse_task_following_job_link(client, bmc, path, &resource).await?;
         let Some(task) = task else { return Ok(false) };
@@ -142,7 +142,7 @@ impl Found {
 async fn newest_task_paths(
     client: &mut RedfishClient<'_>,
     list: &Value,
-) -> Result<Vec<String>, DeviceCheckFailure> {
+) -> Result<Vec<String>, Failure> {
     let links = read_collection(client, list).await?;
     let mut paths =
         Vec::from_iter(links.iter().filter_map(|link| sanitized_string(&link["@odata.id"])));

@@ -15,8 +15,8 @@ use sha2::{Digest, Sha256};
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::device_config::BmcConnectionSettings;
+use tiebeam_devices::check::{Failure, FailureKind};
+use tiebeam_devices::config::BmcSettings;
 use tiebeam_proto::canonical::hex;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
@@ -114,10 +114,10 @@ fn public_key_pin(leaf: &CertificateDer<'_>) -> Result<String, Error> {
 
 /// Connects to the BMC. `limit` is the timeout of the handshake.
 pub async fn connect(
-    bmc: &BmcConnectionSettings,
+    bmc: &BmcSettings,
     address: SocketAddr,
     limit: Duration,
-) -> Result<UntrustedTlsConnection, DeviceCheckFailure> {
+) -> Result<UntrustedTlsConnection, Failure> {
     let builder = ClientConfig::builder_with_provider(PROVIDER.clone());
     let builder =
         builder.with_safe_default_protocol_versions().map_err(|error| tls_failure(&error))?;
@@ -128,14 +128,13 @@ pub async fn connect(
     let name = ServerName::try_from(bmc.address.host.clone()).unwrap_or(address.ip().into());
     let tcp = net::connect_tcp(address).await?;
     let handshake = TlsConnector::from(Arc::new(config)).connect(name.clone(), tcp);
-    let silent = |_| {
-        DeviceCheckFailureKind::Silent.into_failure("the BMC accepts connections and says nothing")
-    };
+    let silent =
+        |_| FailureKind::Silent.into_failure("the BMC accepts connections and says nothing");
     let stream =
         tokio::time::timeout(limit, handshake).await.map_err(silent)?.map_err(|error| {
             let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
             inner.map_or_else(
-                || DeviceCheckFailureKind::Failed.into_failure(format!("no TLS: {error}")),
+                || FailureKind::Failed.into_failure(format!("no TLS: {error}")),
                 tls_failure,
             )
         })?;
@@ -156,10 +155,10 @@ fn ca_verifier(authority: &str) -> Option<Arc<WebPkiServerVerifier>> {
     WebPkiServerVerifier::builder_with_provider(Arc::new(roots), PROVIDER.clone()).build().ok()
 }
 
-fn tls_failure(error: &Error) -> DeviceCheckFailure {
+fn tls_failure(error: &Error) -> Failure {
     use AlertDescription::{HandshakeFailure, InsufficientSecurity, ProtocolVersion};
     const KEYS: &str = "an RSA key of 2,048 bits or more, P-256 or P-384, but not P-521";
-    DeviceCheckFailureKind::Failed.into_failure(match error {
+    FailureKind::Failed.into_failure(match error {
         Error::PeerIncompatible(_) | Error::AlertReceived(ProtocolVersion) => {
             format!("its TLS is too old; use kind: ipmi ({error})")
         }

@@ -3,7 +3,7 @@
 use super::redfish::{ROOT, collection_member_paths, get_linked_resource};
 use super::redfish_client::RedfishClient;
 use serde_json::Value;
-use tiebeam_devices::check_result::{DeviceCheckFailure, sanitized_string};
+use tiebeam_devices::check::{Failure, sanitized_string};
 use tiebeam_devices::firmware::bmc_inventory::resource_id;
 use tiebeam_devices::firmware::vendor_profiles::{
     self, BmcVendorProfile, VendorDetectionResources,
@@ -23,7 +23,7 @@ impl<'a> RedfishUpdateServiceResources<'a> {
     pub async fn fetch_from_bmc(
         client: &mut RedfishClient<'_>,
         system: &'a Value,
-    ) -> Result<Self, DeviceCheckFailure> {
+    ) -> Result<Self, Failure> {
         let root = client.get(ROOT).await?;
         let service = get_linked_resource(client, &root["UpdateService"]).await?;
         Ok(RedfishUpdateServiceResources {
@@ -37,10 +37,7 @@ impl<'a> RedfishUpdateServiceResources<'a> {
 
     /// Reads the BMC's manager resource. Prefers a manager that can be restarted, because blades
     /// also list controllers that cannot.
-    pub async fn read_manager(
-        &mut self,
-        client: &mut RedfishClient<'_>,
-    ) -> Result<(), DeviceCheckFailure> {
+    pub async fn read_manager(&mut self, client: &mut RedfishClient<'_>) -> Result<(), Failure> {
         let can_restart = |manager: &Value| manager["Actions"]["#Manager.Reset"].is_object();
         if self.manager.is_null() {
             self.manager =
@@ -61,7 +58,7 @@ impl<'a> RedfishUpdateServiceResources<'a> {
     pub async fn read_enclosure_and_list_chassis(
         &mut self,
         client: &mut RedfishClient<'_>,
-    ) -> Result<Vec<String>, DeviceCheckFailure> {
+    ) -> Result<Vec<String>, Failure> {
         let paths = collection_member_paths(client, &self.root["Chassis"]).await?;
         if let Some(path) = paths.iter().find(|path| resource_id(path) == "Enclosure") {
             self.enclosure = client.get(path).await?;

@@ -46,8 +46,7 @@ impl FirmwareImageSpoolWriter {
     pub fn finish(self, name: &str) -> io::Result<FirmwareImageFileInfo> {
         let sha256 = hex(&self.hash.finalize());
         std::fs::rename(TEMP_FILE_NAME, &sha256)?;
-        let name =
-            tiebeam_devices::check_result::sanitize_line(name.rsplit('/').next().unwrap_or(name));
+        let name = tiebeam_devices::check::sanitize_line(name.rsplit('/').next().unwrap_or(name));
         Ok(FirmwareImageFileInfo { name, bytes: self.bytes, sha256 })
     }
 }

@@ -54,9 +54,8 @@ fn extract_archive_entry(
     if entries.len() >= ENTRIES_MAX || bytes + stated_bytes > UNPACKED_BYTES_MAX {
         return Err(io::Error::other("a package has at most 1,000 files and 4 GiB"));
     }
-    let name = tiebeam_devices::check_result::sanitize_line(
-        name.replace('\\', "/").trim_start_matches("./"),
-    );
+    let name =
+        tiebeam_devices::check::sanitize_line(name.replace('\\', "/").trim_start_matches("./"));
     let entry = match check_relative_path(&name) {
         Ok(()) if is_plain => Ok(FirmwareImageSpoolWriter::spool_from_reader(&name, reader)?),
         checked => checked.and(Err(format!("{name} is a link, or no plain file"))),

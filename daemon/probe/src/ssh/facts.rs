@@ -3,11 +3,9 @@
 use super::{LOGIN_TIMEOUT, shell_quote};
 use serde_json::json;
 use std::collections::BTreeMap;
-use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::{
-    self, DeviceCheckFailure, DeviceCheckFailureKind, DeviceCheckResult,
-};
-use tiebeam_devices::device_config::DeviceConnectionTarget;
+use tiebeam_devices::check::kind::CheckKind;
+use tiebeam_devices::check::{self, CheckResult, Failure, FailureKind};
+use tiebeam_devices::config::Target;
 use tiebeam_devices::probe_protocol::DeviceCredentials;
 use tiebeam_devices::site_program::parse_number;
 
@@ -27,28 +25,25 @@ const IS_MOUNTED: &str = concat!(
 const KILLED: &str = "137";
 
 /// The check results that one ssh login collected, or the reason why the login failed.
-pub type SshFacts = Result<BTreeMap<DeviceCheckKind, DeviceCheckResult>, DeviceCheckFailure>;
+pub type SshFacts = Result<BTreeMap<CheckKind, CheckResult>, Failure>;
 
 /// The shell command whose output is the value of `check`.
-fn shell_command_for_check(
-    target: &DeviceConnectionTarget,
-    check: &DeviceCheckKind,
-) -> Option<String> {
+fn shell_command_for_check(target: &Target, check: &CheckKind) -> Option<String> {
     let boot_id = target.ssh.as_ref().map_or(&[][..], |config| &config.boot_id);
     let first_word = |file: &str| format!("read a b </proc/{file} && echo $a");
     Some(match check {
-        DeviceCheckKind::Boot if !boot_id.is_empty() => super::quote_command_line(boot_id),
-        DeviceCheckKind::Boot => first_word("sys/kernel/random/boot_id"),
-        DeviceCheckKind::Uptime => first_word("uptime"),
-        DeviceCheckKind::Load => first_word("loadavg"),
-        DeviceCheckKind::Users => r#"a=$(who) && echo "$a" | sed /^$/d | wc -l"#.to_owned(),
-        DeviceCheckKind::Jobs => concat!(
+        CheckKind::Boot if !boot_id.is_empty() => super::quote_command_line(boot_id),
+        CheckKind::Boot => first_word("sys/kernel/random/boot_id"),
+        CheckKind::Uptime => first_word("uptime"),
+        CheckKind::Load => first_word("loadavg"),
+        CheckKind::Users => r#"a=$(who) && echo "$a" | sed /^$/d | wc -l"#.to_owned(),
+        CheckKind::Jobs => concat!(
             r#"a=$($t ps -eo args) && echo "$a" | "#,
             r"sed -n 's/^slurmstepd: \[\([0-9]*\)\..*/\1/p' | sort -u | wc -l"
         )
         .to_owned(),
-        DeviceCheckKind::Df(path) => format!("$t df -Pk {}", shell_quote(path)),
-        DeviceCheckKind::Mount(path) => format!(
+        CheckKind::Df(path) => format!("$t df -Pk {}", shell_quote(path)),
+        CheckKind::Mount(path) => format!(
             "if command -v mountpoint >/dev/null; then $t mountpoint {path}; \
              else $t sh -c {} sh {path}; fi",
             shell_quote(IS_MOUNTED),
@@ -61,9 +56,9 @@ fn shell_command_for_check(
 /// Runs all `checks` in one ssh login. They run concurrently, so a hanging mount fails only its own
 /// check.
 pub async fn collect_facts(
-    target: &DeviceConnectionTarget,
+    target: &Target,
     logins: &DeviceCredentials,
-    checks: &[&DeviceCheckKind],
+    checks: &[&CheckKind],
 ) -> SshFacts {
     let facts = checks.iter().enumerate().filter_map(|(at, check)| {
         Some(format!(
@@ -84,29 +79,25 @@ pub async fn collect_facts(
 }
 
 /// Parses a line that consists of an exit status and the command's output.
-fn parse_fact(check: &DeviceCheckKind, line: &str) -> DeviceCheckResult {
+fn parse_fact(check: &CheckKind, line: &str) -> CheckResult {
     let (status, text) = line.split_once(' ').unwrap_or((line, ""));
     let value = match (check, status) {
-        (DeviceCheckKind::Ssh, _) | (DeviceCheckKind::Mount(_), "0") => {
-            return check_result::ok_check_result();
+        (CheckKind::Ssh, _) | (CheckKind::Mount(_), "0") => {
+            return check::ok_check_result();
         }
         (_, KILLED) => {
-            return Err(
-                DeviceCheckFailureKind::Silent.into_failure(format!("the device hangs at {check}"))
-            );
+            return Err(FailureKind::Silent.into_failure(format!("the device hangs at {check}")));
         }
-        (DeviceCheckKind::Df(_) | DeviceCheckKind::Mount(_), "1" | "32") => {
-            return Err(DeviceCheckFailureKind::Bad.into_failure(text));
+        (CheckKind::Df(_) | CheckKind::Mount(_), "1" | "32") => {
+            return Err(FailureKind::Bad.into_failure(text));
         }
-        (DeviceCheckKind::Boot, "0") => Some(json!(check_result::sanitize_line(text))),
-        (DeviceCheckKind::Uptime, "0") => text.split('.').next().and_then(parse_number),
-        (DeviceCheckKind::Df(_), "0") => parse_df_free_gib(text).map(|free| json!(free)),
+        (CheckKind::Boot, "0") => Some(json!(check::sanitize_line(text))),
+        (CheckKind::Uptime, "0") => text.split('.').next().and_then(parse_number),
+        (CheckKind::Df(_), "0") => parse_df_free_gib(text).map(|free| json!(free)),
         (_, "0") => parse_number(text),
         _ => None,
     };
-    value.ok_or_else(|| {
-        DeviceCheckFailureKind::Failed.into_failure(format!("the device says: {text}"))
-    })
+    value.ok_or_else(|| FailureKind::Failed.into_failure(format!("the device says: {text}")))
 }
 
 /// Parses the free space from `df`. Uses the column before the percentage, because file system
@@ -124,15 +115,13 @@ mod tests {
 
     #[test]
     fn df_gives_the_free_space_and_not_the_size() {
-        let df = DeviceCheckKind::from_name("df:/my disk");
+        let df = CheckKind::from_name("df:/my disk");
         let line = "0 Filesystem 1024-blocks Used Available Capacity Mounted on \
                     //nas/a b 9437184 7864320 1572864 84% /my disk";
         assert_eq!(parse_fact(&df, line), Ok(json!(1.5)));
-        for (line, fault) in [
-            ("137", DeviceCheckFailureKind::Silent),
-            ("1 no", DeviceCheckFailureKind::Bad),
-            ("0 ?", DeviceCheckFailureKind::Failed),
-        ] {
+        for (line, fault) in
+            [("137", FailureKind::Silent), ("1 no", FailureKind::Bad), ("0 ?", FailureKind::Failed)]
+        {
             assert_eq!(parse_fact(&df, line).unwrap_err().fault, fault);
         }
     }

@@ -7,8 +7,8 @@ use crate::result_cache::{ProbeCacheAgeLimit, ProbeResultCache};
 use crate::subprocess::{self, OUTPUT_BYTES_MAX, SubprocessOutput};
 use std::io::{Seek, SeekFrom};
 use std::time::Duration;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::device_config::DeviceConnectionTarget;
+use tiebeam_devices::check::{Failure, FailureKind};
+use tiebeam_devices::config::Target;
 use tiebeam_devices::probe_protocol::DeviceCredentials;
 use tokio::process::Command;
 
@@ -46,43 +46,40 @@ const OPTIONS: [&str; 10] = [
 ];
 
 /// Maps ssh's messages to failure kinds. The first match counts.
-const MESSAGES: [(&str, DeviceCheckFailureKind, &str); 12] = [
+const MESSAGES: [(&str, FailureKind, &str); 12] = [
     (
         "IDENTIFICATION HAS CHANGED",
-        DeviceCheckFailureKind::Changed,
+        FailureKind::Changed,
         "the host key has changed; see device_trust",
     ),
     (
         "Host key verification failed",
-        DeviceCheckFailureKind::Refused,
+        FailureKind::Refused,
         "the host key is not pinned; run device_trust",
     ),
-    (
-        "Load key \"/dev/stdin\"",
-        DeviceCheckFailureKind::Failed,
-        "the credential is no private key for ssh",
-    ),
-    ("Permission denied (", DeviceCheckFailureKind::Refused, "the ssh login is denied"),
-    ("Too many authentication", DeviceCheckFailureKind::Refused, "the ssh login is denied"),
-    ("Connection refused", DeviceCheckFailureKind::Refused, "the port of ssh is closed"),
-    ("Connection timed out", DeviceCheckFailureKind::Silent, "no answer to ssh"),
-    ("Operation timed out", DeviceCheckFailureKind::Silent, "no answer to ssh"),
-    ("Timeout, server ", DeviceCheckFailureKind::Silent, "no answer to ssh"),
-    ("No route to host", DeviceCheckFailureKind::Silent, "no answer to ssh"),
-    ("Connection closed", DeviceCheckFailureKind::Refused, "sshd closed the connection"),
-    ("Connection reset", DeviceCheckFailureKind::Refused, "sshd closed the connection"),
+    ("Load key \"/dev/stdin\"", FailureKind::Failed, "the credential is no private key for ssh"),
+    ("Permission denied (", FailureKind::Refused, "the ssh login is denied"),
+    ("Too many authentication", FailureKind::Refused, "the ssh login is denied"),
+    ("Connection refused", FailureKind::Refused, "the port of ssh is closed"),
+    ("Connection timed out", FailureKind::Silent, "no answer to ssh"),
+    ("Operation timed out", FailureKind::Silent, "no answer to ssh"),
+    ("Timeout, server ", FailureKind::Silent, "no answer to ssh"),
+    ("No route to host", FailureKind::Silent, "no answer to ssh"),
+    ("Connection closed", FailureKind::Refused, "sshd closed the connection"),
+    ("Connection reset", FailureKind::Refused, "sshd closed the connection"),
 ];
 
 /// A temporary file in the probe's directory, deleted on drop. It never holds a secret.
 struct TempKnownHostsFile(String);
 
 impl TempKnownHostsFile {
-    fn new(content: &str) -> Result<TempKnownHostsFile, DeviceCheckFailure> {
+    fn new(content: &str) -> Result<TempKnownHostsFile, Failure> {
         let file = TempKnownHostsFile(format!("ssh-{}", uuid::Uuid::now_v7().simple()));
         match std::fs::write(&file.0, content) {
             Ok(()) => Ok(file),
-            Err(error) => Err(DeviceCheckFailureKind::Failed
-                .into_failure(format!("cannot write for ssh: {error}"))),
+            Err(error) => {
+                Err(FailureKind::Failed.into_failure(format!("cannot write for ssh: {error}")))
+            }
         }
     }
 
@@ -132,10 +129,10 @@ async fn kex_algorithms_option(host: &str) -> Option<String> {
 
 async fn invoke_ssh(
     mut ssh: Command,
-    target: &DeviceConnectionTarget,
+    target: &Target,
     line: &str,
     limit: Duration,
-) -> Result<SubprocessOutput, DeviceCheckFailure> {
+) -> Result<SubprocessOutput, Failure> {
     let fresh =
         ProbeCacheAgeLimit { began: tokio::time::Instant::now(), max_age: CONFIG_CACHE_TTL };
     ssh.args(
@@ -155,31 +152,31 @@ async fn invoke_ssh(
 
 /// Classifies a failed login. ssh's messages include the server's banner, which may contain
 /// anything, so they are only matched if ssh itself has failed.
-fn classify_login_failure(ended: &SubprocessOutput) -> DeviceCheckFailure {
+fn classify_login_failure(ended: &SubprocessOutput) -> Failure {
     let printed = ended.output.trim();
     if !printed.is_empty() || ended.status.is_some_and(|status| status != SSH_FAILED) {
         let message = if printed.is_empty() { ended.last_error_line() } else { printed };
-        return DeviceCheckFailureKind::Refused
+        return FailureKind::Refused
             .into_failure(format!("the ssh account cannot run `sh`: {message}"));
     }
     match MESSAGES.iter().find(|(message, ..)| ended.errors.contains(message)) {
         Some((_, fault, why)) => fault.into_failure(why),
-        None if ended.timed_out => DeviceCheckFailureKind::Silent.into_failure("no answer to ssh"),
-        None => DeviceCheckFailureKind::Failed.into_failure(ended.last_error_line()),
+        None if ended.timed_out => FailureKind::Silent.into_failure("no answer to ssh"),
+        None => FailureKind::Failed.into_failure(ended.last_error_line()),
     }
 }
 
 /// Runs an `sh` script on the device. An error means that the login failed.
 pub async fn run_script(
-    target: &DeviceConnectionTarget,
+    target: &Target,
     logins: &DeviceCredentials,
     script: &str,
     limit: Duration,
-) -> Result<SubprocessOutput, DeviceCheckFailure> {
+) -> Result<SubprocessOutput, Failure> {
     let config = target
         .ssh
         .as_ref()
-        .ok_or_else(|| DeviceCheckFailureKind::Skipped.into_failure("the device has no ssh"))?;
+        .ok_or_else(|| FailureKind::Skipped.into_failure("the device has no ssh"))?;
     let mut ssh = subprocess::new_command("ssh");
     ssh.arg("-oStrictHostKeyChecking=yes");
     let pin =
@@ -213,7 +210,7 @@ pub async fn run_script(
 }
 
 /// Fetches the host key without logging in. A key that differs from the pinned key is an error.
-pub async fn fetch_host_key(target: &DeviceConnectionTarget) -> Result<String, DeviceCheckFailure> {
+pub async fn fetch_host_key(target: &Target) -> Result<String, Failure> {
     let pinned = target.pins.ssh.as_ref().map(|key| format!("{ALIAS} {key}\n"));
     let known = TempKnownHostsFile::new(&pinned.unwrap_or_default())?;
     let mut ssh = subprocess::new_command("ssh");

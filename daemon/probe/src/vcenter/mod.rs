@@ -5,8 +5,8 @@ mod soap_session;
 use crate::action_deadline;
 use crate::action_progress_output::{DeviceActionCompletedResult, print_progress};
 use soap_session::{SoapXmlFragment, VcenterSession, object_reference_xml};
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::device_config::{DeviceConnectionTarget, DeviceTrustPins, HardwareIdentity};
+use tiebeam_devices::check::{Failure, FailureKind};
+use tiebeam_devices::config::{HardwareIdentity, Pins, Target};
 use tiebeam_devices::probe_protocol::{DeviceCheckReport, DeviceCredentials};
 use tiebeam_devices::vcenter::VcenterHost;
 
@@ -16,16 +16,16 @@ const HOST_PROPERTIES: [&str; 4] =
 
 /// Queries the details of the host `name`, or a summary of all hosts if `name` is `None`.
 pub async fn query_hosts(
-    target: &DeviceConnectionTarget,
+    target: &Target,
     logins: &DeviceCredentials,
     name: Option<&str>,
-) -> Result<DeviceCheckReport, DeviceCheckFailure> {
+) -> Result<DeviceCheckReport, Failure> {
     let mut session = VcenterSession::log_in(target, logins, name.is_none()).await?;
     let hosts = match name {
         Some(name) => fetch_host_details(&mut session, name).await.map(|one| vec![one]),
         None => list_hosts(&mut session).await,
     };
-    let pins = DeviceTrustPins { bmc: Some(session.key.clone()), ..DeviceTrustPins::default() };
+    let pins = Pins { bmc: Some(session.key.clone()), ..Pins::default() };
     session.log_out().await;
     Ok(DeviceCheckReport {
         hosts: hosts?.into_iter().map(|(_, host)| host).collect(),
@@ -36,7 +36,7 @@ pub async fn query_hosts(
 
 /// Makes a host enter or exit maintenance mode, unless it is already in the requested state.
 pub async fn set_maintenance_mode(
-    target: &DeviceConnectionTarget,
+    target: &Target,
     logins: &DeviceCredentials,
     name: &str,
     enters: bool,
@@ -74,7 +74,7 @@ async fn retrieve_properties(
     (start, list): ((&str, &str), &str),
     kind: &str,
     properties: &[&str],
-) -> Result<String, DeviceCheckFailure> {
+) -> Result<String, Failure> {
     let paths =
         String::from_iter(properties.iter().map(|path| format!("<pathSet>{path}</pathSet>")));
     let wanted = format!(
@@ -89,9 +89,7 @@ async fn retrieve_properties(
 }
 
 /// Lists all hosts with their ids. vCenter destroys the container view when the session ends.
-async fn list_hosts(
-    session: &mut VcenterSession,
-) -> Result<Vec<(String, VcenterHost)>, DeviceCheckFailure> {
+async fn list_hosts(session: &mut VcenterSession) -> Result<Vec<(String, VcenterHost)>, Failure> {
     let root =
         object_reference_xml("container", ("Folder", &session.service_object_id("rootFolder")));
     let manager = session.service_object_id("viewManager");
@@ -136,11 +134,10 @@ fn parse_host(object: SoapXmlFragment<'_>) -> (String, VcenterHost) {
 async fn fetch_host_details(
     session: &mut VcenterSession,
     name: &str,
-) -> Result<(String, VcenterHost), DeviceCheckFailure> {
+) -> Result<(String, VcenterHost), Failure> {
     let found = list_hosts(session).await?.into_iter().find(|(_, host)| host.name == name);
-    let (id, mut host) = found.ok_or_else(|| {
-        DeviceCheckFailureKind::Refused.into_failure(format!("vCenter has no host {name}"))
-    })?;
+    let (id, mut host) = found
+        .ok_or_else(|| FailureKind::Refused.into_failure(format!("vCenter has no host {name}")))?;
     let facts = ["name", "runtime.powerState"];
     let guests =
         retrieve_properties(session, ((HOST, &id), "vm"), "VirtualMachine", &facts).await?;

@@ -11,8 +11,8 @@ use hyper_util::rt::TokioIo;
 use quick_xml::escape::{escape, unescape};
 use quick_xml::events::Event;
 use std::time::Duration;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::device_config::DeviceConnectionTarget;
+use tiebeam_devices::check::{Failure, FailureKind};
+use tiebeam_devices::config::Target;
 use tiebeam_devices::probe_protocol::DeviceCredentials;
 
 /// Timeout for one response.
@@ -58,7 +58,7 @@ impl<'a> SoapXmlFragment<'a> {
 
     /// The content as one line of text.
     pub fn sanitized_text(self) -> String {
-        tiebeam_devices::check_result::sanitize_line(&unescape(self.0).unwrap_or_default())
+        tiebeam_devices::check::sanitize_line(&unescape(self.0).unwrap_or_default())
     }
 }
 
@@ -73,8 +73,8 @@ pub struct VcenterSession {
     pub key: String,
 }
 
-fn connection_failure(error: impl std::fmt::Display) -> DeviceCheckFailure {
-    DeviceCheckFailureKind::Silent.into_failure(format!("vCenter does not answer: {error}"))
+fn connection_failure(error: impl std::fmt::Display) -> Failure {
+    FailureKind::Silent.into_failure(format!("vCenter does not answer: {error}"))
 }
 
 /// Formats a managed object reference as an XML element.
@@ -85,10 +85,10 @@ pub fn object_reference_xml(element: &str, (kind, id): (&str, &str)) -> String {
 impl VcenterSession {
     /// Logs in. If no key is pinned yet, sends the password only if `trust_on_first_use` is set.
     pub async fn log_in(
-        target: &DeviceConnectionTarget,
+        target: &Target,
         logins: &DeviceCredentials,
         trust_on_first_use: bool,
-    ) -> Result<VcenterSession, DeviceCheckFailure> {
+    ) -> Result<VcenterSession, Failure> {
         let endpoint = target.bmc.clone().unwrap_or_default();
         let login = credential_lookup::find_credential(logins, endpoint.credential.as_ref())?;
         let peer =
@@ -97,7 +97,7 @@ impl VcenterSession {
             .map_err(|failure| connection_failure(failure.why.replace("; use kind: ipmi", "")))?;
         if !target.pins.bmc.as_ref().map_or(trust_on_first_use, |pin| *pin == peer.key) {
             let why = format!("vCenter's key is not the pinned one: {}; see vcenter_set", peer.key);
-            return Err(DeviceCheckFailureKind::Changed.into_failure(why));
+            return Err(FailureKind::Changed.into_failure(why));
         }
         let (sender, connection) =
             http1::handshake(TokioIo::new(peer.stream)).await.map_err(connection_failure)?;
@@ -126,13 +126,13 @@ impl VcenterSession {
     }
 
     /// Calls a method of a managed object. A SOAP fault is returned as
-    /// [`DeviceCheckFailureKind::Refused`].
+    /// [`FailureKind::Refused`].
     pub async fn call_method(
         &mut self,
         method: &str,
         object: (&str, &str),
         arguments: &str,
-    ) -> Result<String, DeviceCheckFailure> {
+    ) -> Result<String, Failure> {
         let this = object_reference_xml("_this", object);
         let body = format!(
             "<Envelope xmlns=\"http://schemas.xmlsoap.org/soap/envelope/\"><Body>\
@@ -166,7 +166,7 @@ impl VcenterSession {
         match SoapXmlFragment(&text).find_all("Fault").first() {
             None if head.status.is_success() => Ok(text),
             None => Err(connection_failure(head.status)),
-            Some(fault) => Err(DeviceCheckFailureKind::Refused.into_failure(format!(
+            Some(fault) => Err(FailureKind::Refused.into_failure(format!(
                 "vCenter refuses {method}: {}",
                 fault.find_first("faultstring").sanitized_text()
             ))),

@@ -8,7 +8,7 @@ use crate::engine::{Engine, probe_process};
 use http::StatusCode;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_devices::check_result::DeviceCheckFailureKind;
+use tiebeam_devices::check::FailureKind;
 use tiebeam_devices::probe_action_request::{
     BmcFirmwareUpdateOperation, DeviceActionRequest, PreparedDeviceRequest,
 };
@@ -36,8 +36,7 @@ pub async fn probe_from_node(
         Err(PeerRpcError::NoMember) => "it is not in the cluster".to_owned(),
         Err(error) => report::chain(&error),
     };
-    Err(DeviceCheckFailureKind::Failed
-        .into_failure(format!("node {node} could not run the probe: {why}")))
+    Err(FailureKind::Failed.into_failure(format!("node {node} could not run the probe: {why}")))
 }
 
 /// Runs a read-only probe request in this node's probe process.

@@ -2,7 +2,7 @@
 
 use reqwest::StatusCode;
 use std::time::Duration;
-use tiebeam_devices::check_result::printable_chars;
+use tiebeam_devices::check::printable_chars;
 use tiebeam_proto::time::Time;
 
 const FIRST_PAUSE: Duration = Duration::from_secs(1);

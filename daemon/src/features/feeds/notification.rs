@@ -5,7 +5,7 @@ use crate::engine::Engine;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tiebeam_core::public_url::WebConsolePublicUrl;
-use tiebeam_devices::check_result::sanitize_line;
+use tiebeam_devices::check::sanitize_line;
 use tiebeam_jobs::shared::affected_resources::{AffectedResources, is_firmware_plan};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::checkpoint::SignedCheckpoint;

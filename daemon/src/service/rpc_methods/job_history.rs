@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use tiebeam_core::State;
-use tiebeam_devices::device_selector::DeviceSelectorResolver;
 use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::selector::Resolver;
 use tiebeam_history::index_fields::add_unindexed_fields;
 use tiebeam_history::job_counts::GroupedJobCounts;
 use tiebeam_history::search_request::JobListingOptions;
@@ -122,7 +122,7 @@ pub(super) fn select_for_user(
 /// unchanged, so that deleted devices can be found.
 fn canonical_device_name(state: &State, name: String) -> String {
     let registry = DeviceRegistry::from_config_for_device(&state.config, &name);
-    DeviceSelectorResolver::new(&registry.devices).canonical_name(&name).map_or(name, str::to_owned)
+    Resolver::new(&registry.devices).canonical_name(&name).map_or(name, str::to_owned)
 }
 
 fn count_page(selection: &PagedHistorySearch, newest: u64) -> Result<Value, HistoryError> {

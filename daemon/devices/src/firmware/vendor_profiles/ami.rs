@@ -2,7 +2,7 @@
 //! Action Service.
 
 use super::{BmcVendorProfile, VendorDetectionResources};
-use crate::check_result::sanitized_string;
+use crate::check::sanitized_string;
 use crate::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use serde_json::Value;
 

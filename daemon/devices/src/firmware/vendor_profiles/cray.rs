@@ -2,8 +2,8 @@
 //! for HPE's Firmware Action Service, which has its own names for maker and model.
 
 use super::{BmcVendorProfile, VendorDetectionResources};
-use crate::check_result::sanitized_string;
-use crate::device_config::HardwareIdentity;
+use crate::check::sanitized_string;
+use crate::config::HardwareIdentity;
 use crate::probe_protocol::BmcComputerSystem;
 
 struct CrayVendorProfile;

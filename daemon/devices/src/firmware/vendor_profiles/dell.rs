@@ -2,7 +2,7 @@
 //! modules.
 
 use super::{BmcVendorProfile, FirmwareTransferInputs, VendorDetectionResources};
-use crate::check_result::sanitized_string;
+use crate::check::sanitized_string;
 use crate::firmware::bmc_inventory::FirmwareInventoryItem;
 use crate::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use crate::firmware::image::FirmwareComponentKind;

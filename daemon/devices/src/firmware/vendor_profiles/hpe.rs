@@ -1,10 +1,10 @@
 //! The profile for HPE's iLO 5 and later, based on HPE's ilorest and its API reference.
 
 use super::{BmcVendorProfile, FirmwareTransferInputs, VendorDetectionResources};
-use crate::check_result::sanitized_string;
-use crate::device_selector::json_array_strings;
+use crate::check::sanitized_string;
 use crate::firmware::bmc_inventory::FirmwareInventoryItem;
 use crate::firmware::bmc_task::{BmcTask, BmcTaskPhase};
+use crate::selector::json_array_strings;
 use serde_json::{Value, json};
 
 struct IloVendorProfile;
@@ -31,10 +31,8 @@ impl BmcVendorProfile for IloVendorProfile {
 
     fn add_oem_item_details(&self, resource: &Value, item: &mut FirmwareInventoryItem) {
         let own = &resource["Oem"]["Hpe"];
-        item.other_ids = json_array_strings(&own["Targets"])
-            .take(16)
-            .map(crate::check_result::sanitize_line)
-            .collect();
+        item.other_ids =
+            json_array_strings(&own["Targets"]).take(16).map(crate::check::sanitize_line).collect();
         item.class = sanitized_string(&own["DeviceClass"]);
     }
 

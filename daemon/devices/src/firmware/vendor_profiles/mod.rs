@@ -17,7 +17,7 @@ mod tests;
 use super::bmc_inventory::FirmwareInventoryItem;
 use super::bmc_task::BmcTask;
 use super::image::FirmwareComponentKind;
-use crate::check_result::sanitized_string;
+use crate::check::sanitized_string;
 use crate::probe_protocol::BmcComputerSystem;
 use serde_json::{Value, json};
 

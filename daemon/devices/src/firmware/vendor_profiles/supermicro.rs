@@ -2,7 +2,7 @@
 //! libredfish.
 
 use super::{BmcVendorProfile, FirmwareTransferInputs, VendorDetectionResources};
-use crate::check_result::sanitized_string;
+use crate::check::sanitized_string;
 use crate::firmware::bmc_inventory::{FirmwareInventoryItem, resource_id};
 use serde_json::{Value, json};
 

@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::Job;
 use tiebeam_core::device_action_state::{DeviceCommandExecutionFlags, EXPIRED};
-use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::{self, DeviceCheckFailure};
-use tiebeam_devices::device_config::Device;
+use tiebeam_devices::check::kind::CheckKind;
+use tiebeam_devices::check::{self, Failure};
+use tiebeam_devices::config::Device;
 use tiebeam_devices::polled_machine_status::{self, MachinePowerAndBootStatus};
 use tiebeam_devices::probe_action_request::{DeviceActionRequest, NOT_SENT, PreparedDeviceRequest};
 use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest, DeviceProbeOperation};
@@ -77,9 +77,8 @@ impl DeviceRequestResult {
             _ => DeviceRequestDeliveryStatus::Partial,
         };
         let lines = Vec::from_iter(record.output.lines().chain(record.evidence.as_deref()));
-        let message = check_result::sanitize_line(
-            &lines[lines.len().saturating_sub(MESSAGE_LINES)..].join("; "),
-        );
+        let message =
+            check::sanitize_line(&lines[lines.len().saturating_sub(MESSAGE_LINES)..].join("; "));
         let message = match sent {
             DeviceRequestDeliveryStatus::NotSent => {
                 format!("node {} sent nothing: {message}", record.node)
@@ -95,7 +94,7 @@ impl DeviceRequestResult {
 }
 
 /// Converts a failed device health check into a job error whose output is the failure's kind.
-pub(crate) fn failed_check_to_job_error(failure: &DeviceCheckFailure) -> JobError {
+pub(crate) fn failed_check_to_job_error(failure: &Failure) -> JobError {
     let text = format!("nothing more is sent: {failure}");
     JobError::Partly { outcome: Outcome::Failed, text, output: json!(failure.fault.as_str()) }
 }
@@ -199,7 +198,7 @@ impl<'a> DeviceActionContext<'a> {
     pub async fn probe_once(
         &self,
         question: DeviceProbeOperation,
-        checks: &[DeviceCheckKind],
+        checks: &[CheckKind],
     ) -> Result<DeviceCheckReport, JobError> {
         let base = DevicePollRequest {
             timeout_s: question.timeout_s(),
@@ -227,12 +226,12 @@ impl<'a> DeviceActionContext<'a> {
     /// machine to restart.
     pub async fn probe_until_state_check_runs(
         &self,
-        checks: &[DeviceCheckKind],
+        checks: &[CheckKind],
     ) -> Result<DeviceCheckReport, JobError> {
         let began_s = self.now_s();
         loop {
             let report = self.probe_once(DeviceProbeOperation::Checks, checks).await?;
-            let Some(Err(failure)) = report.cells.get(&DeviceCheckKind::State) else {
+            let Some(Err(failure)) = report.cells.get(&CheckKind::State) else {
                 return Ok(report);
             };
             match self.now_s() >= began_s + self.device.entry.shutdown_timeout_s() {

@@ -9,12 +9,12 @@ use tiebeam_core::device_action_state::{self, ActionOnDevice, PermitsCoveringJob
 use tiebeam_core::job::declaration::{Caller, Declaration, Param, ParamType, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{State, feature_level};
-use tiebeam_devices::device_config::Device;
+use tiebeam_devices::config::Device;
 use tiebeam_devices::network_address::is_valid_identifier;
 use tiebeam_devices::probe_action_request::BmcPowerAction;
 use tiebeam_devices::reboot_escalation_step::RebootEscalationStep;
 use tiebeam_devices::registry::DeviceRegistry;
-use tiebeam_devices::{device_selector, duplicates};
+use tiebeam_devices::{duplicates, selector};
 use tiebeam_proto::RpcError;
 
 /// The maximum duration of an action in seconds. A drain may wait for Slurm jobs that run for days.
@@ -142,7 +142,7 @@ impl DeviceActionParams {
             ("device_run", program, ParsedDeviceAction::Run(program.to_owned()))
         } else {
             let names = args.ladder.unwrap_or_default().to_vec();
-            let rungs = device_selector::split_selectors(&names)
+            let rungs = selector::split_selectors(&names)
                 .map(|name| RebootEscalationStep::try_from(name.to_owned()));
             let rungs =
                 rungs.collect::<Result<_, _>>().map_err(|why| RpcError::invalid("ladder", why))?;
@@ -244,7 +244,7 @@ fn parse_boot(params: &Params) -> Result<bool, RpcError> {
 /// cannot change between the job's submission and its execution.
 pub(super) fn selects_single_device(params: &Params) -> bool {
     let selectors = shared_params::device_selectors(params);
-    let items = Vec::from_iter(device_selector::split_selectors(&selectors));
+    let items = Vec::from_iter(selector::split_selectors(&selectors));
     matches!(items[..], [name] if name != "all" && is_valid_identifier(name, 63))
 }
 

@@ -4,7 +4,7 @@ use super::action_context::DeviceActionContext;
 use super::poll_timer::PollTimer;
 use super::vcenter;
 use crate::JobError;
-use tiebeam_devices::check_kind::DeviceCheckKind;
+use tiebeam_devices::check::kind::CheckKind;
 use tiebeam_devices::polled_machine_status::MachinePowerAndBootStatus;
 use tiebeam_devices::probe_protocol::{BmcComputerSystem, DeviceProbeOperation};
 use tiebeam_devices::signs_of_life::{Sign, Signs};
@@ -54,7 +54,7 @@ pub async fn wait_for_signs(
     // vCenter needs up to a minute to notice that a host has gone down.
     let mut may_be_stale = before.has(Sign::Vcenter) && !before.shows_boot();
     loop {
-        let report = machine.probe_once(DeviceProbeOperation::Machine, &[DeviceCheckKind::Bmc]);
+        let report = machine.probe_once(DeviceProbeOperation::Machine, &[CheckKind::Bmc]);
         let system = report.await?.systems.pop().unwrap_or_default();
         let missing = missing_sign(machine, before, &system).await?;
         may_be_stale &= missing.is_none() && !wait.has_elapsed_seconds(entry.shutdown_timeout_s());

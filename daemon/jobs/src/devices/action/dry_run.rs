@@ -7,7 +7,7 @@ use super::{action_params, multi_device, preconditions, quorum_guard};
 use crate::{JobError, Run};
 use futures_util::future::{join_all, try_join};
 use serde_json::{Map, Value};
-use tiebeam_devices::device_config::Device;
+use tiebeam_devices::config::Device;
 use tiebeam_devices::polled_machine_status::MachinePowerAndBootStatus;
 use tiebeam_devices::reboot_escalation_step::RebootEscalationStep;
 use tiebeam_devices::registry::DeviceRegistry;

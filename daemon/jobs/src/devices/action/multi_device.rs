@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tiebeam_core::membership::MemberLiveness;
-use tiebeam_devices::device_config::Device;
-use tiebeam_devices::{check_result, duplicates};
+use tiebeam_devices::config::Device;
+use tiebeam_devices::{check, duplicates};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{Outcome, RpcError, natural};
 
@@ -48,9 +48,8 @@ impl DeviceChildJobResult {
             output[key] = own[key].clone();
         }
         if let Some(why) = &record.result.result_desc {
-            output["error"] = json!(check_result::sanitize_line(
-                why.strip_prefix(&format!("{name}: ")).unwrap_or(why)
-            ));
+            output["error"] =
+                json!(check::sanitize_line(why.strip_prefix(&format!("{name}: ")).unwrap_or(why)));
         }
         DeviceChildJobResult { outcome, output, warnings: record.result.result_warnings.clone() }
     }

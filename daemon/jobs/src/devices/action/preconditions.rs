@@ -9,11 +9,11 @@ use crate::devices::status_advice;
 use futures_util::future::try_join;
 use tiebeam_core::State;
 use tiebeam_core::device_action_state::{self, ADVICE_KEY};
-use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::DeviceCheckFailureKind;
-use tiebeam_devices::device_config::Device;
-use tiebeam_devices::device_hold::DeviceHold;
-use tiebeam_devices::device_liveness::DeviceLivenessState;
+use tiebeam_devices::check::FailureKind;
+use tiebeam_devices::check::kind::CheckKind;
+use tiebeam_devices::config::Device;
+use tiebeam_devices::hold::Hold;
+use tiebeam_devices::liveness::Liveness;
 use tiebeam_devices::probe_protocol::{BmcComputerSystem, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::{duplicates, slurm_node_state};
@@ -98,7 +98,7 @@ pub(crate) async fn check_preconditions(
 /// Returns a hold that lets the job pass.
 pub(crate) fn check_device_not_held(
     machine: &DeviceActionContext<'_>,
-) -> Result<Option<DeviceHold>, JobError> {
+) -> Result<Option<Hold>, JobError> {
     let state = machine.run.environment().latest_state();
     let is_gone = state.config.get_by_segments(&["devices", machine.name()]).is_none();
     decline_if(is_gone.then(|| "it is not registered any more".to_owned()))?;
@@ -108,7 +108,7 @@ pub(crate) fn check_device_not_held(
     for name in
         [machine.name()].into_iter().chain(duplicates::other_names(&state.config, machine.name()))
     {
-        let Some(hold) = DeviceHold::for_device(&state.config, name) else { continue };
+        let Some(hold) = Hold::for_device(&state.config, name) else { continue };
         if !hold.allows_action(machine.run.caller(), parent) {
             let place = if name == machine.name() { "" } else { "under another name, " };
             return Err(JobError::Declined(format!("{place}it is {hold}")));
@@ -171,28 +171,23 @@ async fn jobs_or_users(machine: &DeviceActionContext<'_>) -> Result<Option<Strin
         return Ok(None);
     }
     let report = machine
-        .probe_until_state_check_runs(&[
-            DeviceCheckKind::State,
-            DeviceCheckKind::Jobs,
-            DeviceCheckKind::Users,
-        ])
+        .probe_until_state_check_runs(&[CheckKind::State, CheckKind::Jobs, CheckKind::Users])
         .await?;
-    if report.state == Some(DeviceLivenessState::Off) {
+    if report.state == Some(Liveness::Off) {
         return Ok(None);
     }
-    let counted = |check: DeviceCheckKind| {
+    let counted = |check: CheckKind| {
         let count = report.value_of_check(&check).as_u64().filter(|count| *count > 0)?;
         Some(format!("it is in use: {check} {count}"))
     };
-    let is_up = report.state == Some(DeviceLivenessState::Up);
-    let without_slurm = |why: &str| match has_scheduler
-        && !report.value_of_check(&DeviceCheckKind::Jobs).is_u64()
-    {
-        true => {
-            Some(format!("it may be in use: its jobs could not be counted over ssh, and {why}"))
-        }
-        false => counted(DeviceCheckKind::Jobs),
-    };
+    let is_up = report.state == Some(Liveness::Up);
+    let without_slurm =
+        |why: &str| match has_scheduler && !report.value_of_check(&CheckKind::Jobs).is_u64() {
+            true => {
+                Some(format!("it may be in use: its jobs could not be counted over ssh, and {why}"))
+            }
+            false => counted(CheckKind::Jobs),
+        };
     let jobs_reason = match slurm_drain::query_slurm_status(machine, 0).await {
         // Ignore Slurm's job list for an unresponsive machine, because Slurm keeps listing the jobs
         // of a hung machine.
@@ -203,7 +198,7 @@ async fn jobs_or_users(machine: &DeviceActionContext<'_>) -> Result<Option<Strin
         Ok(slurm_node) => slurm_node.queue_error.and_then(|why| without_slurm(&why)),
         Err(failure) => without_slurm(&failure.why),
     };
-    Ok(jobs_reason.or(counted(DeviceCheckKind::Users)))
+    Ok(jobs_reason.or(counted(CheckKind::Users)))
 }
 
 /// Polls the BMC, and checks that it manages the expected machine. Also declines the job if the
@@ -211,13 +206,11 @@ async fn jobs_or_users(machine: &DeviceActionContext<'_>) -> Result<Option<Strin
 async fn verify_machine_identity(
     machine: &DeviceActionContext<'_>,
 ) -> Result<BmcComputerSystem, JobError> {
-    let mut report =
-        machine.probe_once(DeviceProbeOperation::Machine, &[DeviceCheckKind::Bmc]).await?;
+    let mut report = machine.probe_once(DeviceProbeOperation::Machine, &[CheckKind::Bmc]).await?;
     quorum_guard::refuse_undeclared_cluster_node(machine, &report)?;
     let needs_bmc = machine.call.needs_bmc();
-    if let Some(failure) = report
-        .failures()
-        .find(|failure| needs_bmc || failure.fault == DeviceCheckFailureKind::Changed)
+    if let Some(failure) =
+        report.failures().find(|failure| needs_bmc || failure.fault == FailureKind::Changed)
     {
         return Err(failed_check_to_job_error(failure));
     }

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use tiebeam_core::State;
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::membership::MemberLiveness;
-use tiebeam_devices::device_config::Device;
+use tiebeam_devices::config::Device;
 use tiebeam_devices::network_address::ValidatedNetworkAddress;
 use tiebeam_devices::probe_protocol::DeviceCheckReport;
 

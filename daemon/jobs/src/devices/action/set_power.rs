@@ -9,8 +9,8 @@ use super::action_result::DeviceActionOutput;
 use super::preconditions;
 use crate::JobError;
 use serde_json::{Value, json};
-use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::DeviceCheckResult;
+use tiebeam_devices::check::CheckResult;
+use tiebeam_devices::check::kind::CheckKind;
 use tiebeam_devices::probe_action_request::{BmcPowerAction, DeviceActionRequest};
 use tiebeam_devices::probe_protocol::DeviceProbeOperation;
 
@@ -108,15 +108,15 @@ async fn wait_for_power_state(
     machine: &DeviceActionContext<'_>,
     to: BmcPowerAction,
     wait_s: u64,
-) -> Result<(u32, DeviceCheckResult), JobError> {
+) -> Result<(u32, CheckResult), JobError> {
     let began_s = machine.now_s();
     loop {
         let mut report =
-            machine.probe_once(DeviceProbeOperation::Checks, &[DeviceCheckKind::Power]).await?;
-        if *report.value_of_check(&DeviceCheckKind::Power) == to.resulting_power_state()
+            machine.probe_once(DeviceProbeOperation::Checks, &[CheckKind::Power]).await?;
+        if *report.value_of_check(&CheckKind::Power) == to.resulting_power_state()
             || machine.now_s() >= began_s + wait_s
         {
-            let power = report.cells.remove(&DeviceCheckKind::Power).unwrap_or(Ok(Value::Null));
+            let power = report.cells.remove(&CheckKind::Power).unwrap_or(Ok(Value::Null));
             return Ok((machine.run.master_node_id(), power));
         }
         machine.backoff(began_s).await?;

@@ -10,8 +10,8 @@ use crate::JobError;
 use crate::devices::probe_requests;
 use serde::{Deserialize, Serialize};
 use tiebeam_core::membership::MemberLiveness;
-use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
+use tiebeam_devices::check::kind::CheckKind;
+use tiebeam_devices::check::{Failure, FailureKind};
 use tiebeam_devices::probe_action_request::{
     DRAIN_REASON_PREFIX, DeviceActionRequest, NOT_RESPONDING, SlurmDrainRequest,
 };
@@ -65,12 +65,12 @@ impl DeviceSlurmStatus {
 pub(crate) async fn query_slurm_status(
     machine: &DeviceActionContext<'_>,
     max_age_s: u64,
-) -> Result<DeviceSlurmStatus, DeviceCheckFailure> {
+) -> Result<DeviceSlurmStatus, Failure> {
     let entry = &machine.device.entry;
     let target = &machine.device.target;
-    entry.scheduler.ok_or_else(|| {
-        DeviceCheckFailureKind::Skipped.into_failure("the device has no scheduler")
-    })?;
+    entry
+        .scheduler
+        .ok_or_else(|| FailureKind::Skipped.into_failure("the device has no scheduler"))?;
     let survey = DevicePollRequest {
         question: DeviceProbeOperation::Slurm,
         timeout_s: POLL_TIMEOUT_S,
@@ -82,12 +82,11 @@ pub(crate) async fn query_slurm_status(
     let (member, nodes) =
         probe_requests::send_probe_and_return_node_id(machine.run, &via, survey).await?;
     let found = [&target.name].into_iter().chain(&entry.also).find_map(|n| nodes.get_key_value(n));
-    let (node, found) = found
-        .ok_or_else(|| DeviceCheckFailureKind::Failed.into_failure("Slurm has no such node"))?;
-    let state =
-        found.value_of_check(&DeviceCheckKind::Slurm).as_str().unwrap_or_default().to_owned();
+    let (node, found) =
+        found.ok_or_else(|| FailureKind::Failed.into_failure("Slurm has no such node"))?;
+    let state = found.value_of_check(&CheckKind::Slurm).as_str().unwrap_or_default().to_owned();
     let reason = found
-        .value_of_check(&DeviceCheckKind::Reason)
+        .value_of_check(&CheckKind::Reason)
         .as_str()
         .filter(|reason| *reason != NOT_RESPONDING);
     let reason = reason.filter(|_| !slurm_node_state::is_in_service(&state));
@@ -98,7 +97,7 @@ pub(crate) async fn query_slurm_status(
         foreign_reason: reason
             .filter(|text| slurm_node_state::parse_drain_job_id(text).is_none())
             .map(str::to_owned),
-        jobs: found.value_of_check(&DeviceCheckKind::Jobs).as_u64().unwrap_or(0),
+        jobs: found.value_of_check(&CheckKind::Jobs).as_u64().unwrap_or(0),
         queue_error: found.failures().next().map(|failure| failure.why.clone()),
         state,
     })

@@ -7,8 +7,8 @@ use super::poll_timer::{PollTimer, STALL_POLLS};
 use super::preconditions::decline_if;
 use crate::JobError;
 use tiebeam_core::device_action_state::DeviceCommandExecutionFlags;
-use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::DeviceCheckFailure;
+use tiebeam_devices::check::Failure;
+use tiebeam_devices::check::kind::CheckKind;
 use tiebeam_devices::probe_action_request::DeviceActionRequest;
 use tiebeam_devices::probe_protocol::DeviceProbeOperation;
 use tiebeam_devices::vcenter::VcenterHost;
@@ -21,13 +21,12 @@ pub const EXIT: &str = "exit";
 /// `host` field.
 pub async fn poll_host(
     machine: &DeviceActionContext<'_>,
-) -> Result<Option<Result<VcenterHost, DeviceCheckFailure>>, JobError> {
+) -> Result<Option<Result<VcenterHost, Failure>>, JobError> {
     let Some(host) = &machine.device.entry.host else { return Ok(None) };
     let (vcenter, name) = machine.registry.resolve_vcenter_host(host)?;
     let vcenter = DeviceActionContext::new(machine.run, machine.registry, machine.call, &vcenter);
-    let mut found = vcenter
-        .probe_once(DeviceProbeOperation::Hosts(Some(name)), &[DeviceCheckKind::Bmc])
-        .await?;
+    let mut found =
+        vcenter.probe_once(DeviceProbeOperation::Hosts(Some(name)), &[CheckKind::Bmc]).await?;
     let failure = found.failures().next().cloned();
     Ok(Some(failure.map_or_else(|| Ok(found.hosts.pop().unwrap_or_default()), Err)))
 }

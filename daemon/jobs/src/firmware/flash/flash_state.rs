@@ -10,9 +10,9 @@ use crate::devices::action::{preconditions, quorum_guard};
 use crate::firmware::shared_job_params;
 use crate::framework::environment::{ChildJobOptions, ChildJobRequest};
 use serde_json::json;
-use tiebeam_devices::check_kind::DeviceCheckKind;
-use tiebeam_devices::check_result::{DeviceCheckFailure, DeviceCheckFailureKind};
-use tiebeam_devices::device_config::Device;
+use tiebeam_devices::check::kind::CheckKind;
+use tiebeam_devices::check::{Failure, FailureKind};
+use tiebeam_devices::config::Device;
 use tiebeam_devices::firmware::bmc_inventory::FirmwarePollDepth;
 use tiebeam_devices::firmware::flash_outcome::{
     ObservedFirmwareVersion, STALE_VERSION_POLLS, UNRESPONSIVE_POLLS,
@@ -200,7 +200,7 @@ impl<'a> FirmwareFlashState<'a> {
                 }
                 Err(failure) => failure,
             };
-            if failure.fault == DeviceCheckFailureKind::Changed && self.may_accept_new_bmc_key() {
+            if failure.fault == FailureKind::Changed && self.may_accept_new_bmc_key() {
                 let Some(next) = self.accept_new_bmc_key().await? else { continue };
                 failure = next;
             }
@@ -229,12 +229,12 @@ impl<'a> FirmwareFlashState<'a> {
 
     /// Accepts the BMC's new TLS key if the BMC still reports the same UUID and serial number.
     /// Otherwise returns the failure.
-    async fn accept_new_bmc_key(&self) -> Result<Option<DeviceCheckFailure>, JobError> {
+    async fn accept_new_bmc_key(&self) -> Result<Option<Failure>, JobError> {
         let DeviceActionContext { run, registry, call, device, .. } = self.machine;
         let mut unpinned = self.device_with_bmc_pin(None);
         unpinned.target.ssh = None;
         let found = DeviceActionContext::new(run, registry, call, &unpinned)
-            .probe_once(DeviceProbeOperation::Trust, &[DeviceCheckKind::Bmc])
+            .probe_once(DeviceProbeOperation::Trust, &[CheckKind::Bmc])
             .await?;
         let identity = &device.entry.is;
         let is_same = found
@@ -242,8 +242,7 @@ impl<'a> FirmwareFlashState<'a> {
             .iter()
             .any(|one| (&one.is.uuid, &one.is.serial) == (&identity.uuid, &identity.serial));
         let mismatch = (!is_same).then(|| {
-            DeviceCheckFailureKind::Changed
-                .into_failure("another machine answers; see device_trust")
+            FailureKind::Changed.into_failure("another machine answers; see device_trust")
         });
         match found.failures().next().cloned().or(mismatch) {
             None => {

@@ -7,7 +7,7 @@
 use super::TaskKind;
 use super::*;
 use crate::shared::node_facts::NodeFacts;
-use tiebeam_devices::check_result::DeviceCheckFailureKind;
+use tiebeam_devices::check::FailureKind;
 
 type StubFuture<T> = BoxFuture<'static, T>;
 
@@ -203,7 +203,7 @@ stub! {
     StubDevices for Devices;
     fn send_probe_request(&self, node: u32, survey: DevicePollRequest)
         -> StubFuture<DevicePollResult> {
-        let failure = DeviceCheckFailureKind::Failed.into_failure("the test has no devices");
+        let failure = FailureKind::Failed.into_failure("the test has no devices");
         Box::pin(async { Err(failure) })
     }
     fn call_image_store(&self, node: u32, request: FirmwareImageStoreRequest)

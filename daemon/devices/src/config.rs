@@ -1,7 +1,7 @@
 //! A device's entry in the configuration, and the device that results from merging in its profiles.
 
-use crate::check_condition::DeviceCheckCondition;
-use crate::device_hold::DeviceHold;
+use crate::check::condition::Condition;
+use crate::hold::Hold;
 use crate::network_address::{ValidatedNetworkAddress, is_valid_identifier};
 use crate::pdu::PduConfig;
 use crate::reboot_escalation_step::{self, RebootEscalationStep};
@@ -19,14 +19,14 @@ pub const OWN_FIELDS: [&str; 10] =
 /// The fields of a device or profile. `daemon/docs/devices.md` says what each one means.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct DeviceConfigEntry {
+pub struct DeviceEntry {
     pub address: Option<String>,
     pub also: Vec<String>,
-    pub bmc: Option<DeviceBmcConfig>,
+    pub bmc: Option<BmcConfig>,
     pub checks: Vec<String>,
     down_s: Option<u16>,
     pub groups: Vec<String>,
-    pub held: Option<DeviceHold>,
+    pub held: Option<Hold>,
     pub host: Option<String>,
     pub is: HardwareIdentity,
     pub labels: BTreeMap<String, String>,
@@ -36,20 +36,20 @@ pub struct DeviceConfigEntry {
     pub outlets: Vec<String>,
     pub pdu: Option<PduConfig>,
     per_day: Option<usize>,
-    pub pins: DeviceTrustPins,
+    pub pins: Pins,
     pub profile: Option<String>,
-    pub repin: Option<BmcKeyRepinPolicy>,
-    pub scheduler: Option<WorkloadManagerKind>,
-    pub ssh: Option<DeviceSshConfig>,
+    pub repin: Option<RepinPolicy>,
+    pub scheduler: Option<Scheduler>,
+    pub ssh: Option<SshConfig>,
     up_s: Option<u16>,
     pub via: Option<Value>,
-    pub want: BTreeMap<String, DeviceCheckCondition>,
+    pub want: BTreeMap<String, Condition>,
 }
 
 /// The situations in which a job may automatically pin a BMC's new key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum BmcKeyRepinPolicy {
+pub enum RepinPolicy {
     /// A job may pin the new key once, after that job has updated the BMC's firmware.
     AfterUpdate,
 }
@@ -57,7 +57,7 @@ pub enum BmcKeyRepinPolicy {
 /// The workload manager that schedules work on a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum WorkloadManagerKind {
+pub enum Scheduler {
     /// Queried with `sinfo`.
     Slurm,
 }
@@ -65,7 +65,7 @@ pub enum WorkloadManagerKind {
 /// The `bmc` field of a device or profile in the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a map such as {address: n1-bmc}")]
-pub struct DeviceBmcConfig {
+pub struct BmcConfig {
     kind: BmcProtocol,
     address: Option<String>,
     /// The name of the BMC's credential.
@@ -78,7 +78,7 @@ pub struct DeviceBmcConfig {
 /// The `ssh` field of a device or profile in the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields, expecting = "a map such as {user: root}")]
-pub struct DeviceSshConfig {
+pub struct SshConfig {
     user: Option<String>,
     port: Option<u16>,
     reboot: Vec<String>,
@@ -118,7 +118,7 @@ impl BmcProtocol {
 /// The keys that `device_trust` pinned for a device.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct DeviceTrustPins {
+pub struct Pins {
     /// SHA-256 of the BMC's public key. The key is pinned instead of the certificate, so that a
     /// renewed certificate with the same key is still trusted.
     pub bmc: Option<String>,
@@ -190,7 +190,7 @@ pub(crate) fn is_placeholder_serial(fact: &str) -> bool {
 /// The connection settings of a device's BMC.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct BmcConnectionSettings {
+pub struct BmcSettings {
     pub kind: BmcProtocol,
     /// The BMC's address, which always includes a port.
     pub address: ValidatedNetworkAddress,
@@ -212,7 +212,7 @@ pub struct BmcConnectionSettings {
 /// The SSH settings of a device.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct DeviceSshSettings {
+pub struct SshSettings {
     /// The login user. If unset, it comes from the credential or the site's SSH configuration.
     pub user: Option<String>,
     /// The name of the private key.
@@ -227,15 +227,15 @@ pub struct DeviceSshSettings {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct DeviceConnectionTarget {
+pub struct Target {
     /// The device's own name.
     pub name: String,
     /// The device's address. Its port, if any, is the SSH port.
     pub address: ValidatedNetworkAddress,
-    pub bmc: Option<BmcConnectionSettings>,
-    pub ssh: Option<DeviceSshSettings>,
+    pub bmc: Option<BmcSettings>,
+    pub ssh: Option<SshSettings>,
     /// The keys that are trusted.
-    pub pins: DeviceTrustPins,
+    pub pins: Pins,
     /// The expected identity of the machine.
     pub is: HardwareIdentity,
     /// The device's labels, for `{label:...}` placeholders.
@@ -248,9 +248,9 @@ pub struct DeviceConnectionTarget {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Device {
     /// The merged fields.
-    pub entry: DeviceConfigEntry,
+    pub entry: DeviceEntry,
     /// The connection details derived from the fields.
-    pub target: DeviceConnectionTarget,
+    pub target: Target,
 }
 
 /// Deserializes a map of optional fields.
@@ -274,7 +274,7 @@ pub fn check_name(field: &str, name: &str) -> Result<(), RpcError> {
         .map_err(|why| RpcError::invalid(field, why))
 }
 
-impl DeviceConfigEntry {
+impl DeviceEntry {
     /// Validates the constraints that the field types do not express.
     ///
     /// # Errors
@@ -348,31 +348,26 @@ impl DeviceConfigEntry {
     /// An address is missing or malformed.
     pub fn into_device(self, name: &str) -> Result<Device, RpcError> {
         let port = |check: &String| check.strip_prefix("port:")?.parse().ok();
-        let mut target = DeviceConnectionTarget {
+        let mut target = Target {
             name: name.to_owned(),
-            ssh: self.ssh.clone().map(
-                |DeviceSshConfig { user, credential, reboot, boot_id, .. }| DeviceSshSettings {
-                    user,
-                    credential,
-                    reboot,
-                    boot_id,
-                },
-            ),
+            ssh: self.ssh.clone().map(|SshConfig { user, credential, reboot, boot_id, .. }| {
+                SshSettings { user, credential, reboot, boot_id }
+            }),
             pins: self.pins.clone(),
             is: self.is.clone(),
             labels: self.labels.clone(),
             ports: self.checks.iter().filter_map(port).collect(),
-            ..DeviceConnectionTarget::default()
+            ..Target::default()
         };
         let address = target.resolve_address("address", self.address.as_deref().unwrap_or(name))?;
         target.address = address.with_default_port(self.ssh.as_ref().and_then(|ssh| ssh.port));
         if let Some(bmc) = self.bmc.clone() {
-            let DeviceBmcConfig { kind, address, credential, system, authority, answer_s } = bmc;
+            let BmcConfig { kind, address, credential, system, authority, answer_s } = bmc;
             let address = address.ok_or_else(|| RpcError::invalid("bmc", "give its `address`"))?;
             let address = target
                 .resolve_address("bmc", &address)?
                 .with_default_port(Some(kind.default_port()));
-            target.bmc = Some(BmcConnectionSettings {
+            target.bmc = Some(BmcSettings {
                 kind,
                 address,
                 credential,
@@ -386,7 +381,7 @@ impl DeviceConfigEntry {
     }
 }
 
-impl DeviceConnectionTarget {
+impl Target {
     /// The names of the credentials that the device needs.
     pub fn credential_names(&self) -> impl Iterator<Item = &String> {
         let of_bmc = self.bmc.iter().flat_map(|bmc| &bmc.credential);
@@ -464,8 +459,7 @@ mod tests {
 
     #[test]
     fn the_importer_knows_every_field() {
-        let error =
-            deserialize_fields::<DeviceConfigEntry>(&json!({"unknown": 1})).unwrap_err().message;
+        let error = deserialize_fields::<DeviceEntry>(&json!({"unknown": 1})).unwrap_err().message;
         let expected = error.split_once("expected one of").unwrap().1.split('`').skip(1).step_by(2);
         assert!(expected.eq(tiebeam_inventory::device_fields::NAMES), "{error}");
     }

@@ -6,7 +6,7 @@ use std::fmt;
 /// A check on a device. `daemon/docs/devices.md` describes the result of each one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
-pub enum DeviceCheckKind {
+pub enum CheckKind {
     State,
     Echo,
     Port(u16),
@@ -30,34 +30,34 @@ pub enum DeviceCheckKind {
 }
 
 /// The checks without an argument.
-pub const SIMPLE_CHECKS: [(&str, DeviceCheckKind); 14] = [
-    ("state", DeviceCheckKind::State),
-    ("echo", DeviceCheckKind::Echo),
-    ("bmc", DeviceCheckKind::Bmc),
-    ("power", DeviceCheckKind::Power),
-    ("health", DeviceCheckKind::Health),
-    ("ssh", DeviceCheckKind::Ssh),
-    ("boot", DeviceCheckKind::Boot),
-    ("uptime", DeviceCheckKind::Uptime),
-    ("load", DeviceCheckKind::Load),
-    ("users", DeviceCheckKind::Users),
-    ("jobs", DeviceCheckKind::Jobs),
-    ("slurm", DeviceCheckKind::Slurm),
-    ("reason", DeviceCheckKind::Reason),
-    ("since", DeviceCheckKind::Since),
+pub const SIMPLE_CHECKS: [(&str, CheckKind); 14] = [
+    ("state", CheckKind::State),
+    ("echo", CheckKind::Echo),
+    ("bmc", CheckKind::Bmc),
+    ("power", CheckKind::Power),
+    ("health", CheckKind::Health),
+    ("ssh", CheckKind::Ssh),
+    ("boot", CheckKind::Boot),
+    ("uptime", CheckKind::Uptime),
+    ("load", CheckKind::Load),
+    ("users", CheckKind::Users),
+    ("jobs", CheckKind::Jobs),
+    ("slurm", CheckKind::Slurm),
+    ("reason", CheckKind::Reason),
+    ("since", CheckKind::Since),
 ];
 
 /// Alternative check names that existing dashboards use.
-const ALIASES: [(&str, DeviceCheckKind); 4] = [
-    ("ping", DeviceCheckKind::Echo),
-    ("ipmi", DeviceCheckKind::Power),
-    ("ipmi-state", DeviceCheckKind::Power),
-    ("ipmi-reachable", DeviceCheckKind::Bmc),
+const ALIASES: [(&str, CheckKind); 4] = [
+    ("ping", CheckKind::Echo),
+    ("ipmi", CheckKind::Power),
+    ("ipmi-state", CheckKind::Power),
+    ("ipmi-reachable", CheckKind::Bmc),
 ];
 
-impl DeviceCheckKind {
+impl CheckKind {
     /// The check of this name.
-    pub fn from_name(name: &str) -> DeviceCheckKind {
+    pub fn from_name(name: &str) -> CheckKind {
         let plain = SIMPLE_CHECKS.into_iter().chain(ALIASES).find(|(known, _)| *known == name);
         let is_path = |path: &str| {
             // The path of a `df:` or `mount:` check becomes part of a shell command on the device,
@@ -67,38 +67,36 @@ impl DeviceCheckKind {
             path.starts_with('/') && path.len() <= 255 && !path.contains(is_odd)
         };
         let with_argument = || match name.split_once(':') {
-            Some(("port", port)) => {
-                port.parse().ok().filter(|port| *port > 0).map(DeviceCheckKind::Port)
-            }
-            Some(("df", path)) if is_path(path) => Some(DeviceCheckKind::Df(path.to_owned())),
-            Some(("mount", path)) if is_path(path) => Some(DeviceCheckKind::Mount(path.to_owned())),
+            Some(("port", port)) => port.parse().ok().filter(|port| *port > 0).map(CheckKind::Port),
+            Some(("df", path)) if is_path(path) => Some(CheckKind::Df(path.to_owned())),
+            Some(("mount", path)) if is_path(path) => Some(CheckKind::Mount(path.to_owned())),
             _ => Some(format!("/{}", name.strip_prefix("df_")?))
                 .filter(|p| is_path(p))
-                .map(DeviceCheckKind::Df),
+                .map(CheckKind::Df),
         };
         let built_in = plain.map(|(_, check)| check).or_else(with_argument);
-        built_in.unwrap_or_else(|| DeviceCheckKind::Program(name.to_owned()))
+        built_in.unwrap_or_else(|| CheckKind::Program(name.to_owned()))
     }
 
     /// Whether this check runs in the device's shared SSH session.
     pub const fn uses_ssh(&self) -> bool {
-        use DeviceCheckKind::{Boot, Df, Jobs, Load, Mount, Ssh, Uptime, Users};
+        use CheckKind::{Boot, Df, Jobs, Load, Mount, Ssh, Uptime, Users};
         matches!(self, Ssh | Boot | Uptime | Load | Users | Jobs | Df(_) | Mount(_))
     }
 
     /// Whether this check reads the output of the shared `sinfo` call.
     pub const fn uses_slurm(&self) -> bool {
-        matches!(self, DeviceCheckKind::Slurm | DeviceCheckKind::Reason | DeviceCheckKind::Since)
+        matches!(self, CheckKind::Slurm | CheckKind::Reason | CheckKind::Since)
     }
 }
 
-impl fmt::Display for DeviceCheckKind {
+impl fmt::Display for CheckKind {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            DeviceCheckKind::Port(port) => write!(out, "port:{port}"),
-            DeviceCheckKind::Df(path) => write!(out, "df:{path}"),
-            DeviceCheckKind::Mount(path) => write!(out, "mount:{path}"),
-            DeviceCheckKind::Program(name) => out.write_str(name),
+            CheckKind::Port(port) => write!(out, "port:{port}"),
+            CheckKind::Df(path) => write!(out, "df:{path}"),
+            CheckKind::Mount(path) => write!(out, "mount:{path}"),
+            CheckKind::Program(name) => out.write_str(name),
             plain => {
                 let found = SIMPLE_CHECKS.into_iter().find(|(_, check)| check == plain);
                 out.write_str(found.map_or("", |(name, _)| name))
@@ -107,14 +105,14 @@ impl fmt::Display for DeviceCheckKind {
     }
 }
 
-impl From<String> for DeviceCheckKind {
-    fn from(name: String) -> DeviceCheckKind {
-        DeviceCheckKind::from_name(&name)
+impl From<String> for CheckKind {
+    fn from(name: String) -> CheckKind {
+        CheckKind::from_name(&name)
     }
 }
 
-impl From<DeviceCheckKind> for String {
-    fn from(check: DeviceCheckKind) -> String {
+impl From<CheckKind> for String {
+    fn from(check: CheckKind) -> String {
         check.to_string()
     }
 }

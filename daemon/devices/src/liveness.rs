@@ -1,13 +1,13 @@
 //! Derives a device's state from its checks. A device that does not respond is never reported as
 //! off.
 
-use crate::check_result::{DeviceCheckFailureKind, DeviceCheckResult};
+use crate::check::{CheckResult, FailureKind};
 use serde::{Deserialize, Serialize};
 
 /// A device's overall state, ordered from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum DeviceLivenessState {
+pub enum Liveness {
     /// The power is on, but the machine does not respond.
     Hung,
     /// The machine does not respond, and its power state is unknown.
@@ -22,40 +22,32 @@ pub enum DeviceLivenessState {
 
 /// Derives the state of a device that is not up. `signs` are the results of the ping, port and SSH
 /// checks. Returns `None` if the probe request timed out before the state could be determined.
-pub fn derive_not_up_device_state(
-    signs: &[DeviceCheckResult],
-    power: &DeviceCheckResult,
-) -> Option<DeviceLivenessState> {
-    let fault = |cell: &DeviceCheckResult| cell.as_ref().err().map(|failure| failure.fault);
-    let any = |wanted: DeviceCheckFailureKind| signs.iter().any(|sign| fault(sign) == Some(wanted));
+pub fn derive_not_up_device_state(signs: &[CheckResult], power: &CheckResult) -> Option<Liveness> {
+    let fault = |cell: &CheckResult| cell.as_ref().err().map(|failure| failure.fault);
+    let any = |wanted: FailureKind| signs.iter().any(|sign| fault(sign) == Some(wanted));
     let answers = signs.iter().flatten().any(|value| !value.is_null());
     Some(match power.as_ref().ok().and_then(|word| word.as_str()) {
-        Some("off") => DeviceLivenessState::Off,
-        _ if any(DeviceCheckFailureKind::Late) => return None,
-        _ if answers
-            || any(DeviceCheckFailureKind::Refused)
-            || any(DeviceCheckFailureKind::Changed) =>
-        {
-            DeviceLivenessState::Partly
-        }
-        _ if fault(power) == Some(DeviceCheckFailureKind::Late) => return None,
-        Some("on") if any(DeviceCheckFailureKind::Silent) => DeviceLivenessState::Hung,
-        _ => DeviceLivenessState::Unknown,
+        Some("off") => Liveness::Off,
+        _ if any(FailureKind::Late) => return None,
+        _ if answers || any(FailureKind::Refused) || any(FailureKind::Changed) => Liveness::Partly,
+        _ if fault(power) == Some(FailureKind::Late) => return None,
+        Some("on") if any(FailureKind::Silent) => Liveness::Hung,
+        _ => Liveness::Unknown,
     })
 }
 
 #[cfg(test)]
 mod tests {
-    use super::DeviceLivenessState::{Hung, Off, Partly, Unknown};
+    use super::Liveness::{Hung, Off, Partly, Unknown};
     use super::*;
 
     #[test]
     fn a_state_needs_evidence() {
         let cell = |word: &str| match word {
-            "silent" => Err(DeviceCheckFailureKind::Silent.into_failure("")),
-            "refused" => Err(DeviceCheckFailureKind::Refused.into_failure("")),
-            "failed" => Err(DeviceCheckFailureKind::Failed.into_failure("")),
-            "late" => Err(DeviceCheckFailureKind::Late.into_failure("")),
+            "silent" => Err(FailureKind::Silent.into_failure("")),
+            "refused" => Err(FailureKind::Refused.into_failure("")),
+            "failed" => Err(FailureKind::Failed.into_failure("")),
+            "late" => Err(FailureKind::Late.into_failure("")),
             word => Ok(word.into()),
         };
         for (echo, ssh, power, state) in [

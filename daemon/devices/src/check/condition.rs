@@ -8,7 +8,7 @@ use std::fmt;
 /// A parsed condition on the value of a check.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(try_from = "Value")]
-pub enum DeviceCheckCondition {
+pub enum Condition {
     /// The value equals this string or number.
     Is(String),
     /// The value is a number below this bound.
@@ -18,68 +18,62 @@ pub enum DeviceCheckCondition {
     /// The value contains this string.
     Contains(String),
     /// At least one of these conditions matches.
-    Any(Vec<DeviceCheckCondition>),
+    Any(Vec<Condition>),
 }
 
-impl TryFrom<Value> for DeviceCheckCondition {
+impl TryFrom<Value> for Condition {
     type Error = &'static str;
 
-    fn try_from(value: Value) -> Result<DeviceCheckCondition, &'static str> {
+    fn try_from(value: Value) -> Result<Condition, &'static str> {
         const FORM: &str = "a condition is a value, a list, \"<1\", \">8\" or \"~text\"";
         let number = |text: &str| text.trim().parse().map_err(|_| FORM);
         Ok(match value {
-            Value::Array(list) => DeviceCheckCondition::Any(
-                list.into_iter().map(Self::try_from).collect::<Result<_, _>>()?,
-            ),
+            Value::Array(list) => {
+                Condition::Any(list.into_iter().map(Self::try_from).collect::<Result<_, _>>()?)
+            }
             // YAML reads the words on and off as booleans.
             Value::Bool(flag) => {
                 let words = if flag { ["on", "true"] } else { ["off", "false"] };
-                DeviceCheckCondition::Any(
-                    words.map(|word| DeviceCheckCondition::Is(word.to_owned())).into(),
-                )
+                Condition::Any(words.map(|word| Condition::Is(word.to_owned())).into())
             }
-            Value::Number(number) => DeviceCheckCondition::Is(number.to_string()),
+            Value::Number(number) => Condition::Is(number.to_string()),
             Value::String(text) => match text.split_at_checked(1) {
-                Some(("<", bound)) => DeviceCheckCondition::Below(number(bound)?),
-                Some((">", bound)) => DeviceCheckCondition::Above(number(bound)?),
-                Some(("~", part)) => DeviceCheckCondition::Contains(part.to_owned()),
-                _ => DeviceCheckCondition::Is(text),
+                Some(("<", bound)) => Condition::Below(number(bound)?),
+                Some((">", bound)) => Condition::Above(number(bound)?),
+                Some(("~", part)) => Condition::Contains(part.to_owned()),
+                _ => Condition::Is(text),
             },
             Value::Null | Value::Object(_) => return Err(FORM),
         })
     }
 }
 
-impl DeviceCheckCondition {
+impl Condition {
     /// Whether a check result with this value meets the condition.
     pub fn matches(&self, value: &Value) -> bool {
         match (self, value) {
-            (DeviceCheckCondition::Any(all), _) => all.iter().any(|one| one.matches(value)),
-            (DeviceCheckCondition::Is(wanted), Value::String(text)) => wanted == text,
-            (DeviceCheckCondition::Is(wanted), Value::Bool(flag)) => wanted.parse() == Ok(*flag),
-            (DeviceCheckCondition::Is(wanted), Value::Number(number)) => {
+            (Condition::Any(all), _) => all.iter().any(|one| one.matches(value)),
+            (Condition::Is(wanted), Value::String(text)) => wanted == text,
+            (Condition::Is(wanted), Value::Bool(flag)) => wanted.parse() == Ok(*flag),
+            (Condition::Is(wanted), Value::Number(number)) => {
                 wanted.parse().ok() == number.as_f64()
             }
-            (DeviceCheckCondition::Below(bound), _) => {
-                value.as_f64().is_some_and(|number| number < *bound)
-            }
-            (DeviceCheckCondition::Above(bound), _) => {
-                value.as_f64().is_some_and(|number| number > *bound)
-            }
-            (DeviceCheckCondition::Contains(part), Value::String(text)) => text.contains(part),
+            (Condition::Below(bound), _) => value.as_f64().is_some_and(|number| number < *bound),
+            (Condition::Above(bound), _) => value.as_f64().is_some_and(|number| number > *bound),
+            (Condition::Contains(part), Value::String(text)) => text.contains(part),
             _ => false,
         }
     }
 }
 
-impl fmt::Display for DeviceCheckCondition {
+impl fmt::Display for Condition {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            DeviceCheckCondition::Is(text) => out.write_str(text),
-            DeviceCheckCondition::Below(bound) => write!(out, "<{bound}"),
-            DeviceCheckCondition::Above(bound) => write!(out, ">{bound}"),
-            DeviceCheckCondition::Contains(part) => write!(out, "~{part}"),
-            DeviceCheckCondition::Any(all) => {
+            Condition::Is(text) => out.write_str(text),
+            Condition::Below(bound) => write!(out, "<{bound}"),
+            Condition::Above(bound) => write!(out, ">{bound}"),
+            Condition::Contains(part) => write!(out, "~{part}"),
+            Condition::Any(all) => {
                 out.write_str(&all.iter().map(Self::to_string).collect::<Vec<_>>().join(" or "))
             }
         }
@@ -101,9 +95,9 @@ mod tests {
             json!([false, "off", "on"]),
             json!([["hung", "off"], "off", "up"]),
         ] {
-            let condition = DeviceCheckCondition::try_from(row[0].clone()).unwrap();
+            let condition = Condition::try_from(row[0].clone()).unwrap();
             assert!(condition.matches(&row[1]) && !condition.matches(&row[2]), "{row}");
         }
-        assert!(DeviceCheckCondition::try_from(json!("<=1")).is_err());
+        assert!(Condition::try_from(json!("<=1")).is_err());
     }
 }

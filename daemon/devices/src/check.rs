@@ -1,5 +1,8 @@
 //! The result of one check on one device.
 
+pub mod condition;
+pub mod kind;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -7,11 +10,11 @@ use serde_json::Value;
 const TEXT_CHARS_MAX: usize = 500;
 
 /// The result of a check: a value, null if the check does not apply, or a failure.
-pub type DeviceCheckResult = Result<Value, DeviceCheckFailure>;
+pub type CheckResult = Result<Value, Failure>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum DeviceCheckFailureKind {
+pub enum FailureKind {
     /// The device reported a fault.
     Bad,
     /// There was no answer in time.
@@ -31,27 +34,27 @@ pub enum DeviceCheckFailureKind {
 
 /// The reason why a check produced no value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeviceCheckFailure {
-    pub fault: DeviceCheckFailureKind,
+pub struct Failure {
+    pub fault: FailureKind,
     /// One line for the operator.
     pub why: String,
 }
 
-impl DeviceCheckFailureKind {
+impl FailureKind {
     /// The failure's label in the device table.
     pub const fn as_str(self) -> &'static str {
         match self {
-            DeviceCheckFailureKind::Bad => "bad",
-            DeviceCheckFailureKind::Silent => "silent",
-            DeviceCheckFailureKind::Refused | DeviceCheckFailureKind::Changed => "refused",
-            DeviceCheckFailureKind::Skipped => "skipped",
-            DeviceCheckFailureKind::Late | DeviceCheckFailureKind::Failed => "failed",
+            FailureKind::Bad => "bad",
+            FailureKind::Silent => "silent",
+            FailureKind::Refused | FailureKind::Changed => "refused",
+            FailureKind::Skipped => "skipped",
+            FailureKind::Late | FailureKind::Failed => "failed",
         }
     }
 
     /// Creates a failure of this kind with an explanation.
-    pub fn into_failure(self, why: impl AsRef<str>) -> DeviceCheckFailure {
-        DeviceCheckFailure { fault: self, why: sanitize_line(why.as_ref()) }
+    pub fn into_failure(self, why: impl AsRef<str>) -> Failure {
+        Failure { fault: self, why: sanitize_line(why.as_ref()) }
     }
 }
 
@@ -65,9 +68,9 @@ pub const TRIED_AGAIN: &str = "it has worked, and is tried again";
 pub const CLOSED: &str = "closed";
 const UNAVAILABLE: &str = "503 Service Unavailable";
 
-impl DeviceCheckFailure {
+impl Failure {
     pub fn is_closed(&self) -> bool {
-        self.fault == DeviceCheckFailureKind::Refused && self.why.contains(CLOSED)
+        self.fault == FailureKind::Refused && self.why.contains(CLOSED)
     }
 
     /// Whether a BMC answered with the status 503, as many do while they write firmware.
@@ -81,9 +84,9 @@ impl DeviceCheckFailure {
         match self.fault {
             // A closed port is not a permanent failure, because a BMC closes its port while it
             // restarts. Neither is a denied login with a credential that has worked before.
-            DeviceCheckFailureKind::Refused => !self.is_closed() && !self.why.contains(TRIED_AGAIN),
+            FailureKind::Refused => !self.is_closed() && !self.why.contains(TRIED_AGAIN),
             fault => {
-                matches!(fault, DeviceCheckFailureKind::Changed | DeviceCheckFailureKind::Skipped)
+                matches!(fault, FailureKind::Changed | FailureKind::Skipped)
             }
         }
     }
@@ -94,7 +97,7 @@ impl DeviceCheckFailure {
     }
 }
 
-impl std::fmt::Display for DeviceCheckFailure {
+impl std::fmt::Display for Failure {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(out, "{}: {}", self.fault.as_str(), self.why)
     }
@@ -111,7 +114,7 @@ pub fn printable_chars(text: &str) -> impl Iterator<Item = char> {
 }
 
 /// The result of a successful check that has no value to report.
-pub fn ok_check_result() -> DeviceCheckResult {
+pub fn ok_check_result() -> CheckResult {
     Ok("ok".into())
 }
 

@@ -13,7 +13,7 @@ pub const SINFO: &str = "group:sinfo";
 const SELECTORS_MAX: usize = 256;
 
 /// Resolves selectors to device names.
-pub struct DeviceSelectorResolver<'a> {
+pub struct Resolver<'a> {
     devices: &'a DeviceRegistrySection,
     /// Maps each lower-case name and alias to the device's canonical name.
     names: BTreeMap<String, &'a str>,
@@ -49,15 +49,15 @@ pub(crate) fn glob_matches(pattern: &str, text: &str) -> bool {
     between.and_then(walk).is_some()
 }
 
-impl<'a> DeviceSelectorResolver<'a> {
+impl<'a> Resolver<'a> {
     /// Creates a resolver whose error messages refer to the parameter `devices`.
-    pub fn new(devices: &'a DeviceRegistrySection) -> DeviceSelectorResolver<'a> {
+    pub fn new(devices: &'a DeviceRegistrySection) -> Resolver<'a> {
         let names = devices.iter().flat_map(|(name, entry)| {
             let all = json_array_strings(&entry["also"]).chain([name.as_str()]);
             all.map(move |alias| (alias.to_ascii_lowercase(), name.as_str()))
         });
         let names = names.collect();
-        DeviceSelectorResolver {
+        Resolver {
             devices,
             names,
             field: "devices",
@@ -176,9 +176,7 @@ mod tests {
             "n3": {"labels": {"rack": "r12"}},
         }))
         .unwrap();
-        let choose = |list: &str| {
-            DeviceSelectorResolver::new(&devices).select_device_names(&[list.to_owned()])
-        };
+        let choose = |list: &str| Resolver::new(&devices).select_device_names(&[list.to_owned()]);
         for (list, names) in [
             ("all,!n2", "n1 n3"),
             ("!group:gpu, n[1-3]", "n3"),

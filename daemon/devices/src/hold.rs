@@ -9,7 +9,7 @@ use tiebeam_core::access::user_name_reuse;
 
 /// A hold (reservation) on a device, as stored in the device's `held` field.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DeviceHold {
+pub struct Hold {
     /// The user who placed the hold. If `job` is unset, only this user may run actions on the
     /// device.
     pub by: String,
@@ -21,14 +21,14 @@ pub struct DeviceHold {
     /// The evacuation steps that the job `device_return` undoes. Each step is recorded before it is
     /// performed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
-    pub undo: BTreeSet<DeviceEvacuationStep>,
+    pub undo: BTreeSet<EvacuationStep>,
     /// The device state that the job `device_return` waits for: `up`, `on` or `off`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub was: Option<String>,
     /// A user's earlier hold (reservation), which the job's hold replaced. It is restored when the
     /// job's hold ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub over: Option<Box<DeviceHold>>,
+    pub over: Option<Box<Hold>>,
     /// Whether a user's hold also stops that user.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub strict: bool,
@@ -53,7 +53,7 @@ pub struct Baseline {
 /// A step that took a machine out of service, and that `device_return` undoes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum DeviceEvacuationStep {
+pub enum EvacuationStep {
     /// The host was put into vCenter's maintenance mode.
     Vcenter,
     /// The node was drained in Slurm.
@@ -62,15 +62,15 @@ pub enum DeviceEvacuationStep {
     Node,
 }
 
-impl DeviceHold {
+impl Hold {
     /// Reads a device's hold from the configuration.
-    pub fn for_device(config: &ConfigTree, device: &str) -> Option<DeviceHold> {
+    pub fn for_device(config: &ConfigTree, device: &str) -> Option<Hold> {
         let node = config.get_by_segments(&["devices", device, "held"])?;
-        let mut hold: DeviceHold = serde_json::from_value(node.to_redacted_value()).ok()?;
+        let mut hold: Hold = serde_json::from_value(node.to_redacted_value()).ok()?;
         // The user who placed the hold (reservation) may have been deleted since. A new account
         // with the same name must not inherit the hold.
         let personal = if hold.job.is_some() { hold.over.as_deref_mut() } else { Some(&mut hold) };
-        if let Some(DeviceHold { by, .. }) = personal
+        if let Some(Hold { by, .. }) = personal
             && user_name_reuse::account_creation_revision(config, by) > Some(node.revision())
         {
             by.push_str(" (deleted)");
@@ -90,7 +90,7 @@ impl DeviceHold {
 
     /// The hold that a user placed: either `self`, or the hold that a job's hold temporarily
     /// replaced.
-    pub fn user_hold(&self) -> Option<&DeviceHold> {
+    pub fn user_hold(&self) -> Option<&Hold> {
         if self.job.is_some() { self.over.as_deref() } else { Some(self) }
     }
 
@@ -100,9 +100,9 @@ impl DeviceHold {
     }
 }
 
-impl std::fmt::Display for DeviceHold {
+impl std::fmt::Display for Hold {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(out, "held by {}: {}", self.by, crate::check_result::sanitize_line(&self.why))?;
+        write!(out, "held by {}: {}", self.by, crate::check::sanitize_line(&self.why))?;
         if self.strict {
             out.write_str(" (strict)")?;
         }

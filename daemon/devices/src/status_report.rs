@@ -1,10 +1,10 @@
 //! Builds the status table of devices: its columns, and flat rows with the worst first.
 
-use crate::check_condition::DeviceCheckCondition;
-use crate::check_kind::DeviceCheckKind;
-use crate::check_result::DeviceCheckFailureKind;
-use crate::device_config::Device;
-use crate::device_liveness::DeviceLivenessState;
+use crate::check::FailureKind;
+use crate::check::condition::Condition;
+use crate::check::kind::CheckKind;
+use crate::config::Device;
+use crate::liveness::Liveness;
 use crate::probe_protocol::DeviceCheckReport;
 use crate::registry::DeviceRegistry;
 use serde_json::{Map, Value, json};
@@ -15,23 +15,23 @@ use tiebeam_proto::{RpcError, natural, rows};
 const CHECKS_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default)]
-pub struct DeviceStatusQuery {
-    selectors: Vec<DeviceStatusColumnSelector>,
-    filter: DeviceStatusRowFilter,
+pub struct StatusQuery {
+    selectors: Vec<ColumnSelector>,
+    filter: RowFilter,
     /// Checks that are run for the rows but not shown as columns.
-    pub hidden_checks: Vec<DeviceCheckKind>,
+    pub hidden_checks: Vec<CheckKind>,
 }
 
 /// Conditions on a row, all of which must hold.
 #[derive(Clone, Debug, Default)]
-pub struct DeviceStatusRowFilter {
+pub struct RowFilter {
     /// The conditions, each with the row key that it tests.
-    conditions: Vec<(String, DeviceCheckCondition)>,
+    conditions: Vec<(String, Condition)>,
     /// The device checks that produce the row keys that the conditions test.
-    pub checks: Vec<DeviceCheckKind>,
+    pub checks: Vec<CheckKind>,
 }
 
-impl DeviceStatusRowFilter {
+impl RowFilter {
     /// Reads a map of conditions.
     ///
     /// # Errors
@@ -40,10 +40,10 @@ impl DeviceStatusRowFilter {
         registry: &DeviceRegistry,
         field: &str,
         map: &Value,
-    ) -> Result<DeviceStatusRowFilter, RpcError> {
-        let mut filter = DeviceStatusRowFilter::default();
+    ) -> Result<RowFilter, RpcError> {
+        let mut filter = RowFilter::default();
         for (key, condition) in map.as_object().into_iter().flatten() {
-            let condition = DeviceCheckCondition::try_from(condition.clone());
+            let condition = Condition::try_from(condition.clone());
             let condition = condition.map_err(|why| RpcError::invalid(field, why))?;
             let mut key = key.clone();
             if let Some((program, _)) = key.split_once('.').filter(|_| !key.contains(':')) {
@@ -61,7 +61,7 @@ impl DeviceStatusRowFilter {
     fn conditions_with_values(
         &self,
         row: &Value,
-    ) -> impl Iterator<Item = (&String, &DeviceCheckCondition, Value)> {
+    ) -> impl Iterator<Item = (&String, &Condition, Value)> {
         self.conditions.iter().map(|(key, condition)| match &row[key] {
             Value::Null if key == "bad" => (key, condition, json!(0)),
             value => (key, condition, value.clone()),
@@ -83,30 +83,29 @@ impl DeviceStatusRowFilter {
 }
 
 #[derive(Clone, Debug)]
-enum DeviceStatusColumnSelector {
+enum ColumnSelector {
     /// The default checks, and the checks that the device's entry configures.
     All,
     /// The disk space checks (`df:PATH`) that are configured for the device.
     Disks,
-    One(DeviceCheckKind),
+    One(CheckKind),
 }
 
 /// The default checks that apply to a device, and those that its entry configures.
-fn applicable_checks(Device { entry, target }: &Device) -> impl Iterator<Item = DeviceCheckKind> {
+fn applicable_checks(Device { entry, target }: &Device) -> impl Iterator<Item = CheckKind> {
     let usual = [
-        (DeviceCheckKind::State, true),
-        (DeviceCheckKind::Echo, target.ssh.is_none()),
-        (DeviceCheckKind::Power, target.bmc.is_some()),
-        (DeviceCheckKind::Ssh, target.ssh.is_some()),
-        (DeviceCheckKind::Slurm, entry.scheduler.is_some()),
-        (DeviceCheckKind::Reason, entry.scheduler.is_some()),
+        (CheckKind::State, true),
+        (CheckKind::Echo, target.ssh.is_none()),
+        (CheckKind::Power, target.bmc.is_some()),
+        (CheckKind::Ssh, target.ssh.is_some()),
+        (CheckKind::Slurm, entry.scheduler.is_some()),
+        (CheckKind::Reason, entry.scheduler.is_some()),
     ];
-    let own =
-        entry.checks.iter().chain(entry.want.keys()).map(|name| DeviceCheckKind::from_name(name));
+    let own = entry.checks.iter().chain(entry.want.keys()).map(|name| CheckKind::from_name(name));
     usual.into_iter().filter_map(|(check, applies)| applies.then_some(check)).chain(own)
 }
 
-impl DeviceStatusQuery {
+impl StatusQuery {
     /// Reads the parameters `checks` and `where`.
     ///
     /// # Errors
@@ -115,22 +114,20 @@ impl DeviceStatusQuery {
         registry: &DeviceRegistry,
         checks: &[String],
         filter: &Value,
-    ) -> Result<DeviceStatusQuery, RpcError> {
-        let mut query = DeviceStatusQuery::default();
-        for name in crate::device_selector::split_selectors(checks) {
+    ) -> Result<StatusQuery, RpcError> {
+        let mut query = StatusQuery::default();
+        for name in crate::selector::split_selectors(checks) {
             query.selectors.push(match name {
-                "all" => DeviceStatusColumnSelector::All,
-                "df" => DeviceStatusColumnSelector::Disks,
-                name => DeviceStatusColumnSelector::One(registry.resolve_check("checks", name)?),
+                "all" => ColumnSelector::All,
+                "df" => ColumnSelector::Disks,
+                name => ColumnSelector::One(registry.resolve_check("checks", name)?),
             });
         }
         if query.selectors.is_empty() {
-            query.selectors.push(DeviceStatusColumnSelector::All);
+            query.selectors.push(ColumnSelector::All);
         }
-        query.filter = DeviceStatusRowFilter::parse(registry, "where", filter)?;
-        query
-            .selectors
-            .extend(query.filter.checks.iter().cloned().map(DeviceStatusColumnSelector::One));
+        query.filter = RowFilter::parse(registry, "where", filter)?;
+        query.selectors.extend(query.filter.checks.iter().cloned().map(ColumnSelector::One));
         if query.selectors.len() > CHECKS_MAX {
             return Err(RpcError::invalid("checks", format!("name {CHECKS_MAX} checks at most")));
         }
@@ -139,31 +136,31 @@ impl DeviceStatusQuery {
 
     /// Whether the call asks for the default columns.
     pub fn requests_default_columns(&self) -> bool {
-        self.selectors.iter().any(|word| matches!(word, DeviceStatusColumnSelector::All))
+        self.selectors.iter().any(|word| matches!(word, ColumnSelector::All))
     }
 
     /// The checks to run on these devices: the displayed columns and the hidden checks.
-    pub fn checks_to_run(&self, devices: &[Device]) -> Vec<DeviceCheckKind> {
+    pub fn checks_to_run(&self, devices: &[Device]) -> Vec<CheckKind> {
         let mut checks = self.displayed_checks(devices);
         let more = self.hidden_checks.iter().filter(|check| !checks.contains(check));
-        checks.extend(more.cloned().collect::<BTreeSet<DeviceCheckKind>>());
+        checks.extend(more.cloned().collect::<BTreeSet<CheckKind>>());
         checks
     }
 
-    fn displayed_checks(&self, devices: &[Device]) -> Vec<DeviceCheckKind> {
-        let own: BTreeSet<DeviceCheckKind> = devices.iter().flat_map(applicable_checks).collect();
+    fn displayed_checks(&self, devices: &[Device]) -> Vec<CheckKind> {
+        let own: BTreeSet<CheckKind> = devices.iter().flat_map(applicable_checks).collect();
         let mut checks = Vec::new();
         for word in &self.selectors {
             match word {
-                DeviceStatusColumnSelector::All => checks.extend(&own),
-                DeviceStatusColumnSelector::Disks => {
-                    checks.extend(own.iter().filter(|c| matches!(c, DeviceCheckKind::Df(_))))
+                ColumnSelector::All => checks.extend(&own),
+                ColumnSelector::Disks => {
+                    checks.extend(own.iter().filter(|c| matches!(c, CheckKind::Df(_))))
                 }
-                DeviceStatusColumnSelector::One(check) => checks.push(check),
+                ColumnSelector::One(check) => checks.push(check),
             }
         }
         if checks.iter().any(|check| check.uses_ssh()) {
-            checks.insert(0, &DeviceCheckKind::State);
+            checks.insert(0, &CheckKind::State);
         }
         let mut seen = BTreeSet::new();
         checks.into_iter().filter(|check| seen.insert(*check)).cloned().collect()
@@ -181,10 +178,10 @@ impl DeviceStatusQuery {
         let mut rows = Vec::new();
         for device in devices {
             let finding = findings.remove(&device.target.name).unwrap_or_default();
-            let state = finding.state.unwrap_or(DeviceLivenessState::Up);
+            let state = finding.state.unwrap_or(Liveness::Up);
             let mut row = build_row(device, &checks, finding);
             annotate(device, &mut row);
-            let is_fine = state == DeviceLivenessState::Up && !has_problem(&row);
+            let is_fine = state == Liveness::Up && !has_problem(&row);
             if self.filter.matches(&row) {
                 rows.push(((state, is_fine, natural::key(&device.target.name)), row));
             }
@@ -197,7 +194,7 @@ impl DeviceStatusQuery {
             *counts.entry(state).or_default() += 1;
         }
         let mut columns = vec!["device".to_owned()];
-        columns.extend(self.displayed_checks(devices).iter().map(DeviceCheckKind::to_string));
+        columns.extend(self.displayed_checks(devices).iter().map(CheckKind::to_string));
         let is_used = |key: &String| rows.iter().any(|row| !row[key].is_null());
         columns.extend(["last_act", "advice"].map(String::from).into_iter().filter(is_used));
         json!({"columns": columns, "rows": rows, "counts": counts, "fine": fine})
@@ -214,13 +211,13 @@ fn has_problem(row: &Value) -> bool {
         || marks.iter().any(|m| slurm.contains(m))
 }
 
-fn build_row(device: &Device, checks: &[DeviceCheckKind], mut finding: DeviceCheckReport) -> Value {
+fn build_row(device: &Device, checks: &[CheckKind], mut finding: DeviceCheckReport) -> Value {
     let mut row: Map<String, Value> = finding.details;
     let mut why = Vec::new();
     let mut bad = 0;
     let mut wants = BTreeMap::new();
     for (name, want) in &device.entry.want {
-        wants.entry(DeviceCheckKind::from_name(name)).or_insert(want);
+        wants.entry(CheckKind::from_name(name)).or_insert(want);
     }
     for check in checks {
         let mut value = match finding.cells.remove(check).unwrap_or(Ok(Value::Null)) {
@@ -239,20 +236,18 @@ fn build_row(device: &Device, checks: &[DeviceCheckKind], mut finding: DeviceChe
                 if !why.iter().any(|line: &String| line.ends_with(&failure.why)) {
                     why.push(format!("{check}: {}", failure.why));
                 }
-                bad += usize::from(failure.fault == DeviceCheckFailureKind::Bad);
+                bad += usize::from(failure.fault == FailureKind::Bad);
                 failure.fault.as_str().into()
             }
         };
-        if *check == DeviceCheckKind::State {
+        if *check == CheckKind::State {
             value = json!(finding.state);
         }
         row.insert(check.to_string(), value);
     }
-    if checks.contains(&DeviceCheckKind::State)
-        && finding.state == Some(DeviceLivenessState::Partly)
-    {
+    if checks.contains(&CheckKind::State) && finding.state == Some(Liveness::Partly) {
         let can_be_up = applicable_checks(device)
-            .any(|check| matches!(check, DeviceCheckKind::Ssh | DeviceCheckKind::Port(_)));
+            .any(|check| matches!(check, CheckKind::Ssh | CheckKind::Port(_)));
         if !can_be_up {
             why.push("state: no ssh and no port check is configured".to_owned());
         }
