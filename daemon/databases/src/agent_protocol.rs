@@ -3,8 +3,8 @@
 
 use crate::agent_rules::FREE_BYTES_MIN;
 use crate::backup_upgrade_node_requests::BackupRepositoryConnection;
-use crate::database_config::ResolvedDatabase;
-use crate::database_node_requests::DatabaseNodeSettings;
+use crate::config::ResolvedDatabase;
+use crate::node_requests::DatabaseNodeSettings;
 use crate::wal_archive_state::WalArchiverStatus;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -58,7 +58,7 @@ impl PostgresInstanceSpec {
 /// The message that the daemon sends to the PostgreSQL agent. The daemon repeats it as a heartbeat.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct PostgresAgentDesiredStateMessage {
+pub struct DesiredState {
     pub spec: PostgresInstanceSpec,
     pub settings: DatabaseNodeSettings,
     pub disk: String,

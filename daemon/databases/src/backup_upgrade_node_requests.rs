@@ -3,8 +3,8 @@
 //! A request gives only the name of the backup store (a remote volume). The node's daemon adds the
 //! store's address and secret key.
 
-use crate::database_config::ResolvedDatabase;
-use crate::database_node_requests::NewPostgresDataDirOptions;
+use crate::config::ResolvedDatabase;
+use crate::node_requests::InitOptions;
 use serde::{Deserialize, Serialize};
 
 /// A remote volume as pgBackRest needs it. It has no `Debug`, because it holds a secret.
@@ -98,7 +98,7 @@ pub enum DatabaseRecoveryTarget {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DatabaseRestoreOptions {
-    pub seed: NewPostgresDataDirOptions,
+    pub seed: InitOptions,
     pub archive: String,
     pub label: String,
     /// The name that the SQL database has in the backup.
@@ -118,7 +118,7 @@ pub struct DatabaseRestoreResult {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PgUpgradeOptions {
     pub instance: LocalPostgresInstanceRef,
-    pub seed: NewPostgresDataDirOptions,
+    pub seed: InitOptions,
 }
 
 /// The result of `pg_upgrade --check`.

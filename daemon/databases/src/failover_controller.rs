@@ -10,8 +10,8 @@ use crate::agent_protocol::{
     PostgresInstanceStatus,
 };
 use crate::agent_rules::FREE_BYTES_MIN;
-use crate::database_config::ResolvedDatabase;
-use crate::database_health::{DatabaseHealthView, DatabaseRunState};
+use crate::config::ResolvedDatabase;
+use crate::health::{Health, RunState};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::database_failover::{
     DatabaseFailoverState, DatabaseFailoverStep, FailoverElectionQuorum,
@@ -96,11 +96,11 @@ impl DatabaseFailoverController {
 
     /// An active node that a reserve should replace, because it has been offline for too long. Call
     /// this after [`Self::next_step`], which keeps the timers.
-    pub fn offline_node_to_replace(&self, health: &DatabaseHealthView, now_ms: u64) -> Option<u32> {
+    pub fn offline_node_to_replace(&self, health: &Health, now_ms: u64) -> Option<u32> {
         let config = &health.database.config;
         // Replace the offline node only while a primary accepts writes. Otherwise an election may
         // still need the offline node's data.
-        let is_running = health.run_state() == DatabaseRunState::Running;
+        let is_running = health.run_state() == RunState::Running;
         let (_, primary) =
             health.primary().filter(|_| is_running && !health.database.is_held_after_recovery())?;
         config.reserve.iter().find(|node| health.is_usable(**node))?;

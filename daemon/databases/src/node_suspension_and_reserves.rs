@@ -3,7 +3,7 @@
 //! The functions only compute the new configuration. The agents and the master's controller then
 //! move the instances.
 
-use crate::database_config::{DatabaseConfig, INSTANCES_MAX};
+use crate::config::{DatabaseConfig, INSTANCES_MAX};
 
 impl DatabaseConfig {
     /// Suspends the nodes. Each active one is replaced by the first reserve for which `is_usable`

@@ -5,8 +5,8 @@
 //! if backups move to another volume, or if the backup store is unreachable for too long. The next
 //! backup begins a new archive.
 
-use crate::database_config::ResolvedDatabase;
-use crate::database_health::DatabaseHealthView;
+use crate::config::ResolvedDatabase;
+use crate::health::Health;
 use crate::size_units::parse_size;
 use serde::{Deserialize, Serialize};
 
@@ -84,7 +84,7 @@ impl ResolvedDatabase {
     }
 }
 
-impl DatabaseHealthView {
+impl Health {
     fn archiver_status(&self) -> Option<&WalArchiverStatus> {
         self.database.active_wal_archive().and(self.primary()?.1.archiver.as_ref())
     }

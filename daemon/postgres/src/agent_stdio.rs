@@ -4,17 +4,17 @@
 use std::io::{BufRead, Write};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
-use tiebeam_databases::agent_protocol::{PostgresAgentDesiredStateMessage, PostgresInstanceStatus};
+use tiebeam_databases::agent_protocol::{DesiredState, PostgresInstanceStatus};
 
 /// An unchanged status is sent again after this time.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
 
 pub(crate) struct PostgresAgentStdioChannels {
     /// The desired state that the daemon sent last.
-    pub input: PostgresAgentDesiredStateMessage,
+    pub input: DesiredState,
     pub received: Instant,
     pub is_daemon_gone: bool,
-    inputs: Receiver<(PostgresAgentDesiredStateMessage, Instant)>,
+    inputs: Receiver<(DesiredState, Instant)>,
     statuses: SyncSender<PostgresInstanceStatus>,
     last_status: Option<(PostgresInstanceStatus, Instant)>,
 }

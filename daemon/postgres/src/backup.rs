@@ -17,9 +17,9 @@ use tiebeam_databases::backup_catalog::{DatabaseBackupCatalogEntry, DatabaseBack
 use tiebeam_databases::backup_upgrade_node_requests::{
     DatabaseBackupOptions, LocalPostgresInstanceRef,
 };
-use tiebeam_databases::database_config::SUPERUSER_ROLE;
-use tiebeam_databases::database_node_requests::DatabaseNodeSettings;
-use tiebeam_databases::database_problems::describe_tablespace;
+use tiebeam_databases::config::SUPERUSER_ROLE;
+use tiebeam_databases::node_requests::DatabaseNodeSettings;
+use tiebeam_databases::problems::describe_tablespace;
 use tiebeam_databases::wal_archive_state::WalSegment;
 
 /// The file in an instance's directory with the percentage that the running backup has copied.

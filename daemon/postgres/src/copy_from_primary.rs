@@ -13,7 +13,7 @@ use std::io::{Read, Seek};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use tiebeam_databases::agent_protocol::PostgresAgentDesiredStateMessage;
+use tiebeam_databases::agent_protocol::DesiredState;
 use tiebeam_databases::agent_rules::observations_and_actions::PrimaryReadinessCheckResult;
 use tiebeam_proto::canonical::hex;
 
@@ -23,7 +23,7 @@ const CHECK_PAUSE: Duration = Duration::from_millis(200);
 
 fn prepare_primary_conninfo(
     directory: &PostgresInstanceDirectory,
-    input: &PostgresAgentDesiredStateMessage,
+    input: &DesiredState,
 ) -> Result<String, String> {
     server_config::write_password_file(directory, input)?;
     let primary = input.spec.failover.primary;
@@ -58,7 +58,7 @@ impl PrimaryReadyForResyncCheck {
         &mut self,
         directory: &PostgresInstanceDirectory,
         programs: &PostgresBinDirectory,
-        input: &PostgresAgentDesiredStateMessage,
+        input: &DesiredState,
     ) {
         if self.running.is_some() || self.started.is_some_and(|at| at.elapsed() < CHECK_PAUSE) {
             return;
@@ -135,7 +135,7 @@ impl StandbyResyncFailure {
 pub(crate) struct StandbyResync<'a> {
     pub directory: &'a PostgresInstanceDirectory,
     pub programs: &'a PostgresBinDirectory,
-    pub input: &'a PostgresAgentDesiredStateMessage,
+    pub input: &'a DesiredState,
     /// The locations of the primary's tablespaces.
     pub tablespaces: &'a [PathBuf],
 }
@@ -220,7 +220,7 @@ impl StandbyResync<'_> {
         mut command: Command,
         name: &str,
         pipes: &mut PostgresAgentStdioChannels,
-        interrupts: impl Fn(&PostgresAgentDesiredStateMessage) -> bool,
+        interrupts: impl Fn(&DesiredState) -> bool,
     ) -> Result<(), StandbyResyncFailure> {
         // Capture the output in an in-memory file, so that the error message is kept even if the
         // program fails because the disk is full.

@@ -24,10 +24,9 @@ use std::net::{IpAddr, TcpListener};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use tiebeam_databases::backup_upgrade_node_requests::DatabaseBackupStoreOperation;
-use tiebeam_databases::database_config::OWNER_ROLE;
-use tiebeam_databases::database_node_requests::{
-    DatabaseNodeOperation, DatabaseNodeRequest, DatabaseOwnerPasswordChange,
-    DatabasePlacementNodeFacts, NOT_INSTALLED,
+use tiebeam_databases::config::OWNER_ROLE;
+use tiebeam_databases::node_requests::{
+    NOT_INSTALLED, NodeOperation, NodeRequest, PasswordChange, PlacementFacts,
 };
 use tiebeamd_store::durable_file;
 
@@ -39,20 +38,17 @@ pub(crate) fn run_request() -> Result<(), String> {
     std::io::stdin().read_to_string(&mut text).map_err(|error| error.to_string())?;
     let input: PostgresHelperProcessRequest =
         serde_json::from_str(&text).map_err(|_| "this version does not know the request")?;
-    let DatabaseNodeRequest { disk, operation, .. } = &input.request;
+    let NodeRequest { disk, operation, .. } = &input.request;
     let settings = &input.settings;
     let user = database_os_user::database_user(settings).map_err(|error| {
         if installed_versions(settings).is_empty() { NOT_INSTALLED.to_owned() } else { error }
     })?;
     // Switch to the database's system user, except to create or remove a volume. Those two
     // operations modify the disk's top directory, which may belong to root.
-    if !matches!(
-        operation,
-        DatabaseNodeOperation::CreateVolume | DatabaseNodeOperation::RemoveVolume
-    ) {
+    if !matches!(operation, NodeOperation::CreateVolume | NodeOperation::RemoveVolume) {
         database_os_user::become_user(&user)?;
     }
-    let needs_disk = !matches!(operation, DatabaseNodeOperation::Store { .. });
+    let needs_disk = !matches!(operation, NodeOperation::Store { .. });
     let disk = if needs_disk { disk_path(settings, disk)? } else { PathBuf::new() };
     perform_volume_operation(&input, &disk, &user)
 }
@@ -62,23 +58,23 @@ fn perform_volume_operation(
     disk: &Path,
     user: &User,
 ) -> Result<(), String> {
-    let DatabaseNodeRequest { volume, operation, .. } = &input.request;
+    let NodeRequest { volume, operation, .. } = &input.request;
     let settings = &input.settings;
     match operation {
-        DatabaseNodeOperation::CreateVolume => create_volume(disk, volume, user),
-        DatabaseNodeOperation::RemoveVolume => match fs::remove_dir(disk.join(volume)) {
+        NodeOperation::CreateVolume => create_volume(disk, volume, user),
+        NodeOperation::RemoveVolume => match fs::remove_dir(disk.join(volume)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             removed => removed.map_err(format_path_error("remove", &disk.join(volume))),
         },
-        DatabaseNodeOperation::Inspect { ports } => {
+        NodeOperation::Inspect { ports } => {
             check_disk_path(disk, user)?;
             check_owned_or_unused(&disk.join(volume), user)?;
             print_json(&inspect_node(input, disk, ports))
         }
-        DatabaseNodeOperation::CheckParameters { version, parameters } => print_json(
+        NodeOperation::CheckParameters { version, parameters } => print_json(
             &find_invalid_parameters(&PostgresBinDirectory::find(settings, *version)?, parameters),
         ),
-        DatabaseNodeOperation::CheckStart { directory, version, parameters } => {
+        NodeOperation::CheckStart { directory, version, parameters } => {
             let programs = PostgresBinDirectory::find(settings, *version)?;
             print_json(&predict_start_error(
                 &programs,
@@ -86,43 +82,41 @@ fn perform_volume_operation(
                 parameters,
             )?)
         }
-        DatabaseNodeOperation::SetAdminPassword(change) => {
+        NodeOperation::SetAdminPassword(change) => {
             set_admin_password(&PostgresBinDirectory::find(settings, change.version)?, disk, change)
         }
-        DatabaseNodeOperation::CreateInstance(options) => {
+        NodeOperation::CreateInstance(options) => {
             let programs = PostgresBinDirectory::find(settings, options.version)?;
             let directory =
                 PostgresInstanceDirectory::lock_for_staging(disk, volume, &options.directory)?;
             initial_data_directory::create_initial_data_directory(&directory, &programs, options)
         }
-        DatabaseNodeOperation::StopInstance { directory } => {
+        NodeOperation::StopInstance { directory } => {
             stop_instance(&PostgresInstanceDirectory::lock(disk, volume, directory)?)
         }
-        DatabaseNodeOperation::RemoveInstance { directory } => {
+        NodeOperation::RemoveInstance { directory } => {
             let directory = PostgresInstanceDirectory::lock(disk, volume, directory)?;
             stop_instance(&directory)?;
             remove_tree(&directory.root)?;
             println!("removed {}", directory.root.display());
             Ok(())
         }
-        DatabaseNodeOperation::BackupProgress { directory } => {
+        NodeOperation::BackupProgress { directory } => {
             let text = fs::read_to_string(disk.join(volume).join(directory).join(PROGRESS_FILE));
             print_json(&text.ok().and_then(|text| text.parse::<u8>().ok()).unwrap_or(0))
         }
-        DatabaseNodeOperation::ArchiveCommit(instance) => {
+        NodeOperation::ArchiveCommit(instance) => {
             LocalPostgresPrimary::find(settings, (disk, volume), instance)?.archive_current_wal()
         }
-        DatabaseNodeOperation::CheckUpgrade(options) => {
+        NodeOperation::CheckUpgrade(options) => {
             print_json(&PostgresMajorUpgrade::new(settings, &disk.join(volume), options)?.check()?)
         }
-        DatabaseNodeOperation::Upgrade(options) => {
+        NodeOperation::Upgrade(options) => {
             let directory =
                 PostgresInstanceDirectory::lock_for_staging(disk, volume, &options.seed.directory)?;
             PostgresMajorUpgrade::new(settings, &disk.join(volume), options)?.upgrade(&directory)
         }
-        DatabaseNodeOperation::Store { operation, .. } => {
-            run_backup_store_request(input, operation)
-        }
+        NodeOperation::Store { operation, .. } => run_backup_store_request(input, operation),
     }
 }
 
@@ -242,14 +236,14 @@ fn inspect_node(
     input: &PostgresHelperProcessRequest,
     disk: &Path,
     ports: &[u16],
-) -> DatabasePlacementNodeFacts {
+) -> PlacementFacts {
     let directory = disk.join(&input.request.volume);
     let entries = fs::read_dir(&directory).ok().map(|entries| {
         entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
     });
     let measured = if entries.is_some() { directory.as_path() } else { disk };
     let is_free = |port: &u16| TcpListener::bind::<(IpAddr, u16)>((input.listen, *port)).is_ok();
-    DatabasePlacementNodeFacts {
+    PlacementFacts {
         versions: installed_versions(&input.settings).into_keys().collect(),
         free_bytes: disk_monitor::free_and_total_bytes(measured).map_or(0, |[free, _]| free),
         memory_bytes: physical_memory_bytes(),
@@ -262,7 +256,7 @@ fn inspect_node(
 fn set_admin_password(
     programs: &PostgresBinDirectory,
     disk: &Path,
-    change: &DatabaseOwnerPasswordChange,
+    change: &PasswordChange,
 ) -> Result<(), String> {
     // Commit the password change synchronously, so that a standby has it too. A failover could
     // otherwise bring the old password back.

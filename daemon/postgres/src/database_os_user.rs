@@ -2,7 +2,7 @@
 
 use nix::unistd::{Uid, User, getgrouplist, setgroups, setresgid, setresuid};
 use std::ffi::CString;
-use tiebeam_databases::database_node_requests::DatabaseNodeSettings;
+use tiebeam_databases::node_requests::DatabaseNodeSettings;
 
 /// The group that may use the daemon's unix socket.
 const DAEMON_GROUP: &str = "tiebeam";

@@ -6,8 +6,8 @@ use crate::psql_session::sql_literal;
 use crate::{format_path_error, server_config};
 use std::path::Path;
 use std::process::Command;
-use tiebeam_databases::database_config::{OWNER_ROLE, SUPERUSER_ROLE};
-use tiebeam_databases::database_node_requests::NewPostgresDataDirOptions;
+use tiebeam_databases::config::{OWNER_ROLE, SUPERUSER_ROLE};
+use tiebeam_databases::node_requests::InitOptions;
 
 /// Server options for single-user mode. They turn off statement logging, because one statement
 /// contains a password.
@@ -47,7 +47,7 @@ pub(crate) fn initdb(
 pub(crate) fn single_user_command(
     programs: &PostgresBinDirectory,
     data: &Path,
-    options: &NewPostgresDataDirOptions,
+    options: &InitOptions,
 ) -> Result<Command, String> {
     // The `postgresql.conf` that is written here can stay in the data directory. The running server
     // never reads it, because the agent starts the server with a configuration file outside that
@@ -63,7 +63,7 @@ pub(crate) fn single_user_command(
 }
 
 /// The password of the database's owner role as an SQL literal, or `NULL` if there is none.
-pub(crate) fn password_literal(options: &NewPostgresDataDirOptions) -> String {
+pub(crate) fn password_literal(options: &InitOptions) -> String {
     options.admin_password.as_deref().map_or("NULL".to_owned(), sql_literal)
 }
 
@@ -73,7 +73,7 @@ pub(crate) fn password_literal(options: &NewPostgresDataDirOptions) -> String {
 pub(crate) fn create_initial_data_directory(
     directory: &PostgresInstanceDirectory,
     programs: &PostgresBinDirectory,
-    options: &NewPostgresDataDirOptions,
+    options: &InitOptions,
 ) -> Result<(), String> {
     let statements = format!(
         "CREATE ROLE {OWNER_ROLE} LOGIN CREATEDB CREATEROLE PASSWORD {}\n\

@@ -8,7 +8,7 @@ use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tiebeam_databases::agent_rules::PostgresAgentDurableState;
-use tiebeam_databases::database_node_requests::DatabaseNodeSettings;
+use tiebeam_databases::node_requests::DatabaseNodeSettings;
 use tiebeamd_store::durable_file;
 
 /// The directory on a disk that holds the servers' unix sockets.

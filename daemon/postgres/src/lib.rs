@@ -44,9 +44,7 @@ use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::process::ExitCode;
 use tiebeam_databases::backup_upgrade_node_requests::BackupRepositoryConnection;
-use tiebeam_databases::database_node_requests::{
-    DatabaseNodeRequest, DatabaseNodeSettings, WARNING_PREFIX,
-};
+use tiebeam_databases::node_requests::{DatabaseNodeSettings, NodeRequest, WARNING_PREFIX};
 
 /// The first argument of `tiebeamd` that selects this program.
 pub const SUBCOMMAND: &str = "postgres";
@@ -59,7 +57,7 @@ pub struct PostgresHelperProcessRequest {
     pub settings: DatabaseNodeSettings,
     /// The address on which the node's instances listen.
     pub listen: std::net::IpAddr,
-    pub request: DatabaseNodeRequest,
+    pub request: NodeRequest,
     /// The backup store (remote volume) to use, if the request needs one.
     #[serde(default)]
     pub store: Option<BackupRepositoryConnection>,

@@ -15,8 +15,8 @@ use std::process::Output;
 use tiebeam_databases::backup_upgrade_node_requests::{
     BackupRepositoryConnection, PgUpgradeCheckResult, PgUpgradeOptions,
 };
-use tiebeam_databases::database_config::SUPERUSER_ROLE;
-use tiebeam_databases::database_node_requests::DatabaseNodeSettings;
+use tiebeam_databases::config::SUPERUSER_ROLE;
+use tiebeam_databases::node_requests::DatabaseNodeSettings;
 
 /// The port of the temporary new-version server that `pg_upgrade` starts. It only forms the name of
 /// a unix socket in a private directory, so it cannot conflict with another server.

@@ -10,7 +10,7 @@ use crate::programs::{
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Output};
 use tiebeam_databases::backup_upgrade_node_requests::BackupRepositoryConnection;
-use tiebeam_databases::database_node_requests::DatabaseNodeSettings;
+use tiebeam_databases::node_requests::DatabaseNodeSettings;
 
 /// The directory in a remote volume that holds all archives.
 const REPOSITORY: &str = "tiebeam-backups";

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use tiebeam_databases::database_node_requests::{DatabaseNodeSettings, VERSION_MIN};
+use tiebeam_databases::node_requests::{DatabaseNodeSettings, VERSION_MIN};
 
 /// Connection options for Tiebeam's own sessions. They override PostgreSQL parameters that a user
 /// may have set, and that would end the session, make it wait for a standby, take its rights, or

@@ -22,7 +22,7 @@ use tiebeam_databases::agent_protocol::LoadedPostgresConfig;
 use tiebeam_databases::agent_rules::observations_and_actions::{
     ConnectedStandby, PostgresPollResult, PostgresReplicationSettings,
 };
-use tiebeam_databases::database_config::SUPERUSER_ROLE;
+use tiebeam_databases::config::SUPERUSER_ROLE;
 
 const END_OF_RESPONSE: &str = "end-of-response";
 /// The SQL database of Tiebeam's own sessions.

@@ -8,11 +8,11 @@ use crate::{control_file, format_path_error};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use tiebeam_databases::agent_protocol::PostgresAgentDesiredStateMessage;
+use tiebeam_databases::agent_protocol::DesiredState;
 use tiebeam_databases::agent_rules::observations_and_actions::{
     PostgresReplicationSettings, SynchronousStandbyNames,
 };
-use tiebeam_databases::database_config::SUPERUSER_ROLE;
+use tiebeam_databases::config::SUPERUSER_ROLE;
 use tiebeamd_store::durable_file;
 
 /// A custom PostgreSQL parameter that holds the [`PostgresReplicationSettings`] as JSON. The agent
@@ -68,7 +68,7 @@ pub(crate) fn render_parameters<'a>(pairs: impl Iterator<Item = (&'a str, &'a st
 /// The libpq connection string for the instance on another node. It has no password.
 pub(crate) fn remote_node_conninfo(
     directory: &PostgresInstanceDirectory,
-    input: &PostgresAgentDesiredStateMessage,
+    input: &DesiredState,
     node: u32,
 ) -> Option<String> {
     let host = quote_connection_value(input.hosts.get(&node)?.trim_matches(['[', ']']));
@@ -94,7 +94,7 @@ pub(crate) fn synchronous_standby_names(settings: &PostgresReplicationSettings) 
 
 fn replication_parameters(
     directory: &PostgresInstanceDirectory,
-    input: &PostgresAgentDesiredStateMessage,
+    input: &DesiredState,
     settings: &PostgresReplicationSettings,
 ) -> BTreeMap<&'static str, String> {
     let upstream = settings.upstream.and_then(|upstream| {
@@ -133,7 +133,7 @@ pub(crate) fn replace_if_different(path: &Path, text: &str) -> Result<bool, Stri
 /// Writes the password file and `postgresql.conf`. Returns whether the latter changed.
 pub(crate) fn write_config(
     directory: &PostgresInstanceDirectory,
-    input: &PostgresAgentDesiredStateMessage,
+    input: &DesiredState,
     settings: &PostgresReplicationSettings,
     archive_mode: &WalSegmentArchiveAction,
 ) -> Result<bool, String> {
@@ -167,7 +167,7 @@ pub(crate) fn write_config(
 
 pub(crate) fn write_password_file(
     directory: &PostgresInstanceDirectory,
-    input: &PostgresAgentDesiredStateMessage,
+    input: &DesiredState,
 ) -> Result<(), String> {
     let password = input.superuser_password.replace('\\', "\\\\").replace(':', "\\:");
     let line = format!("*:*:*:{SUPERUSER_ROLE}:{password}\n");

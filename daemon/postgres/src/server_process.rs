@@ -16,7 +16,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::time::{Duration, Instant};
-use tiebeam_databases::agent_protocol::PostgresAgentDesiredStateMessage;
+use tiebeam_databases::agent_protocol::DesiredState;
 use tiebeam_databases::server_parameters::is_reserved_parameter;
 
 /// The signals for a fast, an immediate and a forced stop, each with the time that it may take.
@@ -201,7 +201,7 @@ impl PostmasterProcess {
         &mut self,
         directory: &PostgresInstanceDirectory,
         programs: &PostgresBinDirectory,
-        input: &PostgresAgentDesiredStateMessage,
+        input: &DesiredState,
         control: &PostgresControlFile,
     ) -> Result<(), String> {
         timeline_files::remove_orphan_timeline_history(&self.data)?;

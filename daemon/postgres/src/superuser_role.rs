@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use ring::{digest, hmac, pbkdf2};
 use std::num::NonZeroU32;
-use tiebeam_databases::database_config::SUPERUSER_ROLE;
+use tiebeam_databases::config::SUPERUSER_ROLE;
 
 /// A verifier with more rounds counts as wrong, because checking it would stall the agent.
 const ITERATIONS_MAX: u32 = 1_000_000;

@@ -14,7 +14,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tiebeam_core::database_failover::WalPosition;
-use tiebeam_databases::agent_protocol::PostgresAgentDesiredStateMessage;
+use tiebeam_databases::agent_protocol::DesiredState;
 use tiebeam_databases::backup_upgrade_node_requests::BackupRepositoryConnection;
 use tiebeam_databases::wal_archive_state::{SEGMENT_BYTES, WalArchiverStatus, WalSegment};
 
@@ -39,7 +39,7 @@ pub(crate) enum WalSegmentArchiveAction {
 }
 
 impl WalSegmentArchiveAction {
-    pub(crate) fn for_input(input: &PostgresAgentDesiredStateMessage) -> WalSegmentArchiveAction {
+    pub(crate) fn for_input(input: &DesiredState) -> WalSegmentArchiveAction {
         let state = &input.spec.failover;
         match input.archive.clone() {
             None => WalSegmentArchiveAction::Discard,
@@ -54,7 +54,7 @@ impl WalSegmentArchiveAction {
     pub(crate) fn prepare_archive_command(
         &self,
         directory: &PostgresInstanceDirectory,
-        input: &PostgresAgentDesiredStateMessage,
+        input: &DesiredState,
     ) -> Result<String, String> {
         let config = directory.root.join(CONFIG_FILE);
         let WalSegmentArchiveAction::Send(archive, store) = self else {
@@ -105,7 +105,7 @@ pub fn timeline_end_positions(data: &Path, fork: WalPosition) -> Vec<WalPosition
 /// at the first missing number.
 pub(crate) fn requeue_wal_for_archiving(
     directory: &PostgresInstanceDirectory,
-    input: &PostgresAgentDesiredStateMessage,
+    input: &DesiredState,
     fork: WalPosition,
 ) -> Result<(), String> {
     let data = &directory.data;
@@ -135,7 +135,7 @@ pub(crate) fn requeue_wal_for_archiving(
 /// store that hangs must not delay a promotion. If it fails, they are archived a second time.
 fn unqueue_archived_files(
     directory: &PostgresInstanceDirectory,
-    input: &PostgresAgentDesiredStateMessage,
+    input: &DesiredState,
     queued: Vec<String>,
 ) {
     let Some((archive, store)) = input.archive.clone() else { return };

@@ -11,8 +11,8 @@ use tiebeam_core::State;
 use tiebeam_databases::agent_protocol::{
     ObservedPostgresInstance, PostgresInstanceRole, PostgresInstanceStatus,
 };
-use tiebeam_databases::database_config::ResolvedDatabase;
-use tiebeam_databases::database_health::DatabaseHealthView;
+use tiebeam_databases::config::ResolvedDatabase;
+use tiebeam_databases::health::Health;
 use tokio::sync::watch;
 
 /// A node answers the master's poll after this time, even if no status has changed.
@@ -138,13 +138,13 @@ impl Engine {
     }
 
     /// Combines a database with the statuses that this master has collected.
-    pub fn database_health(&self, state: &State, database: ResolvedDatabase) -> DatabaseHealthView {
+    pub fn database_health(&self, state: &State, database: ResolvedDatabase) -> Health {
         let observe =
             |node| (node, self.database_instance_status(state, &database.config.id, node));
         let instance_nodes = database.instance_nodes();
         let observed = database.agent_nodes().into_iter().map(observe);
         let (instances, spares) = observed.partition(|(node, _)| instance_nodes.contains(node));
-        DatabaseHealthView { database, instances, spares }
+        Health { database, instances, spares }
     }
 
     /// Whether this node's instance of a database takes writes, as far as this node can know.

@@ -9,9 +9,9 @@ use serde_json::Value;
 use std::time::{Duration, Instant};
 use tiebeam_core::database_failover::DatabaseFailoverStepProposal;
 use tiebeam_core::raft_proposal::Body;
-use tiebeam_databases::database_config;
-use tiebeam_databases::database_health::DatabaseHealthView;
-use tiebeam_databases::database_node_requests::DatabaseNodeRequest;
+use tiebeam_databases::config;
+use tiebeam_databases::health::Health;
+use tiebeam_databases::node_requests::NodeRequest;
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::framework::environment::Databases;
 
@@ -21,7 +21,7 @@ const STATUS_WAIT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 impl Databases for DaemonJobEnvironment {
-    fn health(&self, name: String) -> BoxFuture<'static, Option<DatabaseHealthView>> {
+    fn health(&self, name: String) -> BoxFuture<'static, Option<Health>> {
         let engine = self.engine.clone();
         Box::pin(async move { database_health(&engine, &name).await })
     }
@@ -29,7 +29,7 @@ impl Databases for DaemonJobEnvironment {
     fn query_volume_on_node(
         &self,
         node: u32,
-        request: DatabaseNodeRequest,
+        request: NodeRequest,
     ) -> BoxFuture<'static, Result<Value, String>> {
         let engine = self.engine.clone();
         Box::pin(async move { send_volume_query_to_node(&engine, node, request).await })
@@ -58,11 +58,11 @@ impl Databases for DaemonJobEnvironment {
     }
 }
 
-async fn database_health(engine: &Engine, name: &str) -> Option<DatabaseHealthView> {
+async fn database_health(engine: &Engine, name: &str) -> Option<Health> {
     let deadline = Instant::now() + STATUS_WAIT;
     loop {
         let state = engine.applied.state();
-        let database = database_config::database(&state, name)?;
+        let database = config::database(&state, name)?;
         let health = engine.database_health(&state, database);
         let mut observed = health.instances.values().chain(health.spares.values());
         let is_known = observed.all(|one| one.is_offline || one.status.is_some());

@@ -11,9 +11,8 @@ mod node_process;
 mod settings_sections;
 mod simulator;
 
-use crate::local::ca;
-use crate::local::keys;
 use crate::local::node_identity::{self, NodeIdentity};
+use crate::local::{ca, keys};
 use admin_client::{DevAdminCallError, DevClusterAdminClient};
 use demo::DevDemoEnvironment;
 use nix::sys::signal::Signal;
@@ -95,7 +94,7 @@ pub enum DevClusterError {
     Call(#[source] DevAdminCallError),
     #[error("the demo's machines did not start: {0}. If another demo runs, take another --listen")]
     Simulator(String),
-    #[error("{}", tiebeam_databases::database_node_requests::NOT_INSTALLED)]
+    #[error("{}", tiebeam_databases::node_requests::NOT_INSTALLED)]
     NoPostgres,
     /// A stop signal arrived.
     #[error("stopped before the cluster was up")]

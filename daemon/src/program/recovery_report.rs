@@ -3,7 +3,7 @@
 use serde_json::json;
 use tiebeam_core::State;
 use tiebeam_core::access::permits::Permit;
-use tiebeam_databases::database_config::databases;
+use tiebeam_databases::config::databases;
 use tiebeam_proto::time::Time;
 
 /// The command that issues a permit again, for the time that it has left.

@@ -279,7 +279,7 @@ impl NodeHealthReporter for ClientRpcService {
 
     fn is_database_primary(&self, name: &str) -> bool {
         let engine = self.engine();
-        let database = tiebeam_databases::database_config::database(&engine.applied.state(), name);
+        let database = tiebeam_databases::config::database(&engine.applied.state(), name);
         database.is_some_and(|database| engine.is_writable_primary(&database))
     }
 

@@ -16,7 +16,7 @@ use crate::pipeline::live_command_output::CommandOutputTailRequest;
 use futures_util::future::BoxFuture;
 use http::{Method, StatusCode};
 use std::sync::Arc;
-use tiebeam_databases::database_node_requests::DatabaseNodeRequest;
+use tiebeam_databases::node_requests::NodeRequest;
 use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
 use tiebeam_devices::probe_protocol::DevicePollRequest;
 use tiebeam_jobs::framework::environment::NodeWork;
@@ -31,7 +31,7 @@ static ROUTES: [(Route, Handler); 13] = [
     row::<RestartRequest>(),
     row::<FirmwareImageStoreRequest>(),
     row::<StatusRequest>(),
-    row::<DatabaseNodeRequest>(),
+    row::<NodeRequest>(),
     row::<NodeWork>(),
     row::<TimeLeftRequest>(),
     row::<HistoryCheckpointSignRequest>(),

@@ -3,22 +3,20 @@
 
 use super::world::DatabaseWorld;
 use tiebeam_core::database_failover::{DatabaseFailoverStep, FailoverElectionQuorum};
-use tiebeam_databases::database_config::DatabaseConfig;
-use tiebeam_databases::database_health::{DatabaseHealthView, DatabaseRunState};
+use tiebeam_databases::config::DatabaseConfig;
+use tiebeam_databases::health::{Health, RunState};
 
 impl DatabaseWorld {
-    pub fn health(&self) -> DatabaseHealthView {
+    pub fn health(&self) -> Health {
         let database = self.database().clone();
-        DatabaseHealthView { database, instances: self.observed_instances(), spares: [].into() }
+        Health { database, instances: self.observed_instances(), spares: [].into() }
     }
 
     pub fn act_as_operator(&mut self) -> &'static str {
         let config = self.database().config.clone();
         let is_held = self.failover().held;
         match self.dice.random_below(20) {
-            0..8 if !is_held && self.health().run_state() == DatabaseRunState::Setup => {
-                self.reset()
-            }
+            0..8 if !is_held && self.health().run_state() == RunState::Setup => self.reset(),
             _ if is_held || !config.running => self.start_or_elect(false),
             0 => self.start_or_elect(true),
             1 => self.recover_cluster(),

@@ -19,7 +19,7 @@ use tiebeam_databases::agent_rules::observations_and_actions::{
     RequestedPostgresCheckpoint,
 };
 use tiebeam_databases::agent_rules::{PostgresAgentDurableState, PostgresAgentStateMachine};
-use tiebeam_databases::database_config::{self, DatabaseConfig, ResolvedDatabase};
+use tiebeam_databases::config::{self, DatabaseConfig, ResolvedDatabase};
 use tiebeam_databases::failover_controller::DatabaseFailoverController;
 use tiebeam_replica::io_traits::memory_disk::SeededRng;
 
@@ -145,7 +145,7 @@ impl DatabaseWorld {
     }
 
     pub fn append_to_log(&mut self) {
-        self.log.extend(database_config::databases(&self.state).into_values());
+        self.log.extend(config::databases(&self.state).into_values());
     }
 
     pub fn set_config(&mut self, config: &DatabaseConfig) {

@@ -120,7 +120,7 @@ async fn remove_single_node(run: &Run) -> Result<Value, JobError> {
 /// Declines the removal of a node that runs an instance of a database, unless it is forced.
 fn check_no_database_instances(run: &Run, node: u32) -> Result<(), JobError> {
     let state = run.environment().latest_state();
-    let mut databases = tiebeam_databases::database_config::databases(&state).into_values();
+    let mut databases = tiebeam_databases::config::databases(&state).into_values();
     match databases.find(|database| database.instance_nodes().contains(&node)) {
         Some(database) if !Args::read(run.params()).force => Err(JobError::Declined(format!(
             "node {node} has an instance of the database {}, which may be needed for its newest \

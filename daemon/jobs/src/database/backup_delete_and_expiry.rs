@@ -14,7 +14,7 @@ use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_databases::backup_catalog::DatabaseBackupCatalogEntry;
 use tiebeam_databases::backup_upgrade_node_requests::DatabaseBackupStoreOperation;
-use tiebeam_databases::database_config;
+use tiebeam_databases::config;
 
 params! { struct DeleteArgs<'a> {
     db_name: &'a str = DB_NAME;
@@ -113,7 +113,7 @@ fn check_backups_deletable(
             return Err(JobError::Declined(format!("{backup} builds on {needed}: delete both")));
         }
     }
-    let mut databases = database_config::databases(&run.state()).into_values();
+    let mut databases = config::databases(&run.state()).into_values();
     let is_in_use =
         databases.any(|one| one.active_wal_archive().is_some_and(|own| own.name == *archive));
     if is_in_use && !kept.iter().any(|backup| backup.confirmed_us.is_some()) {

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeMap;
 use tiebeam_databases::backup_catalog::{DatabaseBackupCatalogEntry, DatabaseBackupListing};
-use tiebeam_databases::database_config::ResolvedDatabase;
+use tiebeam_databases::config::ResolvedDatabase;
 use tiebeam_proto::time::Time;
 
 /// The backups on one remote volume.

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::job::declaration::{Declaration, no_locks};
-use tiebeam_databases::database_node_requests::DatabaseNodeOperation;
+use tiebeam_databases::node_requests::NodeOperation;
 
 const POLL_INTERVAL_MS: u64 = 50;
 
@@ -52,8 +52,7 @@ async fn db_backup_progress(run: Run) -> Result<Value, JobError> {
     };
     let mut percent: u8 = 0;
     if let Some(Ok(plan)) = job.recorded.get(PLAN_KEY).map(DatabaseBackupPlan::deserialize) {
-        let question =
-            DatabaseNodeOperation::BackupProgress { directory: plan.options.instance.directory };
+        let question = NodeOperation::BackupProgress { directory: plan.options.instance.directory };
         percent =
             VolumeRequester::for_database(&run, &database).query(plan.primary, question).await?;
     }

@@ -11,8 +11,8 @@ use tiebeam_core::database_failover::DatabaseFailoverStep;
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_databases::agent_rules::FREE_BYTES_MIN;
-use tiebeam_databases::database_config::{ResolvedDatabase, directories_lock_path};
-use tiebeam_databases::database_health::DatabaseHealthView;
+use tiebeam_databases::config::{ResolvedDatabase, directories_lock_path};
+use tiebeam_databases::health::Health;
 use tiebeam_databases::size_units::format_size;
 
 /// The declaration defaults for a job that replaces a database's data directory.
@@ -37,7 +37,7 @@ impl DatabaseSeedNode {
     /// `active` list whose PostgreSQL instance has stopped. Declines the job if there is none.
     pub(super) fn choose(
         database: &DatabaseHandle<'_>,
-        health: &DatabaseHealthView,
+        health: &Health,
     ) -> Result<DatabaseSeedNode, JobError> {
         let mut active = health.database.config.active.iter().copied();
         let Some(node) = active.find(|node| health.has_stopped(*node)) else {
@@ -59,7 +59,7 @@ impl DatabaseSeedNode {
         let job = database.run.job_id();
         let seeded = DatabaseFailoverStep::Seeded { node: self.node, timeline, job: job.clone() };
         database.propose_step(self.epoch, seeded).await?;
-        let new_base = |health: &DatabaseHealthView| {
+        let new_base = |health: &Health| {
             let state = health.database.failover.as_ref().filter(|state| state.seed == job);
             let started =
                 || JobError::Conflict(format!("another job has started {}", database.name));
@@ -70,7 +70,7 @@ impl DatabaseSeedNode {
         if health.database.config.version != version {
             set_postgres_version(database, version).await?;
         }
-        let has_new_data = |health: &DatabaseHealthView| {
+        let has_new_data = |health: &Health| {
             let base = new_base(health)?;
             Ok(health.status(self.node).is_some_and(|status| status.data_base == base))
         };

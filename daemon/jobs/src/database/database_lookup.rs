@@ -10,8 +10,8 @@ use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_core::{State, feature_level};
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
-use tiebeam_databases::database_config::{self, ResolvedDatabase, restarts_lock_path};
-use tiebeam_databases::database_health::{DatabaseHealthView, DatabaseRunState};
+use tiebeam_databases::config::{self, ResolvedDatabase, restarts_lock_path};
+use tiebeam_databases::health::{Health, RunState};
 use tiebeam_proto::RpcError;
 
 const TIMEOUT_MAX_S: i64 = 86_400;
@@ -91,8 +91,8 @@ pub(super) fn database_name(params: &Params) -> &str {
 
 pub(super) fn find_database(state: &State, params: &Params) -> Result<ResolvedDatabase, RpcError> {
     let name = database_name(params);
-    database_config::database(state, name).ok_or_else(|| {
-        let databases = database_config::databases(state);
+    config::database(state, name).ok_or_else(|| {
+        let databases = config::databases(state);
         RpcError::no_such("db_name", "database", name, databases.keys().map(String::as_str))
     })
 }
@@ -107,7 +107,7 @@ pub(super) fn database_handle_from_params(run: &Run) -> Result<DatabaseHandle<'_
 /// on hold after a recovery or restore of the cluster.
 pub(super) async fn ensure_initialized_and_not_held(
     database: &DatabaseHandle<'_>,
-) -> Result<DatabaseHealthView, JobError> {
+) -> Result<Health, JobError> {
     let health = database.health().await?;
     if health.database.is_held_after_recovery() || health.database.failover.is_none() {
         let problems = health.problems(&database.run.state());
@@ -121,29 +121,29 @@ pub(super) async fn ensure_initialized_and_not_held(
 /// its node's agent responds.
 pub(super) fn require_running_primary(
     database: &DatabaseHandle<'_>,
-    health: &DatabaseHealthView,
+    health: &Health,
 ) -> Result<u32, JobError> {
     let name = &database.name;
     match health.primary() {
         _ if !health.database.config.running => {
             Err(JobError::Declined(format!("{name} is stopped: use db_start first")))
         }
-        Some((primary, _)) if health.run_state() == DatabaseRunState::Running => Ok(primary),
+        Some((primary, _)) if health.run_state() == RunState::Running => Ok(primary),
         Some((primary, _)) if health.is_primary_disk_full() => Ok(primary),
         _ => Err(JobError::Declined(format!("{name}: {}", database.describe_health(health)))),
     }
 }
 
 /// Declines the job unless all instances that could take writes have stopped.
-pub(super) fn ensure_stopped(health: &DatabaseHealthView, purpose: &str) -> Result<(), JobError> {
-    if health.run_state() == DatabaseRunState::Setup {
+pub(super) fn ensure_stopped(health: &Health, purpose: &str) -> Result<(), JobError> {
+    if health.run_state() == RunState::Setup {
         return Ok(());
     }
     let name = &health.database.name;
     Err(JobError::Declined(format!("{purpose} needs {name} to be stopped: use db_stop first")))
 }
 
-pub(super) fn warn_about_offline_nodes(run: &Run, health: &DatabaseHealthView) {
+pub(super) fn warn_about_offline_nodes(run: &Run, health: &Health) {
     let offline =
         health.instances.keys().filter(|n| health.role(**n) == PostgresInstanceRole::Offline);
     for node in offline {

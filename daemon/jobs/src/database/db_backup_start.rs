@@ -16,7 +16,7 @@ use tiebeam_databases::backup_catalog::DatabaseBackupCatalogEntry;
 use tiebeam_databases::backup_upgrade_node_requests::{
     DatabaseBackupOptions, DatabaseBackupStoreOperation,
 };
-use tiebeam_databases::database_config::{BackupDamage, ResolvedDatabase};
+use tiebeam_databases::config::{BackupDamage, ResolvedDatabase};
 use tiebeam_databases::wal_archive_state::WalArchiveConfig;
 
 params! { struct Args<'a> {

@@ -13,11 +13,9 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::feature_level;
 use tiebeam_core::job::declaration::{Declaration, Redaction};
-use tiebeam_databases::database_config::{DatabaseConfig, ResolvedDatabase};
-use tiebeam_databases::database_health::DatabaseHealthView;
-use tiebeam_databases::database_node_requests::{
-    DatabaseNodeOperation, DatabaseOwnerPasswordChange,
-};
+use tiebeam_databases::config::{DatabaseConfig, ResolvedDatabase};
+use tiebeam_databases::health::Health;
+use tiebeam_databases::node_requests::{NodeOperation, PasswordChange};
 use tiebeam_databases::size_units::format_size;
 use tiebeam_proto::RpcError;
 
@@ -136,7 +134,7 @@ async fn merge_postgres_parameters(
 /// PostgreSQL parameters.
 async fn check_config_on_nodes(
     requester: &VolumeRequester<'_>,
-    health: &DatabaseHealthView,
+    health: &Health,
     new: &DatabaseConfig,
 ) -> Result<(), JobError> {
     let old = &health.database;
@@ -158,8 +156,7 @@ async fn check_config_on_nodes(
         let parameters = changed.tuning_parameters();
         if parameters != old.tuning_parameters() && new.active.contains(&node) {
             let directory = old.directory_name();
-            let check =
-                DatabaseNodeOperation::CheckStart { directory, version: new.version, parameters };
+            let check = NodeOperation::CheckStart { directory, version: new.version, parameters };
             if let Some(error) = requester.query::<Option<String>>(node, check).await? {
                 let why = format!("the instance could not start: {error}; change the parameters");
                 return Err(requester.decline(node, why));
@@ -213,7 +210,7 @@ async fn set_password(database: &DatabaseHandle<'_>, primary: u32) -> Result<(),
     let run = database.run;
     let resolved = database_lookup::find_database(&run.state(), run.params())?;
     let password = Args::read(run.params()).password.unwrap_or_default();
-    let change = DatabaseNodeOperation::SetAdminPassword(DatabaseOwnerPasswordChange {
+    let change = NodeOperation::SetAdminPassword(PasswordChange {
         version: resolved.config.version,
         port: resolved.config.port,
         password: password.to_owned(),

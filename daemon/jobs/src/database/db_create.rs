@@ -12,11 +12,11 @@ use tiebeam_core::database_failover::DatabaseFailoverStep;
 use tiebeam_core::feature_level;
 use tiebeam_core::job::declaration::{Declaration, Redaction};
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_databases::database_config::{
-    DatabasePasswords, INSTANCES_MAX, ResolvedDatabase, directories_lock_path,
+use tiebeam_databases::config::{
+    INSTANCES_MAX, Passwords, ResolvedDatabase, directories_lock_path,
 };
-use tiebeam_databases::database_health::{DatabaseHealthView, DatabaseRunState};
-use tiebeam_databases::database_node_requests::{DatabaseNodeOperation, NewPostgresDataDirOptions};
+use tiebeam_databases::health::{Health, RunState};
+use tiebeam_databases::node_requests::{InitOptions, NodeOperation};
 use tiebeam_proto::RpcError;
 
 const ADMIN_PURPOSE: &str = "database admin";
@@ -111,7 +111,7 @@ async fn db_create(run: Run) -> Result<Value, JobError> {
         Some(given) => given.to_owned(),
         None => run.secrets().derive_secret_plaintext(ADMIN_PURPOSE, id)?,
     };
-    let passwords = DatabasePasswords {
+    let passwords = Passwords {
         admin: Some(admin_password.clone()),
         superuser: run.secrets().derive_secret_plaintext(SUPERUSER_PURPOSE, id)?,
     };
@@ -125,15 +125,15 @@ async fn db_create(run: Run) -> Result<Value, JobError> {
     let handle = DatabaseHandle::new(&run, &database);
     db_set::run_db_set_job(&handle, "create", entry).await?;
     let first = plan.config.active.first().copied().unwrap_or_default();
-    let options = NewPostgresDataDirOptions {
+    let options = InitOptions {
         admin_password: Some(admin_password),
-        ..NewPostgresDataDirOptions::for_database(&database, run.job_id(), plan.config.version)
+        ..InitOptions::for_database(&database, run.job_id(), plan.config.version)
     };
     if let Err(error) = create_directories(&requester, &plan, first, options).await {
         // Remove the partly created database. Ignore cleanup errors, so that the original error is
         // reported. Anything that is left behind is later reported under `problems`, in the
         // cluster's or the database's status.
-        let remove = DatabaseNodeOperation::RemoveInstance { directory: database.directory_name() };
+        let remove = NodeOperation::RemoveInstance { directory: database.directory_name() };
         let _ = requester.run_command("remove", first, remove).await;
         let _ = db_set::run_db_set_job(&handle, "remove", json!({"remove": true})).await;
         return Err(error);
@@ -156,22 +156,22 @@ async fn create_directories(
     requester: &VolumeRequester<'_>,
     plan: &NewDatabasePlan,
     first: u32,
-    options: NewPostgresDataDirOptions,
+    options: InitOptions,
 ) -> Result<(), JobError> {
     for node in &plan.nodes_outside_volume {
-        requester.run_command("volume", *node, DatabaseNodeOperation::CreateVolume).await?;
+        requester.run_command("volume", *node, NodeOperation::CreateVolume).await?;
     }
-    requester.run_command("initdb", first, DatabaseNodeOperation::CreateInstance(options)).await
+    requester.run_command("initdb", first, NodeOperation::CreateInstance(options)).await
 }
 
 /// Waits until the new database's instances are ready. If the wait times out but the primary takes
 /// writes, the job succeeds with a warning. Failing instead would lose the generated admin
 /// password, which only a successful job returns.
-async fn wait_for_instances(database: &DatabaseHandle<'_>) -> Result<DatabaseHealthView, JobError> {
+async fn wait_for_instances(database: &DatabaseHandle<'_>) -> Result<Health, JobError> {
     let waited = database.wait_until("come up", |now| Ok(is_creation_complete(now))).await;
     let Err(JobError::Timeout(why)) = waited else { return waited };
     let health = database.health().await?;
-    if health.run_state() != DatabaseRunState::Running {
+    if health.run_state() != RunState::Running {
         return Err(JobError::Timeout(format!("{why}. To begin again, use db_stop and db_delete")));
     }
     database
@@ -180,12 +180,12 @@ async fn wait_for_instances(database: &DatabaseHandle<'_>) -> Result<DatabaseHea
     Ok(health)
 }
 
-fn is_creation_complete(health: &DatabaseHealthView) -> bool {
+fn is_creation_complete(health: &Health) -> bool {
     let database = &health.database;
     let Some(state) = &database.failover else { return false };
     if !database.config.running {
-        return health.run_state() == DatabaseRunState::Setup;
+        return health.run_state() == RunState::Setup;
     }
     let mut standbys = database.config.active.iter().filter(|node| **node != state.last);
-    health.run_state() == DatabaseRunState::Running && standbys.all(|n| health.has_caught_up(*n))
+    health.run_state() == RunState::Running && standbys.all(|n| health.has_caught_up(*n))
 }

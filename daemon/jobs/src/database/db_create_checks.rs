@@ -11,8 +11,8 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use tiebeam_core::State;
 use tiebeam_core::job::declaration::Params;
-use tiebeam_databases::database_config::{self, DatabaseConfig, DatabaseVolumeConfig};
-use tiebeam_databases::database_node_requests::VERSION_MIN;
+use tiebeam_databases::config::{self, DatabaseConfig, VolumeConfig};
+use tiebeam_databases::node_requests::VERSION_MIN;
 use tiebeam_databases::size_units::format_size;
 use tiebeam_proto::RpcError;
 
@@ -70,7 +70,7 @@ pub(super) fn check_params(params: &Params) -> Result<(), RpcError> {
 }
 
 pub(super) fn check_database_name(state: &State, params: &Params) -> Result<(), RpcError> {
-    let databases = database_config::databases(state);
+    let databases = config::databases(state);
     let reserved = ["postgres", "template0", "template1"];
     data_volume_access::check_volume_or_database_name(
         "db_name",
@@ -88,7 +88,7 @@ pub(super) fn check_database_name(state: &State, params: &Params) -> Result<(), 
 fn requested_config(
     run: &Run,
     volume_name: &str,
-    volume: &DatabaseVolumeConfig,
+    volume: &VolumeConfig,
 ) -> Result<DatabaseConfig, JobError> {
     let args = db_create::Args::read(run.params());
     let mut active = data_volume_access::nodes_in_given_order(run)?;
@@ -124,7 +124,7 @@ fn requested_config(
 /// ports.
 pub(super) async fn plan_new_database(
     requester: &VolumeRequester<'_>,
-    volume: &DatabaseVolumeConfig,
+    volume: &VolumeConfig,
 ) -> Result<NewDatabasePlan, JobError> {
     let run = requester.run;
     check_database_name(&run.state(), run.params())?;

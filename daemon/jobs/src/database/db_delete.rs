@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use tiebeam_core::database_failover::DatabaseFailoverStep;
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_databases::database_config::directories_lock_path;
-use tiebeam_databases::database_health::DatabaseRunState;
-use tiebeam_databases::database_node_requests::DatabaseNodeOperation;
+use tiebeam_databases::config::directories_lock_path;
+use tiebeam_databases::health::RunState;
+use tiebeam_databases::node_requests::NodeOperation;
 
 params! { struct Args<'a> {
     db_name: &'a str = DB_NAME;
@@ -49,7 +49,7 @@ async fn plan_deletion(run: &Run) -> Result<DatabaseDeletionPlan, JobError> {
     let database = &health.database;
     let name = &database.name;
     let can_be_forced = !database.config.running || database.is_held_after_recovery();
-    if health.run_state() != DatabaseRunState::Setup {
+    if health.run_state() != RunState::Setup {
         if !can_be_forced {
             return Err(JobError::Declined(format!("{name} is not stopped: use db_stop first")));
         }
@@ -80,7 +80,7 @@ async fn db_delete(run: Run) -> Result<Value, JobError> {
     let requester = VolumeRequester::for_database(&run, &database);
     let directory = database.directory_name();
     for node in plan.online {
-        let remove = DatabaseNodeOperation::RemoveInstance { directory: directory.clone() };
+        let remove = NodeOperation::RemoveInstance { directory: directory.clone() };
         match requester.run_command("remove", node, remove).await {
             Err(JobError::Failed(why)) if args.force => run.warn(why),
             result => result?,

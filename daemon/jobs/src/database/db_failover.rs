@@ -11,7 +11,7 @@ use tiebeam_core::database_failover::{
     DatabaseFailoverState, DatabaseFailoverStep, FailoverElectionQuorum,
 };
 use tiebeam_core::job::declaration::Declaration;
-use tiebeam_databases::database_health::DatabaseHealthView;
+use tiebeam_databases::health::Health;
 
 params! { struct Args<'a> {
     db_name: &'a str = DB_NAME;
@@ -49,7 +49,7 @@ struct ManualDatabaseFailoverPlan {
 /// The nodes that block the election of a new primary. The election needs a report on each of these
 /// nodes' PostgreSQL data, and they cannot give one now.
 fn instances_blocking_election(
-    health: &DatabaseHealthView,
+    health: &Health,
     state: &DatabaseFailoverState,
     needs: FailoverElectionQuorum,
 ) -> Vec<u32> {

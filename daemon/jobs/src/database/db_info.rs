@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use tiebeam_core::State;
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
-use tiebeam_databases::database_config::node_host;
-use tiebeam_databases::database_health::{DatabaseHealthView, DatabaseRunState};
+use tiebeam_databases::config::node_host;
+use tiebeam_databases::health::{Health, RunState};
 use tiebeam_proto::time::Time;
 
 pub(crate) static JOB: Job = Job {
@@ -38,7 +38,7 @@ async fn db_info(run: Run) -> Result<Value, JobError> {
         matches!(health.role(*node), PostgresInstanceRole::Offline | PostgresInstanceRole::Failed)
     };
     let failed = Vec::from_iter(config.active.iter().copied().filter(has_failed));
-    let is_running = health.run_state() == DatabaseRunState::Running;
+    let is_running = health.run_state() == RunState::Running;
     let elected = health.database.failover.as_ref().and_then(|failover| failover.primary);
     let primary = elected.filter(|_| is_running || health.primary().is_some());
     let host = primary.and_then(|node| node_host(&state, node));
@@ -75,7 +75,7 @@ async fn db_info(run: Run) -> Result<Value, JobError> {
     }))
 }
 
-fn describe_instance(state: &State, health: &DatabaseHealthView, node: u32) -> Value {
+fn describe_instance(state: &State, health: &Health, node: u32) -> Value {
     let status = health.status(node);
     let lag_bytes = health.primary().and_then(|(primary, status)| {
         if primary == node { Some(0) } else { status.standbys.get(&node).copied() }

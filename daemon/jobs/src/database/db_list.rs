@@ -3,7 +3,7 @@
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job::declaration::Declaration;
-use tiebeam_databases::database_config;
+use tiebeam_databases::config;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -18,5 +18,5 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn db_list(run: Run) -> Result<Value, JobError> {
-    Ok(database_config::databases(&run.state()).into_keys().collect())
+    Ok(config::databases(&run.state()).into_keys().collect())
 }

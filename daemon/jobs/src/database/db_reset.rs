@@ -8,7 +8,7 @@ use crate::shared::database_handle::DatabaseHandle;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job::declaration::Declaration;
-use tiebeam_databases::database_node_requests::{DatabaseNodeOperation, NewPostgresDataDirOptions};
+use tiebeam_databases::node_requests::{InitOptions, NodeOperation};
 
 params! { struct Args<'a> {
     db_name: &'a str = DB_NAME;
@@ -39,8 +39,8 @@ async fn db_reset(run: Run) -> Result<Value, JobError> {
     let seed = run.memoize_across_reruns("plan", plan_reset(&database)).await?;
     let resolved = database_lookup::find_database(&run.state(), run.params())?;
     let version = resolved.config.version;
-    let options = NewPostgresDataDirOptions::for_database(&resolved, run.job_id(), version);
-    let create = DatabaseNodeOperation::CreateInstance(options);
+    let options = InitOptions::for_database(&resolved, run.job_id(), version);
+    let create = NodeOperation::CreateInstance(options);
     VolumeRequester::for_database(&run, &resolved).run_command("initdb", seed.node, create).await?;
     seed.switch_to_new_data_directory(&database, 1, version).await?;
     Ok(Value::Null)

@@ -18,9 +18,9 @@ use tiebeam_databases::backup_upgrade_node_requests::{
     DatabaseBackupStoreOperation, DatabaseRecoveryTarget, DatabaseRestoreOptions,
     DatabaseRestoreResult,
 };
-use tiebeam_databases::database_config;
-use tiebeam_databases::database_health::DatabaseHealthView;
-use tiebeam_databases::database_node_requests::{DatabaseNodeOperation, NewPostgresDataDirOptions};
+use tiebeam_databases::config;
+use tiebeam_databases::health::Health;
+use tiebeam_databases::node_requests::{InitOptions, NodeOperation};
 use tiebeam_databases::wal_archive_state::WalArchiveConfig;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
@@ -86,7 +86,7 @@ async fn choose_restore_node(
     is_held: bool,
 ) -> Result<DatabaseSeedNode, JobError> {
     if is_held {
-        hold::wait_for_empty_instances(database, DatabaseHealthView::has_stopped).await?;
+        hold::wait_for_empty_instances(database, Health::has_stopped).await?;
         return DatabaseSeedNode::choose(database, &database.health().await?);
     }
     let health = database_lookup::ensure_initialized_and_not_held(database).await?;
@@ -99,7 +99,7 @@ async fn choose_restore_node(
 /// If the database `source` is running in this cluster, makes its primary archive its newest
 /// commits, so that the restore can include them.
 async fn archive_latest_wal(run: &Run, source: &str) -> Result<(), JobError> {
-    let Some(source) = database_config::database(&run.state(), source) else { return Ok(()) };
+    let Some(source) = config::database(&run.state(), source) else { return Ok(()) };
     let find_primary = async {
         let health = DatabaseHandle::new(run, &source).health().await?;
         Ok(health.database.active_wal_archive().and(health.primary()).map(|(node, _)| node))
@@ -107,7 +107,7 @@ async fn archive_latest_wal(run: &Run, source: &str) -> Result<(), JobError> {
     let Some(primary) = run.memoize_across_reruns("source", find_primary).await? else {
         return Ok(());
     };
-    let commit = DatabaseNodeOperation::ArchiveCommit((&source).into());
+    let commit = NodeOperation::ArchiveCommit((&source).into());
     match VolumeRequester::for_database(run, &source).run_command("commit", primary, commit).await {
         Err(JobError::Failed(why)) => run.warn(format!("the newest commits may be missing: {why}")),
         result => result?,
@@ -196,7 +196,7 @@ fn choose_backup_for_restore_target<'a>(
 async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<DatabaseRestorePlan, JobError> {
     let state = run.state();
     let id = Args::read(run.params()).backup_id;
-    let own = database_config::database(&state, source);
+    let own = config::database(&state, source);
     let is_held = own.as_ref().is_some_and(|own| own.is_held_after_recovery());
     let own = own.map(|own| own.config);
     let own_archive = own.as_ref().and_then(|own| own.archive.as_ref());
@@ -253,7 +253,7 @@ async fn db_restore(run: Run) -> Result<Value, JobError> {
         run.warn("this backup has pages with a wrong checksum: db_backup_list shows `error`");
     }
     let restore = DatabaseBackupStoreOperation::Restore(DatabaseRestoreOptions {
-        seed: NewPostgresDataDirOptions::for_database(&resolved, run.job_id(), backup.version),
+        seed: InitOptions::for_database(&resolved, run.job_id(), backup.version),
         archive: backup.archive,
         label: backup.label,
         source: backup.database,

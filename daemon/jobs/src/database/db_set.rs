@@ -12,7 +12,7 @@ use tiebeam_core::config::path::path;
 use tiebeam_core::database_failover::SECTION;
 use tiebeam_core::job::declaration::{Declaration, Params, Redaction};
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_databases::database_config::{
+use tiebeam_databases::config::{
     self, ADMIN_PASSWORD_KEY, DatabaseConfig, PASSWORDS_KEY, VOLUMES_SECTION,
 };
 
@@ -107,7 +107,7 @@ fn check_concurrent_changes(run: &Run, expected: &Map<String, Value>) -> Result<
     fields.extend(Args::read(run.params()).set.cloned().unwrap_or_default());
     let new: DatabaseConfig =
         serde_json::from_value(fields.into()).map_err(|e| JobError::failed(e.to_string()))?;
-    let mut others = database_config::databases(&run.state());
+    let mut others = config::databases(&run.state());
     others.remove(&database.name);
     if database_using_port(&others, &new.all_configured_nodes(), new.port).is_some() {
         return Err(port_taken_error());
@@ -167,7 +167,7 @@ fn recheck_and_assign_port(run: &Run, config: DatabaseConfig) -> Result<Database
     if !run.has_config_path(&path(&[VOLUMES_SECTION, &config.volume])) {
         return Err(JobError::Conflict(format!("the volume {} was deleted", config.volume)));
     }
-    let others = database_config::databases(&state);
+    let others = config::databases(&state);
     let nodes = config.all_configured_nodes();
     let ports = Args::read(run.params()).ports.and_then(Value::as_array).into_iter().flatten();
     let mut ports = ports.filter_map(|port| u16::try_from(port.as_u64()?).ok());

@@ -8,7 +8,7 @@ use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
-use tiebeam_databases::database_health::{DatabaseHealthView, DatabaseRunState};
+use tiebeam_databases::health::{Health, RunState};
 
 params! { struct Args<'a> {
     db_name: &'a str = DB_NAME;
@@ -30,7 +30,7 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(db_stop(run)),
 };
 
-fn has_stopped(health: &DatabaseHealthView) -> Result<bool, JobError> {
+fn has_stopped(health: &Health) -> Result<bool, JobError> {
     ensure_desired_run_state(health, false)?;
     let is_settled = |node: &u32| {
         health.has_stopped(*node)
@@ -39,7 +39,7 @@ fn has_stopped(health: &DatabaseHealthView) -> Result<bool, JobError> {
                 PostgresInstanceRole::Offline | PostgresInstanceRole::Failed
             )
     };
-    Ok(health.run_state() == DatabaseRunState::Setup && health.instances.keys().all(is_settled))
+    Ok(health.run_state() == RunState::Setup && health.instances.keys().all(is_settled))
 }
 
 async fn db_stop(run: Run) -> Result<Value, JobError> {

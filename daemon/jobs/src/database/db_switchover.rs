@@ -8,7 +8,7 @@ use crate::shared::node_selector;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job::declaration::Declaration;
-use tiebeam_databases::database_health::DatabaseHealthView;
+use tiebeam_databases::health::Health;
 
 params! { struct Args<'a> {
     db_name: &'a str = DB_NAME;
@@ -34,7 +34,7 @@ pub(crate) static JOB: Job = Job {
 /// Plans a switchover to the standby with the least lag among `allowed`.
 pub(super) fn plan_switchover(
     database: &DatabaseHandle<'_>,
-    health: &DatabaseHealthView,
+    health: &Health,
     mut allowed: Vec<u32>,
 ) -> Result<RestartRequest, JobError> {
     let primary = database_lookup::require_running_primary(database, health)?;

@@ -8,9 +8,9 @@ use crate::shared::database_handle::DatabaseHandle;
 use serde_json::json;
 use tiebeam_core::database_failover::SECTION;
 use tiebeam_core::feature_level::SITE_SAFETY;
-use tiebeam_databases::database_config::{DatabasePasswords, PASSWORDS_KEY, ResolvedDatabase};
-use tiebeam_databases::database_health::DatabaseHealthView;
-use tiebeam_databases::database_node_requests::DatabaseNodeOperation;
+use tiebeam_databases::config::{PASSWORDS_KEY, Passwords, ResolvedDatabase};
+use tiebeam_databases::health::Health;
+use tiebeam_databases::node_requests::NodeOperation;
 
 const REPORT_TIMEOUT_S: u64 = 60;
 
@@ -24,7 +24,7 @@ pub(super) async fn set_running(
     let mut change = json!({"set": {"running": running, "stop_immediately": null}});
     if run.state().config.get_by_segments(&[SECTION, name, PASSWORDS_KEY]).is_none() {
         let superuser = run.secrets().derive_secret_plaintext(db_create::SUPERUSER_PURPOSE, id)?;
-        change["password"] = json!(DatabasePasswords { admin: None, superuser });
+        change["password"] = json!(Passwords { admin: None, superuser });
     }
     db_set::run_db_set_job(database, if running { "start" } else { "stop" }, change).await
 }
@@ -33,13 +33,13 @@ pub(super) async fn set_running(
 /// an instance has survived, because its commits may be newer than any backup.
 pub(super) async fn wait_for_empty_instances(
     database: &DatabaseHandle<'_>,
-    is_ready: fn(&DatabaseHealthView, u32) -> bool,
+    is_ready: fn(&Health, u32) -> bool,
 ) -> Result<Vec<u32>, JobError> {
     let DatabaseHandle { run, name, .. } = database;
-    let online = |health: &DatabaseHealthView| {
+    let online = |health: &Health| {
         Vec::from_iter(health.instances.keys().copied().filter(|node| is_online(run, *node)))
     };
-    let is_done = |health: &DatabaseHealthView| match health.surviving_instance() {
+    let is_done = |health: &Health| match health.surviving_instance() {
         None => Ok(online(health).into_iter().all(|node| is_ready(health, node))),
         Some(node) => Err(JobError::Declined(format!(
             "the instance of {name} on {} runs or has data, which may be newer than any backup: \
@@ -90,7 +90,7 @@ pub(super) async fn prepare_restore(
     }
     let requester = VolumeRequester::for_database(run, resolved);
     for node in nodes {
-        requester.run_command("volume", node, DatabaseNodeOperation::CreateVolume).await?;
+        requester.run_command("volume", node, NodeOperation::CreateVolume).await?;
     }
     set_running(database, false).await?;
     Ok(true)

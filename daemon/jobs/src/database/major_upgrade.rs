@@ -10,11 +10,9 @@ use std::collections::BTreeMap;
 use tiebeam_core::job::declaration::Params;
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_databases::backup_upgrade_node_requests::{PgUpgradeCheckResult, PgUpgradeOptions};
-use tiebeam_databases::database_config::{ResolvedDatabase, directories_lock_path};
-use tiebeam_databases::database_health::DatabaseHealthView;
-use tiebeam_databases::database_node_requests::{
-    DatabaseNodeOperation, NewPostgresDataDirOptions, VERSION_MIN,
-};
+use tiebeam_databases::config::{ResolvedDatabase, directories_lock_path};
+use tiebeam_databases::health::Health;
+use tiebeam_databases::node_requests::{InitOptions, NodeOperation, VERSION_MIN};
 use tiebeam_databases::size_units::format_size;
 use tiebeam_proto::RpcError;
 
@@ -31,7 +29,7 @@ pub(super) fn version_param(params: &Params) -> Result<Option<u32>, RpcError> {
 }
 
 fn upgrade_options(run: &Run, database: &ResolvedDatabase, version: u32) -> PgUpgradeOptions {
-    let seed = NewPostgresDataDirOptions::for_database(database, run.job_id(), version);
+    let seed = InitOptions::for_database(database, run.job_id(), version);
     PgUpgradeOptions { instance: database.into(), seed }
 }
 
@@ -39,7 +37,7 @@ fn upgrade_options(run: &Run, database: &ResolvedDatabase, version: u32) -> PgUp
 /// of `pg_upgrade --check`. The database may be running.
 async fn run_upgrade_prechecks(
     run: &Run,
-    health: &DatabaseHealthView,
+    health: &Health,
     version: u32,
 ) -> Result<(DatabaseSeedNode, PgUpgradeCheckResult), JobError> {
     let database = &health.database;
@@ -48,13 +46,13 @@ async fn run_upgrade_prechecks(
     data_directory_replacement::check_version_and_disk_space(&requester, database, version, 0)
         .await?;
     let parameters = database.config.parameters.clone();
-    let check = DatabaseNodeOperation::CheckParameters { version, parameters };
+    let check = NodeOperation::CheckParameters { version, parameters };
     let refused: BTreeMap<String, String> = requester.query(state.last, check).await?;
     if let Some((name, error)) = refused.first_key_value() {
         let why = format!("PostgreSQL {version}: {error}; remove {name} by `params_delete`");
         return Err(JobError::Declined(why));
     }
-    let check = DatabaseNodeOperation::CheckUpgrade(upgrade_options(run, database, version));
+    let check = NodeOperation::CheckUpgrade(upgrade_options(run, database, version));
     let checked: PgUpgradeCheckResult = requester.query(state.last, check).await?;
     data_directory_replacement::check_version_and_disk_space(
         &requester,
@@ -120,7 +118,7 @@ pub(super) async fn upgrade(
         data_directory_replacement::set_postgres_version(database, version).await?;
         return Ok(done);
     }
-    let upgrade = DatabaseNodeOperation::Upgrade(upgrade_options(run, &resolved, version));
+    let upgrade = NodeOperation::Upgrade(upgrade_options(run, &resolved, version));
     VolumeRequester::for_database(run, &resolved)
         .run_command("upgrade", seed.node, upgrade)
         .await?;

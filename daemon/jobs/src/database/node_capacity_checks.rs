@@ -4,10 +4,8 @@ use crate::JobError;
 use crate::shared::data_volume_access::VolumeRequester;
 use std::collections::BTreeMap;
 use tiebeam_databases::agent_rules::FREE_BYTES_MIN;
-use tiebeam_databases::database_config::{self, DatabaseConfig, ResolvedDatabase};
-use tiebeam_databases::database_node_requests::{
-    DatabaseNodeOperation, DatabasePlacementNodeFacts, NOT_INSTALLED,
-};
+use tiebeam_databases::config::{self, DatabaseConfig, ResolvedDatabase};
+use tiebeam_databases::node_requests::{NOT_INSTALLED, NodeOperation, PlacementFacts};
 use tiebeam_databases::size_units::{format_size, parse_size};
 
 /// The free disk space that a new instance needs. It is twice the threshold below which a database
@@ -20,9 +18,9 @@ pub(super) async fn inspect_node(
     requester: &VolumeRequester<'_>,
     node: u32,
     ports: &[u16],
-) -> Result<DatabasePlacementNodeFacts, JobError> {
-    let inspect = DatabaseNodeOperation::Inspect { ports: ports.to_vec() };
-    let found: DatabasePlacementNodeFacts = requester.query(node, inspect).await?;
+) -> Result<PlacementFacts, JobError> {
+    let inspect = NodeOperation::Inspect { ports: ports.to_vec() };
+    let found: PlacementFacts = requester.query(node, inspect).await?;
     if found.versions.is_empty() {
         return Err(requester.decline(node, NOT_INSTALLED));
     }
@@ -32,7 +30,7 @@ pub(super) async fn inspect_node(
 pub(super) fn check_disk_space(
     requester: &VolumeRequester<'_>,
     node: u32,
-    found: &DatabasePlacementNodeFacts,
+    found: &PlacementFacts,
 ) -> Result<(), JobError> {
     if found.free_bytes >= FREE_BYTES_NEEDED {
         return Ok(());
@@ -49,7 +47,7 @@ pub(super) fn check_disk_space(
 pub(super) fn check_memory(
     requester: &VolumeRequester<'_>,
     node: u32,
-    found: &DatabasePlacementNodeFacts,
+    found: &PlacementFacts,
     config: &DatabaseConfig,
 ) -> Result<(), JobError> {
     if found.memory_bytes >= parse_size(&config.memory).unwrap_or_default() {
@@ -69,7 +67,7 @@ pub(super) async fn check_locale(
 ) -> Result<(), JobError> {
     let Some(locale) = &config.locale else { return Ok(()) };
     let parameters = BTreeMap::from([("lc_time".to_owned(), locale.clone())]);
-    let check = DatabaseNodeOperation::CheckParameters { version: config.version, parameters };
+    let check = NodeOperation::CheckParameters { version: config.version, parameters };
     if requester.query::<BTreeMap<String, String>>(node, check).await?.is_empty() {
         return Ok(());
     }
@@ -98,7 +96,7 @@ pub(super) fn exclude_assigned_ports(
     mut ports: Vec<u16>,
     given: Option<u16>,
 ) -> Result<Vec<u16>, JobError> {
-    let databases = database_config::databases(&requester.run.state());
+    let databases = config::databases(&requester.run.state());
     ports.retain(|port| database_using_port(&databases, &[node], *port).is_none());
     if !ports.is_empty() {
         return Ok(ports);

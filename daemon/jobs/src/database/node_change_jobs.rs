@@ -8,9 +8,9 @@ use crate::shared::data_volume_access::VolumeRequester;
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::job::declaration::Declaration;
-use tiebeam_databases::database_config::INSTANCES_MAX;
-use tiebeam_databases::database_health::DatabaseHealthView;
-use tiebeam_databases::database_node_requests::DatabaseNodeOperation;
+use tiebeam_databases::config::INSTANCES_MAX;
+use tiebeam_databases::health::Health;
+use tiebeam_databases::node_requests::NodeOperation;
 
 params! { struct WithNodeListArgs<'a> {
     db_name: &'a str = DB_NAME;
@@ -94,7 +94,7 @@ pub(crate) static ENLARGE: Job = Job {
 };
 
 /// Whether the nodes that became active have caught up, and those that left have stopped.
-fn is_node_change_complete(health: &DatabaseHealthView, change: &DatabaseNodeChangePlan) -> bool {
+fn is_node_change_complete(health: &Health, change: &DatabaseNodeChangePlan) -> bool {
     let config = &health.database.config;
     let is_primary = |node| health.primary().is_some_and(|(primary, _)| primary == node);
     let has_followed = |node: &u32| match config.active.contains(node) {
@@ -115,17 +115,17 @@ async fn change_nodes(run: Run, operation: DatabaseNodeChangeKind) -> Result<Val
     let resolved = database_lookup::find_database(&run.state(), run.params())?;
     let requester = VolumeRequester::for_database(&run, &resolved);
     for node in &change.without_volume {
-        requester.run_command("volume", *node, DatabaseNodeOperation::CreateVolume).await?;
+        requester.run_command("volume", *node, NodeOperation::CreateVolume).await?;
     }
     if let Some(switchover) = change.switchover {
         switchover.switch_over_to_preferred_standby(&database).await?;
     }
     db_set::write_changed_fields(&database, "nodes", &change.old, &change.new).await?;
     for node in &change.empty_directories {
-        let remove = DatabaseNodeOperation::RemoveInstance { directory: resolved.directory_name() };
+        let remove = NodeOperation::RemoveInstance { directory: resolved.directory_name() };
         requester.run_command("remove", *node, remove).await?;
     }
-    let is_done = |health: &DatabaseHealthView| {
+    let is_done = |health: &Health| {
         let has_left =
             |node: &u32| change.old.active.contains(node) && !change.new.active.contains(node);
         match &health.database.failover {

@@ -8,8 +8,8 @@ use crate::shared::database_handle::DatabaseHandle;
 use crate::shared::database_switchover::RestartRequest;
 use crate::shared::node_selector;
 use serde::{Deserialize, Serialize};
-use tiebeam_databases::database_config::{DatabaseConfig, INSTANCES_MAX};
-use tiebeam_databases::database_health::DatabaseHealthView;
+use tiebeam_databases::config::{DatabaseConfig, INSTANCES_MAX};
+use tiebeam_databases::health::Health;
 
 #[derive(Clone, Copy)]
 pub(super) enum DatabaseNodeChangeKind {
@@ -37,7 +37,7 @@ pub(super) struct DatabaseNodeChangePlan {
 /// Plans one change of a database's nodes, based on the database's current health.
 struct DatabaseNodeChangePlanner<'a> {
     database: &'a DatabaseHandle<'a>,
-    health: DatabaseHealthView,
+    health: Health,
     change: DatabaseNodeChangePlan,
 }
 

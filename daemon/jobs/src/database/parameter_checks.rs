@@ -7,7 +7,7 @@ use crate::shared::data_volume_access::{self, VolumeRequester};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::job::declaration::{Param, Params};
-use tiebeam_databases::database_node_requests::DatabaseNodeOperation;
+use tiebeam_databases::node_requests::NodeOperation;
 use tiebeam_databases::server_parameters::{PostgresParameterValue, parse_parameters};
 use tiebeam_proto::RpcError;
 
@@ -67,8 +67,7 @@ impl PostgresParameterValidator<'_> {
                 because the database takes only SCRAM";
             warnings.push(text.to_owned());
         }
-        let check =
-            DatabaseNodeOperation::CheckParameters { version, parameters: parameters.clone() };
+        let check = NodeOperation::CheckParameters { version, parameters: parameters.clone() };
         for (name, error) in requester.query::<BTreeMap<String, String>>(node, check).await? {
             let had_dash = given.get(&name).is_some_and(|given| given.had_dash);
             if !had_dash || !error.starts_with("unrecognized configuration parameter") {

@@ -8,13 +8,13 @@ use crate::shared::database_handle::{
 };
 use crate::shared::database_switchover::RestartRequest;
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
-use tiebeam_databases::database_config::DatabaseConfig;
-use tiebeam_databases::database_health::DatabaseHealthView;
+use tiebeam_databases::config::DatabaseConfig;
+use tiebeam_databases::health::Health;
 
 const RETURN_WAIT_S: u64 = 30;
 
 /// The database's configuration with the parameter values that its primary runs with.
-pub(super) fn effective_config(health: &DatabaseHealthView) -> DatabaseConfig {
+pub(super) fn effective_config(health: &Health) -> DatabaseConfig {
     let mut config = health.database.config.clone();
     if let Some((primary, _)) = health.primary() {
         config.parameters.extend(health.parameters_pending_restart(primary));
@@ -25,8 +25,8 @@ pub(super) fn effective_config(health: &DatabaseHealthView) -> DatabaseConfig {
 /// Waits until each running instance has loaded the newest configuration.
 pub(super) async fn wait_for_config_reload(
     database: &DatabaseHandle<'_>,
-) -> Result<DatabaseHealthView, JobError> {
-    let has_loaded = |health: &DatabaseHealthView, node: u32| {
+) -> Result<Health, JobError> {
+    let has_loaded = |health: &Health, node: u32| {
         let loaded = health.status(node).and_then(|status| status.loaded.as_ref());
         loaded.is_some_and(|loaded| loaded.revision >= health.database.revision)
             || !matches!(
@@ -34,15 +34,14 @@ pub(super) async fn wait_for_config_reload(
                 PostgresInstanceRole::Primary | PostgresInstanceRole::Standby
             )
     };
-    let have_all_loaded = |health: &DatabaseHealthView| {
-        Ok(health.instances.keys().all(|node| has_loaded(health, *node)))
-    };
+    let have_all_loaded =
+        |health: &Health| Ok(health.instances.keys().all(|node| has_loaded(health, *node)));
     database.wait_until("loaded its parameters", have_all_loaded).await
 }
 
 /// Whether the PostgreSQL instance on `node` is starting or is a standby, and reports no error.
 /// Such an instance either streams WAL from the primary or will do so soon.
-fn may_stream_soon(health: &DatabaseHealthView, node: u32) -> bool {
+fn may_stream_soon(health: &Health, node: u32) -> bool {
     matches!(health.role(node), PostgresInstanceRole::Starting | PostgresInstanceRole::Standby)
         && health.status(node).is_some_and(|status| status.error.is_none())
 }
@@ -56,11 +55,11 @@ pub(super) struct DatabaseRollingRestart<'a> {
 impl DatabaseRollingRestart<'_> {
     /// Restarts the database's standbys, and then its primary by a switchover. Returns the
     /// database's health after the last restart.
-    pub(super) async fn run(&self) -> Result<DatabaseHealthView, JobError> {
+    pub(super) async fn run(&self) -> Result<Health, JobError> {
         self.restart_all().await.map_err(declined_to_failed)
     }
 
-    async fn restart_all(&self) -> Result<DatabaseHealthView, JobError> {
+    async fn restart_all(&self) -> Result<Health, JobError> {
         let database = self.database;
         let (primary, standbys) =
             self.primary_and_streaming_standbys("standbys", |_, _| true).await?;
@@ -70,7 +69,7 @@ impl DatabaseRollingRestart<'_> {
         // Restart a standby a second time if it still has pending parameters. A standby can lower a
         // limit such as `max_connections` only after the primary has lowered it.
         let is_pending =
-            |health: &DatabaseHealthView, node| !health.parameters_pending_restart(node).is_empty();
+            |health: &Health, node| !health.parameters_pending_restart(node).is_empty();
         let (_, pending) = self.primary_and_streaming_standbys("pending", is_pending).await?;
         for node in pending {
             self.restart_instance("second restart", node, primary).await?;
@@ -90,15 +89,15 @@ impl DatabaseRollingRestart<'_> {
     async fn primary_and_streaming_standbys(
         &self,
         key: &str,
-        wanted: impl Fn(&DatabaseHealthView, u32) -> bool,
+        wanted: impl Fn(&Health, u32) -> bool,
     ) -> Result<(u32, Vec<u32>), JobError> {
         let choose = async {
             // Wait for the standbys first, because they need a moment to reconnect after the
             // primary has changed.
-            let is_following = |health: &DatabaseHealthView, node: &u32| {
+            let is_following = |health: &Health, node: &u32| {
                 health.has_caught_up(*node) || !may_stream_soon(health, *node)
             };
-            let have_followed = |health: &DatabaseHealthView| {
+            let have_followed = |health: &Health| {
                 ensure_desired_run_state(health, true)?;
                 Ok(health.database.config.active.iter().all(|node| is_following(health, node)))
             };
@@ -161,7 +160,7 @@ impl DatabaseRollingRestart<'_> {
         let clock = database.run.clock();
         let wait = async {
             let deadline_us = clock.cluster_time_us() + RETURN_WAIT_S * 1_000_000;
-            let is_over = |health: &DatabaseHealthView| {
+            let is_over = |health: &Health| {
                 Ok(health.has_caught_up(node) || clock.cluster_time_us() >= deadline_us)
             };
             Ok(database.wait_until("got its standby back", is_over).await?.has_caught_up(node))
@@ -184,7 +183,7 @@ impl DatabaseRollingRestart<'_> {
             return Ok(false);
         }
         db_set::write_changed_fields(database, "take-back", &current, &restored).await?;
-        let is_back = |health: &DatabaseHealthView| {
+        let is_back = |health: &Health| {
             let is_current = |revision| revision >= health.database.revision;
             let has_tried = health.status(node).is_none_or(|status| is_current(status.revision));
             let is_up =

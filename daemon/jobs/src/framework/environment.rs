@@ -24,8 +24,8 @@ use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::rollouts::Retraction;
 use tiebeam_core::templates::Template;
 use tiebeam_core::{ConfigPath, ConfigTree, State};
-use tiebeam_databases::database_health::DatabaseHealthView;
-use tiebeam_databases::database_node_requests::DatabaseNodeRequest;
+use tiebeam_databases::health::Health;
+use tiebeam_databases::node_requests::NodeRequest;
 use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
 use tiebeam_devices::probe_action_request::PreparedDeviceRequest;
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
@@ -79,7 +79,7 @@ pub struct CommandRequest {
     pub act: Option<Box<PreparedDeviceRequest>>,
     /// An operation on a data volume to perform instead of running `argv` with `stdin`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub volume: Option<Box<DatabaseNodeRequest>>,
+    pub volume: Option<Box<NodeRequest>>,
     /// The plug-in that `argv` belongs to, if any. The node unpacks the plug-in's archive and runs
     /// `argv` in a sandbox.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -523,12 +523,12 @@ pub trait Devices: Send + Sync {
 /// Access to the databases' statuses and failover state.
 pub trait Databases: Send + Sync {
     /// The newest configuration of a database, with the statuses of its instances.
-    fn health(&self, name: String) -> BoxFuture<'static, Option<DatabaseHealthView>>;
+    fn health(&self, name: String) -> BoxFuture<'static, Option<Health>>;
     /// Sends a read-only request about a data volume to a node. Nothing is written to the raft log.
     fn query_volume_on_node(
         &self,
         node: u32,
-        request: DatabaseNodeRequest,
+        request: NodeRequest,
     ) -> BoxFuture<'static, Result<Value, String>>;
     /// Proposes one step of a database's failover as a raft log entry, and waits until the entry is
     /// applied or refused.

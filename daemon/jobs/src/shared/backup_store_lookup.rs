@@ -9,8 +9,8 @@ use tiebeam_core::State;
 use tiebeam_core::job::declaration::Params;
 use tiebeam_databases::backup_catalog::DatabaseBackupListing;
 use tiebeam_databases::backup_upgrade_node_requests::DatabaseBackupStoreOperation;
-use tiebeam_databases::database_config;
-use tiebeam_databases::database_node_requests::DatabaseNodeOperation;
+use tiebeam_databases::config;
+use tiebeam_databases::node_requests::NodeOperation;
 use tiebeam_devices::firmware::image_store_protocol::RemoteVolumeConfig;
 use tiebeam_devices::registry::{find_entry, parse_config_entries};
 use tiebeam_proto::RpcError;
@@ -47,14 +47,14 @@ pub(crate) fn can_hold_backups(volume: &RemoteVolumeConfig) -> bool {
 pub(crate) fn remote_volume_operation(
     volume: &str,
     operation: DatabaseBackupStoreOperation,
-) -> DatabaseNodeOperation {
-    DatabaseNodeOperation::Store { remote_volume: volume.to_owned(), operation }
+) -> NodeOperation {
+    NodeOperation::Store { remote_volume: volume.to_owned(), operation }
 }
 
 /// Chooses a node to run pgBackRest on. It is an online node of any database, because such a node
 /// is likely to have pgBackRest installed. The master is the fallback.
 pub(crate) fn choose_pgbackrest_node(run: &Run) -> u32 {
-    let databases = database_config::databases(&run.state()).into_values();
+    let databases = config::databases(&run.state()).into_values();
     let mut nodes = databases.flat_map(|database| database.config.active);
     nodes.find(|node| is_online(run, *node)).unwrap_or(run.master_node_id())
 }

@@ -11,10 +11,8 @@ use tiebeam_core::State;
 use tiebeam_core::job::declaration::{Param, ParamType, Params};
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::saved_plan_targets::JobTargets;
-use tiebeam_databases::database_config::{self, DatabaseVolumeConfig, ResolvedDatabase};
-use tiebeam_databases::database_node_requests::{
-    DatabaseNodeOperation, DatabaseNodeRequest, WARNING_PREFIX,
-};
+use tiebeam_databases::config::{self, ResolvedDatabase, VolumeConfig};
+use tiebeam_databases::node_requests::{NodeOperation, NodeRequest, WARNING_PREFIX};
 use tiebeam_databases::size_units::parse_size;
 use tiebeam_proto::RpcError;
 
@@ -94,7 +92,7 @@ pub(crate) fn volume_job_targets(
     let (name, mut volume) = find_volume(state, params, fields)?;
     volume.nodes.sort_unstable();
     Ok(JobTargets::from_nodes(volume.nodes)
-        .with_config_dependency(state, &[database_config::VOLUMES_SECTION, &name]))
+        .with_config_dependency(state, &[config::VOLUMES_SECTION, &name]))
 }
 
 /// Finds the data volume that a job selects, by name in the parameter `name_field` or by id in
@@ -103,11 +101,11 @@ pub(crate) fn find_volume(
     state: &State,
     params: &Params,
     [name_field, id_field]: [&str; 2],
-) -> Result<(String, DatabaseVolumeConfig), RpcError> {
-    let volumes = database_config::volumes(state);
+) -> Result<(String, VolumeConfig), RpcError> {
+    let volumes = config::volumes(state);
     let name = params.get(name_field).and_then(Value::as_str);
     let id = params.get(id_field).and_then(Value::as_i64);
-    let is_named = |(own, volume): &(&String, &DatabaseVolumeConfig)| {
+    let is_named = |(own, volume): &(&String, &VolumeConfig)| {
         name == Some(own) || id == Some(volume.id.into())
     };
     if let Some((name, volume)) = volumes.iter().find(is_named) {
@@ -156,12 +154,8 @@ impl<'a> VolumeRequester<'a> {
         VolumeRequester { run, disk: &database.volume.disk, volume: &database.config.volume }
     }
 
-    fn request(&self, operation: DatabaseNodeOperation) -> DatabaseNodeRequest {
-        DatabaseNodeRequest {
-            disk: self.disk.to_owned(),
-            volume: self.volume.to_owned(),
-            operation,
-        }
+    fn request(&self, operation: NodeOperation) -> NodeRequest {
+        NodeRequest { disk: self.disk.to_owned(), volume: self.volume.to_owned(), operation }
     }
 
     /// Builds a `Declined` error whose message is the node's name followed by `why`.
@@ -173,7 +167,7 @@ impl<'a> VolumeRequester<'a> {
     pub(crate) async fn query<T: DeserializeOwned>(
         &self,
         node: u32,
-        operation: DatabaseNodeOperation,
+        operation: NodeOperation,
     ) -> Result<T, JobError> {
         if !is_online(self.run, node) {
             return Err(self.decline(node, "the node is offline: start it, or leave it out"));
@@ -194,7 +188,7 @@ impl<'a> VolumeRequester<'a> {
         &self,
         verb: &str,
         node: u32,
-        operation: DatabaseNodeOperation,
+        operation: NodeOperation,
     ) -> Result<(), JobError> {
         self.run_command_for_output(verb, node, operation).await.map(drop)
     }
@@ -204,7 +198,7 @@ impl<'a> VolumeRequester<'a> {
         &self,
         verb: &str,
         node: u32,
-        operation: DatabaseNodeOperation,
+        operation: NodeOperation,
     ) -> Result<String, JobError> {
         let request = CommandRequest {
             key: format!("{verb}-n{node}"),

@@ -5,8 +5,8 @@
 use crate::framework::params::params;
 use crate::{JobError, Run};
 use tiebeam_core::database_failover::{DatabaseFailoverStep, DatabaseFailoverStepProposal};
-use tiebeam_databases::database_config::ResolvedDatabase;
-use tiebeam_databases::database_health::{DatabaseHealthView, DatabaseRunState};
+use tiebeam_databases::config::ResolvedDatabase;
+use tiebeam_databases::health::{Health, RunState};
 
 const TIMEOUT_DEFAULT_S: u64 = 600;
 const POLL_INTERVAL_MS: u64 = 50;
@@ -42,7 +42,7 @@ impl<'a> DatabaseHandle<'a> {
 
     /// Returns the database's current configuration and the status of its instances. Fails if the
     /// database was deleted.
-    pub(crate) async fn health(&self) -> Result<DatabaseHealthView, JobError> {
+    pub(crate) async fn health(&self) -> Result<Health, JobError> {
         let health = self.run.environment().databases().health(self.name.clone()).await;
         let health = health.filter(|health| health.database.config.id == self.id);
         health.ok_or_else(|| JobError::Conflict(format!("{} was deleted meanwhile", self.name)))
@@ -65,7 +65,7 @@ impl<'a> DatabaseHandle<'a> {
     }
 
     /// The database's problems, or else the role of each instance.
-    pub(crate) fn describe_health(&self, health: &DatabaseHealthView) -> String {
+    pub(crate) fn describe_health(&self, health: &Health) -> String {
         let state = self.run.environment().latest_state();
         let problems = health.problems(&state);
         if problems.is_empty() {
@@ -80,8 +80,8 @@ impl<'a> DatabaseHandle<'a> {
     pub(crate) async fn wait_until(
         &self,
         goal: &str,
-        is_done: impl Fn(&DatabaseHealthView) -> Result<bool, JobError>,
-    ) -> Result<DatabaseHealthView, JobError> {
+        is_done: impl Fn(&Health) -> Result<bool, JobError>,
+    ) -> Result<Health, JobError> {
         let clock = self.run.clock();
         let deadline_us = clock.cluster_time_us() + self.timeout_s * 1_000_000;
         let mut reported = String::new();
@@ -109,10 +109,7 @@ impl<'a> DatabaseHandle<'a> {
 
 /// Fails with a conflict unless the database's `running` setting has this value. A waiting job uses
 /// this to detect that another job has started or stopped the database.
-pub(crate) fn ensure_desired_run_state(
-    health: &DatabaseHealthView,
-    running: bool,
-) -> Result<(), JobError> {
+pub(crate) fn ensure_desired_run_state(health: &Health, running: bool) -> Result<(), JobError> {
     if health.database.config.running == running {
         return Ok(());
     }
@@ -121,18 +118,18 @@ pub(crate) fn ensure_desired_run_state(
 }
 
 /// Whether the database takes writes. Fails if another job has stopped it.
-pub(crate) fn database_accepts_writes(health: &DatabaseHealthView) -> Result<bool, JobError> {
+pub(crate) fn database_accepts_writes(health: &Health) -> Result<bool, JobError> {
     ensure_desired_run_state(health, true)?;
     // Do not trust a status that the primary reported before it received the database's current
     // configuration. That primary may still be acting on an earlier `db_stop`, and be about to shut
     // down.
     let is_current = health.primary().is_none_or(|(_, s)| s.revision >= health.database.revision);
-    Ok(is_current && health.run_state() == DatabaseRunState::Running)
+    Ok(is_current && health.run_state() == RunState::Running)
 }
 
 /// Like [`database_accepts_writes`], but a primary that is read-only for lack of disk space counts
 /// too.
-pub(crate) fn has_serving_primary(health: &DatabaseHealthView) -> Result<bool, JobError> {
+pub(crate) fn has_serving_primary(health: &Health) -> Result<bool, JobError> {
     Ok(database_accepts_writes(health)? || health.is_primary_disk_full())
 }
 

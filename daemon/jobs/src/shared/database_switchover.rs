@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use tiebeam_core::database_failover::DatabaseFailoverStep;
 use tiebeam_core::feature_level;
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
-use tiebeam_databases::database_config;
-use tiebeam_databases::database_health::{DatabaseHealthView, DatabaseRunState};
+use tiebeam_databases::config;
+use tiebeam_databases::health::{Health, RunState};
 
 /// Seconds that a job waits for a standby to catch up or for an election to end. A forced job also
 /// waits at most this long for a switchover.
@@ -41,11 +41,7 @@ pub(crate) struct RestartResult {
 }
 
 impl RestartRequest {
-    pub(crate) fn new(
-        health: &DatabaseHealthView,
-        node: u32,
-        prefer: Option<u32>,
-    ) -> RestartRequest {
+    pub(crate) fn new(health: &Health, node: u32, prefer: Option<u32>) -> RestartRequest {
         let state = health.database.failover.clone().unwrap_or_default();
         RestartRequest {
             node,
@@ -77,13 +73,13 @@ impl RestartRequest {
         Ok(RestartResult { primary, is_back, start_error: self.start_error(&health) })
     }
 
-    fn start_error(&self, health: &DatabaseHealthView) -> Option<String> {
+    fn start_error(&self, health: &Health) -> Option<String> {
         let status = health.status(self.node).filter(|status| status.restart == self.number)?;
         (status.role == PostgresInstanceRole::Failed)
             .then(|| status.error.clone().unwrap_or_default())
     }
 
-    fn has_ended(&self, health: &DatabaseHealthView) -> Result<bool, JobError> {
+    fn has_ended(&self, health: &Health) -> Result<bool, JobError> {
         ensure_desired_run_state(health, true)?;
         let Some(state) = &health.database.failover else { return Ok(false) };
         if state.restart_count(self.node) < self.number {
@@ -143,14 +139,10 @@ impl RestartRequest {
 }
 
 /// The reason why a database would take no writes while `node` is down, even after a switchover.
-fn reason_writes_would_stop(
-    health: &DatabaseHealthView,
-    node: u32,
-    node_name: &str,
-) -> Option<String> {
+fn reason_writes_would_stop(health: &Health, node: u32, node_name: &str) -> Option<String> {
     let database = &health.database;
     let state = database.failover.as_ref()?;
-    if health.run_state() != DatabaseRunState::Running && !health.is_primary_disk_full() {
+    if health.run_state() != RunState::Running && !health.is_primary_disk_full() {
         return None;
     }
     // Find the standbys that could replace the primary. If the primary's node sends no status, a
@@ -190,17 +182,17 @@ impl Evacuation<'_> {
         if state.feature_level < feature_level::DATABASE_CHANGES {
             return Vec::new();
         }
-        let mut databases = database_config::databases(&state);
+        let mut databases = config::databases(&state);
         databases.retain(|_, one| one.config.running && one.instance_nodes().contains(&self.node));
         databases.values().map(|database| DatabaseHandle::new(self.run, database)).collect()
     }
 
-    fn is_primary(&self, health: &DatabaseHealthView) -> bool {
+    fn is_primary(&self, health: &Health) -> bool {
         health.primary().is_some_and(|(primary, _)| primary == self.node)
     }
 
     /// The standbys to switch over to. Empty unless the node is the primary.
-    fn switchover_targets(&self, health: &DatabaseHealthView) -> Vec<u32> {
+    fn switchover_targets(&self, health: &Health) -> Vec<u32> {
         let is_settled =
             has_serving_primary(health) == Ok(true) && !health.database.is_held_after_recovery();
         if self.is_primary(health) && is_settled {
@@ -209,7 +201,7 @@ impl Evacuation<'_> {
         Vec::new()
     }
 
-    fn refusal_reason(&self, health: &DatabaseHealthView) -> Option<String> {
+    fn refusal_reason(&self, health: &Health) -> Option<String> {
         let stays_primary = self.is_primary(health) && self.switchover_targets(health).is_empty();
         if !self.stops_instances && !stays_primary {
             return None;
@@ -223,7 +215,7 @@ impl Evacuation<'_> {
     async fn check_database_stays_writable(
         &self,
         database: &DatabaseHandle<'_>,
-    ) -> Result<DatabaseHealthView, JobError> {
+    ) -> Result<Health, JobError> {
         let clock = self.run.clock();
         let deadline_us = clock.cluster_time_us() + BRIEF_WAIT_S * 1_000_000;
         loop {

@@ -9,12 +9,8 @@ use tiebeam_core::config::path::path;
 use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{State, feature_level};
-use tiebeam_databases::database_config::{
-    self, DatabaseVolumeConfig, INSTANCES_MAX, VOLUMES_SECTION,
-};
-use tiebeam_databases::database_node_requests::{
-    DatabaseNodeOperation, DatabasePlacementNodeFacts,
-};
+use tiebeam_databases::config::{self, INSTANCES_MAX, VOLUMES_SECTION, VolumeConfig};
+use tiebeam_databases::node_requests::{NodeOperation, PlacementFacts};
 use tiebeam_databases::size_units::format_size;
 use tiebeam_proto::RpcError;
 
@@ -138,7 +134,7 @@ pub(crate) static LIST: Job = Job {
     },
     run: |run| {
         Box::pin(async move {
-            let mut volumes = Vec::from_iter(database_config::volumes(&run.state()));
+            let mut volumes = Vec::from_iter(config::volumes(&run.state()));
             volumes.sort_by_key(|(_, volume)| volume.id);
             Ok(volumes.iter().map(|(name, volume)| describe_volume(&run, name, volume)).collect())
         })
@@ -188,11 +184,11 @@ fn check_volume_name(state: &State, params: &Params) -> Result<(), RpcError> {
         "name",
         name,
         &["run"],
-        database_config::volumes(state).keys(),
+        config::volumes(state).keys(),
     )
 }
 
-fn describe_volume(run: &Run, name: &str, volume: &DatabaseVolumeConfig) -> Value {
+fn describe_volume(run: &Run, name: &str, volume: &VolumeConfig) -> Value {
     let is_whole = volume.nodes.iter().all(|node| data_volume_access::is_online(run, *node));
     json!({
         "id": volume.id.to_string(),
@@ -208,7 +204,7 @@ fn describe_volume(run: &Run, name: &str, volume: &DatabaseVolumeConfig) -> Valu
     })
 }
 
-fn build_volume_set_job(name: &str, entry: Option<&DatabaseVolumeConfig>) -> ChildJobRequest {
+fn build_volume_set_job(name: &str, entry: Option<&VolumeConfig>) -> ChildJobRequest {
     let params = json!({"vname": name, "entry": entry});
     ChildJobRequest::for_config_write(SET.declaration.name, params, &ChildJobOptions::default())
 }
@@ -227,15 +223,13 @@ async fn st_volume_create(run: Run) -> Result<Value, JobError> {
         run.warn("every active node has a full copy, but a commit waits for two instances only");
     }
     for node in &volume.nodes {
-        requester.run_command("create", *node, DatabaseNodeOperation::CreateVolume).await?;
+        requester.run_command("create", *node, NodeOperation::CreateVolume).await?;
     }
     run.run_child_job_or_decline(build_volume_set_job(name, Some(&volume))).await?;
     Ok(json!(volume.id))
 }
 
-async fn plan_new_volume_config(
-    requester: &VolumeRequester<'_>,
-) -> Result<DatabaseVolumeConfig, JobError> {
+async fn plan_new_volume_config(requester: &VolumeRequester<'_>) -> Result<VolumeConfig, JobError> {
     let run = requester.run;
     let state = run.state();
     check_volume_name(&state, run.params())?;
@@ -250,8 +244,8 @@ async fn plan_new_volume_config(
         )));
     }
     for node in &nodes {
-        let inspect = DatabaseNodeOperation::Inspect { ports: Vec::new() };
-        let found: DatabasePlacementNodeFacts = requester.query(*node, inspect).await?;
+        let inspect = NodeOperation::Inspect { ports: Vec::new() };
+        let found: PlacementFacts = requester.query(*node, inspect).await?;
         if found.free_bytes < size {
             let why = format!(
                 "`size` is {}, and the disk {} has {} free: lower it, or free some space",
@@ -262,8 +256,8 @@ async fn plan_new_volume_config(
             return Err(requester.decline(*node, why));
         }
     }
-    let ids = database_config::volumes(&state).into_values().map(|volume| volume.id + 1);
-    Ok(DatabaseVolumeConfig {
+    let ids = config::volumes(&state).into_values().map(|volume| volume.id + 1);
+    Ok(VolumeConfig {
         id: ids.max().unwrap_or(0),
         disk: requester.disk.to_owned(),
         size: format_size(size),
@@ -274,7 +268,7 @@ async fn plan_new_volume_config(
 }
 
 fn decline_if_volume_has_database(state: &State, name: &str) -> Result<(), JobError> {
-    let mut databases = database_config::databases(state).into_values();
+    let mut databases = config::databases(state).into_values();
     match databases.find(|database| database.config.volume == name) {
         Some(database) => Err(JobError::Declined(format!(
             "the database {} is on {name}: use db_stop and db_delete first",
@@ -294,10 +288,9 @@ async fn st_volume_delete(run: Run) -> Result<Value, JobError> {
         // Inspect every member, because a database may have created the volume's directory on nodes
         // that the volume's config does not list.
         for node in state.members.keys() {
-            let inspect = DatabaseNodeOperation::Inspect { ports: Vec::new() };
-            let found = requester.query::<DatabasePlacementNodeFacts>(*node, inspect).await;
-            let Ok(DatabasePlacementNodeFacts { entries: Some(entries), directory, .. }) = found
-            else {
+            let inspect = NodeOperation::Inspect { ports: Vec::new() };
+            let found = requester.query::<PlacementFacts>(*node, inspect).await;
+            let Ok(PlacementFacts { entries: Some(entries), directory, .. }) = found else {
                 continue;
             };
             if let Some(entry) = entries.first() {
@@ -312,7 +305,7 @@ async fn st_volume_delete(run: Run) -> Result<Value, JobError> {
     let nodes: Vec<u32> = run.memoize_across_reruns("nodes", with_directory).await?;
     run.run_child_job_or_decline(build_volume_set_job(&name, None)).await?;
     for node in &nodes {
-        requester.run_command("remove", *node, DatabaseNodeOperation::RemoveVolume).await?;
+        requester.run_command("remove", *node, NodeOperation::RemoveVolume).await?;
     }
     for node in volume.nodes.iter().filter(|node| !nodes.contains(node)) {
         run.warn(format!("{} is offline or lacks the directory", state.node_name(*node)));

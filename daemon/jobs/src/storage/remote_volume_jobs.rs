@@ -10,7 +10,7 @@ use tiebeam_core::config::tree::merge_patch;
 use tiebeam_core::job::declaration::{Declaration, Params, Redaction, no_locks};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{State, feature_level};
-use tiebeam_databases::database_config;
+use tiebeam_databases::config;
 use tiebeam_devices::config::check_name;
 use tiebeam_devices::firmware::image_store_protocol::RemoteVolumeConfig;
 use tiebeam_devices::registry::{DeviceRegistry, find_entry};
@@ -178,7 +178,7 @@ async fn remote_volume_state(run: Run) -> Result<Value, JobError> {
 async fn remote_volume_remove(run: Run) -> Result<Value, JobError> {
     let (name, _) = find_volume(&run.state(), run.params())?;
     run.last_change_revision(&path(&["databases"]));
-    for (database, resolved) in database_config::databases(&run.state()) {
+    for (database, resolved) in config::databases(&run.state()) {
         if resolved.config.archive.is_some_and(|archive| archive.volume == name) {
             run.remove_config(&path(&["databases", &database, "archive"]))?;
             run.warn(format!("{database} archives its WAL no more; remove its backup schedules"));

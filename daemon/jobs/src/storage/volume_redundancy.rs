@@ -11,7 +11,7 @@ use tiebeam_core::database_failover::SECTION;
 use tiebeam_core::feature_level;
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_databases::database_config::{self, INSTANCES_MAX, VOLUMES_SECTION};
+use tiebeam_databases::config::{self, INSTANCES_MAX, VOLUMES_SECTION};
 
 params! { struct Args<'a> {
     vname: Option<&'a str> = VNAME;
@@ -59,7 +59,7 @@ async fn change_redundancy(run: Run, sign: i64) -> Result<Value, JobError> {
     let state = run.state();
     let (name, volume) = data_volume_access::find_volume(&state, run.params(), FIELDS)?;
     let wanted = i64::from(volume.redundancy) + sign * args.delta;
-    let mut databases = database_config::databases(&state);
+    let mut databases = config::databases(&state);
     databases.retain(|_, database| database.config.volume == name);
     // Limit the redundancy to the number of nodes that can hold a copy. A database on this volume
     // may run on more nodes than the volume's config lists, so take the largest node count of the

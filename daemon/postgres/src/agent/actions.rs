@@ -15,7 +15,7 @@ use crate::wal_archiver::{self, WalSegmentArchiveAction};
 use crate::{crash_recovery, server_config, timeline_files};
 use std::time::{Duration, Instant};
 use tiebeam_core::database_failover::WalPosition;
-use tiebeam_databases::agent_protocol::PostgresAgentDesiredStateMessage;
+use tiebeam_databases::agent_protocol::DesiredState;
 use tiebeam_databases::agent_rules::observations_and_actions::{
     OldDataDirectoryPolicy, PostgresAgentAction, PostgresAgentObservation,
     PostgresReplicationSettings,
@@ -34,7 +34,7 @@ impl PostgresAgent {
     pub(super) fn perform_action(
         &mut self,
         action: &PostgresAgentAction,
-        input: &PostgresAgentDesiredStateMessage,
+        input: &DesiredState,
         pipes: &mut PostgresAgentStdioChannels,
     ) -> Result<(), String> {
         match action {
@@ -97,12 +97,7 @@ impl PostgresAgent {
         }
     }
 
-    fn promote(
-        &mut self,
-        from: u32,
-        epoch: u32,
-        input: &PostgresAgentDesiredStateMessage,
-    ) -> Result<(), String> {
+    fn promote(&mut self, from: u32, epoch: u32, input: &DesiredState) -> Result<(), String> {
         self.promoted = Some(Instant::now());
         timeline_files::reserve_timelines_below(&self.directory.data, from, epoch)?;
         if input.archive.is_some() && !self.has_requeued_wal {
@@ -118,7 +113,7 @@ impl PostgresAgent {
     /// the old ones again, and the restart stays pending.
     fn lower_limits(
         &mut self,
-        input: &PostgresAgentDesiredStateMessage,
+        input: &DesiredState,
         pipes: &mut PostgresAgentStdioChannels,
     ) -> Result<(), String> {
         self.stop_server(true, pipes)?;
@@ -135,7 +130,7 @@ impl PostgresAgent {
 
     fn rewind_to_primary(
         &mut self,
-        input: &PostgresAgentDesiredStateMessage,
+        input: &DesiredState,
         pipes: &mut PostgresAgentStdioChannels,
     ) -> Result<(), String> {
         let result = self.standby_resync_context(input).rewind(pipes);
@@ -150,7 +145,7 @@ impl PostgresAgent {
     fn start_server(
         &mut self,
         settings: &PostgresReplicationSettings,
-        input: &PostgresAgentDesiredStateMessage,
+        input: &DesiredState,
         pipes: &mut PostgresAgentStdioChannels,
     ) -> Result<(), String> {
         self.stop_server(false, pipes)?;
@@ -202,28 +197,21 @@ impl PostgresAgent {
         }
     }
 
-    fn standby_resync_context<'a>(
-        &'a self,
-        input: &'a PostgresAgentDesiredStateMessage,
-    ) -> StandbyResync<'a> {
+    fn standby_resync_context<'a>(&'a self, input: &'a DesiredState) -> StandbyResync<'a> {
         let tablespaces = &self.primary_check.tablespaces;
         StandbyResync { directory: &self.directory, programs: &self.programs, input, tablespaces }
     }
 
     pub(super) fn apply_replication_settings(
         &mut self,
-        input: &PostgresAgentDesiredStateMessage,
+        input: &DesiredState,
         settings: PostgresReplicationSettings,
     ) -> Result<(), String> {
         self.write_config(input, settings, WalSegmentArchiveAction::for_input(input))
     }
 
     /// Switches to the programs of another major version, after an upgrade or a restore.
-    fn select_major_version(
-        &mut self,
-        version: u32,
-        input: &PostgresAgentDesiredStateMessage,
-    ) -> Result<(), String> {
+    fn select_major_version(&mut self, version: u32, input: &DesiredState) -> Result<(), String> {
         if version != self.version {
             self.programs = PostgresBinDirectory::find(&input.settings, version)?;
             self.version = version;
@@ -236,7 +224,7 @@ impl PostgresAgent {
     /// For `db_stop`, this writes a final commit, so that the archive can be restored up to the
     /// time of the stop. For a switchover, it suspends archiving, so that a slow backup store
     /// causes no delay. The next primary archives the remaining WAL.
-    fn prepare_archiver_for_stop(&mut self, input: &PostgresAgentDesiredStateMessage) {
+    fn prepare_archiver_for_stop(&mut self, input: &DesiredState) {
         if !matches!(self.archive_mode, Some(WalSegmentArchiveAction::Send(..))) {
             return;
         }
@@ -251,7 +239,7 @@ impl PostgresAgent {
 
     fn write_config(
         &mut self,
-        input: &PostgresAgentDesiredStateMessage,
+        input: &DesiredState,
         settings: PostgresReplicationSettings,
         archive_mode: WalSegmentArchiveAction,
     ) -> Result<(), String> {
@@ -271,11 +259,7 @@ impl PostgresAgent {
         Ok(())
     }
 
-    fn start_checkpoint(
-        &mut self,
-        generation: u64,
-        input: &PostgresAgentDesiredStateMessage,
-    ) -> Result<(), String> {
+    fn start_checkpoint(&mut self, generation: u64, input: &DesiredState) -> Result<(), String> {
         self.cancel_checkpoint();
         let mut command = local_psql_command(&self.programs, &self.directory.sockets, input.port);
         let psql = command.args(["--command", "CHECKPOINT"]).spawn();
@@ -290,7 +274,7 @@ impl PostgresAgent {
     /// makes a standby record its final WAL position, which `pg_rewind` needs.
     fn checkpoint_before_stop(
         &mut self,
-        input: &PostgresAgentDesiredStateMessage,
+        input: &DesiredState,
         pipes: &mut PostgresAgentStdioChannels,
     ) {
         if self.unanswered_since.is_some() || self.start_checkpoint(0, input).is_err() {
@@ -319,7 +303,7 @@ impl PostgresAgent {
     fn rebuild_from_primary(
         &mut self,
         disposal: OldDataDirectoryPolicy,
-        input: &PostgresAgentDesiredStateMessage,
+        input: &DesiredState,
         pipes: &mut PostgresAgentStdioChannels,
     ) -> Result<(), String> {
         self.stop_server(false, pipes)?;

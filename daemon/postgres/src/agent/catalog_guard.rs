@@ -6,9 +6,9 @@ use crate::psql_session::{SQL_DATABASE, sql_literal};
 use crate::{superuser_role, tablespaces};
 use serde::Deserialize;
 use std::time::{Duration, Instant};
-use tiebeam_databases::agent_protocol::{CatalogFindings, PostgresAgentDesiredStateMessage};
+use tiebeam_databases::agent_protocol::{CatalogFindings, DesiredState};
 use tiebeam_databases::agent_rules::observations_and_actions::PostgresAgentObservation;
-use tiebeam_databases::database_config::SUPERUSER_ROLE;
+use tiebeam_databases::config::SUPERUSER_ROLE;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -75,11 +75,7 @@ fn catalog_query() -> String {
 
 impl PostgresAgent {
     /// A statement that fails here is tried again at the next check.
-    pub(super) fn guard_catalogs(
-        &mut self,
-        input: &PostgresAgentDesiredStateMessage,
-        seen: &PostgresAgentObservation,
-    ) {
+    pub(super) fn guard_catalogs(&mut self, input: &DesiredState, seen: &PostgresAgentObservation) {
         let Some(poll) = seen.last_poll_result() else { return };
         let is_recent = |(at, in_recovery): (Instant, bool)| {
             at.elapsed() < CHECK_INTERVAL && in_recovery == poll.in_recovery
@@ -98,7 +94,7 @@ impl PostgresAgent {
         }
     }
 
-    pub(super) fn repair_catalogs(&mut self, input: &PostgresAgentDesiredStateMessage) {
+    pub(super) fn repair_catalogs(&mut self, input: &DesiredState) {
         let row = self.execute_sql(&catalog_query()).unwrap_or_default();
         let Ok(catalogs) = serde_json::from_str::<Catalogs>(&row) else { return };
         self.catalogs.findings = catalogs.findings;

@@ -8,7 +8,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
-use tiebeam_databases::agent_protocol::{HandEdits, PostgresAgentDesiredStateMessage};
+use tiebeam_databases::agent_protocol::{DesiredState, HandEdits};
 use tiebeam_databases::agent_rules::observations_and_actions::PostgresAgentObservation;
 use tiebeam_databases::server_parameters::is_reserved_parameter;
 
@@ -71,7 +71,7 @@ fn remove_reserved_parameters(text: &str) -> Filtered {
 
 impl PostgresAgent {
     /// Repairs the server's parameters if a file has changed, and returns whether one had.
-    pub(super) fn guard_files(&mut self, input: &PostgresAgentDesiredStateMessage) -> bool {
+    pub(super) fn guard_files(&mut self, input: &DesiredState) -> bool {
         let may_repair = !input.spec.failover.held && self.disk.failure().is_none();
         may_repair
             && self.server.running_pid().is_some()
@@ -103,7 +103,7 @@ impl PostgresAgent {
         true
     }
 
-    fn guard_own_config(&mut self, input: &PostgresAgentDesiredStateMessage) -> bool {
+    fn guard_own_config(&mut self, input: &DesiredState) -> bool {
         let written = self.files.written;
         if written.is_none() || written == stamp(&server_config::config_file(&self.directory)) {
             return false;
@@ -125,7 +125,7 @@ impl PostgresAgent {
     /// Lets the superuser in again, if edited access rules may keep the agent or a standby out.
     pub(super) fn guard_access_rules(
         &mut self,
-        input: &PostgresAgentDesiredStateMessage,
+        input: &DesiredState,
         seen: &PostgresAgentObservation,
     ) {
         let is_recent = |at: Instant| at.elapsed() < ACCESS_CHECK_INTERVAL;

@@ -27,7 +27,7 @@ use std::path::PathBuf;
 use std::process::Child;
 use std::time::{Duration, Instant};
 use tiebeam_databases::agent_protocol::{
-    PostgresAgentDesiredStateMessage, PostgresInstanceRole, PostgresInstanceStatus,
+    DesiredState, PostgresInstanceRole, PostgresInstanceStatus,
 };
 use tiebeam_databases::agent_rules::observations_and_actions::{
     PostgresAgentAction, PostgresAgentObservation, PostgresReplicationSettings,
@@ -142,7 +142,7 @@ pub(crate) fn run_agent() -> Result<(), String> {
 }
 
 impl PostgresAgent {
-    fn open(input: &PostgresAgentDesiredStateMessage) -> Result<PostgresAgent, String> {
+    fn open(input: &DesiredState) -> Result<PostgresAgent, String> {
         let user = database_os_user::database_user(&input.settings)?;
         database_os_user::become_user(&user)?;
         let programs = PostgresBinDirectory::find(&input.settings, input.version)?;
@@ -259,11 +259,7 @@ impl PostgresAgent {
 
     /// Rewrites the server's configuration after changes that do not affect its role, such as new
     /// parameters or a new address of the primary.
-    fn refresh_config(
-        &mut self,
-        input: &PostgresAgentDesiredStateMessage,
-        seen: &PostgresAgentObservation,
-    ) {
+    fn refresh_config(&mut self, input: &DesiredState, seen: &PostgresAgentObservation) {
         let Some(poll) = seen.last_poll_result() else { return };
         let is_disconnected = poll.in_recovery && !poll.is_streaming;
         let is_outdated = self.written_revision != Some(input.spec.revision)
@@ -275,11 +271,7 @@ impl PostgresAgent {
     }
 
     /// Repairs what a superuser has changed in a running server.
-    fn guard_server(
-        &mut self,
-        input: &PostgresAgentDesiredStateMessage,
-        seen: &PostgresAgentObservation,
-    ) {
+    fn guard_server(&mut self, input: &DesiredState, seen: &PostgresAgentObservation) {
         if seen.is_stopped() || seen.has_disk_failed || input.spec.failover.held {
             return;
         }
@@ -321,11 +313,7 @@ impl PostgresAgent {
         Ok(())
     }
 
-    fn observe(
-        &mut self,
-        input: &PostgresAgentDesiredStateMessage,
-        received: Instant,
-    ) -> PostgresAgentObservation {
+    fn observe(&mut self, input: &DesiredState, received: Instant) -> PostgresAgentObservation {
         let checkpoint = self.poll_checkpoint();
         let server = self.poll_server(input);
         let now_ms = self.ms_since_start(Instant::now());
@@ -384,7 +372,7 @@ impl PostgresAgent {
 
     fn status(
         &mut self,
-        input: &PostgresAgentDesiredStateMessage,
+        input: &DesiredState,
         seen: &PostgresAgentObservation,
     ) -> PostgresInstanceStatus {
         let status = self.rules.status(&input.spec, seen);

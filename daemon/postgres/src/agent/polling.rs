@@ -4,7 +4,7 @@ use super::PostgresAgent;
 use crate::psql_session::{PsqlQueryError, PsqlSession, PsqlSessionKind, SQL_DATABASE};
 use crate::{server_log, superuser_role, timeline_files};
 use std::time::{Duration, Instant};
-use tiebeam_databases::agent_protocol::PostgresAgentDesiredStateMessage;
+use tiebeam_databases::agent_protocol::DesiredState;
 use tiebeam_databases::agent_rules::observations_and_actions::PostgresServerState;
 
 /// The SQL database for the time in which [`SQL_DATABASE`] takes no session. The agent leaves it
@@ -56,10 +56,7 @@ impl Login {
 }
 
 impl PostgresAgent {
-    pub(super) fn poll_server(
-        &mut self,
-        input: &PostgresAgentDesiredStateMessage,
-    ) -> PostgresServerState {
+    pub(super) fn poll_server(&mut self, input: &DesiredState) -> PostgresServerState {
         if self.server.running_pid().is_none() {
             self.close_sessions();
             return PostgresServerState::Stopped;

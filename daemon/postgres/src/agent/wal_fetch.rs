@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::Child;
 use std::time::{Duration, Instant};
 use tiebeam_core::database_failover::WalPosition;
-use tiebeam_databases::agent_protocol::PostgresAgentDesiredStateMessage;
+use tiebeam_databases::agent_protocol::DesiredState;
 use tiebeam_databases::wal_archive_state::{SEGMENT_BYTES, WalSegment};
 
 /// The number of segments that may wait for their replay.
@@ -45,7 +45,7 @@ impl WalFetch {
         &mut self,
         replayed: Option<WalPosition>,
         directory: &PostgresInstanceDirectory,
-        input: &PostgresAgentDesiredStateMessage,
+        input: &DesiredState,
     ) {
         let Some(replayed) = replayed else { return *self = WalFetch::default() };
         if let Some(download) = &mut self.download {
@@ -70,7 +70,7 @@ impl WalFetch {
 fn start_download(
     segment: WalSegment,
     directory: &PostgresInstanceDirectory,
-    input: &PostgresAgentDesiredStateMessage,
+    input: &DesiredState,
 ) -> Option<Download> {
     let (archive, store) = input.archive.as_ref()?;
     let pgbackrest = PgBackRestRunner::new_in(&directory.root, &input.settings, store).ok()?;

@@ -10,7 +10,7 @@ use crate::{server_log, superuser_role, warn};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::process::Command;
-use tiebeam_databases::database_config::OWNER_ROLE;
+use tiebeam_databases::config::OWNER_ROLE;
 
 /// The SQL databases in which a session is tried. Single-user mode may enter `template0`.
 const SESSION_DATABASES: [&str; 3] = ["postgres", "template1", "template0"];

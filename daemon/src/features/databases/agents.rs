@@ -18,9 +18,9 @@ use tiebeam_core::State;
 use tiebeam_core::database_failover::SECTION;
 use tiebeam_core::node_audit_events::NodeObservedClusterEvent;
 use tiebeam_databases::agent_protocol::{
-    PostgresAgentDesiredStateMessage, PostgresInstanceSpec, PostgresInstanceStatus, Repair,
+    DesiredState, PostgresInstanceSpec, PostgresInstanceStatus, Repair,
 };
-use tiebeam_databases::database_config::{self, DatabasePasswords, ResolvedDatabase};
+use tiebeam_databases::config::{self, Passwords, ResolvedDatabase};
 use tiebeam_proto::time::Time;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::watch;
@@ -33,8 +33,7 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// Starts an agent for each database instance that the replicated state assigns to this node, and
 /// keeps the agents' input up to date. Runs until the node stops.
 pub async fn run_database_agents(engine: Arc<Engine>) {
-    let mut agents: BTreeMap<String, watch::Sender<PostgresAgentDesiredStateMessage>> =
-        BTreeMap::new();
+    let mut agents: BTreeMap<String, watch::Sender<DesiredState>> = BTreeMap::new();
     while !engine.stop.is_cancelled() {
         let state = engine.applied.state();
         // Send nothing while this node still replays its log. An agent could otherwise get a
@@ -72,21 +71,18 @@ pub async fn wait_for_database_change(engine: &Engine, known: &State) {
 }
 
 /// The input for each of this node's agents, by the database's id.
-fn build_agent_inputs(
-    engine: &Engine,
-    state: &State,
-) -> BTreeMap<String, PostgresAgentDesiredStateMessage> {
+fn build_agent_inputs(engine: &Engine, state: &State) -> BTreeMap<String, DesiredState> {
     let input = |database: ResolvedDatabase| {
         Some((database.config.id.clone(), build_agent_input(engine, state, &database)?))
     };
-    database_config::databases(state).into_values().filter_map(input).collect()
+    config::databases(state).into_values().filter_map(input).collect()
 }
 
 fn build_agent_input(
     engine: &Engine,
     state: &State,
     database: &ResolvedDatabase,
-) -> Option<PostgresAgentDesiredStateMessage> {
+) -> Option<DesiredState> {
     let node = engine.identity.node_id;
     let raft_id = state.members.get(&node)?.raft_id;
     let has_master = engine.cluster.online_leader().is_some();
@@ -95,12 +91,11 @@ fn build_agent_input(
     // `db_failover`, and its passwords may be lost. Its agent processes need no passwords during
     // that time, so empty ones are used.
     let passwords = child_process::decrypt_database_passwords(engine, state, &database.name);
-    let passwords =
-        passwords.or(database.is_held_after_recovery().then(DatabasePasswords::default))?;
+    let passwords = passwords.or(database.is_held_after_recovery().then(Passwords::default))?;
     let settings = engine.settings.load();
     let listen = settings.listen.ip();
-    let host = |node| Some((node, database_config::node_host(state, node)?));
-    Some(PostgresAgentDesiredStateMessage {
+    let host = |node| Some((node, config::node_host(state, node)?));
+    Some(DesiredState {
         spec,
         settings: settings.databases.clone(),
         disk: database.volume.disk.clone(),
@@ -123,7 +118,7 @@ fn build_agent_input(
 async fn keep_agent_running(
     engine: Arc<Engine>,
     id: String,
-    mut inputs: watch::Receiver<PostgresAgentDesiredStateMessage>,
+    mut inputs: watch::Receiver<DesiredState>,
 ) {
     while let Err(error) = run_agent_process(&engine, &id, &mut inputs).await {
         tracing::warn!(database = id, %error, "a database's agent has ended, and is started again");
@@ -140,7 +135,7 @@ async fn keep_agent_running(
 /// Puts an agent's repair into the history, as the event `database_repaired`.
 fn record_repair(engine: &Engine, id: &str, repair: &Repair) {
     let state = engine.applied.state();
-    let mut databases = database_config::databases(&state).into_values();
+    let mut databases = config::databases(&state).into_values();
     let Some(ResolvedDatabase { name, .. }) = databases.find(|one| one.config.id == id) else {
         return;
     };
@@ -162,7 +157,7 @@ fn record_repair(engine: &Engine, id: &str, repair: &Repair) {
 async fn run_agent_process(
     engine: &Engine,
     id: &str,
-    inputs: &mut watch::Receiver<PostgresAgentDesiredStateMessage>,
+    inputs: &mut watch::Receiver<DesiredState>,
 ) -> io::Result<()> {
     let program = engine.host.daemon_binary_path();
     let mut child =
@@ -172,7 +167,7 @@ async fn run_agent_process(
     let recorded_us = AtomicI64::new(0);
     let write = async {
         loop {
-            let input = PostgresAgentDesiredStateMessage {
+            let input = DesiredState {
                 recorded_repair_us: recorded_us.load(Ordering::Relaxed),
                 ..inputs.borrow_and_update().clone()
             };

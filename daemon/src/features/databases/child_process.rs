@@ -10,8 +10,8 @@ use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::database_failover::SECTION;
 use tiebeam_databases::backup_upgrade_node_requests::BackupRepositoryConnection;
-use tiebeam_databases::database_config::{ADMIN_PASSWORD_KEY, DatabasePasswords, PASSWORDS_KEY};
-use tiebeam_databases::database_node_requests::{DatabaseNodeRequest, DatabaseNodeSettings};
+use tiebeam_databases::config::{ADMIN_PASSWORD_KEY, PASSWORDS_KEY, Passwords};
+use tiebeam_databases::node_requests::{DatabaseNodeSettings, NodeRequest};
 use tiebeam_devices::firmware::image_store_protocol::region_in_url;
 use tiebeamd_postgres::{PostgresHelperProcessRequest, REQUEST, SUBCOMMAND};
 use tokio::io::AsyncWriteExt;
@@ -33,14 +33,10 @@ pub fn postgres_helper_command(program: &Path, mode: &str) -> Command {
 
 /// Decrypts a database's passwords. Returns `None` if it has none, or if this node has not fetched
 /// the cluster key yet.
-pub fn decrypt_database_passwords(
-    engine: &Engine,
-    state: &State,
-    name: &str,
-) -> Option<DatabasePasswords> {
-    let first: DatabasePasswords = decrypt_secret(engine, state, &[SECTION, name, PASSWORDS_KEY])?;
+pub fn decrypt_database_passwords(engine: &Engine, state: &State, name: &str) -> Option<Passwords> {
+    let first: Passwords = decrypt_secret(engine, state, &[SECTION, name, PASSWORDS_KEY])?;
     let changed = decrypt_secret(engine, state, &[SECTION, name, ADMIN_PASSWORD_KEY]);
-    Some(DatabasePasswords { admin: changed.or(first.admin), ..first })
+    Some(Passwords { admin: changed.or(first.admin), ..first })
 }
 
 /// Returns the backup location of the remote volume `name`, with its decrypted access keys. If the
@@ -79,7 +75,7 @@ pub fn backup_store_with_keys(
 pub fn encode_volume_request(
     settings: &DatabaseNodeSettings,
     listen: IpAddr,
-    request: DatabaseNodeRequest,
+    request: NodeRequest,
     store: Option<BackupRepositoryConnection>,
 ) -> zeroize::Zeroizing<Vec<u8>> {
     let input = PostgresHelperProcessRequest { settings: settings.clone(), listen, request, store };

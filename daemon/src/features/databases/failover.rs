@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::database_failover::DatabaseFailoverStepProposal;
 use tiebeam_core::raft_proposal::Body;
-use tiebeam_databases::database_config::{self, ResolvedDatabase};
+use tiebeam_databases::config::{self, ResolvedDatabase};
 use tiebeam_databases::failover_controller::DatabaseFailoverController;
 use tiebeam_databases::wal_archive_state::WalArchiveConfig;
 use tokio_util::task::AbortOnDropHandle;
@@ -60,7 +60,7 @@ async fn run_failover_for_term(engine: &Arc<Engine>) {
             return;
         }
         collected.mark_unchanged();
-        let databases = database_config::databases(&state);
+        let databases = config::databases(&state);
         let nodes = Vec::from_iter(databases.values().flat_map(|one| one.agent_nodes()));
         polls.retain(|node, _| nodes.contains(node));
         for node in nodes {

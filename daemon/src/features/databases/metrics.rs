@@ -4,15 +4,15 @@
 use crate::engine::Engine;
 use crate::engine::gauges::Gauges;
 use tiebeam_databases::agent_protocol::PostgresInstanceRole;
-use tiebeam_databases::database_config::{self, ResolvedDatabase};
-use tiebeam_databases::database_health::{DatabaseHealthView, DatabaseRunState};
+use tiebeam_databases::config::{self, ResolvedDatabase};
+use tiebeam_databases::health::{Health, RunState};
 
 /// A gauge's name and help text, and its value if it is known.
 type GaugeSample = (&'static str, &'static str, Option<u64>);
 
 pub(super) fn add_database_gauges(engine: &Engine, gauges: &mut Gauges) {
     let state = engine.applied.state();
-    for (name, database) in database_config::databases(&state) {
+    for (name, database) in config::databases(&state) {
         let mut samples = Vec::new();
         if database.instance_nodes().contains(&engine.identity.node_id) {
             samples.extend(local_instance_gauges(engine, &database));
@@ -59,11 +59,11 @@ fn local_instance_gauges(engine: &Engine, database: &ResolvedDatabase) -> [Gauge
     ]
 }
 
-fn database_health_gauges(health: &DatabaseHealthView) -> [GaugeSample; 5] {
+fn database_health_gauges(health: &Health) -> [GaugeSample; 5] {
     let config = &health.database.config;
     let has_standbys = config.active.len() + config.vacancies > 1;
     let wants_failover = config.running && has_standbys && health.database.is_synchronous();
-    let is_writable = health.run_state() == DatabaseRunState::Running;
+    let is_writable = health.run_state() == RunState::Running;
     let is_unarchived = config.running && health.wal_archiving_problem().is_some();
     [
         ("archive_failing", "Whether it has backups, and its WAL is not archived", is_unarchived),

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_databases::database_config::{self, directories_lock_path};
-use tiebeam_databases::database_node_requests::DatabaseNodeSettings;
+use tiebeam_databases::config::{self, directories_lock_path};
+use tiebeam_databases::node_requests::DatabaseNodeSettings;
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -15,7 +15,7 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 /// collects the statuses of all instances.
 pub(super) fn cluster_problems(engine: &Engine, state: &State) -> Vec<String> {
     let mut problems = Vec::new();
-    for (name, database) in database_config::databases(state) {
+    for (name, database) in config::databases(state) {
         let lock = PathLock::write(directories_lock_path(&name));
         let is_being_created_or_deleted = state.locks_held.conflicts_with_any(&[lock]);
         if !is_being_created_or_deleted {
@@ -56,14 +56,14 @@ pub async fn scan_volume_directories(engine: Arc<Engine>) {
 
 fn find_orphaned_directories(engine: &Engine, settings: &DatabaseNodeSettings) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for (name, volume) in database_config::volumes(&engine.applied.state()) {
+    for (name, volume) in config::volumes(&engine.applied.state()) {
         let Some(disk) = settings.disks.get(&volume.disk) else { continue };
         let entries = std::fs::read_dir(disk.join(name)).into_iter().flatten().flatten();
         found.extend(entries.map(|entry| entry.path()));
     }
     // Read the replicated state after listing the directories. A database is added to the state
     // before its directories are created, so a new directory is never reported as unknown.
-    let databases = database_config::databases(&engine.applied.state()).into_values();
+    let databases = config::databases(&engine.applied.state()).into_values();
     let own = databases.filter(|one| one.agent_nodes().contains(&engine.identity.node_id));
     let known = Vec::from_iter(own.map(|database| database.directory_name()));
     found.retain(|path| !path.ends_with("lost+found") && !known.iter().any(|k| path.ends_with(k)));

@@ -10,14 +10,14 @@ use std::time::Duration;
 use tiebeam_databases::backup_upgrade_node_requests::{
     BackupRepositoryConnection, DatabaseBackupStoreOperation, DatabaseRestoreOptions,
 };
-use tiebeam_databases::database_node_requests::{DatabaseNodeOperation, DatabaseNodeRequest};
+use tiebeam_databases::node_requests::{NodeOperation, NodeRequest};
 use tiebeamd_host::SpawnSpec;
 use zeroize::Zeroizing;
 
 pub async fn send_volume_query_to_node(
     engine: &Arc<Engine>,
     node: u32,
-    request: DatabaseNodeRequest,
+    request: NodeRequest,
 ) -> Result<Value, String> {
     let timeout = Duration::from_secs(request.operation.timeout_s()) + RESPONSE_TIMEOUT;
     engine.request(node, request, timeout).await.map_err(|error| match error {
@@ -31,10 +31,7 @@ pub async fn send_volume_query_to_node(
 /// # Errors
 /// The request failed, or it is not read-only. A request that changes something must run as a job
 /// command, which is recorded in the raft log.
-async fn run_local_volume_query(
-    engine: &Engine,
-    request: DatabaseNodeRequest,
-) -> Result<Value, String> {
+async fn run_local_volume_query(engine: &Engine, request: NodeRequest) -> Result<Value, String> {
     if !request.operation.is_query() {
         return Err("this request must be a command".to_owned());
     }
@@ -56,9 +53,9 @@ async fn run_local_volume_query(
 
 fn backup_store_for_request(
     engine: &Engine,
-    request: &DatabaseNodeRequest,
+    request: &NodeRequest,
 ) -> Option<BackupRepositoryConnection> {
-    let DatabaseNodeOperation::Store { remote_volume, .. } = &request.operation else {
+    let NodeOperation::Store { remote_volume, .. } = &request.operation else {
         return None;
     };
     child_process::backup_store_with_keys(engine, &engine.applied.state(), remote_volume)
@@ -66,7 +63,7 @@ fn backup_store_for_request(
 
 fn encode_volume_request_stdin(
     engine: &Engine,
-    request: DatabaseNodeRequest,
+    request: NodeRequest,
     store: Option<BackupRepositoryConnection>,
 ) -> Zeroizing<Vec<u8>> {
     let settings = engine.settings.load();
@@ -75,14 +72,10 @@ fn encode_volume_request_stdin(
 
 /// Fills in `spec` so that the command runs `tiebeamd postgres` with the volume request on standard
 /// input.
-pub fn prepare_volume_command(
-    engine: &Engine,
-    mut request: DatabaseNodeRequest,
-    spec: &mut SpawnSpec,
-) {
+pub fn prepare_volume_command(engine: &Engine, mut request: NodeRequest, spec: &mut SpawnSpec) {
     let password = match &mut request.operation {
-        DatabaseNodeOperation::CreateInstance(options)
-        | DatabaseNodeOperation::Store {
+        NodeOperation::CreateInstance(options)
+        | NodeOperation::Store {
             operation:
                 DatabaseBackupStoreOperation::Restore(DatabaseRestoreOptions { seed: options, .. }),
             ..
@@ -93,7 +86,7 @@ pub fn prepare_volume_command(
             options.admin_password = options.admin_password.clone().or_else(|| stored()?.admin);
             options.admin_password.clone()
         }
-        DatabaseNodeOperation::SetAdminPassword(change) => Some(change.password.clone()),
+        NodeOperation::SetAdminPassword(change) => Some(change.password.clone()),
         _ => None,
     };
     let store = backup_store_for_request(engine, &request);
@@ -106,7 +99,7 @@ pub fn prepare_volume_command(
     spec.stdin = encode_volume_request_stdin(engine, request, store);
 }
 
-impl PeerRequest for DatabaseNodeRequest {
+impl PeerRequest for NodeRequest {
     const ROUTE: Route = Route::post("volume-query").master_only();
     type Response = Result<Value, String>;
 

@@ -18,7 +18,7 @@ pub use load::SettingsError;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
-use tiebeam_databases::database_node_requests::DatabaseNodeSettings;
+use tiebeam_databases::node_requests::DatabaseNodeSettings;
 
 /// The file's name below the data folder.
 pub const FILE: &str = "tiebeamd.yaml";

@@ -9,9 +9,7 @@ use crate::local::settings::NodeSettings;
 use serde_json::json;
 use std::fs;
 use std::path::Path;
-use tiebeam_databases::database_node_requests::{
-    DatabaseNodeOperation, DatabaseNodeRequest, DatabaseNodeSettings,
-};
+use tiebeam_databases::node_requests::{DatabaseNodeSettings, NodeOperation, NodeRequest};
 
 /// The environment variable that gives the `--exec` command the database's connection URI,
 /// including the password.
@@ -101,9 +99,8 @@ pub async fn stop_instances(cluster: &Path, id: u32, data: &Path) {
     settings.databases.disks.insert(DISK.to_owned(), disk.clone());
     for volume in entries(&disk) {
         for instance in entries(&volume.path()).filter(|e| e.path().join("agent.lock").exists()) {
-            let operation = DatabaseNodeOperation::StopInstance { directory: name_of(&instance) };
-            let request =
-                DatabaseNodeRequest { disk: DISK.into(), volume: name_of(&volume), operation };
+            let operation = NodeOperation::StopInstance { directory: name_of(&instance) };
+            let request = NodeRequest { disk: DISK.into(), volume: name_of(&volume), operation };
             let timeout_s = request.operation.timeout_s();
             let listen = settings.listen.ip();
             let input =

@@ -215,10 +215,10 @@ stub! {
 
 stub! {
     StubDatabases for Databases;
-    fn health(&self, name: String) -> StubFuture<Option<DatabaseHealthView>> {
+    fn health(&self, name: String) -> StubFuture<Option<Health>> {
         Box::pin(async { None })
     }
-    fn query_volume_on_node(&self, node: u32, request: DatabaseNodeRequest)
+    fn query_volume_on_node(&self, node: u32, request: NodeRequest)
         -> StubFuture<Result<Value, String>>
     {
         Box::pin(async { Err(not_provided_error("query_volume_on_node").to_string()) })

@@ -10,7 +10,7 @@ use tiebeam_core::State;
 use tiebeam_core::database_failover::{DatabaseFailoverState, FailoverElectionQuorum, SECTION};
 
 pub const VOLUMES_SECTION: &str = "volumes";
-/// The key below a database's entry that holds its sealed [`DatabasePasswords`].
+/// The key below a database's entry that holds its sealed [`Passwords`].
 pub const PASSWORDS_KEY: &str = "passwords";
 /// The key of the sealed password that `db_configure` gave to [`OWNER_ROLE`].
 pub const ADMIN_PASSWORD_KEY: &str = "admin_password";
@@ -23,7 +23,7 @@ pub const SUPERUSER_ROLE: &str = "tiebeam";
 
 /// A volume: a directory of this name on one disk of each of its nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DatabaseVolumeConfig {
+pub struct VolumeConfig {
     pub id: u32,
     /// The name of the disk that holds the volume. Each node maps this name to a directory in its
     /// setting `databases.disks`.
@@ -132,7 +132,7 @@ impl DatabaseConfig {
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct DatabasePasswords {
+pub struct Passwords {
     /// The initial password of [`OWNER_ROLE`]. A password stored under `ADMIN_PASSWORD_KEY`
     /// overrides it. `None` if the cluster was restored from a backup without the keys that decrypt
     /// the password.
@@ -147,7 +147,7 @@ pub struct ResolvedDatabase {
     pub config: DatabaseConfig,
     /// The revision of the last change to `config`.
     pub revision: u64,
-    pub volume: DatabaseVolumeConfig,
+    pub volume: VolumeConfig,
     /// `None` until `db_create` has created the first data directory.
     pub failover: Option<DatabaseFailoverState>,
     /// Whether the remote volume of `config.archive` no longer exists.
@@ -165,7 +165,7 @@ fn section_entry<T: DeserializeOwned>(state: &State, section: &str, name: &str) 
 }
 
 /// All volumes, by name.
-pub fn volumes(state: &State) -> BTreeMap<String, DatabaseVolumeConfig> {
+pub fn volumes(state: &State) -> BTreeMap<String, VolumeConfig> {
     let named = |name: String| Some((name.clone(), section_entry(state, VOLUMES_SECTION, &name)?));
     section_entry_names(state, VOLUMES_SECTION).into_iter().filter_map(named).collect()
 }

@@ -2,13 +2,13 @@
 
 use crate::agent_protocol::{CatalogFindings, PostgresInstanceRole, PostgresInstanceStatus};
 use crate::agent_rules::{FREE_BYTES_MIN, replay};
-use crate::database_config::{OWNER_ROLE, node_host};
-use crate::database_health::{DatabaseHealthView, DatabaseRunState};
+use crate::config::{OWNER_ROLE, node_host};
+use crate::health::{Health, RunState};
 use crate::size_units::format_size;
 use tiebeam_core::State;
 use tiebeam_core::database_failover::{DatabaseFailoverState, FailoverElectionQuorum};
 
-impl DatabaseHealthView {
+impl Health {
     /// Describes the condition of the instance on each of these nodes for an error message, such as
     /// `n11 is offline`.
     pub fn describe_instances(&self, cluster: &State, nodes: &[u32]) -> String {
@@ -71,9 +71,9 @@ impl DatabaseHealthView {
                  then run db_failover db_name: {name}{}",
                 self.restore_hint()
             ));
-        } else if self.run_state() == DatabaseRunState::Startup {
+        } else if self.run_state() == RunState::Startup {
             problems.push(self.describe_outage(cluster, state));
-        } else if self.run_state() == DatabaseRunState::Running {
+        } else if self.run_state() == RunState::Running {
             problems.extend(self.describe_lost_standbys(cluster, state));
             problems.extend(self.describe_unprotected_commits());
             problems.extend(self.wal_archiving_problem());

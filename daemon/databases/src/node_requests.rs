@@ -3,7 +3,7 @@
 use crate::backup_upgrade_node_requests::{
     DatabaseBackupStoreOperation, LocalPostgresInstanceRef, PgUpgradeOptions,
 };
-use crate::database_config::ResolvedDatabase;
+use crate::config::ResolvedDatabase;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -37,16 +37,16 @@ impl Default for DatabaseNodeSettings {
 
 /// A request about one volume on one node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct DatabaseNodeRequest {
+pub struct NodeRequest {
     pub disk: String,
     pub volume: String,
-    pub operation: DatabaseNodeOperation,
+    pub operation: NodeOperation,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum DatabaseNodeOperation {
-    /// Changes nothing, and prints a [`DatabasePlacementNodeFacts`].
+pub enum NodeOperation {
+    /// Changes nothing, and prints a [`PlacementFacts`].
     Inspect {
         ports: Vec<u16>,
     },
@@ -65,8 +65,8 @@ pub enum DatabaseNodeOperation {
     CreateVolume,
     /// Removes the volume's directory if it is empty.
     RemoveVolume,
-    CreateInstance(NewPostgresDataDirOptions),
-    SetAdminPassword(DatabaseOwnerPasswordChange),
+    CreateInstance(InitOptions),
+    SetAdminPassword(PasswordChange),
     /// Stops the instance in this directory of the volume.
     StopInstance {
         directory: String,
@@ -94,11 +94,11 @@ pub enum DatabaseNodeOperation {
     Upgrade(PgUpgradeOptions),
 }
 
-impl DatabaseNodeOperation {
+impl NodeOperation {
     /// Whether the operation only reads, so that a job may run it without first recording it in the
     /// raft log.
     pub fn is_query(&self) -> bool {
-        use DatabaseNodeOperation::{
+        use NodeOperation::{
             BackupProgress, CheckParameters, CheckStart, CheckUpgrade, Inspect, Store,
         };
         matches!(
@@ -115,9 +115,9 @@ impl DatabaseNodeOperation {
     /// The time that the operation may take, in seconds.
     pub fn timeout_s(&self) -> u64 {
         match self {
-            DatabaseNodeOperation::CheckUpgrade(_) => 300,
-            DatabaseNodeOperation::Store { .. } if self.is_query() => 55,
-            DatabaseNodeOperation::Store { .. } | DatabaseNodeOperation::Upgrade(_) => 7 * 86_400,
+            NodeOperation::CheckUpgrade(_) => 300,
+            NodeOperation::Store { .. } if self.is_query() => 55,
+            NodeOperation::Store { .. } | NodeOperation::Upgrade(_) => 7 * 86_400,
             _ if self.is_query() => 30,
             _ => 3_600,
         }
@@ -126,7 +126,7 @@ impl DatabaseNodeOperation {
 
 /// The options for creating a new data directory.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub struct NewPostgresDataDirOptions {
+pub struct InitOptions {
     pub directory: String,
     /// The id of the creating job, which names the new data directory until the agent moves it.
     pub job: String,
@@ -139,11 +139,11 @@ pub struct NewPostgresDataDirOptions {
     pub locale: Option<String>,
 }
 
-impl NewPostgresDataDirOptions {
+impl InitOptions {
     /// The options for a replacement data directory of an existing database. The stored admin
     /// password is reused.
     pub fn for_database(database: &ResolvedDatabase, job: String, version: u32) -> Self {
-        NewPostgresDataDirOptions {
+        InitOptions {
             directory: database.directory_name(),
             job,
             version,
@@ -155,36 +155,32 @@ impl NewPostgresDataDirOptions {
     }
 }
 
-impl std::fmt::Debug for NewPostgresDataDirOptions {
+impl std::fmt::Debug for InitOptions {
     /// Leaves out the password.
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("NewPostgresDataDirOptions")
-            .field("job", &self.job)
-            .finish_non_exhaustive()
+        out.debug_struct("InitOptions").field("job", &self.job).finish_non_exhaustive()
     }
 }
 
 /// A new password for the owner's role, on the running primary that has this port.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub struct DatabaseOwnerPasswordChange {
+pub struct PasswordChange {
     pub version: u32,
     pub port: u16,
     pub password: String,
 }
 
-impl std::fmt::Debug for DatabaseOwnerPasswordChange {
+impl std::fmt::Debug for PasswordChange {
     /// Leaves out the password.
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        out.debug_struct("DatabaseOwnerPasswordChange")
-            .field("port", &self.port)
-            .finish_non_exhaustive()
+        out.debug_struct("PasswordChange").field("port", &self.port).finish_non_exhaustive()
     }
 }
 
 /// The facts that decide whether a node can take a volume or an instance.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct DatabasePlacementNodeFacts {
+pub struct PlacementFacts {
     /// The installed major versions of PostgreSQL.
     pub versions: Vec<u32>,
     /// The path of the volume's directory.

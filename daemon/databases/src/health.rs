@@ -4,14 +4,14 @@ use crate::agent_protocol::{
     ObservedPostgresInstance, ObservedPostgresInstances, PostgresInstanceRole,
     PostgresInstanceStatus,
 };
-use crate::database_config::ResolvedDatabase;
+use crate::config::ResolvedDatabase;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
 /// The run state of a database. The names are those of the legacy ConfD API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum DatabaseRunState {
+pub enum RunState {
     /// The database takes writes.
     Running,
     Startup,
@@ -22,14 +22,14 @@ pub enum DatabaseRunState {
 
 /// A database together with the master's knowledge of its instances.
 #[derive(Clone, Debug)]
-pub struct DatabaseHealthView {
+pub struct Health {
     pub database: ResolvedDatabase,
     pub instances: ObservedPostgresInstances,
     /// The reserve and suspended nodes that run no instance.
     pub spares: ObservedPostgresInstances,
 }
 
-impl DatabaseHealthView {
+impl Health {
     fn observed_instance(&self, node: u32) -> Option<&ObservedPostgresInstance> {
         self.instances.get(&node).or(self.spares.get(&node))
     }
@@ -111,8 +111,8 @@ impl DatabaseHealthView {
         })
     }
 
-    pub fn run_state(&self) -> DatabaseRunState {
-        let Some(state) = &self.database.failover else { return DatabaseRunState::Setup };
+    pub fn run_state(&self) -> RunState {
+        let Some(state) = &self.database.failover else { return RunState::Setup };
         if !self.database.config.running {
             // The database counts as stopped only once its most recent primary, or all of that
             // primary's synchronous standbys, have reported that they stopped. A primary that is
@@ -120,7 +120,7 @@ impl DatabaseHealthView {
             // without a synchronous standby.
             let is_stopped =
                 !state.held && state.has_enough_election_reports(|node| self.has_stopped(node));
-            return if is_stopped { DatabaseRunState::Setup } else { DatabaseRunState::Shutdown };
+            return if is_stopped { RunState::Setup } else { RunState::Shutdown };
         }
         // PostgreSQL keeps running when its node's daemon is down. A standby that still streams
         // then shows that the primary is alive.
@@ -128,9 +128,9 @@ impl DatabaseHealthView {
             && self.instances.keys().any(|node| self.role(*node) == PostgresInstanceRole::Standby);
         let is_open = self.primary().is_some_and(|(_, status)| status.is_open);
         if state.writable && (is_open || runs_without_daemon) {
-            return DatabaseRunState::Running;
+            return RunState::Running;
         }
-        DatabaseRunState::Startup
+        RunState::Startup
     }
 
     /// Whether the primary would take writes if its disk had room.
@@ -153,7 +153,7 @@ impl DatabaseHealthView {
         let can_report = |node: &u32| {
             self.is_streaming(*node) && self.status(*node).is_some_and(|own| !own.is_diverged)
         };
-        self.run_state() == DatabaseRunState::Running
+        self.run_state() == RunState::Running
             && !state.held
             && !state.quorum.is_empty()
             && state.quorum == state.synchronous
