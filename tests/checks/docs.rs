@@ -46,7 +46,7 @@ const DOCUMENTS: [&str; 28] = [
     "tests/README.md",
 ];
 /// The top-level directories. A code span that starts with one of them is treated as a path.
-const FOLDERS: [&str; 7] = ["client", "daemon", "etc", "history", "inventory", "proto", "tests"];
+const FOLDERS: [&str; 5] = ["client", "daemon", "etc", "proto", "tests"];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")

@@ -226,7 +226,7 @@ fn offline_reading_skips_only_a_damaged_segment() {
     let (folder, records) = sealed_history(400);
     assert_eq!(read_offline(&folder, &records), (Vec::from_iter(1..=400), 0));
     let segments = folder.path().join("history");
-    let second = segment_writer::list_segment_first_indexes(&segments).unwrap()[1];
-    flip_bit(&segment_reader::segment_path(&segments, 1), -100);
+    let second = segment::writer::list_segment_first_indexes(&segments).unwrap()[1];
+    flip_bit(&segment::reader::segment_path(&segments, 1), -100);
     assert_eq!(read_offline(&folder, &records), (Vec::from_iter(second..=400), 1));
 }

@@ -2,8 +2,7 @@
 //! previous value.
 
 use super::query::{HistoryTimelineReport, TimelineQuery};
-use super::source::TimelineError;
-use super::source::{HistoryScanCoverage, ScannedHistoryRecord, TimelineScanFilter};
+use super::source::{HistoryScanCoverage, ScannedHistoryRecord, TimelineError, TimelineScanFilter};
 use std::ops::ControlFlow;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::{

@@ -3,8 +3,7 @@
 use super::bucket_timeline::is_job_on_file;
 use super::database_timeline::is_job_on_database;
 use super::query::TimelineQuery;
-use super::source::TimelineError;
-use super::source::TimelineScanFilter;
+use super::source::{TimelineError, TimelineScanFilter};
 use super::user_timeline;
 use crate::index_fields::JobId;
 use tiebeam_proto::timeline::Seen;

@@ -3,8 +3,7 @@
 
 use super::node_timeline::offline_event_before;
 use super::query::{DEFAULT_PERIOD_US, HistoryTimelineReport, TimelineQuery};
-use super::source::TimelineError;
-use super::source::{HistoryScanCoverage, JobWaitReason};
+use super::source::{HistoryScanCoverage, JobWaitReason, TimelineError};
 use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
 use std::collections::BTreeSet;
 use tiebeam_proto::Outcome;

@@ -2,8 +2,7 @@
 //! that failed on it.
 
 use super::query::{HistoryTimelineReport, TimelineQuery};
-use super::source::TimelineError;
-use super::source::{HistoryScanCoverage, TimelineScanFilter};
+use super::source::{HistoryScanCoverage, TimelineError, TimelineScanFilter};
 use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::answers::{author, describe_node_incidents};

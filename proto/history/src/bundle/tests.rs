@@ -377,7 +377,7 @@ fn the_last_line_has_the_oldest_the_changes_the_closing_and_the_newest_checkpoin
 #[test]
 #[allow(clippy::disallowed_methods, reason = "only this test reads a file")]
 fn the_checkpoint_of_the_manual_has_a_valid_signature() {
-    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../daemon/docs/evidence.md");
+    let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../daemon/docs/evidence.md");
     // A packaged crate does not include the manual.
     let Ok(text) = std::fs::read_to_string(page) else { return };
     let section = text.split("## Test vectors").nth(1).unwrap();

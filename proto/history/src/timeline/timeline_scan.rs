@@ -4,8 +4,7 @@
 //! the newest stay in memory, without their parameters and changes. Older records are only counted.
 
 use super::query::{HistoryTimelineReport, TimelineQuery};
-use super::source::TimelineError;
-use super::source::{HistoryScanCoverage, ScannedHistoryRecord, TimelineScanFilter};
+use super::source::{HistoryScanCoverage, ScannedHistoryRecord, TimelineError, TimelineScanFilter};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use tiebeam_proto::Kind;

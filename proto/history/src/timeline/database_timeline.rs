@@ -1,8 +1,7 @@
 //! Builds the `what_happened` report for a database: its failover events and its jobs.
 
 use super::query::{HistoryTimelineReport, TimelineQuery};
-use super::source::TimelineError;
-use super::source::TimelineScanFilter;
+use super::source::{TimelineError, TimelineScanFilter};
 use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
 use tiebeam_proto::timeline::Seen;
 
