@@ -66,6 +66,8 @@ pub const TRIED_AGAIN: &str = "it has worked, and is tried again";
 /// The word by which a refusal tells of a closed port or connection, and not of a denied login.
 /// Failures are stored as text, and released versions read this word too.
 pub const CLOSED: &str = "closed";
+pub const SSH_PORT_CLOSED: &str = "the port of ssh is closed";
+pub const SSH_CONNECTION_CLOSED: &str = "sshd closed the connection";
 const UNAVAILABLE: &str = "503 Service Unavailable";
 
 impl Failure {

@@ -26,8 +26,8 @@ pub enum PeerRpcError {
     /// The request was for this node, which refused it.
     #[error("{0}")]
     Local(&'static str),
-    #[error(transparent)]
-    Unreadable(serde_json::Error),
+    #[error("its answer cannot be read")]
+    Unreadable(#[source] serde_json::Error),
     /// The member was unreachable or did not respond.
     #[error("the request failed")]
     Request(#[source] PeerTransportError),

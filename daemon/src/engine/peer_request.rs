@@ -15,6 +15,7 @@ use std::time::Duration;
 pub struct Refusal(pub StatusCode, pub &'static str);
 
 impl Refusal {
+    const UNREADABLE: Refusal = Refusal(StatusCode::BAD_REQUEST, "the request cannot be read");
     pub const UNKNOWN: Refusal =
         Refusal(StatusCode::NOT_FOUND, "this version does not know that request");
 }
@@ -25,20 +26,28 @@ pub struct Route {
     pub name: &'static str,
     /// What a sender other than the master gets. With `None`, every node may send the request.
     pub others_get: Option<Refusal>,
+    pub unreadable: Refusal,
 }
 
 impl Route {
     pub const fn get(name: &'static str) -> Route {
-        Route { method: Method::GET, name, others_get: None }
+        Route { method: Method::GET, name, others_get: None, unreadable: Refusal::UNREADABLE }
     }
 
     pub const fn post(name: &'static str) -> Route {
-        Route { method: Method::POST, name, others_get: None }
+        Route { method: Method::POST, name, others_get: None, unreadable: Refusal::UNREADABLE }
     }
 
     /// For a request that needs a user's rights. Only the master has checked those.
-    pub const fn master_only(self) -> Route {
-        self.master_only_or(Refusal(StatusCode::FORBIDDEN, "only the master may send this request"))
+    pub const fn master_only(mut self) -> Route {
+        let refusal = Refusal(StatusCode::FORBIDDEN, "only the master may send this request");
+        self.unreadable = refusal;
+        self.master_only_or(refusal)
+    }
+
+    pub const fn if_unreadable(mut self, text: &'static str) -> Route {
+        self.unreadable.1 = text;
+        self
     }
 
     pub const fn master_only_or(mut self, refusal: Refusal) -> Route {

@@ -44,8 +44,7 @@ const fn row<R: PeerRequest + 'static>() -> (Route, Handler) {
 }
 
 async fn serve<R: PeerRequest>(engine: &Arc<Engine>, text: &str) -> Result<Vec<u8>, Refusal> {
-    let request =
-        R::decode(text).ok_or(Refusal(StatusCode::BAD_REQUEST, "the request cannot be read"))?;
+    let request = R::decode(text).ok_or(R::ROUTE.unreadable)?;
     Ok(serde_json::to_vec(&request.serve(engine).await?).unwrap_or_default())
 }
 

@@ -7,7 +7,7 @@ use crate::result_cache::{ProbeCacheAgeLimit, ProbeResultCache};
 use crate::subprocess::{self, OUTPUT_BYTES_MAX, SubprocessOutput};
 use std::io::{Seek, SeekFrom};
 use std::time::Duration;
-use tiebeam_devices::check::{Failure, FailureKind};
+use tiebeam_devices::check::{Failure, FailureKind, SSH_CONNECTION_CLOSED, SSH_PORT_CLOSED};
 use tiebeam_devices::config::Target;
 use tiebeam_devices::probe_protocol::DeviceCredentials;
 use tokio::process::Command;
@@ -60,13 +60,13 @@ const MESSAGES: [(&str, FailureKind, &str); 12] = [
     ("Load key \"/dev/stdin\"", FailureKind::Failed, "the credential is no private key for ssh"),
     ("Permission denied (", FailureKind::Refused, "the ssh login is denied"),
     ("Too many authentication", FailureKind::Refused, "the ssh login is denied"),
-    ("Connection refused", FailureKind::Refused, "the port of ssh is closed"),
+    ("Connection refused", FailureKind::Refused, SSH_PORT_CLOSED),
     ("Connection timed out", FailureKind::Silent, "no answer to ssh"),
     ("Operation timed out", FailureKind::Silent, "no answer to ssh"),
     ("Timeout, server ", FailureKind::Silent, "no answer to ssh"),
     ("No route to host", FailureKind::Silent, "no answer to ssh"),
-    ("Connection closed", FailureKind::Refused, "sshd closed the connection"),
-    ("Connection reset", FailureKind::Refused, "sshd closed the connection"),
+    ("Connection closed", FailureKind::Refused, SSH_CONNECTION_CLOSED),
+    ("Connection reset", FailureKind::Refused, SSH_CONNECTION_CLOSED),
 ];
 
 /// A temporary file in the probe's directory, deleted on drop. It never holds a secret.

@@ -249,7 +249,7 @@ pub struct DebugRequest {
 }
 
 impl PeerRequest for DebugRequest {
-    const ROUTE: Route = Route::get("debug");
+    const ROUTE: Route = Route::get("debug").if_unreadable("the times are numbers");
     type Response = NodeDebugFilesByName;
 
     async fn serve(self, engine: &Arc<Engine>) -> Result<Self::Response, Refusal> {

@@ -112,6 +112,7 @@ pub async fn prepare_device_action_command(
 
 impl PeerRequest for DevicePollRequest {
     const ROUTE: Route = Route::post("survey")
+        .if_unreadable("the probe request cannot be read")
         .master_only_or(Refusal(StatusCode::FORBIDDEN, "only the master may request probes"));
     type Response = DevicePollResult;
 
