@@ -4,7 +4,7 @@
 //! A job is a static [`Job`]. It consists of a declaration (the only source of help, schema,
 //! rights, locks and secrets) and one async function that receives only a [`Run`]. Job
 //! functions access files, clocks and the network only through the
-//! [`framework::environment::JobEnvironment`]. To add a job, write its file and list it in [`JOBS`].
+//! [`JobEnvironment`]. To add a job, write its file and list it in [`JOBS`].
 //! The tests of this crate check everything else.
 //!
 //! Every group may use `framework` and `shared`. `tests/checks/tidy/folders.rs` has the few groups

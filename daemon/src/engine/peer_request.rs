@@ -76,7 +76,7 @@ pub trait PeerRequest: Serialize + DeserializeOwned + Send {
 }
 
 impl Engine {
-    /// Sends a request to a node, or serves it here. `timeout` limits only the wait for another node.
+    /// Sends a request to a node, or serves it here. `timeout` applies only to another node.
     pub async fn request<R: PeerRequest>(
         self: &Arc<Self>,
         node: u32,

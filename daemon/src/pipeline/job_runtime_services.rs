@@ -12,6 +12,7 @@ use crate::cluster::master_succession;
 use crate::cluster::peer_rpc::RESPONSE_TIMEOUT;
 use crate::engine::history_scan_permits::{FULL_SCAN, SCANS, run_blocking_with_permit};
 use crate::engine::{Engine, record_lookup, timeline_history_scan};
+use crate::features::devices::{image_requests, probe_dispatch};
 use crate::state::job_progress::JobProgressUpdate;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
@@ -508,7 +509,7 @@ impl Devices for DaemonJobEnvironment {
         let is_live = self.facts.live.is_some();
         let pending = self.await_unless_stopped(async move {
             tokio::select! {
-                found = crate::features::devices::probe_dispatch::probe_from_node(&engine, node, survey) => {
+                found = probe_dispatch::probe_from_node(&engine, node, survey) => {
                     Some(found)
                 }
                 // On shutdown, abort the device query only if the job exists just in this node's
@@ -529,8 +530,7 @@ impl Devices for DaemonJobEnvironment {
     ) -> BoxFuture<'static, Result<Value, String>> {
         let engine = self.engine.clone();
         let done = self.await_unless_stopped(async move {
-            crate::features::devices::image_requests::send_image_request(&engine, node, request)
-                .await
+            image_requests::send_image_request(&engine, node, request).await
         });
         Box::pin(async move { done.await.ok_or("the job was stopped")? })
     }

@@ -32,8 +32,8 @@ const ROLE: Param =
 
 params! { struct Args<'a> {
     nid: Option<i64> = NID;
-    name: &'a str = NAME, default "";
-    address: &'a str = ADDRESS.with_alternative_params(&["priv_net"]), default "";
+    name: &'a str = NAME;
+    address: &'a str = ADDRESS.with_alternative_params(&["priv_net"]);
     priv_net: Option<&'a str> = membership_checks::PRIV_NET;
     role: Option<&'a str> = ROLE;
 }}

@@ -36,8 +36,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn config_blame(run: Run) -> Result<Value, JobError> {
-    let args = Args::read(run.params());
-    let path = args.path;
+    let path = Args::read(run.params()).path;
     let state = run.state();
     let Some(node) = state.config.get(&path) else {
         return Err(JobError::Failed(format!("there is nothing at {path}")));

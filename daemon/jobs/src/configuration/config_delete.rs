@@ -40,8 +40,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn config_delete(run: Run) -> Result<Value, JobError> {
-    let args = Args::read(run.params());
-    let path = args.path;
+    let path = Args::read(run.params()).path;
     check_expected_revision(&run, &path)?;
     if !run.has_config_path(&path) {
         run.warn(format!("there was nothing at {path}"));

@@ -48,9 +48,7 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 }
 
 async fn config_get(run: Run) -> Result<Value, JobError> {
-    let args = Args::read(run.params());
-    let path = args.path;
-    let revision = args.revision;
+    let Args { path, revision, .. } = Args::read(run.params());
     let value = config_at_revision(&run, revision)?.redacted_value(&path);
     let mut value = value.ok_or_else(|| missing_path_error(&path, revision))?;
     Redactor::new(&run).redact(&path, &mut value);

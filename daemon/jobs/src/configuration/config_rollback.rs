@@ -90,9 +90,7 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 }
 
 async fn config_rollback(run: Run) -> Result<Value, JobError> {
-    let args = Args::read(run.params());
-    let wanted = args.path;
-    let revision = args.revision;
+    let Args { path: wanted, revision, .. } = Args::read(run.params());
     let old = super::config_get::redacted_config_at_revision(&run, revision)?;
     let mut skipped = Vec::new();
     for (section, jobs) in config::sections::sections_allowing_rollback() {

@@ -36,9 +36,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn config_wait(run: Run) -> Result<Value, JobError> {
-    let args = Args::read(run.params());
-    let revision = args.revision;
-    let timeout_s = args.timeout_s;
+    let Args { revision, timeout_s, .. } = Args::read(run.params());
     let nodes = node_selector::nodes_from_param(&run, Args::nodes)?;
     let waits = nodes
         .iter()

@@ -78,13 +78,14 @@ fn parse_duration_s(text: &str) -> Option<i64> {
     Some(total_s)
 }
 
-/// Parses the parameter `field`, a duration or a time, into the Unix time at which a backup
+/// Parses `param`, a duration or a time, into the Unix time at which a backup
 /// expires. Returns `None` if the backup never expires.
 pub(super) fn parse_expiry_s(
     params: &Params,
-    Param { name: field, .. }: Param,
+    param: Param,
     now: Time,
 ) -> Result<Option<i64>, RpcError> {
+    let field = param.name;
     let text = params.get(field).and_then(Value::as_str).unwrap_or_default().trim();
     if text.is_empty() {
         return Ok(None);

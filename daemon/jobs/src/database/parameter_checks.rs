@@ -30,8 +30,9 @@ pub(super) fn check_common_params(params: &Params) -> Result<(), RpcError> {
 
 fn parse_postgres_parameters(
     params: &Params,
-    Param { name: field, .. }: Param,
+    param: Param,
 ) -> Result<BTreeMap<String, PostgresParameterValue>, RpcError> {
+    let field = param.name;
     let entries = params.get(field).and_then(Value::as_array).into_iter().flatten();
     let entries = Vec::from_iter(entries.filter_map(Value::as_str).map(str::to_owned));
     parse_parameters(&entries).map_err(|why| RpcError::invalid(field, why))

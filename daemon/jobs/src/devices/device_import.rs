@@ -17,8 +17,9 @@ use tiebeam_proto::RpcError;
 params! { struct Args<'a> {
     /// ansible, clustershell, csv, genders, hosts, pdsh, slurm or yaml (default: detected
     /// automatically)
-    format: Option<&'a str> = optional(Line)
-        .with_choices(&["ansible", "clustershell", "csv", "genders", "hosts", "pdsh", "slurm", "yaml"]);
+    format: Option<&'a str> = optional(Line).with_choices(&[
+        "ansible", "clustershell", "csv", "genders", "hosts", "pdsh", "slurm", "yaml",
+    ]);
     /// the content of the file, written as '{< FILE}' on the command line
     text: &'a str = mandatory(Text);
     /// which of the file's devices to import, in the syntax of `devices` (default: all)

@@ -105,7 +105,7 @@ fn call_removes_field(params: &Params, key: &str) -> bool {
 /// Validates the parameters and returns the unencrypted fields that the call sets.
 fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>, RpcError> {
     let all = configured_feeds(state);
-    let text = |key| given_text(params, key);
+    let args = Args::read(params);
     let old = all.get(feed_config::feed_name_param(params)).map(|feed| feed.form);
     let form = Args::read(params)
         .r#as
@@ -114,7 +114,8 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
         .map_err(|why| RpcError::invalid("as", why))?;
     let form = form.or(old).unwrap_or_default();
     check_field_rules(state, params, form, old)?;
-    let shown = text(Args::to.name)
+    let shown = args
+        .to
         .map(|to| parse_feed_destination(form, to))
         .transpose()
         .map_err(|why| RpcError::invalid("to", why))?;
@@ -127,18 +128,13 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
         "as": form,
         "receiver": shown,
         "what": updated_feed_filter(state, params, form)?,
-        "authority": text(Args::authority.name),
-        "from": text(Args::from.name),
+        "authority": args.authority.filter(|it| !it.is_empty()),
+        "from": args.from.filter(|it| !it.is_empty()),
         "after": after,
     });
     let mut fields = given.as_object().cloned().unwrap_or_default();
     fields.retain(|_, value| !value.is_null());
     Ok(fields)
-}
-
-/// A text parameter, unless the call removes that field.
-fn given_text<'a>(params: &'a Params, key: &str) -> Option<&'a str> {
-    params.get(key).and_then(Value::as_str).filter(|_| !call_removes_field(params, key))
 }
 
 /// Checks that the call's fields are valid for the feed's format `form`, and that a new feed does
@@ -149,7 +145,7 @@ fn check_field_rules(
     form: NotificationFormat,
     old: Option<NotificationFormat>,
 ) -> Result<(), RpcError> {
-    let text = |key| given_text(params, key);
+    let args = Args::read(params);
     let has_room = old.is_some() || configured_feeds(state).len() < FEEDS_MAX;
     let what = Args::read(params)
         .what
@@ -157,33 +153,40 @@ fn check_field_rules(
         .transpose()
         .map_err(|why| RpcError::invalid("what", why))?;
     let has_recipients =
-        form == NotificationFormat::Mail && text(Args::to.name).is_some_and(|to| to.contains(','));
+        form == NotificationFormat::Mail && args.to.is_some_and(|to| to.contains(','));
     if state.feature_level < feature_level::ACCOUNTS
-        && (has_recipients || text(Args::from.name).is_some())
+        && (has_recipients || args.from.filter(|it| !it.is_empty()).is_some())
     {
         return Err(RpcError::not_in_this_version(if has_recipients { "to" } else { "from" }));
     }
     let rules = [
-        (text(Args::from.name).is_none_or(is_mail_address), "from", "give one mail address"),
         (
-            text(Args::from.name).is_none() || form == NotificationFormat::Mail,
+            args.from.filter(|it| !it.is_empty()).is_none_or(is_mail_address),
+            "from",
+            "give one mail address",
+        ),
+        (
+            args.from.filter(|it| !it.is_empty()).is_none() || form == NotificationFormat::Mail,
             "from",
             "only a mail has a sender",
         ),
         (has_room, "name", "there are 32 feeds; remove one"),
-        (old == Some(form) || text(Args::to.name).is_some(), "to", "say where the feed goes"),
+        (old == Some(form) || args.to.is_some(), "to", "say where the feed goes"),
         (
-            text(Args::secret.name).is_none_or(is_valid_signing_key),
+            args.secret.filter(|it| !it.is_empty()).is_none_or(is_valid_signing_key),
             "secret",
             "give whsec_ and 24 bytes or more in base64",
         ),
         (
-            text(Args::secret.name).is_none() || form == NotificationFormat::Webhook,
+            args.secret.filter(|it| !it.is_empty()).is_none()
+                || form == NotificationFormat::Webhook,
             "secret",
             "only a webhook is signed",
         ),
         (
-            text(Args::authority.name).is_none_or(|pem| pem.contains("BEGIN CERTIFICATE")),
+            args.authority
+                .filter(|it| !it.is_empty())
+                .is_none_or(|pem| pem.contains("BEGIN CERTIFICATE")),
             "authority",
             "give PEM",
         ),
@@ -251,11 +254,9 @@ async fn feed_set(run: Run) -> Result<Value, JobError> {
     for (key, value) in validated_fields(&run.state(), run.params())? {
         run.set_config(&at.child(&key), value)?;
     }
-    for key in [Args::to.name, Args::secret.name]
-        .into_iter()
-        .filter(|key| !call_removes_field(run.params(), key))
-    {
-        run.params().get(key).map_or(Ok(()), |value| run.set_secret(&at.child(key), value))?;
+    let args = Args::read(run.params());
+    for (key, text) in [("to", args.to), ("secret", args.secret.filter(|it| !it.is_empty()))] {
+        text.map_or(Ok(()), |text| run.set_secret(&at.child(key), &text.into()))?;
     }
     for key in REMOVABLE.into_iter().filter(|key| call_removes_field(run.params(), key)) {
         if run.state().config.get(&at.child(key)).is_some() {

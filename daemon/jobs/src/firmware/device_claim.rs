@@ -36,8 +36,8 @@ pub(crate) static JOB: Job = Job {
 async fn device_claim(run: Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
     let (_, device) = shared_job_params::resolve_device(&run.state(), run.params())?;
-    let mut hold = Hold::deserialize(Args::read(run.params()).hold)
-        .map_err(|error| JobError::failed(error.to_string()))?;
+    let mut hold =
+        Hold::deserialize(args.hold).map_err(|error| JobError::failed(error.to_string()))?;
     decline_if(preconditions::hold_refusal_reason(
         &run.state(),
         &device.target.name,

@@ -50,8 +50,7 @@ fn merge_image_fields(state: &State, params: &Params) -> Result<Value, RpcError>
 }
 
 async fn firmware_image_set(run: Run) -> Result<Value, JobError> {
-    let args = Args::read(run.params());
-    let name = args.image;
+    let name = Args::read(run.params()).image;
     let fields = merge_image_fields(&run.state(), run.params())?;
     let at = path(&["firmware", "images", name]);
     image_and_plan_lookup::check_image_unused_by_jobs(&run, name)?;

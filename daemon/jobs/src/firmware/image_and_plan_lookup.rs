@@ -46,12 +46,9 @@ pub fn firmware_snapshots(state: &State) -> BTreeMap<String, Value> {
     parse_config_entries(&state.config, &["firmware", "snapshots"])
 }
 
-/// Looks up the firmware snapshot that the parameter `field` names.
-pub fn find_snapshot(
-    state: &State,
-    params: &Params,
-    Param { name: field, .. }: Param,
-) -> Result<Value, RpcError> {
+/// Looks up the firmware snapshot that `param` names.
+pub fn find_snapshot(state: &State, params: &Params, param: Param) -> Result<Value, RpcError> {
+    let field = param.name;
     find_entry(
         &firmware_snapshots(state),
         (field, "snapshot"),

@@ -54,8 +54,7 @@ fn set_vcenter_entry(
 }
 
 async fn vcenter_set(run: Run) -> Result<Value, JobError> {
-    let args = Args::read(run.params());
-    let name = args.name;
+    let name = Args::read(run.params()).name;
     let (registry, _) = registry_edit::edit_copy_and_track_reads(&run, set_vcenter_entry)?;
     let at = path(&["vcenters", name]);
     run.last_change_revision(&at);

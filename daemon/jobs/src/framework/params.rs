@@ -10,9 +10,9 @@ use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
 
 /// Emits the struct, its `PARAMS` for the declaration, and `read`.
 ///
-/// A field is `name: Type = declaration;`, with `, default VALUE` before the semicolon if the type's
-/// own default is wrong. The declaration is `mandatory(..)`, `optional(..)` or a shared constant,
-/// and a doc comment is its help. `Args::name` is that declaration, for code that several jobs use.
+/// A field is `name: Type = declaration;`, with `, default VALUE` before the semicolon if the
+/// type's own default is wrong. The declaration is `mandatory(..)`, `optional(..)` or a shared
+/// constant, and a doc comment is its help. `Args::name` is that declaration, for shared code.
 macro_rules! params {
     (struct $name:ident $(<$life:lifetime>)? {$(
         $(#[doc = $help:literal])*
@@ -32,10 +32,11 @@ macro_rules! params {
                 declare::<$type>($param, stringify!($field), concat!($($help),*))
             };)+
 
-            pub const PARAMS: &'static [tiebeam_core::job::declaration::Param] = &[$(Self::$field),+];
+            pub const PARAMS: &'static [tiebeam_core::job::declaration::Param] =
+                &[$(Self::$field),+];
 
             /// A value of another type counts as absent, because hooks also see unchecked and
-            /// redacted calls. A job with such a value fails before its function runs.
+            /// redacted calls. `check_readable` keeps such a value from the job function.
             pub fn read(params: &$($life)? tiebeam_core::job::declaration::Params) -> Self {
                 Self {$(
                     $field: params
@@ -89,7 +90,7 @@ pub fn check_readable(declaration: &Declaration, params: &Params) -> Result<(), 
     Ok(())
 }
 
-/// The type of a field. Fields borrow, so that a read copies no secret and no long list.
+/// The type of a field. Most borrow, so that a read copies no secret and no long list.
 pub trait Field {
     /// The type of a checked value, as `job_desc` names it. It is empty for any type.
     const WIRE_NAME: &str;

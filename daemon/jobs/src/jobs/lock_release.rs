@@ -40,8 +40,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn lock_release(run: Run) -> Result<Value, JobError> {
-    let args = Args::read(run.params());
-    let job = args.job_id;
+    let job = Args::read(run.params()).job_id;
     let state = run.state();
     let Some(doubt) = state.doubts.values().find(|doubt| doubt.job == job) else {
         let text = format!("the job {job} is not in doubt; lock_list shows those that hold locks");

@@ -104,7 +104,7 @@ pub(crate) fn parse_unit_name(text: &str) -> Option<String> {
     Some(if has_suffix { text.to_owned() } else { format!("{text}.service") })
 }
 
-/// Checks the parameters [`PARAMS`].
+/// Checks the parameters [`Args`].
 pub(crate) fn check_service_params(params: &Params) -> Result<(), RpcError> {
     if Args::read(params).service.is_some_and(|text| parse_unit_name(text).is_none()) {
         let text = "`service` must be a unit's name: letters, digits and :_.@\\- only";

@@ -17,6 +17,7 @@ use tiebeam_databases::size_units::parse_size;
 use tiebeam_proto::RpcError;
 
 const DEFAULT_OWNER: [u32; 2] = [500, 500];
+/// A parameter of ConfD that means nothing here. Its field gives it a name.
 pub(crate) const IGNORED: Param = Param::optional(
     "",
     ParamType::Object,
@@ -54,10 +55,8 @@ pub(crate) fn owner_param(params: &Params) -> Result<[u32; 2], RpcError> {
 }
 
 /// Parses a mandatory size parameter, such as `16 GiB`, into bytes.
-pub(crate) fn size_param(
-    params: &Params,
-    Param { name: field, .. }: Param,
-) -> Result<u64, RpcError> {
+pub(crate) fn size_param(params: &Params, param: Param) -> Result<u64, RpcError> {
+    let field = param.name;
     let bytes = params.get(field).and_then(Value::as_str).and_then(parse_size);
     bytes.ok_or_else(|| RpcError::invalid(field, "give a number with a unit, such as 16 GiB"))
 }

@@ -27,12 +27,10 @@ pub(crate) const REQUIRED_NODES_HELP: &str =
 /// which `label=value` cannot express.
 const GROUP_LABEL: &str = "group";
 
-/// Returns the nodes that the parameter `field` selects, sorted by id. Returns all nodes if the
+/// Returns the nodes that `param` selects, sorted by id. Returns all nodes if the
 /// parameter is absent.
-pub(crate) fn nodes_from_param(
-    run: &Run,
-    Param { name: field, .. }: Param,
-) -> Result<Vec<u32>, JobError> {
+pub(crate) fn nodes_from_param(run: &Run, param: Param) -> Result<Vec<u32>, JobError> {
+    let field = param.name;
     match run.params().get(field) {
         Some(wanted) => nodes_from_selectors(run, field, wanted),
         None => Ok(node_config_entries(run).into_keys().collect()),
@@ -50,13 +48,14 @@ pub(crate) fn nodes_from_selectors(
         .map_err(|why| JobError::Failed(format!("`{field}`: {why}")))
 }
 
-/// Resolves the nodes that a job acts on from the parameter `field`. Selects all nodes if the
+/// Resolves the nodes that a job acts on from `param`. Selects all nodes if the
 /// parameter is absent.
 pub(crate) fn job_targets_from_nodes(
     state: &State,
     params: &Params,
-    Param { name: field, .. }: Param,
+    param: Param,
 ) -> Result<JobTargets, RpcError> {
+    let field = param.name;
     let members = node_entries_from_state(state);
     let Some(wanted) = params.get(field) else {
         return Ok(JobTargets::from_nodes(members.into_keys()));

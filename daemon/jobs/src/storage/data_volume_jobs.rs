@@ -210,9 +210,7 @@ fn build_volume_set_job(name: &str, entry: Option<&VolumeConfig>) -> ChildJobReq
 }
 
 async fn st_volume_create(run: Run) -> Result<Value, JobError> {
-    let args = CreateArgs::read(run.params());
-    let name = args.name;
-    let disk = args.disk;
+    let CreateArgs { name, disk, .. } = CreateArgs::read(run.params());
     let requester = VolumeRequester { run: &run, disk, volume: name };
     let volume = run.memoize_across_reruns("volume", plan_new_volume_config(&requester)).await?;
     data_volume_access::warn_about_ignored_params(&run, CREATE.declaration.params);

@@ -27,7 +27,7 @@ const MODIFY: Declaration =
 
 params! { struct SingleVolumeArgs<'a> {
     /// the volume's name
-    remote_volume_name: Option<&'a str> = mandatory(Line).with_alternative_params(&["remote_volume_id"]);
+    remote_volume_name: Option<&'a str> = mandatory(Line).with_alternative_params(&[ID]);
     /// the volume's number
     remote_volume_id: Option<i64> = optional(Int);
 }}

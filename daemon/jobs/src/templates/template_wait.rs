@@ -123,8 +123,7 @@ fn warn_of_rollout(run: &Run, name: &str, job: Option<&str>) {
 }
 
 async fn template_wait(run: Run) -> Result<Value, JobError> {
-    let args = Args::read(run.params());
-    let id = args.job_id;
+    let id = Args::read(run.params()).job_id;
     let change = visible_record(&run, id).filter(|record| record.outcome == Some(Outcome::Ok));
     let change = change
         .ok_or_else(|| JobError::Failed(format!("there is no job {id} of yours that ended ok")))?;

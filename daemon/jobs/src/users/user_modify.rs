@@ -69,11 +69,8 @@ async fn user_modify(run: Run) -> Result<Value, JobError> {
         let groups = users::resolve_group_list(&run, given)?;
         run.set_config(&at.child("additional_groups"), json!(groups))?;
     }
-    if args.authorized_keys.is_some() {
-        run.set_config(
-            &at.child("authorized_keys"),
-            json!(args.authorized_keys.unwrap_or_default().to_vec()),
-        )?;
+    if let Some(keys) = args.authorized_keys {
+        run.set_config(&at.child("authorized_keys"), json!(keys))?;
     }
     Ok(json!(run.config_changes()))
 }

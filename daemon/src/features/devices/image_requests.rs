@@ -40,7 +40,9 @@ pub async fn send_image_request(
     };
     let answer = tokio::select! {
         answer = engine.request(node, image_request, limit) => answer,
-        () = goes_offline, if node != engine.identity.node_id => return Err("it does not answer".to_owned()),
+        () = goes_offline, if node != engine.identity.node_id => {
+            return Err("it does not answer".to_owned());
+        }
     };
     answer.map_err(|error| report::chain(&error))?
 }

@@ -122,7 +122,9 @@ impl DeviceActionParams {
     /// present, `device_run` if `program` is present, and `device_reboot` otherwise.
     pub fn parse(params: &Params) -> Result<DeviceActionParams, RpcError> {
         let args = SharedArgs::read(params);
-        if args.batch.is_some()
+        // `scope` passes unchecked values, and one of the wrong type still counts as given.
+        let has = |param: Param| params.contains_key(param.name);
+        if has(SharedArgs::batch)
             && BatchLimits::parse_size(args.batch.unwrap_or_default(), 1).is_none()
         {
             return Err(RpcError::invalid(
@@ -130,15 +132,15 @@ impl DeviceActionParams {
                 "give a number of devices or a share: 3, \"5%\"",
             ));
         }
-        if args.drain_s.is_some() && !args.drain {
+        if has(SharedArgs::drain_s) && !args.drain {
             return Err(RpcError::invalid("drain_s", "give `drain: true`, too"));
         }
         let to = args.to.unwrap_or_default();
         let program = args.program.unwrap_or_default();
-        let (job, word, verb) = if args.to.is_some() {
+        let (job, word, verb) = if has(SharedArgs::to) {
             let wrong = || RpcError::invalid("to", "give on, off, soft_off, reset or cycle");
             ("device_power", to, ParsedDeviceAction::from_power_param(to).ok_or_else(wrong)?)
-        } else if args.program.is_some() {
+        } else if has(SharedArgs::program) {
             ("device_run", program, ParsedDeviceAction::Run(program.to_owned()))
         } else {
             let names = args.ladder.unwrap_or_default().to_vec();
@@ -149,7 +151,7 @@ impl DeviceActionParams {
             (
                 "device_reboot",
                 "reboot",
-                ParsedDeviceAction::Restart(args.ladder.is_some().then_some(rungs)),
+                ParsedDeviceAction::Restart(has(SharedArgs::ladder).then_some(rungs)),
             )
         };
         Ok(DeviceActionParams {
