@@ -15,7 +15,8 @@ const OPERATING: &str = "daemon/docs/operating.md";
 const API: &str = "daemon/docs/api.md";
 const MONITORING: &str = "daemon/docs/monitoring.md";
 /// The checked documents, relative to the repository root.
-const DOCUMENTS: [&str; 28] = [
+const DOCUMENTS: [&str; 29] = [
+    "daemon/docs/internals.md",
     "daemon/docs/disaster-recovery.md",
     "daemon/docs/services.md",
     "daemon/docs/files.md",

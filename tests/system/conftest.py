@@ -21,6 +21,7 @@ LONGEST_FILES = [
     "manual/test_demo.py",
     "firmware/test_restarts.py",
     "fleet/test_vcenter.py",
+    "fleet/test_coming_back.py",
     "databases/test_recovery.py",
     "databases/test_clients.py",
     "firmware/test_deaths.py",

@@ -1,4 +1,7 @@
 //! What the rollouts have brought to the nodes, and which files they must still take back.
+//!
+//! A revert or undo stores retractions: for each node, the files that the change brought. They
+//! outlast the template, and the next rollout carries them out.
 
 use crate::feature_level::SITE_SAFETY;
 use crate::job::live::Job;

@@ -4,6 +4,9 @@
 //! An archive holds an unbroken sequence of WAL. It ends if the database's contents are replaced,
 //! if backups move to another volume, or if the backup store is unreachable for too long. The next
 //! backup begins a new archive.
+//!
+//! State has only the archive's name. The list of backups is in the store, as pgBackRest's
+//! annotations, so that another cluster can read it.
 
 use crate::config::ResolvedDatabase;
 use crate::health::Health;

@@ -1,10 +1,9 @@
 //! Logic for devices, which are machines that the cluster manages and that need not run the daemon.
 //!
-//! The [`registry`] holds each device's [`device_config`], and [`device_selector`] and [`hostlist`]
-//! choose among the devices. Jobs use the [`probe_protocol`] to query the probe, which is the
-//! process that talks to devices. The probe returns a [`check_result`] for each [`check_kind`].
-//! [`device_liveness`] and [`device_status_report`] evaluate these results, and
-//! [`remediation_advice`] recommends a device action.
+//! The [`registry`] holds each device's [`config`], and [`selector`] and [`hostlist`] choose among
+//! the devices. Jobs use the [`probe_protocol`] to query the probe, which is the process that talks
+//! to devices. The probe returns a [`check`] for each [`check::kind`]. [`liveness`] and
+//! [`status_report`] evaluate these results, and [`remediation_advice`] recommends a device action.
 //!
 //! An [`probe_action_request`] is one request that changes a device. `reboot_escalation` chooses
 //! the request from the [`polled_machine_status`], and [`restart_detection`] detects whether the

@@ -2,6 +2,9 @@
 //! expired request. Once the deadline has passed, a job can therefore end and release its locks
 //! even if the node never reported a result, without the risk that the request reaches the device
 //! later.
+//!
+//! A request by ssh expires after 15 s, one to a BMC after 60 s, and a power cycle after 100 s plus
+//! `down_s`. If its node is silent, the master ends it as `expired` 10 s later.
 
 use crate::job_function_driver::should_stop_commands;
 use tiebeam_core::State;

@@ -1,5 +1,5 @@
 //! Serves one client connection: identifies the peer, and runs hyper with the server's timeouts.
-//! `tcp_listener` and `unix_listener` accept connections, and `request_router` handles their
+//! `listener::tcp` and `listener::unix` accept connections, and `request::router` handles their
 //! requests.
 
 use super::ApiServerSharedState;

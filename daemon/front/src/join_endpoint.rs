@@ -2,7 +2,7 @@
 //!
 //! The request needs no login, because its body carries a join token that the service checks. Only
 //! the master handles the request, so that wrong tokens are counted and throttled in one place.
-//! Other nodes redirect to the master. Called by `request_router`.
+//! Other nodes redirect to the master. Called by `request::router`.
 
 use super::http_connection::AcceptedHttpConnection;
 use super::http_response::{self, HttpResponse};

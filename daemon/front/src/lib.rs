@@ -1,13 +1,13 @@
 //! The daemon's API server (the front): connections, TLS, HTTP and the RPC protocols, up to the
 //! call of a method.
 //!
-//! A request passes through these modules. `tcp_listener` or `unix_listener` accepts the connection
-//! and `connection_limits` admits it. `tls_handshake` sets up TLS with the configuration from
-//! `tls_config`. `http_connection` runs hyper with the timers of `idle_timeout`. `request_router`
-//! checks `origin_check`, `request_credentials` and `request_body` in a fixed order. `rpc_body`
-//! selects the protocol: `jsonrpc`, `xmlrpc` or `confd_rest`. The other endpoints are in
-//! `websocket`, `api_v1`, `fas`, `bucket_endpoint` and `status_endpoints`. `rpc_dispatch` and
-//! `method_table` pass the call to [`service_trait::DaemonApiService`]. `request_audit_details`
+//! A request passes through these modules. `listener::tcp` or `listener::unix` accepts the
+//! connection and `connection_limits` admits it. `tls_handshake` sets up TLS with the configuration
+//! from `tls_config`. `http_connection` runs hyper with the timers of `idle_timeout`.
+//! `request::router` checks `origin_check`, `request::credentials` and `request::body` in a fixed
+//! order. `rpc::body` selects the protocol: `json`, `xml` or `confd_rest`. The other endpoints are
+//! in `websocket`, `api_v1`, `fas`, `bucket_endpoint` and `status_endpoints`. `rpc::dispatch` and
+//! `method_table` pass the call to [`service_trait::DaemonApiService`]. `request::audit_details`
 //! collects the details for the call's record, and `http_response` builds the response.
 //! `graceful_shutdown` stops the server.
 //!

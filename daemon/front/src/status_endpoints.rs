@@ -1,7 +1,7 @@
 //! The small `GET` endpoints: the master's address, a database's primary, health and metrics.
 //!
 //! These endpoints need no master and, except for `/metrics`, no login, so load balancers and
-//! people can query any node. Called by `request_router`.
+//! people can query any node. Called by `request::router`.
 
 use super::http_response::{self, HttpResponse};
 use super::service_trait::{AuthenticatedCaller, DaemonApiService};

@@ -4,7 +4,7 @@
 //! that a redirect to the master uses the `wss:` scheme. A session then has three tasks: a reader,
 //! a writer, and one that runs a bounded number of calls at a time. soketto handles the frames and
 //! `jsonrpc` the protocol, so a call behaves the same as over HTTP. `method_table` lists the
-//! differences from jsonrpsee's own server. Called by `request_router`.
+//! differences from jsonrpsee's own server. Called by `request::router`.
 
 use super::graceful_shutdown::IDLE_WHILE_DRAINING;
 use super::http_connection::AcceptedHttpConnection;

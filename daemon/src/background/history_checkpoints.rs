@@ -3,6 +3,9 @@
 //!
 //! The master drafts the checkpoint, collects the signatures and proposes the result. It does so on
 //! request, when a checkpoint is due, and before the set of voters changes.
+//!
+//! State keeps the last checkpoint, so an offline voter's key stays in the next one. A change of
+//! the voters waits up to 10 s for a checkpoint that names the next voters.
 
 use crate::cluster::peer_rpc::build_get_request;
 use crate::engine::checkpoint_signer::{HistoryCheckpointSignRequest, own_public_key};

@@ -2,6 +2,9 @@
 //!
 //! The rules are pure functions of the replicated state and the members' progress reports. The
 //! membership loop and every leadership transfer use them.
+//!
+//! A member asks for pre-votes first, so one that was cut off disturbs nobody. A new leader is the
+//! master once it has applied the first entry of its term.
 
 use super::{ClusterHandle, MemberProgressReport};
 use tiebeam_core::State;

@@ -1,4 +1,7 @@
 //! Prepares a run of a plug-in on this node: its user, its files, its input and its sandbox.
+//!
+//! A plug-in's declaration is in the configuration, so every node has the same catalogue. The shim
+//! enforces the limits and checks the result, which enters the log encrypted.
 
 use super::files::fetch::{self, FILE_ROUTE};
 use super::files::with_file_store;

@@ -4,6 +4,10 @@
 //! history and the log, starts the threads, waits until the committed entries are applied, and then
 //! listens. Shutdown closes the listeners, transfers leadership, completes the open requests,
 //! syncs, and exits with 0.
+//!
+//! A start after `kill -9` is the same as any other. Replayed records that the history has already
+//! must have the same hash. A node is caught up once it has applied what was committed when it
+//! started. Until then it is not ready, runs no command and reports nothing.
 
 use crate::background::certificates::served_certificate;
 use crate::background::membership::membership_loop;

@@ -1,5 +1,10 @@
 //! The plain HTTP server on `images.listen`. It serves a firmware image to a BMC only while the
 //! update job's transfer attempt is in progress.
+//!
+//! Each attempt has its own URL, and the node notes on its disk what it has sent. Before a further
+//! attempt, the job closes the last one and asks that node. If the whole file went out, nothing is
+//! sent again. If the node does not respond, only a failed task in the BMC allows another attempt.
+//! An upload has no such fence.
 
 use crate::engine::Engine;
 use crate::features::devices::image_requests::transfer_marker_file_name;

@@ -2,6 +2,9 @@
 //!
 //! A call that was never sent is retried. A call that may have arrived is retried only if it is
 //! idempotent.
+//!
+//! The follower verifies the login, so no password travels between nodes. The master compares the
+//! caller with the newest State again.
 
 use crate::cluster::{ClusterHandle, member_address, peer_rpc};
 use crate::engine::Engine;

@@ -5,6 +5,9 @@
 //! size. Under load, the leader therefore waits briefly for more proposals. The number that it
 //! waits for is a fraction of the proposals in flight. With a single caller there is only one such
 //! proposal, so the leader does not wait.
+//!
+//! The members learn of a commit with the next entries. The leader tells them by itself after 3 ms
+//! without any, or at once if a `job_exec` waits.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,7 @@
 //! The agent's rules for a server that somebody has promoted, replaced or reconfigured by hand.
+//!
+//! The agent trusts no marker of its own, and compares the server's files and catalogs with what it
+//! set. A timeline's number proves a history only for data that never left recovery by hand.
 
 use super::PostgresAgentStateMachine;
 use super::observations_and_actions::PostgresAgentObservation;

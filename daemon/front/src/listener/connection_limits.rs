@@ -1,7 +1,7 @@
 //! Limits on connections, on total and per-source handshakes, and on the bytes of request bodies.
 //!
 //! This module has only counters and semaphores. The listeners check them before they serve a
-//! connection, and `request_body` checks them before it buffers bytes. A connection over the limit
+//! connection, and `request::body` checks them before it buffers bytes. A connection over the limit
 //! is closed at once. A handshake over its limit waits within its own timeout of ten seconds, so
 //! that a burst of legitimate clients gets in and a flood from one source delays only that source.
 

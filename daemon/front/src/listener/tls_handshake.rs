@@ -3,7 +3,7 @@
 //! The handshake runs in the connection's task, within the [`HANDSHAKE`] timeout, and needs a
 //! handshake permit. A plain-HTTP client gets a one-line error. A connection from another node is
 //! handed to the peer acceptor before it takes a permit and before any cryptography. Called by
-//! `tcp_listener`.
+//! `listener::tcp`.
 
 use super::tls_config::{self, ALPN_H2, ALPN_JOIN, ALPN_PEER, TlsConfig};
 use crate::ApiServerSharedState;

@@ -2,7 +2,7 @@
 //!
 //! Any open web page can make the browser send requests here, and can point a DNS name that it
 //! controls at this address. Such requests carry `Origin`, `Sec-Fetch-Site` or a foreign `Host`.
-//! `request_router` runs this check before any other.
+//! `request::router` runs this check before any other.
 
 use crate::api_v1::is_browser_navigation;
 use crate::http_response::{self, HttpResponse};

@@ -1,5 +1,5 @@
 //! Handles an XML-RPC call and returns a response or a fault. The codec is in the `proto` crate,
-//! and the methods are the same as for JSON-RPC. Used by `rpc_body`.
+//! and the methods are the same as for JSON-RPC. Used by `rpc::body`.
 
 use super::dispatch::DispatchContext;
 use crate::http_response::{self, HttpResponse};

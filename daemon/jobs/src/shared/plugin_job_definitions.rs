@@ -91,7 +91,7 @@ fn build_job_definition(job: &'static InstalledPluginJob) -> Job {
         since_level: feature_level::PLUGINS,
         ..Declaration::ACT
     };
-    // The field `run` is a placeholder. `job_execution` runs a plug-in's job from its declaration,
+    // The field `run` is a placeholder. `execution` runs a plug-in's job from its declaration,
     // and never calls this closure.
     Job { declaration, run: |_| Box::pin(async { Err(JobError::failed("it has no function")) }) }
 }

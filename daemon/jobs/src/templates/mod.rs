@@ -1,4 +1,9 @@
 //! The jobs that render the configuration into files on the nodes.
+//!
+//! A rollout is due when the hash of a template's inputs differs from that of its last rollout.
+//! Each step on a node is a command, `tiebeamd render`, so it outlives the daemon and needs no
+//! master to restore its files. The node takes the values from the job's base revision. A step can
+//! be repeated, so a rollout's lock is never kept in doubt.
 
 pub mod due_rollouts;
 mod step;

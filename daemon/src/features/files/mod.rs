@@ -1,5 +1,7 @@
 //! Replicates to this node the files that the replicated state references: firmware images, plug-in
 //! archives and bucket files.
+//!
+//! State lists a file only after a majority of the voters has its bytes.
 
 pub mod bucket_scan;
 pub mod bucket_sync;

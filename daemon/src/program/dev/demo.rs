@@ -1,5 +1,7 @@
 //! `tiebeamd dev --demo`: fills a development cluster with simulated machines, firmware images and
 //! some history, so that a newcomer can try everything without hardware.
+//!
+//! The simulator is the embedded Python package `bmc_simulator`. The system tests import it too.
 
 use super::DevClusterError;
 use super::admin_client::{DevAdminCallError, DevClusterAdminClient};

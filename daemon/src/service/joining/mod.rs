@@ -2,6 +2,10 @@
 //!
 //! `token` parses join tokens, and `handler` serves join requests. The node's private key is
 //! generated on the node and never leaves it.
+//!
+//! A node brings a token, and gets a certificate, the job `node_add`, and State as its first
+//! snapshot. It stays a learner until it is at most 1,000 entries behind and its history has no
+//! gap.
 
 pub mod handler;
 pub mod token;

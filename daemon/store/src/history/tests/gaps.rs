@@ -1,5 +1,6 @@
 //! Tests of backfilling gaps from another history, with crashes, forged records and replays.
 
+use super::segment::writer::{RecordToAppend, SegmentWriter};
 use super::*;
 use tiebeam_proto::chain;
 
@@ -237,8 +238,7 @@ fn a_filled_segment_without_its_index_file_is_sealed_at_the_start() {
     // Simulate a crash after the segment is renamed and before its index file is written.
     let files = folder.path().join("history");
     std::fs::remove_file(files.join("00000000000000000121.idx")).unwrap();
-    let (segments, _) =
-        segment::writer::SegmentWriter::open(&files, (None, false), 60_000).unwrap();
+    let (segments, _) = SegmentWriter::open(&files, (None, false), 60_000).unwrap();
     let index = hot_indexer::open(&folder.path().join("index"), &segments).unwrap();
     assert_eq!(index.rebuild_reason, None);
     assert!(segments.segments_to_seal().is_empty());
@@ -254,13 +254,11 @@ fn backfill_rejects_records_that_do_not_match_the_chain() {
         Err(HistoryError::Mismatch(mismatch)) => mismatch,
         other => panic!("{other:?}"),
     };
-    let entries: Vec<_> = records
-        .iter()
-        .map(|r| segment::writer::RecordToAppend::from_archived(r).unwrap())
-        .collect();
+    let entries: Vec<_> =
+        records.iter().map(|r| RecordToAppend::from_archived(r).unwrap()).collect();
     let build_batch = |change: &dyn Fn(u64) -> Option<&'static [u8]>, pruned: u64| {
         let range = &entries[250..];
-        let to_stored = |entry: &segment::writer::RecordToAppend| {
+        let to_stored = |entry: &RecordToAppend| {
             let bytes = change(entry.index).map_or_else(|| entry.canonical.to_vec(), Vec::from);
             (entry.this, (entry.index != pruned).then_some(bytes))
         };
