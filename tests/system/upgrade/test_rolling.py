@@ -3,7 +3,6 @@
 TIEBEAM_OLDER names the release's `tiebeamd`, beside which its `tiebeam` lies.
 """
 
-import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -11,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from forensics.commands import copy_folder, run, save_checkpoint, verify
-from lab.cluster import PATIENCE, Cluster, lacking, program, wait_for
+from lab.cluster import PATIENCE, Cluster, program, wait_for
 from lab.databases import Writers, open_site
 from lab.nginx import allow_templates, results
 from lab.templates import Template
@@ -50,11 +49,6 @@ class ConfigWriter:
         count = len(self.acknowledged) + 2
         wait_for("a change", lambda: self._task.done() or len(self.acknowledged) >= count)
         assert not self._task.done(), self._task.exception()
-
-
-@pytest.fixture
-def older():
-    return Path(os.environ.get("TIEBEAM_OLDER") or lacking("TIEBEAM_OLDER"))
 
 
 @pytest.fixture
