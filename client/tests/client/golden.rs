@@ -133,7 +133,7 @@ const GOLDEN: &[(&str, Rendering)] = &[
     ("template", |s| config::set::render_change_diff(&replies::planned_result(), s)),
     ("devices", |s| devices::render_device_table(&replies::devices(), true, s)),
     ("what-happened", |s| what_happened::render_timeline_report(&replies::report(), s)),
-    ("verify", |s| verify::render_verification_report(&replies::folder_report(), s)),
+    ("verify", |s| verify::render_verification_report(&replies::folder_report(), None, s)),
     // The completion scripts do not depend on the screen. Only our additions to them are compared,
     // because only those can break.
     ("completion", |s| s.escape_text(completion::job_completion_script(Shell::Bash)).into_owned()),

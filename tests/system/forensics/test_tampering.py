@@ -10,6 +10,7 @@ import pytest
 from forensics.commands import (
     ALLOW_SHELL,
     copy_folder,
+    offline,
     problems,
     save_bundle,
     save_checkpoint,
@@ -18,6 +19,7 @@ from forensics.commands import (
 )
 from forensics.forgery import TREATMENTS, Entry, Forgery, cut, edit, remove, swap
 from lab.records import wait_for_record
+from lab.shell import Shell
 
 forms = pytest.mark.parametrize("form", ["folder", "bundle"])
 STRETCH = re.compile(
@@ -239,3 +241,28 @@ def test_a_change_after_the_known_checkpoint_is_found_or_left_unsigned(history, 
     said = verify(forge(history, edit, last, "deleted").write(form, tmp_path), history.known).stderr
     assert f"signed up to record {history.signed_to} " in said
     assert f"{last - history.signed_to} later records are not signed" in said
+
+
+@forms
+def test_dropped_checkpoints_leave_nothing_proven(history, form, tmp_path):
+    until = ["--signed-until", history.closing["checkpoint"]["time"]]
+    verify(getattr(history, form), history.known, *until)
+    path = forge(history, edit, len(history.entries), "deleted").write(form, tmp_path)
+    said = verify(path, history.known, *until, status=1).stdout
+    assert f"what follows record {history.signed_to} may be changed" in said
+    assert "--known" in verify(path, None, *until, status=2).stderr
+    assert verify(path, history.known).stdout.endswith("\nverified\n")
+    terminal = Shell({"HOME": str(tmp_path)}, terminal=True)
+    shown = terminal(f"verify {path} --known {history.known}")
+    assert f"verified up to record {history.signed_to}" in shown
+
+
+def test_an_answer_from_unsigned_records_is_marked(history, tmp_path):
+    forged = forge(history, edit, len(history.entries), "deleted").write("bundle", tmp_path)
+    for question in (["what-happened", "app/port"], ["history"]):
+        honest, doubtful = (
+            offline(path, *question, "--from", path, "--known", history.known).stderr
+            for path in (history.bundle, forged)
+        )
+        assert "not proven" not in honest
+        assert f"not proven: records {history.signed_to + 1} to" in doubtful

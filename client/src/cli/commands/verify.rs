@@ -2,6 +2,7 @@
 //! and signed checkpoints of a folder of job files, or of a support bundle.
 
 use super::subcommand_trait::RunnableSubcommand;
+use crate::cli::args::time_parsing::parse_time;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::output_settings::{OutputSettings, TextColour};
@@ -32,13 +33,17 @@ pub struct VerifyJobFilesCommand {
     /// checkpoint`
     #[arg(long, value_name = "FILE")]
     known: Option<PathBuf>,
+    /// Fail unless a trusted checkpoint is of this time or later, such as 2h or 2026-12-22
+    #[arg(long, value_name = "TIME", requires = "known")]
+    signed_until: Option<String>,
 }
 
 impl RunnableSubcommand for VerifyJobFilesCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let known = load_known(self.known.as_deref())?;
+        let until = self.signed_until.as_deref().map(parse_time).transpose()?;
         let is_bundle = self.path.metadata().is_ok_and(|found| !found.is_dir());
-        let (report, signed_to) = if is_bundle {
+        let (mut report, signed_to) = if is_bundle {
             let bundle = SupportBundleReader::open_unchecked(&self.path, &known)?.report;
             (self.to_folder_report(&bundle), bundle.signed_to)
         } else {
@@ -47,16 +52,20 @@ impl RunnableSubcommand for VerifyJobFilesCommand {
             })?;
             (verified.folder, verified.signed_to)
         };
+        if let Some(until) = until {
+            self.require_signature(&until, signed_to.as_ref(), &mut report);
+        }
+        let signed_index = signed_to.as_ref().map(|signed| signed.index);
         let screen = &session.screen;
         if screen.json {
             let mut answer = report_to_json(&report);
-            answer["signed_to"] = json!(signed_to.as_ref().map(|signed| signed.index));
+            answer["signed_to"] = json!(signed_index);
             session.print(&screen.render_value(&answer))?;
         } else if is_bundle {
             let totals = format!("{} in the bundle, {} pruned", report.lines, report.pruned);
-            session.print(&render_problems_and_totals(&report, &totals, screen))?;
+            session.print(&render_problems_and_totals(&report, signed_index, &totals, screen))?;
         } else {
-            session.print(&render_verification_report(&report, screen))?;
+            session.print(&render_verification_report(&report, signed_index, screen))?;
         }
         if !is_bundle {
             print_folder_notes(&report, session);
@@ -73,6 +82,26 @@ impl RunnableSubcommand for VerifyJobFilesCommand {
 }
 
 impl VerifyJobFilesCommand {
+    /// A forger can drop the checkpoints after the known one, and only their absence shows that.
+    fn require_signature(&self, until: &str, signed: Option<&SignedTo>, report: &mut FolderReport) {
+        let until_us = until.parse().map_or(i64::MAX, jiff::Timestamp::as_microsecond);
+        if signed.is_some_and(|signed| signed.time.0 >= until_us) {
+            return;
+        }
+        let index = signed.map_or(0, |signed| signed.index);
+        let what = format!(
+            "no trusted checkpoint is of {until} or later: what follows record {index} may be \
+             changed or missing. Run `tiebeam history checkpoint`, and verify a new copy"
+        );
+        report.problem_count += 1;
+        report.problems.push(FolderProblem {
+            index: Some(index),
+            path: self.path.clone(),
+            line: 0,
+            what,
+        });
+    }
+
     /// Converts a support bundle's verification report to a `FolderReport`, so that one function
     /// can print both kinds of report.
     fn to_folder_report(&self, bundle: &BundleReport) -> FolderReport {
@@ -171,17 +200,22 @@ fn report_to_json(report: &FolderReport) -> Value {
 }
 
 /// Renders the problems of a folder, then its totals.
-pub fn render_verification_report(report: &FolderReport, screen: &OutputSettings) -> String {
+pub fn render_verification_report(
+    report: &FolderReport,
+    signed_to: Option<u64>,
+    screen: &OutputSettings,
+) -> String {
     if screen.json {
         return screen.render_value(&report_to_json(report));
     }
     let FolderReport { lines, files, pruned, .. } = report;
     let totals = format!("{lines} in the chain, {files} job files hold, {pruned} pruned");
-    render_problems_and_totals(report, &totals, screen)
+    render_problems_and_totals(report, signed_to, &totals, screen)
 }
 
 fn render_problems_and_totals(
     report: &FolderReport,
+    signed_to: Option<u64>,
     totals: &str,
     screen: &OutputSettings,
 ) -> String {
@@ -201,6 +235,14 @@ fn render_problems_and_totals(
     let _ = writeln!(text, "records {} to {}: {totals}", report.from, report.to);
     let _ = writeln!(text, "head {}", screen.escape_to_single_line(&report.head));
     let verdict = match report.problem_count {
+        // Scripts compare the last line, so only a terminal gets the longer one.
+        0 if screen.terminal && signed_to < Some(report.to) => {
+            let text = match signed_to {
+                Some(index) => format!("verified up to record {index}"),
+                None => "consistent, but not signed".to_owned(),
+            };
+            screen.colourize(&text, TextColour::Warning)
+        }
         0 => screen.colourize("verified", TextColour::Good),
         1 => screen.colourize("1 problem", TextColour::Bad),
         n => screen.colourize(&format!("{n} problems"), TextColour::Bad),

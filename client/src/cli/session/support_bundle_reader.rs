@@ -59,6 +59,15 @@ impl SupportBundleInputArgs {
             "the bundle has records {} to {}, from {first} to {last}; {signed}",
             header.from, header.to
         ));
+        // An unsigned record can claim any time and subject, so it casts doubt on every answer.
+        let first_unsigned = signed_to.as_ref().map_or(header.from, |signed| signed.index + 1);
+        if first_unsigned <= header.to {
+            session.print_warnings(vec![format!(
+                "this answer is not proven: records {first_unsigned} to {} are not signed, and \
+                 may have been changed",
+                header.to
+            )]);
+        }
         Ok(Some(bundle))
     }
 }
