@@ -394,7 +394,10 @@ mod tests {
         let lines: Vec<Value> =
             text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect();
         let unreadable = lines.iter().filter(|line| line["unreadable"].is_string()).count();
-        assert_eq!((lines.len(), unreadable), (9, 3), "{text}");
+        // The writer may take a part of a group, so the next segment says where this one ends.
+        let begins = |index: &usize| path.with_file_name(format!("{index:020}.seg")).exists();
+        let next = (5..=7).find(begins).expect("a later segment");
+        assert_eq!((lines.len(), unreadable), (9, next - 4), "{text}");
         assert_eq!(lines[8]["job"], "11.1");
         thread.stop().expect("stopped");
     }
