@@ -142,6 +142,7 @@ BAD_FILTERS = [
         *((update(filters), word) for filters, word in BAD_FILTERS),
         # A script whose search has found nothing must not update everything.
         (update(components(xnames=[])), "xnames"),
+        (update(components(xnames=[], deviceTypes=["nodeBMC"]) | targets("None")), "xnames"),
         (update(components(xnames=None) | targets("None")), "xnames"),
         (update(hardware(model="") | targets("None")), "model"),
         (update({"imageFilter": {"imageID": ""}} | targets("None")), "imageID"),
