@@ -225,6 +225,9 @@ pub struct State {
     pub permits: Permits,
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub api_tokens: crate::access::api_tokens::ApiTokens,
+    /// The newest tokens that have ended, so that a later use can name its user.
+    #[serde(default, skip_serializing_if = "imbl::Vector::is_empty")]
+    pub ended_tokens: imbl::Vector<(Arc<str>, crate::access::api_tokens::ApiToken)>,
     /// The last rollout of each template.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub rollouts: OrdMap<String, crate::rollouts::LastTemplateRollout>,

@@ -44,7 +44,7 @@ pub use framework::definition::{Job, JobFn};
 pub use framework::environment::{CommandRequest, JobEnvironment};
 pub use framework::error::JobError;
 pub use framework::execution::run_job_and_build_commit_plan;
-pub use history::reader;
+pub use history::{reader, uses};
 pub use users::api_tokens::job_creates_credentials;
 pub use users::user_init::USER_INIT;
 

@@ -2,12 +2,59 @@
 //! records, console codes and failed joins.
 
 use super::login_throttle::LoginThrottleSubnet;
-use super::{AccessAuditEventKind, Authenticator};
+use super::{
+    AccessAuditEventKind, AccessDetails, Authenticator, audit_event_aggregation, wall_time,
+};
+use tiebeamd_front::service_trait::{AuthMethod, RpcCallContext};
+
+impl AccessDetails<'_> {
+    pub fn of(via: &AuthMethod) -> AccessDetails<'_> {
+        match via {
+            AuthMethod::ApiToken { name, .. } => AccessDetails { token: Some(name), path: None },
+            _ => AccessDetails::default(),
+        }
+    }
+
+    pub fn of_call(call: &RpcCallContext) -> AccessDetails<'_> {
+        call.caller.as_ref().map(|caller| AccessDetails::of(&caller.via)).unwrap_or_default()
+    }
+}
 
 impl Authenticator {
+    pub(super) fn record_audit_event(
+        &self,
+        kind: AccessAuditEventKind,
+        user: &str,
+        source: &str,
+        object: Option<&str>,
+    ) {
+        self.record_access(kind, user, source, object, AccessDetails::default());
+    }
+
+    pub(super) fn record_access(
+        &self,
+        kind: AccessAuditEventKind,
+        user: &str,
+        source: &str,
+        object: Option<&str>,
+        details: AccessDetails<'_>,
+    ) {
+        let is_stored = self.users.feature_level() >= tiebeam_core::feature_level::SITE_SAFETY;
+        let details = if is_stored { details } else { AccessDetails::default() };
+        let collection =
+            if kind == AccessAuditEventKind::Login { &self.logins } else { &self.failures };
+        let after = self.users.immediate_audit_log_index();
+        let is_user = self.users.account_by_name(user).is_some();
+        let at = (self.now_ms(), wall_time());
+        let context =
+            audit_event_aggregation::AuditEventAggregationOptions { details, after, is_user };
+        let first = collection.lock().add_event(kind, user, source, object, at, context);
+        self.spool_audit_records(first.into_iter().collect());
+    }
+
     /// Audits a denied call. `object` is the method, job or path.
-    pub fn audit_denial(&self, user: &str, source: &str, object: &str) {
-        self.record_audit_event(AccessAuditEventKind::Denied, user, source, Some(object));
+    pub fn audit_denial(&self, user: &str, source: &str, object: &str, details: AccessDetails<'_>) {
+        self.record_access(AccessAuditEventKind::Denied, user, source, Some(object), details);
     }
 
     /// Audits a failed login that did not go through [`Authenticator::login`]. The caller presented
@@ -40,13 +87,25 @@ impl Authenticator {
     }
 
     /// Audits an auditor's read of the record of another user's job.
-    pub fn audit_job_record_read(&self, user: &str, source: &str, job: &str) {
-        self.record_audit_event(AccessAuditEventKind::AuditorRead, user, source, Some(job));
+    pub fn audit_job_record_read(
+        &self,
+        user: &str,
+        source: &str,
+        job: &str,
+        details: AccessDetails<'_>,
+    ) {
+        self.record_access(AccessAuditEventKind::AuditorRead, user, source, Some(job), details);
     }
 
     /// Audits that secrets at this path are about to be returned in clear.
-    pub async fn audit_secret_read(&self, user: &str, source: &str, path: &str) {
-        self.record_audit_event(AccessAuditEventKind::SecretRead, user, source, Some(path));
+    pub async fn audit_secret_read(
+        &self,
+        user: &str,
+        source: &str,
+        path: &str,
+        details: AccessDetails<'_>,
+    ) {
+        self.record_access(AccessAuditEventKind::SecretRead, user, source, Some(path), details);
         self.wait_for_audit_sync().await;
     }
 }

@@ -1,10 +1,12 @@
 //! Authenticates callers by an API token, which the job `token_create` issues.
 
+use super::AccessDetails;
 use super::login_throttle::LoginThrottleSubnet;
 use super::{AccessAuditEventKind, AuthenticatedLogin, Authenticator, LoginDenied, new_login};
 use crate::local::keys::hash_one_time_secret;
 use std::time::Instant;
 use subtle::ConstantTimeEq;
+use tiebeam_core::access::api_tokens::ApiToken;
 use tiebeamd_front::service_trait::AuthMethod;
 
 impl Authenticator {
@@ -16,8 +18,8 @@ impl Authenticator {
     ) -> Result<AuthenticatedLogin, LoginDenied> {
         let began = Instant::now();
         let hash = hash_one_time_secret(secret);
-        let token = self.users.api_token(id);
-        let token = token.filter(|token| token.hash.as_bytes().ct_eq(hash.as_bytes()).into());
+        let is_right = |token: &ApiToken| token.hash.as_bytes().ct_eq(hash.as_bytes()).into();
+        let token = self.users.api_token(id).filter(is_right);
         let account = token.as_ref().and_then(|token| self.users.account_by_name(&token.user));
         match (token, account) {
             (Some(token), Some(account)) if account.enabled && token.is_valid(self.users.now()) => {
@@ -27,14 +29,14 @@ impl Authenticator {
                 login.caller.expires_us = token.expires_us;
                 Ok(login)
             }
-            (token, account) => {
-                let user = account.map(|account| account.name).unwrap_or_default();
-                let object = format!("token {id}");
-                self.record_audit_event(
+            (token, _) => {
+                let known = token.clone().or_else(|| self.users.ended_token(id).filter(is_right));
+                self.record_access(
                     AccessAuditEventKind::LoginFailed,
-                    &user,
+                    known.as_ref().map_or("", |token| &token.user),
                     source,
-                    Some(&object),
+                    Some(&format!("token {id}")),
+                    AccessDetails { token: known.as_ref().map(|token| &*token.name), path: None },
                 );
                 let subnet = LoginThrottleSubnet::from_source(source);
                 let denied = self.delay_rejection("", &subnet, began).await;

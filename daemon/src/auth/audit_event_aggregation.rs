@@ -7,6 +7,7 @@
 
 use crate::local::cert_parsing::is_user_name;
 use std::collections::{BTreeMap, BTreeSet};
+use tiebeam_core::node_audit_events::AccessRecord;
 use tiebeam_proto::{
     record::{AuditRecord, FORMAT},
     time::Time,
@@ -59,11 +60,20 @@ impl AccessAuditEventKind {
     }
 }
 
-/// The event's kind, source address, user, and the name of the denied job or method.
-type AuditAggregationKey = (AccessAuditEventKind, String, Option<String>, Option<String>);
+/// The event's kind, source address, user, the denied job or method, and its token and path.
+type AuditAggregationKey =
+    (AccessAuditEventKind, String, Option<String>, Option<String>, [Option<String>; 2]);
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct AuditEventAggregationOptions {
+pub struct AccessDetails<'a> {
+    /// The name of the caller's API token.
+    pub token: Option<&'a str>,
+    pub path: Option<&'a str>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct AuditEventAggregationOptions<'a> {
+    pub details: AccessDetails<'a>,
     /// The raft log index that this node had applied when the event happened, which is stored with
     /// the audit record. If it is set, the first of several identical events is recorded
     /// immediately instead of at the end of the aggregation window. It is `None` while some member
@@ -123,20 +133,25 @@ impl AuditBuffer {
         source: &str,
         object: Option<&str>,
         (now_ms, time): (u64, Time),
-        AuditEventAggregationOptions { after, is_user }: AuditEventAggregationOptions,
-    ) -> Option<AuditRecord> {
+        AuditEventAggregationOptions { details, after, is_user }: AuditEventAggregationOptions<'_>,
+    ) -> Option<AccessRecord> {
         let user = is_user_name(user).then(|| user.to_owned());
-        let mut key = (kind, source_without_port(source), user, None);
+        let mut key = (kind, source_without_port(source), user, None, [None, None]);
         let mut object = object.map(sanitize_and_truncate);
         let is_of_token = object.as_ref().is_some_and(|object| object.starts_with("token "));
         if is_of_token
             || matches!(kind, AccessAuditEventKind::Denied | AccessAuditEventKind::SecretRead)
         {
-            if self.exceeds_distinct_call_limit(&key, object.as_ref()) {
+            let objects = self.open_objects(&key);
+            if objects.len() >= OBJECTS_MAX && !objects.contains(&object.as_ref()) {
                 object = Some(OTHER_OBJECTS.to_owned());
             }
+            // Denials of many paths must leave room for those of other jobs.
+            let path = details.path.filter(|_| objects.len() < OBJECTS_MAX / 2);
+            key.4[1] = path.map(sanitize_and_truncate);
             key.3.clone_from(&object);
         }
+        key.4[0] = details.token.map(str::to_owned);
         if !self.open.contains_key(&key) && !self.try_admit_source(&key.1, now_ms) {
             if !is_user {
                 let (count, ..) = self.suppressed.get_or_insert((0, time, after));
@@ -144,7 +159,7 @@ impl AuditBuffer {
                 return None;
             }
             OTHER_SOURCES.clone_into(&mut key.1);
-            key.3 = None;
+            (key.3, key.4) = (None, [None, None]);
         }
         if let Some(open) = self.open.get_mut(&key) {
             if open.count == 0 {
@@ -167,23 +182,18 @@ impl AuditBuffer {
         first
     }
 
-    fn exceeds_distinct_call_limit(
-        &self,
-        first: &AuditAggregationKey,
-        object: Option<&String>,
-    ) -> bool {
+    fn open_objects(&self, first: &AuditAggregationKey) -> Vec<Option<&String>> {
         let has_same_prefix =
             |key: &&AuditAggregationKey| (key.0, &key.1, &key.2) == (first.0, &first.1, &first.2);
         let open = self.open.range(first..).map(|(key, _)| key).take_while(has_same_prefix);
-        let objects: Vec<_> = open.map(|key| key.3.as_ref()).collect();
-        objects.len() >= OBJECTS_MAX && !objects.contains(&object)
+        open.map(|key| key.3.as_ref()).collect()
     }
 
     /// Removes and returns the failed logins that were counted for this user and source before a
     /// successful login. Returns `None` if there were none, or if they were already taken in the
     /// current 10 s window. That limit keeps alternating failed and successful logins from flooding
     /// the history.
-    pub fn take_login_failures(&mut self, user: &str, source: &str) -> Option<Vec<AuditRecord>> {
+    pub fn take_login_failures(&mut self, user: &str, source: &str) -> Option<Vec<AccessRecord>> {
         if self.open.is_empty() {
             return None;
         }
@@ -192,6 +202,7 @@ impl AuditBuffer {
             source_without_port(source),
             Some(user.to_owned()),
             None,
+            [None, None],
         );
         let open = self.open.get_mut(&key).filter(|open| !open.is_followed)?;
         open.is_followed = true;
@@ -207,8 +218,8 @@ impl AuditBuffer {
         kind: AccessAuditEventKind,
         user: &str,
         source: &str,
-    ) -> Vec<AuditRecord> {
-        let key = (kind, source_without_port(source), Some(user.to_owned()), None);
+    ) -> Vec<AccessRecord> {
+        let key = (kind, source_without_port(source), Some(user.to_owned()), None, [None, None]);
         let counted = self.open.remove(&key).filter(|open| open.count > 0);
         counted.map(|open| build_record(&key, &open)).into_iter().collect()
     }
@@ -228,7 +239,7 @@ impl AuditBuffer {
 
     /// Takes the records whose 10 s aggregation window has ended. Once a minute, also returns a
     /// record that counts the events which got no record of their own.
-    pub fn drain_due_records(&mut self, now_ms: u64) -> Vec<AuditRecord> {
+    pub fn drain_due_records(&mut self, now_ms: u64) -> Vec<AccessRecord> {
         let is_over = |since_ms: u64, span_ms: u64| now_ms.saturating_sub(since_ms) >= span_ms;
         let sum_is_due = is_over(self.sum_due_ms, MINUTE_MS);
         if sum_is_due {
@@ -238,7 +249,7 @@ impl AuditBuffer {
     }
 
     /// Takes all records at shutdown, including those that are still counting repeated events.
-    pub fn drain_all(&mut self) -> Vec<AuditRecord> {
+    pub fn drain_all(&mut self) -> Vec<AccessRecord> {
         self.take_records(|_| true, true)
     }
 
@@ -246,16 +257,16 @@ impl AuditBuffer {
         &mut self,
         is_complete: impl Fn(&RepeatedAuditEventAggregate) -> bool,
         with_suppressed: bool,
-    ) -> Vec<AuditRecord> {
+    ) -> Vec<AccessRecord> {
         let complete = self.open.extract_if(.., |_, open| is_complete(open));
         let repeated = complete.filter(|(_, open)| open.count > 0);
-        let mut records: Vec<AuditRecord> =
+        let mut records: Vec<AccessRecord> =
             repeated.map(|(key, open)| build_record(&key, &open)).collect();
         if let Some((count, time, after)) = self.suppressed.take_if(|_| with_suppressed) {
             let audit = "suppressed".to_owned();
             let sum =
                 AuditRecord { format: FORMAT, after, audit, count, time, ..AuditRecord::default() };
-            records.push(sum);
+            records.push(sum.into());
         }
         records.sort_by_key(|record| record.time);
         records
@@ -263,10 +274,10 @@ impl AuditBuffer {
 }
 
 fn build_record(
-    (kind, source, user, _): &AuditAggregationKey,
+    (kind, source, user, _, [token, path]): &AuditAggregationKey,
     open: &RepeatedAuditEventAggregate,
-) -> AuditRecord {
-    AuditRecord {
+) -> AccessRecord {
+    let record = AuditRecord {
         format: FORMAT,
         audit: kind.as_str().to_owned(),
         user: user.clone(),
@@ -276,7 +287,8 @@ fn build_record(
         count: open.count,
         time: open.time,
         ..AuditRecord::default()
-    }
+    };
+    AccessRecord { record, token: token.clone(), path: path.clone() }
 }
 
 fn source_without_port(source: &str) -> String {
@@ -294,8 +306,11 @@ fn sanitize_and_truncate(text: &str) -> String {
 mod tests {
     use super::*;
 
-    const AT_ONCE: AuditEventAggregationOptions =
-        AuditEventAggregationOptions { after: Some(7), is_user: true };
+    const AT_ONCE: AuditEventAggregationOptions<'_> = AuditEventAggregationOptions {
+        after: Some(7),
+        is_user: true,
+        details: AccessDetails { token: None, path: None },
+    };
 
     fn fail(collection: &mut AuditBuffer, user: &str, source: &str, now_ms: u64) {
         let time = Time(i64::try_from(now_ms).expect("small"));
@@ -309,7 +324,7 @@ mod tests {
         );
     }
 
-    fn summarize(records: &[AuditRecord]) -> Vec<(&str, Option<&str>, u64)> {
+    fn summarize(records: &[AccessRecord]) -> Vec<(&str, Option<&str>, u64)> {
         records.iter().map(|r| (r.audit.as_str(), r.user.as_deref(), r.count)).collect()
     }
 
@@ -413,7 +428,7 @@ mod tests {
                 (0, Time(0)),
                 AT_ONCE,
             );
-            first.and_then(|record| record.object)
+            first.and_then(|record| record.record.object)
         };
         assert_eq!(denied("config_set").as_deref(), Some("config_set"));
         assert_eq!(denied("user_delete").as_deref(), Some("user_delete"));

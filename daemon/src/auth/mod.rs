@@ -23,6 +23,7 @@ use crate::local::cert_parsing::is_user_name;
 use crate::local::keys::{ClusterKeyRingHandle, KeyManagementError};
 use crate::local::observation_spool::AuditEventSpool;
 use crate::local::secret_wrapper::Secret;
+pub use audit_event_aggregation::AccessDetails;
 use audit_event_aggregation::AuditBuffer;
 use bearer_token::{BearerTokenClaims, BearerTokenError};
 use login_cache::{CredentialCacheOutcome, LoginVerificationResult, VerifiedCredentialCache};
@@ -35,7 +36,6 @@ use std::{
 };
 use tiebeam_core::access::credential_expiry::Now;
 use tiebeam_core::node_audit_events;
-use tiebeam_proto::record::AuditRecord;
 use tiebeam_proto::time::Time;
 use tiebeamd_front::service_trait::{
     AuthMethod, AuthenticatedCaller, ClientCertificate, RequestCredentials,
@@ -89,6 +89,10 @@ pub trait UserAccountLookup: Send + Sync {
     fn is_token_revoked(&self, id: &str) -> bool;
     /// The API token with this id, even if it has expired.
     fn api_token(&self, id: &str) -> Option<tiebeam_core::access::api_tokens::ApiToken>;
+    /// A token that was revoked or dropped lately.
+    fn ended_token(&self, _id: &str) -> Option<tiebeam_core::access::api_tokens::ApiToken> {
+        None
+    }
     /// The current time, against which token expiry is checked.
     fn now(&self) -> Now;
     /// The cluster's feature level, a version number for the behaviour that all members support.
@@ -529,34 +533,17 @@ impl Authenticator {
         }
     }
 
-    fn spool_audit_records(&self, records: Vec<AuditRecord>) {
+    fn spool_audit_records(&self, records: Vec<node_audit_events::AccessRecord>) {
         for mut record in records {
             // Remove the applied log index (`after`) from the audit record, and queue it beside the
             // record instead. The record must not contain this field while older members may not
             // support it, which is the case below feature level 3.
-            let after = record.after.take().unwrap_or_default();
+            let after = record.record.after.take().unwrap_or_default();
             drop(self.observations.append_observations(
                 after,
                 vec![node_audit_events::NodeAuditEvent::Access(record)],
             ));
         }
-    }
-
-    fn record_audit_event(
-        &self,
-        kind: AccessAuditEventKind,
-        user: &str,
-        source: &str,
-        object: Option<&str>,
-    ) {
-        let collection =
-            if kind == AccessAuditEventKind::Login { &self.logins } else { &self.failures };
-        let after = self.users.immediate_audit_log_index();
-        let is_user = self.users.account_by_name(user).is_some();
-        let at = (self.now_ms(), wall_time());
-        let context = audit_event_aggregation::AuditEventAggregationOptions { after, is_user };
-        let first = collection.lock().add_event(kind, user, source, object, at, context);
-        self.spool_audit_records(first.into_iter().collect());
     }
 
     /// Audits a login by certificate or unix socket at most once per cache lifetime, because those
@@ -570,17 +557,19 @@ impl Authenticator {
         } else {
             LoginThrottleSubnet::from_source(source)
         };
-        let origin = format!("{}\0{network:?}", via.name());
+        let details = AccessDetails::of(via);
+        let origin = format!("{}\0{network:?}\0{:?}", via.name(), details.token);
         let key =
             self.audited.derive_cache_key(&account.name, &origin, account.credential_revision);
         let now_ms = self.now_ms();
         if !self.audited.contains(&key, now_ms) {
             self.audited.insert(key, now_ms);
-            self.record_audit_event(
+            self.record_access(
                 AccessAuditEventKind::Login,
                 &account.name,
                 source,
                 Some(via.name()),
+                details,
             );
         }
     }

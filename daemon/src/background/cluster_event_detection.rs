@@ -2,7 +2,7 @@
 //! health problems that persist, and changes of leadership.
 
 use super::health::{NodeHealthProblem, collect_health_problems};
-use super::leadership_events::{LeadershipTracker, clock_step_event};
+use super::leadership_events::{LeadershipTracker, clock_step_event, report_gap};
 use crate::engine::Engine;
 use crate::engine::events::spool_event;
 use crate::local::poll_timer::next_poll;
@@ -35,6 +35,7 @@ pub async fn run_event_detection(engine: Arc<Engine>) {
     let mut touched = Instant::now();
     let mut touching = tokio::task::spawn_blocking(previous_daemon_exit::record_still_alive);
     loop {
+        let round = Instant::now();
         role.mark_unchanged();
         if let Some(step_us) = clock.detect_step().filter(|_| engine.is_master()) {
             spool_event(&engine, clock_step_event(&engine, step_us));
@@ -69,6 +70,7 @@ pub async fn run_event_detection(engine: Arc<Engine>) {
             _ = role.changed() => {}
             () = engine.stop.cancelled() => return,
         }
+        report_gap(&engine, "stalled", "its daemon was paused or starved", round);
     }
 }
 

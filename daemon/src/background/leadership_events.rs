@@ -38,6 +38,8 @@ pub struct LeadershipTracker {
     last_applied: u64,
     /// The raft id of the last leader.
     last_leader: Option<u64>,
+    /// The moment at which this node lost its master.
+    master_lost: Option<Instant>,
     /// The current outages, by raft id.
     outages: BTreeMap<u64, MemberOutage>,
 }
@@ -68,6 +70,16 @@ pub fn clock_step_event(engine: &Engine, step_us: i64) -> NodeObservedClusterEve
     new_member_event("clock_step", engine.cluster.raft_id, step_us, text)
 }
 
+/// Records a period that ends now, if it was long enough to delay jobs.
+pub fn report_gap(engine: &Engine, event: &str, text: &str, start: Instant) {
+    let length = start.elapsed();
+    if length >= SILENT_AFTER {
+        let since = Time(wall_now().0 - i64::try_from(length.as_micros()).unwrap_or(0));
+        let text = format!("{text} for {} s", length.as_secs());
+        spool_event(engine, new_member_event(event, engine.cluster.raft_id, since, text));
+    }
+}
+
 /// The time since this process last heard from a member.
 fn time_since_contact(engine: &Engine, member: u64) -> Duration {
     engine.cluster.since_last_contact(member).unwrap_or(engine.started.elapsed())
@@ -91,7 +103,11 @@ impl LeadershipTracker {
         // records events. If this node closed an outage now, the `back` event that marks the end of
         // the outage would never be recorded.
         if role.leader.is_none() || (role.leads && !is_master) {
+            self.master_lost = self.master_lost.or(self.last_leader.map(|_| Instant::now()));
             return;
+        }
+        if let Some(lost) = self.master_lost.take() {
+            report_gap(engine, "no_master", "it knew no master", lost);
         }
         if let Some(elected) = self.elected.take() {
             self.term = role.term;

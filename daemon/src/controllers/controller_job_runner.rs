@@ -5,7 +5,6 @@ use super::POLL_INTERVAL;
 use crate::engine::Engine;
 use crate::features::DueJob;
 use crate::pipeline::submit;
-use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::job::live::parse_job_id;
@@ -21,7 +20,7 @@ pub(super) async fn repeat_job_until_aborted(engine: Arc<Engine>, job: DueJob) {
     let mut pause = FIRST_RETRY;
     let mut retry_error = None;
     loop {
-        let ended = run_job_as_root(&engine, job.name, &job.params, &job.reason).await;
+        let ended = run_job_as_root(&engine, &job).await;
         if let (Err(why), Some((kind, subject))) = (ended, &job.problem) {
             let open = || engine.background_task_errors.register_task(*kind, subject.clone());
             retry_error.get_or_insert_with(open).set_error(why);
@@ -33,13 +32,9 @@ pub(super) async fn repeat_job_until_aborted(engine: Arc<Engine>, job: DueJob) {
 
 /// Runs a job as root, or waits for an identical live job, which the previous master may have
 /// started.
-async fn run_job_as_root(
-    engine: &Arc<Engine>,
-    name: &str,
-    params: &Value,
-    reason: &str,
-) -> Result<(), String> {
-    let params = params.as_object().cloned().unwrap_or_default();
+async fn run_job_as_root(engine: &Arc<Engine>, job: &DueJob) -> Result<(), String> {
+    let name = job.name;
+    let params = job.params.as_object().cloned().unwrap_or_default();
     let id = loop {
         let state = engine.applied.state();
         let mut live =
@@ -49,7 +44,7 @@ async fn run_job_as_root(
         }) {
             break record.job.to_string();
         }
-        match submit::start_as_root(engine, name, params.clone(), reason).await {
+        match submit::start_as_root(engine, job).await {
             Err(error)
                 if crate::pipeline::child_job::is_transient_error(&error)
                     && engine.space.has_enough_space() =>

@@ -81,6 +81,11 @@ impl UserAccountLookup for ReplicatedUserDirectory {
         crate::auth::bearer_token::is_revoked(&self.applied.state(), id)
     }
 
+    fn ended_token(&self, id: &str) -> Option<tiebeam_core::access::api_tokens::ApiToken> {
+        let state = self.applied.state();
+        state.ended_tokens.iter().find(|(own, _)| **own == *id).map(|(_, token)| token.clone())
+    }
+
     fn api_token(&self, id: &str) -> Option<tiebeam_core::access::api_tokens::ApiToken> {
         self.applied.state().api_tokens.get(id).cloned()
     }

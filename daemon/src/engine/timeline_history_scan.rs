@@ -360,8 +360,14 @@ impl JobHistoryReader for HistoryScanner<'_> {
         };
         let mut unsorted: BTreeMap<u64, (u64, Time)> = BTreeMap::new();
         let mut expected = last.min(self.state.revision - self.state.uncommitted.len() as u64);
-        let end =
-            self.visit_period_backwards(filter, owner, self.state.chain.index, |index, facts| {
+        // No record far beyond that of the last revision can have an earlier one.
+        let newest = self.engine.history.revision_record(expected).ok().flatten();
+        let newest = newest.map_or(u64::MAX, |record| record.link.index + UNSORTED_MAX as u64);
+        let end = self.visit_period_backwards(
+            filter,
+            owner,
+            newest.min(self.state.chain.index),
+            |index, facts| {
                 let revision = facts.revision.filter(|revision| *revision <= last);
                 unsorted.extend(revision.map(|revision| (revision, (index, Time(facts.ended)))));
                 while unsorted.contains_key(&expected) || unsorted.len() > UNSORTED_MAX {
@@ -372,7 +378,8 @@ impl JobHistoryReader for HistoryScanner<'_> {
                     }
                 }
                 Ok(Continue(()))
-            })?;
+            },
+        )?;
         if let Break(coverage) = end {
             return Ok(coverage);
         }

@@ -9,6 +9,7 @@ use serde_json::json;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::access::credential_expiry::Now;
+use tiebeam_history::cause::Trigger;
 use tiebeam_jobs::framework::environment::TaskKind;
 use tiebeam_jobs::templates::due_rollouts::AutoRolloutTemplateCache;
 
@@ -39,6 +40,11 @@ impl DueRevert {
                 Some(rollout) => format!("the rollout {rollout} of job {} has failed", self.job),
                 None => format!("job {} was not confirmed in time", self.job),
             },
+            triggers: [&self.job]
+                .into_iter()
+                .chain(&self.failed_rollout)
+                .map(|job| Trigger::Job(job.to_string()))
+                .collect(),
             problem: Some((TaskKind::Revert, self.job.to_string())),
         }
     }

@@ -16,6 +16,7 @@ use futures_util::future::BoxFuture;
 use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_core::State;
+use tiebeam_history::cause::Trigger;
 use tiebeam_jobs::framework::environment::TaskKind;
 use tiebeam_proto::time::Time;
 
@@ -65,6 +66,7 @@ pub struct DueJob {
     pub key: String,
     pub params: Value,
     pub reason: String,
+    pub triggers: Vec<Trigger>,
     /// The key under which a failed attempt is reported as a health problem: a kind such as
     /// `revert`, and the affected job or device. With `None`, failures are not reported.
     pub problem: Option<(TaskKind, String)>,

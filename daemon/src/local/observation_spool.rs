@@ -175,7 +175,8 @@ impl AuditEventSpool {
         let mut pending = self.pending.lock();
         if pending.rows.is_empty() {
             let counts = std::mem::take(&mut pending.counts).into_values();
-            let rows: Vec<NodeAuditEvent> = counts.map(NodeAuditEvent::Access).collect();
+            let rows: Vec<NodeAuditEvent> =
+                counts.map(|sum| NodeAuditEvent::Access(sum.into())).collect();
             for fact in rows {
                 pending.push(after, fact);
             }
@@ -206,7 +207,7 @@ impl AuditEventSpool {
     pub fn next_audit_record_batch(&self) -> Vec<(u64, AuditRecord)> {
         let pending = self.pending.lock();
         let access = pending.rows.iter().filter_map(|row| match &row.fact {
-            NodeAuditEvent::Access(fact) => Some((row.number, fact.clone())),
+            NodeAuditEvent::Access(fact) => Some((row.number, fact.record.clone())),
             NodeAuditEvent::Event(_) => None,
         });
         access.take(BATCH_MAX).collect()
@@ -357,11 +358,9 @@ mod tests {
     }
 
     fn login_failed(nth: u64) -> NodeAuditEvent {
-        NodeAuditEvent::Access(AuditRecord {
-            audit: "login_failed".into(),
-            count: nth,
-            ..Default::default()
-        })
+        NodeAuditEvent::Access(
+            AuditRecord { audit: "login_failed".into(), count: nth, ..Default::default() }.into(),
+        )
     }
 
     fn numbers(observations: &AuditEventSpool) -> Vec<u64> {

@@ -33,7 +33,7 @@ pub async fn submit_due_scheduled_run(engine: &Arc<Engine>, run: DueScheduledRun
         },
         Err(why) => why,
     };
-    let Ok(caller) = submit::internal_call_context(engine, run.user()) else { return };
+    let Ok(caller) = submit::scheduled_call_context(engine, &run) else { return };
     let job = tiebeam_jobs::find_available_job(&engine.applied.state(), &run.schedule.job);
     let unknown = Declaration { name: "unknown", ..Declaration::MODIFY };
     let submission = submission_for_refused_run(

@@ -7,7 +7,9 @@
 //! in its own task, so a client that disconnects does not interrupt it.
 
 use super::{admission_limits, job_function_runner, saved_plan_lookup};
+use crate::auth::AccessDetails;
 use crate::engine::Engine;
+use crate::features::DueJob;
 use crate::pipeline::job_runtime_services::JobExecutionIdentity;
 use crate::state::proposer::ProposeError;
 use serde_json::Value;
@@ -22,6 +24,7 @@ use tiebeam_executor::job_call_admission::{
     self, JobCallAdmissionError, JobCallContext, JobConflictRetryDecision, JobReplanCounter,
     JobSubmitOutcome,
 };
+use tiebeam_history::cause::Cause;
 use tiebeam_jobs::Job;
 use tiebeam_jobs::framework::environment::ChildJobOptions;
 use tiebeam_jobs::schedules::due_runs::DueScheduledRun;
@@ -92,7 +95,7 @@ pub async fn start_job(
     let admitted = admit_job_call(engine, &submitter, job, kwargs)?;
     let name = job.declaration.name;
     if call.has_api_token() && tiebeam_jobs::job_creates_credentials(name, &admitted.call.params) {
-        engine.auth.audit_denial(&submitter.user, &submitter.source, name);
+        submitter.audit_denial(engine, name, None);
         let text = "an API token cannot create tokens or set passwords";
         return Err(RpcError::new(ErrorCode::Forbidden, text).hint("log in with a password"));
     }
@@ -129,14 +132,11 @@ pub async fn start_child(
 ///
 /// # Errors
 /// Any refusal or failure that prevents the job from being created.
-pub async fn start_as_root(
-    engine: &Arc<Engine>,
-    name: &str,
-    params: Params,
-    reason: &str,
-) -> Result<AcceptedJob, RpcError> {
-    let submitter = JobCallOrigin::internal("root");
-    let kwargs = CallOptions { params, reason: Some(reason.to_owned()), ..CallOptions::default() };
+pub async fn start_as_root(engine: &Arc<Engine>, due: &DueJob) -> Result<AcceptedJob, RpcError> {
+    let submitter = JobCallOrigin::internal("root", &Cause::triggered_by(due.triggers.clone()));
+    let name = due.name;
+    let params = due.params.as_object().cloned().unwrap_or_default();
+    let kwargs = CallOptions { params, reason: Some(due.reason.clone()), ..CallOptions::default() };
     let job = tiebeam_jobs::find_public_or_internal_job(name)
         .ok_or_else(|| RpcError::new(ErrorCode::UnknownJob, format!("there is no job {name}")))?;
     start_admitted_job(engine, admit_job_call(engine, &submitter, job, kwargs)?).await
@@ -152,19 +152,19 @@ pub(super) async fn start_scheduled_run(
     kwargs: CallOptions,
 ) -> Result<AcceptedJob, RpcError> {
     let job = find_job_definition(engine, &run.schedule.job)?;
-    let mut admitted = admit_job_call(engine, &JobCallOrigin::internal(run.user()), job, kwargs)?;
+    let mut admitted =
+        admit_job_call(engine, &JobCallOrigin::internal(run.user(), &run.cause()), job, kwargs)?;
     admitted.call.controls.scheduled = Some(run.claim.clone());
     admitted.call.withheld =
         run.undeclared_secrets(&engine.applied.state(), &job.declaration, &admitted.call.params)?;
     start_admitted_job(engine, admitted).await
 }
 
-/// The context of a call that the master makes on behalf of `user`.
-pub(super) fn internal_call_context(
+pub(super) fn scheduled_call_context(
     engine: &Engine,
-    user: &str,
+    run: &DueScheduledRun,
 ) -> Result<JobCallContext, RpcError> {
-    JobCallOrigin::internal(user).call_context(engine)
+    JobCallOrigin::internal(run.user(), &run.cause()).call_context(engine)
 }
 
 async fn start_admitted_job(
@@ -240,14 +240,21 @@ struct JobCallOrigin {
 }
 
 impl JobCallOrigin {
-    fn internal(user: &str) -> JobCallOrigin {
-        let facts = RequestFacts { protocol: "internal".to_owned(), ..RequestFacts::default() };
+    fn internal(user: &str, cause: &Cause) -> JobCallOrigin {
+        let mut facts = RequestFacts { protocol: "internal".to_owned(), ..RequestFacts::default() };
+        cause.write(&mut facts.headers);
         JobCallOrigin {
             user: user.to_owned(),
             source: "master".to_owned(),
             facts: Arc::new(facts),
             child_options: ChildJobOptions::default(),
         }
+    }
+
+    fn audit_denial(&self, engine: &Engine, job: &str, path: Option<&str>) {
+        let token = Cause::read(&self.facts.headers).token;
+        let details = AccessDetails { token: token.as_deref(), path };
+        engine.auth.audit_denial(&self.user, &self.source, job, details);
     }
 
     fn call_context(&self, engine: &Engine) -> Result<JobCallContext, RpcError> {
@@ -305,17 +312,26 @@ fn admit_job_call(
         }
         needs
     };
+    // A plug-in's parameter of this name may be a secret.
+    let path = kwargs.params.get("path").filter(|_| declaration.plugin.is_none());
+    let path = path.and_then(Value::as_str).map(str::to_owned);
     let callbacks = (needs, digest, NoFaults);
     let admission =
         job_call_admission::admit_job_call(&state, declaration, caller, kwargs, callbacks);
     match admission {
         Ok(mut call) => {
             call.controls.plan = plan;
+            let uses = tiebeam_jobs::uses::of_call(&state, declaration, &call.params);
+            if !uses.is_empty() {
+                let mut cause = Cause::read(&call.request.headers);
+                cause.uses.extend(uses);
+                cause.write(&mut Arc::make_mut(&mut call.request).headers);
+            }
             Ok(AdmittedJobSubmission { job, call })
         }
         Err(JobCallAdmissionError::Malformed(error)) => Err(error),
         Err(JobCallAdmissionError::Denied(why)) => {
-            engine.auth.audit_denial(&user, &submitter.source, declaration.name);
+            submitter.audit_denial(engine, declaration.name, path.as_deref());
             Err(RpcError::new(ErrorCode::Forbidden, why).hint("right_check shows who is allowed"))
         }
     }

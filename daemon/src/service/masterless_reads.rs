@@ -3,6 +3,7 @@
 
 use super::rpc_methods::arguments::RpcArguments;
 use super::rpc_methods::history_export::{HISTORY_EXPORT, history_export};
+use crate::auth::AccessDetails;
 use crate::engine::Engine;
 use crate::pipeline::job_function_runner;
 use crate::pipeline::job_runtime_services::JobExecutionIdentity;
@@ -55,6 +56,7 @@ pub async fn answer_locally(
         &user,
         &crate::pipeline::submit::format_request_source(call.source),
         JOB,
+        AccessDetails::of_call(call),
     );
     let facts = JobExecutionIdentity { nonce: String::new(), live: None };
     let plan =

@@ -3,6 +3,7 @@
 //! There is no text index. A record is parsed only if its JSON contains every word that a match
 //! needs, so a search without a hit costs little more than decompressing the history.
 
+use crate::cause::Cause;
 use crate::search_request::invalid_value_error;
 use memchr::memmem::Finder;
 use serde::{Deserialize, Serialize};
@@ -100,6 +101,15 @@ struct SearchableRecordFields {
     user: Option<String>,
     source: Option<String>,
     object: Option<String>,
+    path: Option<String>,
+    token: Option<String>,
+    request: SearchableRequest,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct SearchableRequest {
+    headers: std::collections::BTreeMap<String, String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -214,7 +224,9 @@ impl SearchableRecordFields {
         if self.audit.is_some() {
             return in_text("user", &self.user)
                 .or_else(|| in_text("source", &self.source))
-                .or_else(|| in_text("object", &self.object));
+                .or_else(|| in_text("object", &self.object))
+                .or_else(|| in_text("path", &self.path))
+                .or_else(|| in_text("token", &self.token));
         }
         // Search `reason` only in job records, where it is text that a user wrote. In an event
         // record, `reason` is a machine-readable detail that the daemon generates.
@@ -225,6 +237,7 @@ impl SearchableRecordFields {
             .or_else(|| self.change.iter().find_map(in_change))
             .or_else(|| commands.find_map(|command| in_text("output", &command.output)))
             .or_else(|| in_text("result_desc", &self.result.result_desc))
+            .or_else(|| in_text("token", &Cause::read(&self.request.headers).token))
     }
 }
 

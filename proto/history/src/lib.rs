@@ -4,6 +4,7 @@
 //! give the same answers. The crate opens no file and reads no clock.
 
 pub mod bundle;
+pub mod cause;
 pub mod checkpoint_verification;
 pub mod config_value_replay;
 pub mod content_filter;

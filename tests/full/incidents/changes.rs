@@ -129,7 +129,7 @@ fn a_right_revoked_during_a_job_is_reported_in_order() {
         &[who, "command_run", &id],
         &[who, "denied", "command_run"],
     ]);
-    what_happened(&cluster, json!({"about": who})).assert_first_line(&[
+    what_happened(&cluster, json!({"about": who})).assert_any_line(&[
         who,
         " 1 action",
         " 1 refused",

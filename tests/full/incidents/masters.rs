@@ -144,7 +144,7 @@ fn all_nodes_report_the_same_and_lose_no_login_without_a_master() {
     let answer = wait_for_facts(&cluster, json!({}), &[&started]);
     answer.assert_in_order(&[&["admin", "config_set", &before], &[who, "login_failed"], &started]);
     let answer = what_happened(&cluster, json!({"about": format!("user:{who}")}));
-    answer.assert_first_line(&[who, &format!(" {count} failed logins")]);
+    answer.assert_any_line(&[who, &format!(" {count} failed logins")]);
     assert_eq!(
         rows(IncidentReport::from_result(&over_tls.expect("an answer over TLS without a master"))),
         all[0]

@@ -1,6 +1,8 @@
 //! `tiebeam show`: prints a job's record in readable form.
 
 use super::subcommand_trait::RunnableSubcommand;
+use super::what_happened::{localize_times, render_timeline_report};
+use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff;
 use crate::cli::output::exit_status::CliExitStatus;
@@ -8,8 +10,12 @@ use crate::cli::output::job_status;
 use crate::cli::output::output_settings::{OutputSettings, colour_for_status};
 use crate::cli::session::CliSession;
 use crate::cli::session::support_bundle_reader::SupportBundleInputArgs;
+use crate::cli::session::support_bundle_timeline::{WhatHappenedQuery, what_happened};
+use serde::Deserialize;
 use serde_json::Value;
+use serde_json::json;
 use std::fmt::Write as _;
+use tiebeam_history::cause::Cause;
 use tiebeam_proto::Stage;
 use tiebeam_proto::time::Time;
 
@@ -41,11 +47,28 @@ impl RunnableSubcommand for ShowJobCommand {
             let record = bundle.job_record(&job)?;
             let record = record.ok_or(CliError::Failed { message, hint: Some(hint.to_owned()) })?;
             session.print(&render_job_record(&record, &session.screen))?;
+            if wants_causes(&record, &session.screen) {
+                let question =
+                    WhatHappenedQuery { about: Some(&job), since: None, until: None, limit: 1 };
+                session
+                    .print(&render_causes(&what_happened(&bundle, &question)?, &session.screen))?;
+            }
             return Ok(CliExitStatus::Ok);
         }
         let job = session.job_id_or_newest(self.job)?;
         let info = session.client()?.info(&job)?;
         session.print(&render_job_record(&info, &session.screen))?;
+        if wants_causes(&info, &session.screen) {
+            let options = StartOptions { volatile: true, ..StartOptions::default() };
+            let asked = session.client()?.exec(
+                "what_happened",
+                json!({"about": job, "limit": 1}),
+                &options,
+            );
+            if let Some(report) = asked.ok().and_then(|result| result.result_output) {
+                session.print(&render_causes(&report, &session.screen))?;
+            }
+        }
         if !session.screen.json && (self.parts || session.screen.terminal) {
             let parts = crate::cli::output::child_jobs::render_child_jobs(
                 &info,
@@ -65,6 +88,27 @@ impl RunnableSubcommand for ShowJobCommand {
         }
         Ok(CliExitStatus::Ok)
     }
+}
+
+fn cause_of(info: &Value) -> Cause {
+    Cause::read(&Deserialize::deserialize(&info["request"]["headers"]).unwrap_or_default())
+}
+
+fn wants_causes(info: &Value, screen: &OutputSettings) -> bool {
+    let cause = cause_of(info);
+    screen.terminal && !screen.json && !(cause.triggers.is_empty() && cause.uses.is_empty())
+}
+
+/// Leaves out the report's first sentence, which repeats the record.
+fn render_causes(report: &Value, screen: &OutputSettings) -> String {
+    let Some([_, rest @ ..]) =
+        report["answers"].as_array().filter(|it| it.len() > 1).map(Vec::as_slice)
+    else {
+        return String::new();
+    };
+    let mut text = format!("{}\n", screen.bold("causes and effects"));
+    append_indented(&mut text, &render_timeline_report(&json!({"answers": rest}), screen));
+    text
 }
 
 /// Renders a job's record: formatted on a terminal, and otherwise as YAML or JSON.
@@ -116,6 +160,17 @@ fn render_header(info: &Value, screen: &OutputSettings) -> String {
     line("kind", text("kind"));
     line("user", text("user"));
     line("reason", text("reason"));
+    let cause = cause_of(info);
+    let shown =
+        |text: String| screen.escape_to_single_line(&localize_times(&text, screen)).into_owned();
+    line("token", cause.token.map(shown).unwrap_or_default());
+    line("permit", text("right").strip_prefix("permit ").unwrap_or_default().to_owned());
+    for trigger in &cause.triggers {
+        line("trigger", shown(trigger.to_string()));
+    }
+    for (path, version) in &cause.uses {
+        line("uses", shown(format!("{path}, {version}")));
+    }
     let not_before = info["scheduling"]["not_before"].as_str();
     line("not_before", not_before.map(|time| screen.format_time(time)).unwrap_or_default());
     let request = &info["request"];

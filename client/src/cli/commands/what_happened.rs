@@ -15,7 +15,7 @@ use tiebeam_proto::time::Time;
 
 /// Show what happened: a summary first, then every event in order
 ///
-/// ABOUT is a path of the configuration, a node, a user or a job. Without it, the summary is what
+/// ABOUT is a path, a job, or the name of anything else. Without it, the summary is what
 /// went wrong. Reads that changed nothing are left out. A time after `~` came from a clock that
 /// was off, and is corrected.
 ///
@@ -26,7 +26,7 @@ use tiebeam_proto::time::Time;
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "what-happened", verbatim_doc_comment)]
 pub struct WhatHappenedCommand {
-    /// A configuration path, node, user, database or job id, e.g. app/web, n12, alice or 11.951
+    /// A path, job id, NAME or KIND:NAME, e.g. app/web, 11.951, n12 or schedule:report
     #[arg(value_name = "ABOUT")]
     about: Option<String>,
     /// Only what happened at this time or later: 2h, yesterday, "2026-12-22 14:30", or RFC 3339
@@ -134,7 +134,7 @@ fn timeline_row(row: &Value, screen: &OutputSettings) -> Vec<(String, TextColour
 }
 
 /// Reformats every timestamp in `text` for the screen.
-fn localize_times(text: &str, screen: &OutputSettings) -> String {
+pub(super) fn localize_times(text: &str, screen: &OutputSettings) -> String {
     let word = |word: &str| {
         let time = word.trim_end_matches(['.', ',', ':', ';', ')']);
         match Time::parse(time) {

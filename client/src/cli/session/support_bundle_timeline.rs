@@ -6,6 +6,7 @@ use super::support_bundle_reader::SupportBundleReader;
 use crate::cli::output::cli_error::CliError;
 use serde::Deserialize;
 use serde_json::Value;
+use std::cell::OnceCell;
 use std::ops::{ControlFlow, Range};
 use tiebeam_history::config_value_replay::ReconstructedConfigValue;
 use tiebeam_history::export_line::{HistoryExportLine, HistoryExportLineType};
@@ -15,7 +16,7 @@ use tiebeam_history::timeline::source::{
     HistoryScanCoverage, RecordVisitor, ScannedHistoryRecord, TimelineError,
     TimelineLiveStateSource, TimelineScanFilter, TimelineSource,
 };
-use tiebeam_history::timeline::{self, DEFAULT_PERIOD_US, HistoryTimelineSubject, TimelineQuery};
+use tiebeam_history::timeline::{self, DEFAULT_PERIOD_US, Subject, TimelineQuery};
 use tiebeam_proto::record::{Change, ChangeOp, TreeRecord};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::answers::touches;
@@ -72,8 +73,11 @@ pub fn what_happened(
         newest_record: bundle.report.header.to,
         visible_database: None,
     };
-    let answer = HistoryTimelineSubject::parse(&query, asked.about)
-        .and_then(|about| timeline::what_happened(&query, &about));
+    let answer = asked
+        .about
+        .map(|text| Subject::parse(&query, text))
+        .transpose()
+        .and_then(|about| timeline::explain(&query, about.as_ref()));
     answer.map_err(|TimelineError(message)| CliError::Failed { message, hint: None })
 }
 
@@ -86,6 +90,8 @@ impl From<CliError> for TimelineError {
 struct SupportBundleTimelineSource<'a> {
     bundle: &'a SupportBundleReader,
     clock_steps: Vec<(u64, Seen)>,
+    /// The configuration at the end of the bundle, as far as the bundle shows it.
+    config: OnceCell<Value>,
 }
 
 /// The location of a bundle line that affects a configuration path: a job that changed the path, or
@@ -125,7 +131,7 @@ impl<'a> SupportBundleTimelineSource<'a> {
             clock_steps.extend(step.map(|step| (record.line.index, step)));
             ControlFlow::<()>::Continue(())
         })?;
-        Ok(SupportBundleTimelineSource { bundle, clock_steps })
+        Ok(SupportBundleTimelineSource { bundle, clock_steps, config: OnceCell::new() })
     }
 
     /// The amount by which the master's wall clock was ahead when it wrote the record at `index`.
@@ -220,6 +226,10 @@ impl TimelineSource for SupportBundleTimelineSource<'_> {
             ..HistoryFilter::default()
         };
         let stopped = self.bundle.visit_backwards(|record| {
+            let lacks = |name| !String::from_utf8_lossy(record.canonical).contains(name);
+            if query.name.is_some_and(lacks) {
+                return ControlFlow::Continue(());
+            }
             let index = record.line.index;
             let off_us = self.clock_offset_us(index);
             let fields = HistoryRecordIndexFields::from_json(record.canonical);
@@ -259,6 +269,17 @@ impl TimelineSource for SupportBundleTimelineSource<'_> {
 
     fn find_job(&self, id: &str) -> Result<Option<Seen>, TimelineError> {
         self.find(|record| record.job.as_deref() == Some(id))
+    }
+
+    fn job_json(&self, id: &str) -> Result<Option<Vec<u8>>, TimelineError> {
+        Ok(self.bundle.job_record(id)?.map(|record| record.to_string().into_bytes()))
+    }
+
+    fn value(&self, path: &str) -> Result<Option<Value>, TimelineError> {
+        if self.config.get().is_none() {
+            let _ = self.config.set(self.value_at("", None)?.value.unwrap_or_default());
+        }
+        Ok(self.config.get().and_then(|config| config.pointer(&format!("/{path}"))).cloned())
     }
 
     fn previous_successful_job(&self, job: &Seen) -> Result<Option<Seen>, TimelineError> {

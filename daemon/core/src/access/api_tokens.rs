@@ -23,6 +23,7 @@ const EXPIRY_WARNING_US: i64 = 14 * 24 * 3_600_000_000;
 const OVERDUE_WARNING_US: i64 = 26 * 3_600_000_000;
 /// The limit of one user's valid and expired tokens together.
 const KEPT_PER_USER_MAX: usize = 200;
+const ENDED_MAX: usize = 1000;
 
 /// The tokens by id.
 pub type ApiTokens = OrdMap<Arc<str>, ApiToken>;
@@ -129,9 +130,22 @@ impl State {
         let mut has_ended = |token: &ApiToken| {
             !self.is_user_enabled(&token.user) || !(token.is_valid(now) || keep_expired(token))
         };
-        let ended = self.api_tokens.iter().filter(|(_, token)| has_ended(token));
-        for id in Vec::from_iter(ended.map(|(id, _)| id.clone())) {
-            self.api_tokens.remove(&id);
+        let mut kept = self.api_tokens.clone();
+        for (id, _) in self.api_tokens.iter().filter(|(_, token)| has_ended(token)) {
+            kept.remove(id);
+        }
+        self.set_api_tokens(kept);
+    }
+
+    pub(crate) fn set_api_tokens(&mut self, tokens: ApiTokens) {
+        let before = std::mem::replace(&mut self.api_tokens, tokens);
+        if self.feature_level < SITE_SAFETY || before.ptr_eq(&self.api_tokens) {
+            return;
+        }
+        let ended = before.into_iter().filter(|(id, _)| !self.api_tokens.contains_key(id));
+        self.ended_tokens.extend(ended);
+        while self.ended_tokens.len() > ENDED_MAX {
+            self.ended_tokens.pop_front();
         }
     }
 }

@@ -273,7 +273,7 @@ impl State {
         self.clocks = pending.clocks.clone();
         self.permits = pending.permits.clone();
         let has_new_tokens = self.api_tokens.len() < pending.api_tokens.len();
-        self.api_tokens = pending.api_tokens.clone();
+        self.set_api_tokens(pending.api_tokens.clone());
         if has_new_tokens {
             self.prune_api_tokens();
         }

@@ -3,7 +3,7 @@
 use super::ApplyContext;
 use crate::apply_effects::ApplyResult;
 use crate::node_audit_events::{
-    AuditSpoolCursor, CLOCK_SLACK_US, NodeAuditEvent, NodeAuditEventBatch,
+    AccessRecord, AuditSpoolCursor, CLOCK_SLACK_US, NodeAuditEvent, NodeAuditEventBatch,
     NodeObservedClusterEvent, SpooledAuditEvent,
 };
 use crate::replicated_state::State;
@@ -44,11 +44,13 @@ impl State {
             NodeAuditEvent::Access(fact) => {
                 let by = Some(by);
                 let log = Some(entry.index);
-                self.archive_record(
-                    entry,
-                    &AuditRecord { after, by, clock_offset_us, log, ..fact.clone() },
-                    None,
-                );
+                let record = AuditRecord { after, by, clock_offset_us, log, ..fact.record.clone() };
+                if self.feature_level < crate::feature_level::SITE_SAFETY {
+                    return self.archive_record(entry, &record, None);
+                }
+                // A `Value` sorts the new members among the old ones.
+                let sorted = serde_json::json!(AccessRecord { record, ..fact.clone() });
+                self.archive_record(entry, &sorted, None);
             }
             NodeAuditEvent::Event(NodeObservedClusterEvent {
                 event,

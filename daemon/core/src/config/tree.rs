@@ -473,6 +473,16 @@ impl ConfigTree {
         self.get(path).map(|node| node.revision())
     }
 
+    /// The newest revision that can have set or deleted `path`.
+    pub fn revision_at_or_above(&self, path: &ConfigPath) -> u64 {
+        let mut node = self.root();
+        for name in path.segments() {
+            let Some(child) = node.as_map().and_then(|map| map.get(&name)) else { break };
+            node = child;
+        }
+        node.revision()
+    }
+
     /// Returns the tree with `value` at `path`, creating missing parent maps. Unchanged nodes keep
     /// their revisions.
     pub fn set(

@@ -19,6 +19,7 @@ import { retryParams } from "../view/retry.js";
 import { formatDuration, time, withZone } from "../view/time.js";
 import { diff, renderValue } from "../view/value.js";
 import { jobButton, card, definitionList, jobLink, notice, badge } from "../view/widgets.js";
+import { localizeTimes } from "./timeline.js";
 
 const STAGES = ["submitted", "scheduled", "executed", "finished", "committed"];
 
@@ -162,11 +163,24 @@ const heading = (info) =>
       </span>
     </p>`;
 
+/** The sentences of `what_happened`, without the first, which repeats the page. @param {any} info */
+async function causes(info) {
+  const headers = info.request?.headers ?? {};
+  if (!headers["tiebeam-trigger"] && !headers["tiebeam-uses"]) return null;
+  const report = await read("what_happened", { about: info.job, limit: 1 }).catch(() => null);
+  /** @type {string[]} */
+  const answers = report?.answers.slice(1) ?? [];
+  const lines = answers.map((text) => html`<p>${localizeTimes(text)}</p>`);
+  return lines.length ? card("Causes and effects", lines) : null;
+}
+
 /** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */
 export function job({ rest: id, draw, refresh }) {
   const children = new HistoryPager({ whole: id, bookkeeping: false }, refresh);
   /** @type {Record<string, Output>} */
   const outputs = {};
+  /** @type {Record<string, Promise<unknown>>} */
+  const explained = {};
   let content = html`<h1>Job ${id}</h1>`;
   return {
     title: `Job ${id}`,
@@ -191,7 +205,7 @@ export function job({ rest: id, draw, refresh }) {
       );
       content = html`${heading(info)}
         <div class="row">${info.outcome ? await buttons(info) : cancelButton(info)}</div>
-        ${outcome(info, result)}
+        ${outcome(info, result)} ${await (explained[info.outcome] ??= causes(info))}
         ${
           childRows.length
             ? card("Child jobs", [

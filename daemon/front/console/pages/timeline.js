@@ -9,7 +9,7 @@ import { toTimestamp, time, withZone } from "../view/time.js";
 import { card, filterForm, jobLink, table, badge } from "../view/widgets.js";
 
 /** Renders a string with its timestamps in the browser's time zone. @param {string} text */
-const localizeTimes = (text) =>
+export const localizeTimes = (text) =>
   escapeInvisible(text)
     .split(/(\d{4}-\d\d-\d\dT[\d:.]+Z)/)
     .map((segment, index) => (index % 2 && Date.parse(segment) ? time(segment) : segment));
@@ -49,6 +49,7 @@ export const TIMELINE_COLUMNS = [
     cell: (row) =>
       html`<span class="narrow">${outcomeBadge(row)}</span> ${sentence(row)}
         ${row.count ? html`<small>${row.count} times</small>` : null}
+        ${row.token && row.summary ? html`<small>token ${row.token}</small>` : null}
         ${row.reason && !row.whole ? html`<small>“${escapeInvisible(row.reason)}”</small>` : null}
         <div class="told dim">${localizeTimes(row.summary ?? row.text ?? "")}</div>`,
   },
@@ -74,7 +75,7 @@ export function timeline({ query }) {
     view: () =>
       html`<h1>History</h1>
         ${filterForm("history", query, {
-          about: "path, node, user, job",
+          about: "a path, a job, any name",
           since: "1h, 7d, 2026-11-22",
           until: "now",
         })}${content}`,
@@ -95,7 +96,7 @@ export function timeline({ query }) {
             notableRows(rows, query.about),
             rows.length
               ? "The newest rows are all child jobs or bookkeeping."
-              : "Nothing happened in this period.",
+              : "No record is in this period.",
           ),
           left_out ? html`<p><a href=${older}>${left_out} older rows</a></p>` : null,
         ])}`;

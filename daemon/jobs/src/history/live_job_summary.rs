@@ -18,7 +18,7 @@ const NAMED_MAX: usize = 3;
 pub(super) fn describe_live_jobs(
     state: &State,
     viewer: &Visibility,
-    about: &HistoryTimelineSubject,
+    is_about: impl Fn(&Job) -> bool,
     until: Option<Time>,
 ) -> Vec<String> {
     let is_relevant = |job: &&Job| {
@@ -27,7 +27,7 @@ pub(super) fn describe_live_jobs(
             && record.mode != Mode::DryRun
             && until.is_none_or(|until| record.stages.submitted <= Some(until))
             && viewer.can_see_job(&record.user, &record.job)
-            && is_about(job, about)
+            && is_about(job)
     };
     let queues = [
         ("Still running", &state.running),
@@ -48,7 +48,7 @@ pub(super) fn describe_live_jobs(
 /// Whether an unfinished job concerns `subject`, the user, device or other thing that
 /// `what_happened` was asked about. Child jobs are left out if the subject is a user or the entire
 /// cluster.
-fn is_about(job: &Job, subject: &HistoryTimelineSubject) -> bool {
+pub(super) fn is_about(job: &Job, subject: &HistoryTimelineSubject) -> bool {
     let record = &job.record;
     let aim = job.direct_device_action();
     match subject {

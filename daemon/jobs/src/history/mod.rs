@@ -2,8 +2,10 @@
 
 pub mod history_checkpoint;
 pub mod history_verify;
+mod live_condition;
 mod live_job_summary;
 pub mod reader;
 mod timeline_job_details;
 mod timeline_source;
+pub mod uses;
 pub mod what_happened;

@@ -1,19 +1,22 @@
 //! The data source from which the job `what_happened` builds its timeline. It reads this node's job
 //! history and the replicated state.
 
-use super::live_job_summary;
 use super::reader::{ConfigChangeQuery, JobHistoryReader};
+use super::{live_condition, live_job_summary};
 use crate::{JobError, Run};
+use serde_json::Value;
 use std::sync::Arc;
+use tiebeam_core::Job;
 use tiebeam_core::access::user_name_reuse::Visibility;
 use tiebeam_core::device_action_state::PastDeviceAction;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::{ConfigPath, State};
-use tiebeam_history::timeline::HistoryTimelineSubject;
 use tiebeam_history::timeline::source::{
     HistoryScanCoverage, JobWaitReason, RecordVisitor, TimelineError, TimelineLiveStateSource,
     TimelineScanFilter, TimelineSource,
 };
+use tiebeam_history::timeline::{HistoryTimelineSubject, Subject};
+use tiebeam_proto::canonical;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::{Seen, rows};
 
@@ -61,7 +64,7 @@ impl TimelineSource for JobHistoryTimelineSource<'_> {
     ) -> Result<HistoryScanCoverage, TimelineError> {
         let path = ConfigPath::from_unchecked(path);
         let changes = ConfigChangeQuery {
-            last_revision: self.state.config.revision_at(&path),
+            last_revision: Some(self.state.config.revision_at_or_above(&path)),
             path,
             since: query.since,
             until: query.until,
@@ -77,6 +80,14 @@ impl TimelineSource for JobHistoryTimelineSource<'_> {
 
     fn find_job(&self, id: &str) -> Result<Option<Seen>, TimelineError> {
         Ok(self.run.history().find_job_by_id(id)?)
+    }
+
+    fn job_json(&self, id: &str) -> Result<Option<Vec<u8>>, TimelineError> {
+        Ok(self.run.history().job_record(id).map(|record| canonical::of_sorted(&*record)))
+    }
+
+    fn value(&self, path: &str) -> Result<Option<Value>, TimelineError> {
+        Ok(ConfigPath::parse(path).ok().and_then(|path| self.state.config.redacted_value(&path)))
     }
 
     fn previous_successful_job(&self, job: &Seen) -> Result<Option<Seen>, TimelineError> {
@@ -144,7 +155,29 @@ impl TimelineLiveStateSource for JobHistoryTimelineSource<'_> {
         about: &HistoryTimelineSubject,
         until: Option<Time>,
     ) -> Vec<String> {
-        live_job_summary::describe_live_jobs(&self.state, &self.viewer, about, until)
+        let is_about = |job: &Job| live_job_summary::is_about(job, about);
+        live_job_summary::describe_live_jobs(&self.state, &self.viewer, is_about, until)
+    }
+
+    fn describe_unfinished(&self, about: Option<&Subject>, until: Option<Time>) -> Vec<String> {
+        if let Some(released) = HistoryTimelineSubject::from_subject(about) {
+            return self.describe_live_jobs(&released, until);
+        }
+        let is_about =
+            |job: &Job| about.is_some_and(|it| it.is_in(&canonical::of_sorted(&job.record)));
+        live_job_summary::describe_live_jobs(&self.state, &self.viewer, is_about, until)
+    }
+
+    fn describe_condition(&self, subject: &Subject) -> Vec<String> {
+        live_condition::describe(self.run, subject)
+    }
+
+    fn has_lapsed(&self, subject: &Subject) -> bool {
+        live_condition::has_lapsed(self.run, subject)
+    }
+
+    fn has_master(&self) -> bool {
+        !live_condition::problems(self.run).iter().any(|text| text.starts_with("no master"))
     }
 
     fn describe_last_device_action(&self, device: &str) -> String {

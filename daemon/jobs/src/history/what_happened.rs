@@ -11,13 +11,13 @@ use tiebeam_core::config::path::PATH_BYTES_MAX;
 use tiebeam_core::feature_level;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_history::timeline::{
-    self, DEFAULT_LIMIT, DEFAULT_PERIOD_US, HistoryTimelineSubject, TimelineQuery,
+    self, DEFAULT_LIMIT, DEFAULT_PERIOD_US, Subject, TimelineQuery, kinds,
 };
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
 
 params! { struct Args<'a> {
-    /// a path, node, device, database, user or job, such as app/web, n12 or 11.951
+    /// a path, a job, or anything with a name, such as app/web, 11.951, n12 or schedule:report
     about: Option<&'a str> = optional(Line);
     /// show only what happened at or after this RFC 3339 time
     since: Option<&'a str> = optional(Line);
@@ -36,9 +36,8 @@ pub(crate) static JOB: Job = Job {
         summary: "Show what happened: a summary first, then every event in order",
         description: "Returns `{answers, rows, left_out, from, to}`. Each row is `{time, kind, \
             who, what, text, job, reason, count, log, record}`. Successful reads are not \
-            listed. `about` is a path (`app/web`), a node, a device, a database, a user or a \
-            job id. If a name is ambiguous, write `user:eve`, `node:n12`, `device:n12`, \
-            `database:shop` or `path:app`. A bucket or a file is `file:BUCKET[/PATH]`. \
+            listed. `about` is a path (`app/web`), a job id, or the name of anything else. Its \
+            kind may come first, as in `node:n12`, `file:BUCKET[/PATH]` or `token:USER/NAME`. \
             Without `since`, the job covers the last hour or, for a path, the entire \
             history. It reads at most 200,000 records, and reports if there are more. If a \
             time was corrected, `off_s` says how far ahead the clock was. Users who may not \
@@ -99,10 +98,10 @@ fn what_happened(run: &Run, history: &dyn JobHistoryReader) -> Result<Value, Job
         newest_record: run.state().chain.index,
         visible_database: None,
     };
-    let about = HistoryTimelineSubject::parse(&query, args.about)?;
-    let mut answer = timeline::what_happened(&query, &about)?;
+    let about = args.about.map(|text| Subject::parse(&query, text)).transpose()?;
+    let mut answer = timeline::explain(&query, about.as_ref())?;
     if args.details {
-        let path = if let HistoryTimelineSubject::Path(path) = &about { path.as_str() } else { "" };
+        let path = about.as_ref().filter(|it| *it.kind == kinds::PATH).map_or("", |it| &it.name);
         for row in answer["rows"].as_array_mut().into_iter().flatten() {
             timeline_job_details::add_job_details(run, row, path);
         }

@@ -16,6 +16,7 @@ use tiebeam_core::saved_plans::is_redacted_secret;
 use tiebeam_core::schedules::{
     CronRunTrigger, CronScheduleCursors, REASON_PREFIX, SECTION, was_clock_set_back,
 };
+use tiebeam_history::cause::{Cause, Missed, Trigger};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
 
@@ -27,9 +28,18 @@ pub struct DueScheduledRun {
     /// The secret parameters, encrypted.
     pub sealed_secrets: Option<String>,
     has_owner: bool,
+    missed: Option<Missed>,
 }
 
 impl DueScheduledRun {
+    pub fn cause(&self) -> Cause {
+        let CronRunTrigger { schedule, revision, due, .. } = &self.claim;
+        let mut cause = Cause::triggered_by(vec![Trigger::Due(*due)]);
+        cause.missed = self.missed;
+        cause.uses.insert(format!("{SECTION}/{schedule}"), format!("revision {revision}"));
+        cause
+    }
+
     /// The user under whose name the scheduled job is submitted, normally the schedule's owner. If
     /// the owner's account was deleted, the job is declined and recorded under root. Recording it
     /// under the owner's name would show it to a later account with that name.
@@ -174,7 +184,9 @@ impl ScheduleDueTimeCache {
             };
             let secrets = entry.leaf_child_value(SECRETS_KEY).and_then(sealed_ciphertext);
             let has_owner = schedule.owner_account_exists(state);
+            let times = pattern.iter().flat_map(|pattern| pattern.times_after(cached.after));
             Some(DueScheduledRun {
+                missed: Missed::of(times.take_while(|time| *time < claim.due)),
                 claim,
                 schedule,
                 sealed_secrets: secrets.map(str::to_owned),

@@ -21,6 +21,7 @@ use tiebeam_core::raft_proposal::Body;
 use tiebeam_databases::config::{self, ResolvedDatabase};
 use tiebeam_databases::failover_controller::DatabaseFailoverController;
 use tiebeam_databases::wal_archive_state::WalArchiveConfig;
+use tiebeam_history::cause::Trigger;
 use tokio_util::task::AbortOnDropHandle;
 
 /// The longest pause between two rounds of failover decisions. A new instance status or an applied
@@ -110,6 +111,7 @@ fn replacement_job(engine: &Arc<Engine>, name: &str, node: u32) -> DueJob {
         key: format!("{name} {node}"),
         params: json!({"db_name": name, "node_list": [node.to_string()]}),
         reason: format!("{node_name} has been offline for longer than volume_move_delay"),
+        triggers: vec![Trigger::Event("silent".into(), Some(node))],
         problem: None,
     }
 }
@@ -137,6 +139,7 @@ fn archive_end_job(
             "set": {"archive": WalArchiveConfig { ended, ..archive.clone() }},
         }),
         reason,
+        triggers: vec![Trigger::Event("problem".into(), None)],
         problem: None,
     }
 }

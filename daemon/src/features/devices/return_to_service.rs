@@ -4,6 +4,7 @@
 use crate::features::DueJob;
 use serde_json::json;
 use tiebeam_core::State;
+use tiebeam_history::cause::Trigger;
 use tiebeam_jobs::framework::environment::TaskKind;
 
 pub(super) struct JobHold {
@@ -31,6 +32,7 @@ impl JobHold {
             key: format!("{} {}", self.device, self.job),
             params: json!({"device": self.device, "after": self.job}),
             reason: format!("after job {}", self.job),
+            triggers: vec![Trigger::Job(self.job.clone())],
             problem: Some((TaskKind::DeviceReturn, self.device.clone())),
         }
     }

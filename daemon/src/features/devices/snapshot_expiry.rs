@@ -3,6 +3,7 @@
 use crate::features::DueJob;
 use serde_json::json;
 use tiebeam_core::State;
+use tiebeam_history::cause::Trigger;
 use tiebeam_proto::time::Time;
 
 pub(super) struct Expiry {
@@ -30,6 +31,7 @@ impl Expiry {
             key: format!("{} {}", self.name, self.expires.0),
             params: json!({"name": self.name}),
             reason: "expired".to_owned(),
+            triggers: vec![Trigger::Due(self.expires)],
             problem: None,
         }
     }

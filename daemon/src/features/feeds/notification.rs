@@ -6,6 +6,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tiebeam_core::public_url::WebConsolePublicUrl;
 use tiebeam_devices::check::sanitize_line;
+use tiebeam_history::cause::{Cause, Trigger};
 use tiebeam_jobs::shared::affected_resources::{AffectedResources, is_firmware_plan};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::checkpoint::SignedCheckpoint;
@@ -69,10 +70,12 @@ impl Notification {
     pub fn for_access(engine: &Engine, index: u64, record: &Value) -> Notification {
         let access = record["audit"].as_str().unwrap_or_default();
         let data = ["user", "source", "object", "count"].map(|key| (key, record[key].clone()));
+        let more =
+            ["token", "path"].into_iter().filter_map(|key| Some((key, record.get(key)?.clone())));
         let message = Notification::new(
             engine,
             (index.to_string(), &format!("access.{access}")),
-            Value::from_iter(data),
+            Value::from_iter(data.into_iter().chain(more)),
             &format!("{access} of"),
         );
         // Anybody can choose the user name in a failed login. The name is therefore put in the part
@@ -99,20 +102,24 @@ impl Notification {
 
     pub fn for_job(engine: &Engine, index: u64, record: &JobRecord) -> Notification {
         let subject = AffectedResources::from_record(record);
-        let data = json!({
-            "job": record.job,
-            "name": record.name,
-            "kind": record.kind,
-            "user": record.user,
-            "outcome": record.outcome,
-            "reason": record.reason,
-            "error": record.result.result_desc,
-            "revision": record.result.result_revision,
-            "whole": record.part_of().map(|(parent, _)| parent),
-            "devices": subject.devices,
-            "paths": subject.paths,
-            "database": subject.database,
-        });
+        let mut data = json!({
+        "job": record.job,
+                   "name": record.name,
+                   "kind": record.kind,
+                   "user": record.user,
+                   "outcome": record.outcome,
+                   "reason": record.reason,
+                   "error": record.result.result_desc,
+                   "revision": record.result.result_revision,
+                   "whole": record.part_of().map(|(parent, _)| parent),
+                   "devices": subject.devices,
+                   "paths": subject.paths,
+                   "database": subject.database,
+               });
+        let cause = Cause::read(&record.request.headers);
+        for (key, text) in [("cause", describe_cause(engine, &cause)), ("token", cause.token)] {
+            text.into_iter().for_each(|text| data[key] = json!(text));
+        }
         let outcome = record.outcome.map_or("", Outcome::name);
         let ending = if is_firmware_plan(record) { "planned" } else { outcome };
         let title_end = format!("by {}: {ending}", record.user);
@@ -164,7 +171,8 @@ impl Notification {
     /// The human-readable text of the notification, with `quote` applied to each detail that a user
     /// or a program wrote.
     pub fn text_with_quoted_details(&self, quote: impl Fn(String) -> String) -> String {
-        let details = [("", "error"), ("", "text"), ("Reason: ", "reason")].into_iter();
+        let details =
+            [("", "error"), ("", "text"), ("Reason: ", "reason"), ("Cause: ", "cause")].into_iter();
         let details = details.filter_map(|(label, key)| {
             Some(format!("\n{label}{}", quote(sanitize_line(self.data[key].as_str()?))))
         });
@@ -195,4 +203,18 @@ impl Notification {
         }
         join_values(&self.data)
     }
+}
+
+fn describe_cause(engine: &Engine, cause: &Cause) -> Option<String> {
+    let describe = |trigger: &Trigger| {
+        if let Trigger::Job(id) = trigger
+            && let Ok(Some((job, _))) = engine.job_record(id)
+        {
+            let reason = job.reason.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
+            return format!("job {id} {} by {}{reason}", job.name, job.user);
+        }
+        trigger.to_string()
+    };
+    let parts = cause.triggers.iter().map(describe).chain(cause.missed.map(|it| it.to_string()));
+    Some(Vec::from_iter(parts).join("; ")).filter(|text| !text.is_empty())
 }

@@ -41,7 +41,7 @@ impl Feature for Templates {
         Some(Box::new(move |engine, state, _| {
             templates.refresh(state);
             let due = rollout::due_rollouts(engine, state, &templates);
-            due.iter().map(rollout::to_template_apply_job).collect()
+            due.iter().map(|due| rollout::to_template_apply_job(engine, state, due)).collect()
         }))
     }
 }

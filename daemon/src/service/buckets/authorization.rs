@@ -2,6 +2,7 @@
 //! or `w` (write) with the bucket's password, or as a cluster user who may run the bucket's file
 //! jobs.
 
+use crate::auth::AccessDetails;
 use crate::auth::LoginDenied;
 use crate::engine::Engine;
 use crate::engine::config_secrets::decrypt_secret;
@@ -92,7 +93,12 @@ pub(super) async fn authorize(
         }
     };
     if let Err(why) = rights {
-        engine.auth.audit_denial(&caller.user, &source, &format!("bucket {bucket}"));
+        engine.auth.audit_denial(
+            &caller.user,
+            &source,
+            &format!("bucket {bucket}"),
+            AccessDetails::of(&caller.via),
+        );
         return Err(BucketEndpointErrorResponse::new(StatusCode::FORBIDDEN, why));
     }
     if let Some(scheme) = request.scheme {

@@ -7,6 +7,7 @@
 use super::arguments::RpcArguments;
 use super::job_history::select_for_user;
 use super::{RpcLoginRequirement, RpcMethodDeclaration, caller_name, support_bundle_pages};
+use crate::auth::AccessDetails;
 use crate::engine::history_scan_permits::{SCANS, run_blocking_with_permit};
 use crate::engine::paged_history_search::{PagedHistorySearch, search_failed_error, to_rpc_error};
 use crate::engine::{Engine, record_lookup};
@@ -131,7 +132,7 @@ pub async fn history_export(
     let selection = select_for_user(&engine, user, request.search.clone())?;
     let sees_all = selection.visible_to.is_none();
     if request.is_bundle && !sees_all {
-        engine.auth.audit_denial(user, &source, NAME);
+        engine.auth.audit_denial(user, &source, NAME, AccessDetails::of_call(&call));
         let text = "a bundle has everybody's records: only root, exaadm and auditor get one";
         return Err(RpcError::new(ErrorCode::Forbidden, text).hint("export without `bundle`"));
     }
@@ -149,7 +150,7 @@ pub async fn history_export(
     let was_audited =
         |one: HistoryExportCursor| one.audit_tag == audit_tag(user, &filter, &records, true);
     if is_audited && !cursor.is_some_and(was_audited) {
-        engine.auth.audit_job_record_read(user, &source, NAME);
+        engine.auth.audit_job_record_read(user, &source, NAME, AccessDetails::of_call(&call));
     }
     let read_page = move || {
         let page = match (request.is_bundle, is_first_page) {

@@ -5,6 +5,7 @@ use super::{
     RpcLoginRequirement, RpcMethodDeclaration, caller_name, child_job_fields, command_output,
     secret_reveal, wait_until_revoked_or_isolated,
 };
+use crate::auth::AccessDetails;
 use crate::cluster::ApplyWaiterCountGuard;
 use crate::engine::{Engine, unrecorded_read_results};
 use crate::pipeline::{job_result_visibility, live_command_output, submit};
@@ -366,6 +367,7 @@ pub(super) fn audit_job_read(engine: &Engine, call: &RpcCallContext, record: &Jo
             user,
             &submit::format_request_source(call.source),
             &record.job,
+            AccessDetails::of_call(call),
         );
     }
 }
@@ -439,7 +441,12 @@ async fn job_cancel(
     let may_cancel = engine.job_visibility_for_user(user).owns_job(&record.user, &record.job)
         || state.can_cancel_any_job(user);
     if !may_cancel {
-        engine.auth.audit_denial(user, &submit::format_request_source(call.source), "job_cancel");
+        engine.auth.audit_denial(
+            user,
+            &submit::format_request_source(call.source),
+            "job_cancel",
+            AccessDetails::of_call(&call),
+        );
         return Err(RpcError::new(
             ErrorCode::Forbidden,
             "only its user, root and exaadm may cancel a job",

@@ -5,6 +5,7 @@
 //! hashes, so no plaintext reaches the log or a file.
 
 use super::caller_name;
+use crate::auth::AccessDetails;
 use crate::engine::Engine;
 use crate::engine::config_read_permission::authorize_config_read;
 use crate::engine::config_secrets::decrypt_secrets_in_place;
@@ -93,7 +94,15 @@ pub(super) async fn reveal_secrets(
     let sealed = shown.clone();
     decrypt_secrets_in_place(engine, shown, &mut opened).ok_or_else(lacks_key)?;
     if *shown != sealed {
-        engine.auth.audit_secret_read(user, &format_request_source(call.source), at.as_str()).await;
+        engine
+            .auth
+            .audit_secret_read(
+                user,
+                &format_request_source(call.source),
+                at.as_str(),
+                AccessDetails::of_call(call),
+            )
+            .await;
     }
     Ok(())
 }

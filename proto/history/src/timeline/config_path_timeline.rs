@@ -1,8 +1,12 @@
 //! Builds the `what_happened` report for a config path: the jobs that wrote its current and its
 //! previous value.
 
+use super::answer::Answer;
 use super::query::{HistoryTimelineReport, TimelineQuery};
+use super::record::Record;
 use super::source::{HistoryScanCoverage, ScannedHistoryRecord, TimelineError, TimelineScanFilter};
+use super::subject::Subject;
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::{
@@ -14,6 +18,9 @@ const HAND_EDITS_US: i64 = 7 * 86_400_000_000;
 /// The text that precedes the list of config paths in a `hand_edit` event, which reports a manual
 /// edit of a node's config file.
 const DIFFERS_AT: &str = "; it differs at ";
+
+/// The number of newest records in which a failed or denied change is looked for.
+const ATTEMPTS_LOOK_BACK: usize = 2_000;
 
 /// Collects the changes to one config path during a scan of the history, newest first.
 struct ConfigPathChangeCollector<'a> {
@@ -27,12 +34,14 @@ struct ConfigPathChangeCollector<'a> {
     listed: Vec<(u64, Seen)>,
     /// Number of changes in the period that exceed the row limit.
     omitted: u64,
+    tokens: BTreeMap<u64, String>,
 }
 
-pub(super) fn build_path_timeline(
+pub(super) fn build(
     question: &TimelineQuery<'_>,
-    path: &str,
+    subject: &Subject,
 ) -> Result<HistoryTimelineReport, TimelineError> {
+    let path = subject.name.as_str();
     let mut query = TimelineScanFilter {
         since: question.since,
         until: question.until,
@@ -46,15 +55,29 @@ pub(super) fn build_path_timeline(
     if question.sees_all && !changes.has_found_last_writers() && query.since.take().is_some() {
         (changes, coverage) = ConfigPathChangeCollector::scan_history(question, path, &query)?;
     }
-    let mut sentences = Vec::new();
+    let mut answer = Answer::new(question);
+    let rests_on = changes.last.as_ref().map(Seen::at);
     if question.sees_all {
-        sentences = changes.summary_sentences(path, coverage)?;
-        sentences.extend(describe_manual_edits(question, path)?);
+        answer.say_all(changes.summary_sentences(path, coverage)?);
+        let last = changes.last.as_ref().and_then(|last| last.job.as_deref());
+        if let Some(mut last) = last.map(|id| question.job(id)).transpose()?.flatten() {
+            last.seen.change = narrow_changes_to_path(&last.change, path);
+            let token = last.cause.token.as_ref();
+            answer.say_all(token.map(|name| format!("{} used the token {name}.", last.id())));
+            answer.causes(&last)?;
+            answer.consequences(&last)?;
+        }
+        answer.conditions(subject)?;
+        answer.say_all(describe_manual_edits(question, path)?);
     }
+    describe_later_attempt(&mut answer, path, rests_on)?;
     changes.listed.reverse();
     let rows = rows(&in_order(changes.listed, 0), &question.names);
     Ok(HistoryTimelineReport {
-        sentences,
+        sentences: answer.sentences,
+        tokens: changes.tokens,
+        rests_on,
+        needs_counts: false,
         tally: rows.iter().collect(),
         rows,
         left_out: changes.omitted,
@@ -76,6 +99,7 @@ impl<'a> ConfigPathChangeCollector<'a> {
             previous: None,
             listed: Vec::new(),
             omitted: 0,
+            tokens: BTreeMap::new(),
         };
         let coverage = question
             .source
@@ -104,7 +128,9 @@ impl<'a> ConfigPathChangeCollector<'a> {
             }
         } else if self.listed.len() < self.question.limit {
             record.condense(&self.question.names);
-            self.listed.push((found.index, record));
+            let record = Record::complete(record, found.canonical);
+            self.tokens.extend(record.cause.token.map(|name| (found.index, name)));
+            self.listed.push((found.index, record.seen));
         } else {
             self.omitted += 1;
         }
@@ -140,12 +166,46 @@ impl<'a> ConfigPathChangeCollector<'a> {
     }
 }
 
+fn describe_later_attempt(
+    answer: &mut Answer<'_>,
+    path: &str,
+    since: Option<Time>,
+) -> Result<(), TimelineError> {
+    let question = answer.question;
+    let is_near = |other: &str| covers(other, path) || covers(path, other);
+    let is_attempt = |it: &Record| match it.audit.as_deref() {
+        Some("denied") => it.object.iter().filter_map(|it| it.split(' ').nth(1)).any(is_near),
+        _ => it.is_run() && it.has_failed() && it.param("path").is_some_and(is_near),
+    };
+    let filter = TimelineScanFilter { since, ..question.until_then() };
+    let needle = Vec::from_iter(path.split('/').take(2)).join("/");
+    for attempt in question.search_among(ATTEMPTS_LOOK_BACK, filter, &needle, 1, is_attempt)? {
+        match &attempt.user {
+            Some(user) if attempt.audit.is_some() => {
+                answer.say(format!(
+                    "{user} was denied at {}: {}.",
+                    attempt.at(),
+                    answer.effect(&attempt)
+                ));
+                answer.rights(user)?;
+            }
+            _ => answer.run("A later change did not succeed:", &attempt)?,
+        }
+    }
+    Ok(())
+}
+
 fn describe_unchanged_path(
     question: &TimelineQuery<'_>,
     path: &str,
     coverage: HistoryScanCoverage,
 ) -> Result<String, TimelineError> {
     let value = question.source.describe_value(path, None)?;
+    if coverage == HistoryScanCoverage::Complete && value.is_none() {
+        return Ok(format!(
+            "No record has {path}: it has no value, and no change of it was found."
+        ));
+    }
     if coverage == HistoryScanCoverage::Complete {
         return Ok(answers::of_path(path, value.as_deref(), &[]).concat());
     }

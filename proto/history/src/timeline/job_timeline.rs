@@ -1,78 +1,191 @@
-//! Builds the `what_happened` report for a job: its outcome, and the config changes since the same
-//! call last succeeded.
+//! Builds the report for a job: its outcome and trigger, what differs since the same call last
+//! succeeded, and what it led to.
 
+use super::answer::Answer;
+use super::faults;
 use super::node_timeline::offline_event_before;
 use super::query::{DEFAULT_PERIOD_US, HistoryTimelineReport, TimelineQuery};
+use super::record::{Record, has_word};
 use super::source::{HistoryScanCoverage, JobWaitReason, TimelineError};
+use super::subject::{Subject, dependencies, subjects_of};
 use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
 use std::collections::BTreeSet;
-use tiebeam_proto::Outcome;
+use tiebeam_proto::record::{Change, ChangeOp};
 use tiebeam_proto::time::Time;
-use tiebeam_proto::timeline::answers::{self, Compared, UNCHANGED, touches};
-use tiebeam_proto::timeline::{Placed, Seen, name_of};
+use tiebeam_proto::timeline::answers::{self, Compared, touches};
+use tiebeam_proto::timeline::{Placed, Seen, name_of, narrow_changes_to_path, rows};
 
-/// Maximum number of changes since the job's last success that the report lists.
+/// Maximum number of changes that are named since a job's last success, and without a success.
 const CHANGED_MAX: usize = 20;
+const EARLIER_MAX: usize = 3;
 
-pub(super) fn build_job_timeline(
+pub(super) fn build(
     question: &TimelineQuery<'_>,
-    id: &str,
+    subject: &Subject,
 ) -> Result<HistoryTimelineReport, TimelineError> {
-    let found = question.source.find_job(id)?.filter(|seen| question.can_see(seen));
-    let job = found.ok_or_else(|| TimelineError(format!("there is no job {id}")))?;
-    let has_failed = job.outcome.is_some_and(|outcome| outcome != Outcome::Ok);
-    let last_success =
-        if has_failed { question.source.previous_successful_job(&job)? } else { None };
-    let last_success = last_success.filter(|seen| question.can_see(seen));
-    let begun = job.stages.submitted.unwrap_or(job.at());
-    let from = last_success.as_ref().map_or(Time(begun.0 - DEFAULT_PERIOD_US), Seen::at);
-    let until = job.outcome.map(|_| job.at());
+    let id = &subject.name;
+    let job = question.job(id)?.ok_or_else(|| TimelineError(format!("there is no job {id}")))?;
+    let worked = last_success(question, &job)?;
+    let mut answer = Answer::new(question);
+    let compared = Compared { worked: worked.as_ref(), ..Compared::default() };
+    answer.say_all(answers::of_job(&job, &compared, &question.names).into_iter().take(1));
+    answer.say_all(job.cause.token.as_ref().map(|name| format!("It used the token {name}.")));
+    answer.say_all(job.permit.as_ref().map(|id| format!("The permit {id} allowed it.")));
+    answer.causes(&job)?;
+    answer.missed_runs(&job)?;
+    let mut report = compare(&mut answer, &job, worked)?;
+    match job.outcome {
+        None => answer.say_all(describe_wait_reasons(question, &job)?),
+        Some(_) => answer.consequences(&job)?,
+    }
+    report.sentences = answer.sentences;
+    Ok(report)
+}
 
-    let locked = locked_paths(&job);
-    let child_suffix = format!("part of {id}");
+pub(super) fn last_success(
+    question: &TimelineQuery<'_>,
+    job: &Record,
+) -> Result<Option<Seen>, TimelineError> {
+    let found = if job.has_failed() { question.source.previous_successful_job(job)? } else { None };
+    Ok(found.filter(|seen| question.can_see(seen)))
+}
+
+/// Reads the time before a job. If the job has failed, says what happened to its dependencies.
+pub(super) fn compare(
+    answer: &mut Answer<'_>,
+    job: &Record,
+    worked: Option<Seen>,
+) -> Result<HistoryTimelineReport, TimelineError> {
+    let question = answer.question;
+    let id = job.id();
+    let begun = job.stages.submitted.unwrap_or(job.at());
+    // A change during the last good run did not reach that run.
+    let from = worked.as_ref().and_then(|it| it.stages.submitted.max(it.scheduling.not_before));
+    let from = from.unwrap_or(Time(begun.0 - DEFAULT_PERIOD_US));
+    let locked = locked_paths(job);
+    let uses = if job.has_failed() { used_paths(question, job)? } else { BTreeSet::new() };
+    let own_suffixes = Vec::from_iter(
+        [&job.seen]
+            .into_iter()
+            .chain(&worked)
+            .filter_map(|it| Some(format!("part of {}", it.job.as_ref()?))),
+    );
     let mut changed = Vec::new();
-    let listing = |record: &Seen| {
+    let listing = |record: &Seen, canonical: &[u8]| {
         let is_itself = record.job.as_deref() == Some(id) || record.addendum.as_deref() == Some(id);
-        let is_compared =
-            is_itself || last_success.as_ref().is_some_and(|one| one.job == record.job);
+        let is_compared = is_itself || worked.as_ref().is_some_and(|one| one.job == record.job);
+        let reason = record.reason.as_deref().unwrap_or_default().trim_end_matches(')');
+        let is_child = own_suffixes.iter().any(|suffix| reason.ends_with(suffix));
+        if job.has_failed() && !is_compared && !is_child && changed.len() < CHANGED_MAX {
+            changed.extend(as_dependency_change(job, &uses, record, canonical));
+        }
         let changes_locked =
             record.change.iter().any(|change| locked.iter().any(|path| touches(change, path)));
-        if has_failed && changes_locked && !is_compared && changed.len() < CHANGED_MAX {
-            changed.push(record.clone());
-        }
-        let reason = record.reason.as_deref().unwrap_or_default();
-        let is_child = reason.trim_end_matches(')').ends_with(&child_suffix);
-        let shares_lock = record
-            .scheduling
-            .locks
-            .iter()
-            .any(|lock| lock.strip_prefix("write ").is_some_and(|path| locked.contains(&path)));
-        // If the job that the report is about has failed, list every record of the period, because
-        // any of them may explain the failure.
+        let mut writes = record.scheduling.locks.iter().filter_map(|it| it.strip_prefix("write "));
+        let shares_lock = writes.any(|path| locked.contains(&path));
+        // Any record of the period may explain a failure.
         TimelineRowInclusion::counted_if(
-            has_failed || is_itself || is_child || changes_locked || shares_lock,
+            job.has_failed() || is_itself || is_child || changes_locked || shares_lock,
         )
     };
-    let HistoryTimelineScanResult { placed, mut answer } =
+    let until = job.outcome.map(|_| job.at());
+    let HistoryTimelineScanResult { placed, answer: report } =
         HistoryTimelineScanResult::scan_history(question, from, until, listing)?;
+    if !job.has_failed() {
+        return Ok(report);
+    }
+    let before = answer.sentences.len();
+    answer.say_all(faults::during(question, begun..=job.at(), Some(&nodes_of(question, job)))?);
+    let lead = if worked.is_some() { "Changed since it last worked" } else { "Changed before" };
+    for made in changed.iter().take(if worked.is_some() { CHANGED_MAX } else { EARLIER_MAX }) {
+        if !answer.has_told(made) {
+            let what = if made.change.is_empty() {
+                format!("{} {}", made.name, answer.effect(made))
+            } else {
+                rows::changes(&made.change)
+            };
+            answer.say(format!("{lead}, of what {id} uses: {what} ({}).", made.author()));
+            answer.causes(made)?;
+        }
+    }
+    if worked.is_some() {
+        let starts = describe_daemon_starts(question, job, &placed);
+        answer.say_all(starts.iter().map(|text| format!("Different since: {text}.")));
+        let has_read_all = report.coverage == HistoryScanCoverage::Complete && question.sees_all;
+        if has_read_all && changed.is_empty() && answer.sentences.len() == before {
+            let paths = rows::ellipsize(&Vec::from_iter(uses).join(", "), 200);
+            answer.say(format!(
+                "Since it last worked, no job has changed {paths}. \
+                 The records cannot show what else it needs, such as files and other machines."
+            ));
+        }
+    }
+    Ok(report)
+}
 
-    let compared = Compared {
-        worked: last_success.as_ref(),
-        changed: changed.iter().collect(),
-        upgraded: describe_daemon_starts(question, &job, &placed),
-    };
-    answer.sentences = answers::of_job(&job, &compared, &question.names);
-    if answer.coverage != HistoryScanCoverage::Complete || !question.sees_all {
-        answer.sentences.retain(|sentence| sentence != UNCHANGED);
+/// The record with only those of its changes that `job` depends on, if it has any.
+fn as_dependency_change(
+    job: &Record,
+    uses: &BTreeSet<String>,
+    seen: &Seen,
+    canonical: &[u8],
+) -> Option<Record> {
+    let mut changes: Vec<Change> = Vec::new();
+    for change in uses.iter().flat_map(|path| narrow_changes_to_path(&seen.change, path)) {
+        let is_new_account =
+            change.op == ChangeOp::Add && change.path.strip_prefix("users/") == job.user.as_deref();
+        if !is_new_account && !changes.iter().any(|known| touches(known, &change.path)) {
+            changes.push(change);
+        }
     }
-    if job.outcome.is_none() {
-        answer.sentences.extend(describe_wait_reasons(question, &job)?);
+    let schemas = narrow_changes_to_path(&seen.change, "schemas");
+    changes.extend(schemas.into_iter().filter(|schema| {
+        let covered = seen.parameters.get("path").and_then(|it| it.as_str()).unwrap_or("app");
+        let covered = Change { path: covered.to_owned(), ..schema.clone() };
+        job.param("path").is_some_and(|path| touches(&covered, path))
+    }));
+    // Files and permits are outside the configuration.
+    let file = seen.parameters.get("path").filter(|_| seen.name.starts_with("file_"));
+    let is_its_file = file.and_then(|it| it.as_str()).is_some_and(|file| {
+        job.parameters.values().any(|value| value.to_string().contains(file))
+            || job.commands.iter().any(|command| command.last_line.contains(file))
+    });
+    if changes.is_empty() && !is_its_file && seen.name != "permit_revoke" {
+        return None;
     }
-    Ok(answer)
+    let record = Record::complete(Seen { change: changes, ..seen.clone() }, canonical);
+    let is_foreign =
+        seen.name == "permit_revoke" && record.output["to"].as_str() != job.user.as_deref();
+    (record.is_ok() && record.is_run() && !is_foreign).then_some(record)
 }
 
 fn locked_paths(job: &Seen) -> Vec<&str> {
     job.scheduling.locks.iter().filter_map(|lock| Some(lock.split_once(' ')?.1)).collect()
+}
+
+fn used_paths(
+    question: &TimelineQuery<'_>,
+    job: &Record,
+) -> Result<BTreeSet<String>, TimelineError> {
+    let mut paths = BTreeSet::from_iter(dependencies(question, subjects_of(job))?);
+    paths.extend(job.cause.uses.keys().cloned());
+    // A lock on a whole section does not make a job depend on the section's other entries.
+    let is_exact = |lock: &&str| !paths.iter().any(|path| path.starts_with(&format!("{lock}/")));
+    let locks = Vec::from_iter(locked_paths(job).into_iter().filter(is_exact).map(str::to_owned));
+    paths.extend(locks);
+    paths.extend(job.user.iter().map(|user| format!("users/{user}")));
+    Ok(paths)
+}
+
+/// The nodes on which a command has failed, or that the error names.
+fn nodes_of(question: &TimelineQuery<'_>, job: &Seen) -> Vec<u32> {
+    let error = job.result.result_desc.as_deref().unwrap_or_default();
+    let named = question
+        .names
+        .iter()
+        .filter(|(id, name)| has_word(error, name) || has_word(error, &format!("node {id}")));
+    let failed = job.commands.iter().filter(|command| command.result != "ok");
+    named.map(|(id, _)| *id).chain(failed.map(|command| command.node)).collect()
 }
 
 /// Describes the daemon starts on the nodes where the job has commands.

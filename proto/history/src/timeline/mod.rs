@@ -1,33 +1,42 @@
 //! Answers `what_happened`: a summary of a period or a subject, and its timeline.
 //!
-//! There is one file for each kind of subject. All read through [`source::TimelineSource`].
+//! [`kinds`] declares what can be a subject. Every answer has one form: the present state, the
+//! chain of causes, and the consequences. All of it reads through [`source::TimelineSource`].
 //! `tiebeam_proto::timeline` orders the records and words the rows.
 
-mod bucket_timeline;
+mod answer;
 mod config_path_timeline;
-mod database_timeline;
+mod faults;
 mod job_timeline;
+pub mod kinds;
+mod lookup;
+mod named_timeline;
 mod node_timeline;
 mod query;
+mod record;
+mod resolve;
 pub mod source;
+mod state;
+mod subject;
 mod timeline_scan;
 mod timeline_subject;
 mod user_timeline;
 
 pub use query::{DEFAULT_LIMIT, DEFAULT_PERIOD_US, TimelineQuery};
+pub use subject::Subject;
 pub use timeline_subject::HistoryTimelineSubject;
 
 use query::HistoryTimelineReport;
 use serde_json::{Value, json};
 use source::TimelineError;
-use tiebeam_proto::timeline::answers;
+use tiebeam_proto::timeline::{Row, answers};
 use timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
 
 /// The tolerance for a `since` parameter that lies in the future, because the caller's clock may be
 /// ahead.
 const CLOCK_SKEW_US: i64 = 60_000_000;
 
-/// Returns `{answers, rows, left_out, from, to}`.
+/// Like [`explain`], for the released subjects.
 ///
 /// # Errors
 /// The subject does not exist, or the records cannot be read.
@@ -35,91 +44,88 @@ pub fn what_happened(
     question: &TimelineQuery<'_>,
     about: &HistoryTimelineSubject,
 ) -> Result<Value, TimelineError> {
+    explain(question, about.to_subject().as_ref())
+}
+
+/// Returns `{answers, rows, left_out, from, to}` about a subject, or else the whole cluster.
+///
+/// # Errors
+/// The subject does not exist, or the records cannot be read.
+pub fn explain(
+    question: &TimelineQuery<'_>,
+    about: Option<&Subject>,
+) -> Result<Value, TimelineError> {
     if question.start_time().0 > question.to.0 + CLOCK_SKEW_US {
         return Err(TimelineError(format!("`since` is in the future: it is {} now", question.to)));
     }
+    let is = |kind: &kinds::Kind| about.is_some_and(|subject| subject.kind == kind);
+    let database = about.filter(|_| is(&kinds::DATABASE) && question.sees_database_events);
+    let visible_database = database.map(|it| it.name.clone()).or(question.visible_database.clone());
+    let question = &TimelineQuery { visible_database, ..question.clone() };
     let cluster = question.source.live_cluster();
-    let live = cluster.map(|cluster| cluster.describe_live_jobs(about, question.until));
-    let live = live.unwrap_or_default();
-    let mut answer = match about {
-        HistoryTimelineSubject::Everything => build_cluster_timeline(question, !live.is_empty())?,
-        HistoryTimelineSubject::Device(device) => {
-            build_device_timeline(question, device, !live.is_empty())?
-        }
-        HistoryTimelineSubject::File(path) => {
-            bucket_timeline::build_file_timeline(question, path, !live.is_empty())?
-        }
-        HistoryTimelineSubject::Database(name) => {
-            let visible_database = question.sees_database_events.then(|| name.clone());
-            let question = TimelineQuery { visible_database, ..question.clone() };
-            database_timeline::build_database_timeline(&question, name, !live.is_empty())?
-        }
-        HistoryTimelineSubject::Node(node) => node_timeline::build_node_timeline(question, *node)?,
-        HistoryTimelineSubject::User(user) => user_timeline::build_user_timeline(question, user)?,
-        HistoryTimelineSubject::Path(path) => {
-            config_path_timeline::build_path_timeline(question, path)?
-        }
-        HistoryTimelineSubject::Job(id) => job_timeline::build_job_timeline(question, id)?,
+    let live = cluster.map(|it| it.describe_unfinished(about, question.until)).unwrap_or_default();
+    let mut report = match about {
+        Some(subject) => (subject.kind.report)(question, subject)?,
+        None => cluster_report(question)?,
     };
-    let is_partial = !question.sees_all && !matches!(about, HistoryTimelineSubject::Job(_));
-    if is_partial {
-        // Replace the summary with plain counts, because the full summary would reveal facts from
-        // records that the caller may not see.
-        let counts = answer.summary_sentence(!live.is_empty());
-        answer.sentences = vec![format!("You see only your own jobs. {counts}")];
+    let mut sentences = std::mem::take(&mut report.sentences);
+    let since = report.rests_on.map_or(report.from, |time| time.min(report.from));
+    let after_state = usize::from(about.is_some()).min(sentences.len());
+    sentences.splice(after_state..after_state, faults::restores(question, since)?);
+    // A job that still runs on a thing matters more than the last one that has ended.
+    let live_comes_first = about.is_some() && report.needs_counts && question.sees_all;
+    let counts = report.summary_sentence(!live.is_empty());
+    if !question.sees_all && !is(&kinds::JOB) {
+        let none =
+            (about.is_some() && report.tally.is_empty()).then_some("None is in this period.");
+        sentences.insert(0, format!("You see only your own jobs. {}", none.unwrap_or(&counts)));
+    } else if report.needs_counts {
+        sentences.extend(if about.is_some() { report.tally.sentence() } else { Some(counts) });
     }
-    // In a report about a device, put the sentences about unfinished jobs at the start of the
-    // summary. An action that is still running matters more to the reader than the last finished
-    // one.
-    let live_comes_first = matches!(about, HistoryTimelineSubject::Device(_)) && !is_partial;
-    let at = if live_comes_first { 0 } else { answer.sentences.len() };
-    answer.sentences.splice(at..at, live);
-    answer.sentences.extend(answer.coverage.incompleteness_warning());
+    let at = if live_comes_first { 0 } else { sentences.len() };
+    sentences.splice(at..at, live);
+    if question.until.is_none() && cluster.is_some_and(|cluster| !cluster.has_master()) {
+        sentences.push("This node knows no master now, so no job can start on it.".to_owned());
+    }
+    let namesakes = about.iter().flat_map(|subject| &subject.namesakes);
+    sentences.extend(namesakes.map(|other| format!("There is also {other}.")));
+    sentences.extend(report.coverage.incompleteness_warning());
 
-    let surplus = answer.rows.len().saturating_sub(question.limit);
-    answer.rows.drain(..surplus);
-    // A config change that is not in the history's hash chain yet has no record index.
-    for row in answer.rows.iter_mut().filter(|row| row.record > question.newest_record) {
-        row.record = 0;
-    }
+    let surplus = report.rows.len().saturating_sub(question.limit);
+    let rows = report.rows[surplus..].iter().map(|row| row_json(question, &report, row));
     Ok(json!({
-        "answers": answer.sentences,
-        "rows": answer.rows,
-        "left_out": answer.left_out + surplus as u64,
-        "from": answer.from,
+        "answers": sentences,
+        "rows": Vec::from_iter(rows),
+        "left_out": report.left_out + surplus as u64,
+        "from": report.from,
         "to": question.to,
     }))
 }
 
-fn build_cluster_timeline(
-    question: &TimelineQuery<'_>,
-    has_live_jobs: bool,
-) -> Result<HistoryTimelineReport, TimelineError> {
+fn row_json(question: &TimelineQuery<'_>, report: &HistoryTimelineReport, row: &Row) -> Value {
+    let mut value = json!(row);
+    if let Some(token) = report.tokens.get(&row.record) {
+        value["token"] = json!(token);
+        if row.job.is_some() {
+            value["text"] = json!(format!("{} (token {token})", row.text));
+        }
+    }
+    // A config change that is not in the history's hash chain yet has no record index.
+    if row.record > question.newest_record {
+        value["record"] = json!(0);
+    }
+    value
+}
+
+fn cluster_report(question: &TimelineQuery<'_>) -> Result<HistoryTimelineReport, TimelineError> {
     let HistoryTimelineScanResult { placed, mut answer } = HistoryTimelineScanResult::scan_history(
         question,
         question.start_time(),
         question.until,
-        |_| TimelineRowInclusion::Counted,
+        |_, _| TimelineRowInclusion::Counted,
     )?;
     answer.sentences = answers::incidents(&placed, &question.names);
-    answer.sentences.push(answer.summary_sentence(has_live_jobs));
-    Ok(answer)
-}
-
-fn build_device_timeline(
-    question: &TimelineQuery<'_>,
-    device: &str,
-    has_live_jobs: bool,
-) -> Result<HistoryTimelineReport, TimelineError> {
-    let period = HistoryTimelineScanResult::scan_history(
-        question,
-        question.start_time(),
-        question.until,
-        |seen| TimelineRowInclusion::counted_if(seen.is_about_device(device)),
-    )?;
-    let mut answer = period.answer;
-    let cluster = question.source.live_cluster();
-    answer.sentences.extend(cluster.map(|cluster| cluster.describe_last_device_action(device)));
-    answer.sentences.push(answer.summary_sentence(has_live_jobs));
+    answer.sentences.extend(faults::without_master(&placed));
+    answer.needs_counts = true;
     Ok(answer)
 }

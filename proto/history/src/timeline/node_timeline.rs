@@ -1,11 +1,14 @@
 //! Builds the `what_happened` report for a node: its last outage, its problems, and the commands
 //! that failed on it.
 
+use super::answer::Answer;
 use super::query::{HistoryTimelineReport, TimelineQuery};
+use super::record::{Record, has_word};
 use super::source::{HistoryScanCoverage, TimelineError, TimelineScanFilter};
+use super::subject::Subject;
 use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
 use tiebeam_proto::time::Time;
-use tiebeam_proto::timeline::answers::{author, describe_node_incidents};
+use tiebeam_proto::timeline::answers::{author, describe_node_incidents, touches};
 use tiebeam_proto::timeline::outages::outages;
 use tiebeam_proto::timeline::{Placed, Seen, in_order, name_of};
 
@@ -14,19 +17,28 @@ const PRESENCE_EVENTS: &[&str] = &["stopped", "silent", "started", "back", "remo
 /// Maximum number of jobs that are listed as running when an outage began.
 const RUNNING_MAX: usize = 10;
 
-pub(super) fn build_node_timeline(
+pub(super) fn build(
     question: &TimelineQuery<'_>,
-    node: u32,
+    subject: &Subject,
 ) -> Result<HistoryTimelineReport, TimelineError> {
+    let node = subject.name.parse().unwrap_or_default();
+    let names = [subject.name.clone(), name_of(&question.names, node), "all".to_owned()];
+    let entry = subject.entry().unwrap_or_default();
+    let mut last_job = None;
     let mut failed = 0;
     let mut last_failed = None;
-    let listing = |record: &Seen| {
+    let listing = |record: &Seen, canonical: &[u8]| {
+        let is_its_job = is_job_on_node(record, &names);
+        if is_its_job && last_job.is_none() {
+            last_job = Some(Record::read(canonical)).filter(Record::is_run);
+        }
+        let changes_it = record.change.iter().any(|change| touches(change, &entry));
         let count = record.commands_on(node).filter(|command| command.has_failed()).count();
         if count > 0 {
             failed += count;
             last_failed.get_or_insert_with(|| format!("{} {}", record.name, author(record)));
         }
-        TimelineRowInclusion::counted_if(involves_node(record, node))
+        TimelineRowInclusion::counted_if(is_its_job || changes_it || involves_node(record, node))
     };
     let HistoryTimelineScanResult { mut placed, mut answer } =
         HistoryTimelineScanResult::scan_history(
@@ -49,7 +61,30 @@ pub(super) fn build_node_timeline(
         let commands = if failed == 1 { "command" } else { "commands" };
         answer.sentences.push(format!("{failed} {commands} failed there, the last in {last}."));
     }
-    Ok(answer)
+    let mut whole = Answer::new(question);
+    let change = whole.last_change(subject)?.filter(|change| !change.is_creation);
+    if let Some(removal) = change.as_ref().filter(|change| change.has_ended) {
+        whole.tell_change(subject, removal)?;
+    }
+    whole.conditions(subject)?;
+    whole.say_all(answer.sentences);
+    if let Some(change) = &change {
+        whole.tell_change(subject, change)?;
+        whole.consequences(&change.job)?;
+    }
+    last_job.iter().try_for_each(|job| whole.job("Its last job was", job))?;
+    Ok(HistoryTimelineReport { sentences: whole.sentences, ..answer })
+}
+
+/// Whether a job of the cluster's membership selects the node by one of these names.
+fn is_job_on_node(record: &Seen, names: &[String]) -> bool {
+    if !record.name.starts_with("node_") && record.name != "master_change" {
+        return false;
+    }
+    match ["nid", "nids", "nodes"].iter().find_map(|key| record.parameters.get(*key)) {
+        Some(selector) => names.iter().any(|name| has_word(&selector.to_string(), name)),
+        None => record.name == "node_restart",
+    }
 }
 
 /// Whether a record mentions the node or has commands that ran on it.

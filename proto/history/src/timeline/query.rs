@@ -1,6 +1,6 @@
 //! One question to `what_happened`: the caller, the period, and access to the records.
 
-use super::database_timeline::is_event_of_database;
+use super::kinds::is_event_of_database;
 use super::source::{HistoryScanCoverage, TimelineError, TimelineScanFilter, TimelineSource};
 use std::ops::ControlFlow;
 use tiebeam_proto::time::Time;
@@ -44,6 +44,11 @@ pub struct TimelineQuery<'a> {
 pub(super) struct HistoryTimelineReport {
     pub sentences: Vec<String>,
     pub rows: Vec<Row>,
+    /// The names of API tokens, by the indexes of the records that used them.
+    pub tokens: std::collections::BTreeMap<u64, String>,
+    /// The time of the change by which the subject's state is known. It may precede the period.
+    pub rests_on: Option<Time>,
+    pub needs_counts: bool,
     pub left_out: u64,
     /// Totals over all rows, including omitted ones.
     pub tally: TimelineRowCounts,

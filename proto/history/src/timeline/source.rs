@@ -2,7 +2,9 @@
 //! Records are streamed newest first, so only the result needs memory. Every scan reports how much
 //! of the history it covered.
 
+use super::subject::Subject;
 use super::timeline_subject::HistoryTimelineSubject;
+use serde_json::Value;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use tiebeam_proto::time::Time;
@@ -125,6 +127,16 @@ pub trait TimelineSource {
 
     fn find_job(&self, id: &str) -> Result<Option<Seen>, TimelineError>;
 
+    /// A job's record as canonical JSON. Without it, answers name no triggers.
+    fn job_json(&self, _id: &str) -> Result<Option<Vec<u8>>, TimelineError> {
+        Ok(None)
+    }
+
+    /// The present value at a path, without secrets.
+    fn value(&self, _path: &str) -> Result<Option<Value>, TimelineError> {
+        Ok(None)
+    }
+
     /// The most recent successful job before `job` that had the same name and parameters.
     fn previous_successful_job(&self, job: &Seen) -> Result<Option<Seen>, TimelineError>;
 
@@ -171,4 +183,24 @@ pub trait TimelineLiveStateSource {
     ) -> Vec<String>;
 
     fn describe_last_device_action(&self, device: &str) -> String;
+
+    /// Like `describe_live_jobs`, for every kind of subject.
+    fn describe_unfinished(&self, about: Option<&Subject>, until: Option<Time>) -> Vec<String> {
+        let about = HistoryTimelineSubject::from_subject(about);
+        about.map(|about| self.describe_live_jobs(&about, until)).unwrap_or_default()
+    }
+
+    /// Sentences about a subject's present problems, for callers who may see everything.
+    fn describe_condition(&self, _: &Subject) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// Whether a token or permit is no longer valid.
+    fn has_lapsed(&self, _: &Subject) -> bool {
+        false
+    }
+
+    fn has_master(&self) -> bool {
+        true
+    }
 }

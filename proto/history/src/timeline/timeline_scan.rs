@@ -4,6 +4,7 @@
 //! the newest stay in memory, without their parameters and changes. Older records are only counted.
 
 use super::query::{HistoryTimelineReport, TimelineQuery};
+use super::record::Record;
 use super::source::{HistoryScanCoverage, ScannedHistoryRecord, TimelineError, TimelineScanFilter};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -59,6 +60,7 @@ struct HistoryTimelineCollector<'a> {
     tally: TimelineRowCounts,
     left_out: u64,
     cut_at: Option<Time>,
+    tokens: BTreeMap<u64, String>,
 }
 
 impl HistoryTimelineScanResult {
@@ -68,7 +70,7 @@ impl HistoryTimelineScanResult {
         question: &TimelineQuery<'_>,
         since: Time,
         until: Option<Time>,
-        mut listing: impl FnMut(&Seen) -> TimelineRowInclusion,
+        mut listing: impl FnMut(&Seen, &[u8]) -> TimelineRowInclusion,
     ) -> Result<HistoryTimelineScanResult, TimelineError> {
         let mut collector = HistoryTimelineCollector {
             question,
@@ -82,6 +84,7 @@ impl HistoryTimelineScanResult {
             tally: TimelineRowCounts::default(),
             left_out: 0,
             cut_at: None,
+            tokens: BTreeMap::new(),
         };
         let query = TimelineScanFilter {
             since: Some(since),
@@ -100,7 +103,7 @@ impl HistoryTimelineCollector<'_> {
     fn visit_record(
         &mut self,
         found: ScannedHistoryRecord<'_>,
-        listing: &mut impl FnMut(&Seen) -> TimelineRowInclusion,
+        listing: &mut impl FnMut(&Seen, &[u8]) -> TimelineRowInclusion,
     ) -> ControlFlow<()> {
         let mut record = Seen::read(found.canonical);
         if !self.question.can_see(&record) {
@@ -112,8 +115,8 @@ impl HistoryTimelineCollector<'_> {
                 return ControlFlow::Break(());
             }
             self.events += 1;
-            let listing =
-                Some(listing(&record)).filter(|listing| *listing != TimelineRowInclusion::Omitted);
+            let listing = Some(listing(&record, found.canonical))
+                .filter(|listing| *listing != TimelineRowInclusion::Omitted);
             self.listed.extend(listing.map(|listing| (found.index, listing)));
             self.retained.push((found.index, record));
             return ControlFlow::Continue(());
@@ -123,21 +126,30 @@ impl HistoryTimelineCollector<'_> {
         if !(self.since..=self.until).contains(&time) {
             return ControlFlow::Continue(());
         }
-        let listing = listing(&record);
+        let listing = listing(&record, found.canonical);
         if listing != TimelineRowInclusion::Omitted {
             record.condense(&self.question.names);
+            if record.audit.is_some() || self.has_capacity() {
+                let whole = Record::complete(record, found.canonical);
+                let token = whole.cause.token.filter(|_| self.has_capacity());
+                self.tokens.extend(token.map(|name| (found.index, name)));
+                record = whole.seen;
+            }
             let placed = Placed { index: found.index, seen: record, time, off_s: 0, log: 0 };
             self.retain_record_or_tally_overflow(placed, listing);
         }
         ControlFlow::Continue(())
     }
 
+    fn has_capacity(&self) -> bool {
+        self.retained_rows < self.question.limit + SPARE_ROWS
+            && self.retained.len() - self.events < RETAINED_MAX
+    }
+
     fn retain_record_or_tally_overflow(&mut self, placed: Placed, listing: TimelineRowInclusion) {
         let Some(row) = rows::row(&placed, &self.question.names) else { return };
         let folds = self.last_row.as_ref().is_some_and(|last| rows::folds(last, &row));
-        let has_capacity = self.retained_rows < self.question.limit + SPARE_ROWS
-            && self.retained.len() - self.events < RETAINED_MAX;
-        if has_capacity {
+        if self.has_capacity() {
             self.retained_rows += usize::from(!folds);
             self.listed.insert(placed.index, listing);
             self.retained.push((placed.index, placed.seen));
@@ -174,6 +186,9 @@ impl HistoryTimelineCollector<'_> {
         rows.retain(|row| self.listed.contains_key(&row.record));
         let answer = HistoryTimelineReport {
             sentences: Vec::new(),
+            tokens: self.tokens,
+            rests_on: None,
+            needs_counts: false,
             rows,
             left_out: self.left_out,
             tally: self.tally,

@@ -1,9 +1,9 @@
-//! The parameter `about` of `what_happened`: a path, a node, a device, a database, a user or a job.
+//! The released subjects. A bare name that they resolve keeps its meaning for [`Subject`].
 
-use super::bucket_timeline::is_job_on_file;
-use super::database_timeline::is_job_on_database;
+use super::kinds::{self, is_job_on_file};
 use super::query::TimelineQuery;
 use super::source::{TimelineError, TimelineScanFilter};
+use super::subject::Subject;
 use super::user_timeline;
 use crate::index_fields::JobId;
 use tiebeam_proto::timeline::Seen;
@@ -83,8 +83,9 @@ impl HistoryTimelineSubject {
                 Ok(HistoryTimelineSubject::User(text.to_owned()))
             }
             (false, None, None) => Err(TimelineError(format!(
-                "{text} is no path, node, user or job. Give a path from its top, such as \
-                 app/web/port. For something deleted, write user:{text}, node:{text} or path:{text}"
+                "{text} is no path, node, user, job or other known name. Give a path from its top, \
+                 such as app/web/port. For something deleted long ago, write its kind first: \
+                 user:{text}, template:{text} or path:{text}"
             ))),
             _ => Err(TimelineError(format!(
                 "{text} is several things: write user:{text}, node:{text} or path:{text}"
@@ -92,11 +93,43 @@ impl HistoryTimelineSubject {
         }
     }
 
+    pub(super) fn to_subject(&self) -> Option<Subject> {
+        Some(match self {
+            Self::Everything => return None,
+            Self::Path(path) => Subject::new(&kinds::PATH, path),
+            Self::Node(id) => Subject::new(&kinds::NODE, id),
+            Self::Device(name) => Subject::new(&kinds::DEVICE, name),
+            Self::Database(name) => Subject::new(&kinds::DATABASE, name),
+            Self::File(path) => Subject::new(&kinds::FILE, path),
+            Self::User(name) => Subject::new(&kinds::USER, name),
+            Self::Job(id) => Subject::new(&kinds::JOB, id),
+        })
+    }
+
+    /// Returns `None` for a kind that this type does not have.
+    pub fn from_subject(subject: Option<&Subject>) -> Option<Self> {
+        let Some(subject) = subject else { return Some(Self::Everything) };
+        let name = subject.name.clone();
+        Some(match subject.kind.name {
+            "path" => Self::Path(name),
+            "node" => Self::Node(name.parse().ok()?),
+            "device" => Self::Device(name),
+            "database" => Self::Database(name),
+            "file" | "bucket" => Self::File(name),
+            "user" => Self::User(name),
+            "job" => Self::Job(name),
+            _ => return None,
+        })
+    }
+
     /// Whether a job is about this device, database or file. It is false for other subjects.
     pub fn is_target_of(&self, job: &Seen) -> bool {
         match self {
             HistoryTimelineSubject::Device(device) => job.is_about_device(device),
-            HistoryTimelineSubject::Database(database) => is_job_on_database(job, database),
+            HistoryTimelineSubject::Database(database) => {
+                job.name != "db_set"
+                    && job.parameters.get("db_name").is_some_and(|own| own == database)
+            }
             HistoryTimelineSubject::File(path) => is_job_on_file(job, path),
             _ => false,
         }

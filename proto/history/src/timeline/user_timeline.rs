@@ -1,79 +1,121 @@
-//! Builds the `what_happened` report for a user: their jobs, logins and cancellations, and changes
-//! to their account.
+//! Builds the report for a user: the account's state, rights gained and lost, refusals, and jobs.
 
+use super::answer::Answer;
+use super::kinds::{PERMIT, TOKEN, USER};
 use super::query::{HistoryTimelineReport, TimelineQuery};
+use super::record::{Record, name_in};
 use super::source::TimelineError;
+use super::subject::{Subject, dependencies};
 use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
+use std::collections::BTreeMap;
 use tiebeam_proto::record::{Change, ChangeOp};
-use tiebeam_proto::timeline::answers::author;
-use tiebeam_proto::timeline::{Seen, narrow_changes_to_path, rows};
+use tiebeam_proto::timeline::{Seen, narrow_changes_to_path};
 
-/// Maximum number of summary sentences per topic. The topics are cancellations, account changes and
-/// deletions.
+/// Maximum number of sentences for each topic.
 const NAMED_MAX: usize = 3;
+/// The number of a user's newest tokens, and of permits, whose state is looked up.
+const GRANTS_MAX: usize = 5;
 
 /// Returns a job's changes to a user's entry.
 pub(super) fn account_changes(record: &Seen, user: &str) -> Vec<Change> {
     narrow_changes_to_path(&record.change, &format!("users/{user}"))
 }
 
-pub(super) fn build_user_timeline(
+pub(super) fn build(
     question: &TimelineQuery<'_>,
-    user: &str,
+    subject: &Subject,
 ) -> Result<HistoryTimelineReport, TimelineError> {
+    let user = subject.name.as_str();
     let mut changed = Vec::new();
-    let mut deleted = Vec::new();
     let mut cancelled = Vec::new();
-    let listing = |record: &Seen| {
-        let changes = account_changes(record, user);
-        let is_cancelled = record.cancelled_by() == Some(user);
-        let attribution = || format!("at {} ({})", record.at(), author(record));
-        if changes.iter().any(|change| is_account_deletion(change, user)) {
-            let earlier = "Earlier rows are about that account.";
-            push_sentence_below_limit(
-                &mut deleted,
-                format!("The account {user} was deleted {}. {earlier}", attribution()),
-            );
-        } else if !changes.is_empty() {
-            let what = rows::changes(&changes);
-            push_sentence_below_limit(
-                &mut changed,
-                format!("The account was changed {}: {what}.", attribution()),
-            );
+    let mut accesses = BTreeMap::new();
+    let listing = |record: &Seen, canonical: &[u8]| {
+        let change = account_changes(record, user);
+        let is_named = |key: &str| record.parameters.get(key).is_some_and(|name| name == user);
+        let is_target = !change.is_empty() || is_named("username");
+        let is_deletion = is_deletion(&change, user);
+        let is_of_account = !change.is_empty() || is_target && record.name.starts_with("user_");
+        if is_of_account && changed.len() < NAMED_MAX * (1 + usize::from(is_deletion)) {
+            changed.push(Record::complete(Seen { change, ..record.clone() }, canonical));
         }
-        if is_cancelled {
+        let is_cancelled = record.cancelled_by() == Some(user);
+        if is_cancelled && cancelled.len() < NAMED_MAX {
             let job = record.job.as_deref().unwrap_or_default();
-            push_sentence_below_limit(
-                &mut cancelled,
-                format!("{user} cancelled {job} ({}).", record.name),
-            );
+            cancelled.push(format!("{user} cancelled {job} ({}).", record.name));
         }
         if record.user.as_deref() == Some(user) {
+            if let Some(audit) = &record.audit {
+                accesses.entry(audit.clone()).or_insert_with(|| Record::read(canonical));
+            }
             TimelineRowInclusion::Counted
-        } else if is_cancelled || !changes.is_empty() {
+        } else if is_cancelled || is_target || record.name == "permit_issue" && is_named("to") {
             TimelineRowInclusion::Shown
         } else {
             TimelineRowInclusion::Omitted
         }
     };
-    let mut answer = HistoryTimelineScanResult::scan_history(
-        question,
-        question.start_time(),
-        question.until,
-        listing,
-    )?
-    .answer;
-    answer.sentences.push(answer.tally.summary_sentence_for_user(user));
-    answer.sentences.extend(deleted.into_iter().chain(changed).chain(cancelled));
-    Ok(answer)
+    let start = question.start_time();
+    let mut report =
+        HistoryTimelineScanResult::scan_history(question, start, question.until, listing)?.answer;
+    if !question.sees_all {
+        return Ok(report);
+    }
+    let mut answer = Answer::new(question);
+    let is_known = answer.rights(user)?;
+    for job in changed.iter().filter(|job| job.is_run()) {
+        let lead = match is_deletion(&job.change, user) {
+            true => "Earlier rows are about an account of this name that was deleted by",
+            false => "The account also had",
+        };
+        answer.job(lead, job)?;
+    }
+    accesses.values().for_each(|access| answer.refusal(access));
+    if is_known || !report.rows.is_empty() {
+        answer.say(report.tally.summary_sentence_for_user(user));
+    }
+    answer.say_all(cancelled);
+    report.sentences = answer.sentences;
+    Ok(report)
 }
 
-fn is_account_deletion(change: &Change, user: &str) -> bool {
-    change.op == ChangeOp::Remove && change.path.strip_prefix("users/") == Some(user)
+fn is_deletion(changes: &[Change], user: &str) -> bool {
+    changes
+        .iter()
+        .any(|it| it.op == ChangeOp::Remove && it.path.strip_prefix("users/") == Some(user))
 }
 
-fn push_sentence_below_limit(sentences: &mut Vec<String>, sentence: String) {
-    if sentences.len() < NAMED_MAX {
-        sentences.push(sentence);
+impl Answer<'_> {
+    /// States an account, and then its tokens and permits, ended ones first. Returns whether the
+    /// account has ever existed.
+    pub fn rights(&mut self, user: &str) -> Result<bool, TimelineError> {
+        let question = self.question;
+        let account = Subject::new(&USER, user);
+        self.conditions(&account)?;
+        let change = self.last_change(&account)?;
+        match &change {
+            Some(change) => self.tell_change(&account, change)?,
+            None => self.no_record(&account)?,
+        }
+        let paths = dependencies(question, vec![account])?;
+        let grant = |job: &Record| {
+            let output = &job.output;
+            if output["user"] == user {
+                return Some(Subject::new(&TOKEN, format!("{user}/{}", output["name"].as_str()?)));
+            }
+            (PERMIT.uses)(output).pop().filter(|holder| paths.contains(holder))?;
+            Some(Subject::new(&PERMIT, name_in(&output["permit"])?))
+        };
+        let names = TOKEN.lifecycle.iter().chain(PERMIT.lifecycle).map(|(job, _)| *job);
+        let mut grants = Vec::new();
+        for job in question.jobs_named(names, "", GRANTS_MAX, |job| grant(job).is_some())? {
+            let is_new = |it: &Subject| grants.iter().all(|(known, _)| known != it);
+            let Some(grant) = grant(&job).filter(is_new) else { continue };
+            grants.extend(self.last_change(&grant)?.map(|change| (grant, change)));
+        }
+        grants.sort_by_key(|(_, change)| !change.has_ended);
+        for (grant, change) in grants.iter().take(NAMED_MAX) {
+            self.tell_change(grant, change)?;
+        }
+        Ok(change.is_some() || question.source.is_user(user)?)
     }
 }

@@ -1,0 +1,103 @@
+//! What only the running cluster knows of a subject's present condition.
+
+use crate::Run;
+use crate::framework::environment::TaskKind;
+use crate::shared::template_changes::input_digests;
+use tiebeam_core::templates::{Template, all_templates, find_template};
+use tiebeam_core::{ConfigPath, State};
+use tiebeam_history::timeline::{Subject, kinds};
+
+pub(super) fn problems(run: &Run) -> Vec<String> {
+    serde_json::from_value(run.cluster().health()["problems"].take()).unwrap_or_default()
+}
+
+pub(super) fn describe(run: &Run, subject: &Subject) -> Vec<String> {
+    let state = run.state();
+    let name = subject.name.as_str();
+    let mut problems = problems(run);
+    problems.retain(|text| subject.is_named_in(text) && *subject.kind != kinds::NODE);
+    let mut sentences = Vec::new();
+    match subject.kind.name {
+        "feed" if problems.is_empty() => {
+            problems.extend(run.cluster().last_background_task_error(TaskKind::Feed, name));
+        }
+        "template" if problems.is_empty() => {
+            let template = find_template(&state.config, name);
+            sentences.extend(template.and_then(|it| pending_rollout(&state, name, &it)));
+        }
+        "path" => {
+            let path = ConfigPath::from_unchecked(name);
+            let templates = all_templates(&state.config);
+            let readers = templates.iter().filter(|(_, it)| it.depends_on_path(&path));
+            sentences.extend(readers.filter_map(|(name, it)| pending_rollout(&state, name, it)));
+        }
+        // The timeline leaves out reads that went well, also those of a schedule.
+        "schedule" => {
+            let last = state.schedule_cursors.get(name).and_then(|cursor| cursor.last.as_ref());
+            let record = last.and_then(|last| run.history().job_record(&last.job));
+            let read = record.filter(|it| it.kind == tiebeam_proto::Kind::Read);
+            sentences.extend(last.zip(read.and_then(|it| it.outcome)).map(|(last, outcome)| {
+                format!("Its last run, {}, was due at {}: {}.", last.job, last.due, outcome.name())
+            }));
+        }
+        _ => {}
+    }
+    let path = subject.entry().or((*subject.kind == kinds::PATH).then(|| name.to_owned()));
+    sentences.extend(path.iter().flat_map(|path| unconfirmed(&state, path)));
+    problems.iter().map(|text| format!("Problem now: {text}.")).chain(sentences).collect()
+}
+
+fn pending_rollout(state: &State, name: &str, template: &Template) -> Option<String> {
+    let digest = input_digests(state, name, template).whole;
+    let is_current = state.rollouts.get(name).is_some_and(|last| last.digest == digest);
+    let why = match template.auto {
+        _ if state.recovery.held_templates.contains(name) => "it is held until template_apply",
+        false => "it has `auto: false`, and waits for template_apply",
+        true => "its rollout has not ended",
+    };
+    (!is_current).then(|| format!("The files of the template {name} lack its last changes: {why}."))
+}
+
+fn unconfirmed(state: &State, path: &str) -> Vec<String> {
+    let path = ConfigPath::from_unchecked(path);
+    let changes = state.unconfirmed.values().filter(|change| {
+        let mut paths = change.paths.iter().map(|it| ConfigPath::from_unchecked(&it.path));
+        paths.any(|changed| changed.covers(&path) || path.covers(&changed))
+    });
+    changes
+        .map(|it| format!("{} is reverted unless it is confirmed by {}.", it.job, it.confirm_by))
+        .collect()
+}
+
+pub(super) fn has_lapsed(run: &Run, subject: &Subject) -> bool {
+    let state = run.state();
+    let now = run.caller_and_time().now;
+    match subject.kind.name {
+        "token" => !state.api_tokens.values().any(|token| {
+            token.is_valid(now) && subject.name.split_once('/') == Some((&token.user, &token.name))
+        }),
+        "permit" => {
+            let permit =
+                subject.name.parse().ok().and_then(|id: u64| state.permits.issued.get(&id));
+            permit.is_none_or(|it| !it.is_valid(now) || !state.may_issue_permits(&it.by))
+        }
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::kinds::{ALL, PLAIN_SECTIONS};
+    use std::collections::BTreeSet;
+    use tiebeam_core::config::sections::SECTIONS;
+
+    #[test]
+    fn every_section_of_the_configuration_has_a_kind() {
+        let tops = ALL.iter().filter_map(|kind| kind.section.split('/').find(|it| !it.is_empty()));
+        assert_eq!(
+            BTreeSet::from_iter(tops.chain(PLAIN_SECTIONS)),
+            BTreeSet::from_iter(SECTIONS.iter().map(|section| section.name)),
+            "add a row to `kinds::ALL`"
+        );
+    }
+}

@@ -1,0 +1,147 @@
+//! Why the daemon has started a job, and what the job depends on.
+//!
+//! The master writes these facts into `request.headers`, which every released version stores and
+//! verifies. A client cannot forge them, because only a fixed list of its headers is kept.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use tiebeam_proto::time::Time;
+
+const TRIGGER: &str = "tiebeam-trigger";
+const MISSED: &str = "tiebeam-missed";
+const USES: &str = "tiebeam-uses";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Trigger {
+    Job(String),
+    Due(Time),
+    /// An event's name, and the node that it is about.
+    Event(String, Option<u32>),
+}
+
+/// The due times of a schedule that have passed without a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Missed {
+    pub count: usize,
+    pub first: Time,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Cause {
+    pub triggers: Vec<Trigger>,
+    pub missed: Option<Missed>,
+    /// Paths of the configuration, each with its revision or version at the submission.
+    pub uses: BTreeMap<String, String>,
+    /// The name of the caller's API token.
+    pub token: Option<String>,
+}
+
+impl Trigger {
+    fn parse(text: &str) -> Option<Trigger> {
+        match Vec::from_iter(text.split(' '))[..] {
+            ["job", id] => Some(Trigger::Job(id.to_owned())),
+            ["due", time] => Time::parse(time).map(Trigger::Due),
+            ["event", name] => Some(Trigger::Event(name.to_owned(), None)),
+            ["event", name, "of", "node", id] => Some(Trigger::Event(name.into(), id.parse().ok())),
+            _ => None,
+        }
+    }
+}
+
+impl fmt::Display for Trigger {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Trigger::Job(id) => write!(out, "job {id}"),
+            Trigger::Due(time) => write!(out, "due {time}"),
+            Trigger::Event(name, None) => write!(out, "event {name}"),
+            Trigger::Event(name, Some(node)) => write!(out, "event {name} of node {node}"),
+        }
+    }
+}
+
+impl Missed {
+    /// The count stops here, so that a long outage does not delay the next run.
+    const COUNT_MAX: usize = 1000;
+
+    pub fn of(mut times: impl Iterator<Item = Time>) -> Option<Missed> {
+        let first = times.next()?;
+        Some(Missed { count: 1 + times.take(Missed::COUNT_MAX - 1).count(), first })
+    }
+
+    fn parse(text: &str) -> Option<Missed> {
+        let (count, first) = text.split_once(" since ")?;
+        Some(Missed { count: count.parse().ok()?, first: Time::parse(first)? })
+    }
+}
+
+impl fmt::Display for Missed {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Missed { count, first } = self;
+        match *count {
+            1 => write!(out, "1 due time was missed, at {first}"),
+            Missed::COUNT_MAX.. => {
+                write!(out, "{count} or more due times were missed from {first}")
+            }
+            _ => write!(out, "{count} due times were missed from {first}"),
+        }
+    }
+}
+
+impl Cause {
+    pub fn triggered_by(triggers: Vec<Trigger>) -> Cause {
+        Cause { triggers, ..Cause::default() }
+    }
+
+    /// Skips what it cannot read, because a later version may know more triggers.
+    pub fn read(headers: &BTreeMap<String, String>) -> Cause {
+        let header = |name: &str| headers.get(name).map_or("", String::as_str);
+        let token = header("authorization").split_once(" (token ");
+        Cause {
+            triggers: header(TRIGGER).split(", ").filter_map(Trigger::parse).collect(),
+            missed: Missed::parse(header(MISSED)),
+            uses: serde_json::from_str(header(USES)).unwrap_or_default(),
+            token: token.and_then(|(_, name)| name.strip_suffix(')')).map(str::to_owned),
+        }
+    }
+
+    /// Leaves out the token, which the login has written.
+    pub fn write(&self, headers: &mut BTreeMap<String, String>) {
+        if !self.triggers.is_empty() {
+            let texts = Vec::from_iter(self.triggers.iter().map(Trigger::to_string));
+            headers.insert(TRIGGER.to_owned(), texts.join(", "));
+        }
+        if let Some(Missed { count, first }) = self.missed {
+            headers.insert(MISSED.to_owned(), format!("{count} since {first}"));
+        }
+        if !self.uses.is_empty() {
+            headers.insert(USES.to_owned(), serde_json::json!(self.uses).to_string());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cause_is_read_as_it_was_written() {
+        let cause = Cause {
+            triggers: vec![
+                Trigger::Job("11.5".into()),
+                Trigger::Due(Time(7)),
+                Trigger::Event("back".into(), Some(12)),
+                Trigger::Event("started".into(), None),
+            ],
+            missed: Missed::of((5..).map(Time)),
+            uses: [("app/a, \"b\"".into(), "revision 3".into())].into(),
+            token: None,
+        };
+        let mut headers = BTreeMap::new();
+        cause.write(&mut headers);
+        headers.entry(TRIGGER.into()).or_default().push_str(", moon full");
+        assert_eq!(Cause::read(&headers), cause);
+    }
+}

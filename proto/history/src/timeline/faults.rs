@@ -1,0 +1,113 @@
+//! The faults of the cluster that may explain something else: outages, times without a master,
+//! and restores.
+
+use super::query::TimelineQuery;
+use super::source::{TimelineError, TimelineScanFilter};
+use std::ops::RangeInclusive;
+use tiebeam_proto::time::Time;
+use tiebeam_proto::timeline::outages::{Outage, outages};
+use tiebeam_proto::timeline::{Placed, in_order, name_of};
+
+const EVENTS: &[&str] = &[
+    "stopped",
+    "silent",
+    "started",
+    "back",
+    "removed",
+    "master",
+    "no_master",
+    "stalled",
+    "clock_step",
+];
+const EVENTS_MAX: usize = 500;
+const NAMED_MAX: usize = 3;
+/// Two nodes' reports of one moment differ by up to this.
+const SLACK_US: i64 = 3_000_000;
+/// A node reports how it has stopped only at its next start.
+const REPORT_DELAY_US: i64 = 7 * 86_400_000_000;
+
+/// The start of the period that an event reports at its end.
+fn start_of(event: &Placed) -> Time {
+    let start = event.seen.reason.as_deref().and_then(Time::parse);
+    start.map_or(event.time, |start| event.corrected(start))
+}
+
+/// A node that was cut off knows no master either. Its report counts only if the first election
+/// after its start is the one that ended it.
+pub(super) fn without_master(placed: &[Placed]) -> Vec<String> {
+    let mut periods = std::collections::BTreeMap::new();
+    for report in placed.iter().filter(|one| one.seen.is("no_master")) {
+        let from = start_of(report);
+        let election = placed.iter().find(|one| one.seen.is("master") && one.time > from);
+        if let Some(election) = election.filter(|it| (it.time.0 - report.time.0).abs() < SLACK_US) {
+            let start = periods.entry(election.time).or_insert(from);
+            *start = from.max(*start);
+        }
+    }
+    let newest = periods.iter().rev().take(NAMED_MAX);
+    newest.map(|(to, from)| format!("There was no master from {from} to {to}.")).collect()
+}
+
+/// Describes the faults that overlap a period. With `nodes`, only the outages of those count.
+pub(super) fn during(
+    question: &TimelineQuery<'_>,
+    period: RangeInclusive<Time>,
+    nodes: Option<&[u32]>,
+) -> Result<Vec<String>, TimelineError> {
+    let until = Some(Time(period.end().0.saturating_add(REPORT_DELAY_US)));
+    let filter = TimelineScanFilter { until, events: EVENTS, ..TimelineScanFilter::default() };
+    let mut events = question.newest_records(filter, EVENTS_MAX, |_| true)?;
+    events.reverse();
+    let mut placed = in_order(events, question.clock_error_us);
+    let overlaps = |from: Option<Time>, to: Option<Time>| {
+        from.or(to).is_some_and(|from| from.0 - SLACK_US <= period.end().0)
+            && to.is_none_or(|to| to.0 + SLACK_US >= period.start().0)
+    };
+    let is_relevant = |outage: &&Outage| {
+        overlaps(outage.from, outage.to) && nodes.is_none_or(|nodes| nodes.contains(&outage.node))
+    };
+    let all = outages(&placed);
+    let relevant = all.iter().rev().filter(is_relevant).take(NAMED_MAX);
+    let mut texts = Vec::from_iter(relevant.map(|it| format!("{}.", it.text(&question.names))));
+    if nodes.is_none() {
+        placed.retain(|one| one.seen.is("master") || overlaps(Some(start_of(one)), Some(one.time)));
+        texts.splice(0..0, without_master(&placed));
+        let others = placed.iter().filter(|it| it.seen.is("stalled") || it.seen.is("clock_step"));
+        texts.extend(others.rev().take(NAMED_MAX).map(|one| {
+            let node = name_of(&question.names, one.seen.node.unwrap_or_default());
+            format!("{node}, at {}: {}.", one.time, one.seen.text.as_deref().unwrap_or_default())
+        }));
+    }
+    Ok(texts)
+}
+
+/// Describes the restores and recoveries whose lost time overlaps the period. Every user gets
+/// their times, because an answer without them would be wrong.
+pub(super) fn restores(
+    question: &TimelineQuery<'_>,
+    since: Time,
+) -> Result<Vec<String>, TimelineError> {
+    let all = TimelineQuery { sees_all: true, until: None, ..question.clone() };
+    let jobs = all.jobs_named(["cluster_restore", "cluster_recover"], "", NAMED_MAX, |_| true)?;
+    let mut texts = Vec::new();
+    for job in jobs.iter().filter(|job| job.at() >= since) {
+        let at = job.at();
+        let made = job.param("backup_made").and_then(Time::parse);
+        if question.until.is_some_and(|until| until < made.unwrap_or(at)) {
+            continue;
+        }
+        let by = job.param("by").filter(|_| question.sees_all);
+        let by = by.map(|by| format!(" ({by}, {})", job.id())).unwrap_or_default();
+        texts.push(match made {
+            Some(made) => format!(
+                "The cluster was restored at {at}{by} from the backup of {made}. \
+                 The changes and records between these times are lost."
+            ),
+            None => format!(
+                "The cluster was recovered from one node at {at}{by}. \
+                 The changes that had not reached that node are lost."
+            ),
+        });
+    }
+    Ok(texts)
+}

@@ -1,0 +1,122 @@
+//! A record with the members that the frozen [`Seen`] lacks.
+
+use crate::cause::Cause;
+use serde::Deserialize;
+use serde_json::Value;
+use std::ops::Deref;
+use tiebeam_proto::record::RequestFacts;
+use tiebeam_proto::timeline::{Seen, answers, narrow_change_to_path};
+use tiebeam_proto::{Kind, Outcome};
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Record {
+    pub seen: Seen,
+    pub cause: Cause,
+    pub parent: Option<String>,
+    /// Whether the daemon has started the job.
+    pub is_automatic: bool,
+    pub permit: Option<String>,
+    pub output: Value,
+    pub warnings: Vec<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Members {
+    request: RequestFacts,
+    right: String,
+    result: ResultMembers,
+    token: Option<String>,
+    path: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ResultMembers {
+    result_output: Value,
+    result_warnings: Vec<String>,
+}
+
+impl Deref for Record {
+    type Target = Seen;
+
+    fn deref(&self) -> &Seen {
+        &self.seen
+    }
+}
+
+impl Record {
+    pub fn read(canonical: &[u8]) -> Record {
+        Record::complete(Seen::read(canonical), canonical)
+    }
+
+    /// Adds an access record's path and token to its `object`, so that its row has them.
+    pub fn complete(mut seen: Seen, canonical: &[u8]) -> Record {
+        let Members { request, right, result, token, path } =
+            serde_json::from_slice(canonical).unwrap_or_default();
+        if let Some(object) = &mut seen.object {
+            object.extend(path.map(|path| format!(" {path}")));
+            object.extend(token.as_ref().map(|name| format!(" (token {name})")));
+        }
+        let mut cause = Cause::read(&request.headers);
+        cause.token = cause.token.or(token);
+        let is_internal = request.protocol == "internal";
+        let parent = request.request_id.as_deref().and_then(|id| id.split_once('/'));
+        Record {
+            seen,
+            cause,
+            parent: parent.filter(|_| is_internal).map(|(job, _)| job.to_owned()),
+            is_automatic: is_internal && !request.peer.starts_with("offline:"),
+            permit: right.strip_prefix("permit ").map(str::to_owned),
+            output: result.result_output,
+            warnings: result.result_warnings,
+        }
+    }
+
+    pub fn id(&self) -> &str {
+        self.job.as_deref().unwrap_or_default()
+    }
+
+    pub fn param(&self, name: &str) -> Option<&str> {
+        self.parameters.get(name)?.as_str()
+    }
+
+    pub fn is_ok(&self) -> bool {
+        self.outcome == Some(Outcome::Ok)
+    }
+
+    pub fn has_failed(&self) -> bool {
+        self.outcome.is_some() && !self.is_ok()
+    }
+
+    /// Whether this is a job that did something, or tried to.
+    pub fn is_run(&self) -> bool {
+        let is_question = self.kind == Some(Kind::Read) && self.cause.uses.is_empty();
+        self.job.is_some() && self.mode != "dry_run" && !is_question
+    }
+
+    pub fn changes(&self, path: &str) -> bool {
+        self.change.iter().any(|change| narrow_change_to_path(change, path).is_some())
+    }
+
+    /// The user, job id and reason, then the token and permit.
+    pub fn author(&self) -> String {
+        let mut text = answers::author(self);
+        text.extend(self.cause.token.as_ref().map(|name| format!(", token {name}")));
+        text.extend(self.permit.as_ref().map(|id| format!(", permit {id}")));
+        text
+    }
+}
+
+/// Whether `text` has `name` as a whole word.
+pub(super) fn has_word(text: &str, name: &str) -> bool {
+    let is_in_name = |c: char| c.is_alphanumeric() || "_-".contains(c);
+    text.match_indices(name).any(|(at, _)| {
+        !text[..at].ends_with(is_in_name) && !text[at + name.len()..].starts_with(is_in_name)
+    })
+}
+
+/// A name that a record holds as a text or a number.
+pub(super) fn name_in(value: &Value) -> Option<String> {
+    value.as_str().map(str::to_owned).or_else(|| value.as_u64().map(|id| id.to_string()))
+}

@@ -1,0 +1,105 @@
+//! Finds the subject that the parameter `about` means.
+
+use super::kinds;
+use super::query::TimelineQuery;
+use super::record::Record;
+use super::source::TimelineError;
+use super::subject::Subject;
+use super::timeline_subject::HistoryTimelineSubject;
+use tiebeam_proto::timeline::narrow_changes_to_path;
+
+impl Subject {
+    /// Reads `KIND:NAME` or a bare name.
+    ///
+    /// # Errors
+    /// The name is unknown or ambiguous, or the records cannot be read.
+    pub fn parse(question: &TimelineQuery<'_>, text: &str) -> Result<Subject, TimelineError> {
+        let released = || {
+            let about = HistoryTimelineSubject::parse(question, Some(text))?;
+            about.to_subject().ok_or_else(|| TimelineError(format!("there is no {text}")))
+        };
+        if let Some((prefix, name)) = text.split_once(':')
+            && let Some(kind) = kinds::ALL.iter().find(|kind| kind.name == prefix)
+        {
+            return match prefix {
+                "path" => released(),
+                "node" => released().or_else(|error| former_node(question, name)?.ok_or(error)),
+                _ => Ok(Subject::new(kind, name)),
+            };
+        }
+        let released = released();
+        if released.as_ref().is_ok_and(|it| *it.kind == kinds::JOB || is_inner_path(it)) {
+            return released;
+        }
+        let mut namesakes = present(question, text)?;
+        let subject = match released {
+            Ok(subject) if *subject.kind != kinds::PATH || !text.contains('/') => subject,
+            Err(error) if error.0.contains("is several things") => return Err(error),
+            released => match namesakes.first() {
+                Some(first) => first.clone(),
+                None => former(question, text)?.map_or(released, Ok)?,
+            },
+        };
+        namesakes.retain(|other| *other != subject);
+        Ok(Subject { namesakes, ..subject })
+    }
+}
+
+/// Any text with a slash reads as a path. Only one within a section can ever have had a value.
+fn is_inner_path(subject: &Subject) -> bool {
+    let mut sections = kinds::ALL.iter().map(|kind| kind.section).chain(kinds::PLAIN_SECTIONS);
+    let top = subject.name.split_once('/').map(|(top, _)| top);
+    *subject.kind == kinds::PATH && sections.any(|section| section.split('/').next() == top)
+}
+
+fn candidates(name: &str) -> impl Iterator<Item = Subject> {
+    kinds::ALL.iter().map(move |kind| Subject::new(kind, name))
+}
+
+fn present(question: &TimelineQuery<'_>, name: &str) -> Result<Vec<Subject>, TimelineError> {
+    let mut found = Vec::new();
+    for subject in candidates(name) {
+        let exists = match subject.entry() {
+            Some(entry) => question.value(&entry)?.is_some(),
+            None => question.last_lifecycle_job(&subject)?.is_some(),
+        };
+        if exists && !found.contains(&subject) {
+            found.push(subject);
+        }
+    }
+    for kind in kinds::ALL {
+        let Some(field) = kind.aliases else { continue };
+        let section = question.value(kind.section)?.unwrap_or_default();
+        for (owner, entry) in section.as_object().into_iter().flatten() {
+            let short = name.strip_prefix(&format!("{owner}_")).unwrap_or(name);
+            if entry[field].get(name).or(entry[field].get(short)).is_some() {
+                found.push(Subject::new(kind, owner));
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Finds a deleted thing by the newest record that changed it. Callers who may not see the whole
+/// configuration find their own things in this way, too.
+fn former(question: &TimelineQuery<'_>, name: &str) -> Result<Option<Subject>, TimelineError> {
+    let changed = |record: &Record| {
+        let is_known = |it: String| record.changes(&it) || record.cause.uses.contains_key(&it);
+        candidates(name).find(|subject| subject.entry().is_some_and(is_known))
+    };
+    let any = Subject::new(&kinds::PATH, name);
+    let found =
+        question.search(question.until_then(), any.needle(), 1, |it| changed(it).is_some())?;
+    found.first().and_then(changed).map_or_else(|| former_node(question, name), |it| Ok(Some(it)))
+}
+
+fn former_node(question: &TimelineQuery<'_>, name: &str) -> Result<Option<Subject>, TimelineError> {
+    let removed = |record: &Record| {
+        let changes = narrow_changes_to_path(&record.change, "nodes");
+        let change =
+            changes.iter().find(|it| it.old.as_ref().is_some_and(|old| old["name"] == name))?;
+        Some(Subject::new(&kinds::NODE, change.path.strip_prefix("nodes/")?))
+    };
+    let found = question.search(question.until_then(), name, 1, |it| removed(it).is_some())?;
+    Ok(found.first().and_then(removed))
+}

@@ -1,0 +1,141 @@
+//! A named thing, the records that concern it, and the paths that it depends on.
+
+use super::kinds::{self, Kind};
+use super::query::TimelineQuery;
+use super::record::{Record, has_word, name_in};
+use super::source::TimelineError;
+use serde_json::{Map, Value};
+use std::fmt;
+
+/// A job on thousands of devices must not make an answer look up each.
+const LOOKUPS_MAX: usize = 50;
+
+#[derive(Clone, PartialEq)]
+#[non_exhaustive]
+pub struct Subject {
+    pub kind: &'static Kind,
+    /// A node has its id here.
+    pub name: String,
+    /// The other things that have the bare name that was asked for.
+    pub(super) namesakes: Vec<Subject>,
+}
+
+impl fmt::Display for Subject {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}:{}", self.kind.name, self.name)
+    }
+}
+
+impl Subject {
+    pub(super) fn new(kind: &'static Kind, name: impl ToString) -> Subject {
+        let name = name.to_string();
+        let bucket = name.trim_end_matches('/');
+        if *kind == kinds::FILE && !bucket.contains('/') {
+            return Subject::new(&kinds::BUCKET, bucket);
+        }
+        Subject { kind, name, namesakes: Vec::new() }
+    }
+
+    /// The path of its entry in the configuration.
+    pub fn entry(&self) -> Option<String> {
+        let key = if *self.kind == kinds::SETTING {
+            self.name.replace('.', "/")
+        } else {
+            self.name.replace('~', "~0").replace('/', "~1")
+        };
+        let section = Some(self.kind.section).filter(|it| !it.is_empty() && !key.is_empty())?;
+        Some(format!("{section}/{key}"))
+    }
+
+    /// A text that the JSON of every record about it contains. Other records need no parsing.
+    pub(super) fn needle(&self) -> &str {
+        let is_token = *self.kind == kinds::TOKEN;
+        let name = self.name.split_once('/').filter(|_| is_token).map_or(&*self.name, |it| it.1);
+        name.split(|c: char| !c.is_alphanumeric() && !"_-".contains(c)).next().unwrap_or_default()
+    }
+
+    /// Whether the record with this canonical JSON concerns the subject.
+    pub fn is_in(&self, canonical: &[u8]) -> bool {
+        memchr::memmem::find(canonical, self.needle().as_bytes()).is_some()
+            && self.is_concerned(&Record::read(canonical))
+    }
+
+    pub(super) fn is_concerned(&self, record: &Record) -> bool {
+        let is_problem = record.is("problem") || record.is("solved");
+        (self.kind.concerns)(record, &self.name)
+            || self
+                .entry()
+                .is_some_and(|it| record.changes(&it) || record.cause.uses.contains_key(&it))
+            || named_by(record, self.kind).contains(&self.name)
+            || is_problem && record.text.as_deref().is_some_and(|text| self.is_named_in(text))
+    }
+
+    /// Whether the text of a problem names the subject. A plain word needs its kind before it.
+    pub fn is_named_in(&self, problem: &str) -> bool {
+        let name = &self.name;
+        let is_distinct =
+            name.contains(char::is_alphabetic) && !name.chars().all(char::is_alphabetic);
+        has_word(problem, &format!("{} {name}", self.kind.name))
+            || problem.starts_with(&format!("{name}:"))
+            || is_distinct && has_word(problem, name)
+    }
+}
+
+fn names_at(fields: &Map<String, Value>, keys: &[&str]) -> Vec<String> {
+    let values = keys.iter().filter_map(|key| fields.get(*key));
+    let items = values.flat_map(|it| it.as_array().map_or(std::slice::from_ref(it), Vec::as_slice));
+    items.filter_map(name_in).collect()
+}
+
+/// The things of one kind that a job's parameters name.
+fn named_by(job: &Record, kind: &Kind) -> Vec<String> {
+    let mut names = names_at(&job.parameters, kind.keys);
+    if kind.jobs.is_some_and(|start| job.name.starts_with(start)) {
+        names.extend(names_at(&job.parameters, &["name"]));
+    }
+    names
+}
+
+pub(super) fn subjects_of(job: &Record) -> Vec<Subject> {
+    let of_kind = |kind: &&'static Kind| {
+        Vec::from_iter(named_by(job, kind).into_iter().map(|name| Subject::new(kind, name)))
+    };
+    kinds::ALL.iter().flat_map(of_kind).collect()
+}
+
+fn add_references(entry: &Value, found: &mut Vec<Subject>) {
+    let Some(fields) = entry.as_object() else { return };
+    for kind in kinds::ALL {
+        found.extend(names_at(fields, kind.keys).into_iter().map(|name| Subject::new(kind, name)));
+    }
+    // The keys of these fields are the user's own, and refer to nothing.
+    let nested =
+        fields.iter().filter(|(key, _)| !["labels", "files", "jobs"].contains(&key.as_str()));
+    nested.for_each(|(_, value)| add_references(value, found));
+}
+
+/// The entries of these subjects, and all that they refer to today, directly or not.
+pub(super) fn dependencies(
+    question: &TimelineQuery<'_>,
+    mut open: Vec<Subject>,
+) -> Result<Vec<String>, TimelineError> {
+    let mut paths = Vec::new();
+    open.truncate(LOOKUPS_MAX);
+    while let Some(subject) = open.pop() {
+        let Some(path) = subject.entry().filter(|path| !paths.contains(path)) else { continue };
+        if let Some(entry) = question.value(&path)? {
+            add_references(&entry, &mut open);
+            for used in (subject.kind.uses)(&entry) {
+                let kind = kinds::ALL.iter().find_map(|kind| {
+                    Some(Subject::new(kind, used.strip_prefix(kind.section)?.strip_prefix('/')?))
+                });
+                match kind {
+                    Some(other) => open.push(other),
+                    None => paths.push(used),
+                }
+            }
+        }
+        paths.push(path);
+    }
+    Ok(paths)
+}
