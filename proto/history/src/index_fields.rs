@@ -351,6 +351,14 @@ pub fn add_unindexed_fields(summary: &mut Value, record: &JobRecord) {
     }
 }
 
+/// Adds an access record's `token` and `path` to its summary.
+pub fn add_access_fields(summary: &mut Value, canonical: &[u8]) {
+    let record: Value = serde_json::from_slice(canonical).unwrap_or_default();
+    for key in ["token", "path"].into_iter().filter(|key| record[key].is_string()) {
+        summary[key] = record[key].clone();
+    }
+}
+
 fn classify_record(job: Option<&str>, addendum: Option<&str>, audit: bool) -> HistoryRecordType {
     match (job.and_then(JobId::parse), addendum.and_then(JobId::parse)) {
         (Some(id), _) => HistoryRecordType::Job(id),

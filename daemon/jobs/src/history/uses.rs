@@ -11,6 +11,12 @@ pub fn template_inputs(state: &State, name: &str) -> Vec<ConfigPath> {
     template.input_config_paths().chain([path(&[templates::SECTION, name])]).collect()
 }
 
+/// The nodes that a template selects now.
+pub fn template_nodes(state: &State, name: &str) -> Vec<u32> {
+    let selectors = find_template(&state.config, name).map(|it| it.nodes).unwrap_or_default();
+    crate::shared::node_selector::nodes_matching_any(state, &selectors).into_keys().collect()
+}
+
 /// Lists only what the parameters do not show, and what the job's caller may know. A device's
 /// credentials are therefore absent: the holder of a permit reads the record.
 pub fn of_call(state: &State, job: &Declaration, params: &Params) -> Vec<(String, String)> {

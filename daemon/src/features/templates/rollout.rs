@@ -11,7 +11,7 @@ use tiebeam_core::State;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_history::cause::Trigger;
 use tiebeam_jobs::templates::due_rollouts::{AutoRolloutTemplateCache, DueTemplateRollout};
-use tiebeam_jobs::uses::template_inputs;
+use tiebeam_jobs::uses::{template_inputs, template_nodes};
 use tiebeam_proto::record::Change;
 use tiebeam_proto::timeline::narrow_change_to_path;
 
@@ -57,8 +57,15 @@ fn triggers(engine: &Engine, state: &State, template: &str) -> Vec<Trigger> {
     let reverts = Vec::from_iter(state.retractions_of(template).map(|it| it.revision));
     let nodes = ConfigPath::from_unchecked("nodes");
     let newest = inputs.iter().chain([&nodes]).map(revision_of).chain(reverts.clone()).max();
+    let mut own_nodes = template_nodes(state, template);
+    own_nodes.extend(last.iter().flat_map(|it| &it.progress).flat_map(|it| it.installed.keys()));
+    own_nodes.extend(last.iter().flat_map(|it| &it.awaited));
     let is_input = |change: &Change| match Vec::from_iter(change.path.split('/'))[..] {
-        ["nodes", _] | ["nodes", _, "name" | "address" | "labels" | "suspended", ..] => true,
+        ["nodes", id] | ["nodes", id, "name" | "address" | "labels" | "suspended", ..]
+            if id.parse().is_ok_and(|id| own_nodes.contains(&id)) =>
+        {
+            true
+        }
         _ => inputs.iter().any(|at| narrow_change_to_path(change, at.as_str()).is_some()),
     };
     let jobs = (first..=newest.unwrap_or(0)).rev().take(REVISIONS_READ).filter_map(|revision| {

@@ -13,6 +13,8 @@ use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::selector::Resolver;
+use tiebeam_history::cause::Cause;
+use tiebeam_history::index_fields::add_access_fields;
 use tiebeam_history::index_fields::add_unindexed_fields;
 use tiebeam_history::job_counts::GroupedJobCounts;
 use tiebeam_history::search_request::JobListingOptions;
@@ -165,6 +167,11 @@ fn list_page(
             add_unindexed_summary_fields(summary, &record, *listing);
         }
     }
+    for summary in page.iter_mut().filter(|summary| summary["kind"] == "audit") {
+        if let Ok(Some(record)) = engine.history.record(summary["index"].as_u64().unwrap_or(0)) {
+            add_access_fields(summary, &record.canonical);
+        }
+    }
     append_history_page(&mut live, page);
     Ok(json!({"records": live, "cursor": next.map(format_cursor)}))
 }
@@ -254,6 +261,9 @@ fn add_unindexed_summary_fields(
 ) {
     if listing.has_details {
         affected_resources::add_subject_fields(summary, record);
+        if let Some(token) = Cause::read(&record.request.headers).token {
+            summary["token"] = json!(token);
+        }
         if let Some(error) = affected_resources::short_error(record) {
             summary["error"] = json!(error);
         }

@@ -48,7 +48,9 @@ impl<'a> Answer<'a> {
 
     /// The text of a record's row.
     pub fn effect(&self, record: &Record) -> String {
-        let seen = record.seen.clone();
+        let mut seen = record.seen.clone();
+        // The author has the deferral already.
+        seen.scheduling.not_before = None;
         let placed = Placed { index: 0, seen, time: record.at(), off_s: 0, log: 0 };
         let text = rows::row(&placed, &self.question.names).map(|row| row.text).unwrap_or_default();
         match record.outcome {
@@ -81,6 +83,9 @@ impl<'a> Answer<'a> {
         if job.is_automatic && job.cause.triggers.is_empty() {
             self.say(format!("The daemon started {id}. Its record does not name the trigger."));
         }
+        if let Some(first) = self.first_of_failures(job)? {
+            self.job(&format!("Before {id}, it had failed already since"), &first)?;
+        }
         for trigger in &job.cause.triggers {
             match trigger {
                 Trigger::Job(cause) => self.linked_job(&format!("{id} was triggered by"), cause)?,
@@ -101,6 +106,15 @@ impl<'a> Answer<'a> {
             }
         }
         Ok(())
+    }
+
+    /// The trigger of a job that was failing anyway is not the cause. That of the first failure is.
+    fn first_of_failures(&self, job: &Record) -> Result<Option<Record>, TimelineError> {
+        let name = FOLLOWERS.into_iter().find(|name| *name == job.name && job.has_failed());
+        let then = TimelineQuery { until: job.stages.submitted, ..self.question.clone() };
+        let is_same = |other: &Record| other.parameters == job.parameters && other.job != job.job;
+        let earlier = then.jobs_named(name, job.param("name").unwrap_or_default(), 100, is_same)?;
+        Ok(earlier.into_iter().take_while(Record::has_failed).last())
     }
 
     fn linked_job(&mut self, lead: &str, id: &str) -> Result<(), TimelineError> {

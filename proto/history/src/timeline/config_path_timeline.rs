@@ -201,10 +201,11 @@ fn describe_unchanged_path(
     coverage: HistoryScanCoverage,
 ) -> Result<String, TimelineError> {
     let value = question.source.describe_value(path, None)?;
-    if coverage == HistoryScanCoverage::Complete && value.is_none() {
-        return Ok(format!(
-            "No record has {path}: it has no value, and no change of it was found."
-        ));
+    if coverage == HistoryScanCoverage::Complete
+        && path.starts_with("app/")
+        && !question.source.has_path(path)?
+    {
+        return Ok(format!("No record has a value for {path}: no change of it was found."));
     }
     if coverage == HistoryScanCoverage::Complete {
         return Ok(answers::of_path(path, value.as_deref(), &[]).concat());

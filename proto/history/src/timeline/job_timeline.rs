@@ -96,23 +96,13 @@ pub(super) fn compare(
     }
     let before = answer.sentences.len();
     answer.say_all(faults::during(question, begun..=job.at(), Some(&nodes_of(question, job)))?);
-    let lead = if worked.is_some() { "Changed since it last worked" } else { "Changed before" };
-    for made in changed.iter().take(if worked.is_some() { CHANGED_MAX } else { EARLIER_MAX }) {
-        if !answer.has_told(made) {
-            let what = if made.change.is_empty() {
-                format!("{} {}", made.name, answer.effect(made))
-            } else {
-                rows::changes(&made.change)
-            };
-            answer.say(format!("{lead}, of what {id} uses: {what} ({}).", made.author()));
-            answer.causes(made)?;
-        }
-    }
+    let is_unchanged = changed.is_empty();
+    tell_changes(answer, changed, worked.is_some())?;
     if worked.is_some() {
         let starts = describe_daemon_starts(question, job, &placed);
         answer.say_all(starts.iter().map(|text| format!("Different since: {text}.")));
         let has_read_all = report.coverage == HistoryScanCoverage::Complete && question.sees_all;
-        if has_read_all && changed.is_empty() && answer.sentences.len() == before {
+        if has_read_all && is_unchanged && answer.sentences.len() == before {
             let paths = rows::ellipsize(&Vec::from_iter(uses).join(", "), 200);
             answer.say(format!(
                 "Since it last worked, no job has changed {paths}. \
@@ -121,6 +111,30 @@ pub(super) fn compare(
         }
     }
     Ok(report)
+}
+
+fn tell_changes(
+    answer: &mut Answer<'_>,
+    mut changed: Vec<Record>,
+    has_worked: bool,
+) -> Result<(), TimelineError> {
+    let is_set_up = |job: &Record| job.change.iter().all(|it| it.op == ChangeOp::Add);
+    if !has_worked && changed.first().is_some_and(|newest| !is_set_up(newest)) {
+        changed.retain(|job| !is_set_up(job));
+    }
+    let lead = if has_worked { "Changed since it last worked" } else { "Changed before that" };
+    for made in changed.iter().take(if has_worked { CHANGED_MAX } else { EARLIER_MAX }) {
+        if !answer.has_told(made) {
+            let what = if made.change.is_empty() {
+                format!("{} {}", made.name, answer.effect(made))
+            } else {
+                rows::changes(&made.change)
+            };
+            answer.say(format!("{lead}, at {}: {what} ({}).", made.at(), made.author()));
+            answer.causes(made)?;
+        }
+    }
+    Ok(())
 }
 
 /// The record with only those of its changes that `job` depends on, if it has any.

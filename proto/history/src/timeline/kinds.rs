@@ -178,6 +178,14 @@ pub static PERMIT: Kind = Kind {
     ..kind("permit", "")
 };
 
+impl Kind {
+    /// Whether this parameter of this job names a thing of the kind.
+    pub fn is_named_by(&self, job: &str, param: &str) -> bool {
+        self.keys.contains(&param)
+            || param == "name" && self.jobs.is_some_and(|it| job.starts_with(it))
+    }
+}
+
 impl PartialEq for Kind {
     fn eq(&self, other: &Kind) -> bool {
         self.name == other.name

@@ -70,8 +70,11 @@ pub fn explain(
     };
     let mut sentences = std::mem::take(&mut report.sentences);
     let since = report.rests_on.map_or(report.from, |time| time.min(report.from));
-    let after_state = usize::from(about.is_some()).min(sentences.len());
-    sentences.splice(after_state..after_state, faults::restores(question, since)?);
+    let mut restores = faults::restores(question, since)?;
+    if about.is_none() && !restores.is_empty() {
+        sentences.insert(0, restores.remove(0));
+    }
+    sentences.extend(restores);
     // A job that still runs on a thing matters more than the last one that has ended.
     let live_comes_first = about.is_some() && report.needs_counts && question.sees_all;
     let counts = report.summary_sentence(!live.is_empty());
@@ -122,7 +125,11 @@ fn cluster_report(question: &TimelineQuery<'_>) -> Result<HistoryTimelineReport,
         question,
         question.start_time(),
         question.until,
-        |_, _| TimelineRowInclusion::Counted,
+        |seen, canonical| {
+            let is_child = seen.reason.as_ref().is_some_and(|reason| reason.contains("part of "))
+                && record::Record::read(canonical).parent.is_some();
+            if is_child { TimelineRowInclusion::Shown } else { TimelineRowInclusion::Counted }
+        },
     )?;
     answer.sentences = answers::incidents(&placed, &question.names);
     answer.sentences.extend(faults::without_master(&placed));

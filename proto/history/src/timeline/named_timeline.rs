@@ -42,12 +42,7 @@ impl Recent {
     }
 
     fn last_run(&self) -> Option<&Record> {
-        let is_bookkeeping = |job: &Record| {
-            job.is_automatic
-                && job.is_ok()
-                && ["db_set", "device_return", "device_claim"].contains(&&*job.name)
-        };
-        self.newest(|job| job.is_run() && !is_bookkeeping(job))
+        self.newest(|job| job.is_run() && !job.is_bookkeeping())
     }
 }
 
@@ -88,6 +83,9 @@ pub(super) fn build(
     }
     let mut answer = Answer::new(question);
     let change = if question.sees_all { answer.last_change(subject)? } else { None };
+    if *subject.kind == kinds::FILE {
+        recent.records.retain(|job| !job.name.starts_with("bucket_"));
+    }
     report.rests_on = change.as_ref().map(|change| change.job.at());
     answer.newest_facts(subject, change.as_ref(), &recent)?;
     answer.other_facts(subject, change.as_ref(), &recent)?;
@@ -110,23 +108,48 @@ impl Answer<'_> {
         if change.is_none() && self.question.sees_all {
             self.no_record(subject)?;
         }
-        if let Some(run) = recent.newest(|run| run.cause.missed.is_some()) {
-            self.missed_runs(run)?;
-        }
+        let dependencies = self.changed_dependencies(subject, change, recent)?;
+        let is_noise = |job: &Record| {
+            job.is_bookkeeping()
+                && (job.name != "db_set" || job.change[0].path.ends_with("/backup_end_s"))
+        };
+        let changed = change.map(|change| &change.job);
+        let missed = recent.newest(|run| run.cause.missed.is_some());
+        let last_run = recent.newest(|job| {
+            job.is_run() && !job.is_bookkeeping() && changed.is_none_or(|it| it.job != job.job)
+        });
+        let lead = format!(
+            "{} last job on {subject} was",
+            if self.question.sees_all { "The" } else { "Your" }
+        );
         let facts = [
-            change.map(|change| &change.job),
-            recent.last_run(),
+            changed.filter(|job| !is_noise(job) || last_run.is_none()),
+            missed,
+            last_run
+                .filter(|job| job.change.is_empty() || changed.is_none_or(|it| it.at() < job.at())),
             recent.newest(|it| it.is("database_primary")),
             recent.newest(|it| it.event.is_some() && !it.is("database_protected")),
         ];
-        let mut facts = Vec::from_iter(facts.into_iter().flatten());
-        facts.sort_by_key(|fact| std::cmp::Reverse(fact.at()));
+        let mut facts = Vec::from_iter(facts.into_iter().flatten().chain(&dependencies));
+        // A good run changes the state only of a device or a database.
+        let acts = [&kinds::DEVICE, &kinds::DATABASE].contains(&subject.kind);
+        let is_routine = |fact: &Record| {
+            !acts
+                && fact.is_ok()
+                && fact.cause.missed.is_none()
+                && last_run.is_some_and(|run| std::ptr::eq(run, fact))
+        };
+        facts.sort_by_key(|fact| (is_routine(fact), std::cmp::Reverse(fact.at())));
         for fact in facts {
+            self.missed_runs(fact)?;
             match change.filter(|change| change.job.job == fact.job) {
                 Some(change) => self.tell_change(subject, change)?,
                 None if fact.event.is_some() => self.event(fact, recent)?,
-                None if self.question.sees_all => self.run("Its last job was", fact)?,
-                None => self.run("Your last job on it was", fact)?,
+                None if dependencies.iter().any(|it| std::ptr::eq(it, fact)) => {
+                    self.job(&format!("What {} depends on was changed by", subject.name), fact)?;
+                }
+                None if last_run.is_some_and(|run| run.job == fact.job) => self.run(&lead, fact)?,
+                None => {}
             }
         }
         Ok(())
@@ -139,12 +162,13 @@ impl Answer<'_> {
         recent: &Recent,
     ) -> Result<(), TimelineError> {
         let question = self.question;
-        self.changed_dependencies(subject, change, recent)?;
         if let Some(failure) = recent.newest(|job| job.is_run() && job.has_failed()) {
             self.run("Its last failure was", failure)?;
         }
-        let older =
-            recent.records.iter().filter(|job| job.is_run() && job.is_ok() && !job.is_automatic);
+        let older = recent
+            .records
+            .iter()
+            .filter(|job| job.is_run() && job.is_ok() && !job.is_bookkeeping());
         for job in older.take(NAMED_MAX) {
             self.job("Earlier:", job)?;
         }
@@ -211,13 +235,13 @@ impl Answer<'_> {
     }
 
     fn changed_dependencies(
-        &mut self,
+        &self,
         subject: &Subject,
         change: Option<&LastChange>,
         recent: &Recent,
-    ) -> Result<(), TimelineError> {
+    ) -> Result<Vec<Record>, TimelineError> {
         let question = self.question;
-        let Some(change) = change.filter(|change| !change.has_ended) else { return Ok(()) };
+        let Some(change) = change.filter(|change| !change.has_ended) else { return Ok(Vec::new()) };
         let last_good = recent.newest(|job| job.is_run() && job.is_ok()).unwrap_or(&change.job);
         let mut since = question.start_time().min(last_good.at());
         if change.is_creation {
@@ -230,10 +254,9 @@ impl Answer<'_> {
             };
             jobs.extend(question.last_change(&path, Some(since))?.filter(|job| !is_set_up(job)));
         }
-        jobs.retain(|job| !self.has_told(job));
+        jobs.retain(|job| job.job != change.job.job);
         jobs.sort_by_key(|job| std::cmp::Reverse(job.at()));
-        jobs.iter()
-            .take(NAMED_MAX)
-            .try_for_each(|job| self.job("What it depends on was changed by", job))
+        jobs.truncate(NAMED_MAX);
+        Ok(jobs)
     }
 }

@@ -61,19 +61,36 @@ pub(super) fn build(
         let commands = if failed == 1 { "command" } else { "commands" };
         answer.sentences.push(format!("{failed} {commands} failed there, the last in {last}."));
     }
+    answer.sentences = add_changes(question, subject, &placed, answer.sentences, last_job)?;
+    Ok(answer)
+}
+
+/// Puts the node's last change before its incidents if it is newer, and else after them.
+fn add_changes(
+    question: &TimelineQuery<'_>,
+    subject: &Subject,
+    placed: &[Placed],
+    incidents: Vec<String>,
+    last_job: Option<Record>,
+) -> Result<Vec<String>, TimelineError> {
     let mut whole = Answer::new(question);
     let change = whole.last_change(subject)?.filter(|change| !change.is_creation);
-    if let Some(removal) = change.as_ref().filter(|change| change.has_ended) {
-        whole.tell_change(subject, removal)?;
-    }
     whole.conditions(subject)?;
-    whole.say_all(answer.sentences);
+    let outage = outages(placed).into_iter().rfind(|it| it.node.to_string() == subject.name);
+    let is_newest = |job: &Record| {
+        job.at() >= question.start_time()
+            && outage.as_ref().is_none_or(|it| it.to.is_some_and(|end| end < job.at()))
+    };
+    if let Some(change) = change.as_ref().filter(|it| it.has_ended || is_newest(&it.job)) {
+        whole.tell_change(subject, change)?;
+    }
+    whole.say_all(incidents);
     if let Some(change) = &change {
         whole.tell_change(subject, change)?;
         whole.consequences(&change.job)?;
     }
     last_job.iter().try_for_each(|job| whole.job("Its last job was", job))?;
-    Ok(HistoryTimelineReport { sentences: whole.sentences, ..answer })
+    Ok(whole.sentences)
 }
 
 /// Whether a job of the cluster's membership selects the node by one of these names.

@@ -58,6 +58,10 @@ impl Record {
             object.extend(path.map(|path| format!(" {path}")));
             object.extend(token.as_ref().map(|name| format!(" (token {name})")));
         }
+        // A sentence names only the first changes, and these say the least.
+        seen.change.sort_by_key(|it| {
+            ["/sha256", "/bytes", "/file"].iter().any(|end| it.path.ends_with(end))
+        });
         let mut cause = Cause::read(&request.headers);
         cause.token = cause.token.or(token);
         let is_internal = request.protocol == "internal";
@@ -93,6 +97,13 @@ impl Record {
     pub fn is_run(&self) -> bool {
         let is_question = self.kind == Some(Kind::Read) && self.cause.uses.is_empty();
         self.job.is_some() && self.mode != "dry_run" && !is_question
+    }
+
+    /// Whether the job only notes a step of another job.
+    pub fn is_bookkeeping(&self) -> bool {
+        self.is_automatic
+            && self.is_ok()
+            && ["db_set", "device_return", "device_claim"].contains(&&*self.name)
     }
 
     pub fn changes(&self, path: &str) -> bool {

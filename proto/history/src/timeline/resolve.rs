@@ -29,7 +29,11 @@ impl Subject {
         }
         let released = released();
         if released.as_ref().is_ok_and(|it| *it.kind == kinds::JOB || is_inner_path(it)) {
-            return released;
+            let schema = Subject::new(&kinds::SCHEMA, text);
+            let namesakes = Vec::from_iter(
+                question.value(&schema.entry().unwrap_or_default())?.and(Some(schema)),
+            );
+            return Ok(Subject { namesakes, ..released? });
         }
         let mut namesakes = present(question, text)?;
         let subject = match released {

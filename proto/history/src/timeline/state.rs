@@ -5,9 +5,11 @@ use super::kinds;
 use super::record::Record;
 use super::source::TimelineError;
 use super::subject::Subject;
-use tiebeam_proto::record::ChangeOp;
+use tiebeam_proto::record::{Change, ChangeOp};
 use tiebeam_proto::time::Time;
-use tiebeam_proto::timeline::rows;
+use tiebeam_proto::timeline::{narrow_changes_to_path, rows};
+
+const LOSSES_MAX: usize = 100;
 
 /// The last job that made, changed or ended a subject.
 pub(super) struct LastChange {
@@ -33,9 +35,11 @@ impl Answer<'_> {
             Some(ChangeOp::Remove) => ("deleted", String::new()),
             _ => ("last changed", format!(": {}", rows::changes(&job.change))),
         };
+        let former = job.change[0].old.as_ref().and_then(|old| old["name"].as_str());
+        let node = former.filter(|_| *subject.kind == kinds::NODE && verb == "deleted");
         let sentence = format!(
             "{} was {verb} at {} ({}){detail}.",
-            self.title(subject),
+            node.map_or_else(|| self.title(subject), |name| format!("The node {name}")),
             job.at(),
             job.author()
         );
@@ -88,12 +92,31 @@ impl Answer<'_> {
         }
         self.say(change.sentence.clone());
         self.causes(&change.job)?;
-        // A token or a permit also ends when one of its users loses the account or a right.
         if change.has_ended && change.is_creation {
-            for account in (subject.kind.uses)(&change.job.output) {
-                if let Some(job) = self.question.last_change(&account, Some(change.job.at()))? {
-                    self.job("What it depends on was changed by", &job)?;
-                }
+            self.lost_rights(subject, &change.job)?;
+        }
+        Ok(())
+    }
+
+    /// A token ends with its user's login, and a permit also with its issuer's group.
+    fn lost_rights(&mut self, grant: &Subject, creation: &Record) -> Result<(), TimelineError> {
+        let question = self.question;
+        for account in (grant.kind.uses)(&creation.output) {
+            let is_loss = |change: &Change| {
+                change.op == ChangeOp::Remove && change.path == account
+                    || change.value == Some(false.into())
+                    || *grant.kind == kinds::PERMIT
+                        && change.path[account.len()..].contains("group")
+            };
+            let mut filter = question.until_then();
+            filter.since = Some(creation.at());
+            let is_wanted =
+                |job: &Record| narrow_changes_to_path(&job.change, &account).iter().any(is_loss);
+            if let Some(job) = question.search(filter, &account, LOSSES_MAX, is_wanted)?.pop() {
+                self.job(
+                    &format!("{} depended on {account}, and then came", self.title(grant)),
+                    &job,
+                )?;
             }
         }
         Ok(())

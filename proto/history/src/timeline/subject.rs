@@ -89,11 +89,8 @@ fn names_at(fields: &Map<String, Value>, keys: &[&str]) -> Vec<String> {
 
 /// The things of one kind that a job's parameters name.
 fn named_by(job: &Record, kind: &Kind) -> Vec<String> {
-    let mut names = names_at(&job.parameters, kind.keys);
-    if kind.jobs.is_some_and(|start| job.name.starts_with(start)) {
-        names.extend(names_at(&job.parameters, &["name"]));
-    }
-    names
+    let params = job.parameters.keys().map(String::as_str);
+    names_at(&job.parameters, &Vec::from_iter(params.filter(|it| kind.is_named_by(&job.name, it))))
 }
 
 pub(super) fn subjects_of(job: &Record) -> Vec<Subject> {

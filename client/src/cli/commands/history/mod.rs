@@ -16,6 +16,7 @@ use crate::{Error, StartOptions};
 use filter_args::HistoryFilterArgs;
 use serde_json::{Map, Value, json};
 use std::ops::ControlFlow;
+use tiebeam_history::index_fields::add_access_fields;
 use tiebeam_history::index_fields::add_unindexed_fields;
 use tiebeam_history::job_counts::GroupedJobCounts;
 use tiebeam_history::search_request::HistorySearchRequest;
@@ -154,6 +155,8 @@ fn list_bundle(
         found.add_to_summary(&mut summary);
         if let Ok(job) = serde_json::from_slice(record.canonical) {
             add_unindexed_fields(&mut summary, &job);
+        } else {
+            add_access_fields(&mut summary, record.canonical);
         }
         take(summary)
     })?;
