@@ -1,5 +1,4 @@
-//! Wraps JSON Schema validation in three functions. Only `daemon/core/src/config/validation.rs`
-//! uses them.
+//! Wraps JSON Schema validation for `daemon/core/src/config`.
 //!
 //! The `jsonschema` library is generic over the JSON type, so each crate that calls it compiles
 //! most of it again. This crate instantiates it once, at a lower optimisation level than the core
@@ -23,6 +22,20 @@ pub struct JsonSchemaViolation {
     pub value_path: String,
     /// A JSON pointer to the rule in the schema.
     pub rule: String,
+}
+
+/// A schema that is ready for many values.
+pub struct Compiled(jsonschema::Validator);
+
+impl Compiled {
+    /// Returns `None` for an invalid schema.
+    pub fn new(schema: &Value) -> Option<Compiled> {
+        jsonschema::validator_for(schema).ok().map(Compiled)
+    }
+
+    pub fn accepts(&self, value: &Value) -> bool {
+        first_validator_error(&self.0, value).is_none()
+    }
 }
 
 /// Checks that `schema` is a valid JSON Schema.

@@ -3,6 +3,7 @@
 pub mod diff;
 pub mod general_settings;
 pub mod path;
+pub mod schema_check;
 pub mod sections;
 pub mod size_limit;
 pub mod transaction;

@@ -276,8 +276,7 @@ fn check_app_section(tree: &ConfigTree, changes: &[Change]) -> Result<(), Violat
         }
     }
     for (covered, schema) in schemas {
-        let Some(value) = tree.redacted_value(&covered) else { continue };
-        check_against_schema(&covered, &schema, &value)?;
+        super::schema_check::check(tree, &covered, &schema)?;
     }
     Ok(())
 }
@@ -400,7 +399,7 @@ pub fn collect_secret_paths(
     }
 }
 
-fn allow_any_value_for_secrets(schema: &Value) -> Value {
+pub(super) fn allow_any_value_for_secrets(schema: &Value) -> Value {
     match schema {
         Value::Object(_) if is_secret(schema) => Value::Bool(true),
         Value::Object(object) => Value::Object(

@@ -80,10 +80,7 @@ pub(crate) fn suspect_params(
     let mut schemas = config::validation::overlapping_schemas(&state.config, &path);
     schemas.retain(|(_, schema)| has_secret_mark(schema));
     let passes = |config: ConfigTree| {
-        schemas.iter().all(|(at, schema)| {
-            let value = config.redacted_value(at);
-            value.is_none_or(|it| config::validation::check_against_schema(at, schema, &it).is_ok())
-        })
+        schemas.iter().all(|(at, schema)| config::schema_check::check(&config, at, schema).is_ok())
     };
     let changed = || state.config.set(&path, &apply(state.config.redacted_value(&path), value), 0);
     if schemas.is_empty() || changed().is_ok_and(passes) { Vec::new() } else { vec!["value"] }
