@@ -1,5 +1,6 @@
 //! Simulated clusters: invariants hold for fixed seeds, and a seed reproduces its run.
 
+use tiebeam_tests::sim::coverage::Counts;
 use tiebeam_tests::sim::{Pace, Settings, run, script};
 
 /// Number of seeds in this test. `tiebeam-tests sim` runs many more.
@@ -44,10 +45,16 @@ const FULL_LENGTH_SEEDS: usize = 20;
 
 #[test]
 fn invariants_hold_for_full_length_cluster_seeds() {
+    let mut counts = Counts::default();
     for seed in (tiebeam_testkit::seed(CLUSTER_SEEDS)..).take(FULL_LENGTH_SEEDS) {
-        if let Err(violation) = run(&Settings::standard(seed)).result {
-            panic!("`tiebeam-tests sim --seed {seed}` repeats this: {violation}");
+        match run(&Settings::standard(seed)).result {
+            Ok(summary) => counts.add(&summary.counts),
+            Err(violation) => panic!("`tiebeam-tests sim --seed {seed}` repeats this: {violation}"),
         }
+    }
+    assert!(counts.early_elections >= 15, "{counts}");
+    for kind in ["of all", "of a minority", "in an install"] {
+        assert!(counts.faults.contains_key(format!("false refusal {kind}").as_str()), "{counts}");
     }
 }
 

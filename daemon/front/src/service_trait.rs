@@ -260,6 +260,10 @@ pub trait DaemonApiService:
     fn node_id(&self) -> u32;
     /// The location of the master, as this node knows it. Called once per request; must not block.
     fn master_location(&self) -> MasterLocation;
+    /// During an election, a short wait for its end.
+    fn election(&self) -> Option<BoxFuture<'_, ()>> {
+        None
+    }
     /// Whether [`DaemonApiService::call`] forwards calls of class [`RpcMethodPlacement::Master`] to
     /// the master (`rpc.on_follower: forward`). Calls on the unix socket go to the service even if
     /// this returns false.

@@ -92,6 +92,7 @@ pub struct RaftNode {
     ticks: u64,
     /// Number of elections that this node has started.
     elections: u64,
+    early: campaign::EarlyElection,
     role: RaftLeadershipState,
     electable: bool,
     priority: u32,
@@ -164,6 +165,7 @@ impl RaftNode {
             conf_waiting: BTreeMap::new(),
             ticks: 0,
             elections: 0,
+            early: campaign::EarlyElection::default(),
             electable: true,
             priority: 0,
             last_proposed: 0,
@@ -221,6 +223,7 @@ impl RaftNode {
                     if delivered { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
                 self.raw.report_snapshot(peer, status);
             }
+            RaftNodeInput::Refused { peer, rank } => self.forget_leader(peer, rank),
             RaftNodeInput::Electable(electable) => self.set_electable(electable),
             RaftNodeInput::Priority(priority) => self.set_priority(priority),
         }
@@ -311,6 +314,7 @@ impl RaftNode {
             self.campaign_if_only_voter();
         } else {
             self.tick_with_seeded_timeout();
+            self.campaign_early_if_due();
         }
         for ticket in self.reads.handle_timeouts(self.ticks) {
             self.outputs.push(RaftNodeOutput::ReadFailed { ticket });

@@ -7,10 +7,14 @@
 //! master once it has applied the first entry of its term.
 
 use super::{ClusterHandle, MemberProgressReport};
+use std::cmp::Reverse;
+use std::time::Duration;
 use tiebeam_core::State;
 
 /// A learner is promoted when it lags by at most this many entries.
 const LAG_MAX: u64 = 1_000;
+/// A call is held this long during an election. After a 503, its client would pause for a second.
+const ELECTION_WAIT: Duration = Duration::from_millis(500);
 
 /// The path of the configuration section with the nodes' addresses, roles and affinities.
 pub fn nodes_config_path() -> tiebeam_core::ConfigPath {
@@ -106,6 +110,39 @@ pub fn is_caught_up_with_full_history(state: &State, report: &MemberProgressRepo
     let history_is_complete = report.history_from <= state.chain.floor_index.max(1)
         && report.history_to + LAG_MAX >= state.chain.index;
     log_is_current && history_is_complete
+}
+
+impl ClusterHandle {
+    /// The number of online voters that should campaign before this node.
+    pub fn campaign_rank(&self) -> u32 {
+        let state = self.applied.state();
+        let key = |node| (master_affinity(&state, node), Reverse(node));
+        let online = state.voters().filter(|(_, member)| self.is_online(member.raft_id));
+        online.map(|(node, _)| u32::from(key(node) > key(self.node_id()))).sum()
+    }
+
+    /// Whether there is no master, and enough voters are online to elect one.
+    pub fn is_electing(&self) -> bool {
+        if self.is_master() || self.online_leader().is_some_and(|leader| leader != self.raft_id) {
+            return false;
+        }
+        let state = self.applied.state();
+        let online = state.voters().filter(|(_, member)| self.is_online(member.raft_id));
+        2 * online.count() > state.voters().count()
+    }
+
+    pub async fn wait_for_election(&self) {
+        let mut role = self.role.clone();
+        let mut applied = self.applied.watch_applied_index();
+        let until = tokio::time::Instant::now() + ELECTION_WAIT;
+        while self.is_electing() {
+            tokio::select! {
+                Ok(()) = role.changed() => {}
+                Ok(()) = applied.changed() => {}
+                () = tokio::time::sleep_until(until) => return,
+            }
+        }
+    }
 }
 
 #[cfg(test)]

@@ -256,12 +256,11 @@ impl ClusterHandle {
         self.caught_up.load(Ordering::Acquire)
     }
 
-    /// Whether a member made contact within one election timeout and has not announced its
-    /// shutdown. This node always counts as online.
+    /// Whether a member made contact within one election timeout and has not stopped or
+    /// crashed since. This node always counts as online.
     pub fn is_online(&self, raft_id: u64) -> bool {
-        let heard =
-            || self.since_last_contact(raft_id).is_some_and(|ago| ago <= self.election_timeout);
-        raft_id == self.raft_id || (!self.has_announced_shutdown(raft_id) && heard())
+        raft_id == self.raft_id
+            || self.peers().is_some_and(|peers| peers.is_alive(raft_id, self.election_timeout))
     }
 
     /// Whether a member announced its shutdown and has not reconnected.

@@ -122,6 +122,11 @@ impl DaemonApiService for ClientRpcService {
         }
     }
 
+    fn election(&self) -> Option<BoxFuture<'_, ()>> {
+        let cluster = &self.engine().cluster;
+        if cluster.is_electing() { Some(Box::pin(cluster.wait_for_election())) } else { None }
+    }
+
     fn forwards_to_master(&self) -> bool {
         self.engine().settings.load().rpc.on_follower == FollowerRpcRoutingMode::Forward
     }

@@ -94,6 +94,10 @@ impl PeerMessageHandler for PeerRequestHandler {
         }
     }
 
+    fn on_refused(&self, peer: u64) {
+        self.raft.send(RaftThreadMessage::Refused { peer, rank: self.cluster.campaign_rank() });
+    }
+
     fn on_unreachable(&self, peer: u64) {
         self.raft.send(RaftThreadMessage::Unreachable(peer));
     }

@@ -85,6 +85,8 @@ pub enum RaftThreadMessage {
     },
     /// A member cannot be reached.
     Unreachable(u64),
+    /// See [`RaftNodeInput::Refused`].
+    Refused { peer: u64, rank: u32 },
     /// The snapshot that the leader offered is downloaded and durable.
     Fetched {
         /// The snapshot's log position.
@@ -339,6 +341,7 @@ impl RaftThread {
                 drop(self.offer.take_if(|offer| offer.position == mark));
                 return;
             }
+            RaftThreadMessage::Refused { peer, rank } => RaftNodeInput::Refused { peer, rank },
             RaftThreadMessage::Electable(electable) => RaftNodeInput::Electable(electable),
             RaftThreadMessage::Priority(priority) => RaftNodeInput::Priority(priority),
             RaftThreadMessage::Status(reply) => {

@@ -84,6 +84,8 @@ pub struct Counts {
     pub cancels: BTreeMap<&'static str, u64>,
     /// Elections won.
     pub elections: u64,
+    /// Those of them that were won just after the leader's port had refused.
+    pub early_elections: u64,
     /// Snapshots offered by leaders.
     pub offers: u64,
     /// Snapshots fetched completely.
@@ -129,6 +131,7 @@ impl Counts {
         self.removed += other.removed;
         self.denied += other.denied;
         self.elections += other.elections;
+        self.early_elections += other.early_elections;
         self.offers += other.offers;
         self.installs += other.installs;
         self.ranges += other.ranges;
@@ -169,6 +172,7 @@ impl fmt::Display for Counts {
              {fences} fenced, {pending} members pending, {} rotten copies of which {} were refused",
             self.rotten.0, self.rotten.1
         )?;
+        writeln!(out, "{} early elections", self.early_elections)?;
         writeln!(out, "faults:")?;
         for (fault, count) in &self.faults {
             writeln!(out, "  {fault:<32} {count}")?;

@@ -35,6 +35,7 @@ impl Simulation {
         let (least, spread) = self.settings.pace.fault_us;
         let next = least + self.rng.random_below(spread);
         self.schedule(next, Event::Fault);
+        self.maybe_refuse_falsely();
         let at = self.rng.random_below(self.machines.len() as u64) as usize;
         let kinds = if self.machines.len() > 1 { 27 } else { 15 };
         match self.rng.random_below(kinds) {
@@ -289,6 +290,9 @@ impl Simulation {
             let client = call.client;
             let attempt = call.attempt;
             self.schedule(delay, Event::Lost { client, attempt });
+        }
+        if stop == SimulatedCrashMode::Kill {
+            self.close_port(at);
         }
         if self.settings.scripted {
             return;

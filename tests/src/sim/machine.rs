@@ -222,7 +222,7 @@ impl Simulation {
     fn role_changed(&mut self, at: usize, role: RaftLeadershipState) {
         self.trace_node(at, || format!("is {:?} in term {}", role.role, role.term));
         if role.role == RaftRole::Leader {
-            self.counts.elections += 1;
+            self.count_election(at, role.term);
             let node = self.machines[at].identity.node;
             let Some(process) = &self.machines[at].process else { return };
             let held = invariants::one_leads_in_a_term(&mut self.ledger, role.term, node)

@@ -44,6 +44,7 @@ mod net;
 mod pipeline;
 mod process;
 mod queues;
+mod refusals;
 mod scheduler;
 pub mod script;
 mod shims;

@@ -1,7 +1,7 @@
 //! The simulation itself: one clock, one queue of events, one thread, one seed.
 //!
 //! Owns the machines, the network, the clients and the ledger, and dispatches events to them. All
-//! randomness comes from one generator, so the seed determines the run.
+//! randomness comes from the seed, which therefore determines the run.
 
 use super::agent;
 use super::clients::{Client, Reply, Request};
@@ -14,6 +14,7 @@ use super::machine::Machine;
 use super::members::MembershipOp;
 use super::net::{Frame, Net};
 use super::process::{self, Halt, Identity, Process};
+use super::refusals::Refusals;
 use super::{Settings, Summary};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -109,6 +110,8 @@ pub(super) enum Event {
     ReportAgain,
     /// A message to this raft id did not arrive.
     Unreachable(u64),
+    /// The port of this raft id refuses a connection.
+    Refused { peer: u64, rank: u32 },
     /// The process ends itself.
     Exit(String),
 }
@@ -141,6 +144,7 @@ pub(super) struct Simulation {
     pub(super) last: FinalCheck,
     pub(super) machines: Vec<Machine>,
     pub(super) net: Net,
+    pub(super) refusals: Refusals,
     /// The change of members that is under way.
     pub(super) course: Option<MembershipOp>,
     pub(super) clients: Vec<Client>,
@@ -218,6 +222,7 @@ impl Simulation {
         let watched = !settings.scripted;
         Ok(Simulation {
             clients: vec![Client::new(left); settings.clients as usize],
+            refusals: Refusals::new(settings.seed),
             settings,
             rng,
             now_us: 0,
@@ -430,6 +435,7 @@ impl Simulation {
             Event::Report => self.send_report(at),
             Event::ReportAgain => self.report_periodically(at),
             Event::Unreachable(peer) => self.receive(at, RaftNodeInput::Unreachable { peer }),
+            Event::Refused { peer, rank } => self.on_refusal(at, peer, rank),
             Event::Exit(why) => self.crash_process(at, &format!("ends itself: {why}"), None),
             _ => {}
         }

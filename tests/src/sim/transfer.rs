@@ -150,6 +150,7 @@ impl Simulation {
         if complete {
             self.crash_point(at, "fetch.complete")?;
             self.counts.installs += 1;
+            self.maybe_refuse_during_install(at, fetch.from);
             let body = fetch.chunks.into_iter().flatten().flatten().collect();
             if let Some(process) = &mut self.machines[at].process {
                 process.store_fetched(fetch.manifest, body);

@@ -341,6 +341,11 @@ async fn handle_rpc(
         _ => return basic_challenge_response(&parts),
     };
     let class = message.strictest_placement(shared);
+    if class == RpcMethodPlacement::Master
+        && let Some(election) = shared.service.election()
+    {
+        election.await;
+    }
     let runs_locally =
         |(method, params): &(String, _)| shared.service.can_answer_without_master(method, params);
     if let Some(answer) = redirect_if_master_required(connection, &parts, class, "https")

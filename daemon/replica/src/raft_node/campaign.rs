@@ -1,10 +1,53 @@
 //! Decides when this node campaigns: after the election timeout, at once if it is the only voter,
-//! and never during a snapshot install.
+//! within a few ticks if the leader's port refuses, and never during a snapshot install.
+//!
+//! An early campaign is an ordinary pre-vote. A voter that still knows the leader ignores it, so a
+//! false alarm on a minority deposes nobody. Reads use no lease, so safety needs no timing.
 
 use super::RaftNode;
 use raft::StateRole;
 
+/// A first pre-vote may come before the other voters have noticed the refusal.
+const EARLY_PRE_VOTES: u32 = 3;
+
+#[derive(Default)]
+pub(super) struct EarlyElection {
+    term: u64,
+    due_tick: Option<u64>,
+    pre_votes: u32,
+}
+
 impl RaftNode {
+    /// Makes this node grant votes at once. The leader's next message undoes that.
+    pub(super) fn forget_leader(&mut self, peer: u64, rank: u32) {
+        let raft = &mut self.raw.raft;
+        let has_tried = self.early.term == raft.term && self.early.pre_votes > 0;
+        if raft.state == StateRole::Follower && raft.leader_id == peer && !has_tried {
+            raft.leader_id = raft::INVALID_ID;
+            let due_tick = Some(self.ticks + 1 + u64::from(rank));
+            self.early = EarlyElection { term: raft.term, due_tick, pre_votes: 0 };
+        }
+    }
+
+    pub(super) fn campaign_early_if_due(&mut self) {
+        let Some(due_tick) = self.early.due_tick else { return };
+        let raft = &self.raw.raft;
+        if self.leader().is_some()
+            || raft.term != self.early.term
+            || self.early.pre_votes == EARLY_PRE_VOTES
+        {
+            self.early.due_tick = None;
+        } else if self.ticks >= due_tick
+            && raft.promotable()
+            && self.can_lead()
+            && !self.is_installing_snapshot()
+        {
+            self.early.pre_votes += 1;
+            self.early.due_tick = Some(self.ticks + self.membership.voters.len() as u64);
+            self.raw.campaign().expect("raft takes its own call");
+        }
+    }
+
     /// Ticks raft with an election timeout derived from this node's seed. Raft would draw the
     /// timeout from a thread-local RNG, which a simulation cannot reproduce. Each election gets a
     /// new timeout, because two nodes with the same fixed timeout would split the vote forever.

@@ -149,6 +149,28 @@ impl RaftChaosTestCluster {
         }
     }
 
+    /// Some or all nodes are refused by the newest leader, which may have crashed. Returns how many
+    /// of them campaign at their next tick.
+    fn refuse_connections(&mut self) -> usize {
+        let Some(peer) = self.oracle.leaders.values().next_back().copied() else { return 0 };
+        if self.rng.one_in(3) {
+            self.crash_and_restart(peer);
+        }
+        let mut campaigns = 0;
+        for id in IDS {
+            if id == peer || self.rng.one_in(4) {
+                continue;
+            }
+            let followed = self.members[&id].node.leader() == Some(peer);
+            let rank = self.rng.random_below(2) as u32;
+            self.send_input(id, RaftNodeInput::Refused { peer, rank });
+            self.send_input(id, RaftNodeInput::Tick);
+            let state = self.members[&id].node.raw.raft.state;
+            campaigns += usize::from(followed && state == StateRole::PreCandidate);
+        }
+        campaigns
+    }
+
     fn propose(&mut self, id: u64) {
         self.last_ticket += 1;
         let payload = Bytes::copy_from_slice(&self.last_ticket.to_le_bytes());
@@ -325,6 +347,25 @@ impl RaftChaosTestCluster {
         let unique: BTreeSet<_> = state.iter().collect();
         assert_eq!(unique.len(), state.len(), "an entry was applied twice");
     }
+}
+
+#[test]
+fn three_nodes_agree_whichever_connections_are_refused() {
+    let mut acknowledged = 0;
+    let mut campaigns = 0;
+    for seed in 0..16 {
+        let mut environment = RaftChaosTestCluster::new(seed);
+        for _ in 0..8000 {
+            environment.run_random_event();
+            let installs = environment.members.values().any(|it| it.node.is_installing_snapshot());
+            if environment.rng.one_in(if installs { 20 } else { 300 }) {
+                campaigns += environment.refuse_connections();
+            }
+        }
+        environment.heal_and_assert_converged();
+        acknowledged += environment.oracle.acknowledged;
+    }
+    assert!(acknowledged > 200 && campaigns > 20, "{acknowledged} entries, {campaigns} campaigns");
 }
 
 #[test]

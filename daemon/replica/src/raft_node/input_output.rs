@@ -107,6 +107,12 @@ pub enum RaftNodeInput {
     /// can then win only if it reaches a majority without this node's vote. The priority has no
     /// effect while this node is barred from leading by `Electable(false)`.
     Priority(u32),
+    /// A member's stream has closed, and its port refuses a new one.
+    Refused {
+        peer: u64,
+        /// The number of voters that should campaign before this node.
+        rank: u32,
+    },
 }
 
 /// An action for the driver. Actions must be performed in order.

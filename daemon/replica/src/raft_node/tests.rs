@@ -1,6 +1,7 @@
 //! Tests of diskless raft nodes: a single node, and three nodes on a message bus. Each known raft
 //! pitfall has a test here or next to the code that avoids it.
 
+mod early_elections;
 mod elections;
 
 use super::test_network::{RaftTestNetwork, initial_state, test_node_settings};

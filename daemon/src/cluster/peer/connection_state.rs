@@ -38,6 +38,8 @@ pub struct PeerLink {
     /// after the previous stream has ended.
     pub reading: tokio::sync::Mutex<()>,
     pub resolver: PeerDnsResolver,
+    /// Whether the peer's port has refused a connection since the last contact.
+    pub refuses: AtomicBool,
     key_hash: String,
     address: ArcSwap<String>,
     good_addresses: Mutex<Vec<String>>,
@@ -82,6 +84,7 @@ impl PeerLink {
             client: tokio::sync::Mutex::default(),
             reading: tokio::sync::Mutex::default(),
             resolver: PeerDnsResolver::default(),
+            refuses: AtomicBool::new(false),
             key_hash: member.key_hash.clone(),
             address: ArcSwap::from_pointee(member.address.clone()),
             good_addresses: Mutex::default(),
@@ -143,6 +146,7 @@ impl PeerLink {
     pub fn record_contact(&self) {
         let micros = u64::try_from(self.created.elapsed().as_micros()).unwrap_or(u64::MAX - 1);
         self.last_contact_us.store(micros + 1, Ordering::Relaxed);
+        self.refuses.store(false, Ordering::Relaxed);
     }
 
     /// The time at which data last arrived from the peer.

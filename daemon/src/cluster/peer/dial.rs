@@ -65,6 +65,11 @@ pub enum PeerDialError {
 }
 
 impl PeerDialError {
+    pub fn is_port_closed(&self) -> bool {
+        let PeerDialError::Connect { source, .. } = self else { return false };
+        source.kind() == io::ErrorKind::ConnectionRefused
+    }
+
     /// Whether the peer sent the TLS alert which means that this node is not a member.
     fn is_membership_denial(&self) -> bool {
         let PeerDialError::Refused { source, .. } = self else { return false };

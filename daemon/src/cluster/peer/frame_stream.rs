@@ -28,7 +28,9 @@ use tokio::time::timeout;
 /// The bounds of the backoff between dial attempts.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// A stream that lasted this long resets the backoff.
+/// A dying process may close its listener a moment after its streams.
+const PAUSE_AFTER_CLOSE: Duration = Duration::from_millis(10);
+/// A stream that closes this long after the last one resets the backoff.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
 /// The minimum interval between two log messages about the same unreachable member.
 const OUTAGE_LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -54,18 +56,24 @@ pub async fn maintain_outgoing_stream(
 async fn reconnect_loop(shared: &PeerConnectionManagerState, link: &PeerLink) {
     let mut pause = PAUSE_MIN;
     let mut logged: Option<Instant> = None;
+    let mut closed: Option<Instant> = None;
     loop {
         match dial::connect(shared, link, PeerConnectionPurpose::Stream).await {
             Ok(stream) => {
                 logged = None;
-                let begin = Instant::now();
                 let ended = run_outgoing_stream(shared, link, stream).await;
                 tracing::info!(node = link.id.node, %ended, "the stream to a peer ended");
-                if begin.elapsed() >= STABLE_AFTER {
-                    pause = PAUSE_MIN;
+                // The first dial after a close needs no pause: its refusal starts an election.
+                if closed.replace(Instant::now()).is_none_or(|at| at.elapsed() >= STABLE_AFTER) {
+                    pause = PAUSE_AFTER_CLOSE;
+                    continue;
                 }
             }
             Err(error) => {
+                if error.is_port_closed() && closed.is_some_and(|at| at.elapsed() < STABLE_AFTER) {
+                    link.refuses.store(true, Ordering::Relaxed);
+                    shared.service.on_refused(link.id.raft_id);
+                }
                 shared.report_outage(link);
                 log_unreachable(link, &error, &mut logged);
             }

@@ -109,6 +109,8 @@ pub trait PeerMessageHandler: Send + Sync + 'static {
     /// outbox is full. Called once per outage, possibly inside [`PeerConnectionManager::send`], so
     /// it must neither block nor send.
     fn on_unreachable(&self, peer: u64);
+    /// Reports that a member's stream has just closed, and that its port refuses a new one.
+    fn on_refused(&self, _peer: u64) {}
     /// Handles a request from a member.
     fn on_request(
         &self,
@@ -289,6 +291,14 @@ impl PeerConnectionManager {
     /// Whether a member announced its shutdown and has not reconnected.
     pub fn has_announced_shutdown(&self, peer: u64) -> bool {
         self.0.links.load().get(&peer).is_some_and(|link| link.has_announced_shutdown())
+    }
+
+    /// Whether a member was heard within `timeout`, and has neither stopped nor crashed since.
+    pub fn is_alive(&self, peer: u64, timeout: std::time::Duration) -> bool {
+        self.0.links.load().get(&peer).is_some_and(|link| {
+            let is_heard = link.last_contact().is_some_and(|at| at.elapsed() <= timeout);
+            is_heard && !link.has_announced_shutdown() && !link.refuses.load(Ordering::Relaxed)
+        })
     }
 
     /// Whether the outgoing stream to a member is up.

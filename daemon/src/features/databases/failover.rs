@@ -39,7 +39,12 @@ pub(super) static DUE_JOBS: Mutex<Vec<DueJob>> = Mutex::new(Vec::new());
 /// Runs the failover loop whenever this node is the master and there are databases, until the node
 /// stops.
 pub async fn run_database_failover(engine: Arc<Engine>) {
-    while engine.wait_for_next_poll(IDLE_TICK).await {
+    let mut role = engine.role.clone();
+    while !engine.stop.is_cancelled() {
+        tokio::select! {
+            _ = engine.wait_for_next_poll(IDLE_TICK) => {}
+            Ok(()) = role.changed() => engine.cluster.wait_for_election().await,
+        }
         if engine.is_master() && !engine.applied.state().databases.is_empty() {
             engine.stop.run_until_cancelled(run_failover_for_term(&engine)).await;
             engine.database_statuses.clear_node_statuses();
