@@ -9,7 +9,6 @@ use crate::local::plugin_archive;
 use futures_util::future::BoxFuture;
 use std::time::Duration;
 use tiebeam_core::bucket_files::FileDigestAndSize;
-use tiebeam_core::file_digest::FileDigest;
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::framework::environment::Files;
 use tiebeam_proto::plugin::{ARCHIVE_BYTES_MAX, PluginManifest};
@@ -22,21 +21,15 @@ impl Files for DaemonJobEnvironment {
         &self,
         bytes: Vec<u8>,
     ) -> BoxFuture<'static, Result<FileDigestAndSize, JobError>> {
-        let content =
-            FileDigestAndSize { sha256: FileDigest::of(&bytes), bytes: bytes.len() as u64 };
+        let content = upload_replication::content_of(&bytes);
         if self.is_dry_run {
             return Box::pin(async move { Ok(content) });
         }
         let engine = self.engine.clone();
         Box::pin(async move {
-            let stored = with_file_store(&engine, move |store| {
-                let mut file = store.begin_receive()?;
-                file.append(&bytes).and_then(|()| store.commit(file))
-            });
-            let receipt = stored
+            let replicated = upload_replication::store_bytes(&engine, bytes.into())
                 .await
                 .map_err(|why| JobError::failed(format!("cannot store the file: {why}")))?;
-            let replicated = upload_replication::store_on_majority(&engine, content, receipt).await;
             replicated.map(|()| content).map_err(|why| JobError::failed(why.to_string()))
         })
     }

@@ -21,6 +21,10 @@ pub(super) async fn route_request(
         }
         (&Method::GET, ["file", digest, at]) => serve_chunk(&engine, FILE_ROUTE, digest, at).await,
         (&Method::POST, ["file-store"]) => fetch_uploaded_file(engine, from, body).await,
+        (&Method::POST, ["file-bytes"]) => {
+            let stored = upload_replication::store_here(&engine, Bytes::copy_from_slice(body));
+            store_response(stored.await.map(drop))
+        }
         (&Method::POST, ["file-copy"]) => handle_file_sync_request(&engine, body).await,
         _ => super::peer_requests::route(&engine, from, route, body).await,
     }
@@ -42,7 +46,13 @@ async fn fetch_uploaded_file(engine: Arc<Engine>, from: PeerId, body: &[u8]) -> 
     let Ok(content) = serde_json::from_slice(body) else {
         return error_response(StatusCode::BAD_REQUEST, "the request cannot be read");
     };
-    match fetch::fetch_file_if_missing(&engine, content, FILE_ROUTE, Some(from.raft_id)).await {
+    store_response(
+        fetch::fetch_file_if_missing(&engine, content, FILE_ROUTE, Some(from.raft_id)).await,
+    )
+}
+
+fn store_response(stored: Result<(), FetchError>) -> PeerResponse {
+    match stored {
         Ok(()) => plain_response(StatusCode::OK, Bytes::new()),
         Err(error @ FetchError::DiskFull) => {
             plain_response(StatusCode::INSUFFICIENT_STORAGE, error.to_string())

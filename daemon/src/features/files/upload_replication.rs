@@ -7,6 +7,7 @@ use super::{bucket_sync, with_file_store};
 use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::engine::Engine;
 use crate::engine::record_lookup::is_job_archived;
+use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use http::StatusCode;
@@ -15,13 +16,18 @@ use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::bucket_files::FileDigestAndSize;
+use tiebeam_core::feature_level::SITE_SAFETY;
+use tiebeam_core::file_digest::FileDigest;
 use tiebeam_core::membership::RaftId;
 use tiebeam_proto::report;
+use tiebeamd_store::crash_point::crash_point;
 use tiebeamd_store::file_store::FileStoreCommitReceipt;
 
 /// Timeout for a member to fetch an uploaded file. The timeout can be long, because HTTP/2 pings
 /// detect a dead member much sooner.
 const FETCH_WAIT: Duration = Duration::from_secs(3600);
+/// A file up to this size travels in the request, while this node stores it too.
+pub const INLINE_BYTES_MAX: usize = 64 << 10;
 const COPY_WAIT: Duration = Duration::from_secs(60);
 const PING_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -41,14 +47,50 @@ pub struct SyncRequest {
     pub job: String,
 }
 
-async fn ask_member_to_store_file(
-    engine: Arc<Engine>,
-    member: u64,
-    content: FileDigestAndSize,
-) -> Result<(), PeerRpcError> {
-    let request =
-        peer_rpc::build_post_request("/file-store".to_owned(), json!(content).to_string());
-    engine.cluster.request_peer(member, request, FETCH_WAIT).await.map(drop)
+pub fn content_of(bytes: &[u8]) -> FileDigestAndSize {
+    FileDigestAndSize { sha256: FileDigest::of(bytes), bytes: bytes.len() as u64 }
+}
+
+/// Stores a file on this node. A fetch of the same content waits for it.
+pub async fn store_here(
+    engine: &Engine,
+    bytes: Bytes,
+) -> Result<FileStoreCommitReceipt, FetchError> {
+    let _permit = engine.pending_files.digests.acquire(&FileDigest::of(&bytes).to_string()).await;
+    if !super::fetch::has_room_for(engine, bytes.len() as u64) {
+        return Err(FetchError::DiskFull);
+    }
+    Ok(with_file_store(engine, move |store| store.put(&bytes)).await?)
+}
+
+/// Stores a file here and on a majority. The outer error is this node's own.
+pub async fn store_bytes(
+    engine: &Arc<Engine>,
+    bytes: Bytes,
+) -> Result<Result<(), UploadQuorumError>, FetchError> {
+    let here = async {
+        store_here(engine, bytes.clone()).await.inspect(|_| crash_point("upload.store.after"))
+    };
+    if bytes.len() > INLINE_BYTES_MAX
+        || !super::fetch::has_room_for(engine, 0)
+        || engine.applied.state().feature_level < SITE_SAFETY
+    {
+        return Ok(store_on_majority(engine, content_of(&bytes), here.await?).await);
+    }
+    let (receipt, asked) = tokio::join!(here, ask_voters(engine, "/file-bytes", bytes.clone()));
+    Ok(discard_unless(engine, asked, receipt?).await)
+}
+
+async fn discard_unless(
+    engine: &Engine,
+    asked: Result<(), UploadQuorumError>,
+    receipt: FileStoreCommitReceipt,
+) -> Result<(), UploadQuorumError> {
+    if asked.is_err() {
+        // The periodic garbage collection makes up for a failed removal.
+        let _ = with_file_store(engine, move |store| store.undo_commit(&receipt)).await;
+    }
+    asked
 }
 
 /// Asks the other voters to fetch a file that this node has just stored, and returns once a
@@ -59,26 +101,35 @@ pub async fn store_on_majority(
     content: FileDigestAndSize,
     receipt: FileStoreCommitReceipt,
 ) -> Result<(), UploadQuorumError> {
+    let asked = ask_voters(engine, "/file-store", json!(content).to_string().into()).await;
+    discard_unless(engine, asked, receipt).await
+}
+
+async fn ask_voters(
+    engine: &Arc<Engine>,
+    route: &str,
+    body: Bytes,
+) -> Result<(), UploadQuorumError> {
     let state = engine.applied.state();
     let own = engine.identity.raft_id();
     let voters = Vec::from_iter(state.voters().map(|(_, voter)| voter.raft_id));
     let mut lacking = voters.len() / 2 + 1 - usize::from(voters.contains(&own));
     let ask = |member: u64| {
-        let task = tokio::spawn(ask_member_to_store_file(engine.clone(), member, content));
+        let cluster = engine.cluster.clone();
+        let request = peer_rpc::build_post_request(route.to_owned(), body.clone());
+        let task =
+            tokio::spawn(async move { cluster.request_peer(member, request, FETCH_WAIT).await });
         async move { (member, task.await.unwrap_or(Err(PeerRpcError::Timeout))) }
     };
     let mut asked = FuturesUnordered::from_iter(voters.into_iter().filter(|v| *v != own).map(ask));
     let mut refusal = UploadQuorumError { reasons: Vec::new(), has_full_disk: false };
     while lacking > 0 {
         let Some((member, answer)) = asked.next().await else {
-            // Ignore a failed removal, because the periodic garbage collection deletes the file
-            // later.
-            let _ = with_file_store(engine, move |store| store.undo_commit(&receipt)).await;
             return Err(refusal);
         };
         let name = state.node_name(RaftId(member).node());
         match answer {
-            Ok(()) => lacking -= 1,
+            Ok(_) => lacking -= 1,
             Err(PeerRpcError::Status { status, .. })
                 if status == StatusCode::INSUFFICIENT_STORAGE =>
             {

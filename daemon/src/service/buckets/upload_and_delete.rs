@@ -91,12 +91,12 @@ async fn read_body_batch(
 /// Streams the body into this node's store.
 async fn receive_upload(
     engine: &Engine,
+    mut batch: Bytes,
     body: &mut IncomingBucketUploadBody,
 ) -> Result<(FileDigestAndSize, FileStoreCommitReceipt), BucketEndpointErrorResponse> {
     let mut file = with_file_store(engine, |store| store.begin_receive())
         .await
         .map_err(store_error_to_http)?;
-    let mut batch = read_body_batch(body).await?;
     while !batch.is_empty() {
         if file.bytes() + batch.len() as u64 > FILE_BYTES_MAX {
             return Err(file_put_error_to_http(BucketFileValidationError::TooLarge));
@@ -208,14 +208,24 @@ pub(super) async fn upload(
     let store = async {
         wait_for_master(engine).await?;
         let _permit = acquire_transfer_permit(&UPLOADS).await?;
-        let (content, receipt) = receive_upload(engine, body).await?;
-        crash_point("upload.store.after");
-        upload_replication::store_on_majority(engine, content, receipt).await.map_err(
-            |refusal| match refusal.has_full_disk {
-                true => BucketEndpointErrorResponse::new(StatusCode::INSUFFICIENT_STORAGE, refusal),
-                false => BucketEndpointErrorResponse::unavailable(refusal),
-            },
-        )?;
+        let first = read_body_batch(body).await?;
+        let (content, stored) = if first.len() <= upload_replication::INLINE_BYTES_MAX {
+            let content = upload_replication::content_of(&first);
+            (
+                content,
+                upload_replication::store_bytes(engine, first)
+                    .await
+                    .map_err(store_error_to_http)?,
+            )
+        } else {
+            let (content, receipt) = receive_upload(engine, first, body).await?;
+            crash_point("upload.store.after");
+            (content, upload_replication::store_on_majority(engine, content, receipt).await)
+        };
+        stored.map_err(|refusal| match refusal.has_full_disk {
+            true => BucketEndpointErrorResponse::new(StatusCode::INSUFFICIENT_STORAGE, refusal),
+            false => BucketEndpointErrorResponse::unavailable(refusal),
+        })?;
         crash_point("upload.majority.after");
         Ok(content)
     };

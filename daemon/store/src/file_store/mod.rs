@@ -17,6 +17,7 @@ use std::fs::{self, DirEntry, File};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 pub const FOLDER: &str = "images";
@@ -31,6 +32,8 @@ pub struct ContentAddressedFileStore {
     pub verified: FileDigestCheckCache,
     /// The time since which each directory entry has been unreferenced.
     unreferenced_since: Mutex<BTreeMap<String, SystemTime>>,
+    renames: AtomicU64,
+    synced_renames: Mutex<u64>,
 }
 
 #[derive(Debug)]
@@ -68,6 +71,8 @@ impl ContentAddressedFileStore {
             folder: data.join(FOLDER),
             verified: FileDigestCheckCache::default(),
             unreferenced_since: Mutex::default(),
+            renames: AtomicU64::new(0),
+            synced_renames: Mutex::default(),
         }
     }
 
@@ -132,7 +137,24 @@ impl ContentAddressedFileStore {
         fs::rename(from, &to)?;
         drop(unreferenced);
         self.verified.mark_intact(&to, &receipt.digest);
-        sync_folder_io(&self.folder).and(Ok(receipt))
+        self.sync_rename().and(Ok(receipt))
+    }
+
+    /// All renames that happen during one sync of the folder share the next one.
+    fn sync_rename(&self) -> io::Result<()> {
+        let own = self.renames.fetch_add(1, Ordering::SeqCst) + 1;
+        let mut synced = self.synced_renames.lock();
+        if *synced < own {
+            let all = self.renames.load(Ordering::SeqCst);
+            sync_folder_io(&self.folder)?;
+            *synced = all;
+        }
+        Ok(())
+    }
+
+    pub fn put(&self, bytes: &[u8]) -> io::Result<FileStoreCommitReceipt> {
+        let mut file = self.begin_receive()?;
+        file.append(bytes).and_then(|()| self.commit(file))
     }
 
     /// Removes the partial files that the previous daemon process left behind. Call this before any
