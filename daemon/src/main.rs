@@ -128,7 +128,9 @@ fn main() -> ExitCode {
         Some(tiebeamd_host::templates::SUBCOMMAND) => {
             return tiebeamd_host::templates::main();
         }
-        Some(tiebeamd_probe::SUBCOMMAND) => return tiebeamd_probe::main(),
+        Some(tiebeamd_probe::SUBCOMMAND) => {
+            return tiebeamd_host::launch_probe(tiebeamd_probe::main);
+        }
         Some(tiebeamd_postgres::SUBCOMMAND) => return tiebeamd_postgres::main(),
         _ => {}
     }

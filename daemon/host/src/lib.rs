@@ -30,6 +30,7 @@ pub mod templates;
 mod tests;
 
 pub use command::exec_policy::ExecPolicy;
+pub use command::launcher::launch_probe;
 pub use command::output_capture::EXCERPT_BYTES;
 pub use command::shim_supervisor::{SHIM_ARGUMENT, shim_main};
 pub use command::spec::{

@@ -22,7 +22,7 @@ use std::{
     ffi::CString,
     fs::{self, File, OpenOptions},
     io::{self, Read, Write},
-    os::{fd::AsFd, unix::fs::fchown, unix::process::CommandExt},
+    os::{fd::AsFd, unix::fs::MetadataExt, unix::fs::fchown, unix::process::CommandExt},
     path::Path,
     process::{Command, ExitCode},
 };
@@ -32,8 +32,48 @@ const EXIT_LAUNCH_FAILED: u8 = 127;
 /// Makes the OOM killer choose a command's process before the daemon.
 const OOM_SCORE_ADJUST: &str = "500";
 
+/// The arguments of the probe for an action on a device. It is the daemon's own executable, so it
+/// is its own launcher. That saves one `exec` for each machine.
+const PROBE_ARGUMENTS: [&str; 2] = ["device", "act"];
+const LAUNCH_FLAG: &str = "--launch";
+
+/// The command by which the shim starts a launcher.
+pub(super) fn command(dir: &JournalDir, launch: &LaunchSpec) -> Command {
+    let own = Path::new("/proc/self/exe");
+    let identity = |path: &Path| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
+    // The program's environment must not reach a process that has more rights than the program.
+    let is_probe = launch.argv.iter().skip(1).eq(PROBE_ARGUMENTS)
+        && !launch.account.change
+        && launch.sandbox.is_none()
+        && !launch.env.keys().any(|name| name.starts_with("LD_"))
+        && identity(&launch.program) == identity(own);
+    let mut command = if is_probe { build_command(launch) } else { Command::new(own) };
+    if is_probe {
+        command.arg(LAUNCH_FLAG);
+    } else {
+        command.arg0("tiebeamd").args([crate::SHIM_ARGUMENT, "--dir"]).env_clear();
+    }
+    command.arg(&dir.folder);
+    command
+}
+
+/// Runs the probe, after the launcher's steps if a shim has started it.
+pub fn launch_probe(probe: fn() -> ExitCode) -> ExitCode {
+    match std::env::args_os().skip_while(|word| word != LAUNCH_FLAG).nth(1) {
+        Some(folder) => run_or_report_error(&JournalDir { folder: folder.into() }, |_| Ok(probe())),
+        None => probe(),
+    }
+}
+
 /// Replaces this process with the program. Returns only on failure.
 pub(crate) fn exec_or_report_error(dir: &JournalDir) -> ExitCode {
+    run_or_report_error(dir, exec_program)
+}
+
+fn run_or_report_error(
+    dir: &JournalDir,
+    run: impl FnOnce(LaunchSpec) -> Result<ExitCode, String>,
+) -> ExitCode {
     let _ = prctl::set_dumpable(false);
     super::shim_supervisor::close_inherited_fds();
     // Open the file for a launch error without truncating it. The shim (the command's supervisor
@@ -42,12 +82,13 @@ pub(crate) fn exec_or_report_error(dir: &JournalDir) -> ExitCode {
     let Ok(mut error_file) = OpenOptions::new().write(true).open(dir.launch_error_path()) else {
         return ExitCode::from(EXIT_LAUNCH_FAILED);
     };
-    let Err(reason) = exec_program();
-    let _ = error_file.write_all(reason.as_bytes());
-    ExitCode::from(EXIT_LAUNCH_FAILED)
+    prepare_process().and_then(run).unwrap_or_else(|reason| {
+        let _ = error_file.write_all(reason.as_bytes());
+        ExitCode::from(EXIT_LAUNCH_FAILED)
+    })
 }
 
-fn exec_program() -> Result<std::convert::Infallible, String> {
+fn prepare_process() -> Result<LaunchSpec, String> {
     let mut input =
         io::stdin().as_fd().try_clone_to_owned().map(File::from).map_err(error_context("stdin"))?;
     let (launch, _): (LaunchSpec, usize) =
@@ -93,6 +134,10 @@ fn exec_program() -> Result<std::convert::Infallible, String> {
     let cwd = launch.cwd.as_deref().unwrap_or("/".as_ref());
     std::env::set_current_dir(cwd)
         .map_err(error_context(&format!("the working directory {}", cwd.display())))?;
+    Ok(launch)
+}
+
+fn exec_program(launch: LaunchSpec) -> Result<ExitCode, String> {
     let error = build_command(&launch).exec();
     let name = format!("the program {}", launch.program.display());
     Err(explain_missing_interpreter(&launch.program, &error)

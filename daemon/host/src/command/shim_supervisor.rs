@@ -29,9 +29,9 @@ use std::{
     ffi::OsString,
     fs::{self, File},
     io::{self, PipeReader, Read, Write},
-    os::{fd::AsFd, unix::process::CommandExt},
+    os::fd::AsFd,
     path::PathBuf,
-    process::{Command, ExitCode, Stdio},
+    process::{ExitCode, Stdio},
     time::{Duration, Instant, SystemTime},
 };
 use tiebeam_executor::fault_injection::NoFaults;
@@ -519,16 +519,8 @@ fn spawn_launcher(
     // the reason for a failed launch there, even if the disk has filled up meanwhile.
     fs::write(dir.launch_error_path(), "\n")?;
     let (output_reader, output_writer) = io::pipe()?;
-    let mut command = Command::new("/proc/self/exe");
-    command
-        .arg0("tiebeamd")
-        .arg(SHIM_ARGUMENT)
-        .arg("--dir")
-        .arg(&dir.folder)
-        .env_clear()
-        .stdin(Stdio::piped())
-        .stderr(output_writer.try_clone()?)
-        .stdout(output_writer);
+    let mut command = super::launcher::command(dir, launch);
+    command.stdin(Stdio::piped()).stderr(output_writer.try_clone()?).stdout(output_writer);
     let mut bytes = Zeroizing::new(Vec::new());
     write_shim_frame(&mut *bytes, launch, input)?;
     let mut child = command.spawn()?;

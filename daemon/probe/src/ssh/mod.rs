@@ -2,6 +2,7 @@
 //! apply.
 
 pub mod facts;
+mod key_exchange;
 
 use crate::result_cache::{ProbeCacheAgeLimit, ProbeResultCache};
 use crate::subprocess::{self, OUTPUT_BYTES_MAX, SubprocessOutput};
@@ -22,9 +23,6 @@ const GREETING: &str = "tiebeam-logged-in\n";
 /// The host alias in a temporary known-hosts file that contains one pinned host key.
 const ALIAS: &str = "device";
 
-/// The preferred ssh key exchange algorithm. It needs a sixth of the client's CPU time compared
-/// with OpenSSH's default.
-const CHEAP_EXCHANGE: &str = "curve25519-sha256";
 /// The site's ssh configuration of a host is cached for this long.
 const CONFIG_CACHE_TTL: Duration = Duration::from_secs(600);
 
@@ -114,19 +112,6 @@ pub fn quote_command_line(argv: &[String]) -> String {
     Vec::from_iter(argv.iter().map(|word| shell_quote(word))).join(" ")
 }
 
-/// Builds an ssh `KexAlgorithms` option that lists the key exchange algorithms that the site allows
-/// for `host`. `CHEAP_EXCHANGE`, which needs little CPU time, comes first if it is allowed.
-async fn kex_algorithms_option(host: &str) -> Option<String> {
-    let mut ssh = subprocess::new_command("ssh");
-    ssh.args(["-G", "--", host]);
-    let options =
-        subprocess::run_with_limits(ssh, LOGIN_TIMEOUT, OUTPUT_BYTES_MAX).await.ok()?.output;
-    let allowed = options.lines().find_map(|line| line.strip_prefix("kexalgorithms "))?;
-    let mut allowed: Vec<&str> = allowed.split(',').collect();
-    allowed.sort_by_key(|name| *name != CHEAP_EXCHANGE);
-    Some(format!("-oKexAlgorithms={}", allowed.join(",")))
-}
-
 async fn invoke_ssh(
     mut ssh: Command,
     target: &Target,
@@ -140,7 +125,7 @@ async fn invoke_ssh(
             .get_or_compute(
                 &target.address.host,
                 fresh,
-                kex_algorithms_option(&target.address.host),
+                key_exchange::option_for(&target.address.host),
             )
             .await,
     );
