@@ -6,8 +6,8 @@ use crate::error::Error;
 use crate::start_options::StartOptions;
 use serde_json::{Value, json};
 use std::time::Duration;
-use tiebeam_proto::ResultObject;
 use tiebeam_proto::outcome::UNFINISHED;
+use tiebeam_proto::{ErrorCode, ResultObject, canonical};
 
 /// Duration of one long poll. It is short enough to detect a lost master.
 const POLL: Duration = Duration::from_secs(20);
@@ -48,6 +48,23 @@ impl Client {
     /// # Errors
     /// The errors of [`Client::run`].
     pub async fn config_watch(&self, path: &str, known: &Value) -> Result<Value, Error> {
+        let mut digest = json!(canonical::hex(&canonical::digest(known)));
+        loop {
+            let call = json!([{"path": path, "known": digest}, POLL.as_secs()]);
+            let answer = match self.call_long_poll("events", call, true, POLL).await {
+                Err(error) if error.code() == Some(ErrorCode::InvalidArguments) => break,
+                answer => answer?,
+            };
+            if let Some(value) = answer[0].get("value").filter(|value| *value != known) {
+                return Ok(value.clone());
+            }
+            digest = answer[0]["digest"].clone();
+        }
+        self.watch_by_cursor(path, known).await
+    }
+
+    /// Watches on a daemon whose `events` takes no digest.
+    async fn watch_by_cursor(&self, path: &str, known: &Value) -> Result<Value, Error> {
         let options = StartOptions { volatile: true, ..StartOptions::default() };
         let mut filter = json!({"path": path});
         let mut wait = Duration::ZERO;

@@ -36,6 +36,8 @@ pub const BODIES_BYTES_MAX: usize = 64 << 20;
 pub const WAITING_PER_USER_MAX: usize = 1_000;
 /// Maximum number of concurrent calls per node that wait for a job to finish.
 pub const WAITING_PER_NODE_MAX: usize = 5_000;
+/// Calls of `events` that watch a path on one node. They count for no other limit.
+pub const WATCHERS_MAX: usize = 5_000;
 /// The maximum and the default timeout of `job_wait`, in seconds.
 pub const WAIT_SECONDS: (u64, u64) = (300, 30);
 /// Maximum length of a `request_id` in characters.

@@ -13,18 +13,17 @@ use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::config::tree::{Hash, MapKey, MapNode, TreeNode};
 use tiebeam_proto::canonical::hex;
 use tiebeam_proto::{jobfile, report};
-use tiebeamd_store::durable_file;
+use tiebeamd_store::{durable_file, pacing};
 
 /// Minimum interval between two publications.
 const PUBLISH_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// After each write, the publisher pauses for this multiple of the write's duration, which limits
-/// it to a twentieth of a core.
-const PAUSE_FACTOR: u32 = 19;
+/// A larger map is rendered and cached key by key.
+const FRAGMENT_BYTES_MAX: usize = 4096;
 /// The interval for comparing the file with the published content.
 const COMPARE_EVERY: Duration = Duration::from_secs(20);
 /// Number of published revisions, and of edited files, that are retained.
@@ -44,32 +43,40 @@ pub enum ClusterYamlWriteError {
     Folder(PathBuf, #[source] std::io::Error),
 }
 
-/// Caches the YAML text of each second-level entry of the configuration, with the hash of its
-/// content. Most entries are unchanged in the next revision and need not be rendered again.
+/// Caches the YAML of small subtrees, most of which are unchanged in the next revision.
 #[derive(Default)]
-struct ConfigYamlRenderCache(BTreeMap<(MapKey, MapKey), (Hash, String)>);
+struct ConfigYamlRenderCache {
+    fragment: Option<(Hash, String)>,
+    children: BTreeMap<MapKey, ConfigYamlRenderCache>,
+}
 
 impl ConfigYamlRenderCache {
-    /// Returns the YAML of one child of a section, indented by two spaces.
-    fn get_or_render(&mut self, section: &MapKey, name: &MapKey, node: &TreeNode) -> &str {
-        let key = (section.clone(), name.clone());
-        if self.0.get(&key).is_none_or(|(hash, _)| *hash != node.hash()) {
-            let lines = render_yaml_entry(name, node.to_redacted_value());
-            let indented = lines.split_inclusive('\n').map(|line| match line {
-                "\n" => line.to_owned(),
-                _ => format!("  {line}"),
-            });
-            self.0.insert(key.clone(), (node.hash(), indented.collect()));
-        }
-        self.0.get(&key).map_or("", |(_, lines)| lines)
+    fn render_map(&mut self, map: &MapNode, indent: &str, out: &mut String) {
+        let mut before = std::mem::take(self).children;
+        let render = |(name, node): (&MapKey, &Arc<TreeNode>)| {
+            let mut child = before.remove(name).unwrap_or_default();
+            child.render_entry(name, node, indent, out);
+            (name.clone(), child)
+        };
+        self.children = map.iter().map(render).collect();
     }
 
-    /// Evicts the entries that are not in the configuration.
-    fn evict_removed(&mut self, root: &MapNode) {
-        self.0.retain(|(section, name), _| {
-            let section = root.get(section).and_then(|section| section.as_map());
-            section.is_some_and(|section| section.get(name).is_some())
+    fn render_entry(&mut self, name: &str, node: &TreeNode, indent: &str, out: &mut String) {
+        if let Some(map) = node.as_map().filter(|_| node.size_bytes() > FRAGMENT_BYTES_MAX) {
+            let empty = render_yaml_entry(name, Value::Object(Default::default()));
+            if let Some(heading) = empty.strip_suffix(" {}\n").filter(|it| !it.contains('\n')) {
+                out.extend([indent, heading, "\n"]);
+                return self.render_map(map, &format!("{indent}  "), out);
+            }
+        }
+        self.children.clear();
+        self.fragment.take_if(|(hash, _)| *hash != node.hash());
+        let (_, text) = self.fragment.get_or_insert_with(|| {
+            let lines = render_yaml_entry(name, node.to_redacted_value());
+            let indented = |line| [if line == "\n" { "" } else { indent }, line];
+            (node.hash(), lines.split_inclusive('\n').flat_map(indented).collect())
         });
+        out.push_str(text);
     }
 }
 
@@ -85,19 +92,7 @@ fn render_config_body(root: &MapNode, cache: &mut ConfigYamlRenderCache) -> Stri
         return "{}\n".to_owned();
     }
     let mut body = String::new();
-    for (name, node) in root.iter() {
-        let Some(section) = node.as_map().filter(|section| !section.is_empty()) else {
-            body.push_str(&render_yaml_entry(name, node.to_redacted_value()));
-            continue;
-        };
-        let heading = render_yaml_entry(name, Value::Object(Default::default()));
-        body.push_str(heading.trim_end_matches(" {}\n"));
-        body.push('\n');
-        for (child, node) in section.iter() {
-            body.push_str(cache.get_or_render(name, child, node));
-        }
-    }
-    cache.evict_removed(root);
+    cache.render_map(root, "", &mut body);
     body
 }
 
@@ -193,11 +188,8 @@ pub async fn run_cluster_yaml_publisher(engine: Arc<Engine>) {
     loop {
         let state = engine.applied.state();
         if last.as_ref().map(|(revision, _)| *revision) != Some(state.revision) {
-            let begun = Instant::now();
-            last = publish_cluster_yaml(&engine, &folder, state, last, &cache).await;
-            // Pause in proportion to the duration of the write, so that a large configuration with
-            // frequent changes is published less often.
-            tokio::time::sleep(PUBLISH_INTERVAL_MIN.max(begun.elapsed() * PAUSE_FACTOR)).await;
+            let pause = publish_cluster_yaml(&engine, &folder, state, &mut last, &cache).await;
+            tokio::time::sleep(PUBLISH_INTERVAL_MIN.max(pause)).await;
         }
         tokio::select! {
             _ = due.changed() => {}
@@ -211,13 +203,14 @@ pub async fn run_cluster_yaml_publisher(engine: Arc<Engine>) {
     }
 }
 
+/// Returns the pause that is due before the next write.
 async fn publish_cluster_yaml(
     engine: &Arc<Engine>,
     folder: &Path,
     state: Arc<State>,
-    last: Option<(u64, String)>,
+    last: &mut Option<(u64, String)>,
     cache: &Arc<Mutex<ConfigYamlRenderCache>>,
-) -> Option<(u64, String)> {
+) -> Duration {
     // If somebody has edited `cluster.yaml` by hand, save the edited file before it is overwritten.
     let is_own = |file: &[u8]| last.as_ref().is_some_and(|(_, text)| file == text.as_bytes());
     if std::fs::read(folder.join(FILE))
@@ -233,20 +226,19 @@ async fn publish_cluster_yaml(
     let snapshot = state.clone();
     let cache = cache.clone();
     let written = tokio::task::spawn_blocking(move || {
-        write_revision_files(&directory, &snapshot, &mut cache.lock())
+        let work = pacing::Work::begin();
+        (write_revision_files(&directory, &snapshot, &mut cache.lock()), work.pause())
     })
     .await;
+    let Ok((written, pause)) = written else { return Duration::ZERO };
     match written {
-        Ok(Ok(text)) => {
+        Ok(text) => {
             engine.published.set(state.revision);
-            Some((state.revision, text))
+            *last = Some((state.revision, text));
         }
-        Ok(Err(error)) => {
-            tracing::error!(error = %report::chain(&error), "config not published");
-            last
-        }
-        Err(_) => last,
+        Err(error) => tracing::error!(error = %report::chain(&error), "config not published"),
     }
+    pause
 }
 
 /// Whether a published file was edited, which is the case if the checksum in its header does not
@@ -335,7 +327,7 @@ mod tests {
         let mut check = |tree: &ConfigTree| {
             let whole = jobfile::yaml(&tree.root().to_redacted_value());
             assert_eq!(render_config_body(tree.root().as_map().unwrap(), &mut pieces), whole);
-            pieces.0.len()
+            pieces.children.len()
         };
         assert_eq!(check(&tree), 0);
         let lines = "first\n\n  indented\n\nlast\n";
@@ -364,5 +356,21 @@ mod tests {
         check(&changed);
         let gone = changed.without_path(&Place::parse("app").unwrap(), 10).unwrap();
         assert!(check(&gone) < 5, "what is gone is forgotten");
+    }
+
+    #[test]
+    fn fragments_of_large_maps_give_the_text_of_one_pass() {
+        use serde_json::json;
+        use tiebeam_core::config::{path::path, tree::ConfigTree};
+        let host = json!({"motd": " a\n\nb\n", "ports": [1, {"a": []}], "none": {}});
+        let hosts = Value::from_iter((0..200).map(|n| (format!("h {n}: x"), host.clone())));
+        let flat = Value::from_iter((0..900).map(|n| (n.to_string(), n)));
+        let mut tree = ConfigTree::new();
+        let mut cache = ConfigYamlRenderCache::default();
+        for value in [json!({"a": hosts, "k".repeat(200): hosts}), hosts, flat, host] {
+            tree = tree.set(&path(&["app", "yes"]), &value, 1).unwrap();
+            let body = render_config_body(tree.root().as_map().unwrap(), &mut cache);
+            assert_eq!(body, jobfile::yaml(&tree.root().to_redacted_value()));
+        }
     }
 }

@@ -20,6 +20,7 @@ pub mod history_scan_permits;
 pub mod login_validity;
 pub mod one_time_browser_codes;
 pub mod paged_history_search;
+pub mod path_watchers;
 pub mod peer_request;
 pub mod per_user_hourly_quota;
 pub mod probe_process;
@@ -110,6 +111,7 @@ pub struct Engine {
     /// Event subscriptions of polling clients.
     pub subscriptions: event_subscriptions::PolledEventSubscriptions,
     pub wait_limits: Arc<JobWaiterLimiter>,
+    pub path_watchers: path_watchers::PathWatchers,
     /// Caches the number of the first job that each account owns. Earlier jobs with the same user
     /// name belong to a deleted account.
     pub first_jobs: account_job_ownership::JobOwnershipCutoffCache,

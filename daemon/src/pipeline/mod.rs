@@ -24,3 +24,4 @@ mod saved_plan_lookup;
 pub mod scheduled_run;
 pub mod scheduler;
 pub mod submit;
+pub mod unrecorded_read;

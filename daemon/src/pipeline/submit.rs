@@ -11,7 +11,6 @@ use crate::auth::AccessDetails;
 use crate::engine::Engine;
 use crate::features::DueJob;
 use crate::pipeline::job_runtime_services::JobExecutionIdentity;
-use crate::state::proposer::ProposeError;
 use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_core::State;
@@ -36,9 +35,9 @@ use tiebeamd_front::bucket_request_types::FILES_PROTOCOL;
 use tiebeamd_front::service_trait::{LoginSourceAddress, RpcCallContext};
 
 /// A call that passed admission, with its job definition.
-struct AdmittedJobSubmission {
+pub(super) struct AdmittedJobSubmission {
     job: &'static Job,
-    call: job_call_admission::AdmittedJobCall,
+    pub(super) call: job_call_admission::AdmittedJobCall,
 }
 
 /// Looks up a job definition by name. Returns `unknown_job` if no such job exists at the cluster's
@@ -191,48 +190,8 @@ async fn start_admitted_job(
     task.await.unwrap_or_else(|_| Err(RpcError::new(ErrorCode::Internal, "the call failed here")))
 }
 
-/// Runs a read-only job without writing a history record, as the call option `volatile` requests.
-/// The result still gets a job id, which `ReadJobResultCache` issues, so that this node can cache
-/// the result under that id.
-///
-/// # Errors
-/// Any refusal or failure that prevents a result.
-pub async fn run_unrecorded_read(
-    engine: &Arc<Engine>,
-    call: &RpcCallContext,
-    name: &str,
-    kwargs: CallOptions,
-) -> Result<tiebeam_proto::ResultObject, RpcError> {
-    let job = find_job_definition(engine, name)?;
-    let admitted = admit_job_call(engine, &JobCallOrigin::from_call(call)?, job, kwargs)?;
-    if job.declaration.execution == ExecutionMode::Long {
-        return Err(RpcError::new(ErrorCode::InvalidParameter, "this job always leaves a record")
-            .field("volatile"));
-    }
-    let state = engine.linearizable_state().await.map_err(|error| error.to_rpc_error(true))?;
-    if !engine.role.borrow().leadership().is_master(&state) {
-        // Refuse the read, because this node has lost leadership. It may have applied committed
-        // changes that the new master has not applied yet. A client could then see a change here,
-        // and fail to find it in its next read on the new master.
-        return Err(ProposeError::NotMaster.to_rpc_error(true));
-    }
-    let job_call_admission::AdmittedJobCall { user, params, nonce, .. } = admitted.call;
-    (job.declaration.state_check)(&state, calling_user_and_time(engine, &user), &params)?;
-    let facts = JobExecutionIdentity { nonce, live: None };
-    let plan =
-        job_function_runner::run_job_function(engine, job, &user, &params, state, facts, false)
-            .await;
-    let id = engine.volatile.next_id();
-    let mut result =
-        tiebeam_proto::ResultObject::finished(&id, plan.outcome, plan.error.as_deref());
-    result.result_output = plan.output.map(Arc::unwrap_or_clone);
-    result.result_warnings = plan.warnings;
-    engine.metrics.volatile_reads.inc();
-    Ok(result)
-}
-
 /// The user and the source of a job call.
-struct JobCallOrigin {
+pub(super) struct JobCallOrigin {
     user: String,
     source: String,
     facts: Arc<RequestFacts>,
@@ -267,7 +226,7 @@ impl JobCallOrigin {
         })
     }
 
-    fn from_call(call: &RpcCallContext) -> Result<JobCallOrigin, RpcError> {
+    pub(super) fn from_call(call: &RpcCallContext) -> Result<JobCallOrigin, RpcError> {
         let caller = call.caller.as_ref().map(|caller| caller.user.clone());
         let user = caller.ok_or_else(|| RpcError::new(ErrorCode::Forbidden, "log in first"))?;
         Ok(JobCallOrigin {
@@ -279,11 +238,11 @@ impl JobCallOrigin {
     }
 }
 
-fn calling_user_and_time<'a>(engine: &Engine, user: &'a str) -> Caller<'a> {
+pub(super) fn calling_user_and_time<'a>(engine: &Engine, user: &'a str) -> Caller<'a> {
     Caller { user, now: engine.now_for_expiry() }
 }
 
-fn admit_job_call(
+pub(super) fn admit_job_call(
     engine: &Arc<Engine>,
     submitter: &JobCallOrigin,
     job: &'static Job,

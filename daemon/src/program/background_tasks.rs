@@ -61,6 +61,7 @@ pub fn spawn_background_loops(
             "certificate-reload",
             served_certificate::reload_on_ssl_changes(engine.clone(), ssl_revision).boxed(),
         ),
+        ("watchers", crate::engine::path_watchers::run(engine.clone()).boxed()),
         ("config-file", cluster_yaml::run_cluster_yaml_publisher(engine.clone()).boxed()),
         ("observations", observed_event_sender::run_observation_sender(engine.clone()).boxed()),
         ("events", cluster_event_detection::run_event_detection(engine.clone()).boxed()),

@@ -166,7 +166,7 @@ impl DaemonStartupBuilder {
         let observations = Arc::new(AuditEventSpool::open(&data));
         let auth = new_authenticator(&identity, &keys, &applied, &members, &observations)?;
         let jobs_waiting = parts.metrics.jobs_waiting.clone();
-        let job_files = spawn_job_file_writer(&data, &history, &jobs_waiting)?;
+        let job_files = spawn_job_file_writer(&data, &settings, &history, &jobs_waiting)?;
         let metrics = parts.metrics.clone();
         let raft = parts.queue.0.clone();
         let stamp = parts.stamp.clone();
@@ -200,6 +200,7 @@ impl DaemonStartupBuilder {
             volatile,
             subscriptions: Default::default(),
             wait_limits: Default::default(),
+            path_watchers: Default::default(),
             first_jobs: Default::default(),
             checkpoints: Default::default(),
             read_parameters: Default::default(),
@@ -310,15 +311,20 @@ fn start_load_and_progress_tracking(engine: &Arc<Engine>, jobs_waiting: Arc<Atom
 
 fn spawn_job_file_writer(
     data: &Path,
+    settings: &NodeSettings,
     history: &RunningHistoryStore,
     jobs_waiting: &Arc<AtomicU64>,
 ) -> Result<job_yaml::JobFileWriterThread, DaemonRunError> {
+    let mut limits = job_yaml::JobYamlRetentionLimits::default();
+    if !settings.history.job_files {
+        limits.files = 0;
+    }
     job_yaml::JobFileWriterThread::spawn(job_yaml::JobFileWriterOptions {
         folder: data.join("jobs"),
         history: history.history.clone(),
         handle: history.handle.clone(),
         jobs_waiting: jobs_waiting.clone(),
-        limits: job_yaml::JobYamlRetentionLimits::default(),
+        limits,
     })
     .map_err(DaemonRunError::JobFiles)
 }

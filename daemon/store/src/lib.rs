@@ -14,3 +14,4 @@ pub mod history;
 pub mod incoming_file;
 pub mod job_yaml;
 pub mod keyed_concurrency_limiter;
+pub mod pacing;

@@ -7,6 +7,8 @@ is retried after a lost response unless its docstring says otherwise.
 from __future__ import annotations
 
 import contextlib
+import hashlib
+import json
 import math
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypedDict
@@ -342,6 +344,23 @@ class Calls:
         returns the unchanged value.
         """
         end = None if timeout is None else self.protocol.now() + timeout
+        digest = _guess_digest(known)
+        while True:
+            wait_s = 0 if timeout == 0 else max(1, self._poll_wait_s(end))
+            params = [{"path": path, "known": digest}, wait_s]
+            try:
+                events = yield from self.protocol.run(
+                    Call("events", params, Resend.FREELY, wait_s=wait_s)
+                )
+            except errors.InvalidArguments:
+                break
+            value, digest = events[0].get("value", known), events[0]["digest"]
+            if value != known or (end is not None and self.protocol.now() >= end):
+                return value
+        return (yield from self._watch_by_cursor(path, known, end))
+
+    def _watch_by_cursor(self, path: str, known: Any, end: float | None) -> Steps[Any]:
+        """Watches on a daemon whose `events` takes no digest."""
         event_filter = {"path": path}
         wait_s = 0
         while True:
@@ -525,6 +544,15 @@ class Calls:
             if page.get("cursor") is None:
                 return
             filters["cursor"] = page["cursor"]
+
+
+def _guess_digest(value: Any) -> str:
+    """The daemon's digest of most values. A wrong guess, as for some floats, costs one call."""
+    try:
+        text = json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
+        return hashlib.sha256(text.encode()).hexdigest()
+    except (TypeError, ValueError):
+        return ""
 
 
 def _without_none(**params: Any) -> dict[str, Any]:

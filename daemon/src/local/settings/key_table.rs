@@ -237,6 +237,12 @@ pub const KEYS: &[NodeSettingDeclaration] = &[
         ],
     ),
     define_setting_key(
+        "history.job_files",
+        NodeSettingSyntax::Bool,
+        false,
+        &["Whether jobs/ has a file for each job. `tiebeam file` works without them."],
+    ),
+    define_setting_key(
         "disk.free_bytes_min",
         NodeSettingSyntax::Text,
         true,

@@ -163,6 +163,7 @@ pub enum LogFormat {
 pub struct JobHistorySizeSettings {
     /// Bytes that the history may use on this node.
     pub bytes_max: ByteSize,
+    pub job_files: bool,
 }
 
 /// The settings file's section `disk`: thresholds for free disk space.
@@ -344,7 +345,7 @@ impl CommandExecutionSettings {
 
 impl Default for JobHistorySizeSettings {
     fn default() -> JobHistorySizeSettings {
-        JobHistorySizeSettings { bytes_max: ByteSize(20 << 30) }
+        JobHistorySizeSettings { bytes_max: ByteSize(20 << 30), job_files: true }
     }
 }
 

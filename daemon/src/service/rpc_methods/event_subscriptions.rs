@@ -9,6 +9,7 @@ use crate::engine::config_read_permission::authorize_config_read;
 use crate::engine::event_subscriptions::{
     EventSubscriptionCursor, POLL_S, SubscriptionFilter, format_cursor,
 };
+use crate::engine::path_watchers::changed_paths;
 use crate::state::job_progress::JobProgressUpdate;
 use futures_util::stream;
 use serde_json::{Value, json};
@@ -16,7 +17,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::apply_effects::{ClusterEvent, ClusterEventBody};
-use tiebeam_core::{ConfigPath, config};
 use tiebeam_proto::RpcError;
 use tiebeamd_front::service_trait::{RpcCallContext, RpcMethodPlacement, SubscriberEventStream};
 use tokio::sync::watch;
@@ -48,7 +48,8 @@ pub(super) const EVENTS: RpcMethodDeclaration = RpcMethodDeclaration {
     arguments: &["id", "timeout_s"],
     signatures: &[&["array", "string"], &["array", "string", "double"]],
     help: "events(id[, timeout_s]): what happened since the last call; empty after the time. \
-           With a filter in place of the id, the last entry is {cursor} for the next `since`",
+           With a filter in place of the id, the last entry is {cursor} for the next `since`. \
+           With {path, known}, it waits for a value with another digest, and returns it",
     run: |engine, call, arguments| Box::pin(long_poll_events(engine, call, arguments)),
 };
 
@@ -71,21 +72,6 @@ fn parse_filter(
     Ok(filter)
 }
 
-/// Whether the event is a config change at or below `path`. The event names only a `scope` that
-/// covers all its changes. If that scope is an ancestor of `path`, the job's record is read to find
-/// the exact paths.
-fn event_changes_config_path(engine: &Engine, event: &ClusterEvent, path: &ConfigPath) -> bool {
-    let ClusterEventBody::Config { scope, job, .. } = &event.body else { return false };
-    let scope = ConfigPath::from_unchecked(scope);
-    let is_in_record = || {
-        let found = engine.job_record(job).ok().flatten();
-        found.is_none_or(|(record, _)| {
-            !config::diff::changes_within(&record.change, path).is_empty()
-        })
-    };
-    path.covers(&scope) || scope.covers(path) && is_in_record()
-}
-
 /// The next events to deliver, and the cursor after them. Fails if the user may no longer read the
 /// filter's path.
 fn next_event_page(
@@ -104,8 +90,10 @@ fn next_event_page(
     let cursor = page.events.last().map_or(here, |event| event.cursor);
     if let Some(path) = &filter.path {
         authorize_config_read(engine, user, path, false)?;
-        let changes =
-            page.events.iter().filter(|event| event_changes_config_path(engine, event, path));
+        let changes = page
+            .events
+            .iter()
+            .filter(|event| changed_paths(engine, event).is_some_and(|(_, has)| has(path)));
         out.extend(changes.map(ClusterEvent::to_json));
         return Ok((out, EventSubscriptionCursor { cursor, ..at }));
     }
@@ -152,7 +140,16 @@ impl EventSubscriptionWatcher {
     }
 
     /// Waits for a new event or progress update. Returns `None` once a sender has closed.
-    async fn changed(&mut self) -> Option<()> {
+    async fn changed(
+        &mut self,
+        engine: &Engine,
+        filter: &SubscriptionFilter,
+        at: &mut EventSubscriptionCursor,
+    ) -> Option<()> {
+        if let Some(path) = &filter.path {
+            engine.path_watchers.changed(engine, path, &mut at.cursor).await;
+            return Some(());
+        }
         tokio::select! {
             changed = self.events.changed() => changed.ok(),
             changed = self.progress.changed() => changed.ok(),
@@ -183,10 +180,9 @@ fn event_stream(
                 Err(error) => return Some((Err(error), (engine, user, filter, at, ready))),
             };
             ready.extend(events);
-            if next == at && ready.is_empty() {
-                watcher.changed().await?;
+            if std::mem::replace(&mut at, next) == next && ready.is_empty() {
+                watcher.changed(&engine, &filter, &mut at).await?;
             }
-            at = next;
         }
     }))
 }
@@ -226,13 +222,19 @@ async fn long_poll_events(
     let user = caller_name(&call);
     let id = (!a.value_at(0).is_object()).then(|| a.required_string(0)).transpose()?;
     let seconds = a.seconds_or_default(1, 30, POLL_S)?;
+    let until = tokio::time::Instant::now() + Duration::from_secs_f64(seconds);
+    if a.value_at(0).get("known").is_some() {
+        return super::value_watch::wait(&engine, &call, a.value_at(0), until).await;
+    }
     let (filter, mut at) = match id {
         Some(id) => engine.subscriptions.find(user, id)?,
         None => parse_filter(&engine, user, a.value_at(0))
             .map(|filter| (filter.clone(), initial_cursor(&engine, &filter)))?,
     };
-    let _waits = engine.wait_limits.acquire(user)?;
-    let until = tokio::time::Instant::now() + Duration::from_secs_f64(seconds);
+    let _slots = match filter.path {
+        Some(_) => (Some(engine.path_watchers.admit()?), None),
+        None => (None, Some(engine.wait_limits.acquire(user)?)),
+    };
     let mut watcher = EventSubscriptionWatcher::from_now(&engine);
     let mut revoked = std::pin::pin!(wait_until_caller_revoked(&engine, &call));
     let mut found = loop {
@@ -246,7 +248,7 @@ async fn long_poll_events(
             continue;
         }
         tokio::select! {
-            _ = watcher.changed() => {}
+            _ = watcher.changed(&engine, &filter, &mut at) => {}
             () = tokio::time::sleep_until(until) => break found,
             () = call.stop.cancelled() => break found,
             () = &mut revoked => break found,

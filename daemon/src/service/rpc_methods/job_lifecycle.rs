@@ -8,6 +8,7 @@ use super::{
 use crate::auth::AccessDetails;
 use crate::cluster::ApplyWaiterCountGuard;
 use crate::engine::{Engine, unrecorded_read_results};
+use crate::pipeline::unrecorded_read;
 use crate::pipeline::{job_result_visibility, live_command_output, submit};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -128,7 +129,8 @@ async fn job_start(
     if kwargs.volatile {
         let _waits = engine.wait_limits.acquire(caller_name(&call))?;
         let result =
-            submit::run_unrecorded_read(&engine, &call, a.required_string(0)?, kwargs).await?;
+            unrecorded_read::run_unrecorded_read(&engine, &call, a.required_string(0)?, kwargs)
+                .await?;
         engine.volatile.insert(&volatile_result_owner_key(&engine, &call), &result, false);
         return Ok(json!(result.result_jobid));
     }
@@ -146,7 +148,8 @@ async fn job_exec(
     let waits = engine.wait_limits.acquire(caller_name(&call))?;
     if kwargs.volatile {
         let result =
-            submit::run_unrecorded_read(&engine, &call, a.required_string(0)?, kwargs).await?;
+            unrecorded_read::run_unrecorded_read(&engine, &call, a.required_string(0)?, kwargs)
+                .await?;
         engine.volatile.insert(&volatile_result_owner_key(&engine, &call), &result, true);
         return result_to_json(result);
     }

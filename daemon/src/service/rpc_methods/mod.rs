@@ -15,6 +15,7 @@ mod login;
 pub mod openrpc_document;
 mod secret_reveal;
 mod support_bundle_pages;
+mod value_watch;
 mod web_console;
 
 use crate::engine::{Engine, login_validity};

@@ -8,6 +8,7 @@
 
 use super::day_directories::{create_private_dir, day_path, list_day_directories};
 use super::digest_chain_file::DigestChainFileTail;
+use super::unsynced::Unsynced;
 use crate::history::{HistoryRecordIndexFields, RecordWithChainLink};
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
@@ -23,6 +24,8 @@ pub(super) const LINE_BYTES_MAX: usize = 1024;
 
 /// Appends to the `chain.jsonl` files of all days.
 pub(super) struct HashChainFileWriter {
+    /// Also has the job files, which are synced with their lines.
+    pub unsynced: Unsynced,
     folder: PathBuf,
     /// The index of the newest record whose hash chain line has been written.
     pub(super) upto: u64,
@@ -65,7 +68,13 @@ impl HashChainFileWriter {
         let upto = confirmed.map_or(mark, |(index, _)| index);
         files.iter().try_for_each(|file| truncate_lines_after_record(file, upto))?;
         let proofs = DigestChainFileTail::open_and_truncate(days, upto)?;
-        Ok(HashChainFileWriter { folder: folder.to_owned(), upto, ended: 0, proofs })
+        Ok(HashChainFileWriter {
+            folder: folder.to_owned(),
+            upto,
+            ended: 0,
+            proofs,
+            unsynced: Unsynced::default(),
+        })
     }
 
     /// Truncates `chain.jsonl` at the first record whose line is missing from `proof.jsonl`, so
@@ -105,6 +114,8 @@ impl HashChainFileWriter {
         for group in dated.chunk_by(|one, other| one.0 == other.0) {
             let Some((day, ..)) = group.first() else { continue };
             let day = day_path(&self.folder, *day);
+            self.unsynced.add(day.join(LINES_NAME));
+            self.unsynced.add(day.join(proof::LINES_NAME));
             let mut proofs = self.proofs;
             let lines = proofs.format_lines(group.iter().map(|(_, record, _)| *record), proof);
             append_to_file(&day, proof::LINES_NAME, &lines)?;

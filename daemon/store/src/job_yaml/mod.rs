@@ -13,6 +13,7 @@ mod digest_chain_file;
 mod hash_chain_file;
 mod render;
 mod required_file_range;
+mod unsynced;
 mod writer_thread;
 
 pub use day_directories::JobYamlRetentionLimits;

@@ -4,7 +4,7 @@
 //! writes job files newest first, so that the most recent jobs appear first. The backlog of
 //! unwritten files is stored as a few index ranges, however large the lag is. A record that falls
 //! outside the retention limits for job files before its file is written is skipped and counted.
-//! Files are not synced individually. The thread periodically syncs the file system and then stores
+//! The thread periodically syncs what it has written, and then stores
 //! the index up to which the output is durable (the watermark). Everything above the watermark is
 //! rewritten at startup.
 //!
@@ -36,9 +36,8 @@ use crate::history::{
 use parking_lot::{Condvar, Mutex};
 use serde_json::Value;
 use std::collections::BTreeSet;
-use std::fs::File;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread::JoinHandle;
@@ -50,10 +49,8 @@ use tiebeam_proto::time::Time;
 /// Niceness of the thread. Tests keep all cores busy, and would starve it at a low priority.
 const NICE: i32 = if cfg!(feature = "crash-points") { 0 } else { 10 };
 
-/// While jobs are pending on this node, the thread sleeps this many times as long as it worked,
-/// which limits it to 5% of a core. At 20%, three nodes on one machine lost a third of their
-/// throughput.
-const SLEEP_FACTOR: u32 = 19;
+/// While job files are off, their lower bound rises in these steps, because each costs a sync.
+const BOUND_STEP: u64 = 1000;
 
 /// The number of records that may wait for their lines in `chain.jsonl` while jobs are pending.
 /// Above it, the thread assumes a burst of jobs and pauses, to leave the CPU to those jobs.
@@ -292,6 +289,7 @@ impl<'a> JobYamlWriterWorker<'a> {
     /// Performs one round of work and returns how long to sleep.
     fn run_round(&mut self) -> Duration {
         let begun = Instant::now();
+        let work = crate::pacing::Work::begin();
         if let Err(error) = self.remove_expired_day_directories() {
             return self.report_failure(&error);
         }
@@ -299,7 +297,10 @@ impl<'a> JobYamlWriterWorker<'a> {
         if self.is_digest_chain_start_unknown(newest) {
             return POLL_INTERVAL;
         }
-        if newest > self.known {
+        if self.options.limits.files == 0 {
+            self.known = self.known.max(newest);
+            self.bounds.raise_lower_bound(newest.next_multiple_of(BOUND_STEP));
+        } else if newest > self.known {
             let dropped =
                 self.backlog.add(self.known + 1, newest, self.options.limits.files as u64);
             self.metrics.skipped.fetch_add(dropped, Relaxed);
@@ -333,7 +334,7 @@ impl<'a> JobYamlWriterWorker<'a> {
         match (idle, self.options.jobs_waiting.load(Relaxed)) {
             (true, _) => POLL_INTERVAL,
             (false, 0) => Duration::ZERO,
-            (false, _) => begun.elapsed() * SLEEP_FACTOR,
+            (false, _) => work.pause(),
         }
     }
 
@@ -484,6 +485,7 @@ impl<'a> JobYamlWriterWorker<'a> {
             .filter(HistoryRecordIndexFields::is_read_job)
         {
             let Some(id) = fields.job_id() else { continue };
+            self.lines.unsynced.add(self.folder.job_path(id, Time(fields.begun).date()));
             removed += u64::from(self.folder.remove(id, Time(fields.begun).date())?);
         }
         self.metrics.pruned.fetch_add(removed, Relaxed);
@@ -558,6 +560,7 @@ impl<'a> JobYamlWriterWorker<'a> {
         };
         let path = self.folder.job_path(id, Time(fields.begun).date());
         self.folder.write(&path, &render::render_parsed_record(record, link, &addenda))?;
+        self.lines.unsynced.add(path);
         self.dirty = true;
         self.metrics.written.fetch_add(1, Relaxed);
         Ok(())
@@ -588,7 +591,10 @@ impl<'a> JobYamlWriterWorker<'a> {
         if !self.dirty || self.synced_at.elapsed() < every {
             return Ok(());
         }
-        sync_file_system(&self.options.folder)?;
+        for name in [tiebeam_proto::checkpoint::LINES_NAME, "bounds.json"] {
+            self.lines.unsynced.add(self.options.folder.join(name));
+        }
+        self.lines.unsynced.sync(&self.options.folder)?;
         let files = self.backlog.written_up_to_index(self.known);
         self.options.handle.set_watermark(FILES_MARK, files);
         self.options.handle.set_watermark(LINES_MARK, self.lines.upto);
@@ -600,11 +606,6 @@ impl<'a> JobYamlWriterWorker<'a> {
         (self.synced_at, self.dirty) = (Instant::now(), false);
         Ok(())
     }
-}
-
-/// Makes everything on the folder's file system durable.
-fn sync_file_system(folder: &Path) -> io::Result<()> {
-    Ok(rustix::fs::syncfs(File::open(folder)?)?)
 }
 
 fn io_error(error: HistoryError) -> io::Error {

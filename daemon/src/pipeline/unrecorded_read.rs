@@ -1,0 +1,63 @@
+//! Runs a read with a read index, and without a log entry.
+
+use super::job_function_runner;
+use super::job_runtime_services::JobExecutionIdentity;
+use super::submit::{JobCallOrigin, admit_job_call, calling_user_and_time, find_job_definition};
+use crate::engine::Engine;
+use crate::state::proposer::ProposeError;
+use std::sync::Arc;
+use tiebeam_core::State;
+use tiebeam_core::job::call_validation::CallOptions;
+use tiebeam_core::job::declaration::ExecutionMode;
+use tiebeam_executor::job_call_admission;
+use tiebeam_proto::{ErrorCode, RpcError};
+use tiebeamd_front::service_trait::RpcCallContext;
+
+/// Runs a read-only job without writing a history record, as the call option `volatile` requests.
+/// The result still gets a job id, which `ReadJobResultCache` issues, so that this node can cache
+/// the result under that id.
+///
+/// # Errors
+/// Any refusal or failure that prevents a result.
+pub async fn run_unrecorded_read(
+    engine: &Arc<Engine>,
+    call: &RpcCallContext,
+    name: &str,
+    kwargs: CallOptions,
+) -> Result<tiebeam_proto::ResultObject, RpcError> {
+    let job = find_job_definition(engine, name)?;
+    let admitted = admit_job_call(engine, &JobCallOrigin::from_call(call)?, job, kwargs)?;
+    if job.declaration.execution == ExecutionMode::Long {
+        return Err(RpcError::new(ErrorCode::InvalidParameter, "this job always leaves a record")
+            .field("volatile"));
+    }
+    let state = confirmed_state(engine).await?;
+    let job_call_admission::AdmittedJobCall { user, params, nonce, .. } = admitted.call;
+    (job.declaration.state_check)(&state, calling_user_and_time(engine, &user), &params)?;
+    let facts = JobExecutionIdentity { nonce, live: None };
+    let plan =
+        job_function_runner::run_job_function(engine, job, &user, &params, state, facts, false)
+            .await;
+    let id = engine.volatile.next_id();
+    let mut result =
+        tiebeam_proto::ResultObject::finished(&id, plan.outcome, plan.error.as_deref());
+    result.result_output = plan.output.map(Arc::unwrap_or_clone);
+    result.result_warnings = plan.warnings;
+    engine.metrics.volatile_reads.inc();
+    Ok(result)
+}
+
+/// The State for a read, once a majority has confirmed that this node is the master.
+///
+/// # Errors
+/// `no_master` otherwise.
+pub async fn confirmed_state(engine: &Engine) -> Result<Arc<State>, RpcError> {
+    let state = engine.linearizable_state().await.map_err(|error| error.to_rpc_error(true))?;
+    if !engine.role.borrow().leadership().is_master(&state) {
+        // Refuse the read, because this node has lost leadership. It may have applied committed
+        // changes that the new master has not applied yet. A client could then see a change here,
+        // and fail to find it in its next read on the new master.
+        return Err(ProposeError::NotMaster.to_rpc_error(true));
+    }
+    Ok(state)
+}

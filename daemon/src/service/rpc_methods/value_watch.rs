@@ -1,0 +1,75 @@
+//! `events` with `known`: waits until the value at a path has another digest, and returns it.
+
+use super::{caller_name, wait_until_caller_revoked};
+use crate::engine::Engine;
+use crate::engine::config_read_permission::authorize_config_read;
+use crate::engine::event_subscriptions::{SubscriptionFilter, format_cursor};
+use crate::pipeline::job_function_runner::run_job_function;
+use crate::pipeline::job_runtime_services::JobExecutionIdentity;
+use crate::pipeline::submit::find_job_definition;
+use crate::pipeline::unrecorded_read::confirmed_state;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use tiebeam_core::ConfigPath;
+use tiebeam_proto::{ErrorCode, Outcome, RpcError, canonical};
+use tiebeamd_front::service_trait::RpcCallContext;
+use tokio::time::Instant;
+
+fn parse(filter: &Value) -> Result<(ConfigPath, &str), RpcError> {
+    let mut rest = filter.as_object().cloned().unwrap_or_default();
+    rest.remove("known");
+    SubscriptionFilter::parse(&rest.into())?.path.zip(filter["known"].as_str()).ok_or_else(|| {
+        let text = "`known` must be a digest or an empty text, and needs `path`";
+        RpcError::new(ErrorCode::InvalidArguments, text).field("known")
+    })
+}
+
+/// Runs the function of `config_get`, so that the same secrets are hidden. The digest is taken
+/// from that result, and so tells nothing about them.
+async fn read(engine: &Arc<Engine>, user: &str, path: &ConfigPath) -> Result<Value, RpcError> {
+    let state = engine.applied.state();
+    authorize_config_read(engine, user, path, false)?;
+    if state.config.get(path).is_none() {
+        return Ok(Value::Null);
+    }
+    let job = find_job_definition(engine, "config_get")?;
+    let params = [("path".to_owned(), json!(path.as_str()))].into_iter().collect();
+    let identity = JobExecutionIdentity { nonce: String::new(), live: None };
+    let plan = run_job_function(engine, job, user, &params, state, identity, false).await;
+    match plan.outcome {
+        Outcome::Ok => Ok(plan.output.map(Arc::unwrap_or_clone).unwrap_or_default()),
+        _ => Err(RpcError::new(ErrorCode::Internal, plan.error.unwrap_or_default())),
+    }
+}
+
+pub(super) async fn wait(
+    engine: &Arc<Engine>,
+    call: &RpcCallContext,
+    filter: &Value,
+    until: Instant,
+) -> Result<Value, RpcError> {
+    let (path, known) = parse(filter)?;
+    let _slot = engine.path_watchers.admit()?;
+    // A master that is cut off must neither return an older value than the caller's, nor keep it.
+    confirmed_state(engine).await?;
+    let mut revoked = std::pin::pin!(wait_until_caller_revoked(engine, call));
+    let cursor = loop {
+        let mut cursor = engine.applied.newest_event_cursor();
+        let value = Box::pin(read(engine, caller_name(call), &path)).await?;
+        let digest = canonical::hex(&canonical::digest(&value));
+        if digest != known {
+            return Ok(
+                json!([{"cursor": format_cursor(cursor), "digest": digest, "value": value}]),
+            );
+        }
+        drop(value);
+        tokio::select! {
+            biased;
+            () = &mut revoked => break cursor,
+            () = call.stop.cancelled() => break cursor,
+            () = tokio::time::sleep_until(until) => break cursor,
+            () = engine.path_watchers.changed(engine, &path, &mut cursor) => {}
+        }
+    };
+    Ok(json!([{"cursor": format_cursor(cursor), "digest": known}]))
+}
