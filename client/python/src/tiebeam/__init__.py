@@ -35,12 +35,14 @@ from ._errors import (
     TimedOut,
     TooBusy,
     TooLarge,
+    TransferRefused,
     Unfinished,
     UnknownJob,
     UnknownJobId,
     UnknownMethod,
     Unreachable,
 )
+from ._history import AccessRecord, ExportPage, HistoryCounts, HistoryFilter, JobSummary
 from ._results import (
     Event,
     Gap,
@@ -55,6 +57,7 @@ from ._results import (
 from ._version import __version__
 
 __all__ = [
+    "AccessRecord",
     "AnswerLost",
     "AsyncClient",
     "Cancelled",
@@ -65,9 +68,12 @@ __all__ = [
     "Declined",
     "Event",
     "ExecOptions",
+    "ExportPage",
     "Failed",
     "Forbidden",
     "Gap",
+    "HistoryCounts",
+    "HistoryFilter",
     "Identity",
     "Indeterminate",
     "InsecureRedirect",
@@ -79,6 +85,7 @@ __all__ = [
     "JobFailed",
     "JobRecord",
     "JobResult",
+    "JobSummary",
     "Jobs",
     "Login",
     "LoginFailed",
@@ -96,6 +103,7 @@ __all__ = [
     "TimedOut",
     "TooBusy",
     "TooLarge",
+    "TransferRefused",
     "Unfinished",
     "UnknownJob",
     "UnknownJobId",

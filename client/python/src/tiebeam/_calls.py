@@ -11,11 +11,12 @@ import hashlib
 import json
 import math
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypedDict
+from typing import IO, TYPE_CHECKING, Any, TypedDict
 
 from . import _errors as errors
 from ._events import EventStream
-from ._flow import Emit, Flow, FlowSteps
+from ._flow import Flow
+from ._history import HistoryCalls
 from ._jsonrpc import Params
 from ._protocol import PAUSE_MAX_S, Call, Pause, Protocol, Resend, Steps
 from ._request_id import request_id as new_request_id
@@ -29,14 +30,16 @@ from ._results import (
     Login,
     identity_from_wire,
 )
+from ._target import PathText
+from ._transfer import Download, Upload, open_destination, open_source
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 WAIT_S = 25
 """Duration of one long poll for a job. Proxies and firewalls may drop connections after 30 s."""
-PAGE = 100
-"""Records in a page of the history."""
+TRANSFER_WAIT_S = 600
+"""A node may first have to verify a large file, or to copy it to other nodes."""
 _NO_DEFAULT = object()
 _MISSING_PATH = "there is nothing at "
 """The start of the error with which `config_get` fails for a path that does not exist."""
@@ -72,7 +75,7 @@ class ExecOptions(StartOptions, total=False):
     timeout: float | None
 
 
-class Calls:
+class Calls(HistoryCalls):
     """The calls of one client."""
 
     def __init__(self, protocol: Protocol) -> None:
@@ -198,55 +201,6 @@ class Calls:
         """
         return str((yield from self._read("job_cancel", job_id)))
 
-    def history(
-        self,
-        *,
-        name: str | None = None,
-        user: str | None = None,
-        node: int | None = None,
-        outcome: str | None = None,
-        stage: str | None = None,
-        since: str | None = None,
-        until: str | None = None,
-        revision: int | None = None,
-        text: str | None = None,
-        where: Mapping[str, str | float | bool] | None = None,
-        path: str | None = None,
-        limit: int | None = None,
-        page_size: int = PAGE,
-    ) -> Flow[JobRecord]:
-        """Iterates over the records of jobs, newest first, fetching page by page.
-
-        Args:
-            name: Only jobs of this name.
-            user: Only jobs that this user started.
-            node: Only jobs that this node ran as the master, or a command of.
-            outcome: Only this outcome, such as `failed`.
-            stage: Only jobs in this stage, such as `executed`.
-            since: Only jobs that ended at this RFC 3339 time or later.
-            until: Only jobs that ended at this RFC 3339 time or before.
-            revision: Only the job that made this revision.
-            text: Only records that contain this text. Each gets `match`, which says where.
-            where: Only jobs whose parameters have these values.
-            path: Only jobs that changed the configuration at or below this path.
-            limit: Ends the iteration after this many records.
-            page_size: Records asked for at a time.
-        """
-        filters = _without_none(
-            name=name,
-            user=user,
-            node=node,
-            outcome=outcome,
-            stage=stage,
-            since=since,
-            until=until,
-            revision=revision,
-            text=text,
-            where=None if where is None else dict(where),
-            path=path,
-        )
-        return Flow(self._history(page_size, limit, filters))
-
     def events(
         self,
         *,
@@ -271,6 +225,31 @@ class Calls:
             self.protocol, jobs=jobs, kinds=kinds, since=since, idle_timeout=idle_timeout
         )
         return Flow(stream.steps(), stream.closing)
+
+    # Files
+
+    def upload(self, source: PathText | bytes | IO[bytes], to: str) -> Steps[int]:
+        """Stores a local file, bytes or an open file as `BUCKET/PATH`, and returns the size.
+
+        The cluster has the whole file afterwards, or still the old one. Raises `TransferRefused`.
+        """
+        with open_source(source) as file:
+            upload = Upload(to, file)
+            call = Call("upload", (), Resend.FREELY, TRANSFER_WAIT_S, transfer=upload)
+            yield from self.protocol.run(call)
+            return upload.size
+
+    def download(self, path: str, to: PathText | IO[bytes]) -> Steps[int]:
+        """Writes `BUCKET/PATH` to a local path or an open file, and returns the size.
+
+        After an error, a path is untouched, and an open file may have a part. Raises
+        `TransferRefused`.
+        """
+        with open_destination(to) as file:
+            download = Download(path, file)
+            call = Call("download", (), Resend.FREELY, TRANSFER_WAIT_S, transfer=download)
+            yield from self.protocol.run(call)
+            return download.verify()
 
     # The caller
 
@@ -527,23 +506,6 @@ class Calls:
             if self.protocol.now() - asked_at < wait_s / 2:
                 # A draining node responds early. Another node will take over shortly.
                 yield Pause(PAUSE_MAX_S)
-
-    def _history(
-        self, page_size: int, limit: int | None, filters: dict[str, Any]
-    ) -> FlowSteps[JobRecord]:
-        remaining = math.inf if limit is None else limit
-        while remaining > 0:
-            page = yield from self._read(
-                "job_history", {**filters, "limit": min(page_size, remaining)}
-            )
-            if not isinstance(page, Mapping) or not isinstance(page.get("records"), list):
-                raise errors.ProtocolError("not a page of the history")
-            for record in page["records"][: None if limit is None else int(remaining)]:
-                yield Emit(_as_record(record))
-            remaining -= len(page["records"])
-            if page.get("cursor") is None:
-                return
-            filters["cursor"] = page["cursor"]
 
 
 def _guess_digest(value: Any) -> str:

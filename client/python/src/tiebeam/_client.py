@@ -28,13 +28,14 @@ from ._nearby import find_cluster
 from ._protocol import Pause, Protocol, Reply, Send, SendFailure, Steps
 from ._results import JobResult
 from ._target import Authority, Certificate, PathText, arguments_from_environment, target
+from ._transfer import PIECE_BYTES, Download, Upload
 
 T = TypeVar("T")
 AnyClient = TypeVar("AnyClient", bound="_BaseClient")
 
 _UNSENT_ERRORS = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
 """Failures that come before the first byte of a request."""
-_LOCAL = {"url": "http://localhost/"}
+_LOCAL = "http://localhost"
 """The socket has no TLS."""
 _LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=20)
 """No connection limit, because each waiting call needs its own connection. The cluster limits the
@@ -150,6 +151,12 @@ class _BaseClient:
     file = operation(Calls.file)
     cancel = operation(Calls.cancel)
     history = stream(Calls.history)
+    job_history = stream(Calls.job_history)
+    access_history = stream(Calls.access_history)
+    history_export = stream(Calls.history_export)
+    history_counts = operation(Calls.history_counts)
+    upload = operation(Calls.upload)
+    download = operation(Calls.download)
     events = stream(Calls.events)
     login = operation(Calls.login)
     logout = operation(Calls.logout)
@@ -201,9 +208,10 @@ class Client(_BaseClient):
         self.close()
 
     def _drive(self, steps: Steps[T]) -> T:
-        step = advance(steps, None)
-        while not isinstance(step, Done):
-            step = advance(steps, self._perform(step))
+        with contextlib.closing(steps):
+            step = advance(steps, None)
+            while not isinstance(step, Done):
+                step = advance(steps, self._perform(step))
         return step.value
 
     def _iterate(self, flow: Flow[T]) -> Iterator[T]:
@@ -233,9 +241,13 @@ class Client(_BaseClient):
         if isinstance(step, LookUp):
             return look_up(step.host)
         try:
-            answer = self._http.post(
-                **{**_request_arguments(step), **(_LOCAL if self._socket else {})}
-            )
+            with self._http.stream(**_request_arguments(step, self._socket)) as answer:
+                download = step.send.transfer
+                if not isinstance(download, Download) or answer.status_code != 200:
+                    return _reply(answer, answer.read())
+                download.begin(answer.headers)
+                for piece in answer.iter_bytes():
+                    download.write(piece)
         except httpx.TransportError as error:
             return _send_failure(error)
         return _reply(answer)
@@ -275,9 +287,10 @@ class AsyncClient(_BaseClient):
         await self.aclose()
 
     async def _drive(self, steps: Steps[T]) -> T:
-        step = advance(steps, None)
-        while not isinstance(step, Done):
-            step = advance(steps, await self._perform(step))
+        with contextlib.closing(steps):
+            step = advance(steps, None)
+            while not isinstance(step, Done):
+                step = advance(steps, await self._perform(step))
         return step.value
 
     async def _iterate(self, flow: Flow[T]) -> AsyncIterator[T]:
@@ -306,31 +319,51 @@ class AsyncClient(_BaseClient):
     async def _attempt(self, step: LookUp | Post) -> object:
         if isinstance(step, LookUp):
             return await asyncio.to_thread(look_up, step.host)
+        transfer = step.send.transfer
+        request = _request_arguments(step, self._socket)
+        if isinstance(transfer, Upload):
+            request["content"] = _in_thread(request["content"])
         try:
-            answer = await self._http.post(
-                **{**_request_arguments(step), **(_LOCAL if self._socket else {})}
-            )
+            async with self._http.stream(**request) as answer:
+                if not isinstance(transfer, Download) or answer.status_code != 200:
+                    return _reply(answer, await answer.aread())
+                transfer.begin(answer.headers)
+                async for piece in answer.aiter_bytes(PIECE_BYTES):
+                    await asyncio.to_thread(transfer.write, piece)
         except (httpx.TransportError, ssl.SSLError) as error:
             # With TLS 1.3 a member refuses a client's certificate after the handshake.
             return _send_failure(error)
         return _reply(answer)
 
 
-def _request_arguments(post: Post) -> dict[str, Any]:
+async def _in_thread(pieces: Iterator[bytes]) -> AsyncIterator[bytes]:
+    while piece := await asyncio.to_thread(next, pieces, b""):
+        yield piece
+
+
+def _request_arguments(post: Post, socket: str | None) -> dict[str, Any]:
     send = post.send
     timeout = httpx.Timeout(send.answer_s, connect=send.connect_s, pool=send.connect_s)
-    request = {"url": send.url, "headers": send.headers, "content": send.body, "timeout": timeout}
+    request: dict[str, Any] = {"url": send.url, "headers": send.headers, "timeout": timeout}
+    if isinstance(send.transfer, Upload):
+        request.update(method="PUT", content=send.transfer.pieces())
+    elif send.transfer:
+        request.update(method="GET")
+    else:
+        request.update(method="POST", content=send.body)
     if post.ip is not None:
         url = httpx.URL(send.url)
         request["url"] = url.copy_with(host=post.ip)
         request["headers"] = {**send.headers, "host": url.netloc.decode("ascii")}
         request["extensions"] = {"sni_hostname": url.host}
+    if socket:
+        request["url"] = _LOCAL + (send.transfer.path if send.transfer else "/")
     return request
 
 
-def _reply(answer: httpx.Response) -> Reply:
+def _reply(answer: httpx.Response, body: bytes = b"") -> Reply:
     headers = {name.lower(): value for name, value in answer.headers.items()}
-    return Reply(answer.status_code, headers, answer.content)
+    return Reply(answer.status_code, headers, body)
 
 
 def _send_failure(error: httpx.TransportError | ssl.SSLError) -> SendFailure:

@@ -30,6 +30,14 @@ class LoginFailed(TiebeamError):
     """The cluster knows no such user, or the password, token or certificate is not accepted."""
 
 
+class TransferRefused(TiebeamError):
+    """An upload or download was refused. `status` is HTTP's, such as 404 for a missing file."""
+
+    def __init__(self, message: str, status: int = 0) -> None:
+        super().__init__(message)
+        self.status = status
+
+
 class MemberFailure(NamedTuple):
     """The reason that one node did not respond."""
 

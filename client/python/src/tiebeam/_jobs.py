@@ -2,23 +2,31 @@
 
 from __future__ import annotations
 
+import functools
 import inspect
 import keyword
 from collections.abc import Callable, Mapping
-from typing import Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from ._builtin_jobs import BuiltInJobs
 from ._errors import TiebeamError
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+    from ._calls import ExecOptions
 
 R = TypeVar("R")
 
 _TYPES = {kind.__name__: kind for kind in (str, int, float, bool, list, dict)}
 
 
-class Jobs(Generic[R]):
+class Jobs(BuiltInJobs[R]):
     """Jobs as methods: `client.jobs.node_list()` is `client.exec("node_list", {})`.
 
-    Keywords are the job's parameters; use `exec` for options such as `reason`. On a blocking
-    client, `dir` and `inspect.signature` ask the cluster, so shells complete jobs and parameters.
+    Keywords are the job's parameters. Options come first: `client.jobs(reason="x").db_stop(…)`.
+    A type checker knows the built-in jobs, and `client.jobs["disk_free"]` is any other.
+    On a blocking client, `dir` and `inspect.signature` ask the cluster, so shells complete both.
     One trailing underscore is dropped, so `from_` and `as_` are the parameters `from` and `as`.
     """
 
@@ -37,10 +45,24 @@ class Jobs(Generic[R]):
     def __dir__(self) -> list[str]:
         return list(self._try_call("job_list") or ())
 
-    def __getattr__(self, name: str) -> Callable[..., R]:
-        if name.startswith("_"):
-            raise AttributeError(name)
+    def __call__(self, **options: Unpack[ExecOptions]) -> Jobs[R]:
+        """The same jobs, with these options of `exec`."""
+        execute: Callable[..., R] = self._execute
+        return Jobs(functools.partial(execute, **options), self._call)
+
+    def __getitem__(self, name: str) -> Callable[..., R]:
         return _JobMethod(name, self._execute, self._try_call)
+
+    # Python would otherwise iterate by `__getitem__`, without an end.
+    __iter__ = None
+
+    # A type checker must refuse a misspelt job.
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Callable[..., R]:
+            if name.startswith("_"):
+                raise AttributeError(name)
+            return self[name]
 
 
 class _JobMethod(Generic[R]):

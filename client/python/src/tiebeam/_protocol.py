@@ -33,6 +33,7 @@ from ._members import Members
 from ._request_id import ClusterClock
 from ._results import Login, login_from_wire
 from ._target import Target, member_url, origin
+from ._transfer import Transfer
 from ._version import __version__
 
 T = TypeVar("T")
@@ -78,6 +79,7 @@ class Send:
     body: bytes = field(repr=False)
     connect_s: float
     answer_s: float
+    transfer: Transfer | None = None
 
 
 @dataclass(frozen=True)
@@ -130,6 +132,8 @@ class Call:
     request_id: str | None = None
     budget_s: float | None = None
     """Timeout for the call in addition to `wait_s`. `None` selects the client's timeout."""
+    transfer: Transfer | None = None
+    """A file to send or receive, in place of an RPC."""
     uncertain: bool = field(default=False, init=False)
     """Set once an attempt may have been carried out without the answer being seen."""
     renewed: bool = field(default=False, init=False)
@@ -231,7 +235,7 @@ class Protocol:
 
     def _try_node(self, call: Call, url: str, deadline: float) -> Steps[_Answer | _FailedAttempt]:
         """Sends the call to one node and follows its redirects."""
-        address = f"{url}/"
+        address = url + (call.transfer.path if call.transfer else "/")
         for _ in range(HOPS_MAX + 1):
             call_id = next(self._call_ids)
             reply = yield from self._send(call, address, call_id, deadline)
@@ -273,6 +277,7 @@ class Protocol:
             body=_jsonrpc.encode(call.method, call.params, call_id),
             connect_s=min(left_s, CONNECT_S),
             answer_s=call.wait_s + answer_s,
+            transfer=call.transfer,
         )
         if not isinstance(reply, (Reply, SendFailure)):
             raise TypeError("a Send is answered by a Reply or a SendFailure")
@@ -314,8 +319,8 @@ class Protocol:
     ) -> _Answer | _FailedAttempt:
         try:
             if reply.status != 200:
-                raise _http_error(reply)
-            return _Answer(_jsonrpc.decode(reply.body, call_id))
+                raise _http_error(reply, call)
+            return _Answer(None if call.transfer else _jsonrpc.decode(reply.body, call_id))
         except errors.TiebeamError as error:
             if isinstance(error, errors.OutcomeUnknown):
                 call.uncertain = True
@@ -373,12 +378,14 @@ def _retry_after_s(reply: Reply) -> float:
     return min(float(text), RETRY_AFTER_MAX_S) if text.isdecimal() else 0.0
 
 
-def _http_error(reply: Reply) -> errors.TiebeamError:
+def _http_error(reply: Reply, call: Call) -> errors.TiebeamError:
     body_text = " ".join(reply.body[:500].decode("utf-8", "replace").split())[:200]
     if reply.status == 403:
         return errors.Forbidden(body_text or "refused by the node")
     if reply.status == 413:
         return errors.TooLarge(body_text or "the request is too large")
+    if call.transfer:
+        return errors.TransferRefused(body_text, reply.status)
     more = f": {body_text}" if body_text else ""
     return errors.ProtocolError(f"the node answered with HTTP status {reply.status}{more}")
 
