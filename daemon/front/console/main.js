@@ -14,9 +14,11 @@ import { job } from "./pages/job.js";
 import { jobs } from "./pages/jobs.js";
 import { catalogue } from "./pages/catalogue.js";
 import { overview } from "./pages/overview.js";
-import { permits } from "./pages/permits.js";
-import { schedules } from "./pages/schedules.js";
-import { templates } from "./pages/templates.js";
+import { access } from "./pages/access.js";
+import { files } from "./pages/files.js";
+import { node } from "./pages/node.js";
+import { schedule, schedules } from "./pages/schedules.js";
+import { template, templates } from "./pages/templates.js";
 import { start } from "./pages/start.js";
 import { timeline } from "./pages/timeline.js";
 import { initSession, session } from "./session.js";
@@ -45,7 +47,12 @@ const PAGES = new Map(
     config,
     "config/": config,
     history: timeline,
-    permits,
+    access,
+    permits: access,
+    files,
+    "nodes/": node,
+    "schedules/": schedule,
+    "templates/": template,
     schedules,
     templates,
   }),

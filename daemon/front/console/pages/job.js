@@ -14,6 +14,7 @@ import {
   target,
 } from "../view/job-list.js";
 import { escapeInvisible } from "../view/json.js";
+import { isByNode, nodeSteps } from "../view/node-steps.js";
 import { Output } from "../view/output.js";
 import { retryParams } from "../view/retry.js";
 import { formatDuration, time, withZone } from "../view/time.js";
@@ -78,11 +79,10 @@ const commandCard = (command, output) =>
 /** @param {any} info @param {any} result */
 function outcome(info, result) {
   const changes = info.change?.length ? info.change : result.result_plan?.diff;
-  // Omit the result if it only repeats the change card or the command cards.
+  // Omit the result if it only repeats the change card or the table of nodes.
   const isRepeated =
     JSON.stringify(result.result_output) === JSON.stringify(changes) ||
-    (info.name === "command_run" &&
-      Object.keys(result.result_output ?? {}).length === info.commands?.length);
+    isByNode(result.result_output);
   return [
     info.outcome && info.outcome !== "ok"
       ? notice("bad", result.result_desc ?? info.outcome)
@@ -189,7 +189,7 @@ export function job({ rest: id, draw, refresh }) {
       const info = await call("job_info", [id]);
       // Only `job_result` includes the secrets that a job generated for its caller.
       const result = info.ended ? await call("job_result", [id]) : info.result;
-      if (mayHaveChildren(info)) await children.load();
+      if (mayHaveChildren(info) || info.name.startsWith("db_")) await children.load();
       const live = liveChildren(info).map((child) => ({
         ...children.records.find((other) => other.job === child.job),
         user: info.user,
@@ -217,9 +217,12 @@ export function job({ rest: id, draw, refresh }) {
               ])
             : null
         }
-        ${commands.map((command) =>
-          commandCard(command, (outputs[command.name] ??= new Output(id, command.name))),
-        )}
+        ${await nodeSteps(info, commands, result.result_output)}
+        ${commands
+          .filter((command) => command.output_bytes || command.result === "open")
+          .map((command) =>
+            commandCard(command, (outputs[command.name] ??= new Output(id, command.name))),
+          )}
         ${evidence(info)}`;
       draw();
       // Wait for all reads before the next load. Otherwise two reads would fetch the same bytes.

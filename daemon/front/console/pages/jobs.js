@@ -12,6 +12,7 @@ import {
   jobTable,
   withProgress,
 } from "../view/job-list.js";
+import { toTimestamp } from "../view/time.js";
 import { card, filterForm } from "../view/widgets.js";
 
 const OUTCOMES = ["ok", "failed", "indeterminate", "timeout", "declined", "conflict", "cancelled"];
@@ -27,11 +28,12 @@ function parseWhere(text) {
 /** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */
 export function jobs({ query, refresh }) {
   const { name, user, outcome, device, text, path, count } = query;
+  const [since, until] = [query.since, query.until].map(toTimestamp);
   const where = parseWhere(query.where);
   const isSearch = Boolean(text || where || path);
   const parts = isSearch || Boolean(device);
   const hidden = name ? {} : { ...TOP_LEVEL_JOBS, parts, bookkeeping: false };
-  const filter = { name, user, outcome, device, text, where, path, ...hidden };
+  const filter = { name, user, outcome, device, text, where, path, since, until, ...hidden };
   const pages = new HistoryPager(filter, refresh);
   const opened = new OpenedJobs(refresh);
   /** The job names, users and devices to pick from. @type {string[][] | undefined} */
@@ -47,6 +49,8 @@ export function jobs({ query, refresh }) {
           user: { suggestions: lists?.[1] ?? [] },
           outcome: { options: OUTCOMES },
           device: { suggestions: lists?.[2] ?? [] },
+          since: "7d, 2026-11-22",
+          until: "now",
           text: "no space",
           where: "username=eve",
           path: "app/web",

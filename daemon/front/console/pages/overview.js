@@ -120,7 +120,7 @@ function clusterProblems(/** @type {any} */ cluster, /** @type {any[]} */ feeds)
 const nodeTable = (cluster, nodes, states) =>
   table(
     [
-      { head: "Name", cell: (node) => node.name },
+      { head: "Name", cell: ({ name }) => html`<a href=${pageUrl(`nodes/${name}`)}>${name}</a>` },
       { head: "State", cell: (node) => badge(states[node.id] ?? "unknown") },
       {
         head: "Role",

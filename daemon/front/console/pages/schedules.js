@@ -1,14 +1,29 @@
-// The schedules page: each schedule with its next and last run.
+// The list of schedules, and the page of one with its runs.
 
-import { readOrThrow } from "../api.js";
+import { call, readOrThrow } from "../api.js";
 import { html } from "../lib/lit-html.js";
+import { findNamed } from "../view/edit.js";
+import { toFormInputs } from "../view/field.js";
+import { HistoryPager, jobTable } from "../view/job-list.js";
 import { time, withZone } from "../view/time.js";
 import { code } from "../view/value.js";
-import { ACTIONS, badge, card, jobButton, jobLink, table } from "../view/widgets.js";
+import {
+  ACTIONS,
+  badge,
+  card,
+  jobButton,
+  jobLink,
+  definitionList,
+  historyButton,
+  pageLink,
+  plainPage,
+  table,
+} from "../view/widgets.js";
 
 /** @param {any} schedule */
 const buttons = ({ name, paused }) =>
-  html`${
+  html`${jobButton("Edit", "schedule_add", { "-edit": name })}
+  ${
     paused
       ? jobButton("Resume", "schedule_resume", { name })
       : jobButton("Pause", "schedule_pause", { name })
@@ -17,7 +32,7 @@ const buttons = ({ name, paused }) =>
 
 /** @type {import("../view/widgets.js").Column[]} */
 const COLUMNS = [
-  { head: "Name", cell: (row) => row.name },
+  { head: "Name", cell: ({ name }) => pageLink(`schedules/${name}`, name) },
   {
     head: "When",
     cell: (row) => html`<code>${row.cron}</code> <small>${row.zone}</small>`,
@@ -41,20 +56,35 @@ const COLUMNS = [
   { head: ACTIONS, cell: buttons },
 ];
 
-/** @returns {import("../address.js").Page} */
-export function schedules() {
-  /** @type {unknown} */
-  let content;
-  return {
-    title: "Schedules",
-    view: () =>
-      html`<h1>Schedules</h1>
-        ${content}`,
-    async load() {
-      const all = await readOrThrow("schedule_list");
-      content = html`<div class="row">${jobButton("Add a schedule", "schedule_add", {})}</div>
-        ${card("", table(COLUMNS, all, "No schedules. A schedule runs a job by a cron pattern."))}`;
-      return 20_000;
-    },
-  };
+export const schedules = () =>
+  plainPage("Schedules", async () => {
+    const all = await readOrThrow("schedule_list");
+    return html`<div class="row">${jobButton("Add a schedule", "schedule_add", {})}</div>
+      ${card("", table(COLUMNS, all, "No schedules. A schedule runs a job by a cron pattern."))}`;
+  });
+
+/** @param {import("../address.js").Route} route */
+export function schedule({ rest: name, refresh }) {
+  const reason = `schedule ${name}`;
+  /** @type {HistoryPager | undefined} */
+  let runs;
+  return plainPage(`Schedule ${name}`, async () => {
+    const row = await findNamed("schedule", name);
+    runs ??= new HistoryPager({ name: row.job, text: reason }, refresh);
+    const [[, details]] = await Promise.all([call("job_desc", [row.job]), runs.load()]);
+    const facts = COLUMNS.slice(1, -1).map(({ head, cell }) => [head, cell(row)]);
+    const own = runs.records.filter((run) => run.reason === reason);
+    return html`<div class="row">
+        ${jobButton("Run now", row.job, toFormInputs(row.params, details[9]?.properties))}
+        ${buttons(row)} ${historyButton(`schedule:${name}`)}
+      </div>
+      ${card("", definitionList(Object.fromEntries(facts)))}
+      ${card("Runs", [
+        jobTable(
+          own.map((run) => ({ ...run, match: undefined })),
+          "It has not run yet.",
+        ),
+        runs.older(),
+      ])}`;
+  });
 }

@@ -4,7 +4,8 @@
 import { pageUrl, navigate } from "../address.js";
 import { Refusal, call, denialReason } from "../api.js";
 import { html } from "../lib/lit-html.js";
-import { choices, field, parseInput } from "../view/field.js";
+import { FileFields, loadEntry } from "../view/edit.js";
+import { choices, field, parseInput, toFormInputs } from "../view/field.js";
 import { toTimestamp, withZone } from "../view/time.js";
 import { diff, renderValue, targetList } from "../view/value.js";
 import { card, disabledButton, notice, prose } from "../view/widgets.js";
@@ -33,6 +34,10 @@ class Form {
   error;
   /** Warnings about the values in the form. @type {string[]} */
   inputWarnings = [];
+  /** @type {string[]} */
+  editHints = [];
+  /** @type {FileFields | undefined} */
+  files;
   denial = "";
   isBusy = false;
   /**
@@ -52,6 +57,7 @@ class Form {
     if (!this.job) {
       const { 0: summary, 7: kind, 9: schema, 11: description } = details;
       this.denial = await denialReason(this.title);
+      await this.prefill(schema.properties);
       this.job = {
         summary,
         description,
@@ -66,12 +72,24 @@ class Form {
     return 20_000;
   }
 
+  /** @param {any} schemas */
+  async prefill(schemas) {
+    const { query, draw } = this.route;
+    const edited = query["-edit"] ? await loadEntry(this.title, query["-edit"]) : undefined;
+    if (this.title === "schedule_add") schemas.job.enum = await call("job_list");
+    if (this.title === "template_set" && !query.files)
+      this.files = new FileFields(edited?.params.files ?? {}, draw);
+    if (edited) Object.assign(query, toFormInputs(edited.params, schemas));
+    this.editHints = edited?.hints ?? [];
+  }
+
   async kwargs() {
     const data = new FormData(/** @type {HTMLFormElement} */ (document.getElementById("job-form")));
     /** @type {Record<string, unknown>} */
-    const params = {};
+    const params = this.files ? { files: this.files.read(data) } : {};
     const inputWarnings = [];
     for (const [name, schema] of Object.entries(this.job.schema.properties)) {
+      if (Object.hasOwn(params, name)) continue;
       const [input, file] = data.getAll(name);
       const text = String(input) || (file instanceof File ? await file.text() : "");
       if (!text) continue;
@@ -159,6 +177,7 @@ class Form {
     const [{ query }, invalidField] = [this.route, this.error?.data?.field];
     /** @param {string} name */
     const renderField = (name) =>
+      (name === "files" && this.files?.view()) ||
       field({
         name,
         schema: properties[name],
@@ -179,7 +198,7 @@ class Form {
     );
     const hint = `Not filled in, because secrets are not recorded: ${withheld.join(", ")}.`;
     return html`${withheld.length ? notice("doubtful", hint) : null}
-      ${this.inputWarnings.map((warning) => notice("doubtful", warning))}
+      ${[...this.editHints, ...this.inputWarnings].map((warning) => notice("doubtful", warning))}
       ${all.filter((name) => !rest.includes(name)).map(renderField)}
       <div class="field">
         <label for="reason">Reason</label

@@ -1,9 +1,23 @@
-// The templates page: each template with its files, its last rollout and its drift.
+// The list of templates, and the page of one with its texts and rollouts.
 
-import { readOrThrow } from "../api.js";
+import { readIfAllowed, readOrThrow } from "../api.js";
 import { html } from "../lib/lit-html.js";
+import { findNamed } from "../view/edit.js";
+import { escapeInvisible } from "../view/json.js";
+import { HistoryPager, jobTable } from "../view/job-list.js";
 import { time, withZone } from "../view/time.js";
-import { ACTIONS, badge, card, jobButton, jobLink, table } from "../view/widgets.js";
+import {
+  ACTIONS,
+  badge,
+  card,
+  jobButton,
+  jobLink,
+  definitionList,
+  historyButton,
+  pageLink,
+  plainPage,
+  table,
+} from "../view/widgets.js";
 
 /** @param {string[]} paths */
 const pathList = (paths) => paths.map((path) => html`<div><code>${path}</code></div>`);
@@ -15,11 +29,12 @@ const driftList = (drift) =>
   );
 
 /** @param {any} template */
-const buttons = ({ name, drift }) =>
-  html`${
+const buttons = ({ name, drift }, label = "Apply") =>
+  html`${jobButton("Edit", "template_set", { "-edit": name })}
+  ${
     Object.keys(drift).length
       ? jobButton("Overwrite", "template_apply", { name, force: true })
-      : jobButton("Apply", "template_apply", { name })
+      : jobButton(label, "template_apply", { name })
   }
   ${jobButton("Remove", "template_remove", { name })}`;
 
@@ -27,7 +42,9 @@ const buttons = ({ name, drift }) =>
 const COLUMNS = [
   {
     head: "Name",
-    cell: (row) => html`${row.name} ${row.auto ? null : badge("manual", "doubtful")}`,
+    cell: (row) =>
+      html`${pageLink(`templates/${row.name}`, row.name)}
+      ${row.auto ? null : badge("manual", "doubtful")}`,
   },
   { head: "Files", cell: (row) => pathList(row.files), wide: true },
   { head: "Reads", cell: (row) => pathList(row.reads), wide: true },
@@ -45,21 +62,44 @@ const COLUMNS = [
   { head: ACTIONS, cell: buttons },
 ];
 
-/** @returns {import("../address.js").Page} */
-export function templates() {
-  /** @type {unknown} */
-  let content;
-  return {
-    title: "Templates",
-    view: () =>
-      html`<h1>Templates</h1>
-        ${content}`,
-    async load() {
-      const all = await readOrThrow("template_list");
-      const empty = "No templates. A template renders the configuration into files on the nodes.";
-      content = html`<div class="row">${jobButton("Add a template", "template_set", {})}</div>
-        ${card("", table(COLUMNS, all, empty))}`;
-      return 10_000;
-    },
-  };
+export const templates = () =>
+  plainPage("Templates", async () => {
+    const all = await readOrThrow("template_list");
+    const empty = "No templates. A template renders the configuration into files on the nodes.";
+    return html`<div class="row">${jobButton("Add a template", "template_set", {})}</div>
+      ${card("", table(COLUMNS, all, empty))}`;
+  });
+
+/** @param {[string, any]} file */
+const fileCard = ([path, { text, ...attributes }]) =>
+  card(html`<code>${escapeInvisible(path)}</code>`, [
+    definitionList(attributes),
+    html`<code>${escapeInvisible(text)}</code>`,
+  ]);
+
+/** @param {import("../address.js").Route} route */
+export function template({ rest: name, refresh }) {
+  const runs = new HistoryPager(
+    { name: "template_apply", where: { name }, dry_runs: false },
+    refresh,
+  );
+  return plainPage(`Template ${name}`, async () => {
+    const row = await findNamed("template", name);
+    const [entry] = await Promise.all([
+      readIfAllowed("config_get", { path: `templates/${name}` }),
+      runs.load(),
+    ]);
+    const facts = COLUMNS.slice(2, -1).map(({ head, cell }) => [head, cell(row)]);
+    const commands = ["Check", "Reload", "Verify"].map((step) => [
+      step,
+      entry?.[step.toLowerCase()]?.join(" "),
+    ]);
+    const filled = [...facts, ...commands].filter(([, value]) => value?.length !== 0);
+    return html`<div class="row">
+        ${buttons(row, "Run now")} ${historyButton(`template:${name}`)}
+      </div>
+      ${card("", definitionList(Object.fromEntries(filled)))}
+      ${Object.entries(entry?.files ?? {}).map(fileCard)}
+      ${card("Rollouts", [jobTable(runs.records, "It has no rollout yet."), runs.older()])}`;
+  });
 }

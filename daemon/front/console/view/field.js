@@ -76,9 +76,9 @@ export function toFormInputs(params, schemas = {}) {
  * Renders a form field. Secrets are never prefilled from the URL. A password input has only one
  * line, so keys are uploaded as files.
  * @param {{name: string, schema: any, text?: string, isRequired: boolean, isWrong: boolean,
- *   names?: string[]}} about
+ *   names?: string[], label?: string}} about
  */
-export function field({ name, schema, text = "", isRequired, isWrong, names = [] }) {
+export function field({ name, schema, text = "", isRequired, isWrong, names = [], label = name }) {
   const [id, help] = [`field-${name}`, `help-${name}`];
   const hasLines =
     !SECTIONS[name] &&
@@ -136,7 +136,8 @@ export function field({ name, schema, text = "", isRequired, isWrong, names = []
   const lines = schema.items && hasLines ? " (one per line)" : "";
   const form = schema.type === "object" ? " ({key: value}, or JSON)" : lines;
   return html`<div class="field">
-    <label for=${id}>${name}</label> ${isRequired ? html`<small>required</small>` : null} ${control}
+    <label for=${id}>${label}</label> ${isRequired ? html`<small>required</small>` : null}
+    ${control}
     <small id=${help}>${prose(schema.description)}${form}</small>
   </div>`;
 }

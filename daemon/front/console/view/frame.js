@@ -15,8 +15,9 @@ const SECTIONS = {
   schedules: "Schedules",
   config: "Configuration",
   templates: "Templates",
+  files: "Files",
   history: "History",
-  permits: "Permits",
+  access: "Access",
   start: "Start a job",
 };
 

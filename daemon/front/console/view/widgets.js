@@ -173,3 +173,31 @@ export function filterForm(path, query, fields, label = "Show") {
     <button>${label}</button>
   </form>`;
 }
+
+/** @param {string} path @param {string} label @param {Record<string, unknown>} [query] */
+export const pageLink = (path, label, query) =>
+  html`<a href=${pageUrl(path, query)}>${escapeInvisible(label)}</a>`;
+
+/** @param {string} about */
+export const historyButton = (about) =>
+  html`<a class="button" href=${pageUrl("history", { about })}>What happened?</a>`;
+
+/**
+ * A page with a heading, and content that is loaded as a whole.
+ * @param {string} title @param {() => Promise<unknown>} loadContent
+ * @returns {import("../address.js").Page}
+ */
+export function plainPage(title, loadContent) {
+  /** @type {unknown} */
+  let content;
+  return {
+    title,
+    view: () =>
+      html`<h1>${escapeInvisible(title)}</h1>
+        ${content}`,
+    async load() {
+      content = await loadContent();
+      return 10_000;
+    },
+  };
+}

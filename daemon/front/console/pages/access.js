@@ -1,0 +1,89 @@
+// The access page: users, API tokens and permits.
+
+import { readIfAllowed, readOrThrow, denialReason } from "../api.js";
+import { html } from "../lib/lit-html.js";
+import { time, withZone } from "../view/time.js";
+import { ACTIONS, badge, card, jobButton, pageLink, plainPage, table } from "../view/widgets.js";
+
+/** @param {any[]} all @param {string} denial */
+const permitTable = (all, denial) =>
+  table(
+    [
+      { head: "Permit", cell: (row) => row.permit, wide: true },
+      { head: "To", cell: (row) => row.to },
+      {
+        head: "May",
+        cell: (row) =>
+          html`${row.may.join(", ")} <small>on</small> ${(row.paths ?? row.devices).join(", ")}
+            ${row.reveal ? html`<small>with secrets</small>` : null}`,
+      },
+      { head: withZone("Until"), cell: (row) => time(row.until) ?? "no expiry", wide: true },
+      { head: "Uses left", cell: (row) => row.uses ?? "any", wide: true },
+      { head: "By", cell: (row) => row.by, wide: true },
+      {
+        head: ACTIONS,
+        cell: ({ permit }) => jobButton("Revoke", "permit_revoke", { permit }, denial),
+      },
+    ],
+    all,
+    "No permits. A permit lets a user run specific jobs on specific devices or paths.",
+  );
+
+/** @param {any[]} all @param {string} denial */
+const userTable = (all, denial) =>
+  table(
+    [
+      { head: "User", cell: ({ name }) => pageLink("history", name, { about: `user:${name}` }) },
+      { head: "Id", cell: (row) => row.id, wide: true },
+      { head: "Groups", cell: (row) => [row.group, ...row.additional_groups].join(", ") },
+      {
+        head: "Login",
+        cell: (row) => (row.login_enabled ? "enabled" : badge("disabled", "doubtful")),
+      },
+      {
+        head: ACTIONS,
+        cell: ({ name: username }) =>
+          denial || username === "root"
+            ? null
+            : html`${jobButton("Edit", "user_modify", { username })}
+              ${jobButton("Delete", "user_delete", { username })}`,
+      },
+    ],
+    all,
+  );
+
+/** @type {import("../view/widgets.js").Column[]} */
+const TOKEN_COLUMNS = [
+  {
+    head: "Token",
+    cell: ({ user, name }) => pageLink("history", name, { about: `token:${user}/${name}` }),
+  },
+  { head: "User", cell: (row) => row.user },
+  { head: withZone("Expires"), cell: (row) => time(row.expires) ?? "never", wide: true },
+  { head: withZone("Last used"), cell: (row) => time(row.last_used) ?? "never", wide: true },
+  { head: "By", cell: (row) => row.issuer, wide: true },
+  {
+    head: ACTIONS,
+    cell: ({ user, name }) => jobButton("Revoke", "token_revoke", { name, username: user }),
+  },
+];
+
+export const access = () =>
+  plainPage("Access", async () => {
+    const [users, tokens, permits, create, issue, revoke] = await Promise.all([
+      readIfAllowed("user_list"),
+      readIfAllowed("token_list"),
+      readOrThrow("permit_list"),
+      denialReason("user_create"),
+      denialReason("permit_issue"),
+      denialReason("permit_revoke"),
+    ]);
+    return html`<div class="row">
+        ${create ? null : jobButton("Add a user", "user_create", {})}
+        ${jobButton("Create a token", "token_create", {})}
+        ${jobButton("Issue a permit", "permit_issue", {}, issue)}
+      </div>
+      ${users && card("Users", userTable(Object.values(users), create))}
+      ${tokens && card("Tokens", table(TOKEN_COLUMNS, tokens, "No tokens."))}
+      ${card("Permits", permitTable(permits, revoke))}`;
+  });

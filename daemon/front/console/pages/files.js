@@ -1,0 +1,115 @@
+// The files page: the buckets, the files below one path, and the plug-ins.
+
+import { Refusal, denialReason, readIfAllowed, readOrThrow } from "../api.js";
+import { html } from "../lib/lit-html.js";
+import {
+  ACTIONS,
+  badge,
+  card,
+  filterForm,
+  jobButton,
+  jobLink,
+  notice,
+  pageLink,
+  plainPage,
+  table,
+} from "../view/widgets.js";
+
+/** The most files that `file_list` returns. */
+const PAGE_FILES = 1000;
+
+/** @type {import("../view/widgets.js").Column[]} */
+const BUCKET_COLUMNS = [
+  { head: "Name", cell: ({ name }) => pageLink("files", name, { path: name }) },
+  { head: "Readable by", cell: (row) => (row.public ? "everybody" : "login or password") },
+];
+
+/** @param {any} plugin */
+const readiness = ({ nodes }) => {
+  const unable = Object.entries(nodes).filter(([, node]) => !node.can_run);
+  return unable.length
+    ? unable.map(([id, { why }]) => html`<div>node ${id}: ${why}</div>`)
+    : badge("ready");
+};
+
+/** @param {Record<string, string>} query */
+async function fileCard({ path, after }) {
+  const all = await readOrThrow("file_list", { path, after });
+  const denial = await denialReason("file_delete", { path: all[0]?.path });
+  return card("", [
+    table(
+      [
+        {
+          head: "File",
+          cell: (row) => pageLink("history", row.path, { about: `file:${row.path}` }),
+        },
+        { head: "Bytes", cell: (row) => row.bytes.toLocaleString("en") },
+        {
+          head: "SHA-256",
+          cell: (row) => html`<code>${row.sha256.slice(0, 12)}</code>`,
+          wide: true,
+        },
+        { head: "Uploaded by", cell: (row) => jobLink(row.job), wide: true },
+        {
+          head: ACTIONS,
+          cell: (row) => (denial ? null : jobButton("Delete", "file_delete", { path: row.path })),
+        },
+      ],
+      all,
+      "No files.",
+    ),
+    all.length < PAGE_FILES
+      ? null
+      : html`<p>${pageLink("files", "More files", { path, after: all.at(-1).path })}</p>`,
+  ]);
+}
+
+async function pluginCard() {
+  /** @type {string[]} */
+  const names = (await readIfAllowed("plugin_list")) ?? [];
+  const infos = await Promise.all(
+    names.map((plugin_name) => readIfAllowed("plugin_info", { plugin_name })),
+  );
+  const denial = await denialReason("plugin_remove");
+  /** @param {any} plugin */
+  const jobLinks = ({ name, jobs }) =>
+    Object.keys(jobs).map((job) => html`${pageLink(`start/${name}_${job}`, `${name}_${job}`)} `);
+  return card(
+    "Plug-ins",
+    table(
+      [
+        {
+          head: "Name",
+          cell: ({ name }) => pageLink("history", name, { about: `plugin:${name}` }),
+        },
+        { head: "Version", cell: (row) => row.version },
+        { head: "Jobs", cell: jobLinks },
+        { head: "Nodes", cell: readiness, wide: true },
+        {
+          head: ACTIONS,
+          cell: ({ name }) =>
+            denial ? null : jobButton("Remove", "plugin_remove", { plugin_name: name }),
+        },
+      ],
+      infos.filter(Boolean),
+      "No plug-ins that you may see.",
+    ),
+  );
+}
+
+/** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */
+export function files({ query }) {
+  const page = plainPage("Files", async () => {
+    const buckets = Object.values((await readIfAllowed("bucketfs_info"))?.buckets ?? {});
+    const found =
+      query.path &&
+      (await fileCard(query).catch((error) =>
+        error instanceof Refusal ? notice("bad", error.message) : Promise.reject(error),
+      ));
+    return html`${filterForm("files", query, { path: "bucket/folder" })} ${found}
+    ${card("Buckets", table(BUCKET_COLUMNS, buckets, "No buckets that you may see."))}
+    ${await pluginCard()}`;
+  });
+  // Each load asks every node about every plug-in.
+  return { ...page, ignoresEvents: true };
+}

@@ -1,0 +1,111 @@
+// Edits a schedule or a template in the form of the job that replaces it.
+
+import { Refusal, readIfAllowed, readOrThrow } from "../api.js";
+import { html } from "../lib/lit-html.js";
+import { field } from "./field.js";
+import { isSecret } from "./json.js";
+
+/** @param {string} kind @param {string} name */
+export async function findNamed(kind, name) {
+  /** @type {any[]} */
+  const all = await readOrThrow(`${kind}_list`);
+  return (
+    all.find((row) => row.name === name) ??
+    Promise.reject(new Refusal(`there is no ${kind} ${name}`))
+  );
+}
+
+/**
+ * The parameters that would make the entry again, and what a user must know before replacing it.
+ * A template is too long for a URL, so the form loads it.
+ * @param {string} job @param {string} name @returns {Promise<{params: any, hints: string[]}>}
+ */
+export async function loadEntry(job, name) {
+  if (job === "template_set") {
+    const entry = await readOrThrow("config_get", { path: `templates/${name}` });
+    return { params: { strict: false, ...entry, name }, hints: [] };
+  }
+  const row = await findNamed("schedule", name);
+  const entry = await readIfAllowed("config_get", { path: `schedules/${name}` });
+  const secrets = Object.keys(row.params).filter((key) => isSecret(row.params[key]));
+  for (const key of secrets) delete row.params[key];
+  const hints = [
+    `It belongs to ${row.user}. Whoever saves it becomes its owner.`,
+    entry ? "" : "If it has `start_within_s` or `deadline_s`, give them again.",
+    row.paused ? "It is paused. Check that after you have saved it." : "",
+    secrets.length ? `Add these secrets to \`params\` again: ${secrets.join(", ")}.` : "",
+  ];
+  const params = Object.fromEntries(
+    Object.entries({ ...entry, ...row }).filter(([, value]) => value !== null),
+  );
+  return { params, hints: hints.filter(Boolean) };
+}
+
+/** @type {Record<string, string>} */
+const FILE_FIELDS = {
+  path: "absolute; an empty one removes the file from the template",
+  owner: "default: as the file has it",
+  mode: "such as 0644",
+};
+
+/** The fields for the `files` of a template. */
+export class FileFields {
+  /** @param {Record<string, any>} files @param {() => void} draw */
+  constructor(files, draw) {
+    /** @type {Record<string, string>[]} */
+    this.files = Object.entries(files).map(([path, file]) => ({ ...file, path }));
+    if (!this.files.length) this.files.push({});
+    this.draw = draw;
+  }
+
+  view() {
+    /** @param {number} at @param {string} key @param {object} schema */
+    const input = (at, key, schema) =>
+      field({
+        name: `${key}-${at + 1}`,
+        label: key,
+        schema,
+        text: this.files[at][key],
+        isRequired: false,
+        isWrong: false,
+      });
+    const add = () => {
+      this.files.push({});
+      this.draw();
+    };
+    return html`${this.files.map(
+        (_, at) =>
+          html`<fieldset class="card">
+            <legend>File ${at + 1}</legend>
+            ${input(at, "path", { type: "string", description: FILE_FIELDS.path })}
+            ${input(at, "text", { description: "a Jinja template" })}
+            ${["owner", "mode"].map((key) => input(at, key, { type: "string", description: FILE_FIELDS[key] }))}
+          </fieldset>`,
+      )}
+      <p><button type="button" @click=${add}>Add a file</button></p>`;
+  }
+
+  /** @param {FormData} data */
+  read(data) {
+    /** @type {Record<string, object>} */
+    const files = {};
+    for (const [at, old] of this.files.entries()) {
+      const [path, text, owner, mode] = ["path", "text", "owner", "mode"].map((key) =>
+        String(data.get(`${key}-${at + 1}`)),
+      );
+      if (path in files) throw new Refusal(`files: ${path} is there twice`);
+      // A text area turns every line end into a line feed.
+      const isUntouched = old.text?.replace(/\r\n?/g, "\n") === text;
+      const edited = old.text?.includes("\r\n") ? text.replaceAll("\n", "\r\n") : text;
+      if (path)
+        files[path] = {
+          ...old,
+          path: undefined,
+          text: isUntouched ? old.text : edited,
+          owner: owner || undefined,
+          mode: mode || undefined,
+        };
+    }
+    return files;
+  }
+}
