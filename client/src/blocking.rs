@@ -8,8 +8,11 @@ use crate::error::Error;
 use crate::event_stream::{Event, EventFilter, EventStream};
 use crate::history_pages::{HistoryPage, HistoryPages};
 use crate::job_description::JobDescription;
+use crate::job_search::{JobFilter, JobSummary};
 use crate::secret::Secret;
 use crate::start_options::StartOptions;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use std::future::Future;
 use std::sync::Arc;
@@ -47,6 +50,14 @@ impl Client {
     pub fn new(inner: crate::Client) -> std::io::Result<Client> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         Ok(Client { inner, runtime: Arc::new(runtime) })
+    }
+
+    /// See [`crate::Client::from_environment`].
+    pub fn from_environment() -> Result<Client, Error> {
+        Client::new(crate::Client::from_environment()?).map_err(|error| Error::Settings {
+            message: format!("cannot start a runtime: {error}"),
+            hint: None,
+        })
     }
 
     /// The wrapped async client.
@@ -111,6 +122,61 @@ impl Client {
     /// See [`crate::Client::wait_for_rollouts`].
     pub fn wait_for_rollouts(&self, job_id: &str) -> Result<ResultObject, Error> {
         self.block_on(self.inner.wait_for_rollouts(job_id))
+    }
+
+    /// See [`crate::Client::output`].
+    pub fn output<T: DeserializeOwned>(
+        &self,
+        job: &str,
+        params: Value,
+        options: &StartOptions,
+    ) -> Result<T, Error> {
+        self.block_on(self.inner.output(job, params, options))
+    }
+
+    /// See [`crate::Client::config_get`].
+    pub fn config_get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
+        self.block_on(self.inner.config_get(path))
+    }
+
+    /// See [`crate::Client::config_set`].
+    pub fn config_set(
+        &self,
+        path: &str,
+        value: impl Serialize,
+        options: &StartOptions,
+    ) -> Result<ResultObject, Error> {
+        self.block_on(self.inner.config_set(path, value, options))
+    }
+
+    /// See [`crate::Client::config_merge`].
+    pub fn config_merge(
+        &self,
+        path: &str,
+        value: impl Serialize,
+        options: &StartOptions,
+    ) -> Result<ResultObject, Error> {
+        self.block_on(self.inner.config_merge(path, value, options))
+    }
+
+    /// See [`crate::Client::config_delete`].
+    pub fn config_delete(&self, path: &str, options: &StartOptions) -> Result<ResultObject, Error> {
+        self.block_on(self.inner.config_delete(path, options))
+    }
+
+    /// See [`crate::Client::job_history`].
+    pub fn job_history(&self, filter: JobFilter, limit: usize) -> Result<Vec<JobSummary>, Error> {
+        self.block_on(self.inner.job_history(filter, limit))
+    }
+
+    /// See [`crate::Client::watch`]. The iterator never ends.
+    pub fn watch<T: DeserializeOwned>(
+        &self,
+        path: &str,
+    ) -> impl Iterator<Item = Result<T, Error>> + use<T> {
+        let mut watch = self.inner.watch(path);
+        let runtime = self.runtime.clone();
+        std::iter::repeat_with(move || runtime.block_on(watch.next()))
     }
 
     /// See [`crate::Client::config_watch`].

@@ -20,6 +20,25 @@ pub enum Error {
     /// The builder got a password but no user.
     #[error("a password is given, but no user")]
     NoUser,
+    /// A variable or the client file cannot be used.
+    #[error("{message}")]
+    Settings {
+        /// What is wrong.
+        message: String,
+        /// The way out.
+        hint: Option<String>,
+    },
+    /// A value does not fit its Rust type. Only the source can quote the value.
+    #[error("the value of {of} does not fit the type {wanted}")]
+    Type {
+        /// The path or the job.
+        of: String,
+        /// The name of the Rust type.
+        wanted: &'static str,
+        /// What does not fit.
+        #[source]
+        source: Source,
+    },
     /// A URL is invalid.
     #[error("the address {text:?} cannot be used: {reason}")]
     Address {
@@ -173,6 +192,8 @@ impl Error {
         match self {
             Error::NoAddress | Error::Address { .. } => "bad_address",
             Error::NoUser => "no_user",
+            Error::Settings { .. } => "usage",
+            Error::Type { .. } => "wrong_type",
             Error::File { .. } => "unreadable_file",
             Error::Tls { .. } => "bad_tls_settings",
             Error::Unreachable { .. } => "unreachable",
@@ -207,6 +228,7 @@ impl Error {
                 "give --url, set TIEBEAM_URL, run `tiebeam login`, or work on a node that has \
                  /var/lib/tiebeam/tiebeam.sock",
             ),
+            Error::Settings { hint, .. } => hint.as_deref(),
             Error::NoUser => Some("give --user, or set TIEBEAM_USER"),
             Error::Login { .. } => Some("check user and password, or run `tiebeam login` again"),
             Error::AnswerLost { request_id: Some(_), .. } => {

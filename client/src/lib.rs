@@ -34,11 +34,12 @@
 //!   later, [`Error::hint`] the way out.
 //!
 //! [`blocking::Client`] offers the same API without `async`. The command line `tiebeam` is built
-//! from the module [`cli`], which is public only for its tests.
+//! from the module `cli`, which is public only for its tests.
 
 #![warn(missing_docs)]
 
 pub mod blocking;
+#[cfg(feature = "cli")]
 pub mod cli;
 pub mod verify;
 
@@ -46,6 +47,8 @@ mod async_client;
 mod builder;
 mod cluster_clock;
 mod config_reveal_and_watch;
+mod config_values;
+mod connection_target;
 mod dns_resolver;
 mod error;
 mod event_stream;
@@ -54,6 +57,7 @@ mod history_export;
 mod history_pages;
 mod http_transport;
 mod job_description;
+mod job_search;
 mod known_nodes;
 mod node_address;
 mod request_id;
@@ -65,11 +69,13 @@ mod tls_connector;
 
 pub use async_client::{Cancelled, Client, Health, Login, OutputPiece};
 pub use builder::ClientBuilder;
+pub use config_values::Watch;
 pub use error::Error;
 pub use event_stream::{Event, EventFilter, EventStream, JobsFilter};
 pub use history_export::{ExportPage, HistoryCounts};
 pub use history_pages::{HistoryPage, HistoryPages};
 pub use job_description::{JobDescription, Parameter};
+pub use job_search::{JobFilter, JobSummary};
 pub use secret::Secret;
 pub use start_options::StartOptions;
 pub use tiebeam_proto::{ErrorCode, Kind, Outcome, ResultObject, RpcError, Stage};

@@ -14,13 +14,14 @@ pub mod commands;
 pub mod output;
 pub mod session;
 
-use args::{global_options, normalise_argv};
-use clap::error::{ContextKind, ContextValue};
+use args::{global_options, job_params, job_words, normalise_argv};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use output::cli_error::CliError;
 use output::exit_status::CliExitStatus;
 use output::output_settings::{OutputSettings, print_stderr};
 use output::{list_formats, progress_bar};
 use session::CliSession;
+use std::ffi::OsString;
 use std::process::ExitCode;
 use tiebeam_proto::nearest::nearest;
 
@@ -29,16 +30,27 @@ pub fn main() -> ExitCode {
     // Install rustls's default crypto provider. The call fails only if one is installed already, so
     // the error is ignored.
     let _ = rustls::crypto::ring::default_provider().install_default();
+    run(std::env::args_os().collect())
+}
+
+fn run(arguments: Vec<OsString>) -> ExitCode {
     let root = commands::root_command();
-    let arguments = match normalise_argv::normalise_arguments(std::env::args_os(), &root) {
+    let arguments = match normalise_argv::normalise_arguments(arguments, &root) {
         Ok(arguments) => arguments,
         Err(failure) => return report_failure(&failure, false),
     };
-    let matches = match root.try_get_matches_from(arguments) {
+    let matches = match root.try_get_matches_from(&arguments) {
         Ok(matches) => matches,
         Err(error) => {
+            let jobs = match error.kind() {
+                ErrorKind::InvalidSubcommand => job_names(&arguments).unwrap_or_default(),
+                _ => Vec::new(),
+            };
+            if let Some(arguments) = as_job_or_noun(arguments, &jobs) {
+                return run(arguments.into_iter().map(OsString::from).collect());
+            }
             let _ = error.print();
-            suggest_job_name(&error);
+            suggest_job_name(&error, &jobs);
             return if error.use_stderr() {
                 CliExitStatus::Usage.into()
             } else {
@@ -60,25 +72,52 @@ pub fn main() -> ExitCode {
             session.refresh_node_address_cache();
             exit.into()
         }
-        Err(failure) => report_failure(&session.add_login_hint(failure), json),
+        Err(failure) => report_failure(
+            &session.add_login_hint(failure),
+            json || session.options.output == Some(list_formats::CliOutputFormat::Json),
+        ),
     }
 }
 
-/// Suggests the closest job name for an unknown subcommand such as `nodelist`. The cluster is
-/// queried only on a terminal.
-fn suggest_job_name(error: &clap::Error) {
+/// Asks the cluster briefly, for a word that is no command.
+fn job_names(arguments: &[String]) -> Option<Vec<String>> {
+    let root = commands::root_command();
+    let words = arguments.iter().filter(|word| !is_help(word)).cloned();
+    let mut line = vec!["tiebeam".to_owned(), "jobs".to_owned()];
+    line.extend(normalise_argv::keep_only_global_options(words, &root));
+    let mut options =
+        global_options::GlobalCliOptions::from_matches(&root.try_get_matches_from(line).ok()?);
+    options.retry_for = options.retry_for.min(1);
+    CliSession::new(options, OutputSettings::for_stderr(false)).client().ok()?.job_list().ok()
+}
+
+fn is_help(word: &str) -> bool {
+    word == "--help" || word == "-h"
+}
+
+/// Puts `exec` before the words of a job, and `help` before a noun.
+fn as_job_or_noun(mut arguments: Vec<String>, jobs: &[String]) -> Option<Vec<String>> {
+    let at = normalise_argv::subcommand_index(&arguments, &commands::root_command())?;
+    let count = arguments[at..].iter().take_while(|word| job_params::is_bare_word(word)).count();
+    let words = &arguments[at..at + count];
+    if job_words::find_job(words, jobs).is_some() {
+        arguments.insert(at, "exec".to_owned());
+    } else {
+        job_words::jobs_of_noun(words, jobs).first()?;
+        arguments.insert(at, "help".to_owned());
+        arguments.retain(|word| !is_help(word));
+    }
+    Some(arguments)
+}
+
+/// On a terminal, suggests the closest job name for an unknown subcommand such as `nodelist`.
+fn suggest_job_name(error: &clap::Error, jobs: &[String]) {
     let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else {
         return;
     };
     if !progress_bar::is_stderr_interactive() {
         return;
     }
-    let options = global_options::GlobalCliOptions {
-        retry_for: 1,
-        ..global_options::GlobalCliOptions::default()
-    };
-    let mut session = CliSession::new(options, OutputSettings::for_stderr(false));
-    let jobs = session.client().ok().and_then(|client| client.job_list().ok()).unwrap_or_default();
     // Skip job names that are much longer than the word. A short word such as `get` occurs in many
     // job names and identifies none of them.
     let candidates = jobs.iter().filter(|job| 3 * word.len() >= 2 * job.len());

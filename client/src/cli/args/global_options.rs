@@ -1,5 +1,7 @@
 //! The global options: the cluster's address, the login and the output format.
 
+use crate::cli::args::time_parsing::whole_seconds;
+use crate::connection_target::Overrides;
 use clap::{Args, FromArgMatches};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -35,6 +37,7 @@ pub struct GlobalCliOptions {
     pub socket: Option<PathBuf>,
     /// Seconds to keep retrying while no node responds or there is no master
     #[arg(long, value_name = "SECONDS", global = true, default_value_t = 30)]
+    #[arg(value_parser = whole_seconds)]
     pub retry_for: u64,
     /// Print JSON
     #[arg(short, long, global = true)]
@@ -57,6 +60,22 @@ impl GlobalCliOptions {
             innermost = sub;
         }
         GlobalCliOptions::from_arg_matches(innermost).unwrap_or_default()
+    }
+
+    pub(crate) fn overrides(&self) -> Overrides {
+        let GlobalCliOptions {
+            url,
+            ca,
+            user,
+            password_file,
+            token_file,
+            cert,
+            key,
+            socket,
+            cluster,
+            ..
+        } = self.clone();
+        Overrides { url, ca, user, password_file, token_file, cert, key, socket, cluster }
     }
 
     /// The time to keep retrying.

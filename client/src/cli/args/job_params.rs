@@ -145,6 +145,14 @@ pub fn is_param_key(word: &str) -> bool {
     word.strip_suffix(':').is_some_and(is_param_name)
 }
 
+/// Whether a word begins no parameter in any of the notations.
+pub fn is_bare_word(word: &str) -> bool {
+    parse_name_value_word(word, false).is_none()
+        && split_assignment(word).is_none()
+        && !word.trim_start().starts_with(['{', '-'])
+        && !word.contains('\n')
+}
+
 /// Whether the last value has an unclosed bracket or quote. If so, the next word always belongs to
 /// that value.
 pub fn ends_in_unclosed_value(words: &[String]) -> bool {

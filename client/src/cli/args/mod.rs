@@ -4,6 +4,7 @@ pub mod example_command_line;
 pub mod file_placeholders;
 pub mod global_options;
 pub mod job_params;
+pub mod job_words;
 pub mod normalise_argv;
 pub mod param_coercion;
 pub mod time_parsing;

@@ -9,7 +9,8 @@
 //! If a value opens brackets or quotes, every word inside them belongs to that value: `argv:
 //! [/bin/sh, -c, date]`.
 
-use super::job_params::{ends_in_unclosed_value, is_param_key};
+use super::job_params::{ends_in_unclosed_value, is_bare_word, is_param_key};
+use super::job_words::synonym;
 use crate::cli::output::cli_error::CliError;
 use std::ffi::OsString;
 use std::path::Path;
@@ -17,7 +18,7 @@ use tiebeam_proto::nearest::nearest;
 
 /// The subcommands that take job parameters as `name: value` words.
 const INLINE_COMMANDS: [&str; 2] = ["exec", "start"];
-const COMMANDS_WITH_JOBS: [&str; 3] = ["bucket", "plugin", "template"];
+const COMMANDS_WITH_JOBS: [&str; 4] = ["bucket", "file", "plugin", "template"];
 /// The name under which the program behaves as `exec`.
 const CONFD_CLIENT: &str = "confd_client";
 
@@ -41,6 +42,12 @@ pub fn normalise_arguments(
         words.insert(1, "exec".to_owned());
     }
     let Some(at) = subcommand_index(&words, root) else { return Ok(words) };
+    if let Some((group, verb)) = root.find_subcommand(&words[at]).zip(words.get_mut(at + 1))
+        && let Some(other) = synonym(verb).filter(|other| group.find_subcommand(other).is_some())
+        && group.find_subcommand(&verb).is_none()
+    {
+        other.clone_into(verb);
+    }
     join_noun_and_verb(&mut words, at, root);
     // Every job name contains an underscore, and no command name does.
     let is_job = |word: &String| word.contains('_') && root.find_subcommand(word).is_none();
@@ -56,11 +63,12 @@ pub fn normalise_arguments(
     };
     let (options, inline) = split_options_from_params(rest, &[root, command]);
     let is_help = |word: &String| word == "--help" || word == "-h";
-    if let Some(job) = inline.first().filter(|job| job.contains('_'))
+    if inline.first().is_some_and(|job| job.contains('_') || inline.len() > 1)
         && options.iter().any(is_help)
     {
         words.truncate(at);
-        words.extend(["help".to_owned(), job.clone()]);
+        words.push("help".to_owned());
+        words.extend(inline.into_iter().take_while(|word| is_bare_word(word)));
         words.extend(keep_only_global_options(
             options.into_iter().filter(|word| !is_help(word)),
             root,
@@ -98,7 +106,7 @@ fn join_noun_and_verb(words: &mut Vec<String>, at: usize, root: &clap::Command) 
 }
 
 /// Keeps the options that every command takes, with their values.
-fn keep_only_global_options(
+pub fn keep_only_global_options(
     mut words: impl Iterator<Item = String>,
     root: &clap::Command,
 ) -> Vec<String> {
@@ -114,7 +122,7 @@ fn keep_only_global_options(
 }
 
 /// The index of the subcommand: the first argument that is neither an option nor an option's value.
-fn subcommand_index(words: &[String], root: &clap::Command) -> Option<usize> {
+pub fn subcommand_index(words: &[String], root: &clap::Command) -> Option<usize> {
     let mut at = 1;
     while let Some(word) = words.get(at) {
         if !word.starts_with('-') {
@@ -196,7 +204,7 @@ fn option_arity(word: &str, known: &[&clap::Command]) -> Option<OptionArity> {
 
 /// Whether `word` begins with `-o` and follows a job parameter. Such a word is part of the
 /// parameter's value, because values often hold the options of another program, as in `ssh -o …`.
-/// After a job parameter, the output format can be chosen only with the long form `--output`.
+/// Only the job's declaration can tell that a final `-o FORM` is the option after all.
 fn is_dash_o_inside_param_value(word: &str, inline: &[String]) -> bool {
     word.starts_with("-o") && inline.iter().any(|word| is_param_key(word) || word.contains(": "))
 }

@@ -9,9 +9,6 @@ use crate::cli::output::cli_error::CliError;
 use crate::job_description::{JobDescription, Parameter};
 use serde_json::{Map, Value, json};
 
-/// The index of the parameters' JSON Schema in the `details` array of a job description.
-const SCHEMA_INDEX: usize = 9;
-
 /// Keeps scalars as the user spelled them wherever the job expects strings inside a list or map.
 /// Returns warnings for ambiguous words whose type is not declared.
 pub fn preserve_declared_strings(
@@ -44,7 +41,7 @@ fn string_typed_json_pointers(
     if declared.texts {
         return vec![String::new()];
     }
-    let schema = job.details.get(SCHEMA_INDEX).unwrap_or(&Value::Null);
+    let schema = super::job_words::schema(job);
     serde_json::from_value(schema["properties"][name]["x-strings"].clone()).unwrap_or_default()
 }
 
@@ -74,6 +71,15 @@ fn coerce_value(
     if given.error.is_some() {
         let text = given.text.clone().filter(|_| types.iter().any(|wanted| is_string_type(wanted)));
         return text.map_or_else(|| given.into_value(name), |text| Ok(text.into()));
+    }
+    let is_seconds = name.ends_with("_s") || ["timeout", "volume_move_delay"].contains(&name);
+    let is_number = types.iter().any(|it| ["integer", "number"].contains(&&**it));
+    let text = given
+        .value
+        .as_str()
+        .filter(|it| is_seconds && is_number && it.ends_with(char::is_alphabetic));
+    if let Some(seconds) = text.and_then(|text| super::time_parsing::whole_seconds(text).ok()) {
+        return Ok(seconds.into());
     }
     if given.value.is_null()
         || types.is_empty()

@@ -51,6 +51,14 @@ pub fn parse_seconds(text: &str) -> Result<Duration, &'static str> {
     seconds.or_else(duration).ok_or("give seconds, or a duration such as 90s, 5m or 2h")
 }
 
+/// As [`parse_seconds`], for an option that is a number.
+///
+/// # Errors
+/// As there.
+pub fn whole_seconds(text: &str) -> Result<u64, &'static str> {
+    parse_seconds(text).map(|time| time.as_secs())
+}
+
 /// Parses a duration such as `90s`, `15m`, `2h`, `3d` or `1w`, optionally followed by `ago`.
 fn parse_duration(text: &str) -> Option<SignedDuration> {
     let text = text.strip_suffix("ago").unwrap_or(text).trim_end();

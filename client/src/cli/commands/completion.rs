@@ -2,20 +2,12 @@
 //! statically. It fetches jobs and their parameters from the cluster through the hidden command
 //! `__complete`.
 
-use super::exec;
 use super::subcommand_trait::RunnableSubcommand;
-use crate::JobDescription;
-use crate::cli::args::global_options;
-use crate::cli::args::job_params::is_param_key;
 use crate::cli::commands;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
-use clap::{ArgAction, Args, CommandFactory};
 use clap_complete::Shell;
-
-/// Retry limit for completion, in seconds. It is short because the user is typing.
-const RETRY_SECS: u64 = 1;
 
 /// Print a completion script for a shell
 ///
@@ -79,43 +71,31 @@ pub fn job_completion_script(shell: Shell) -> &'static str {
     }
 }
 
-/// Bash completion for the words after `exec`, `start` and `help`. These are jobs and parameters,
-/// so the script calls `tiebeam __complete`.
+/// Each script asks `tiebeam __complete` first. Exit status 0 means that its words are all, and
+/// any other that clap's commands and options apply too.
 const BASH: &str = r#"
 _tiebeam_words() {
-    local at word
-    case "${COMP_WORDS[0]##*/}" in confd_client) at=0 ;; *) at=-1 ;; esac
-    for ((word = 1; at < 0 && word < COMP_CWORD; word++)); do
-        case "${COMP_WORDS[word]}" in exec | start | help) at=$word ;; esac
-    done
-    if ((at < 0)) || [[ ${COMP_WORDS[COMP_CWORD]} == -* ]]; then
-        _tiebeam "$@"
-        return
-    fi
+    local found
+    COMPREPLY=()
     # Bash splits `name:` into two words; the program puts them together again.
-    mapfile -t COMPREPLY < <(
-        command tiebeam __complete -- "${COMP_WORDS[@]:at+1:COMP_CWORD-at}" 2>/dev/null
-    )
-    [[ ${COMPREPLY[0]-} == *: ]] && compopt -o nospace
+    found=$(command tiebeam __complete --line -- "${COMP_WORDS[@]:0:COMP_CWORD+1}" 2>/dev/null) ||
+        _tiebeam "$@"
+    [[ -z $found ]] || mapfile -t -O ${#COMPREPLY[@]} COMPREPLY <<<"$found"
+    [[ ${COMPREPLY[0]-} != */ ]] || compopt -o nospace
 }
 complete -F _tiebeam_words -o bashdefault -o default tiebeam confd_client
 "#;
 
-/// Zsh completion for job and parameter names.
 const ZSH: &str = r#"
 _tiebeam_words() {
-    local at=0 word
-    [[ ${words[1]:t} == confd_client ]] && at=1
-    for ((word = 2; at == 0 && word < CURRENT; word++)); do
-        case ${words[word]} in exec | start | help) at=$word ;; esac
-    done
-    if ((at == 0)) || [[ ${words[CURRENT]} == -* ]]; then
-        _tiebeam "$@"
-        return
-    fi
-    local -a found
-    found=(${(f)"$(command tiebeam __complete -- "${(@)words[at+1,CURRENT]}" 2>/dev/null)"})
-    if (($#found)); then compadd -- $found; else _default; fi
+    local -a found folders
+    found=(${(f)"$(command tiebeam __complete --line -- "${(@)words[1,CURRENT]}" 2>/dev/null)"})
+    local has_more=$?
+    folders=(${(M)found:#*/})
+    found=(${found:#*/})
+    if (($#folders)); then compadd -S '' -- $folders; fi
+    if (($#found)); then compadd -- $found; fi
+    if ((has_more)); then _tiebeam "$@"; elif ((!$#found && !$#folders)); then _default; fi
 }
 if [ "$funcstack[1]" = "_tiebeam" ]; then
     _tiebeam_words "$@"
@@ -128,147 +108,9 @@ fi
 const FISH: &str = r#"
 function __fish_tiebeam_words
     set -l typed (commandline -ct)
-    set -l words (commandline -opc)
-    set -l at
-    if test (string replace -r '.*/' '' -- $words[1]) = confd_client
-        set at 1
-    else if set -l found (contains -i -- exec $words; or contains -i -- start $words; \
-            or contains -i -- help $words)
-        set at $found
-    else
-        return
-    end
-    command tiebeam __complete -- $words[(math $at + 1)..-1] "$typed" 2>/dev/null
+    command tiebeam __complete --line -- (commandline -opc) "$typed" 2>/dev/null
 end
-complete -c tiebeam -n "__fish_tiebeam_using_subcommand exec start help" \
-    -f -a "(__fish_tiebeam_words)"
+complete -c tiebeam -n "__fish_tiebeam_words >/dev/null" -f
+complete -c tiebeam -a "(__fish_tiebeam_words)"
 complete -c confd_client -f -a "(__fish_tiebeam_words)"
 "#;
-
-/// Complete the words after exec, start or help
-///
-/// Called by the completion script. Prints the possible completions of the last word.
-#[derive(clap::Parser, Clone, Debug)]
-#[command(name = "__complete", hide = true)]
-pub struct ShellCompletionCandidatesCommand {
-    /// The words so far; the last one is being typed
-    #[arg(value_name = "WORD", allow_hyphen_values = true)]
-    words: Vec<String>,
-}
-
-impl RunnableSubcommand for ShellCompletionCandidatesCommand {
-    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
-        session.options.retry_for = session.options.retry_for.min(RETRY_SECS);
-        let Some(words) = strip_option_words(rejoin_colons(&self.words)) else {
-            return Ok(CliExitStatus::Ok);
-        };
-        let client = session.client()?;
-        let found = match words.as_slice() {
-            [] => complete_job_names(&client.job_list()?, ""),
-            [typed] => complete_job_names(&client.job_list()?, typed),
-            [job, between @ .., typed] => {
-                complete_parameters(&client.job_desc(job)?, between, typed)
-            }
-        };
-        session.print(&found.iter().map(|word| format!("{word}\n")).collect::<String>())?;
-        Ok(CliExitStatus::Ok)
-    }
-}
-
-/// Rejoins `name` and `:`, which bash splits into two words.
-fn rejoin_colons(words: &[String]) -> Vec<String> {
-    let mut joined: Vec<String> = Vec::new();
-    for word in words {
-        match joined.last_mut() {
-            Some(last) if word == ":" => last.push(':'),
-            _ => joined.push(word.clone()),
-        }
-    }
-    joined
-}
-
-/// Removes options, and returns the job, its parameters and the word being typed. Returns `None` if
-/// that word is an option's value.
-fn strip_option_words(words: Vec<String>) -> Option<Vec<String>> {
-    let known = global_options::GlobalCliOptions::augment_args(exec::ExecJobCommand::command());
-    let takes_value = |flag: &str| {
-        known.get_arguments().any(|argument| {
-            let long =
-                argument.get_long().is_some_and(|long| flag.strip_prefix("--") == Some(long));
-            let short = argument.get_short().is_some_and(|short| flag == format!("-{short}"));
-            (long || short) && matches!(argument.get_action(), ArgAction::Set | ArgAction::Append)
-        })
-    };
-    let (typed, before) = words.split_last()?;
-    let mut kept = Vec::new();
-    let mut job = None;
-    let mut rest = before.iter();
-    while let Some(word) = rest.next() {
-        if takes_value(word) {
-            let value = rest.next()?;
-            job = job.or(matches!(word.as_str(), "-c" | "--job").then(|| value.clone()));
-        } else if !word.starts_with('-') || ends_with_param_name(&kept) {
-            kept.push(word.clone());
-        }
-    }
-    Some(job.into_iter().chain(kept).chain([typed.clone()]).collect())
-}
-
-/// Whether the last word is `name:`. The next word is then a value, even if it starts with a minus.
-fn ends_with_param_name(words: &[String]) -> bool {
-    words.last().is_some_and(|word| is_param_key(word))
-}
-
-fn complete_job_names(jobs: &[String], typed: &str) -> Vec<String> {
-    jobs.iter().filter(|job| job.starts_with(typed)).cloned().collect()
-}
-
-/// Lists the matching parameters that are not given yet, mandatory ones first. Returns none where a
-/// value is expected.
-fn complete_parameters(job: &JobDescription, before: &[String], typed: &str) -> Vec<String> {
-    if ends_with_param_name(before) {
-        return Vec::new();
-    }
-    let given = |name: &str| before.iter().any(|word| word.strip_suffix(':') == Some(name));
-    let unused = job.parameters.iter().filter(|(name, _)| name.starts_with(typed) && !given(name));
-    let mut names: Vec<_> = unused.collect();
-    names.sort_by_key(|(name, parameter)| (!parameter.mandatory, name.as_str()));
-    names.into_iter().map(|(name, _)| format!("{name}:")).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::Parameter;
-
-    fn strings(words: &[&str]) -> Vec<String> {
-        words.iter().map(|word| (*word).to_owned()).collect()
-    }
-
-    #[test]
-    fn parameters_are_offered_once_and_not_as_values() {
-        let mut job = JobDescription::default();
-        for (name, mandatory) in [("username", true), ("userid", true), ("password", false)] {
-            job.parameters.insert(name.into(), Parameter { mandatory, ..Parameter::default() });
-        }
-        assert_eq!(complete_parameters(&job, &[], ""), ["userid:", "username:", "password:"]);
-        assert_eq!(complete_parameters(&job, &strings(&["userid:", "5"]), "user"), ["username:"]);
-        assert!(complete_parameters(&job, &strings(&["userid:"]), "").is_empty());
-        assert_eq!(rejoin_colons(&strings(&["x", "userid", ":", "5"])), ["x", "userid:", "5"]);
-    }
-
-    #[test]
-    fn options_between_words_are_skipped() {
-        for (words, left) in [
-            (&["--dry-run", "x", "a:", "-5", "b"][..], Some(&["x", "a:", "-5", "b"][..])),
-            (&["--reason", "why", "-j", "x", ""], Some(&["x", ""])),
-            (&["-c", "x", "us"], Some(&["x", "us"])),
-            (&["--url", "https://a", "x"], Some(&["x"])),
-            (&["x", "--reason", "wh"], None),
-            (&[], None),
-        ] {
-            let left = left.map(strings);
-            assert_eq!(strip_option_words(strings(words)), left, "{words:?}");
-        }
-    }
-}

@@ -111,7 +111,11 @@ impl DatabaseListRow {
         let lag_bytes = self.lag_bytes.max(self.unreplayed_bytes.filter(|_| screen.terminal));
         let mut cells = vec![
             plain(Some(self.name.clone())),
-            (self.state.clone(), state_colour),
+            (
+                if screen.terminal && self.state == "setup" { "stopped" } else { &self.state }
+                    .to_owned(),
+                state_colour,
+            ),
             plain(self.primary.clone()),
             plain(Some(format!("{} of {}", self.standbys, self.standbys_wanted))),
             failover,

@@ -3,6 +3,7 @@
 use super::devices_import::DeviceImportArgs;
 use super::subcommand_trait::RunnableSubcommand;
 use crate::StartOptions;
+use crate::cli::args::time_parsing::whole_seconds;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::output_settings::{OutputSettings, TextColour};
@@ -47,7 +48,8 @@ pub struct DevicesCommand {
     all: bool,
     /// Reuse probe results that are at most this many seconds old (default: 5)
     #[arg(long, value_name = "SECONDS")]
-    max_age: Option<u32>,
+    #[arg(value_parser = whole_seconds)]
+    max_age: Option<u64>,
     #[command(flatten)]
     import: DeviceImportArgs,
 }

@@ -68,11 +68,14 @@ pub(super) fn run_and_wait(
     invocation: &JobInvocationArgs,
     session: &mut CliSession,
 ) -> Result<ResultObject, CliError> {
-    let (name, params) = invocation.resolve_name_and_params(session)?;
     let options = invocation.start_options();
+    // Ctrl-C must still end the program while a parameter is read from the terminal.
+    let interrupt = std::cell::LazyCell::new(CtrlCHandler::install);
+    let mut result = invocation.submit(session, |client, name, params| {
+        std::cell::LazyCell::force(&interrupt);
+        client.exec_within(name, params, &options, INITIAL_WAIT)
+    })?;
     let client = session.client()?;
-    let interrupt = CtrlCHandler::install();
-    let mut result = client.exec_within(&name, params, &options, INITIAL_WAIT)?;
     if result.result_code == UNFINISHED {
         interrupt.set_job_id(&result.result_jobid);
         match wait_for_result(&client, &result.result_jobid, &interrupt) {

@@ -1,11 +1,13 @@
 //! The arguments that `exec` and `start` share: the job, its parameters and its options.
 
-use crate::StartOptions;
 use crate::cli::args::file_placeholders::{self, CachingArgumentFileReader};
 use crate::cli::args::job_params::{self, CliJobParamsByName};
-use crate::cli::args::{param_coercion, time_parsing};
+use crate::cli::args::time_parsing::whole_seconds;
+use crate::cli::args::{job_words, param_coercion, time_parsing};
 use crate::cli::output::cli_error::CliError;
+use crate::cli::output::list_formats::CliOutputFormat;
 use crate::cli::session::CliSession;
+use crate::{Error, ErrorCode, StartOptions, blocking};
 use clap::Args;
 use serde_json::Value;
 use std::time::Duration;
@@ -27,6 +29,7 @@ pub struct JobInvocationArgs {
     pub reason: Option<String>,
     /// Stop the job if it has not finished in this many seconds
     #[arg(long, value_name = "SECONDS")]
+    #[arg(value_parser = whole_seconds)]
     pub deadline: Option<u64>,
     /// Only show what would be done
     #[arg(long)]
@@ -42,6 +45,7 @@ pub struct JobInvocationArgs {
     pub not_before: Option<String>,
     /// Give up if the job cannot begin within this many seconds after --not-before [default: 3600]
     #[arg(long, value_name = "SECONDS", requires = "not_before")]
+    #[arg(value_parser = whole_seconds)]
     pub start_within: Option<u64>,
     /// Revert the change unless `tiebeam confirm` comes in this time: 90s, 5m
     #[arg(long, value_name = "TIME", value_parser = time_parsing::parse_seconds)]
@@ -88,11 +92,7 @@ impl JobInvocationArgs {
     }
 
     /// Parses and merges the parameters from inline words, `-a` and `-A`.
-    ///
-    /// # Errors
-    /// The parameters cannot be parsed, or one is given twice.
-    pub fn parameters(&self) -> Result<CliJobParamsByName, CliError> {
-        let (_, inline) = self.job_name_and_param_words()?;
+    fn parameters(&self, inline: &[String]) -> Result<CliJobParamsByName, CliError> {
         let mut parameters = job_params::parse_inline_params(inline)?;
         if let Some(yaml) = &self.yaml {
             job_params::merge_params(&mut parameters, job_params::parse_yaml(yaml)?)?;
@@ -103,27 +103,96 @@ impl JobInvocationArgs {
         Ok(parameters)
     }
 
-    /// Returns the job's name and the `params` to send, with files expanded and values converted to
-    /// their declared types.
+    /// Calls `send` with the job's name and parameters. The cluster's list of jobs is fetched only
+    /// if the first word may not be the whole name.
     ///
     /// # Errors
-    /// As [`parameters`](Self::parameters); a file cannot be read; the job does not exist.
-    pub fn resolve_name_and_params(
+    /// The parameters or a file cannot be read, the job does not exist, or `send` fails.
+    pub fn submit<T>(
         &self,
         session: &mut CliSession,
-    ) -> Result<(String, Value), CliError> {
-        let (name, _) = self.job_name_and_param_words()?;
-        let mut parameters = self.parameters()?;
-        if parameters.is_empty() {
-            return Ok((name.to_owned(), Value::Null));
-        }
+        send: impl Fn(&blocking::Client, &str, Value) -> Result<T, Error>,
+    ) -> Result<T, CliError> {
+        let (name, words) = self.job_name_and_param_words()?;
         let mut contents = CachingArgumentFileReader::default();
-        // Read the files first, so that an unreadable one is reported before the cluster is
-        // contacted.
-        file_placeholders::expand_file_placeholders(&mut parameters.clone(), &mut contents)?;
+        let mut attempt = |session: &mut CliSession, name: &str, words: &[String]| {
+            let params = self.params(session, name, words, &mut contents)?;
+            Ok(send(&session.client()?, name, params)?)
+        };
+        let bare = words.iter().take_while(|word| job_params::is_bare_word(word));
+        let typed = Vec::from_iter([name.to_owned()].into_iter().chain(bare.cloned()));
+        let unknown = match (typed.len() == 1).then(|| attempt(session, name, words)) {
+            Some(Err(CliError::Call(error))) if error.code() == Some(ErrorCode::UnknownJob) => {
+                Some(error)
+            }
+            Some(ended) => return ended,
+            None => None,
+        };
+        let jobs = match session.client()?.job_list() {
+            Ok(jobs) => jobs,
+            Err(error) => return Err(unknown.unwrap_or(error).into()),
+        };
+        if let Some((name, count)) = job_words::find_job(&typed, &jobs) {
+            return attempt(session, &name, &words[count - 1..]);
+        }
+        let family = job_words::jobs_of_noun(&typed, &jobs);
+        let error = match unknown {
+            Some(error) => error,
+            None => {
+                let is_noun =
+                    |count: &usize| !job_words::jobs_of_noun(&typed[..*count], &jobs).is_empty();
+                let count = 1 + (1..typed.len()).take_while(is_noun).count();
+                return attempt(session, &job_words::join(&typed[..count]), &words[count - 1..]);
+            }
+        };
+        Err(match error {
+            Error::Rpc(error) if !family.is_empty() => {
+                Error::Rpc(error.hint(format!("there are {}", family.join(", "))))
+            }
+            other => other,
+        }
+        .into())
+    }
+
+    /// The `params` to send, with files expanded and values converted to their declared types.
+    fn params(
+        &self,
+        session: &mut CliSession,
+        name: &str,
+        words: &[String],
+        contents: &mut CachingArgumentFileReader,
+    ) -> Result<Value, CliError> {
+        let needs_declaration = words.first().is_some_and(|word| job_params::is_bare_word(word))
+            || job_words::split_output_option(words).is_some();
+        if !needs_declaration {
+            let mut parameters = self.parameters(words)?;
+            if parameters.is_empty() {
+                return Ok(Value::Null);
+            }
+            // An unreadable file is reported before the cluster is contacted.
+            file_placeholders::expand_file_placeholders(&mut parameters, contents)?;
+        }
         let job = session.client()?.job_desc(name)?;
+        let (bare, mut words) = job_words::name_bare_words(words, &job);
+        if let Some((before, format)) = job_words::split_output_option(words) {
+            match job_words::last_free_text(words, before, &job) {
+                Some(name) => session.print_warnings(vec![format!(
+                    "the final `-o` is part of `{name}`; write --output to choose the output's form"
+                )]),
+                None => {
+                    words = before;
+                    session.options.output = Some(format);
+                    session.screen.json |= format == CliOutputFormat::Json;
+                }
+            }
+        }
+        let mut parameters = self.parameters(words)?;
+        for (name, word) in bare {
+            let value = job_params::parse_value(name, std::slice::from_ref(word))?;
+            job_params::merge_params(&mut parameters, [(name.to_owned(), value)].into())?;
+        }
         session.print_warnings(param_coercion::preserve_declared_strings(&mut parameters, &job));
-        file_placeholders::expand_file_placeholders(&mut parameters, &mut contents)?;
-        Ok((name.to_owned(), param_coercion::coerce_params(parameters, &job)?))
+        file_placeholders::expand_file_placeholders(&mut parameters, contents)?;
+        param_coercion::coerce_params(parameters, &job)
     }
 }

@@ -1,7 +1,7 @@
 //! `tiebeam help JOB`: prints a job's help from its declaration.
 
 use super::subcommand_trait::RunnableSubcommand;
-use crate::cli::args::example_command_line;
+use crate::cli::args::{example_command_line, job_words};
 use crate::cli::commands;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
@@ -22,36 +22,41 @@ const WIDTH_MAX: usize = 100;
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "help", verbatim_doc_comment)]
 pub struct HelpCommand {
-    /// A job or a command (default: an overview of this program)
+    /// A job, a noun such as `user`, or a command (default: an overview of this program)
     #[arg(value_name = "JOB")]
     job: Option<String>,
-    /// A subcommand, as in `help config set`
+    /// More words, as in `help config set` or `help user create`
     #[arg(value_name = "COMMAND")]
-    below: Option<String>,
+    below: Vec<String>,
 }
 
 impl RunnableSubcommand for HelpCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
-        match &self.job {
-            None => session.print(&commands::root_command().render_long_help().to_string())?,
-            Some(name) => {
-                let mut root = commands::root_command();
-                root.build();
-                match root.find_subcommand_mut(name) {
-                    Some(command) => {
-                        let command = match &self.below {
-                            None => command,
-                            Some(below) => command.find_subcommand_mut(below).ok_or_else(|| {
-                                CliError::usage(format!("{name} has no command {below:?}"))
-                            })?,
-                        };
-                        session.print(&command.render_long_help().to_string())?;
-                    }
-                    None if session.screen.json => return print_job_help(name, session),
-                    None => return print_extended_job_help(name, session),
-                }
-            }
+        let words = Vec::from_iter(self.job.into_iter().chain(self.below));
+        let mut root = commands::root_command();
+        root.build();
+        let command =
+            words.iter().try_fold(&mut root, |above, word| above.find_subcommand_mut(word));
+        if let Some(command) = command {
+            session.print(&command.render_long_help().to_string())?;
+            return Ok(CliExitStatus::Ok);
         }
+        let print = if session.screen.json { print_job_help } else { print_extended_job_help };
+        let unknown = match print(&job_words::join(&words), session) {
+            Err(CliError::Call(error)) if error.code() == Some(crate::ErrorCode::UnknownJob) => {
+                error
+            }
+            printed => return printed,
+        };
+        let jobs = session.client()?.job_list().unwrap_or_default();
+        if let Some((job, _)) = job_words::find_job(&words, &jobs) {
+            return print(&job, session);
+        }
+        let family = session.client()?.job_descs(&job_words::jobs_of_noun(&words, &jobs))?;
+        if family.is_empty() {
+            return Err(unknown.into());
+        }
+        session.print(&super::list_available_jobs::render_job_table(&family, &session.screen))?;
         Ok(CliExitStatus::Ok)
     }
 }

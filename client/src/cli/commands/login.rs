@@ -2,15 +2,16 @@
 
 use super::subcommand_trait::RunnableSubcommand;
 use crate::cli::args::global_options::GlobalCliOptions;
+use crate::cli::args::time_parsing::whole_seconds;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::output_settings::OutputSettings;
 use crate::cli::output::prompt;
 use crate::cli::session::CliSession;
-use crate::cli::session::connection_target::{
+use crate::cli::session::node_address_cache;
+use crate::connection_target::{
     self, ClientConfigFile, ClientConnectionSettingSources, ClusterConnectionTarget,
 };
-use crate::cli::session::node_address_cache;
 use crate::{Error, Secret, StartOptions, blocking};
 use serde_json::{Value, json};
 use std::io::Write;
@@ -34,6 +35,7 @@ pub struct LoginCommand {
     name: Option<String>,
     /// Seconds until the token expires, at most 24 hours (default: 8 hours)
     #[arg(long, value_name = "SECONDS")]
+    #[arg(value_parser = whole_seconds)]
     ttl: Option<u64>,
 }
 
@@ -49,8 +51,8 @@ impl RunnableSubcommand for LoginCommand {
         let mut options = session.options.clone();
         options.user = self.name.or(options.user);
         let mut target = connection_target::resolve_target(
-            &options,
-            &ClientConnectionSettingSources::from_process(&options)?,
+            &options.overrides(),
+            &ClientConnectionSettingSources::from_process(&options.overrides())?,
         )?;
         let user = target
             .user
@@ -94,9 +96,9 @@ impl RunnableSubcommand for LogoutCommand {
         let mut options =
             GlobalCliOptions { user: None, password_file: None, ..session.options.clone() };
         let certificate = options.cert.take().zip(options.key.take());
-        let mut environment = ClientConnectionSettingSources::from_process(&options)?;
+        let mut environment = ClientConnectionSettingSources::from_process(&options.overrides())?;
         environment.variables.retain(|name, _| name != "USER" && name != "PASSWORD_FILE");
-        let mut target = connection_target::resolve_target(&options, &environment)?;
+        let mut target = connection_target::resolve_target(&options.overrides(), &environment)?;
         target.certificate = certificate.or(target.certificate);
         let Some(path) = target.token_file.clone() else {
             return Err(match target.login_cluster {
@@ -144,7 +146,7 @@ fn save_login(
     user: &str,
     token: &Secret,
 ) -> Result<PathBuf, CliError> {
-    let file = connection_target::client_file_path(options)?.ok_or_else(|| {
+    let file = connection_target::client_file_path(&options.overrides())?.ok_or_else(|| {
         CliError::usage_with_hint(
             "there is no home directory to keep the login in",
             "set HOME, or XDG_CONFIG_HOME to a full path",

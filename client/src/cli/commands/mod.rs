@@ -3,6 +3,7 @@
 pub mod bucket;
 pub mod cancel;
 pub mod completion;
+mod completion_words;
 pub mod config;
 pub mod confirm_and_revert;
 pub mod databases;
@@ -88,12 +89,14 @@ pub static COMMANDS: [SubcommandEntry; 31] = [
     subcommand_entry::<whoami::WhoamiCommand>(),
     subcommand_entry::<verify::VerifyJobFilesCommand>(),
     subcommand_entry::<completion::CompletionScriptCommand>(),
-    subcommand_entry::<completion::ShellCompletionCandidatesCommand>(),
+    subcommand_entry::<completion_words::ShellCompletionCandidatesCommand>(),
     subcommand_entry::<man_pages::ManPagesCommand>(),
 ];
 
 const ABOUT: &str = "Runs jobs on a Tiebeam cluster and shows what happened";
 const AFTER_HELP: &str = "\
+Every job is a command too, as in `tiebeam user info alice`. A noun lists its jobs: user, group, \
+token, permit, schedule, node, db, device, firmware, feed, service. `tiebeam jobs` lists all.\n\n\
 The cluster is found by flags, then TIEBEAM_URL, TIEBEAM_CA, TIEBEAM_USER and \
 TIEBEAM_PASSWORD_FILE, then ~/.config/tiebeam/client.yaml (written by `tiebeam login`), then the \
 unix socket of a local node.\n\n\

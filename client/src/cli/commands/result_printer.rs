@@ -6,6 +6,7 @@
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff;
 use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::list_formats::render_tabular_job_output;
 use crate::cli::output::output_settings::print_stderr;
 use crate::cli::output::output_settings::{
     OutputSettings, TextColour, colour_for_status, render_warning_line,
@@ -74,14 +75,12 @@ pub fn print_job_result(
     result: &ResultObject,
     session: &mut CliSession,
 ) -> Result<CliExitStatus, CliError> {
-    let listed = result.result_output.as_ref().and_then(|all| {
-        crate::cli::output::list_formats::render_tabular_job_output(
-            all,
-            session.options.output,
-            &session.screen,
-        )
+    let shown = result.result_output.as_ref().and_then(|output| match session.options.output {
+        None if session.screen.terminal && !session.screen.json => {
+            render_for_people(output, session)
+        }
+        format => render_tabular_job_output(output, format, &session.screen),
     });
-    let shown = listed.or_else(|| render_program_outputs(result, session));
     let shown = shown.unwrap_or_else(|| render_job_output(result, &session.screen));
     session.print_result(&shown)?;
     let screen = OutputSettings::for_stderr(false);
@@ -125,18 +124,32 @@ fn is_truncated(output: &Value) -> bool {
     }
 }
 
-/// Renders the output of the programs that a job ran on nodes or devices as plain text. Returns
-/// `None` for any other job output, in a pipe, or with `-j` or `--output`.
-fn render_program_outputs(result: &ResultObject, session: &mut CliSession) -> Option<String> {
-    if !session.screen.terminal || session.screen.json || session.options.output.is_some() {
-        return None;
+/// Renders a diff, a table or the output of programs. Nodes get their names, if those can be read.
+fn render_for_people(output: &Value, session: &mut CliSession) -> Option<String> {
+    let screen = session.screen;
+    if output[0]["op"].is_string() && output[0]["path"].is_string() {
+        return Some(config_diff::render_config_diff(output, &screen));
     }
-    let results = program_output::program_results(result.result_output.as_ref()?)?;
-    // Fetch the node names for the headings. If the call fails, the headings show node ids instead.
-    let call = serde_json::json!(["node_list", {"volatile": true}]);
-    let nodes = session.client().ok().and_then(|client| client.call("job_exec", call, true).ok());
-    let nodes = &nodes.unwrap_or_default()["result_output"];
-    Some(program_output::render_program_results(results, nodes, &session.screen))
+    let mut named = output.clone();
+    let mut nodes = Value::Null;
+    let by_node = named.as_object_mut().filter(|map| {
+        !map.is_empty()
+            && map.iter().all(|(id, row)| id.parse::<u32>().is_ok() && row["result"].is_string())
+    });
+    if let Some(rows) = by_node {
+        let call = serde_json::json!(["node_list", {"volatile": true}]);
+        let answer =
+            session.client().ok().and_then(|client| client.call("job_exec", call, true).ok());
+        nodes = answer.unwrap_or_default()["result_output"].take();
+        let rename = |(id, row): (String, Value)| {
+            (nodes[&id]["name"].as_str().map_or(id, str::to_owned), row)
+        };
+        *rows = std::mem::take(rows).into_iter().map(rename).collect();
+    }
+    render_tabular_job_output(&named, None, &screen).or_else(|| {
+        let results = program_output::program_results(output)?;
+        Some(program_output::render_program_results(results, &nodes, &screen))
+    })
 }
 
 fn render_dry_run_plan(plan: &Value, screen: &OutputSettings) -> String {

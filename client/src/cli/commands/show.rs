@@ -1,7 +1,7 @@
 //! `tiebeam show`: prints a job's record in readable form.
 
 use super::subcommand_trait::RunnableSubcommand;
-use super::what_happened::{localize_times, render_timeline_report};
+use super::what_happened::render_timeline_report;
 use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff;
@@ -162,7 +162,7 @@ fn render_header(info: &Value, screen: &OutputSettings) -> String {
     line("reason", text("reason"));
     let cause = cause_of(info);
     let shown =
-        |text: String| screen.escape_to_single_line(&localize_times(&text, screen)).into_owned();
+        |text: String| screen.escape_to_single_line(&screen.format_times(&text)).into_owned();
     line("token", cause.token.map(shown).unwrap_or_default());
     line("permit", text("right").strip_prefix("permit ").unwrap_or_default().to_owned());
     for trigger in &cause.triggers {

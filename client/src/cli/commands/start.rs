@@ -23,8 +23,10 @@ pub struct StartJobCommand {
 
 impl RunnableSubcommand for StartJobCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
-        let (name, params) = self.invocation.resolve_name_and_params(session)?;
-        let job = session.client()?.start(&name, params, &self.invocation.start_options())?;
+        let options = self.invocation.start_options();
+        let job = self
+            .invocation
+            .submit(session, |client, name, params| client.start(name, params, &options))?;
         session.print(&render_job_id(&job, &session.screen))?;
         Ok(CliExitStatus::Ok)
     }

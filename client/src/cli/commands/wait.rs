@@ -1,6 +1,7 @@
 //! `tiebeam wait`: wait for a job's last stage.
 
 use super::subcommand_trait::RunnableSubcommand;
+use crate::cli::args::time_parsing::whole_seconds;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::output_settings::OutputSettings;
@@ -20,6 +21,7 @@ pub struct WaitForJobCommand {
     job: String,
     /// The maximum number of seconds to wait (default: no limit)
     #[arg(long, short = 't', value_name = "SECONDS")]
+    #[arg(value_parser = whole_seconds)]
     timeout: Option<u64>,
 }
 

@@ -91,10 +91,8 @@ pub fn render_timeline_report(report: &Value, screen: &OutputSettings) -> String
     let mut text = String::new();
     for answer in list("answers") {
         text.push_str(
-            &screen.escape_to_single_line(&localize_times(
-                answer.as_str().unwrap_or_default(),
-                screen,
-            )),
+            &screen
+                .escape_to_single_line(&screen.format_times(answer.as_str().unwrap_or_default())),
         );
         text.push('\n');
     }
@@ -118,7 +116,7 @@ fn timeline_row(row: &Value, screen: &OutputSettings) -> Vec<(String, TextColour
         (format!("{mark}{}", screen.format_time(&cell("time"))), TextColour::Plain),
         (cell("who"), TextColour::Plain),
         (cell("what"), TextColour::Plain),
-        (format!("{}{count}", localize_times(&cell("text"), screen)), tone),
+        (format!("{}{count}", screen.format_times(&cell("text"))), tone),
     ];
     let more = [cell("job"), cell("reason")];
     match cells.last_mut().filter(|_| screen.terminal) {
@@ -131,16 +129,4 @@ fn timeline_row(row: &Value, screen: &OutputSettings) -> Vec<(String, TextColour
         None => cells.extend(more.map(|part| (part, TextColour::Plain))),
     }
     cells
-}
-
-/// Reformats every timestamp in `text` for the screen.
-pub(super) fn localize_times(text: &str, screen: &OutputSettings) -> String {
-    let word = |word: &str| {
-        let time = word.trim_end_matches(['.', ',', ':', ';', ')']);
-        match Time::parse(time) {
-            Some(_) => format!("{}{}", screen.format_time(time), &word[time.len()..]),
-            None => word.to_owned(),
-        }
-    };
-    text.split(' ').map(word).collect::<Vec<_>>().join(" ")
 }

@@ -83,15 +83,13 @@ impl ChildJobProgressTracker {
 
 /// Renders the child jobs for `show`: the newest finished ones, then the running ones.
 pub fn render_child_jobs(info: &Value, client: &Client, screen: &OutputSettings) -> String {
+    // A job that took one entry of the log had no time for a child.
+    if info["outcome"].is_string() && info["log"].as_array().is_some_and(|log| log.len() == 1) {
+        return String::new();
+    }
     let info = &JobInfo::read(info);
     let mut filter = Map::from_iter([("whole".to_owned(), json!(info.job))]);
     filter.insert("limit".to_owned(), json!(1000));
-    if !["firmware_", "device_", "node_remove"]
-        .iter()
-        .any(|start| info.name.as_deref().is_some_and(|name| name.starts_with(start)))
-    {
-        return String::new();
-    }
     // Fetch the child jobs from the history, with the filter `whole`, which selects jobs by their
     // parent's id. Ignore errors, because a master that runs an older version does not support that
     // filter.

@@ -47,6 +47,8 @@ impl CliExitStatus {
             Error::Job(result) => CliExitStatus::from_result_code(result.result_code),
             Error::NoAddress
             | Error::NoUser
+            | Error::Settings { .. }
+            | Error::Type { .. }
             | Error::Address { .. }
             | Error::File { .. }
             | Error::Tls { .. } => CliExitStatus::Usage,

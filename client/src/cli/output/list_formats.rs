@@ -70,7 +70,7 @@ fn table_cell(column: &str, text: &str, screen: &OutputSettings) -> (String, Tex
     if screen.terminal && column == "compared" && text == "newer" {
         return ("update available".to_owned(), TextColour::Warning);
     }
-    (text.to_owned(), colour_for_status(text))
+    (screen.format_times(text), colour_for_status(text))
 }
 
 impl TabularOutput {

@@ -16,3 +16,4 @@ pub mod program_output;
 pub mod progress_bar;
 pub mod prompt;
 pub mod sizes_and_transfer_bar;
+mod table_layout;

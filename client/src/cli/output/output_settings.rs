@@ -5,18 +5,17 @@
 //! a terminal and tab-separated in a pipe. Only `for_stdout` and `for_stderr` read the environment.
 
 use super::list_formats::{self, CliOutputFormat};
-use super::local_time;
-use comfy_table::{Cell, Color, ColumnConstraint, ContentArrangement, Table, presets};
+use super::{local_time, table_layout};
+use comfy_table::{Cell, Color, ColumnConstraint, Table, Width, presets};
 use serde_json::Value;
 use std::borrow::Cow;
 use std::fmt::Write as _;
 use std::io::IsTerminal;
 use tiebeam_proto::jobfile;
+use tiebeam_proto::time::Time;
 
 /// The fallback width, used if the terminal reports none.
 const WIDTH: u16 = 80;
-/// The minimum readable width of a text column.
-const TEXT_WIDTH_MIN: u16 = 12;
 
 /// The output settings of one stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -171,8 +170,8 @@ impl OutputSettings {
             return text;
         }
         let mut table = Table::new();
-        table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Dynamic);
-        table.force_no_tty().set_width(self.width);
+        table.load_style(presets::NOTHING);
+        table.force_no_tty();
         if self.colour {
             table.enforce_styling();
         }
@@ -188,15 +187,48 @@ impl OutputSettings {
                 }
             }));
         }
-        let wrapped = column_to_wrap(&table.column_max_content_widths(), self.width);
-        // Prevent line wrapping in every column except `wrapped` and the last one, which holds free
-        // text.
-        let columns = table.column_iter_mut().take(header.len().saturating_sub(1)).enumerate();
-        for (_, column) in columns.filter(|(at, _)| Some(*at) != wrapped) {
-            column.set_constraint(ColumnConstraint::ContentWidth);
+        let all = table.header().into_iter().chain(table.row_iter());
+        let texts = Vec::from_iter(all.map(|row| row.cell_iter().map(Cell::content).collect()));
+        let Some(widths) =
+            table_layout::column_widths(&table.column_max_content_widths(), &texts, self.width)
+        else {
+            return self.render_blocks(header, rows);
+        };
+        for (column, width) in table.column_iter_mut().zip(widths) {
+            column.set_constraint(ColumnConstraint::Absolute(Width::Fixed(width as u16)));
         }
         let lines: Vec<String> = table.lines().map(|line| line.trim_end().to_owned()).collect();
         format!("{}\n", lines.join("\n"))
+    }
+
+    /// Renders a table that does not fit, with one block for each row.
+    fn render_blocks(&self, header: &[&str], rows: &[Vec<(String, TextColour)>]) -> String {
+        let indent = header.iter().map(|name| name.chars().count()).max().unwrap_or(0);
+        let room = usize::from(self.width).saturating_sub(indent + 3);
+        let block = |row: &Vec<(String, TextColour)>| {
+            let mut text = String::new();
+            for (name, (cell, tone)) in header.iter().zip(row).filter(|it| !it.1.0.is_empty()) {
+                let mut label = self.escape_to_single_line(name).to_uppercase();
+                for line in table_layout::wrap(&self.escape_to_single_line(cell), room) {
+                    let label = std::mem::take(&mut label);
+                    let _ = writeln!(text, " {label:indent$}  {}", self.colourize(&line, *tone));
+                }
+            }
+            text
+        };
+        Vec::from_iter(rows.iter().map(block)).join("\n")
+    }
+
+    /// Formats every time in `text`, as [`format_time`](Self::format_time) does.
+    pub fn format_times(&self, text: &str) -> String {
+        let word = |word: &str| {
+            let time = word.trim_end_matches([' ', '.', ',', ':', ';', ')']);
+            match Time::parse(time) {
+                Some(_) => format!("{}{}", self.format_time(time), &word[time.len()..]),
+                None => word.to_owned(),
+            }
+        };
+        text.split_inclusive([' ', '=']).map(word).collect()
     }
 
     /// Colours `text`. The caller must have escaped its control characters already.
@@ -261,16 +293,6 @@ pub fn colour_for_status(word: &str) -> TextColour {
         "indeterminate" | "cancelled" | "suspended" | "joining" | "lagging" => TextColour::Warning,
         _ => TextColour::Plain,
     }
-}
-
-/// Returns the index of the column to wrap if the last column would otherwise be too narrow to
-/// read. The widest of the other columns is chosen.
-fn column_to_wrap(widths: &[u16], width: u16) -> Option<usize> {
-    let (last, before) = widths.split_last()?;
-    let taken: usize = before.iter().map(|width| usize::from(*width) + 2).sum();
-    let widest = (0..before.len()).max_by_key(|at| before[*at]);
-    let wanted = usize::from((*last).min(TEXT_WIDTH_MIN));
-    widest.filter(|_| taken + wanted > usize::from(width))
 }
 
 /// Escapes characters that could control a terminal or change the text direction, as in `\u{1b}`.

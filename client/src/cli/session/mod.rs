@@ -1,7 +1,7 @@
 //! The context of a running command: its global options, its output settings, and a client that is
 //! built on first use.
 
-pub mod connection_target;
+mod connect;
 pub mod node_address_cache;
 pub mod support_bundle_reader;
 pub mod support_bundle_timeline;
@@ -11,8 +11,8 @@ use super::output::cli_error::CliError;
 use super::output::output_settings::OutputSettings;
 use super::output::output_settings::print_stderr;
 use super::session::node_address_cache::NodeAddressCacheFile;
-use crate::blocking;
 use crate::error::Error;
+use crate::{blocking, connection_target};
 use serde_json::{Value, json};
 use std::io::Write;
 
@@ -41,9 +41,11 @@ impl CliSession {
     /// No cluster is configured, or its settings are invalid.
     pub fn client(&mut self) -> Result<blocking::Client, CliError> {
         if self.client.is_none() {
-            let environment =
-                connection_target::ClientConnectionSettingSources::from_process(&self.options)?;
-            let mut target = connection_target::resolve_target(&self.options, &environment)?;
+            let environment = connection_target::ClientConnectionSettingSources::from_process(
+                &self.options.overrides(),
+            )?;
+            let mut target =
+                connection_target::resolve_target(&self.options.overrides(), &environment)?;
             // `login_cluster` enables an error hint which says that the saved login belongs to
             // another cluster. Leave it unset for a unix socket, because calls over a socket need
             // no login.
@@ -69,7 +71,7 @@ impl CliSession {
         let Some(login_cluster) = &self.login_cluster else { return failure };
         match failure {
             CliError::Call(Error::Login { address }) => {
-                connection_target::wrong_cluster_error(&address, login_cluster)
+                connect::wrong_cluster_error(&address, login_cluster)
             }
             failure => failure,
         }

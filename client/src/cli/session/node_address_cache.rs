@@ -6,7 +6,7 @@
 //! holds no credentials. Cached nodes are verified against the same CA as configured ones. A
 //! failure to write the cache is ignored.
 
-use super::connection_target::{ClusterConnectionTarget, home_directory};
+use crate::connection_target::{ClusterConnectionTarget, home_directory};
 use crate::{StartOptions, blocking};
 use serde_json::{Value, json};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};

@@ -5,17 +5,12 @@
 //! from [`ClientConnectionSettingSources`]. The login in the file is bound to the file's addresses
 //! and CA, and is never sent to another cluster.
 
-use crate::cli::args::global_options::GlobalCliOptions;
-use crate::cli::output::cli_error::CliError;
-use crate::cli::output::progress_bar;
 use crate::error::Error;
 use crate::node_address::NodeAddress;
-use crate::{ClientBuilder, blocking};
+use crate::{Client, ClientBuilder};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-use tiebeam_proto::{ErrorCode, RpcError};
 
 /// The node's socket, unless `TIEBEAM_SOCKET` names another.
 pub const DEFAULT_SOCKET: &str = "/var/lib/tiebeam/tiebeam.sock";
@@ -51,6 +46,47 @@ pub struct ClientConfigFile {
     pub key: Option<PathBuf>,
 }
 
+/// What the flags of the command line say. They come before all other sources.
+#[derive(Clone, Debug, Default)]
+pub struct Overrides {
+    pub url: Vec<String>,
+    pub ca: Option<PathBuf>,
+    pub user: Option<String>,
+    pub password_file: Option<PathBuf>,
+    pub token_file: Option<PathBuf>,
+    pub cert: Option<PathBuf>,
+    pub key: Option<PathBuf>,
+    pub socket: Option<PathBuf>,
+    pub cluster: Option<String>,
+}
+
+fn invalid(message: impl Into<String>) -> Error {
+    Error::Settings { message: message.into(), hint: None }
+}
+
+impl ClientBuilder {
+    /// Finds the cluster and the login as the command line does: by the `TIEBEAM_*` variables, the
+    /// login of `tiebeam login`, or the local node's socket.
+    ///
+    /// # Errors
+    /// [`Error::NoAddress`] if none of them is there, or a source cannot be read.
+    pub fn from_environment() -> Result<ClientBuilder, Error> {
+        let none = Overrides::default();
+        let sources = ClientConnectionSettingSources::from_process(&none)?;
+        Ok(resolve_target(&none, &sources)?.into_client_builder())
+    }
+}
+
+impl Client {
+    /// Builds [`ClientBuilder::from_environment`] with the default timeouts.
+    ///
+    /// # Errors
+    /// As there, and as [`ClientBuilder::build`].
+    pub fn from_environment() -> Result<Client, Error> {
+        ClientBuilder::from_environment()?.build()
+    }
+}
+
 /// The inputs from which the target is resolved.
 #[derive(Clone, Debug, Default)]
 pub struct ClientConnectionSettingSources {
@@ -65,9 +101,6 @@ pub struct ClientConnectionSettingSources {
     /// The local node's socket, if there is one.
     pub socket: Option<PathBuf>,
 }
-
-/// The delay after which a failing call prints why it is waiting.
-const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
 
 /// The resolved cluster and login.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -100,9 +133,7 @@ impl ClientConnectionSettingSources {
     ///
     /// # Errors
     /// The client file or a variable cannot be read.
-    pub fn from_process(
-        options: &GlobalCliOptions,
-    ) -> Result<ClientConnectionSettingSources, CliError> {
+    pub fn from_process(options: &Overrides) -> Result<ClientConnectionSettingSources, Error> {
         let mut variables = read_tiebeam_env_vars()?;
         // Use an explicitly named socket even if it does not exist yet, because its node may still
         // be starting.
@@ -120,10 +151,10 @@ impl ClientConnectionSettingSources {
             && (options.cluster.is_some() || urls_from_flag_or_env(options, &variables).is_empty())
         {
             let hint = format!("tiebeam login NAME --cluster {name} --url URL --ca FILE");
-            return Err(CliError::usage_with_hint(
-                format!("no login is kept for the cluster {name}"),
-                hint,
-            ));
+            return Err(Error::Settings {
+                message: format!("no login is kept for the cluster {name}"),
+                hint: Some(hint),
+            });
         }
         // `--cluster` overrides the variables, which may describe another cluster.
         if options.cluster.is_some() && !file.url.is_empty() {
@@ -144,13 +175,12 @@ impl ClientConnectionSettingSources {
 
 /// The non-empty `TIEBEAM_*` variables of this process. Other variables are skipped, because they
 /// may not be UTF-8.
-fn read_tiebeam_env_vars() -> Result<BTreeMap<String, String>, CliError> {
+fn read_tiebeam_env_vars() -> Result<BTreeMap<String, String>, Error> {
     let mut variables = BTreeMap::new();
     for (key, value) in std::env::vars_os() {
         if let Some(name) = key.to_str().and_then(|key| key.strip_prefix("TIEBEAM_")) {
             let value = value.into_string();
-            let value =
-                value.map_err(|_| CliError::usage(format!("TIEBEAM_{name} is no UTF-8")))?;
+            let value = value.map_err(|_| invalid(format!("TIEBEAM_{name} is no UTF-8")))?;
             variables.insert(name.to_owned(), value);
         }
     }
@@ -159,10 +189,7 @@ fn read_tiebeam_env_vars() -> Result<BTreeMap<String, String>, CliError> {
 }
 
 /// The addresses from `--url`, or else from `TIEBEAM_URL`.
-fn urls_from_flag_or_env(
-    options: &GlobalCliOptions,
-    variables: &BTreeMap<String, String>,
-) -> Vec<String> {
+fn urls_from_flag_or_env(options: &Overrides, variables: &BTreeMap<String, String>) -> Vec<String> {
     if !options.url.is_empty() {
         return options.url.clone();
     }
@@ -232,13 +259,6 @@ impl ClientConfigFile {
     }
 }
 
-/// Builds the error for a call to `address` when the stored login belongs to another cluster.
-pub fn wrong_cluster_error(address: &str, login_cluster: &str) -> CliError {
-    let text = format!("nobody is logged in at {address}: the kept login is for {login_cluster}");
-    let hint = format!("`tiebeam login NAME --url {address} --ca FILE` logs in there");
-    CliError::Call(Error::Rpc(RpcError::new(ErrorCode::LoginRequired, text).hint(hint)))
-}
-
 /// Returns the path `tiebeam/client.yaml` below `$XDG_CONFIG_HOME` or `~/.config`, or `None`
 /// without a home directory. The working directory is no fallback, because a file there cannot be
 /// trusted.
@@ -253,16 +273,18 @@ pub fn home_directory() -> Option<PathBuf> {
     std::env::home_dir().filter(|path| path.is_absolute())
 }
 
-fn read_client_file(path: &Path) -> Result<ClientConfigFile, CliError> {
+fn read_client_file(path: &Path) -> Result<ClientConfigFile, Error> {
     match std::fs::read_to_string(path) {
         Ok(text) if text.trim().is_empty() => Ok(ClientConfigFile::default()),
         Ok(text) => tiebeam_proto::yaml::from_str(&text).map_err(|error| {
-            CliError::usage(format!("{} is not as it should be: {error}", path.display()))
+            invalid(format!("{} is not as it should be: {error}", path.display()))
         }),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             Ok(ClientConfigFile::default())
         }
-        Err(source) => Err(CliError::File { what: "read", path: path.into(), source }),
+        Err(source) => {
+            Err(Error::File { what: "client file", path: path.into(), source: source.into() })
+        }
     }
 }
 
@@ -273,9 +295,9 @@ fn read_client_file(path: &Path) -> Result<ClientConfigFile, CliError> {
 /// # Errors
 /// No source names an address.
 pub fn resolve_target(
-    options: &GlobalCliOptions,
+    options: &Overrides,
     env: &ClientConnectionSettingSources,
-) -> Result<ClusterConnectionTarget, CliError> {
+) -> Result<ClusterConnectionTarget, Error> {
     let variable = |key: &str| env.variables.get(key).cloned();
     let path = |key: &str| variable(key).map(PathBuf::from);
     let file = &env.file;
@@ -299,7 +321,7 @@ pub fn resolve_target(
     } else if let Some(socket) = &env.socket {
         target.socket = Some(socket.clone());
     } else {
-        return Err(CliError::Call(Error::NoAddress));
+        return Err(Error::NoAddress);
     }
     let known = target.socket.is_none() && !env.other_ca && file.matches_cluster(&target.urls);
     let other = file.user.is_some() && target.user != file.user;
@@ -325,18 +347,8 @@ pub fn resolve_target(
 
 impl ClusterConnectionTarget {
     /// A builder for this target.
-    pub fn into_client_builder(self, options: &GlobalCliOptions) -> ClientBuilder {
-        let mut builder = ClientBuilder::default().retry_for(options.retry_timeout());
-        if progress_bar::is_stderr_interactive() {
-            builder = builder.when_waiting(WAIT_NOTICE_DELAY, |error| {
-                crate::cli::output::output_settings::print_stderr(&format!(
-                    "{error}; waiting for a member that answers …\n"
-                ));
-            });
-        }
-        // Disable node discovery, which would be useless here: discovery runs after a call, and by
-        // then this program is about to exit.
-        builder = builder.learn_members(false);
+    pub fn into_client_builder(self) -> ClientBuilder {
+        let mut builder = ClientBuilder::default();
         for url in self.urls {
             builder = builder.url(url);
         }
@@ -360,18 +372,9 @@ impl ClusterConnectionTarget {
         }
         builder
     }
-
-    /// A client for this target.
-    ///
-    /// # Errors
-    /// The target cannot be used.
-    pub fn into_client(self, options: &GlobalCliOptions) -> Result<blocking::Client, CliError> {
-        blocking::Client::new(self.into_client_builder(options).build()?)
-            .map_err(|source| CliError::Terminal { what: "start a runtime", source })
-    }
 }
 
-fn selected_cluster_name(options: &GlobalCliOptions) -> Option<String> {
+fn selected_cluster_name(options: &Overrides) -> Option<String> {
     options
         .cluster
         .clone()
@@ -379,131 +382,14 @@ fn selected_cluster_name(options: &GlobalCliOptions) -> Option<String> {
 }
 
 /// The path of the named cluster's client file, or else of the default one.
-pub fn client_file_path(options: &GlobalCliOptions) -> Result<Option<PathBuf>, CliError> {
+pub fn client_file_path(options: &Overrides) -> Result<Option<PathBuf>, Error> {
     let Some(name) = selected_cluster_name(options) else { return Ok(default_client_file()) };
     if !name.starts_with(char::is_alphanumeric) || name.contains('/') {
-        return Err(CliError::usage("the name of a cluster begins with a letter, and has no `/`"));
+        return Err(invalid("the name of a cluster begins with a letter, and has no `/`"));
     }
     Ok(default_client_file()
         .map(|path| path.with_file_name("clusters").join(name).join("client.yaml")))
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn environment() -> ClientConnectionSettingSources {
-        ClientConnectionSettingSources {
-            variables: [("URL", "n1,n2"), ("CA", "/env/ca"), ("PASSWORD_FILE", "/env/pw")]
-                .map(|(key, value)| (key.to_owned(), value.to_owned()))
-                .into(),
-            file: ClientConfigFile {
-                url: vec!["n3".into()],
-                user: Some("filed".into()),
-                token_file: Some("/file/token".into()),
-                ..ClientConfigFile::default()
-            },
-            other_ca: false,
-            socket: Some(DEFAULT_SOCKET.into()),
-        }
-    }
-
-    #[test]
-    fn flags_beat_variables_beat_the_file_beats_the_socket() {
-        let options = GlobalCliOptions { url: vec!["n0".into()], ..GlobalCliOptions::default() };
-        assert_eq!(resolve_target(&options, &environment()).unwrap().urls, ["n0"]);
-        let found = resolve_target(&GlobalCliOptions::default(), &environment()).unwrap();
-        assert_eq!(found.urls, ["n1", "n2"]);
-        assert_eq!(found.user.as_deref(), Some("filed"));
-        assert_eq!((found.password_file, found.token_file), (Some("/env/pw".into()), None));
-        let alice = GlobalCliOptions { user: Some("alice".into()), ..GlobalCliOptions::default() };
-        let by_certificate =
-            GlobalCliOptions { cert: Some("c".into()), ..GlobalCliOptions::default() };
-        let filed = ClientConnectionSettingSources {
-            variables: [("URL".into(), "n3".into())].into(),
-            ..environment()
-        };
-        assert!(resolve_target(&GlobalCliOptions::default(), &filed).unwrap().token_file.is_some());
-        for other in [alice, by_certificate] {
-            assert_eq!(
-                resolve_target(&other, &filed).unwrap().token_file,
-                None,
-                "that is not theirs"
-            );
-        }
-        let mut bare = ClientConnectionSettingSources {
-            socket: Some(DEFAULT_SOCKET.into()),
-            ..ClientConnectionSettingSources::default()
-        };
-        assert_eq!(
-            resolve_target(&GlobalCliOptions::default(), &bare).unwrap().socket,
-            Some(DEFAULT_SOCKET.into())
-        );
-        bare.socket = None;
-        assert!(matches!(
-            resolve_target(&GlobalCliOptions::default(), &bare),
-            Err(CliError::Call(Error::NoAddress))
-        ));
-    }
-
-    /// Resolves the target for `url` against a client file that has a login and a certificate.
-    fn target_for(url: &str, user: Option<&str>, other_ca: bool) -> ClusterConnectionTarget {
-        let cert = Some("/file/cert".into());
-        let key = Some("/file/key".into());
-        let members = vec!["10.0.0.4:20003".into()];
-        let file = ClientConfigFile { members, cert, key, ..environment().file };
-        let env = ClientConnectionSettingSources {
-            file,
-            other_ca,
-            ..ClientConnectionSettingSources::default()
-        };
-        let user = user.map(str::to_owned);
-        resolve_target(
-            &GlobalCliOptions { url: vec![url.into()], user, ..GlobalCliOptions::default() },
-            &env,
-        )
-        .unwrap()
-    }
-
-    #[test]
-    fn login_is_bound_to_its_cluster() {
-        for url in ["n3", "https://n3:20003/", "10.0.0.4"] {
-            let own = target_for(url, None, false);
-            assert!(own.token_file.is_some() && own.certificate.is_some(), "{url}");
-            assert_eq!(own.login_cluster, None);
-        }
-        for (url, other_ca) in [("n9", false), ("n3:443", false), ("n3", true)] {
-            let foreign = target_for(url, None, other_ca);
-            assert_eq!((foreign.token_file, foreign.certificate), (None, None), "{url}");
-            assert_eq!(foreign.login_cluster.as_deref(), Some("n3"));
-        }
-    }
-
-    #[test]
-    fn login_falls_back_to_other_nodes() {
-        let members = ["10.0.0.3:20003", "https://n3:20003", "10.0.0.4:20003"].map(str::to_owned);
-        let file = ClientConfigFile { members: members.into(), ..environment().file };
-        let env =
-            ClientConnectionSettingSources { file, ..ClientConnectionSettingSources::default() };
-        let found = resolve_target(&GlobalCliOptions::default(), &env).unwrap();
-        assert_eq!(found.urls, ["n3", "10.0.0.3:20003", "10.0.0.4:20003"]);
-        assert!(found.token_file.is_some());
-    }
-
-    #[test]
-    fn cluster_matches_by_any_node_or_host_name() {
-        let members = vec!["127.0.0.1:20003".into(), "[::1]:20003".into()];
-        let mut file = ClientConfigFile { members, ..environment().file };
-        let [new, name] = ["10.0.0.9", "localhost"].map(str::to_owned);
-        assert!(!file.matches_cluster(std::slice::from_ref(&new)), "it was added after the login");
-        assert!(file.matches_cluster(&[new, "n3".to_owned()]));
-        file.add_host_aliases(&["localhost:7".to_owned(), name.clone()]);
-        assert_eq!(file.members[2..], [name]);
-    }
-
-    #[test]
-    fn stored_certificate_is_not_used_for_another_user() {
-        assert!(!target_for("n3", Some("filed"), false).foreign_cert);
-        assert!(target_for("n3", Some("alice"), false).foreign_cert);
-    }
-}
+mod tests;
