@@ -355,7 +355,7 @@ mod tests {
         let changed = tree.set(&Place::parse("app/deep").unwrap(), &json!(lines), 9).unwrap();
         check(&changed);
         let gone = changed.without_path(&Place::parse("app").unwrap(), 10).unwrap();
-        assert!(check(&gone) < 5, "what is gone is forgotten");
+        assert_eq!(check(&gone), 2, "what is gone is forgotten");
     }
 
     #[test]

@@ -619,6 +619,7 @@ mod tests {
     use crate::history::fixture::{RecordGenerator, ScratchFolder as Scratch};
     use crate::history::{self, RunningHistoryStore};
     use std::os::unix::fs::PermissionsExt;
+    use std::path::Path;
     use tiebeam::verify::verify_folder;
     use tiebeam_proto::record::ChainLink;
     use tiebeam_proto::{canonical, chain, jobfile};
