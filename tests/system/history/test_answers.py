@@ -240,7 +240,7 @@ def test_the_answer_about_a_user_has_cancels_the_lock_out_and_the_deletion(clust
     answer = ask_after(cluster, locked, "frank")
     assert cancelled in jobs(answer)
     assert f"frank cancelled {cancelled}" in answer["said"]
-    assert all(word in answer["said"] for word in (locked, "access review", "login_enabled"))
+    assert all(word in answer["answers"][0] for word in (locked, "access review", "disabled"))
     deleted = cluster.client.exec("user_delete", {"username": "frank"}, reason="has left").job_id
     ask_after(cluster, deleted)
     assert "has left" in ask(cluster, "frank")["said"]

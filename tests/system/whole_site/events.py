@@ -1,6 +1,7 @@
 """What happens to the site. Each event strikes inside its `moment`, and asserts its own rule.
 
 An event begins on a site without problems. The operator and the oracle come after it.
+Each also asks what happened to a thing that it has affected, and must be named as the cause.
 """
 
 import shutil
@@ -16,6 +17,7 @@ def good_value(site, moment, _):
         change = site.set_text()
     site.rollout(change).check()
     assert not oracle.verdict(site, None, [oracle.rendered])
+    site.blames("app/web/text", change)
 
 
 def bad_value(site, moment, _):
@@ -26,6 +28,8 @@ def bad_value(site, moment, _):
     site.wait_for_problem("template", "nginx")
     for node in site.web_nodes():
         assert "refuses" not in nginx.site_file(node).read_text()
+    site.blames("nginx", change, "failed")
+    site.blames("app/web/text", change, "failed")
     site.rollout(site.set_text()).check()
 
 
@@ -34,6 +38,7 @@ def secret_passes(site, moment, _):
     with moment:
         change = site.set("app/web/password", f"first; {site.unique(MARKER)} last")
     assert not site.rollout(change).ok
+    site.blames("nginx", change, "failed")
     misspelt = site.cluster.exec("config_merge", path="app/web", value={"pasword": MARKER})
     assert misspelt.name == "DECLINED"
     site.rollout(site.set("app/web/password", site.unique(MARKER))).check()
@@ -49,13 +54,15 @@ def file_is_there_already(site, moment, dice):
         _move_label(site, dice.choice(site.web_nodes()), node)
     site.wait_for_problem("template", "nginx")
     assert nginx.site_file(node).read_bytes() == content
+    site.explains("nginx", "failed|declined", node.name, "site.conf")
 
 
 def labels_change(site, moment, dice):
     old = dice.choice(site.web_nodes())
     new = dice.choice([node for node in site.nodes if node not in site.web_nodes()])
     with moment:
-        _move_label(site, old, new)
+        change = _move_label(site, old, new)
+    site.blames(new.name, change)
     oracle.settle(site)
     left_behind = nginx.site_file(old).read_text()
     site.rollout(site.set_text()).check()
@@ -64,17 +71,19 @@ def labels_change(site, moment, dice):
 
 def _move_label(site, old, new):
     site.cluster.output("node_label", nid=old.id, delete=["role"])
-    site.cluster.output("node_label", nid=new.id, set={"role": "web"})
+    change = site.cluster.exec("node_label", nid=new.id, set={"role": "web"}).check()
     site.ledger.web_nodes ^= {old, new}
+    return change
 
 
 def node_leaves_and_joins(site, moment, _):
     node = site.learner
     with moment:
-        site.cluster.output("node_remove", nid=node.id)
+        removal = site.cluster.exec("node_remove", nid=node.id).check()
         site.cut_power(node)
     site.ledger.members.remove(node)
     _others_go_on(site)
+    site.blames(node.name, removal)
     operator.join(site, node)
     site.ledger.members.add(node)
     if node in site.ledger.web_nodes:
@@ -87,10 +96,13 @@ def node_leaves_and_joins(site, moment, _):
 
 
 def node_dies(site, moment, _):
+    primary = site.database.primary()
     with moment as node:
         site.cut_power(node)
     site.say(f"    {node.name} is dead")
     _others_go_on(site)
+    if node is primary:
+        site.explains(site.database.name, node.name, "offline|silent|failover")
     _catches_up(site, node)
 
 
@@ -109,6 +121,7 @@ def _catches_up(site, node):
     """The node needs no operator for this."""
     node.start()
     oracle.expect(site, oracle.rendered, oracle.served, oracle.copies)
+    site.explains(node.name, "killed")
 
 
 def _others_go_on(site):
@@ -122,18 +135,20 @@ def change_is_undone(site, moment, _):
     change = site.set("app/web/port", port + 1)
     site.rollout(change).check()
     with moment:
-        site.cluster.output("config_undo", revision=change.revision)
+        undo = site.cluster.exec("config_undo", revision=change.revision).check()
     site.ledger.values["app/web/port"] = port
     oracle.expect(site, oracle.served)
+    site.blames("app/web/port", undo)
 
 
 def confirmation_is_missed(site, moment, _):
     before = site.ledger.values["app/web/password"]
     with moment:
-        site.set("app/web/password", site.unique(MARKER), confirm_within_s=3)
+        change = site.set("app/web/password", site.unique(MARKER), confirm_within_s=3)
     site.ledger.values["app/web/password"] = before
     eventually("the revert", lambda: not site.read("cluster_info").get("unconfirmed"))
     oracle.expect(site, oracle.served, oracle.rendered)
+    site.blames("app/web/password", change, "confirm")
 
 
 def goal_is_not_reached(site, moment, dice):
@@ -143,6 +158,7 @@ def goal_is_not_reached(site, moment, dice):
         site.stop_nginx(node)
     assert not site.rollout(site.set_text()).ok
     site.wait_for_problem("template", "nginx")
+    site.explains("nginx", "failed", node.name, "reload")
     site.start_nginx(node)
 
 
@@ -165,7 +181,9 @@ def _replace_owner(site, moment, job, **params):
     for word in ("permit", "service", "schedule", "ticker"):
         assert word in warnings, f"the dry run of {job} does not name {word}: {warnings!r}"
     with moment:
-        successor.exec(job, params | {"take_over": True})
+        change = successor.exec(job, params | {"take_over": True}, reason=site.unique("review"))
+    site.blames(params["username"], change)
+    site.blames("ticker", change)
 
 
 def quorum_is_lost(site, moment, _):
@@ -180,7 +198,7 @@ def quorum_is_lost(site, moment, _):
         # A new one would show in `peers`, which lists the members.
         del live_files[nginx.site_file(survivor)]
         operator.recover(site, survivor)
-    _expect_holds(site, live_files)
+    _expect_holds(site, live_files, "recovered")
 
 
 def cluster_is_restored(site, moment, dice):
@@ -244,8 +262,9 @@ def _restore(site, node, archive, values, files):
     site.ledger.changes.clear()
     live_files = _live_files(site)
     operator.restore(site, node, archive)
-    _expect_holds(site, live_files)
+    _expect_holds(site, live_files, "restored")
     site.wait_for_problem("schedules that a restore has paused")
+    site.explains("ticker", "paused", "restored")
 
 
 def _live_files(site):
@@ -254,8 +273,10 @@ def _live_files(site):
     return {path: path.exists() and (path.read_text(), path.stat().st_mtime_ns) for path in paths}
 
 
-def _expect_holds(site, live_files):
+def _expect_holds(site, live_files, cause):
     site.wait_for_problem("template nginx is held", "template_apply")
     site.wait_for_problem("database", "it is held", "db_failover")
     changed = live_files.items() - _live_files(site).items()
     assert not changed, f"a rollout has not waited for the operator: {changed}"
+    for name in ("app/web/text", "nginx", site.database.name):
+        site.explains(name, cause)

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from lab import bmcs, buckets, databases, nginx, plugins
+from lab.answers import wait_for_answer
 from lab.cluster import PASSWORD, PATIENCE, need, wait_for
 from lab.receiver import Receiver
 from lab.site import Site as Devices
@@ -201,6 +202,16 @@ class WholeSite:
             return any(all(word in problem for word in words) for problem in self.problems())
 
         eventually(f"a problem with {words}", is_named)
+
+    def explains(self, name, *facts):
+        """Asks what happened, by a name alone. The answer's first lines must have these facts."""
+        answer = wait_for_answer(self.cluster.client, name, *facts)
+        assert MARKER not in str(answer), answer
+
+    def blames(self, name, job, *facts):
+        """As `explains`, with the id, user and reason of the job that is the cause."""
+        info = self.cluster.client.info(job.job_id)
+        self.explains(name, job.job_id, *filter(None, [info["user"], info.get("reason")]), *facts)
 
     def set(self, path, value, **options):
         """Each call has a reason of its own, by which the history shows a repeated one."""
