@@ -19,7 +19,8 @@ use tokio_rustls::client::TlsStream;
 pub struct Connector {
     tls: TlsConnector,
     address: std::net::SocketAddr,
-    login: String,
+    /// The value of the header `Authorization`.
+    pub authorization: String,
 }
 
 impl Connector {
@@ -37,7 +38,7 @@ impl Connector {
             .with_root_certificates(roots);
         let tls = TlsConnector::from(Arc::new(config.with_no_client_auth()));
         let login = base64::engine::general_purpose::STANDARD.encode(format!("admin:{password}"));
-        Connector { tls, address, login }
+        Connector { tls, address, authorization: format!("Basic {login}") }
     }
 
     /// Opens a connection. Panics if the node is down.
@@ -61,8 +62,8 @@ impl Connector {
         let name = ServerName::IpAddress(self.address.ip().into());
         let stream = self.tls.connect(name, stream).await?;
         let head = format!(
-            "POST / HTTP/1.1\r\nHost: {}\r\nAuthorization: Basic {}\r\nContent-Length: ",
-            self.address, self.login
+            "POST / HTTP/1.1\r\nHost: {}\r\nAuthorization: {}\r\nContent-Length: ",
+            self.address, self.authorization
         );
         Ok(Connection { stream, head, buffer: Vec::with_capacity(16 << 10) })
     }

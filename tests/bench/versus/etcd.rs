@@ -16,6 +16,7 @@ use tokio_rustls::TlsConnector;
 /// The gRPC method that puts a key and value.
 pub const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 /// Moves HTTP to a port of its own. On a shared port, gRPC goes through Go's slower HTTP/2 server.
 const HTTP_URLS_FLAG: &str = "--listen-client-http-urls";
@@ -94,13 +95,15 @@ impl EtcdProgram {
 pub struct Etcd {
     program: EtcdProgram,
     folder: PathBuf,
+    /// The third byte of the members' addresses.
+    subnet: u8,
     processes: Vec<Process>,
     tls: TlsConnector,
 }
 
 /// The client address of member `nth`.
-pub fn address(nth: usize) -> SocketAddr {
-    SocketAddr::from(([127, 0, 79, 11 + nth as u8], 2379))
+fn address(subnet: u8, nth: usize) -> SocketAddr {
+    SocketAddr::from(([127, 0, subnet, 11 + nth as u8], 2379))
 }
 
 /// Encodes a put request.
@@ -110,13 +113,24 @@ pub fn put_request(client: usize, number: usize) -> Vec<u8> {
     message
 }
 
+/// The value of the first event in a response of Watch.
+pub fn watched_value(response: &[u8]) -> String {
+    let mut bytes = response.to_vec();
+    // The fields `events`, `kv` and `value`, each inside the one before.
+    for wanted in [11, 2, 5] {
+        let field = grpc::decode_fields(&bytes).into_iter().find(|field| field.0 == wanted);
+        bytes = field.expect("an event with a value").2;
+    }
+    String::from_utf8(bytes).expect("digits")
+}
+
 impl Etcd {
     /// Starts the members, and puts the key that reads ask for.
-    pub async fn start(program: EtcdProgram, folder: &Path) -> Etcd {
+    pub async fn start(program: EtcdProgram, folder: &Path, subnet: u8) -> Etcd {
         let folder = folder.join("etcd");
         std::fs::create_dir_all(&folder).expect("the folder is writable");
-        let tls = create_certificates(&folder);
-        let mut etcd = Etcd { program, folder, processes: Vec::new(), tls };
+        let tls = create_certificates(&folder, subnet);
+        let mut etcd = Etcd { program, folder, subnet, processes: Vec::new(), tls };
         for nth in 0..3 {
             let process = etcd.spawn(nth);
             etcd.processes.push(process);
@@ -127,8 +141,8 @@ impl Etcd {
     }
 
     fn spawn(&self, nth: usize) -> Process {
-        let client = |nth: usize| format!("https://{}", address(nth));
-        let peer = |nth: usize| format!("https://{}:2380", address(nth).ip());
+        let client = |nth: usize| format!("https://{}", address(self.subnet, nth));
+        let peer = |nth: usize| format!("https://{}:2380", address(self.subnet, nth).ip());
         let all: Vec<String> = (0..3).map(|nth| format!("e{nth}={}", peer(nth))).collect();
         let file = |name: &str| self.folder.join(name).display().to_string();
         let mut command = Command::new(&self.program.path);
@@ -145,19 +159,33 @@ impl Etcd {
             .args(["--log-level", "warn", "--heartbeat-interval", "100"])
             .args(["--election-timeout", "1000"]);
         if self.program.has_http_urls_flag {
-            command.args([HTTP_URLS_FLAG, &format!("https://{}:2381", address(nth).ip())]);
+            command.args([
+                HTTP_URLS_FLAG,
+                &format!("https://{}:2381", address(self.subnet, nth).ip()),
+            ]);
         }
         Process::start(&mut command, &self.folder.join(format!("e{nth}.log")))
     }
 
     /// Connects to member `nth`.
     pub async fn connect(&self, nth: usize) -> std::io::Result<Connection> {
-        Connection::open(&self.tls, address(nth)).await
+        Connection::open(&self.tls, address(self.subnet, nth)).await
     }
 
-    /// The TLS connector for clients.
-    pub fn tls(&self) -> TlsConnector {
-        self.tls.clone()
+    /// Watches the first client's key on a new connection to member `nth`.
+    pub async fn watch(&self, nth: usize) -> grpc::Stream {
+        let connection = self.connect(nth).await.expect("the member listens");
+        let create = grpc::encode_field(1, &grpc::encode_field(1, b"bench/c0"));
+        let mut stream = connection.into_stream(WATCH, &create).await.expect("a stream");
+        // The first message confirms the watch.
+        stream.message().await;
+        stream
+    }
+
+    /// Whether member `nth` answers a linearizable get, for which it must have caught up.
+    pub async fn is_ready(&self, nth: usize) -> bool {
+        let Ok(mut connection) = self.connect(nth).await else { return false };
+        connection.call(RANGE, &grpc::encode_field(1, b"bench/c0")).await.is_ok()
     }
 
     /// Waits for a leader and returns its index.
@@ -182,9 +210,8 @@ impl Etcd {
         }
     }
 
-    /// Kills member `nth` with SIGKILL.
-    pub fn kill(&mut self, nth: usize) {
-        self.processes[nth].kill();
+    pub fn process(&mut self, nth: usize) -> &mut Process {
+        &mut self.processes[nth]
     }
 
     /// Restarts a killed member.
@@ -193,7 +220,7 @@ impl Etcd {
     }
 
     /// Total CPU time of all members so far, in milliseconds.
-    fn cpu_ms(&self) -> u64 {
+    pub fn cpu_ms(&self) -> u64 {
         self.processes.iter().map(Process::cpu_ms).sum()
     }
 
@@ -216,14 +243,14 @@ impl Etcd {
 }
 
 /// Writes a CA and one certificate that members and clients share. Returns a connector for them.
-fn create_certificates(folder: &Path) -> TlsConnector {
+fn create_certificates(folder: &Path, subnet: u8) -> TlsConnector {
     let ca_key = KeyPair::generate().expect("a key");
     let mut ca = CertificateParams::new(Vec::new()).expect("no names");
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let ca_certificate = ca.self_signed(&ca_key).expect("a CA");
     let issuer = Issuer::new(ca, ca_key);
     // A member verifies a peer's source address, which is 127.0.0.1 on loopback.
-    let mut names: Vec<String> = (0..3).map(|nth| address(nth).ip().to_string()).collect();
+    let mut names: Vec<String> = (0..3).map(|nth| address(subnet, nth).ip().to_string()).collect();
     names.push("127.0.0.1".to_owned());
     let key = KeyPair::generate().expect("a key");
     let mut node = CertificateParams::new(names).expect("addresses");

@@ -1,214 +1,138 @@
-//! Measures the outage after kill -9 of the leader. The outage is the longest time between two
-//! successful writes of eight clients that use any responding member. Tiebeam and etcd share the
-//! kill loop and differ only in how a client writes.
+//! Measures the time from a leader's failure until a new write is acknowledged.
+//!
+//! Both other members get a write every 10 ms, and none is given up. An etcd follower leaves a put
+//! for a dead leader unanswered, and a Tiebeam follower holds calls during an election. A client
+//! that waits and retries would therefore measure its own timeout.
 
-use crate::client::{Connection, Connector};
-use crate::etcd::{self, Etcd};
-use crate::grpc;
-use crate::nodes::{self, BenchCluster};
-use crate::window::Client;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use crate::median;
+use crate::system::System;
+use crate::writer::Writer;
 use std::time::{Duration, Instant};
+use tokio::process::Command;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, sleep_until, timeout};
 
-/// Timeout of one write for each client, in milliseconds. An etcd follower forwards a put to the
-/// dead leader and leaves it unanswered, so the gap is rounded up to the shortest timeout. The
-/// long ones let writes succeed on a slow disk.
-const TIMEOUTS_MS: [u64; 8] = [50, 50, 100, 100, 200, 400, 800, 1_500];
-/// Wait before the kill, and again after the killed member restarts.
+/// The time between two writes to a member, and so the resolution of a gap.
+const PROBE_INTERVAL: Duration = Duration::from_millis(10);
+/// The least time between a member's return and the next failure in its cluster.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
-/// Time for which writes are observed after the kill.
-const OBSERVE_TIME: Duration = Duration::from_secs(6);
-/// Delay before a client tries the next member after a failure.
-const RETRY_DELAY: Duration = Duration::from_millis(5);
+/// The time in which a returning member has the cores for itself.
+const START_TIME: Duration = Duration::from_millis(200);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A cluster whose leader can be killed and restarted.
-pub trait FailoverCluster {
-    /// The type through which clients write to the cluster.
-    type Endpoint: Endpoint;
-    /// Returns the endpoint for one client.
-    fn endpoint(&self) -> Self::Endpoint;
-    /// Returns the leader's index.
-    async fn leader(&self) -> usize;
-    /// Kills member `nth` with SIGKILL.
-    fn kill(&mut self, nth: usize);
-    /// Restarts a killed member.
-    fn restart(&mut self, nth: usize);
+#[derive(Clone, Copy, PartialEq)]
+pub enum Failure {
+    /// SIGKILL: connections close, and the port refuses.
+    Kill,
+    /// SIGSTOP: nothing answers, as after a power cut.
+    Silence,
 }
 
-/// A client's means of connecting and writing to the members.
-pub trait Endpoint: Send + 'static {
-    /// An open connection to one member.
-    type Connection: Send;
-    /// Connects to member `nth`, modulo the cluster size. Returns `None` if it is down.
-    fn connect(&self, nth: usize) -> impl Future<Output = Option<Self::Connection>> + Send;
-    /// Writes once and returns whether the write was acknowledged.
-    fn write(
-        connection: &mut Self::Connection,
-        client: usize,
-        number: usize,
-    ) -> impl Future<Output = bool> + Send;
+/// One system's results, in milliseconds.
+#[derive(Clone, Default)]
+struct Times {
+    gaps: Vec<f64>,
+    commands: Vec<f64>,
 }
 
-/// The times of successful writes.
-type Successes = Arc<Mutex<Vec<Instant>>>;
-
-/// The longest time without a success, from the last one before `killed` until `end`.
-fn longest_gap(mut times: Vec<Instant>, killed: Instant, end: Instant) -> Duration {
-    // Add `end` so that an ongoing outage counts too.
-    times.push(end);
-    times.sort();
-    let before = times.partition_point(|at| *at < killed).saturating_sub(1);
-    let pairs = times[before..].windows(2).map(|pair| pair[1] - pair[0]);
-    pairs.max().unwrap_or(end - killed)
-}
-
-/// Prints the median and the longest gap.
-pub fn print(system: &str, mut gaps: Vec<Duration>) {
-    gaps.sort();
-    let ms = |gap: Duration| gap.as_millis();
-    let all: Vec<u128> = gaps.iter().copied().map(ms).collect();
-    let median = gaps.get(gaps.len() / 2).copied().map_or(0, ms);
-    let worst = gaps.last().copied().map_or(0, ms);
-    println!(
-        "gap after kill -9 of the leader, {system}: median {median} ms, max {worst} ms, {all:?}"
-    );
-}
-
-/// Kills the leader `kills` times and returns the gap after each kill.
-pub async fn measure(members: &mut impl FailoverCluster, kills: usize) -> Vec<Duration> {
-    let mut gaps = Vec::new();
-    for _ in 0..kills {
-        let stop = Arc::new(AtomicBool::new(false));
-        let successes = Successes::default();
-        let writers: Vec<_> = (0..TIMEOUTS_MS.len())
-            .map(|client| {
-                tokio::spawn(write(members.endpoint(), client, stop.clone(), successes.clone()))
-            })
-            .collect();
-        tokio::time::sleep(SETTLE_TIME).await;
-        let leader = members.leader().await;
-        let killed = Instant::now();
-        members.kill(leader);
-        tokio::time::sleep(OBSERVE_TIME).await;
-        let end = Instant::now();
-        let times = successes.lock().expect("no writer panics").clone();
-        gaps.push(longest_gap(times, killed, end));
-        members.restart(leader);
-        tokio::time::sleep(SETTLE_TIME).await;
-        stop.store(true, Ordering::Relaxed);
-        for writer in writers {
-            let _ = writer.await;
+/// Lets each leader fail `count` times. The systems take turns, and settle in those of the others.
+pub async fn compare(systems: &mut [System<'_>], failure: Failure, count: usize) {
+    let mut times = vec![Times::default(); systems.len()];
+    let mut returned = vec![Instant::now(); systems.len()];
+    for round in 0..count {
+        for (nth, system) in systems.iter_mut().enumerate() {
+            sleep_until((returned[nth] + SETTLE_TIME).into()).await;
+            let turn = fail_once(system, failure, round, &mut times[nth]);
+            let ended = timeout(TIMEOUT, turn).await;
+            assert!(ended.is_ok(), "{} does not recover in round {round}", system.name());
+            returned[nth] = Instant::now();
+            sleep(START_TIME).await;
         }
     }
-    gaps
+    let signal = if failure == Failure::Kill { "kill -9" } else { "SIGSTOP" };
+    for (system, times) in systems.iter().zip(times) {
+        let name = system.name();
+        print(&format!("gap after {signal} of the leader, {name}"), times.gaps);
+        print(&format!("`tiebeam config set` done after {signal}, {name}"), times.commands);
+    }
 }
 
-/// Runs one client, which writes until its connection fails and then tries the next member.
-async fn write<D: Endpoint>(
-    endpoint: D,
-    client: usize,
-    stop: Arc<AtomicBool>,
-    successes: Successes,
-) {
-    let timeout = Duration::from_millis(TIMEOUTS_MS[client]);
-    let mut nth = client;
+fn print(label: &str, mut times: Vec<f64>) {
+    times.sort_by(f64::total_cmp);
+    if let Some(worst) = times.last() {
+        let middle = median(times.iter().copied());
+        println!("{label}: median {middle:.0} ms, max {worst:.0} ms, {times:.0?}");
+    }
+}
+
+async fn fail_once(system: &mut System<'_>, failure: Failure, round: usize, times: &mut Times) {
+    let mut writers = Vec::new();
+    for nth in 0..3 {
+        while !system.is_ready(nth).await {
+            sleep(Duration::from_millis(50)).await;
+        }
+        writers.push(Writer::connect(system, nth).await);
+    }
+    let leader = system.leader().await;
+    let command = match &*system {
+        System::Tiebeam(nodes) if failure == Failure::Kill => Some(nodes.config_set(leader, round)),
+        _ => None,
+    };
+    let load = tokio::spawn(keep_writing(writers.remove(leader)));
+    // Spreads the failures over the time between two heartbeats.
+    sleep(Duration::from_millis(50 + round as u64 * 37 % 100)).await;
+    let failed = Instant::now();
+    match failure {
+        Failure::Kill => system.process(leader).kill(),
+        Failure::Silence => system.process(leader).pause(),
+    }
+    load.abort();
+    let (served, done) = tokio::join!(first_success(&writers), run(command));
+    let ms_until = |end: Instant| (end - failed).as_secs_f64() * 1e3;
+    times.gaps.push(ms_until(served));
+    times.commands.extend(done.map(ms_until));
+    match failure {
+        Failure::Kill => system.restart(leader),
+        Failure::Silence => system.process(leader).resume(),
+    }
+}
+
+/// Keeps entries in flight, so that the followers' logs may differ at the failure.
+async fn keep_writing(leader: Writer) {
     let mut number = 0;
-    while !stop.load(Ordering::Relaxed) {
-        nth += 1;
-        if let Some(mut connection) = endpoint.connect(nth).await {
-            while !stop.load(Ordering::Relaxed) {
-                number += 1;
-                let written = D::write(&mut connection, client, number);
-                if tokio::time::timeout(timeout, written).await != Ok(true) {
-                    break;
+    while leader.clone().write(number).await.is_ok() {
+        number += 1;
+        sleep(Duration::from_millis(1)).await;
+    }
+}
+
+/// Returns when one of the members has acknowledged a write.
+async fn first_success(members: &[Writer]) -> Instant {
+    let mut writes = JoinSet::new();
+    let mut ticks = tokio::time::interval(PROBE_INTERVAL);
+    // Above the numbers of `keep_writing`, so that each write is a change.
+    let mut number = 1_000_000;
+    loop {
+        tokio::select! {
+            _ = ticks.tick() => {
+                for member in members {
+                    number += 1;
+                    writes.spawn(member.clone().write(number));
                 }
-                successes.lock().expect("no writer panics").push(Instant::now());
+            }
+            Some(written) = writes.join_next() => {
+                if written.expect("no writer panics").is_ok() {
+                    return Instant::now();
+                }
             }
         }
-        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-impl FailoverCluster for BenchCluster {
-    type Endpoint = Vec<Connector>;
-
-    fn endpoint(&self) -> Vec<Connector> {
-        self.connectors()
-    }
-
-    async fn leader(&self) -> usize {
-        BenchCluster::leader(self).await.0
-    }
-
-    fn kill(&mut self, nth: usize) {
-        BenchCluster::kill(self, nth);
-    }
-
-    fn restart(&mut self, nth: usize) {
-        BenchCluster::restart(self, nth);
-    }
-}
-
-impl Endpoint for Vec<Connector> {
-    type Connection = Connection;
-
-    async fn connect(&self, nth: usize) -> Option<Connection> {
-        self[nth % self.len()].try_connect().await.ok()
-    }
-
-    async fn write(connection: &mut Connection, client: usize, number: usize) -> bool {
-        connection.send(nodes::body("start", client, number)).await.is_ok()
-    }
-}
-
-impl FailoverCluster for Etcd {
-    type Endpoint = tokio_rustls::TlsConnector;
-
-    fn endpoint(&self) -> tokio_rustls::TlsConnector {
-        self.tls()
-    }
-
-    async fn leader(&self) -> usize {
-        Etcd::leader(self).await
-    }
-
-    fn kill(&mut self, nth: usize) {
-        Etcd::kill(self, nth);
-    }
-
-    fn restart(&mut self, nth: usize) {
-        Etcd::restart(self, nth);
-    }
-}
-
-impl Endpoint for tokio_rustls::TlsConnector {
-    type Connection = grpc::Connection;
-
-    async fn connect(&self, nth: usize) -> Option<grpc::Connection> {
-        grpc::Connection::open(self, etcd::address(nth % 3)).await.ok()
-    }
-
-    async fn write(connection: &mut grpc::Connection, client: usize, number: usize) -> bool {
-        connection.call(etcd::PUT, &etcd::put_request(client, number)).await.is_ok()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_gap_is_the_longest_pause_around_the_kill() {
-        let zero = Instant::now();
-        let at = |ms: u64| zero + Duration::from_millis(ms);
-        let gap = |successes: &[u64]| {
-            longest_gap(successes.iter().copied().map(at).collect(), at(3_000), at(5_000))
-                .as_millis()
-        };
-        assert_eq!(gap(&[0, 2_990, 4_990, 4_200]), 1_210);
-        // A response that was in flight at the kill does not end the outage.
-        assert_eq!(gap(&[2_990, 3_001]), 1_999);
-        assert_eq!(gap(&[]), 2_000);
-    }
+/// Returns when the command, if there is one, has succeeded.
+async fn run(command: Option<std::process::Command>) -> Option<Instant> {
+    let output = Command::from(command?).kill_on_drop(true).output().await;
+    let output = output.expect("tiebeam is beside tiebeamd");
+    assert!(output.status.success(), "{output:?}");
+    Some(Instant::now())
 }

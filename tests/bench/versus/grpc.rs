@@ -1,10 +1,11 @@
-//! A minimal gRPC client with one call at a time on an HTTP/2 connection over TLS. It encodes
+//! A minimal gRPC client on an HTTP/2 connection over TLS. It encodes
 //! etcd's few messages directly, so that the benchmark measures the server.
 
 use crate::window::Client;
 use bytes::Bytes;
 use http::{HeaderMap, Method, Request, StatusCode};
 use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls::pki_types::ServerName;
@@ -12,7 +13,8 @@ use std::net::SocketAddr;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// An HTTP/2 connection for gRPC calls.
+/// An HTTP/2 connection for gRPC calls. Clones share it.
+#[derive(Clone)]
 pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
     authority: String,
@@ -34,8 +36,8 @@ impl Connection {
         Ok(Connection { sender, authority: address.to_string() })
     }
 
-    /// Makes a unary call and returns the response message.
-    pub async fn call(&mut self, path: &str, message: &[u8]) -> Result<Bytes, String> {
+    /// Sends a call's only message, and returns the response's headers and unread body.
+    async fn begin(&mut self, path: &str, message: &[u8]) -> Result<(HeaderMap, Incoming), String> {
         let mut body = Vec::with_capacity(5 + message.len());
         body.push(0);
         body.extend_from_slice(&(message.len() as u32).to_be_bytes());
@@ -53,15 +55,55 @@ impl Connection {
         if head.status != StatusCode::OK {
             return Err(format!("HTTP {}", head.status));
         }
-        let body = body.collect().await.map_err(describe)?;
+        Ok((head.headers, body))
+    }
+
+    /// Makes a call that is answered by a stream of messages.
+    pub async fn into_stream(mut self, path: &str, message: &[u8]) -> Result<Stream, String> {
+        let (_, body) = self.begin(path, message).await?;
+        Ok(Stream { _connection: self, body, buffer: Vec::new() })
+    }
+
+    /// Makes a unary call and returns the response message.
+    pub async fn call(&mut self, path: &str, message: &[u8]) -> Result<Bytes, String> {
+        let (headers, body) = self.begin(path, message).await?;
+        let body = body.collect().await.map_err(|error| error.to_string())?;
         // A response without a message has its status in the headers.
-        check_status(body.trailers().unwrap_or(&head.headers))?;
+        check_status(body.trailers().unwrap_or(&headers))?;
         let bytes = body.to_bytes();
         if bytes.len() < 5 {
             return Err("the response has no message".to_owned());
         }
         Ok(bytes.slice(5..))
     }
+}
+
+/// The messages of a streaming response.
+pub struct Stream {
+    _connection: Connection,
+    body: Incoming,
+    buffer: Vec<u8>,
+}
+
+impl Stream {
+    /// Waits for the next message. Panics if the stream ends.
+    pub async fn message(&mut self) -> Vec<u8> {
+        loop {
+            if let Some(message) = take_message(&mut self.buffer) {
+                return message;
+            }
+            let frame = self.body.frame().await.expect("the stream is open").expect("a frame");
+            self.buffer.extend_from_slice(&frame.into_data().expect("the stream is open"));
+        }
+    }
+}
+
+/// Removes the first message from `buffer`, if all of it has arrived.
+fn take_message(buffer: &mut Vec<u8>) -> Option<Vec<u8>> {
+    let end = 5 + u32::from_be_bytes(buffer.get(1..5)?.try_into().ok()?) as usize;
+    let message = buffer.get(5..end)?.to_vec();
+    buffer.drain(..end);
+    Some(message)
 }
 
 impl Client for Connection {
@@ -130,4 +172,19 @@ fn varint(bytes: &mut &[u8]) -> Option<u64> {
         }
     }
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::take_message;
+
+    #[test]
+    fn messages_need_not_end_with_their_frames() {
+        let mut buffer = vec![0, 0, 0, 0, 1, 7, 0, 0, 0, 0, 2, 8];
+        assert_eq!(take_message(&mut buffer), Some(vec![7]));
+        assert_eq!(take_message(&mut buffer), None);
+        buffer.push(9);
+        assert_eq!(take_message(&mut buffer), Some(vec![8, 9]));
+        assert_eq!(take_message(&mut buffer), None);
+    }
 }

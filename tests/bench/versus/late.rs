@@ -17,7 +17,7 @@ pub async fn run(nodes: &mut BenchCluster, jobs: u64) {
     let leader = nodes.leader().await.0;
     let away = (leader + 1) % 3;
     let term = info(nodes).await["term"].clone();
-    nodes.kill(away);
+    nodes.process(away).kill();
     let begun = Instant::now();
     let before = revision(nodes).await;
     let mut samples = Vec::new();
@@ -36,7 +36,7 @@ pub async fn run(nodes: &mut BenchCluster, jobs: u64) {
     nodes.restart(away);
     let back = Instant::now();
     let mut samples = Vec::new();
-    while !is_ready(nodes, away).await {
+    while !nodes.is_ready(away).await {
         assert!(back.elapsed() < CATCH_UP_TIMEOUT, "node {} does not catch up", 11 + away);
         samples.push(load(nodes).await);
     }
@@ -71,12 +71,4 @@ async fn info(nodes: &BenchCluster) -> Value {
 
 async fn revision(nodes: &BenchCluster) -> u64 {
     info(nodes).await["revision"].as_u64().unwrap_or(0)
-}
-
-/// Whether a node reports that it is ready, meaning caught up and without history gaps.
-async fn is_ready(nodes: &BenchCluster, nth: usize) -> bool {
-    match nodes.connectors()[nth].try_connect().await {
-        Ok(mut connection) => connection.try_get("/health/ready").await.is_ok(),
-        Err(_) => false,
-    }
 }

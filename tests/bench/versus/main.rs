@@ -3,8 +3,8 @@
 //!
 //! One process drives both systems in alternation. Each client has its own connection to the
 //! leader, clients and peers use TLS, and values have 128 bytes. The output compares puts with
-//! modify jobs and linearizable gets with volatile reads, then shows the outage after kill -9 of
-//! the leader.
+//! modify jobs and linearizable gets with volatile reads. Then it shows the cost of watchers, and
+//! the outage after the leader is killed or falls silent. `--parts` selects among these.
 //!
 //! Rate, p50, p99 and the CPU time of the three processes come from one window, which opens when
 //! all clients are connected and warmed up. Only successes count. Tiebeam writes most job files
@@ -26,20 +26,43 @@ mod late;
 mod nodes;
 mod other_builds;
 mod process;
+mod system;
+mod watchers;
 #[path = "../window.rs"]
 mod window;
+mod writer;
 
-use clap::Parser;
-use std::path::PathBuf;
+use clap::{Parser, ValueEnum};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
+use system::System;
 use window::{Errors, Measurement, WARM_UP};
 
 /// The time between the start and the idle measurement.
 const SETTLE: Duration = Duration::from_secs(12);
 
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
+enum Part {
+    /// Memory and CPU time of idle nodes
+    Idle,
+    /// Rates of changes and reads
+    Loads,
+    /// A change of a key that many clients watch
+    Watchers,
+    /// The gap after kill -9 of the leader, and the time of a `tiebeam config set` begun then
+    Kill,
+    /// The gap after SIGSTOP of the leader
+    Silence,
+}
+
 /// What to measure.
 #[derive(Parser)]
 struct Arguments {
+    /// The measurements to make
+    #[arg(long, value_enum, value_delimiter = ',')]
+    #[arg(default_value = "idle,loads,watchers,kill,silence")]
+    parts: Vec<Part>,
     /// Seconds of each row
     #[arg(long, default_value_t = 5)]
     seconds: u64,
@@ -55,7 +78,13 @@ struct Arguments {
     /// Lines of configuration to begin with
     #[arg(long, default_value_t = 4_000)]
     lines: usize,
-    /// Kills of the leader, of each
+    /// Watchers of the one key
+    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u16).range(1..))]
+    watchers: u16,
+    /// Listen on 127.0.N.*, and on one more subnet for etcd and for each other build
+    #[arg(long, value_name = "N", default_value_t = 78)]
+    subnet: u8,
+    /// Kills of each system's leader, and as many silences
     #[arg(long, default_value_t = 5)]
     kills: usize,
     /// Folder for the data of both
@@ -67,7 +96,7 @@ struct Arguments {
     /// Leave etcd out
     #[arg(long)]
     alone: bool,
-    /// Compare with other builds of tiebeamd, and not with etcd
+    /// Other builds of tiebeamd, each with its tiebeam beside it. In the loads, they replace etcd
     #[arg(long, value_delimiter = ',', value_name = "PROGRAM")]
     against: Vec<PathBuf>,
     /// Take a follower away for so many jobs and print what its return costs
@@ -95,50 +124,84 @@ async fn main() {
     let cpu_info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = cpu_info.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": "));
     println!("processor: {}", model.map_or("unknown", |(_, name)| name));
-    if arguments.against.is_empty() {
-        compare_with_etcd(&arguments, &folder).await;
-    } else {
-        other_builds::compare(&arguments, &folder).await;
-    }
+    // Each watcher has a connection.
+    let (_, files_max) = getrlimit(Resource::RLIMIT_NOFILE).expect("a limit");
+    setrlimit(Resource::RLIMIT_NOFILE, files_max, files_max).expect("up to the hard limit");
+    run_parts(&arguments, &folder).await;
     if arguments.data.is_none() {
         let _ = std::fs::remove_dir_all(&folder);
     }
 }
 
-async fn compare_with_etcd(arguments: &Arguments, folder: &std::path::Path) {
-    let mut etcd_program = None;
-    if !arguments.alone {
-        let program = etcd::EtcdProgram::find(arguments.etcd.clone());
-        program.print_version();
-        etcd_program = Some(program);
+/// Starts a cluster of the `tiebeamd` beside this program, then one of each other build.
+async fn start_builds(arguments: &Arguments, folder: &Path) -> Vec<nodes::BenchCluster> {
+    let own = std::env::current_exe().expect("a path").with_file_name("tiebeamd");
+    let others = arguments.against.iter().cloned().zip(arguments.subnet + 2..);
+    let mut builds = Vec::new();
+    for (program, subnet) in std::iter::once((own, arguments.subnet)).chain(others) {
+        let folder = folder.join(subnet.to_string());
+        let cluster = nodes::BenchCluster::start(program, &folder, subnet).await;
+        cluster.fill_config(arguments.lines).await;
+        builds.push(cluster);
     }
-    let mut ours = nodes::BenchCluster::start(folder).await;
-    ours.fill_config(arguments.lines).await;
-    let mut theirs = match etcd_program {
-        Some(program) => Some(etcd::Etcd::start(program, folder).await),
-        None => None,
-    };
-    // A node that has just started still fills its log and syncs its files.
-    tokio::time::sleep(SETTLE).await;
-    println!("idle RSS of our nodes, MB: {:?}", ours.rss_mb());
-    println!("idle CPU of our nodes over 10 s, percent: {:?}", ours.idle_cpu().await);
-    run_workloads(arguments, folder, &ours, theirs.as_ref()).await;
-    println!("RSS at the end, MB: ours {:?}", ours.rss_mb());
-    if arguments.away > 0 {
-        late::run(&mut ours, arguments.away).await;
+    builds
+}
+
+/// Starts etcd, if one of the parts is compared with it.
+async fn start_etcd(arguments: &Arguments, folder: &Path) -> Option<etcd::Etcd> {
+    let is_needed = arguments.parts.iter().any(|part| match part {
+        Part::Idle => false,
+        Part::Loads => arguments.against.is_empty(),
+        Part::Watchers | Part::Kill | Part::Silence => true,
+    });
+    if arguments.alone || !is_needed {
+        return None;
     }
-    if arguments.kills > 0 {
-        gap::print("tiebeam", gap::measure(&mut ours, arguments.kills).await);
-        if let Some(theirs) = &mut theirs {
-            ours.wait_for_job_files().await;
-            gap::print("etcd", gap::measure(theirs, arguments.kills).await);
+    let program = etcd::EtcdProgram::find(arguments.etcd.clone());
+    program.print_version();
+    Some(etcd::Etcd::start(program, folder, arguments.subnet + 1).await)
+}
+
+async fn run_parts(arguments: &Arguments, folder: &Path) {
+    let wants = |part: Part| arguments.parts.contains(&part);
+    let mut builds = start_builds(arguments, folder).await;
+    let mut theirs = start_etcd(arguments, folder).await;
+    if wants(Part::Idle) {
+        // A node that has just started still fills its log and syncs its files.
+        tokio::time::sleep(SETTLE).await;
+        println!("idle RSS of our nodes, MB: {:?}", builds[0].rss_mb());
+        println!("idle CPU of our nodes over 10 s, percent: {:?}", builds[0].idle_cpu().await);
+    }
+    if wants(Part::Loads) {
+        if arguments.against.is_empty() {
+            run_workloads(arguments, folder, &builds[0], theirs.as_ref()).await;
+        } else {
+            other_builds::compare(arguments, &builds).await;
         }
+        println!("RSS after the loads, MB: ours {:?}", builds[0].rss_mb());
+    }
+    if arguments.away > 0 {
+        late::run(&mut builds[0], arguments.away).await;
+    }
+    for build in &builds {
+        build.wait_for_job_files().await;
+    }
+    let mut systems = Vec::from_iter(builds.iter_mut().map(System::Tiebeam));
+    systems.extend(theirs.as_mut().map(System::Etcd));
+    if wants(Part::Watchers) {
+        watchers::compare(&systems, usize::from(arguments.watchers)).await;
+    }
+    if wants(Part::Kill) {
+        gap::compare(&mut systems, gap::Failure::Kill, arguments.kills).await;
+    }
+    if wants(Part::Silence) {
+        gap::compare(&mut systems, gap::Failure::Silence, arguments.kills).await;
     }
 }
 
 async fn run_workloads(
     arguments: &Arguments,
-    folder: &std::path::Path,
+    folder: &Path,
     ours: &nodes::BenchCluster,
     theirs: Option<&etcd::Etcd>,
 ) {
@@ -168,6 +231,12 @@ async fn run_workloads(
             print_row(load, clients, &rounds);
         }
     }
+}
+
+fn median(values: impl Iterator<Item = f64>) -> f64 {
+    let mut sorted = Vec::from_iter(values);
+    sorted.sort_by(f64::total_cmp);
+    sorted[sorted.len() / 2]
 }
 
 fn median_by(rounds: &[Round], rate: impl Fn(&Round) -> f64) -> &Round {

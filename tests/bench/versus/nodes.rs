@@ -24,17 +24,9 @@ pub struct BenchCluster {
     connectors: Vec<Connector>,
 }
 
-/// The third byte of the addresses of the first cluster.
-pub const SUBNET: u8 = 78;
-
 impl BenchCluster {
-    /// Initializes and starts three nodes of the `tiebeamd` beside this program.
-    pub async fn start(folder: &Path) -> BenchCluster {
-        let program = std::env::current_exe().expect("a path").with_file_name("tiebeamd");
-        BenchCluster::start_program(program, folder, SUBNET).await
-    }
-
-    pub async fn start_program(program: PathBuf, folder: &Path, subnet: u8) -> BenchCluster {
+    /// Initializes and starts three nodes of `program`.
+    pub async fn start(program: PathBuf, folder: &Path, subnet: u8) -> BenchCluster {
         std::fs::create_dir_all(folder).expect("the folder can be made");
         let password = folder.join("password");
         std::fs::write(&password, PASSWORD).expect("the folder is writable");
@@ -134,9 +126,32 @@ impl BenchCluster {
         self.connectors.clone()
     }
 
-    /// Kills node `nth` with SIGKILL.
-    pub fn kill(&mut self, nth: usize) {
-        self.processes[nth].kill();
+    pub fn program(&self) -> &Path {
+        &self.program
+    }
+
+    pub fn process(&mut self, nth: usize) -> &mut Process {
+        &mut self.processes[nth]
+    }
+
+    /// Whether a node reports that it is ready, meaning caught up and without history gaps.
+    pub async fn is_ready(&self, nth: usize) -> bool {
+        let Ok(mut connection) = self.connectors[nth].try_connect().await else { return false };
+        connection.try_get("/health/ready").await.is_ok()
+    }
+
+    /// A `tiebeam config set` of the same build, which knows all nodes and begins with `first`.
+    pub fn config_set(&self, first: usize, number: usize) -> Command {
+        let mut command = Command::new(self.program.with_file_name("tiebeam"));
+        // The caller's own login and cache must play no part.
+        command.env_clear().env("HOME", &self.folder);
+        for nth in first..first + 3 {
+            command.arg("--url").arg(self.address(nth % 3).to_string());
+        }
+        command.arg("--ca").arg(self.data(0).join("keys/ca.crt"));
+        command.args(["--user", "admin", "--password-file"]).arg(self.folder.join("password"));
+        command.args(["config", "set", "app/bench/command", &number.to_string()]);
+        command
     }
 
     /// Restarts a killed node.
@@ -175,7 +190,7 @@ impl BenchCluster {
     }
 
     /// Total CPU time of all nodes so far, in milliseconds.
-    fn cpu_ms(&self) -> u64 {
+    pub fn cpu_ms(&self) -> u64 {
         self.processes.iter().map(Process::cpu_ms).sum()
     }
 

@@ -3,23 +3,17 @@
 //! Two runs on a shared machine differ by a tenth, which hides most gains. So the builds take many
 //! short turns, and each figure is the median of the rounds' ratios.
 
-use crate::Arguments;
-use crate::nodes::{BenchCluster, SUBNET};
+use crate::nodes::BenchCluster;
 use crate::window::WARM_UP;
-use std::path::Path;
+use crate::{Arguments, median};
 use std::time::Duration;
 
 /// One turn: jobs a second, and CPU time per job within the window and for job files after it.
 type Turn = [f64; 3];
 
-pub async fn compare(arguments: &Arguments, folder: &Path) {
-    let mut clusters = vec![BenchCluster::start(&folder.join("own")).await];
-    for (program, subnet) in arguments.against.iter().zip(SUBNET + 100..) {
-        let folder = folder.join(subnet.to_string());
-        clusters.push(BenchCluster::start_program(program.clone(), &folder, subnet).await);
-    }
-    for cluster in &mut clusters {
-        cluster.fill_config(arguments.lines).await;
+/// The first cluster is of this build.
+pub async fn compare(arguments: &Arguments, clusters: &[BenchCluster]) {
+    for cluster in clusters {
         cluster.wait_for_job_files().await;
     }
     println!(
@@ -27,7 +21,7 @@ pub async fn compare(arguments: &Arguments, folder: &Path) {
     );
     for load in &arguments.loads {
         for &clients in &arguments.clients {
-            let turns = take_turns(arguments, &clusters, load, clients).await;
+            let turns = take_turns(arguments, clusters, load, clients).await;
             for (program, other) in arguments.against.iter().zip(&turns[1..]) {
                 let ratio = |of: fn(&Turn) -> f64| {
                     median(turns[0].iter().zip(other).map(|(own, other)| of(own) / of(other)))
@@ -64,10 +58,4 @@ async fn take_turns(
         }
     }
     turns
-}
-
-fn median(values: impl Iterator<Item = f64>) -> f64 {
-    let mut sorted = Vec::from_iter(values);
-    sorted.sort_by(f64::total_cmp);
-    sorted[sorted.len() / 2]
 }

@@ -1,5 +1,8 @@
 //! A child process under measurement, which is killed on drop.
 
+use nix::sys::signal::{Signal, kill};
+use nix::sys::wait::{WaitPidFlag, waitpid};
+use nix::unistd::Pid;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
@@ -20,6 +23,20 @@ impl Process {
     pub fn kill(&mut self) {
         self.0.kill().expect("a child can be killed");
         self.0.wait().expect("a child can be waited for");
+    }
+
+    /// Sends SIGSTOP, and waits until all threads have stopped.
+    pub fn pause(&self) {
+        kill(self.pid(), Signal::SIGSTOP).expect("a child can be stopped");
+        waitpid(self.pid(), Some(WaitPidFlag::WUNTRACED)).expect("a child can be waited for");
+    }
+
+    pub fn resume(&self) {
+        kill(self.pid(), Signal::SIGCONT).expect("a child can be continued");
+    }
+
+    fn pid(&self) -> Pid {
+        Pid::from_raw(self.0.id() as i32)
     }
 
     /// Resident memory in MB.
