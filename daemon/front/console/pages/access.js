@@ -42,10 +42,10 @@ const userTable = (all, denial) =>
       },
       {
         head: ACTIONS,
-        cell: ({ name: username }) =>
+        cell: ({ name: username, group, login_enabled }) =>
           denial || username === "root"
             ? null
-            : html`${jobButton("Edit", "user_modify", { username })}
+            : html`${jobButton("Edit", "user_modify", { username, group, login_enabled })}
               ${jobButton("Delete", "user_delete", { username })}`,
       },
     ],

@@ -72,8 +72,8 @@ async function pluginCard() {
   );
   const denial = await denialReason("plugin_remove");
   /** @param {any} plugin */
-  const jobLinks = ({ name, jobs }) =>
-    Object.keys(jobs).map((job) => html`${pageLink(`start/${name}_${job}`, `${name}_${job}`)} `);
+  const jobLinks = ({ jobs }) =>
+    Object.keys(jobs).map((job) => html`${pageLink(`start/${job}`, job)} `);
   return card(
     "Plug-ins",
     table(

@@ -53,6 +53,10 @@ function evidence(info) {
   </div>`;
 }
 
+/** A rollout prints a heading for each of its commands. @param {any} command */
+const hasOutput = ({ output, output_bytes }) =>
+  output_bytes && !/^(-- (check|reload|verify)\n)+$/.test(output);
+
 /** @param {any} command @param {Output} output */
 const commandCard = (command, output) =>
   card(
@@ -219,7 +223,7 @@ export function job({ rest: id, draw, refresh }) {
         }
         ${await nodeSteps(info, commands, result.result_output)}
         ${commands
-          .filter((command) => command.output_bytes || command.result === "open")
+          .filter((command) => hasOutput(command) || command.result === "open")
           .map((command) =>
             commandCard(command, (outputs[command.name] ??= new Output(id, command.name))),
           )}

@@ -1,6 +1,6 @@
 // The page of one node: its state, what has happened to it, and its jobs.
 
-import { denialReason, read, readOrThrow } from "../api.js";
+import { Refusal, denialReason, read, readOrThrow } from "../api.js";
 import { html } from "../lib/lit-html.js";
 import { time } from "../view/time.js";
 import { renderValue } from "../view/value.js";
@@ -27,6 +27,7 @@ export function node({ rest: name }) {
   const page = plainPage(`Node ${name}`, async () => {
     const info = await readOrThrow("node_info", { nid: name });
     const nid = info.id;
+    if (!nid) throw new Refusal(`there is no node ${name}`);
     const { answers, rows } = await read("what_happened", {
       about: `node:${nid}`,
       limit: 20,

@@ -68,9 +68,9 @@ export function schedule({ rest: name, refresh }) {
   const reason = `schedule ${name}`;
   /** @type {HistoryPager | undefined} */
   let runs;
-  return plainPage(`Schedule ${name}`, async () => {
+  const page = plainPage(`Schedule ${name}`, async () => {
     const row = await findNamed("schedule", name);
-    runs ??= new HistoryPager({ name: row.job, text: reason }, refresh);
+    runs ??= new HistoryPager({ text: reason }, refresh);
     const [[, details]] = await Promise.all([call("job_desc", [row.job]), runs.load()]);
     const facts = COLUMNS.slice(1, -1).map(({ head, cell }) => [head, cell(row)]);
     const own = runs.records.filter((run) => run.reason === reason);
@@ -87,4 +87,6 @@ export function schedule({ rest: name, refresh }) {
         runs.older(),
       ])}`;
   });
+  // The runs come from a search, which is too dear for every event.
+  return { ...page, ignoresEvents: true };
 }

@@ -72,7 +72,7 @@ export const templates = () =>
 
 /** @param {[string, any]} file */
 const fileCard = ([path, { text, ...attributes }]) =>
-  card(html`<code>${escapeInvisible(path)}</code>`, [
+  card(escapeInvisible(path), [
     definitionList(attributes),
     html`<code>${escapeInvisible(text)}</code>`,
   ]);

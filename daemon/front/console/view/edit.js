@@ -1,14 +1,14 @@
 // Edits a schedule or a template in the form of the job that replaces it.
 
-import { Refusal, readIfAllowed, readOrThrow } from "../api.js";
+import { Refusal, readOrThrow } from "../api.js";
 import { html } from "../lib/lit-html.js";
 import { field } from "./field.js";
 import { isSecret } from "./json.js";
 
 /** @param {string} kind @param {string} name */
-export async function findNamed(kind, name) {
+export async function findNamed(kind, name, params = {}) {
   /** @type {any[]} */
-  const all = await readOrThrow(`${kind}_list`);
+  const all = await readOrThrow(`${kind}_list`, params);
   return (
     all.find((row) => row.name === name) ??
     Promise.reject(new Refusal(`there is no ${kind} ${name}`))
@@ -25,19 +25,14 @@ export async function loadEntry(job, name) {
     const entry = await readOrThrow("config_get", { path: `templates/${name}` });
     return { params: { strict: false, ...entry, name }, hints: [] };
   }
-  const row = await findNamed("schedule", name);
-  const entry = await readIfAllowed("config_get", { path: `schedules/${name}` });
+  const row = await findNamed("schedule", name, { details: true });
   const secrets = Object.keys(row.params).filter((key) => isSecret(row.params[key]));
   for (const key of secrets) delete row.params[key];
   const hints = [
     `It belongs to ${row.user}. Whoever saves it becomes its owner.`,
-    entry ? "" : "If it has `start_within_s` or `deadline_s`, give them again.",
-    row.paused ? "It is paused. Check that after you have saved it." : "",
     secrets.length ? `Add these secrets to \`params\` again: ${secrets.join(", ")}.` : "",
   ];
-  const params = Object.fromEntries(
-    Object.entries({ ...entry, ...row }).filter(([, value]) => value !== null),
-  );
+  const params = Object.fromEntries(Object.entries(row).filter(([, value]) => value !== null));
   return { params, hints: hints.filter(Boolean) };
 }
 
@@ -45,6 +40,7 @@ export async function loadEntry(job, name) {
 const FILE_FIELDS = {
   path: "absolute; an empty one removes the file from the template",
   owner: "default: as the file has it",
+  group: "default: as the file has it",
   mode: "such as 0644",
 };
 
@@ -79,7 +75,7 @@ export class FileFields {
             <legend>File ${at + 1}</legend>
             ${input(at, "path", { type: "string", description: FILE_FIELDS.path })}
             ${input(at, "text", { description: "a Jinja template" })}
-            ${["owner", "mode"].map((key) => input(at, key, { type: "string", description: FILE_FIELDS[key] }))}
+            ${["owner", "group", "mode"].map((key) => input(at, key, { type: "string", description: FILE_FIELDS[key] }))}
           </fieldset>`,
       )}
       <p><button type="button" @click=${add}>Add a file</button></p>`;
@@ -90,9 +86,10 @@ export class FileFields {
     /** @type {Record<string, object>} */
     const files = {};
     for (const [at, old] of this.files.entries()) {
-      const [path, text, owner, mode] = ["path", "text", "owner", "mode"].map((key) =>
-        String(data.get(`${key}-${at + 1}`)),
+      const [path, text, owner, group, mode] = ["path", "text", "owner", "group", "mode"].map(
+        (key) => String(data.get(`${key}-${at + 1}`)),
       );
+      if (text && !path && !old.path) throw new Refusal(`files: file ${at + 1} has no path`);
       if (path in files) throw new Refusal(`files: ${path} is there twice`);
       // A text area turns every line end into a line feed.
       const isUntouched = old.text?.replace(/\r\n?/g, "\n") === text;
@@ -103,6 +100,7 @@ export class FileFields {
           path: undefined,
           text: isUntouched ? old.text : edited,
           owner: owner || undefined,
+          group: group || undefined,
           mode: mode || undefined,
         };
     }

@@ -35,6 +35,8 @@ params! { struct Args<'a> {
     start_within_s: u64 = optional(Int).with_range(1, YEAR_S), default START_WINDOW_S;
     /// the deadline of each run, in seconds (default: that of the job)
     deadline_s: Option<u64> = optional(Int).with_range(1, YEAR_S);
+    /// add it as a paused schedule (default: false)
+    paused: bool = optional(Bool);
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -102,6 +104,9 @@ fn check_caller_may_run(
     caller: Caller<'_>,
     params: &Params,
 ) -> Result<(), RpcError> {
+    if Args::read(params).paused && state.feature_level < SITE_SAFETY {
+        return Err(RpcError::not_in_this_version("paused"));
+    }
     let (job, params) = parse_scheduled_job(state, params)?;
     if job.since_level > state.feature_level {
         return Err(RpcError::not_in_this_version("job"));
@@ -166,6 +171,7 @@ async fn schedule_add(run: Run) -> Result<Value, JobError> {
     let schedule = ScheduleConfig {
         start_within_s: args.start_within_s,
         deadline_s: args.deadline_s,
+        paused: args.paused,
         ..ScheduleConfig::new_owned_by_caller(&run, when, job.name, &params)
     };
     let next = write_schedule(&run, name, &schedule)?;

@@ -2,9 +2,15 @@
 
 use super::cron_pattern::CronPattern;
 use super::schedule_config::{self, ScheduleConfig, all_schedules};
+use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::job::declaration::Declaration;
+
+params! { struct Args {
+    /// also return `start_within_s` and `deadline_s` (default: false)
+    details: bool = optional(Bool);
+}}
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -13,6 +19,7 @@ pub(crate) static JOB: Job = Job {
         description: "Returns `[{name, cron, zone, job, params, user, paused, next, last}]`. \
             `next` is the next due time in UTC. `last` is the newest run, as `{job, due, \
             outcome}`.",
+        params: Args::PARAMS,
         ..schedule_config::READ
     },
     run: |run| Box::pin(schedule_list(run)),
@@ -35,7 +42,7 @@ fn describe_schedule(run: &Run, name: &str, schedule: &ScheduleConfig) -> Value 
     let zones = |zone: &str| run.clock().time_zone(zone);
     let pattern = CronPattern::parse(&schedule.cron, &schedule.zone, &zones).ok();
     let after = cursor.after.max(run.clock().now());
-    json!({
+    let mut row = json!({
         "name": name,
         "cron": schedule.cron,
         "zone": schedule.zone,
@@ -45,5 +52,10 @@ fn describe_schedule(run: &Run, name: &str, schedule: &ScheduleConfig) -> Value 
         "paused": schedule.paused,
         "next": pattern.filter(|_| !schedule.paused).and_then(|pattern| pattern.next_after(after)),
         "last": cursor.last,
-    })
+    });
+    if Args::read(run.params()).details {
+        row["start_within_s"] = json!(schedule.start_within_s);
+        row["deadline_s"] = json!(schedule.deadline_s);
+    }
+    row
 }
