@@ -130,6 +130,10 @@
   # (changes live; TIEBEAMD_HISTORY_BYTES_MAX)
 #  bytes_max: "20GiB"
 
+  # Whether jobs/ has a file for each job. `tiebeam file` works without them.
+  # (needs a restart; TIEBEAMD_HISTORY_JOB_FILES)
+#  job_files: true
+
 #disk:
   # If the data directory has less free space than this, jobs that change something are
   # refused as too_busy. Reads still work, and running jobs can finish.

@@ -231,10 +231,8 @@ async fn long_poll_events(
         None => parse_filter(&engine, user, a.value_at(0))
             .map(|filter| (filter.clone(), initial_cursor(&engine, &filter)))?,
     };
-    let _slots = match filter.path {
-        Some(_) => (Some(engine.path_watchers.admit()?), None),
-        None => (None, Some(engine.wait_limits.acquire(user)?)),
-    };
+    let _call = filter.path.is_none().then(|| engine.wait_limits.acquire(user)).transpose()?;
+    let mut slot = None;
     let mut watcher = EventSubscriptionWatcher::from_now(&engine);
     let mut revoked = std::pin::pin!(wait_until_caller_revoked(&engine, &call));
     let mut found = loop {
@@ -246,6 +244,9 @@ async fn long_poll_events(
         }
         if moved {
             continue;
+        }
+        if filter.path.is_some() && slot.is_none() && seconds > 0.0 {
+            slot = Some(engine.path_watchers.admit()?);
         }
         tokio::select! {
             _ = watcher.changed(&engine, &filter, &mut at) => {}

@@ -19,7 +19,7 @@ fn parse(filter: &Value) -> Result<(ConfigPath, &str), RpcError> {
     let mut rest = filter.as_object().cloned().unwrap_or_default();
     rest.remove("known");
     SubscriptionFilter::parse(&rest.into())?.path.zip(filter["known"].as_str()).ok_or_else(|| {
-        let text = "`known` must be a digest or an empty text, and needs `path`";
+        let text = "`known` must be a digest or an empty string, and needs `path`";
         RpcError::new(ErrorCode::InvalidArguments, text).field("known")
     })
 }
@@ -49,7 +49,7 @@ pub(super) async fn wait(
     until: Instant,
 ) -> Result<Value, RpcError> {
     let (path, known) = parse(filter)?;
-    let _slot = engine.path_watchers.admit()?;
+    let mut slot = None;
     // A master that is cut off must neither return an older value than the caller's, nor keep it.
     confirmed_state(engine).await?;
     let mut revoked = std::pin::pin!(wait_until_caller_revoked(engine, call));
@@ -63,6 +63,9 @@ pub(super) async fn wait(
             );
         }
         drop(value);
+        if slot.is_none() && Instant::now() < until {
+            slot = Some(engine.path_watchers.admit()?);
+        }
         tokio::select! {
             biased;
             () = &mut revoked => break cursor,
