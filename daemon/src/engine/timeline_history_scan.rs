@@ -363,23 +363,19 @@ impl JobHistoryReader for HistoryScanner<'_> {
         // No record far beyond that of the last revision can have an earlier one.
         let newest = self.engine.history.revision_record(expected).ok().flatten();
         let newest = newest.map_or(u64::MAX, |record| record.link.index + UNSORTED_MAX as u64);
-        let end = self.visit_period_backwards(
-            filter,
-            owner,
-            newest.min(self.state.chain.index),
-            |index, facts| {
-                let revision = facts.revision.filter(|revision| *revision <= last);
-                unsorted.extend(revision.map(|revision| (revision, (index, Time(facts.ended)))));
-                while unsorted.contains_key(&expected) || unsorted.len() > UNSORTED_MAX {
-                    let Some((revision, position)) = unsorted.pop_last() else { break };
-                    expected = revision.saturating_sub(1);
-                    if let Break(coverage) = read(revision, position)? {
-                        return Ok(Break(coverage));
-                    }
+        let newest = newest.min(self.state.chain.index);
+        let end = self.visit_period_backwards(filter, owner, newest, |index, facts| {
+            let revision = facts.revision.filter(|revision| *revision <= last);
+            unsorted.extend(revision.map(|revision| (revision, (index, Time(facts.ended)))));
+            while unsorted.contains_key(&expected) || unsorted.len() > UNSORTED_MAX {
+                let Some((revision, position)) = unsorted.pop_last() else { break };
+                expected = revision.saturating_sub(1);
+                if let Break(coverage) = read(revision, position)? {
+                    return Ok(Break(coverage));
                 }
-                Ok(Continue(()))
-            },
-        )?;
+            }
+            Ok(Continue(()))
+        })?;
         if let Break(coverage) = end {
             return Ok(coverage);
         }

@@ -84,7 +84,7 @@ def test_a_reserve_replaces_a_dead_node_but_never_the_last_primary(make_site):
     assert lists(database) == ["n12 n13", "", "n11"] and not writers.lost()
     wait_for_record(site.cluster, next(site.cluster.client.history(name="db_suspend_nodes"))["job"])
     history = site.cluster.cli("what-happened", "shop").stdout
-    assert "declined" not in history and history.count("db_suspend_nodes") == 1
+    assert "declined" not in history and history.count("\tdb_suspend_nodes\t") == 1
     assert "n11 has been offline for longer than volume_move_delay" in history
     time.sleep(2)
     assert lists(manual) == ["n11 n12", "n14", ""]

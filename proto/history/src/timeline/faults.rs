@@ -86,7 +86,7 @@ pub(super) fn during(
 pub(super) fn restores(
     question: &TimelineQuery<'_>,
     since: Time,
-) -> Result<Vec<String>, TimelineError> {
+) -> Result<Vec<(Time, String)>, TimelineError> {
     let all = TimelineQuery { sees_all: true, until: None, ..question.clone() };
     let jobs = all.jobs_named(["cluster_restore", "cluster_recover"], "", NAMED_MAX, |_| true)?;
     let mut texts = Vec::new();
@@ -98,7 +98,7 @@ pub(super) fn restores(
         }
         let by = job.param("by").filter(|_| question.sees_all);
         let by = by.map(|by| format!(" ({by}, {})", job.id())).unwrap_or_default();
-        texts.push(match made {
+        let text = match made {
             Some(made) => format!(
                 "The cluster was restored at {at}{by} from the backup of {made}. \
                  The changes and records between these times are lost."
@@ -107,7 +107,8 @@ pub(super) fn restores(
                 "The cluster was recovered from one node at {at}{by}. \
                  The changes that had not reached that node are lost."
             ),
-        });
+        };
+        texts.push((at, text));
     }
     Ok(texts)
 }

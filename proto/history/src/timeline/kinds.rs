@@ -141,7 +141,9 @@ pub static TEMPLATE: Kind = Kind {
     aliases: Some("files"),
     uses: |entry| {
         let reads = entry["reads"].as_array().into_iter().flatten().filter_map(name_in);
-        reads.chain(["nodes".to_owned()]).collect()
+        let nodes = entry["nodes"].to_string();
+        let has_selector = nodes.contains(['=', ':']) || nodes.contains("\"all\"");
+        reads.chain(has_selector.then(|| "nodes".to_owned())).collect()
     },
     ..kind("template", "templates")
 };

@@ -29,6 +29,7 @@ pub use timeline_subject::HistoryTimelineSubject;
 use query::HistoryTimelineReport;
 use serde_json::{Value, json};
 use source::TimelineError;
+use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::{Row, answers};
 use timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
 
@@ -71,10 +72,13 @@ pub fn explain(
     let mut sentences = std::mem::take(&mut report.sentences);
     let since = report.rests_on.map_or(report.from, |time| time.min(report.from));
     let mut restores = faults::restores(question, since)?;
-    if about.is_none() && !restores.is_empty() {
-        sentences.insert(0, restores.remove(0));
+    // A restore may have taken a later state away, unless the subject was changed after it.
+    let is_after_state =
+        |at: Time| about.is_none() || report.rests_on.is_some_and(|state| state <= at);
+    if restores.first().is_some_and(|(at, _)| is_after_state(*at)) {
+        sentences.insert(sentences.len().min(about.is_some().into()), restores.remove(0).1);
     }
-    sentences.extend(restores);
+    sentences.extend(restores.into_iter().map(|(_, text)| text));
     // A job that still runs on a thing matters more than the last one that has ended.
     let live_comes_first = about.is_some() && report.needs_counts && question.sees_all;
     let counts = report.summary_sentence(!live.is_empty());

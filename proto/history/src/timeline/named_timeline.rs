@@ -206,7 +206,10 @@ impl Answer<'_> {
         let sentence = match event.event.as_deref().unwrap_or_default() {
             "database_primary" => format!("{database} last got a primary at {at}: {detail}."),
             "database_unprotected" if is_over() => return Ok(()),
-            "problem" if self.mentions(text) => format!("That problem was reported at {at}."),
+            "problem" if self.sentences.last().is_some_and(|last| last.contains(text)) => {
+                format!("That problem was reported at {at}.")
+            }
+            "problem" if self.mentions(text) => return Ok(()),
             "problem" => format!("A problem was reported at {at}: {text}."),
             "solved" => format!("A problem was solved at {at}: {text}."),
             _ => format!("At {at}, {text}."),

@@ -30,9 +30,14 @@ impl Subject {
         let released = released();
         if released.as_ref().is_ok_and(|it| *it.kind == kinds::JOB || is_inner_path(it)) {
             let schema = Subject::new(&kinds::SCHEMA, text);
-            let namesakes = Vec::from_iter(
-                question.value(&schema.entry().unwrap_or_default())?.and(Some(schema)),
-            );
+            let entry = schema.entry().unwrap_or_default();
+            let is_gone = text.contains('/') && question.value(text)?.is_none();
+            let has_schema = question.value(&entry)?.is_some()
+                || is_gone
+                    && question
+                        .last_change(&entry, question.since.or(Some(question.default_since)))?
+                        .is_some();
+            let namesakes = Vec::from_iter(has_schema.then_some(schema));
             return Ok(Subject { namesakes, ..released? });
         }
         let mut namesakes = present(question, text)?;
