@@ -8,7 +8,8 @@ use tiebeam_tests::{Options, TestNode, client_program, need, run};
 const BASH: &str = r#"
 source "$1"
 shift
-COMP_WORDS=("$@") COMP_CWORD=$(($# - 1))
+COMP_WORDS=("$@") COMP_CWORD=$(($# - 1)) COMP_LINE="$*"
+COMP_POINT=${#COMP_LINE}
 compopt() { :; }
 _tiebeam_words "$1" "${COMP_WORDS[COMP_CWORD]}" "${COMP_WORDS[COMP_CWORD - 1]}"
 printf '%s\n' "${COMPREPLY[@]}"
@@ -17,7 +18,7 @@ printf '%s\n' "${COMPREPLY[@]}"
 /// A zsh script that prints the completions of the last word, without a line editor.
 const ZSH: &str = r#"
 compdef() { : }
-compadd() { shift; print -l -- "$@" }
+compadd() { shift $argv[(i)--]; print -l -- "$@" }
 _default() { : }
 source "$1"
 shift

@@ -29,6 +29,7 @@ mod released_dd872d7;
 pub(crate) mod reserve;
 mod restart;
 mod retention;
+mod rust_client;
 pub(crate) mod security;
 mod settings;
 mod smoke;

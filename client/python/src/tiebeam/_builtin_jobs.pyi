@@ -167,8 +167,8 @@ class BuiltInJobs(Generic[R]):
         offline node. Unless `leave` is given, processes that outlive the program are terminated and
         listed in a warning. Returns `{node: {result, status, output, output_bytes, truncated}}`. A
         node that was not reached has the result `not_run`. If any node fails, the job fails and its
-        message names the node. `env` and `stdin` are recorded only as commitments (hashes). Their
-        values are withheld from the output, except for words such as `true`, short numbers, and the
+        message names the node. `env` and `stdin` are recorded only as salted hashes. Their values
+        are withheld from the output, except for words such as `true`, short numbers, and the
         variables in `env_public`. `argv` is recorded in plaintext, so pass secrets through `stdin`.
         A program cannot gain privileges (`sudo` fails), so use `user: root` instead. Regardless of
         `timeout_s`, the job ends one hour after it was submitted, unless you set `deadline_s` next
@@ -238,7 +238,7 @@ class BuiltInJobs(Generic[R]):
         """
         Show what changed between two revisions. Returns the changes from revision `from` to
         revision `to` as a list of `{op, path, old, value}`. `op` is add, remove or replace. A map
-        that was added or removed is a single entry. A secret is shown as its commitment (a hash).
+        that was added or removed is a single entry. A secret is shown as a salted hash.
 
         Args:
             from_: the earlier revision
@@ -253,8 +253,8 @@ class BuiltInJobs(Generic[R]):
         """
         Show the configuration or a part of it. Returns the value at `path`, or the whole
         configuration, as it is now or as it was at `revision`. A secret appears as `{"secret":
-        "sha256:…"}`. This is its commitment: a hash that changes when the secret changes and
-        reveals nothing else. Password hashes are not in the configuration.
+        "sha256:…"}`. This is a salted hash that changes when the secret changes and reveals nothing
+        else. Password hashes are not in the configuration.
 
         Args:
             path: the path to show, such as app/web (default: everything)
@@ -350,10 +350,10 @@ class BuiltInJobs(Generic[R]):
         value at `path`. From then on, changes that violate the schema are refused. `null` removes
         the schema. The job is refused if the current value violates it. `"secret": true` (or
         `"writeOnly": true`) marks a value as secret: it is validated and encrypted when it is set,
-        and is shown as a commitment (a hash). These marks are read at the top level of the schema
-        and below `properties` and `additionalProperties`. A path that holds a plaintext value
-        cannot be marked, because the history contains that value. Delete the value with
-        `config_delete`, mark the path, and then set a new secret. Returns the diff.
+        and is shown as a salted hash. These marks are read at the top level of the schema and below
+        `properties` and `additionalProperties`. A path that holds a plaintext value cannot be
+        marked, because the history contains that value. Delete the value with `config_delete`, mark
+        the path, and then set a new secret. Returns the diff.
 
         Args:
             path: the path that the schema applies to, below `app`, such as app/web
@@ -370,7 +370,7 @@ class BuiltInJobs(Generic[R]):
         creates any missing parent maps. With `expect_revision`, the job ends in `conflict` unless
         the last change at or below the path was in that revision (0 means that the path must not
         exist). Values that a schema marks as secret are encrypted. A secret is left unchanged if
-        you pass its commitment, the hash that `config_get` shows. Returns the diff.
+        you pass the salted hash that `config_get` shows. Returns the diff.
 
         Args:
             path: the path to set, below `app`, such as app/web/port
@@ -982,10 +982,10 @@ class BuiltInJobs(Generic[R]):
         master's data directory. The archive has a directory for each node, with the node's status,
         metrics and settings file, the last lines of its daemon's log, and its view of the
         configuration and of unfinished jobs. The master adds up to 4 MiB of job records from the
-        period, newest first. The archive contains no secrets: records and configuration have
-        commitments (hashes) in their place, and keys are left out. The last five archives are kept.
-        Returns `{file, node, bytes, nodes: {node: "ok" or why not}}`. If a node does not respond,
-        the job fails and the archive is written without that node.
+        period, newest first. The archive contains no secrets: records and configuration have salted
+        hashes in their place, and keys are left out. The last five archives are kept. Returns
+        `{file, node, bytes, nodes: {node: "ok" or why not}}`. If a node does not respond, the job
+        fails and the archive is written without that node.
 
         Args:
             nodes: which nodes: an id, a name, `label=value`, `group:g`, `all`, or a list of these;
@@ -2242,8 +2242,8 @@ class BuiltInJobs(Generic[R]):
         file: str,
     ) -> R:
         """
-        Install a plug-in, or another version of it. `tiebeam plugin add` uploads a folder and runs
-        this job. A job that has begun keeps its version, and one that still waits ends in
+        Install a plug-in, or another version of it. `tiebeam plugin add` uploads a directory and
+        runs this job. A job that has begun keeps its version, and one that still waits ends in
         `conflict`. To go back, add the older file.
 
         Args:
@@ -2401,6 +2401,7 @@ class BuiltInJobs(Generic[R]):
         zone: str | None = ...,
         start_within_s: int | str | None = ...,
         deadline_s: int | str | None = ...,
+        paused: bool | None = ...,
     ) -> R:
         """
         Run a job by a cron pattern. Each run is a job of yours, so you can schedule only what you
@@ -2417,24 +2418,33 @@ class BuiltInJobs(Generic[R]):
             start_within_s: a run that cannot begin within this many seconds times out (default:
                 3600)
             deadline_s: the deadline of each run, in seconds (default: that of the job)
+            paused: add it as a paused schedule (default: false)
         """
     @overload
     def schedule_list(
-        self: BuiltInJobs[JobResult],
+        self: BuiltInJobs[JobResult], *,
+        details: bool | None = ...,
     ) -> Result[list[outputs.Schedule]]:
         """
         List your schedules, or all of them for `exaadm`. Returns `[{name, cron, zone, job, params,
         user, paused, next, last}]`. `next` is the next due time in UTC. `last` is the newest run,
         as `{job, due, outcome}`.
+
+        Args:
+            details: also return `start_within_s` and `deadline_s` (default: false)
         """
     @overload
     def schedule_list(
-        self: BuiltInJobs[Awaitable[JobResult]],
+        self: BuiltInJobs[Awaitable[JobResult]], *,
+        details: bool | None = ...,
     ) -> Awaitable[Result[list[outputs.Schedule]]]:
         """
         List your schedules, or all of them for `exaadm`. Returns `[{name, cron, zone, job, params,
         user, paused, next, last}]`. `next` is the next due time in UTC. `last` is the newest run,
         as `{job, due, outcome}`.
+
+        Args:
+            details: also return `start_within_s` and `deadline_s` (default: false)
         """
     def schedule_pause(
         self, *,
@@ -2759,7 +2769,7 @@ class BuiltInJobs(Generic[R]):
     ) -> R:
         """
         Remove a template. Its files stay on the nodes. For a reverted template, this gives up the
-        files that a node could not take back.
+        files that a node could not revert.
 
         Args:
             name: the template's name

@@ -235,6 +235,8 @@ class Calls(HistoryCalls):
         """
         with open_source(source) as file:
             upload = Upload(to, file)
+            # A short call first passes over a node that hangs, and renews an expired login.
+            yield from self.job_list()
             call = Call("upload", (), Resend.FREELY, TRANSFER_WAIT_S, transfer=upload)
             yield from self.protocol.run(call)
             return upload.size

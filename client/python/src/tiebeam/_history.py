@@ -65,10 +65,10 @@ class JobSummary(_EveryJob, total=False):
     """A job as the history lists it. `info` has its whole record."""
 
     index: int
-    outcome: str
-    ended: str
-    reason: str
-    revision: int
+    outcome: str | None
+    ended: str | None
+    reason: str | None
+    revision: int | None
     nodes: list[int]
     mode: str
     whole: str

@@ -70,7 +70,9 @@ class Download:
     def write(self, piece: bytes) -> None:
         new = piece[self._to_skip :]
         self._to_skip -= len(piece) - len(new)
-        self._file.write(new)
+        rest = new
+        while rest:
+            rest = rest[self._file.write(rest) or len(rest) :]
         self._hash.update(new)
         self.size += len(new)
 

@@ -75,10 +75,12 @@ pub fn job_completion_script(shell: Shell) -> &'static str {
 /// any other that clap's commands and options apply too.
 const BASH: &str = r#"
 _tiebeam_words() {
-    local found
+    local found line=${COMP_LINE:0:COMP_POINT} words
     COMPREPLY=()
-    # Bash splits `name:` into two words; the program puts them together again.
-    found=$(command tiebeam __complete --line -- "${COMP_WORDS[@]:0:COMP_CWORD+1}" 2>/dev/null) ||
+    # COMP_WORDS is split at `:` and `=` too, which would break a URL.
+    read -ra words <<<"${line/%:/ :}"
+    [[ $line != *' ' ]] || words+=('')
+    found=$(command tiebeam __complete --line -- "${words[@]}" 2>/dev/null) ||
         _tiebeam "$@"
     [[ -z $found ]] || mapfile -t -O ${#COMPREPLY[@]} COMPREPLY <<<"$found"
     [[ ${COMPREPLY[0]-} != */ ]] || compopt -o nospace

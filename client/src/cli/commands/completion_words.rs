@@ -18,6 +18,8 @@ use tiebeam_history::timeline::kinds;
 
 /// Retry limit for completion, in seconds. It is short because the user is typing.
 const RETRY_SECS: u64 = 1;
+/// A node that hangs must not freeze the shell.
+const DEADLINE: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// Complete jobs, parameters and values
 ///
@@ -35,6 +37,10 @@ pub struct ShellCompletionCandidatesCommand {
 
 impl RunnableSubcommand for ShellCompletionCandidatesCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+        std::thread::spawn(|| {
+            std::thread::sleep(DEADLINE);
+            std::process::exit(1);
+        });
         let mut words = rejoin_colons(&self.words);
         let is_exec = !self.line || words.is_empty() || words.remove(0).ends_with("confd_client");
         let root = commands::root_command();
