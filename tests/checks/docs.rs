@@ -6,46 +6,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use tiebeam_core::config::sections::{SECTIONS, sections_allowing_rollback};
 use tiebeam_proto::limits;
 use tiebeam_tests::{Options, TestNode};
 
-const ARCHITECTURE: &str = "daemon/docs/architecture.md";
-const ADDING_A_JOB: &str = "daemon/docs/adding-a-job.md";
-const OPERATING: &str = "daemon/docs/operating.md";
-const API: &str = "daemon/docs/api.md";
+const BUILT_IN_JOBS: &str = "daemon/docs/built-in-jobs.md";
+const LIMITS: &str = "daemon/docs/limits.md";
 const MONITORING: &str = "daemon/docs/monitoring.md";
-/// The checked documents, relative to the repository root.
-const DOCUMENTS: [&str; 29] = [
-    "daemon/docs/internals.md",
-    "daemon/docs/disaster-recovery.md",
-    "daemon/docs/services.md",
-    "daemon/docs/files.md",
-    "daemon/docs/tutorial.md",
-    "daemon/docs/command-line.md",
-    "daemon/docs/configuration.md",
-    "daemon/docs/job-reference.md",
-    "daemon/docs/console.md",
-    "daemon/docs/feeds.md",
-    "daemon/docs/databases.md",
-    "daemon/docs/firmware.md",
-    "daemon/docs/acts.md",
-    "daemon/docs/devices.md",
-    "README.md",
-    "CHANGELOG.md",
-    ARCHITECTURE,
-    ADDING_A_JOB,
-    API,
-    OPERATING,
-    MONITORING,
-    "daemon/docs/evidence.md",
-    "daemon/docs/forensics.md",
-    "daemon/docs/security.md",
-    "daemon/docs/troubleshooting.md",
-    "daemon/docs/performance.md",
-    "daemon/docs/glossary.md",
-    "client/python/README.md",
-    "tests/README.md",
-];
+const OUTSIDE_DOCS: [&str; 5] =
+    ["README.md", "CHANGELOG.md", "client/README.md", "client/python/README.md", "tests/README.md"];
 /// The top-level directories. A code span that starts with one of them is treated as a path.
 const FOLDERS: [&str; 5] = ["client", "daemon", "etc", "proto", "tests"];
 
@@ -56,6 +25,13 @@ fn root() -> PathBuf {
 /// Reads a file relative to the repository root.
 fn read(path: &str) -> String {
     tiebeam_tests::node::read(&root().join(path))
+}
+
+/// All pages, relative to the repository root.
+fn documents() -> Vec<String> {
+    let entries = std::fs::read_dir(root().join("daemon/docs")).expect("the manual").flatten();
+    let paths = entries.map(|entry| format!("daemon/docs/{}", entry.file_name().display()));
+    paths.filter(|path| path.ends_with(".md")).chain(OUTSIDE_DOCS.map(str::to_owned)).collect()
 }
 
 /// The lines outside fenced blocks, with their numbers.
@@ -141,8 +117,8 @@ fn duplicate_headings(text: &str) -> Vec<(usize, &str)> {
 
 #[test]
 fn no_document_has_a_duplicate_heading() {
-    let twice = DOCUMENTS.iter().flat_map(|document| {
-        let text = read(document);
+    let twice = documents().into_iter().flat_map(|document| {
+        let text = read(&document);
         let found = duplicate_headings(&text).into_iter();
         found.map(|(at, line)| format!("{document}:{at} {line}")).collect::<Vec<_>>()
     });
@@ -152,7 +128,7 @@ fn no_document_has_a_duplicate_heading() {
 #[test]
 fn relative_links_resolve() {
     let mut dead = Vec::new();
-    for document in DOCUMENTS {
+    for document in &documents() {
         let text = read(document);
         for (at, line) in prose(&text) {
             let inside = links(line).filter(|target| !target.contains("://"));
@@ -166,7 +142,7 @@ fn relative_links_resolve() {
 #[test]
 fn files_that_the_documents_name_exist() {
     let mut missing = Vec::new();
-    for document in DOCUMENTS {
+    for document in &documents() {
         for (at, line) in prose(&read(document)) {
             for name in code_spans(line) {
                 let simple = |c: char| c.is_ascii_alphanumeric() || "_-./".contains(c);
@@ -183,7 +159,7 @@ fn files_that_the_documents_name_exist() {
 
 #[test]
 fn the_example_job_is_the_one_in_the_daemon() {
-    let example = fenced(&read(ADDING_A_JOB), "rust");
+    let example = fenced(&read(BUILT_IN_JOBS), "rust");
     assert_eq!(example, [read("daemon/jobs/src/users/group_create.rs")]);
 }
 
@@ -230,6 +206,7 @@ fn limits() -> BTreeMap<&'static str, String> {
         ("BODIES_BYTES_MAX", format_bytes(limits::BODIES_BYTES_MAX)),
         ("WAITING_PER_USER_MAX", limits::WAITING_PER_USER_MAX.to_string()),
         ("WAITING_PER_NODE_MAX", limits::WAITING_PER_NODE_MAX.to_string()),
+        ("WATCHERS_MAX", limits::WATCHERS_MAX.to_string()),
         ("WAIT_SECONDS", format!("{longest}, {default}")),
         ("REQUEST_ID_CHARS_MAX", limits::REQUEST_ID_CHARS_MAX.to_string()),
         ("REASON_BYTES_MAX", format_bytes(limits::REASON_BYTES_MAX)),
@@ -263,10 +240,31 @@ fn the_table_of_limits_matches_the_code() {
     let declared: BTreeSet<&str> = declared.filter_map(|rest| rest.split(':').next()).collect();
     let known: BTreeSet<&str> = limits.keys().copied().collect();
     assert_eq!(known, declared, "the list in this test is not that of proto/src/limits.rs");
-    let written = table(&read(API), "constant");
-    let written: BTreeMap<&str, String> =
-        written.iter().map(|row| (row[0].as_str(), row[1].clone())).collect();
-    assert_eq!(written, limits, "the table in {API}");
+    // A hidden comment after each value names its constant.
+    let page = read(LIMITS);
+    for (name, value) in limits {
+        let end = format!("<!--{name}--> |");
+        let rows = page.lines().filter_map(|line| line.strip_suffix(&end));
+        let written = Vec::from_iter(rows.filter_map(|row| row.rsplit("| ").next()));
+        assert_eq!(written.join(", "), value, "{name} in {LIMITS}");
+    }
+}
+
+#[test]
+fn the_table_of_undo_has_every_section() {
+    let rows = table(&read("daemon/docs/configuration.md"), "section");
+    let written = BTreeSet::from_iter(rows.iter().flat_map(|row| row[0].split(", ")));
+    assert_eq!(written, SECTIONS.iter().map(|section| section.name).collect());
+    let restored = BTreeSet::from_iter(rows[0][0].split(", "));
+    assert_eq!(restored, sections_allowing_rollback().map(|(name, _)| name).collect());
+}
+
+#[test]
+fn the_readme_links_every_page() {
+    let readme = read("README.md");
+    for page in documents().iter().filter(|page| *page != "README.md") {
+        assert!(readme.contains(&format!("({page})")), "{page}");
+    }
 }
 
 #[test]

@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 use std::process::Command;
-use tiebeam::cli::args::{example_command_line, job_params};
+use tiebeam::cli::args::example_command_line::{format_exec_command, short_spelling};
+use tiebeam::cli::args::job_params;
+use tiebeam::cli::commands::root_command;
 use tiebeam_core::job::declaration::{Declaration, Param, Redaction};
 use tiebeam_proto::Kind;
 
@@ -17,7 +19,7 @@ const INTRODUCTION: &str = "\
 
 <!-- Generated from the declarations by tests/checks/job_reference.rs. Do not edit. -->
 
-Run a job with `tiebeam exec JOB name: value`, as the page [command line](command-line.md) \
+Run a job with `tiebeam JOB name: value`, as the page [command line](command-line.md) \
 explains, or by the [API](api.md).
 `tiebeam help JOB` prints the same text for the version that your cluster runs.
 
@@ -61,6 +63,10 @@ fn rights(job: &Declaration) -> String {
     holders.join(", ")
 }
 
+fn command_line(job: &Declaration, params: &Value) -> String {
+    format_exec_command(&short_spelling(job.name, &root_command()), params)
+}
+
 fn job_section(job: &Declaration) -> String {
     let effect = match job.kind {
         Kind::Read => "Only reads",
@@ -77,7 +83,7 @@ fn job_section(job: &Declaration) -> String {
     }
     text.push_str("```sh\n");
     for params in job.example_values() {
-        let _ = writeln!(text, "{}", example_command_line::format_exec_command(job.name, &params));
+        let _ = writeln!(text, "{}", command_line(job, &params));
     }
     text + "```\n"
 }
@@ -85,7 +91,9 @@ fn job_section(job: &Declaration) -> String {
 fn page() -> String {
     let mut groups: BTreeMap<&str, BTreeMap<&str, &Declaration>> = BTreeMap::new();
     for job in declarations() {
-        groups.entry(job.group).or_default().insert(job.name, job);
+        // Programs read a job's group, so permits keep `devices` on the wire.
+        let group = if job.name.starts_with("permit_") { "users" } else { job.group };
+        groups.entry(group).or_default().insert(job.name, job);
     }
     let mut text = INTRODUCTION.to_owned();
     for (group, jobs) in &groups {
@@ -113,11 +121,16 @@ fn the_page_is_current() {
 fn every_example_passes_the_shell_and_the_parser_unchanged() {
     for job in declarations() {
         for expected in job.example_values() {
-            let line = example_command_line::format_exec_command(job.name, &expected);
+            let line = command_line(job, &expected);
             let script = format!("printf '%s\\0' {line}");
             let printed = Command::new("/bin/sh").args(["-c", &script]).output().expect("a shell");
             let printed = String::from_utf8(printed.stdout).expect("UTF-8");
-            let words = Vec::from_iter(printed.split_terminator('\0').skip(3).map(str::to_owned));
+            let words = Vec::from_iter(
+                printed
+                    .split_terminator('\0')
+                    .skip_while(|word| !word.ends_with(':'))
+                    .map(str::to_owned),
+            );
             let parsed = job_params::parse_inline_params(&words).expect(&line);
             let parsed = Map::from_iter(parsed.into_iter().map(|(name, one)| (name, one.value)));
             assert_eq!(Value::Object(parsed), expected, "{line}");

@@ -52,9 +52,7 @@ impl PreviousDaemonExit {
             PreviousDaemonExit::None => "for the first time".to_owned(),
             PreviousDaemonExit::Stopped => "it had been stopped".to_owned(),
             PreviousDaemonExit::Failed(why) => format!("it had failed: {why}"),
-            PreviousDaemonExit::Killed => {
-                "it had been killed, or had failed without a word".to_owned()
-            }
+            PreviousDaemonExit::Killed => "it had been killed, or had crashed".to_owned(),
             PreviousDaemonExit::Restarted => "its machine was restarted".to_owned(),
         }
     }

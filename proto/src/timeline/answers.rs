@@ -132,7 +132,7 @@ pub fn touches(change: &Change, path: &str) -> bool {
 pub fn of_node(node: u32, placed: &[Placed], names: &Names) -> Vec<String> {
     let mut answers = describe_node_incidents(node, placed, names);
     if answers.is_empty() {
-        answers.push(format!("{} was there all the time.", super::name_of(names, node)));
+        answers.push(format!("{} had no outage.", super::name_of(names, node)));
     }
     answers
 }
@@ -210,7 +210,7 @@ pub fn of_job(job: &Seen, compared: &Compared<'_>, names: &Names) -> Vec<String>
     if job.outcome == Some(Outcome::Ok) {
         let done = rows::changes(&job.change);
         let done = if done.is_empty() { String::new() } else { format!(": {done}") };
-        return vec![format!("{name} {id} went well at {}{done}. {started}", job.at())];
+        return vec![format!("{name} {id} succeeded at {}{done}. {started}", job.at())];
     }
     if job.outcome.is_none() {
         let at = job.at();

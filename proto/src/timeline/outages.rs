@@ -135,13 +135,13 @@ impl Outage {
                 (None, _) => format!("{name} is silent since {from}"),
             },
             (Some(from), Some(to)) if self.is_removed => {
-                format!("{name} was away from {from} until its removal at {to}{why}")
+                format!("{name} was offline from {from} until its removal at {to}{why}")
             }
             (Some(from), Some(to)) if self.is_meant => {
                 format!("{name} was stopped from {from} to {to}")
             }
             (Some(from), Some(to)) if self.has_started || self.why.is_some() => {
-                format!("{name} was away from {from} to {to}{why}")
+                format!("{name} was offline from {from} to {to}{why}")
             }
             (Some(from), Some(to)) => {
                 // Do not claim that the node kept running. A restarted node responds again shortly

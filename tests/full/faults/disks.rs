@@ -102,7 +102,7 @@ fn a_follower_whose_sync_fails_exits_and_the_others_continue() {
     let answer = wait_for_facts(&site.cluster, json!({"about": failed}), &[&stopped, &started]);
     answer.assert_in_order(&[&stopped, &started]);
     answer.single_row(&stopped);
-    answer.assert_first_line(&[failed, "was away", "Input/output error"]);
+    answer.assert_first_line(&[failed, "was offline", "Input/output error"]);
     site.stop_and_compare();
 }
 

@@ -41,7 +41,7 @@ def kept_text(folder, printed):
 def test_an_undo_asks_and_keeps_what_came_later(cluster, shell):
     undo = f"config undo {cluster.client.config_set('app/web/port', 81).job_id}"
     cluster.client.config_set("app/web/host", "b")
-    assert "~ app/web/port: 81 → 80\nTake it back? [y/N] " in shell(undo, status=1, typed="\n")
+    assert "~ app/web/port: 81 → 80\nUndo it? [y/N] " in shell(undo, status=1, typed="\n")
     assert "--yes" in shell(undo, status=2)
     assert cluster.client.config_get("app/web/port") == 81
     shell(undo, typed="y\n")

@@ -26,7 +26,7 @@ def test_help_has_the_description_the_defaults_and_a_command_line(demo, command)
     description = json.loads(piped(demo, "tiebeam help -j feed_set"))[11]
     text = " ".join(demo.run(f"tiebeam {command}")[1].split())
     assert description in text and "default: webhook" in text
-    assert "tiebeam exec feed_set " in text and "Example:" not in text
+    assert "tiebeam feed set " in text and "Example:" not in text
 
 
 def test_help_in_a_pipe_begins_with_the_text_of_confd(demo):

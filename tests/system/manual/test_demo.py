@@ -1,13 +1,16 @@
 """The demo, and the pages of the manual that show its output."""
 
 import json
+import re
 import shutil
 import socket
+import sys
 
 import pytest
 
 from lab.cluster import program
 from lab.demo import open_demo
+from lab.folders import CHECKOUT
 from lab.pages import steps
 
 # Each of these pages needs a fresh demo. `tests/smoke` runs the other pages on a shared one.
@@ -18,7 +21,21 @@ PAGES = ["tutorial", "configuration", "command-line", "acts", "running-databases
 def test_a_page_shows_what_the_demo_prints(tmp_path, page):
     with open_demo(tmp_path) as demo:
         assert "there is no database" not in demo.banner, demo.banner
+        demo.environment["PID"] = re.search(r"node 11: .*pid (\d+)", demo.banner)[1]
         demo.follow(steps(page))
+
+
+def test_the_history_page_and_the_script_of_the_readme(tmp_path):
+    script = re.search(r"```python\n(.*?)```", (CHECKOUT / "README.md").read_text(), re.S)[1]
+    (tmp_path / "script.py").write_text(script)
+    with open_demo(tmp_path) as demo:
+        demo.follow(steps("forensics"))
+        demo.environment["PYTHONPATH"] = str(CHECKOUT / "client/python/src")
+        status, output = demo.run(f"{sys.executable} script.py")
+        assert status == 0 and output.endswith("\n8443\n"), output
+        stages = {"submitted", "scheduled", "executed", "finished", "committed"}
+        assert set(re.findall("'([a-z]+)'", output)) == stages
+        assert "\nmaster: 12\n" in demo.run("tiebeam cluster info | cat")[1]
 
 
 def devices(demo):

@@ -1,17 +1,25 @@
 //! Formats a job's example parameters as a command line. The module `job_params` does the reverse.
 
+use super::normalise_argv::normalise_arguments;
 use serde_json::Value;
 
 /// Words that YAML reads as a boolean or null.
 const YAML_KEYWORDS: [&str; 7] = ["true", "false", "yes", "no", "on", "off", "null"];
 
-/// Returns `tiebeam exec JOB name: value …`, quoted for a POSIX shell.
-pub fn format_exec_command(job: &str, params: &Value) -> String {
-    let mut line = format!("tiebeam exec {job}");
+/// Returns `tiebeam WORDS name: value …`, quoted for a POSIX shell.
+pub fn format_exec_command(words: &str, params: &Value) -> String {
+    let mut line = format!("tiebeam {words}");
     for (name, value) in params.as_object().into_iter().flatten() {
         line.push_str(&format!(" {name}: {}", shell_quote(&to_flow_yaml(value))));
     }
     line
+}
+
+/// A job keeps its underscores if the words would mean a command, as `config set` does.
+pub fn short_spelling(job: &str, root: &clap::Command) -> String {
+    let words = ["tiebeam"].into_iter().chain(job.split('_')).map(Into::into);
+    let is_job = normalise_arguments(words, root).is_ok_and(|all| all[1] == "exec");
+    if is_job { job.replace('_', " ") } else { job.to_owned() }
 }
 
 fn to_flow_yaml(value: &Value) -> String {
@@ -41,7 +49,7 @@ fn quote_yaml_string(text: &str) -> String {
 }
 
 fn is_shell_safe(letter: char) -> bool {
-    letter.is_ascii_alphanumeric() || "_-./:@%".contains(letter)
+    letter.is_ascii_alphanumeric() || "_-./:@%=".contains(letter)
 }
 
 fn shell_quote(word: &str) -> String {

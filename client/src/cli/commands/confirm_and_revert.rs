@@ -50,7 +50,7 @@ pub fn render_confirmed_job_id(job: &str, screen: &OutputSettings) -> String {
     screen.render_value(&json!({"confirmed": job}))
 }
 
-/// Take back a change that waits for its confirmation, and print the diff
+/// Revert a change that waits for its confirmation, and print the diff
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "revert")]
 pub struct RevertUnconfirmedChangeCommand {

@@ -80,8 +80,16 @@ fn print_extended_job_help(job: &str, session: &mut CliSession) -> Result<CliExi
         text.push_str(&wrap_indented(description, usize::from(screen.width).min(WIDTH_MAX)));
     }
     text.push_str("Command line:\n");
+    let words = if screen.terminal {
+        example_command_line::short_spelling(job, &super::root_command())
+    } else {
+        format!("exec {job}")
+    };
     for params in details[EXAMPLES_INDEX].as_array().into_iter().flatten() {
-        text.push_str(&format!("  {}\n", example_command_line::format_exec_command(job, params)));
+        text.push_str(&format!(
+            "  {}\n",
+            example_command_line::format_exec_command(&words, params)
+        ));
     }
     session.print(&render_job_help(&text, &screen))?;
     Ok(CliExitStatus::Ok)

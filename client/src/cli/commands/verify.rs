@@ -209,7 +209,9 @@ pub fn render_verification_report(
         return screen.render_value(&report_to_json(report));
     }
     let FolderReport { lines, files, pruned, .. } = report;
-    let totals = format!("{lines} in the chain, {files} job files hold, {pruned} pruned");
+    // Scripts match the words in a pipe.
+    let intact = if screen.terminal { "are intact" } else { "hold" };
+    let totals = format!("{lines} in the chain, {files} job files {intact}, {pruned} pruned");
     render_problems_and_totals(report, signed_to, &totals, screen)
 }
 

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use std::collections::BTreeSet;
 
 /// Patterns for the machines and components that an image is compatible with.
-/// `daemon/docs/firmware.md` has the rules.
+/// `daemon/docs/firmware-reference.md` has the rules.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct FirmwareMatchPatterns {

@@ -1,4 +1,5 @@
-//! A firmware image: one file and its metadata. `daemon/docs/firmware.md` has the table of fields.
+//! A firmware image: one file and its metadata.
+//! `daemon/docs/firmware-reference.md` has the fields.
 
 use super::bmc_inventory::FirmwareInventoryItem;
 use super::compatibility::FirmwareMatchPatterns;

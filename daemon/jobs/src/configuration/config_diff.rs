@@ -25,7 +25,7 @@ pub(crate) static JOB: Job = Job {
         summary: "Show what changed between two revisions",
         description: "Returns the changes from revision `from` to revision `to` as a list of \
             `{op, path, old, value}`. `op` is add, remove or replace. A map that was added \
-            or removed is a single entry. A secret is shown as its commitment (a hash).",
+            or removed is a single entry. A secret is shown as a salted hash.",
         params: Args::PARAMS,
         examples: &[r#"{"from": 17}"#, r#"{"from": 17, "to": 20}"#],
         scope: Some(|state, caller, params| covering_permits("config_diff", state, caller, params)),

@@ -25,7 +25,7 @@ pub(crate) static JOB: Job = Job {
         summary: "Show the configuration or a part of it",
         description: "Returns the value at `path`, or the whole configuration, as it is now or as \
             it was at `revision`. A secret appears as `{\"secret\": \"sha256:…\"}`. This is \
-            its commitment: a hash that changes when the secret changes and reveals nothing \
+            a salted hash that changes when the secret changes and reveals nothing \
             else. Password hashes are not in the configuration.",
         params: Args::PARAMS,
         examples: &["{}", r#"{"path": "app/web", "revision": 17}"#],

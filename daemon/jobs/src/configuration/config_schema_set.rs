@@ -28,7 +28,7 @@ pub(crate) static JOB: Job = Job {
             changes that violate the schema are refused. `null` removes the schema. The job \
             is refused if the current value violates it. `\"secret\": true` (or \
             `\"writeOnly\": true`) marks a value as secret: it is validated and encrypted \
-            when it is set, and is shown as a commitment (a hash). These marks are read at \
+            when it is set, and is shown as a salted hash. These marks are read at \
             the top level of the schema and below `properties` and `additionalProperties`. A \
             path that holds a plaintext value cannot be marked, because the history contains \
             that value. Delete the value with `config_delete`, mark the path, and then set a \

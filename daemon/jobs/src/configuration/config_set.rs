@@ -30,7 +30,7 @@ pub(crate) static JOB: Job = Job {
             `expect_revision`, the job ends in `conflict` unless the last change at or below \
             the path was in that revision (0 means that the path must not exist). Values \
             that a schema marks as secret are encrypted. A secret is left unchanged if you \
-            pass its commitment, the hash that `config_get` shows. Returns the diff.",
+            pass the salted hash that `config_get` shows. Returns the diff.",
         params: Args::PARAMS,
         examples: &[r#"{"path": "app/web/port", "value": 8080}"#],
         locks: path_param_write_lock,

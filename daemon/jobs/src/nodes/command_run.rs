@@ -49,7 +49,7 @@ pub(crate) static JOB: Job = Job {
             outlive the program are terminated and listed in a warning. Returns `{node: \
             {result, status, output, output_bytes, truncated}}`. A node that was not reached \
             has the result `not_run`. If any node fails, the job fails and its message names \
-            the node. `env` and `stdin` are recorded only as commitments (hashes). Their \
+            the node. `env` and `stdin` are recorded only as salted hashes. Their \
             values are withheld from the output, except for words such as `true`, short \
             numbers, and the variables in `env_public`. `argv` is recorded in plaintext, so \
             pass secrets through `stdin`. A program cannot gain privileges (`sudo` fails), \

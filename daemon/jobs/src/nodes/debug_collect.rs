@@ -34,7 +34,7 @@ pub(crate) static JOB: Job = Job {
             settings file, the last lines of its daemon's log, and its view of the \
             configuration and of unfinished jobs. The master adds up to 4 MiB of job records \
             from the period, newest first. The archive contains no secrets: records and \
-            configuration have commitments (hashes) in their place, and keys are left out. \
+            configuration have salted hashes in their place, and keys are left out. \
             The last five archives are kept. Returns `{file, node, bytes, nodes: {node: \
             \"ok\" or why not}}`. If a node does not respond, the job fails and the archive \
             is written without that node.",

@@ -28,7 +28,7 @@ pub(crate) static JOB: Job = Job {
         name: "plugin_add",
         kind: Kind::Modify,
         summary: "Install a plug-in, or another version of it",
-        description: "`tiebeam plugin add` uploads a folder and runs this job. A job that has \
+        description: "`tiebeam plugin add` uploads a directory and runs this job. A job that has \
             begun keeps its version, and one that still waits ends in `conflict`. To go back, add \
             the older file.",
         params: Args::PARAMS,

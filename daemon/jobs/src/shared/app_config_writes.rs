@@ -240,7 +240,7 @@ fn validate_secret_path(path: &ConfigPath) -> Result<ConfigPath, JobError> {
 
 fn secret_commitment_mismatch_error(path: &ConfigPath) -> JobError {
     JobError::failed(format!(
-        "the value at {path} is the commitment of another secret: give the secret itself, or \
+        "the value at {path} is the salted hash of another secret: give the secret itself, or \
          leave it out"
     ))
 }

@@ -81,7 +81,7 @@ pub(crate) static REMOVE: Job = Job {
         name: "template_remove",
         summary: "Remove a template",
         description: "Its files stay on the nodes. For a reverted template, this gives up the \
-            files that a node could not take back.",
+            files that a node could not revert.",
         params: RemoveArgs::PARAMS,
         examples: &[r#"{"name": "motd"}"#],
         state_check: |state, _, params| find_template_from_params(state, params).map(drop),

@@ -62,7 +62,7 @@ fn a_secret_is_sealed_concealed_and_preserved_by_other_writes() {
     let other = json!({"path": secret_path, "value": {"secret": "sha256:00"}});
     cluster
         .exec("admin", "config_set", other)
-        .assert_outcome(Failed, "commitment of another secret");
+        .assert_outcome(Failed, "salted hash of another secret");
 
     let new = json!({"path": "app/web", "value": {"db": {"password": "canary2"}}});
     cluster.exec("admin", "config_merge", new).assert_ok();

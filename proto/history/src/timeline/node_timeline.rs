@@ -173,8 +173,8 @@ fn describe_no_outage(
             format!("{name} does not answer now.")
         }
         Some(added) if added > question.start_time() => {
-            format!("{name} was there all the time. It joined at {added}.")
+            format!("{name} had no outage. It joined at {added}.")
         }
-        _ => format!("{name} was there all the time."),
+        _ => format!("{name} had no outage."),
     }
 }

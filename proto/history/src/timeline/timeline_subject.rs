@@ -83,7 +83,7 @@ impl HistoryTimelineSubject {
                 Ok(HistoryTimelineSubject::User(text.to_owned()))
             }
             (false, None, None) => Err(TimelineError(format!(
-                "{text} is no path, node, user, job or other known name. Give a path from its top, \
+                "{text} is not a path, node, user, job or other name. Give a path from its top, \
                  such as app/web/port. For something deleted long ago, write its kind first: \
                  user:{text}, template:{text} or path:{text}"
             ))),

@@ -91,7 +91,7 @@ fn parse_import_file(
     let document = document.ok_or_else(|| {
         CliError::usage_with_hint(
             format!("{name} is empty: there is nothing to import"),
-            "`tiebeam config rollback` takes a change back",
+            "`tiebeam config rollback` reverts changes",
         )
     })?;
     let Value::Object(mut content) = document.to_value().map_err(invalid)? else {

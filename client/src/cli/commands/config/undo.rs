@@ -34,7 +34,7 @@ impl ConfigUndoCommand {
             Ok(revision) => revision,
             Err(_) => fetch_job_revision(session, &self.change)?,
         };
-        let question = (!self.yes).then_some("Take it back?");
+        let question = (!self.yes).then_some("Undo it?");
         let params = params_without_nulls([
             ("revision", json!(revision)),
             ("strict", json!(self.strict.then_some(true))),

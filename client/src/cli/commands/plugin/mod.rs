@@ -17,8 +17,8 @@ use std::path::{Path, PathBuf};
 
 /// Turn your own scripts into jobs
 ///
-/// A plug-in is a folder with plugin.yaml. `tiebeam plugin list`, `info` and `remove` run the jobs
-/// plugin_list, plugin_info and plugin_remove.
+/// A plug-in is a directory with plugin.yaml. `tiebeam plugin list`, `info` and `remove` run the
+/// jobs plugin_list, plugin_info and plugin_remove.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "plugin", verbatim_doc_comment)]
 pub struct PluginCommand {
@@ -28,7 +28,7 @@ pub struct PluginCommand {
 
 #[derive(clap::Subcommand, Clone, Debug)]
 enum PluginSubcommand {
-    /// Create the folder NAME with the job NAME_hello
+    /// Create the directory NAME with the job NAME_hello
     New {
         /// Lower-case letters and digits
         name: String,
@@ -36,15 +36,15 @@ enum PluginSubcommand {
         #[arg(long, value_enum, default_value = "sh")]
         language: scaffold::PluginScaffoldLanguage,
     },
-    /// Check a plug-in's folder, without a cluster
+    /// Check a plug-in's directory, without a cluster
     Check {
-        /// The plug-in's folder
+        /// The plug-in's directory
         #[arg(value_name = "DIR")]
         folder: PathBuf,
     },
     /// Run a job of a plug-in in a temporary cluster on this machine
     Run {
-        /// The plug-in's folder
+        /// The plug-in's directory
         #[arg(value_name = "DIR")]
         folder: PathBuf,
         /// The job
@@ -55,7 +55,7 @@ enum PluginSubcommand {
     },
     /// Check a plug-in, upload it, and install it in place of any other version
     Add {
-        /// The plug-in's folder
+        /// The plug-in's directory
         #[arg(value_name = "DIR")]
         folder: PathBuf,
         /// The reason, which is kept in the record

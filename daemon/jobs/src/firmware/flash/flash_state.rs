@@ -215,7 +215,8 @@ impl<'a> FirmwareFlashState<'a> {
             {
                 return Err(JobError::Indeterminate(format!("nothing can be read: {failure}")));
             }
-            self.sleep_until_next_poll(wait, 70, &format!("its BMC is away ({failure})")).await?;
+            self.sleep_until_next_poll(wait, 70, &format!("its BMC is offline ({failure})"))
+                .await?;
         }
     }
 
