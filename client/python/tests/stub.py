@@ -182,7 +182,7 @@ class Cluster:
         return "too_late"
 
     def rpc_job_history(self, wanted: Mapping[str, Any]) -> dict[str, Any]:
-        unknown = wanted.keys() - {"name", "user", "limit", "cursor"}
+        unknown = wanted.keys() - {"name", "user", "kind", "limit", "cursor"}
         if unknown:
             raise Refused(-32002, "invalid_parameter", "unknown", field=min(unknown))
         records = [r for r in reversed(self.records) if wanted.get("name") in (None, r["name"])]

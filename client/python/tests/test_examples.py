@@ -1,4 +1,4 @@
-"""Runs the README's session and every example, against the stand-in cluster."""
+"""Runs the README's session and the examples, against the stand-in cluster."""
 
 from __future__ import annotations
 
@@ -16,7 +16,9 @@ from stub import Cluster
 FOLDER = Path(__file__).parent.parent
 README = (FOLDER / "README.md").read_text(encoding="utf-8")
 SESSIONS = re.findall(r"^```python\n(.*?)^```", README, re.MULTILINE | re.DOTALL)
-EXAMPLES = sorted((FOLDER / "examples").glob("*.py"))
+# The system tests run these against a real cluster.
+LIVE = {"follow_values", "search_history", "survive_failover"}
+EXAMPLES = sorted(path for path in FOLDER.glob("examples/*.py") if path.stem not in LIVE)
 
 
 def test_there_is_something_to_run() -> None:

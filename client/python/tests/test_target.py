@@ -120,7 +120,8 @@ def test_both_clients_have_the_same_operations() -> None:
         assert "Steps" not in str(seen)
         assert "Flow" not in str(seen)
         assert inspect.getdoc(plain)
-        assert inspect.iscoroutinefunction(awaitable) is (name not in ("history", "events"))
+        streams = ("history", "job_history", "access_history", "history_export", "events")
+        assert inspect.iscoroutinefunction(awaitable) is (name not in streams)
 
 
 def test_jobs_have_no_private_names(authority: Authority) -> None:

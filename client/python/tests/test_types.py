@@ -3,9 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Iterator
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, Union
 
-from tiebeam import AsyncClient, Client, Event, Gap, JobRecord, JobResult, Login
+from tiebeam import (
+    AccessRecord,
+    AsyncClient,
+    Client,
+    Event,
+    Gap,
+    JobRecord,
+    JobResult,
+    JobSummary,
+    Login,
+)
 
 if TYPE_CHECKING:
     from typing_extensions import assert_type
@@ -21,17 +32,34 @@ if TYPE_CHECKING:
         assert_type(client.login(), Login)
         assert_type(client.history(user="a"), Iterator[JobRecord])
         assert_type(client.events(), Iterator[Happening])
-        assert_type(client.jobs.anything(a=1), JobResult)
+        assert_type(client.jobs["anything"](a=1), JobResult)
         client.exec("x", reasn="r")  # type: ignore[call-arg]
         client.start("x", check=False)  # type: ignore[call-arg]
         client.history(nam="x")  # type: ignore[call-arg]
         client.exec(1)  # type: ignore[arg-type]
         Client("n11", passwd="x")  # type: ignore[call-arg]
 
+    def jobs_and_records(client: Client, time: datetime) -> None:
+        assert_type(client.jobs(reason="r").config_set(path="app/x", value=1), JobResult)
+        assert_type(client.jobs.node_list().output["11"]["address"], str)
+        assert_type(client.history(since=time, kind="act", device="d"), Iterator[JobRecord])
+        assert_type(client.job_history(since=time), Iterator[JobSummary])
+        assert_type(client.access_history(user="a"), Iterator[AccessRecord])
+        assert_type(client.upload(b"", "site/a"), int)
+        client.jobs.user_craete(username="x")  # type: ignore[attr-defined]
+        client.jobs.user_delete(usernam="x")  # type: ignore[call-arg]
+        client.jobs.user_delete(username=1)  # type: ignore[arg-type]
+        client.jobs.config_set(value=1)  # type: ignore[call-arg]
+        client.jobs(reasn="r")  # type: ignore[call-arg]
+        client.jobs.node_list().output["11"]["adress"]  # type: ignore[typeddict-item]
+        client.job_history(usr="a")  # type: ignore[call-arg]
+
     async def awaitable(client: AsyncClient) -> None:
+        assert_type((await client.jobs.node_list()).output["11"]["id"], int)
+        assert_type(await client.download("site/a", "a"), int)
         assert_type(await client.job_list(), list[str])
         assert_type(await client.exec("x"), JobResult)
-        assert_type(client.jobs.anything(a=1), Awaitable[JobResult])
+        assert_type(client.jobs["anything"](a=1), Awaitable[JobResult])
         assert_type(client.history(), AsyncIterator[JobRecord])
         assert_type(client.events(), AsyncIterator[Happening])
         async with AsyncClient("n11") as entered:
