@@ -3,7 +3,6 @@
 import contextlib
 import json
 import os
-import re
 import shutil
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -16,7 +15,7 @@ from playwright.sync_api import expect
 from forensics.commands import offline, run, save_bundle, save_checkpoint, search, verify
 from history.things import KINDS, make_things, name_of, upload_plugin
 from lab import buckets
-from lab.answers import FIRST_LINES, ask, assert_names, missing, wait_for_answer
+from lab.answers import FIRST_LINES, ask, assert_names, missing, times_in, wait_for_answer
 from lab.browser import Profile, launcher
 from lab.cluster import PATIENCE, QUICK_ELECTIONS, lacking, program, wait_for
 from lab.databases import postgres_programs, shared_folder
@@ -26,7 +25,7 @@ from lab.shell import Shell
 from lab.site import open_site
 from lab.templates import Template
 
-ALL_CLEARS = "nothing happened|nothing was changed|there all the time|no job changed"
+ALL_CLEARS = "nothing happened|nothing was changed|had no outage|no job changed"
 CAUSE_HEADERS = ("tiebeam-trigger", "tiebeam-missed", "tiebeam-uses")
 TICK = {"cron": "* * * * * *", "job": "config_set", "params": {"path": "app/tick", "value": 1}}
 
@@ -101,10 +100,6 @@ def shown(cluster, job, user="admin"):
 
 def now():
     return datetime.now(UTC)
-
-
-def times_in(text):
-    return [datetime.fromisoformat(time) for time in re.findall(r"\d{4}-[\d-]+T[\d:.]+Z", text)]
 
 
 @pytest.fixture(scope="module")
@@ -331,7 +326,9 @@ def test_the_state_is_named_if_it_is_older_than_the_period(cluster, things, kind
 def test_a_name_that_never_existed_gets_no_all_clear(cluster, things, kind):
     answer = ask(cluster.client, f"{kind}:{name_of(kind, 'never')}")
     assert "No record" in said(answer, 1)
-    assert missing(said(answer), ALL_CLEARS) and not answer["rows"], answer
+    assert missing(said(answer), ALL_CLEARS), answer
+    # The rows of a file include the jobs of its bucket.
+    assert [row["what"] for row in answer["rows"]] == ["bucket_add"] * (kind == "file")
 
 
 @pytest.mark.parametrize("about", ["never-made", "node:never-made", "job:11.99999", "sort:x"])

@@ -2,6 +2,7 @@
 
 import re
 import time
+from datetime import datetime
 
 from .cluster import PATIENCE
 
@@ -26,16 +27,25 @@ def missing(text, *facts):
     return [fact for fact in facts if not any(map(has, fact.split("|")))]
 
 
+def times_in(text):
+    return [datetime.fromisoformat(one) for one in re.findall(r"\d{4}-[\d-]+T[\d:.]+Z", text)]
+
+
 def assert_names(text, *facts):
     assert not (lacks := missing(text, *facts)), f"no {lacks} in:\n{text}"
 
 
-def wait_for_answer(client, about, *facts, lines=FIRST_LINES, **params):
-    """Returns the first answer whose first lines have all facts. Records follow their events."""
+def wait_for_answer(client, about, *facts, after=None):
+    """Returns the first answer whose first lines have all facts. Records follow their events.
+
+    With `after`, only lines with a later time count, so that an earlier incident does not pass.
+    """
     until = time.monotonic() + PATIENCE
     while True:
-        answer = ask(client, about, **params)
-        if not (lacks := missing("\n".join(answer["answers"][:lines]), *facts)):
+        answer = ask(client, about)
+        lines = answer["answers"][:FIRST_LINES]
+        lines = [one for one in lines if not after or max(times_in(one), default=after) > after]
+        if not (lacks := missing("\n".join(lines), *facts)):
             return answer
         said = "\n".join(answer["answers"])
         assert time.monotonic() < until, f"no {lacks} in the first lines about {about}:\n{said}"

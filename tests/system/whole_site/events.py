@@ -5,6 +5,7 @@ Each also asks what happened to a thing that it has affected, and must be named 
 """
 
 import shutil
+from datetime import UTC, datetime
 
 from lab import nginx
 from lab.folders import clear
@@ -119,9 +120,10 @@ def master_is_killed(site, moment, _):
 
 def _catches_up(site, node):
     """The node needs no operator for this."""
+    started = datetime.now(UTC)
     node.start()
     oracle.expect(site, oracle.rendered, oracle.served, oracle.copies)
-    site.explains(node.name, "killed")
+    site.explains(node.name, "killed", after=started)
 
 
 def _others_go_on(site):

@@ -203,9 +203,9 @@ class WholeSite:
 
         eventually(f"a problem with {words}", is_named)
 
-    def explains(self, name, *facts):
+    def explains(self, name, *facts, after=None):
         """Asks what happened, by a name alone. The answer's first lines must have these facts."""
-        answer = wait_for_answer(self.cluster.client, name, *facts)
+        answer = wait_for_answer(self.cluster.client, name, *facts, after=after)
         assert MARKER not in str(answer), answer
 
     def blames(self, name, job, *facts):
