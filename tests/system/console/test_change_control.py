@@ -47,7 +47,8 @@ def test_the_preview_of_an_action_shows_its_targets(page, cluster):
 def test_a_schedule_is_added_watched_and_paused(page, node_modules):
     visit(page, "schedules")
     button(page, "Add a schedule").click()
-    fill(page, name="tick", cron="* * * * * *", job="node_list")
+    fill(page, name="tick", cron="* * * * * *")
+    page.get_by_label("job", exact=True).select_option("node_list")
     preview_and_start(page)
     visit(page, "schedules")
     expect(row(page, "tick").locator(".badge.good")).to_have_text("ok")

@@ -1,6 +1,7 @@
 """The pages of databases, with real PostgreSQL."""
 
 import contextlib
+import re
 
 from playwright.sync_api import expect
 
@@ -34,3 +35,8 @@ def test_the_pages_show_a_failover_and_lead_to_a_switchover(browser, node_module
         assert database.primary() is not new
         visit(page, "databases/nothing")
         expect(page.get_by_role("alert")).to_contain_text("there are billing, shop")
+
+        visit(page, "jobs?name=db_backup_start")
+        row(page, "shop").get_by_role("link").first.click()
+        expect(page.locator("td:first-child a[href*='/nodes/n1']").first).to_be_visible()
+        expect(page.locator("main")).not_to_contain_text(re.compile(r"\b0 bytes"))

@@ -10,6 +10,7 @@ import pytest
 from playwright.sync_api import expect
 
 from lab.browser import Profile, button, findings, row, shown_job, start_script, visit
+from lab.buckets import add_bucket
 from lab.cluster import PASSWORD, wait_for
 
 # The address of each page, and a text that comes with its last values.
@@ -29,7 +30,12 @@ PAGES = {
     "config": ("config", "Changes"),
     "config-diff": ("config/app?from={revision}", "Two revisions"),
     "history": ("history", "app/web"),
-    "permits": ("permits", "Revoke"),
+    "access": ("access", "Revoke"),
+    "node": ("nodes/n13", "The last hour"),
+    "files": ("files?path=models", "README"),
+    "schedule": ("schedules/nightly", "Run now"),
+    "template": ("templates/motd", "Run now"),
+    "template-form": ("start/template_set?-edit=motd", "Add a file"),
 }
 WATCH_FOCUS = """() => {
     const all = [...document.querySelectorAll("a, button, input, select, textarea, summary")];
@@ -62,10 +68,20 @@ def add_machines(site):
         site.cluster.output("device_define", {"what": "advice", "name": name, "as": rule})
 
 
+def add_entries(cluster):
+    add_bucket(cluster, "models")
+    cluster.output("file_put", path="models/README", content="trained")
+    cluster.output("token_create", name="ci")
+    cluster.output("schedule_add", name="nightly", cron="30 2 * * *", job="node_list")
+    files = {f"{cluster.folder}/motd": {"text": "This is {{ node.name }}.\n"}}
+    cluster.output("template_set", name="motd", files=files, auto=False)
+
+
 @pytest.fixture(scope="module")
 def day(site, cluster):
     """The ids in the pages' addresses."""
     add_machines(site)
+    add_entries(cluster)
     alice = cluster.user("alice", "exaadm")
     cluster.user("bob", "exausers")
     cluster.output("permit_issue", to="bob", may=["device_reboot"], devices="group:web", ttl_s=7200)

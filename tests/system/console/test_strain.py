@@ -137,7 +137,7 @@ def test_no_line_is_lost_or_doubled_when_master_and_member_die(
     expect(page.locator(".stale .output")).to_contain_text("500")
     expect(page.locator(".notice.doubtful")).to_contain_text("s old")
     moved = profile.context.new_page()
-    moved.goto(button(page, third.name).get_attribute("href"))
+    moved.goto(button(page.locator(".notice"), third.name).get_attribute("href"))
     cluster.master()
     log_in(moved)
     assert shown_job(moved, "running") == job

@@ -100,14 +100,24 @@ def test_the_overview_names_each_trouble(page, ask):
     print(*page.locator("main .notice, .tile, tr:has(.error)").all_inner_texts(), sep="\n")
 
 
+def test_the_history_counts_failed_jobs_as_the_overview_does(page):
+    visit(page, "")
+    expect(page.locator(".tile").last).to_have_text("Jobs, 24 h 1 failed")
+    visit(page, "history")
+    expect(page.locator("main .notice p")).to_contain_text([re.compile("^1 job failed")])
+
+
 @pytest.mark.long
 def test_axe_finds_nothing_on_any_page(page, demo, node_modules):
     run(demo, "schedule_add", name="nightly", cron="30 2 * * *", job="history_verify")
+    run(demo, "token_create", name="ci")
     run(demo, "permit_issue", to="group:monitor", may=["device_reboot"], devices="group:web")
     run(demo, "firmware_update", devices="group:db")
     visit(page, "")
     failed = row(page, "firmware_update").get_by_role("link").first.inner_text()
     database = run(demo, "db_list")[0]
+    bucket = next(iter(run(demo, "bucketfs_info")["buckets"]))
+    rollout = run(demo, "template_list")[0]["last"]["job"]
     for name, (path, text) in {
         "overview": ("", "4 of 12 down"),
         "databases": ("databases", database),
@@ -118,10 +128,17 @@ def test_axe_finds_nothing_on_any_page(page, demo, node_modules):
         "jobs": ("jobs", "node-[01-03]"),
         "job": (f"jobs/{failed}", "Retry failed"),
         "schedules": ("schedules", "nightly"),
+        "schedule": ("schedules/nightly", "Run now"),
+        "schedule-form": ("start/schedule_add?-edit=nightly", "Preview"),
         "config": ("config/app", "workers"),
         "templates": ("templates", "motd"),
+        "template": ("templates/motd", "template_apply"),
+        "template-form": ("start/template_set?-edit=motd", "Add a file"),
+        "rollout": (f"jobs/{rollout}", "Steps"),
         "history": ("history", "device_power"),
-        "permits": ("permits", "Revoke"),
+        "access": ("access", "Revoke"),
+        "node": ("nodes/n11", "The last hour"),
+        "files": (f"files?path={bucket}", "Plug-ins"),
         "feeds": ("feeds", "410"),
         "catalogue": ("start", "user_create"),
         "form": ("start/device_power?devices=node-04&to=on", "Preview"),

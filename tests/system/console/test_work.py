@@ -306,7 +306,7 @@ def test_a_permit_lets_its_holder_follow_advice_until_it_is_revoked(page, site, 
     rule = {"when": {"power": "off"}, "do": "device_power", "with": {"to": "on"}}
     cluster.output("device_define", {"what": "advice", "name": "off", "as": rule})
     cluster.user("carol", "monitor")
-    button(page, "Permits").click()
+    button(page, "Access").click()
     button(page, "Issue a permit").click()
     fill(page, to="carol", may="device_power/on", devices="lab-1")
     preview_and_start(page)
@@ -324,7 +324,7 @@ def test_a_permit_lets_its_holder_follow_advice_until_it_is_revoked(page, site, 
     assert (mine.host.resets, other.host.resets) == (["On"], [])
 
     become("admin")
-    button(page, "Permits").click()
+    button(page, "Access").click()
     button(row(page, "carol"), "Revoke").click()
     preview_and_start(page)
     assert cluster.output("permit_list") == []

@@ -1,0 +1,155 @@
+"""The pages of users and tokens, of one node, and of files and plug-ins."""
+
+import contextlib
+import re
+from urllib.parse import quote
+
+import pytest
+from playwright.sync_api import expect
+
+from lab.browser import Profile, button, fill, preview_and_start, row, visit
+from lab.buckets import add_bucket
+from lab.cluster import Cluster
+from lab.databases import shared_folder
+from lab.plugins import allow_plugins, install
+
+MARKUP = "<img src=x onerror=alert(1)>"
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory, sources):
+    with shared_folder() as public:
+        cluster = Cluster(tmp_path_factory.mktemp("c"), environment=sources)
+        allow_plugins(cluster.nodes[0], public)
+        with cluster:
+            add_bucket(cluster, "models")
+            cluster.output("file_put", path="models/README", content="trained")
+            cluster.output("token_create", name="of-admin")
+            yield cluster
+
+
+@pytest.fixture(scope="module")
+def page(browser, cluster):
+    with contextlib.closing(Profile(browser)) as profile:
+        yield profile.open(cluster.nodes[0])
+
+
+def card(page, title):
+    return page.locator(".card").filter(has=page.get_by_role("heading", name=title))
+
+
+def test_of_two_tokens_with_one_name_the_right_one_is_revoked(page, cluster):
+    cluster.user("deploy", "exausers")
+    for user in ("admin", "deploy"):
+        cluster.output("token_create", name="no", username=user)
+    # Tickets have links to the page's former address.
+    visit(page, "permits")
+    button(row(card(page, "Tokens"), "deploy"), "Revoke").click()
+    preview_and_start(page)
+    assert [one["user"] for one in cluster.output("token_list") if one["name"] == "no"] == ["admin"]
+
+
+@pytest.mark.long
+def test_a_user_is_disabled_and_deleted(page, cluster):
+    cluster.user("leaver", "exausers")
+    before = cluster.output("user_list")["leaver"]
+    leaver = row(card(page, "Users"), "leaver")
+    visit(page, "access")
+    button(leaver, "Edit").click()
+    page.get_by_text("More", exact=True).click()
+    page.get_by_label("login_enabled").select_option("false")
+    preview_and_start(page)
+    assert cluster.output("user_list")["leaver"] == before | {"login_enabled": False}
+    button(page, "Access").click()
+    expect(leaver).to_contain_text("disabled")
+    button(leaver, "Delete").click()
+    preview_and_start(page)
+    assert "leaver" not in cluster.output("user_list")
+
+
+def test_a_plain_user_manages_own_tokens_and_sees_nothing_else(profile, cluster):
+    bob = cluster.user("bob", "exausers")
+    page = profile.open(cluster.nodes[0], "access", "bob")
+    button(page, "Create a token").click()
+    fill(page, name="laptop")
+    token = bob.result(preview_and_start(page)).output["token"]
+    expect(card(page, "Result")).to_contain_text(token)
+    button(page, "Access").click()
+    expect(page.locator("tbody td:first-child")).to_have_text(["laptop"])
+    assert token not in page.content()
+    button(page, "Revoke").click()
+    preview_and_start(page)
+    assert bob.exec("token_list").output == []
+    for path in ("nodes/n11", "files?path=models"):
+        visit(page, path)
+        expect(page.locator("main")).to_contain_text("exaadm")
+        expect(page.locator("tbody")).to_have_count(0)
+
+
+def test_the_overview_leads_to_a_node_that_is_labelled_and_suspended(page, cluster):
+    visit(page, "")
+    button(card(page, "Nodes"), "n11").click()
+    facts = page.locator("main dl").first
+    expect(facts).to_contain_text(re.compile(f"online.*master.*{cluster.nodes[0].address}", re.S))
+    button(page, "Label").click()
+    fill(page, set=f'{{rack: "{MARKUP}"}}')
+    preview_and_start(page)
+    for label in ("Suspend", "Resume"):
+        visit(page, "nodes/11")
+        expect(facts).to_contain_text(MARKUP)
+        expect(row(page, "node_label").first).to_be_visible()
+        button(page, label).click()
+        preview_and_start(page)
+    assert cluster.output("node_state")["11"] == "online"
+
+
+def test_a_file_with_a_hostile_name_is_found_traced_and_deleted(page, cluster):
+    path = f"models/odd/{MARKUP} #?&%2e+\u202egpj.exe"
+    shown = path.replace("\u202e", "<U+202E>")
+    job = cluster.exec("file_put", path=path, content="x" * 1234).check().job_id
+    visit(page, "files")
+    button(page, "models").click()
+    expect(row(page, "README")).to_be_visible()
+    fill(page, path="models/odd")
+    button(page, "Show").click()
+    expect(row(page, "models/").locator("td")).to_contain_text([shown, "1,234", job])
+    expect(row(page, "README")).to_have_count(0)
+    button(page, shown).click()
+    expect(row(page, "file_put")).to_contain_text(job)
+    page.go_back()
+    button(page, "Delete").click()
+    preview_and_start(page)
+    assert [one["path"] for one in cluster.output("file_list", path="models")] == ["models/README"]
+
+
+def test_a_plugin_is_listed_and_its_jobs_have_a_row_for_each_node(page, cluster):
+    scripts = {"quiet": "true", "loud": "echo 7 disks", "broken": "exit 3"}
+    jobs = {name: {"kind": "act", "script": script} for name, script in scripts.items()}
+    install(cluster, "disk", "1.2", **jobs, read={"script": "echo 8 disks"})
+    for job, step, outputs in [
+        ("quiet", "ok", []),
+        ("loud", "ok", ["7 disks"]),
+        ("broken", "Exit status 3", []),
+    ]:
+        visit(page, f"jobs/{cluster.exec(f'disk_{job}').job_id}")
+        expect(row(card(page, "Nodes"), "n11")).to_contain_text(step)
+        expect(page.locator(".output")).to_have_text(outputs)
+    visit(page, f"jobs/{cluster.exec('disk_read').job_id}")
+    expect(page.locator("main")).to_contain_text("8 disks")
+    visit(page, "files")
+    expect(row(page, "disk").locator("td")).to_contain_text(["disk", "1.2", "disk_loud", "ready"])
+    button(page, "disk_loud").click()
+    expect(button(page, "Start")).to_be_enabled()
+    page.go_back()
+    button(row(page, "disk"), "Remove").click()
+    preview_and_start(page)
+    assert cluster.output("plugin_list") == []
+
+
+@pytest.mark.parametrize("prefix", ["nodes/", "schedules/", "templates/", "files?path="])
+def test_an_unknown_name_is_refused(page, prefix):
+    for name in (MARKUP, "__proto__"):
+        visit(page, prefix + quote(name))
+        expect(page.locator("main .notice.bad")).to_be_visible()
+        expect(page.locator("main")).not_to_contain_text("undefined")
+        expect(page.locator("main img, .stale")).to_have_count(0)

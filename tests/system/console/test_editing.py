@@ -1,0 +1,236 @@
+"""The pages of one template and one schedule, their Edit forms, and the page of a rollout."""
+
+import contextlib
+import re
+import time
+
+import pytest
+from playwright.sync_api import expect
+
+from lab.browser import Profile, button, fill, findings, preview_and_start, row, visit
+from lab.cluster import Cluster
+from lab.databases import shared_folder
+from lab.nginx import allow_templates
+from lab.records import wait_for_record
+from lab.templates import Template, shell
+
+MARKUP = "<img src=x onerror=alert(1)>"
+# A text area and a YAML parser would each alter some of these.
+TEXTS = ["", "\n\tpadded \n\n", "dos\r\nunix\nmac\r", "{a: 1}", "007", f"{MARKUP}\u202e€"]
+LEAP_DAY = {"cron": "30 2 29 2 *", "zone": "Asia/Tokyo", "start_within_s": 77, "deadline_s": 88}
+
+
+@pytest.fixture(scope="module")
+def cluster(sources):
+    with shared_folder() as folder:
+        cluster = Cluster(folder, 2, environment=sources)
+        for node in cluster.nodes:
+            allow_templates(node)
+        with cluster:
+            yield cluster
+
+
+@pytest.fixture(scope="module")
+def page(browser, cluster):
+    with contextlib.closing(Profile(browser)) as profile:
+        yield profile.open(cluster.nodes[0])
+
+
+@pytest.fixture(scope="module")
+def bob(cluster):
+    return cluster.user("bob", "exausers")
+
+
+def card(page, title):
+    return page.locator(".card").filter(has=page.get_by_role("heading", name=title))
+
+
+def edit(page, path):
+    visit(page, path)
+    button(page, "Edit").click()
+
+
+def assert_edit_changes_nothing(page, cluster, path):
+    before = cluster.client.config_get(path)
+    edit(page, path)
+    preview_and_start(page)
+    assert cluster.client.config_get(path) == before
+
+
+def test_an_unchanged_edit_keeps_the_defaults_of_a_template(page, cluster):
+    files = {f"{cluster.folder}/{{node}}/etc/plain": {"text": "plain"}}
+    cluster.output("template_set", name="plain", files=files)
+    assert_edit_changes_nothing(page, cluster, "templates/plain")
+
+
+def test_an_unchanged_edit_keeps_every_key_and_byte_of_a_template(page, cluster):
+    template = Template(cluster, "full")
+    files = {f"{template.base}{at} ~{MARKUP} ": {"text": text} for at, text in enumerate(TEXTS)}
+    files[template.base] = {"text": "x" * 50_000, "owner": "0", "group": "root", "mode": "0640"}
+    commands = {"check": shell("true\ntrue"), "verify": [*shell("true"), "", "1.0", " no "]}
+    options = {"nodes": [11, "n12"], "user": "root", "batch": 2, "auto": False, "strict": False}
+    template.set(files=files, **commands, **options)
+    visit(page, "templates/full")
+    expect(page.locator("main")).to_contain_text(f"{MARKUP}<U+202E>€")
+    expect(page.locator("main img")).to_have_count(0)
+    assert_edit_changes_nothing(page, cluster, "templates/full")
+
+
+@pytest.mark.long
+def test_a_template_is_added_edited_and_run(page, cluster):
+    template = Template(cluster, "typed")
+    visit(page, "templates")
+    button(page, "Add a template").click()
+    fill(page, name="typed", path=f"{template.base}.conf", text="{{ node.name }}: 1\n", mode="0600")
+    button(page, "Add a file").click()
+    second = page.get_by_role("group", name="File 2")
+    for path, refusal in (("", "no path"), (f"{template.base}.conf", "twice")):
+        fill(second, path=path, text="second")
+        button(page, "Preview").click()
+        expect(page.get_by_role("alert")).to_contain_text(refusal)
+    fill(second, path=f"{template.base}.more")
+    cluster.output("template_wait", job_id=preview_and_start(page))
+    assert template.texts() + template.texts("more") == ["n11: 1\n", "n12: 1\n", *2 * ["second"]]
+
+    edit(page, "templates/typed")
+    fill(page.get_by_role("group", name="File 1"), text="edited\n")
+    fill(second, path="")
+    cluster.output("template_wait", job_id=preview_and_start(page))
+    files = {f"{template.base}.conf": {"text": "edited\n", "mode": "0600"}}
+    assert cluster.client.config_get("templates/typed/files") == files
+
+    button(page, "Templates").click()
+    button(page, "typed").click()
+    button(page, "Run now").click()
+    job = preview_and_start(page)
+    Template(cluster, "typed2").install()
+    visit(page, "templates/typed")
+    rollouts = card(page, "Rollouts").locator("tbody td:first-child")
+    expect(rollouts).to_have_count(3)
+    expect(rollouts.first).to_have_text(job)
+
+
+@pytest.fixture(scope="module")
+def rollouts(cluster):
+    """A good rollout, and one whose `verify` fails on n12. Later the template has another file."""
+    template = Template(cluster, "web")
+    verify = shell(f"! grep n12-bad {template.base}.conf")
+    template.set(auto=False, verify=verify)
+    good = template.apply().check()
+    template.set("{{ node.name }}-bad", auto=False, verify=verify)
+    bad = template.apply()
+    template.set(auto=False, endings=["later"])
+    return {"good": good.job_id, "bad": bad.job_id, "template": template}
+
+
+def test_a_rollout_has_a_row_for_each_node_and_no_empty_card(page, cluster, rollouts):
+    visit(page, f"jobs/{rollouts['good']}")
+    nodes = card(page, "Nodes")
+    expect(nodes.locator("th")).to_have_text(["Node", "Files", "Steps", "Result"])
+    for node in cluster.nodes:
+        cells = [node.name, str(rollouts["template"].path(node.id)), re.compile("ok"), "changed"]
+        expect(row(nodes, node.name).locator("td")).to_have_text(cells)
+    expect(page.locator("main")).not_to_contain_text(re.compile(r"\b0 bytes|Exit status 0"))
+    expect(card(page, "Result")).to_have_count(0)
+    button(nodes, "n12").click()
+    expect(page.locator("h1")).to_have_text("Node n12")
+
+
+def test_a_failed_rollout_shows_the_step_and_its_output(page, rollouts):
+    visit(page, f"jobs/{rollouts['bad']}")
+    results = card(page, "Nodes").locator("td:last-child")
+    expect(results).to_contain_text(["restored", re.compile("failed.*verify", re.S)])
+    expect(page.locator(".output", has_text="n12-bad")).to_be_visible()
+
+
+def test_the_preview_of_a_rollout_keeps_its_diff(page, cluster, rollouts):
+    preview = cluster.client.exec("template_apply", {"name": "web"}, dry_run=True)
+    visit(page, f"jobs/{preview.job_id}")
+    expect(row(card(page, "Nodes"), "n11")).to_contain_text("+one")
+
+
+@pytest.mark.long
+def test_axe_finds_nothing_in_a_failed_rollout(page, rollouts, node_modules):
+    visit(page, f"jobs/{rollouts['bad']}")
+    expect(card(page, "Nodes")).to_be_visible()
+    assert not (found := findings(page, "failed-rollout", node_modules)), found
+
+
+@pytest.mark.parametrize("state", ["active", "paused"])
+def test_an_unchanged_edit_keeps_a_schedule(page, cluster, state):
+    params = {"path": "app/due", "value": [*TEXTS, 2**63 - 1, 1e-7, None, {"no": "no"}]}
+    cluster.output("schedule_add", LEAP_DAY, name=state, job="config_set", params=params)
+    if state == "paused":
+        cluster.output("schedule_pause", name=state)
+    assert_edit_changes_nothing(page, cluster, f"schedules/{state}")
+
+
+def test_an_unchanged_edit_keeps_the_schedule_of_a_plain_user(profile, cluster, bob):
+    bob.exec("schedule_add", LEAP_DAY | {"name": "007", "job": "node_list"})
+    page = profile.open(cluster.nodes[0], user="bob")
+    assert_edit_changes_nothing(page, cluster, "schedules/007")
+
+
+def test_edit_and_run_now_ask_for_the_secrets_of_a_schedule(page, cluster):
+    params = {"argv": shell("true"), "env": {"WORD": "open-sesame"}}
+    cluster.output("schedule_add", LEAP_DAY, name="secretive", job="command_run", params=params)
+    for label in ("Edit", "Run now"):
+        visit(page, "schedules/secretive")
+        button(page, label).click()
+        expect(page.locator("#job-form .notice", has_text="secrets")).to_contain_text("env")
+        assert "open-sesame" not in page.url + page.content()
+
+
+def test_a_schedule_shows_its_own_runs_and_is_edited_and_run(page, cluster):
+    for name in ("tick2", "tick"):
+        call = {"job": "config_set", "params": {"path": f"app/{name}", "value": "80"}}
+        cluster.output("schedule_add", call, name=name, cron="* * * * * *")
+    visit(page, "schedules")
+    button(page, "tick").click()
+    runs = card(page, "Runs")
+    expect(runs).to_contain_text("app/tick")
+    cluster.output("schedule_remove", name="tick2")
+    button(page, "Edit").click()
+    fill(page, cron=LEAP_DAY["cron"], params='{path: app/now, value: "80"}')
+    preview_and_start(page)
+    visit(page, "schedules/tick")
+    expect(runs).to_contain_text("app/tick")
+    expect(runs).not_to_contain_text("tick2")
+    button(page, "Run now").click()
+    preview_and_start(page)
+    assert cluster.client.config_get("app/now") == "80"
+
+    cluster.output("schedule_add", LEAP_DAY, name="tick", job="node_list")
+    visit(page, "schedules/tick")
+    expect(runs).to_contain_text("app/tick")
+
+
+def test_a_plain_user_sees_no_template_and_no_foreign_schedule(profile, cluster, bob, rollouts):
+    cluster.output("schedule_add", LEAP_DAY, name="foreign", job="node_list")
+    page = profile.open(cluster.nodes[0], user="bob")
+    for path, refusal in {
+        "templates/web": "exaadm",
+        "start/template_set?-edit=web": "exaadm",
+        "schedules/foreign": "no schedule foreign",
+        "start/schedule_add?-edit=foreign": "no schedule foreign",
+    }.items():
+        visit(page, path)
+        expect(page.get_by_role("alert")).to_contain_text(refusal)
+        expect(page.locator(".card")).to_have_count(0)
+
+
+def test_jobs_are_limited_to_a_period(page, cluster):
+    jobs = []
+    for value in range(5):
+        jobs.append(wait_for_record(cluster, cluster.client.config_set("app/period", value).job_id))
+        # A browser's times have only milliseconds.
+        time.sleep(0.002)
+    times = [cluster.client.info(job)["stages"]["submitted"] for job in jobs]
+    visit(page, "jobs?path=app/period")
+    fill(page, since=times[1], until=times[3])
+    button(page, "Show").click()
+    expect(page).to_have_url(re.compile("until="))
+    expect(button(page, jobs[2])).to_be_visible()
+    expect(button(page, jobs[0]).or_(button(page, jobs[4]))).to_have_count(0)
+    visit(page, "jobs?since=soon")
+    expect(page.get_by_role("alert")).to_contain_text("since")
