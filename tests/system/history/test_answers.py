@@ -13,7 +13,7 @@ from lab.shell import Shell
 from lab.site import open_site
 
 COMMANDS = {"exec.enabled": True, "exec.allow": "/bin/sh"}
-ALL_CLEAR = "there all the time"
+ALL_CLEAR = "had no outage"
 
 _user_ids = itertools.count(3001)
 
@@ -299,7 +299,7 @@ def test_a_job_that_went_well_has_only_rows_about_what_it_locks(cluster):
     job = user(cluster, "sam").config_set("app/shop", 2, reason="CHG 7").job_id
     answer = ask_after(cluster, job, job)
     assert [row.get("job") for row in answer["rows"]] == [earlier, job]
-    assert all(word in answer["said"] for word in ("went well", "sam", "CHG 7"))
+    assert all(word in answer["said"] for word in ("succeeded", "sam", "CHG 7"))
 
 
 def test_a_job_that_went_well_has_the_rows_of_its_parts(tmp_path_factory):

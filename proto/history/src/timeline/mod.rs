@@ -30,6 +30,7 @@ use query::HistoryTimelineReport;
 use serde_json::{Value, json};
 use source::TimelineError;
 use tiebeam_proto::time::Time;
+use tiebeam_proto::timeline::rows::RowKind;
 use tiebeam_proto::timeline::{Row, answers};
 use timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
 
@@ -72,10 +73,10 @@ pub fn explain(
     let mut sentences = std::mem::take(&mut report.sentences);
     let since = report.rests_on.map_or(report.from, |time| time.min(report.from));
     let mut restores = faults::restores(question, since)?;
-    // A restore may have taken a later state away, unless the subject was changed after it.
-    let is_after_state =
-        |at: Time| about.is_none() || report.rests_on.is_some_and(|state| state <= at);
-    if restores.first().is_some_and(|(at, _)| is_after_state(*at)) {
+    let is_held =
+        sentences.iter().any(|it| it.starts_with("Problem now") && it.contains("restore"));
+    if restores.first().is_some_and(|(at, _)| about.is_none() || is_held || predates(&report, *at))
+    {
         sentences.insert(sentences.len().min(about.is_some().into()), restores.remove(0).1);
     }
     sentences.extend(restores.into_iter().map(|(_, text)| text));
@@ -107,6 +108,13 @@ pub fn explain(
         "from": report.from,
         "to": question.to,
     }))
+}
+
+/// Whether the subject has had no good job since a restore, which may then have set it back.
+fn predates(report: &HistoryTimelineReport, restore: Time) -> bool {
+    let is_later =
+        |row: &Row| row.time > restore && matches!(row.kind, RowKind::Change | RowKind::Act);
+    report.rests_on.is_some_and(|state| state <= restore) && !report.rows.iter().any(is_later)
 }
 
 fn row_json(question: &TimelineQuery<'_>, report: &HistoryTimelineReport, row: &Row) -> Value {

@@ -139,7 +139,13 @@ impl Answer<'_> {
                 && fact.cause.missed.is_none()
                 && last_run.is_some_and(|run| std::ptr::eq(run, fact))
         };
-        facts.sort_by_key(|fact| (is_routine(fact), std::cmp::Reverse(fact.at())));
+        // A failed run explains the problems that it has caused.
+        let is_symptom = |fact: &Record| {
+            (fact.is("problem") || fact.is("solved")) && last_run.is_some_and(Record::has_failed)
+        };
+        facts.sort_by_key(|fact| {
+            (is_routine(fact) || is_symptom(fact), std::cmp::Reverse(fact.at()))
+        });
         for fact in facts {
             self.missed_runs(fact)?;
             match change.filter(|change| change.job.job == fact.job) {
