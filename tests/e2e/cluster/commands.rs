@@ -2,6 +2,7 @@
 //! deliver its result.
 
 use super::follower;
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -215,7 +216,8 @@ fn a_restarted_node_does_not_start_an_abandoned_command() {
     let mut cluster = start();
     let marks = create_pid_file(&cluster);
     let at = follower(&cluster);
-    cluster.nodes[at].kill9();
+    // A frozen node still counts as online, so it gets the command. A killed one would not.
+    cluster.nodes[at].signal(Signal::SIGSTOP);
     let away = 11 + at;
     let other = 11 + (at + 1) % 3;
     let text = format!("echo $$ | tee -a {}", marks.display());
@@ -236,6 +238,7 @@ fn a_restarted_node_does_not_start_an_abandoned_command() {
     let ran = read_pids(&marks);
     let printed = ended(other)["output"].as_str().unwrap_or_default();
     assert_eq!(ran, [printed.trim()]);
+    cluster.nodes[at].kill9();
     cluster.nodes[at].run();
     eventually("the doubt ends", || {
         let locks = cluster.output("lock_list", json!({}));
