@@ -40,7 +40,10 @@ fn to_flow_yaml(value: &Value) -> String {
 
 /// Quotes a string unless YAML is sure to read it back as that string.
 fn quote_yaml_string(text: &str) -> String {
-    let is_plain = text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/')
+    // Quantities such as `2w` and `5%` are not numbers.
+    let unit = text.trim_start_matches(|c: char| c.is_ascii_digit());
+    let is_quantity = unit != text && ["%", "m", "w", " GiB"].contains(&unit);
+    let is_plain = (is_quantity || text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '/'))
         && text.chars().all(|c| c == ' ' || is_shell_safe(c))
         && !text.ends_with([':', ' '])
         && !text.contains(": ")
