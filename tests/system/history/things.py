@@ -66,12 +66,7 @@ def make_things(site, alice, bob):
 def _recipes(site, word):
     """For each kind: its two jobs, the parameters of both, of the first, and of the second."""
     cluster, name = site.cluster, {kind: name_of(kind, word) for kind in KINDS}
-    volume = {"type": "data", "disk": "disk1", "size": "512 MiB", "redundancy": 1, "nodes": [11]}
-    database = {"mem_size": "64 MiB", "nodes": [11], "num_active_nodes": 1, "auto_start": False}
-    image = {"component": "psu", "version": "2.0", "fits": {"models": [word], "targets": ["PSU"]}}
-    (site.depot / f"{word}.bin").write_bytes(image_bytes("PSU", word, "none", 2000))
     files = {f"{cluster.nodes[0].folder}/etc/{word}.conf": {"text": word}}
-    define = ("device_define", "device_undefine")
     return {
         "path": (("config_set", "config_delete"), {"path": name["path"]}, {"value": 1}),
         "node": (("node_suspend", "node_remove"), {"nid": _join(cluster, name["node"])}, {}),
@@ -116,6 +111,16 @@ def _recipes(site, word):
             {"name": name["feed"]},
             {"as": "lines", "to": "file"},
         ),
+    } | _recipes_for_machines_and_data(site, word, name)
+
+
+def _recipes_for_machines_and_data(site, word, name):
+    volume = {"type": "data", "disk": "disk1", "size": "512 MiB", "redundancy": 1, "nodes": [11]}
+    database = {"mem_size": "64 MiB", "nodes": [11], "num_active_nodes": 1, "auto_start": False}
+    image = {"component": "psu", "version": "2.0", "fits": {"models": [word], "targets": ["PSU"]}}
+    (site.depot / f"{word}.bin").write_bytes(image_bytes("PSU", word, "none", 2000))
+    define = ("device_define", "device_undefine")
+    return {
         "credential": (
             ("credential_set", "credential_remove"),
             {"name": name["credential"]},
