@@ -92,6 +92,20 @@
   # (needs a restart; TIEBEAMD_DATABASES_PROGRAMS)
 #  programs: []
 
+  # Libraries that a database may preload, beside pg_stat_statements and auto_explain:
+  # [pg_cron, pgaudit]. A library runs as the databases' system user.
+  # (changes live; TIEBEAMD_DATABASES_LIBRARIES)
+#  libraries: []
+
+  # A PEM file with the certificate and chain that this node's PostgreSQL presents. It
+  # is read again at each SIGHUP. By default each instance signs its own.
+  # (changes live; TIEBEAMD_DATABASES_CERTIFICATE)
+#  certificate: null
+
+  # A PEM file with that certificate's key, without a passphrase, if it is another file.
+  # (changes live; TIEBEAMD_DATABASES_KEY)
+#  key: null
+
 #exec:
   # Whether jobs may start programs on this node at all.
   # (changes live; TIEBEAMD_EXEC_ENABLED)

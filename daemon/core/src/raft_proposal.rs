@@ -218,6 +218,20 @@ pub enum PlannedStateWrite {
     PermitTakeOver { id: u64, by: String },
     /// Cancels the waiting jobs that were submitted with this API token.
     CancelTokenJobs { user: String, name: String },
+    /// Writes nothing. It describes other writes outside the configuration as a line of the diff, so
+    /// that a plan shows and binds them. From feature level 20 on.
+    Shown { change: Box<tiebeam_proto::record::Change> },
+}
+
+impl PlannedStateWrite {
+    pub(crate) fn shown_changes(
+        writes: &[PlannedStateWrite],
+    ) -> impl Iterator<Item = &tiebeam_proto::record::Change> {
+        writes.iter().filter_map(|write| match write {
+            PlannedStateWrite::Shown { change } => Some(&**change),
+            _ => None,
+        })
+    }
 }
 
 /// Describes a generated secret in a job's output, such as a join token. The secret itself is not

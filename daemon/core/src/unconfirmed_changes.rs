@@ -128,6 +128,7 @@ pub fn find_irreversible_effect(
     let of_write = |write: &PlannedStateWrite| match write {
         PlannedStateWrite::Set { .. }
         | PlannedStateWrite::Remove { .. }
+        | PlannedStateWrite::Shown { .. }
         | PlannedStateWrite::Retract { .. } => None,
         PlannedStateWrite::Credential { .. } | PlannedStateWrite::CredentialRemove { .. } => {
             Some("a change of a password")

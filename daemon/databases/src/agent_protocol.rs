@@ -1,6 +1,7 @@
 //! The protocol between the daemon and the agent process that supervises one PostgreSQL instance.
 //! Each message is one line of JSON. Fields may only be added.
 
+use crate::access_rules::Access;
 use crate::agent_rules::FREE_BYTES_MIN;
 use crate::backup_upgrade_node_requests::BackupRepositoryConnection;
 use crate::config::ResolvedDatabase;
@@ -77,6 +78,10 @@ pub struct DesiredState {
     pub archive: Option<(String, BackupRepositoryConnection)>,
     /// The time of the newest [`Repair`] that the daemon has recorded, so the agent may forget it.
     pub recorded_repair_us: i64,
+    pub access: Option<Access>,
+    pub monitoring: Option<bool>,
+    /// The site's certificate with its key, in PEM, if the daemon has read a good one.
+    pub certificate: Option<String>,
 }
 
 /// Something that the agent has changed on its own, because it endangered a promise.
@@ -211,6 +216,8 @@ pub struct PostgresInstanceStatus {
     pub disk_bytes: Option<[u64; 2]>,
     /// Directories with obsolete data.
     pub set_aside: Vec<PathBuf>,
+    /// Whether `db_import` has a copy here, or had begun one.
+    pub has_import: bool,
     /// Present on a primary that archives its WAL.
     pub archiver: Option<WalArchiverStatus>,
 }

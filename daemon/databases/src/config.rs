@@ -1,11 +1,14 @@
 //! The configuration sections `volumes` and `databases`, which hold the users' settings for each
 //! volume and database.
 
+use crate::access_rules::Access;
+use crate::server_parameters::{LIBRARIES, extra_libraries};
 use crate::size_units::parse_size;
 use crate::wal_archive_state::WalArchiveConfig;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use tiebeam_core::State;
 use tiebeam_core::database_failover::{DatabaseFailoverState, FailoverElectionQuorum, SECTION};
 
@@ -82,6 +85,15 @@ pub struct DatabaseConfig {
     /// The locale of a new data directory. `None` means `C`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub locale: Option<String>,
+    /// The rules of `pg_hba.conf`. Without any, every role may connect with TLS and SCRAM.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub access: Option<Vec<String>>,
+    /// The addresses from which each node reaches the others. They are noted only for `access`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub source_addresses: BTreeMap<u32, BTreeSet<IpAddr>>,
+    /// Whether [`OWNER_ROLE`] has the roles for monitoring. With `None`, the agent leaves them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub monitoring: Option<bool>,
 }
 
 /// The files in which a backup found pages with a wrong checksum.
@@ -106,6 +118,11 @@ impl DatabaseConfig {
     pub fn describe_backup_damage(&self) -> Option<String> {
         let damage = self.backup_damage.as_ref();
         damage.filter(|damage| damage.end_s == self.backup_end_s).map(BackupDamage::describe)
+    }
+
+    /// The preloaded libraries that each node must allow.
+    pub fn libraries(&self) -> Vec<String> {
+        extra_libraries(self.parameters.get(LIBRARIES).map_or("", String::as_str))
     }
 
     /// The active, the reserve and the suspended nodes.
@@ -240,6 +257,17 @@ impl ResolvedDatabase {
     /// Whether commits should wait for a standby.
     pub fn is_synchronous(&self) -> bool {
         self.volume.redundancy > 1
+    }
+
+    /// `None` if every role may connect.
+    pub fn access(&self, state: &State) -> Option<Access> {
+        let rules = self.config.access.clone().filter(|rules| !rules.is_empty())?;
+        let addresses = |node: u32| {
+            let own =
+                node_host(state, node).and_then(|it| it.trim_matches(['[', ']']).parse().ok());
+            self.config.source_addresses.get(&node).into_iter().flatten().copied().chain(own)
+        };
+        Some(Access { rules, nodes: self.agent_nodes().into_iter().flat_map(addresses).collect() })
     }
 
     /// The libpq connection URI, without a password.

@@ -16,6 +16,7 @@
 //! There is one start as a primary. A winner that must lower a limit such as `max_connections`
 //! restarts before it takes writes, because a standby cannot lower one.
 
+pub mod access_rules;
 pub mod agent_protocol;
 pub mod agent_rules;
 pub mod backup_catalog;
@@ -23,6 +24,7 @@ pub mod backup_upgrade_node_requests;
 pub mod config;
 pub mod failover_controller;
 pub mod health;
+pub mod import;
 pub mod node_requests;
 pub mod node_suspension_and_reserves;
 pub mod problems;

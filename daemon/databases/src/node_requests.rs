@@ -4,6 +4,7 @@ use crate::backup_upgrade_node_requests::{
     DatabaseBackupStoreOperation, LocalPostgresInstanceRef, PgUpgradeOptions,
 };
 use crate::config::ResolvedDatabase;
+use crate::import::{self, Collation};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -26,12 +27,24 @@ pub struct DatabaseNodeSettings {
     pub user: String,
     /// Directories with PostgreSQL's programs. If empty, the usual places are searched.
     pub programs: Vec<PathBuf>,
+    /// The libraries that a database may preload, beside the two that need no consent.
+    pub libraries: Vec<String>,
+    /// The site's certificate for this node's instances, with its chain.
+    pub certificate: Option<PathBuf>,
+    pub key: Option<PathBuf>,
 }
 
 impl Default for DatabaseNodeSettings {
     fn default() -> DatabaseNodeSettings {
         let user = "postgres".to_owned();
-        DatabaseNodeSettings { disks: BTreeMap::new(), user, programs: Vec::new() }
+        DatabaseNodeSettings {
+            disks: BTreeMap::new(),
+            user,
+            programs: Vec::new(),
+            libraries: Vec::new(),
+            certificate: None,
+            key: None,
+        }
     }
 }
 
@@ -92,6 +105,21 @@ pub enum NodeOperation {
     /// Runs `pg_upgrade` to copy the stopped instance's data into a new data directory of a newer
     /// PostgreSQL version.
     Upgrade(PgUpgradeOptions),
+    /// Changes nothing, and prints a sentence for each library or collation that the node lacks.
+    CheckSoftware {
+        version: u32,
+        libraries: Vec<String>,
+        collations: Vec<Collation>,
+    },
+    /// Changes nothing, and prints the addresses from which this node reaches these hosts.
+    FindSourceAddresses {
+        hosts: Vec<String>,
+    },
+    /// Changes nothing, and prints the instance's [`import::Staged`], or null.
+    FindImport {
+        directory: String,
+    },
+    Import(Box<import::Request>),
 }
 
 impl NodeOperation {
@@ -99,8 +127,12 @@ impl NodeOperation {
     /// raft log.
     pub fn is_query(&self) -> bool {
         use NodeOperation::{
-            BackupProgress, CheckParameters, CheckStart, CheckUpgrade, Inspect, Store,
+            BackupProgress, CheckParameters, CheckSoftware, CheckStart, CheckUpgrade, FindImport,
+            FindSourceAddresses, Import, Inspect, Store,
         };
+        if let Import(request) = self {
+            return request.step == import::Step::Inspect;
+        }
         matches!(
             self,
             Inspect { .. }
@@ -108,16 +140,36 @@ impl NodeOperation {
                 | CheckStart { .. }
                 | BackupProgress { .. }
                 | CheckUpgrade(_)
+                | CheckSoftware { .. }
+                | FindSourceAddresses { .. }
+                | FindImport { .. }
                 | Store { operation: DatabaseBackupStoreOperation::List { .. }, .. }
         )
+    }
+
+    /// The parameters with which the operation runs a server, which then loads their libraries.
+    pub fn server_parameters(&self) -> Option<&BTreeMap<String, String>> {
+        let seed = match self {
+            NodeOperation::CheckStart { parameters, .. } => return Some(parameters),
+            NodeOperation::CreateInstance(seed) => seed,
+            NodeOperation::CheckUpgrade(options) | NodeOperation::Upgrade(options) => &options.seed,
+            NodeOperation::Store {
+                operation: DatabaseBackupStoreOperation::Restore(it), ..
+            } => &it.seed,
+            NodeOperation::Import(request) if request.step != import::Step::Abort => &request.seed,
+            _ => return None,
+        };
+        Some(&seed.parameters)
     }
 
     /// The time that the operation may take, in seconds.
     pub fn timeout_s(&self) -> u64 {
         match self {
-            NodeOperation::CheckUpgrade(_) => 300,
-            NodeOperation::Store { .. } if self.is_query() => 55,
-            NodeOperation::Store { .. } | NodeOperation::Upgrade(_) => 7 * 86_400,
+            NodeOperation::CheckUpgrade(_) | NodeOperation::CheckSoftware { .. } => 300,
+            NodeOperation::Store { .. } | NodeOperation::Import(_) if self.is_query() => 55,
+            NodeOperation::Store { .. } | NodeOperation::Upgrade(_) | NodeOperation::Import(_) => {
+                7 * 86_400
+            }
             _ if self.is_query() => 30,
             _ => 3_600,
         }

@@ -297,6 +297,11 @@ fn instance_problems(status: &PostgresInstanceStatus) -> Vec<String> {
             replay::LATE_AFTER_MS / 1000
         ));
     }
+    if status.has_import {
+        let text = "an import is open, and its slot keeps WAL on the source: run db_import with \
+                    `finish: true` or `abort: true`";
+        problems.push(text.to_owned());
+    }
     problems.extend(hand_edit_problems(status));
     if let Some([free, total]) = status.disk_bytes
         && (free < total / 10 || free < FREE_BYTES_MIN)

@@ -40,6 +40,8 @@ const MANAGED: [&str; 34] = [
     "wal_retrieve_retry_interval",
     "wal_sender_timeout",
 ];
+pub const LIBRARIES: &str = "shared_preload_libraries";
+/// Any other library needs the consent of each node's root.
 const PRELOADABLE_LIBRARIES: [&str; 2] = ["pg_stat_statements", "auto_explain"];
 
 /// One `name=value` that a user gave.
@@ -51,9 +53,22 @@ pub struct PostgresParameterValue {
     pub had_dash: bool,
 }
 
-/// Whether users may not give this value to the parameter. `name` is in lower case.
+/// The libraries in a value of [`LIBRARIES`] that a node must allow.
+pub fn extra_libraries(value: &str) -> Vec<String> {
+    let names = value.split(',').map(|name| name.trim().trim_matches('"'));
+    let names = names.map(|name| name.strip_prefix("$libdir/").unwrap_or(name));
+    let is_extra = |name: &&str| !name.is_empty() && !PRELOADABLE_LIBRARIES.contains(name);
+    names.filter(is_extra).map(str::to_owned).collect()
+}
+
+pub fn is_library_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
+    name.starts_with(char::is_alphanumeric) && name.bytes().all(is_allowed)
+}
+
+/// Whether the agent reverts this value if a superuser sets it. `name` is in lower case.
 pub fn is_reserved_parameter(name: &str, value: &str) -> bool {
-    if name == "shared_preload_libraries" {
+    if name == LIBRARIES {
         return !value.split(',').all(|library| PRELOADABLE_LIBRARIES.contains(&library.trim()));
     }
     let matches = |pattern: &&str| match (pattern.strip_prefix('*'), pattern.strip_suffix('*')) {
@@ -93,7 +108,11 @@ pub fn parse_parameters(
         let value = value.trim();
         let unquoted = value.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\''));
         let value = unquoted.unwrap_or(value).to_owned();
-        if is_reserved_parameter(&name, &value) {
+        if name == LIBRARIES {
+            if let Some(wrong) = value.split(',').map(str::trim).find(|it| !is_library_name(it)) {
+                return Err(format!("{name} takes names without a path, and {wrong:?} is none"));
+            }
+        } else if is_reserved_parameter(&name, &value) {
             return Err(format!(
                 "{name} cannot be set, because failover or security depends on it: leave it out"
             ));
@@ -137,7 +156,8 @@ mod tests {
             ("restore_command=x", "restore_command"),
             ("include_dir=/x", "include_dir"),
             ("dynamic_library_path=/x", "dynamic_library_path"),
-            ("shared_preload_libraries=auto_explain,evil", "shared_preload_libraries"),
+            ("shared_preload_libraries=auto_explain,/tmp/evil", "/tmp/evil"),
+            ("shared_preload_libraries=$libdir/pg_cron", "without a path"),
             ("tiebeam.replication=1", "tiebeam.replication"),
             ("work_mem=1MB work_mem=2MB", "twice"),
             ("work_mem", "entry 1"),

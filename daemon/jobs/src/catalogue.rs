@@ -17,6 +17,9 @@ pub static JOBS: &[&Job] = &[
     &crate::certificates::cert_info::JOB,
     &crate::certificates::cert_update::JOB,
     &crate::jobs::clock_accept::JOB,
+    &crate::definition::APPLY,
+    &crate::definition::DIFF,
+    &crate::definition::EXPORT,
     &crate::cluster::cluster_info::JOB,
     &crate::nodes::command_run::JOB,
     &crate::configuration::config_blame::JOB,
@@ -49,6 +52,7 @@ pub static JOBS: &[&Job] = &[
     &crate::database::db_delete::JOB,
     &crate::database::node_change_jobs::ENLARGE,
     &crate::database::db_failover::JOB,
+    &crate::database::db_import::JOB,
     &crate::database::db_info::JOB,
     &crate::database::db_list::JOB,
     &crate::database::node_change_jobs::REMOVE_RESERVES,
@@ -289,6 +293,7 @@ pub fn rights_with_permit_scope(
     // `scope` lists what the job touches, and the caller's permits (grants for specific devices or
     // config paths) that cover it. Omit it from a configuration job if there is no such permit.
     // That is the common case, and the omission keeps the job's raft log entry small.
-    let scope = scope.filter(|it| !it.permits.is_empty() || declaration.group != "configuration");
+    let is_for_paths = ["configuration", "cluster"].contains(&declaration.group);
+    let scope = scope.filter(|it| !it.permits.is_empty() || !is_for_paths);
     RequiredJobRights { scope, ..declared_rights(declaration, params) }
 }

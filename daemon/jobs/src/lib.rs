@@ -15,6 +15,7 @@ mod certificates;
 mod cluster;
 mod configuration;
 mod database;
+mod definition;
 mod devices;
 mod feeds;
 mod files;

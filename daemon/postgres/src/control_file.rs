@@ -57,6 +57,15 @@ impl PostgresControlFile {
         self.field("max_prepared_xacts setting:").and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
+    pub(crate) fn has_checksums(&self) -> bool {
+        self.field("Data page checksum version:") != Some("0")
+    }
+
+    /// A foreign server may have more than the default, and its standby needs as many.
+    pub(crate) fn wal_senders_option(&self) -> Option<String> {
+        Some(format!("--max_wal_senders={}", self.field("max_wal_senders setting:")?))
+    }
+
     pub fn system_id(&self) -> Option<u64> {
         self.field("Database system identifier:")?.parse().ok()
     }

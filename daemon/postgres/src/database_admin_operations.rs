@@ -13,18 +13,21 @@ use crate::pgbackrest::PgBackRestRunner;
 use crate::programs::{PostgresBinDirectory, installed_versions, run_checked_for_stdout};
 use crate::psql_session::{local_psql_command, sql_literal};
 use crate::server_process::PostmasterProcess;
+use crate::software_checks::{check_libraries_allowed, find_obstacles};
 use crate::{
-    PostgresHelperProcessRequest, database_os_user, disk_monitor, format_path_error,
+    PostgresHelperProcessRequest, database_os_user, disk_monitor, format_path_error, import,
     initial_data_directory, restore,
 };
 use nix::unistd::{AccessFlags, User, access};
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::{ErrorKind, Read};
-use std::net::{IpAddr, TcpListener};
+use std::net::{IpAddr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use tiebeam_databases::backup_upgrade_node_requests::DatabaseBackupStoreOperation;
 use tiebeam_databases::config::OWNER_ROLE;
+use tiebeam_databases::import::{Request as ImportRequest, Step};
 use tiebeam_databases::node_requests::{
     NOT_INSTALLED, NodeOperation, NodeRequest, PasswordChange, PlacementFacts,
 };
@@ -48,6 +51,7 @@ pub(crate) fn run_request() -> Result<(), String> {
     if !matches!(operation, NodeOperation::CreateVolume | NodeOperation::RemoveVolume) {
         database_os_user::become_user(&user)?;
     }
+    operation.server_parameters().map_or(Ok(()), |it| check_libraries_allowed(settings, it))?;
     let needs_disk = !matches!(operation, NodeOperation::Store { .. });
     let disk = if needs_disk { disk_path(settings, disk)? } else { PathBuf::new() };
     perform_volume_operation(&input, &disk, &user)
@@ -117,7 +121,47 @@ fn perform_volume_operation(
             PostgresMajorUpgrade::new(settings, &disk.join(volume), options)?.upgrade(&directory)
         }
         NodeOperation::Store { operation, .. } => run_backup_store_request(input, operation),
+        NodeOperation::CheckSoftware { version, libraries, collations } => {
+            let programs = PostgresBinDirectory::find(settings, *version)?;
+            print_json(&find_obstacles(settings, &programs, libraries, collations)?)
+        }
+        NodeOperation::FindSourceAddresses { hosts } => print_json(&source_addresses(hosts)),
+        NodeOperation::FindImport { directory } => {
+            print_json(&import::read_staged(&disk.join(volume).join(directory)))
+        }
+        NodeOperation::Import(request) => run_import_step(input, disk, request),
     }
+}
+
+fn run_import_step(
+    input: &PostgresHelperProcessRequest,
+    disk: &Path,
+    request: &ImportRequest,
+) -> Result<(), String> {
+    let login = input.login.as_ref().ok_or("the credential has no secret: see credential_set")?;
+    let programs = PostgresBinDirectory::find(&input.settings, request.seed.version)?;
+    if request.step == Step::Inspect {
+        return print_json(&import::inspect(&programs, request, login)?);
+    }
+    let volume = &input.request.volume;
+    let directory =
+        PostgresInstanceDirectory::lock_for_staging(disk, volume, &request.seed.directory)?;
+    let import = import::Import::open(&directory, &programs, request, login)?;
+    match request.step {
+        Step::Finish => print_json(&import.finish()?),
+        Step::Abort => import.abort(),
+        Step::Follow | Step::Inspect => print_json(&import.follow()?),
+    }
+}
+
+/// Connecting a UDP socket sends nothing, and makes the kernel choose the source address.
+fn source_addresses(hosts: &[String]) -> BTreeSet<IpAddr> {
+    let resolve = |host: &String| (host.trim_matches(['[', ']']), 1).to_socket_addrs().ok();
+    let source = |target: SocketAddr| {
+        let socket = UdpSocket::bind(if target.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+        socket.connect(target).and_then(|()| socket.local_addr()).map(|it| it.ip()).ok()
+    };
+    hosts.iter().filter_map(resolve).flatten().filter_map(source).collect()
 }
 
 /// Performs an operation on a pgBackRest backup repository, which the API calls a remote volume.

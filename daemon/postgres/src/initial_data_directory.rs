@@ -11,7 +11,7 @@ use tiebeam_databases::node_requests::InitOptions;
 
 /// Server options for single-user mode. They turn off statement logging, because one statement
 /// contains a password.
-const SINGLE_USER_OPTIONS: [&str; 13] = [
+const SINGLE_USER_OPTIONS: [&str; 14] = [
     "--exit_on_error=on",
     "--lc_messages=C",
     "--log_error_verbosity=default",
@@ -23,6 +23,7 @@ const SINGLE_USER_OPTIONS: [&str; 13] = [
     "--log_min_duration_sample=-1",
     "--log_transaction_sample_rate=0",
     "--pg_stat_statements.track=none",
+    "--pgaudit.log=none",
     "--password_encryption=scram-sha-256",
     "--standard_conforming_strings=on",
 ];
@@ -31,9 +32,10 @@ pub(crate) fn initdb(
     programs: &PostgresBinDirectory,
     data: &Path,
     locale: Option<&str>,
+    superuser: &str,
 ) -> Result<(), String> {
     let mut initdb = programs.command("initdb");
-    initdb.arg("--pgdata").arg(data).args(["--username", SUPERUSER_ROLE, "--auth=reject"]);
+    initdb.arg("--pgdata").arg(data).args(["--username", superuser, "--auth=reject"]);
     // The sort order of the `C` locale does not depend on the C library's version, so a library
     // upgrade cannot corrupt an index.
     initdb.arg(format!("--locale={}", locale.unwrap_or("C")));
@@ -82,7 +84,7 @@ pub(crate) fn create_initial_data_directory(
         options.database
     );
     directory.build_staged_data_directory(&options.job, |new| {
-        initdb(programs, new, options.locale.as_deref())?;
+        initdb(programs, new, options.locale.as_deref(), SUPERUSER_ROLE)?;
         let mut server = single_user_command(programs, new, options)?;
         let ran = run_checked_for_stdout(server.arg("postgres"), &statements);
         ran.map(drop).map_err(|error| format!("postgres: {error}"))

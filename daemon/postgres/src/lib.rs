@@ -6,6 +6,7 @@
 //! the database's system user, and because it must outlive the daemon. It has no access to the
 //! replicated state or the cluster key. Errors are returned as text for the operator.
 
+mod access_files;
 mod agent;
 mod agent_stdio;
 mod backup;
@@ -16,6 +17,7 @@ mod crash_recovery;
 mod database_admin_operations;
 mod database_os_user;
 mod disk_monitor;
+mod import;
 mod initial_data_directory;
 mod instance_directory;
 mod major_upgrade;
@@ -27,6 +29,7 @@ mod restore;
 mod server_config;
 mod server_log;
 mod server_process;
+mod software_checks;
 mod superuser_role;
 mod tablespaces;
 mod timeline_files;
@@ -61,6 +64,9 @@ pub struct PostgresHelperProcessRequest {
     /// The backup store (remote volume) to use, if the request needs one.
     #[serde(default)]
     pub store: Option<BackupRepositoryConnection>,
+    /// The user and password for an import's source.
+    #[serde(default)]
+    pub login: Option<(String, String)>,
 }
 
 /// Returns a closure that describes a failed operation on a path.

@@ -8,7 +8,7 @@ use crate::instance_directory::PostgresInstanceDirectory;
 use crate::pgbackrest::{PgBackRestRunner, run_pgbackrest};
 use crate::programs::{PostgresBinDirectory, run_and_capture, shell_quote_path};
 use crate::server_process::PostmasterProcess;
-use crate::{format_path_error, server_config};
+use crate::{format_path_error, import, server_config};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Output;
@@ -90,8 +90,11 @@ impl<'a> PostgresMajorUpgrade<'a> {
 
     /// Creates the data directory `new`, runs `pg_upgrade`, and returns its last line.
     fn run_pg_upgrade(&self, new: &Path, mode: &[&str]) -> Result<String, String> {
+        let imported_role = import::bootstrap_role(&self.root.join("data"));
+        let role = imported_role.as_deref().unwrap_or(SUPERUSER_ROLE);
         // `pg_upgrade` gives the new data the locale of the old.
-        initdb(&self.new_programs, new, None)?;
+        initdb(&self.new_programs, new, None, role)?;
+        imported_role.iter().try_for_each(|role| import::note_bootstrap_role(new, role))?;
         // Create a private directory for the temporary servers' unix sockets. Only the database's
         // system user can enter it, so connections through those sockets need no password.
         let private =
@@ -105,7 +108,7 @@ impl<'a> PostgresMajorUpgrade<'a> {
         command.arg("--old-datadir").arg(self.root.join("data")).arg("--new-datadir").arg(new);
         command.args(["--old-options", &server_options, "--new-options", &server_options]);
         command.args(["--old-port", &self.options.instance.port.to_string()]);
-        command.args(["--new-port", NEW_SERVER_PORT, "--username", SUPERUSER_ROLE]);
+        command.args(["--new-port", NEW_SERVER_PORT, "--username", role]);
         let output = run_and_capture(command.args(mode), "")?;
         let printed = String::from_utf8_lossy(&output.stdout);
         if output.status.success() {
@@ -131,8 +134,7 @@ impl<'a> PostgresMajorUpgrade<'a> {
 
     fn write_server_config(&self, private: &Path) -> Result<PathBuf, String> {
         let rules = private.join("pg_hba.conf");
-        let rule = format!("local all {SUPERUSER_ROLE} trust\n");
-        fs::write(&rules, rule).map_err(format_path_error("write", &rules))?;
+        fs::write(&rules, "local all all trust\n").map_err(format_path_error("write", &rules))?;
         let rules = rules.to_string_lossy();
         // Versions before 17 refuse `transaction_timeout`, so it cannot be overridden.
         let chosen = self.options.seed.parameters.iter();

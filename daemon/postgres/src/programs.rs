@@ -18,7 +18,7 @@ const SESSION_OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 \
     -c password_encryption=scram-sha-256 -c standard_conforming_strings=on \
     -c idle_in_transaction_session_timeout=0 -c role=none -c session_preload_libraries= \
     -c local_preload_libraries= -c client_min_messages=warning -c client_encoding=UTF8 \
-    -c exit_on_error=off -c lc_messages=C";
+    -c exit_on_error=off -c lc_messages=C -c pgaudit.log=none";
 /// The options that versions before 17 would refuse. An event trigger can fail every login.
 const SESSION_OPTIONS_SINCE_17: &str = "-c transaction_timeout=0 -c event_triggers=off";
 

@@ -1,4 +1,4 @@
-//! Writes an instance's configuration, access rules, password file and certificate.
+//! Writes an instance's configuration and password file.
 //!
 //! These files lie beside the data directory, so `pg_rewind` and `pg_basebackup` do not copy them.
 
@@ -13,7 +13,6 @@ use tiebeam_databases::agent_rules::observations_and_actions::{
     PostgresReplicationSettings, SynchronousStandbyNames,
 };
 use tiebeam_databases::config::SUPERUSER_ROLE;
-use tiebeamd_store::durable_file;
 
 /// A custom PostgreSQL parameter that holds the [`PostgresReplicationSettings`] as JSON. The agent
 /// queries it to learn which settings the server has loaded. A restarted agent reads it from
@@ -181,76 +180,4 @@ pub(crate) fn read_replication_settings(
     let text = fs::read_to_string(config_file(directory)).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix(SETTINGS_PARAMETER))?;
     serde_json::from_str(line.split('\'').nth(1)?).ok()
-}
-
-/// A file that decides who may log in.
-struct AccessFile {
-    path: PathBuf,
-    text: String,
-    /// The lines that let agents and standbys in, and nobody else.
-    superuser_lines: String,
-}
-
-fn access_files(directory: &PostgresInstanceDirectory, system_user: &str) -> [AccessFile; 2] {
-    // Use no `reject` rule in `pg_hba.conf`. After such a rejection, libpq does not try the
-    // remaining hosts of its connection string.
-    let rules = |roles: &str| {
-        format!(
-            "local all {SUPERUSER_ROLE} peer map=agent\n\
-             hostssl all {roles} all scram-sha-256\n\
-             hostssl replication {SUPERUSER_ROLE} all scram-sha-256\n"
-        )
-    };
-    let map = format!("agent \"{system_user}\" {SUPERUSER_ROLE}\n");
-    let file = |name, text, superuser_lines| AccessFile {
-        path: directory.root.join(name),
-        text,
-        superuser_lines,
-    };
-    [
-        file("pg_hba.conf", rules("all"), rules(SUPERUSER_ROLE)),
-        file("pg_ident.conf", map.clone(), map),
-    ]
-}
-
-pub(crate) fn has_edited_access_rules(directory: &PostgresInstanceDirectory, user: &str) -> bool {
-    let is_edited = |file: AccessFile| fs::read_to_string(file.path).ok() != Some(file.text);
-    access_files(directory, user).into_iter().any(is_edited)
-}
-
-/// Puts the superuser's lines before those that somebody has written by hand, which stay. Returns
-/// whether a file changed.
-pub(crate) fn readmit_superuser(
-    directory: &PostgresInstanceDirectory,
-    system_user: &str,
-) -> Result<bool, String> {
-    let mut has_changed = false;
-    for AccessFile { path, text, superuser_lines } in access_files(directory, system_user) {
-        let found = fs::read_to_string(&path).unwrap_or_else(|_| text.clone());
-        let admits = found.starts_with(&text) || found.starts_with(&superuser_lines);
-        let repaired = if admits { found } else { superuser_lines + &found };
-        has_changed |= replace_if_different(&path, &repaired)?;
-    }
-    Ok(has_changed)
-}
-
-/// Writes the access rules, and a certificate if there is none.
-pub(crate) fn write_hba_and_certificate(
-    directory: &PostgresInstanceDirectory,
-    system_user: &str,
-) -> Result<(), String> {
-    for file in access_files(directory, system_user) {
-        replace_if_different(&file.path, &file.text)?;
-    }
-    let path = directory.root.join("server.pem");
-    if path.exists() {
-        return Ok(());
-    }
-    // The name in the certificate is arbitrary, because it is never verified. SCRAM channel binding
-    // authenticates the server through the password instead.
-    let made = rcgen::generate_simple_self_signed(["tiebeam-database".to_owned()]);
-    let made = made.map_err(format_path_error("create", &path))?;
-    let text = made.cert.pem() + &made.signing_key.serialize_pem();
-    durable_file::replace_atomically(&path, text.as_bytes(), 0o600)
-        .map_err(format_path_error("write", &path))
 }

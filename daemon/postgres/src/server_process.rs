@@ -67,6 +67,19 @@ impl PostmasterProcess {
         PostmasterProcess { data: data.to_owned(), pid, child: None }
     }
 
+    pub(crate) fn of_child(data: &Path, child: Child) -> PostmasterProcess {
+        PostmasterProcess { data: data.to_owned(), pid: Some(child.id()), child: Some(child) }
+    }
+
+    /// Stops the server in fast mode, however long its last checkpoint takes.
+    pub(crate) fn stop_cleanly(&mut self) -> Result<(), String> {
+        self.running_pid().into_iter().for_each(|pid| send_signal(pid, Signal::SIGINT));
+        while self.running_pid().is_some() {
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        self.stop_and_wait()
+    }
+
     /// The postmaster's process id, while it runs.
     pub(crate) fn running_pid(&mut self) -> Option<u32> {
         let is_running = match &mut self.child {

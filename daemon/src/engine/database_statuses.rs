@@ -46,6 +46,15 @@ pub struct LatestPostgresInstanceStatuses {
     collected: watch::Sender<BTreeMap<u32, (Instant, Option<NodeDatabaseStatuses>)>>,
     /// Directories in this node's volumes that belong to no database.
     pub unknown_directories: watch::Sender<Vec<std::path::PathBuf>>,
+    /// The last good certificate of the site, and the error of the last attempt to read one.
+    pub certificate: Mutex<(Option<SiteCertificate>, Option<String>)>,
+}
+
+pub struct SiteCertificate {
+    /// The chain and the key.
+    pub pem: crate::local::secret_wrapper::Secret<String>,
+    pub warn_from: tiebeam_proto::time::Time,
+    pub expires: tiebeam_proto::time::Time,
 }
 
 impl LatestPostgresInstanceStatuses {

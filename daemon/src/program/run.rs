@@ -441,6 +441,7 @@ async fn reload_settings(
     engine.host.set_policy(startup::exec_policy(&change.settings));
     crate::local::logging::reload_level(&change.settings);
     engine.settings.store(Arc::new(change.settings));
+    crate::features::databases::certificate::reload(engine);
     if let Err(error) = bucketfs.rebind_if_address_changed(engine, front).await {
         tracing::error!(error = %report::chain(&error), "files.listen stays as it was");
     }

@@ -124,6 +124,7 @@ fn daemon_can_import(from: &str, to: &str) -> bool {
 
 fn jobs_can_import(from: &str, to: &str) -> bool {
     from == LIST_OF_JOBS
+        || (from == "definition" && to != LIST_OF_JOBS)
         || (to == "devices" && BUILT_ON_DEVICES.contains(&from))
         || matches!((from, to), ("database" | "shared", "schedules"))
         || matches!(to, "framework" | "shared")

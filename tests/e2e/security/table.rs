@@ -113,7 +113,7 @@ enum JobAccess {
     OrSelf(&'static str),
 }
 
-const JOBS: [(&str, JobAccess); 164] = [
+const JOBS: [(&str, JobAccess); 168] = [
     ("bucket_add", JobAccess::OrGroups(&["exabfsadm"])),
     ("bucket_delete", JobAccess::OrGroups(&["exabfsadm"])),
     ("bucket_modify", JobAccess::OrGroups(&["exabfsadm"])),
@@ -122,6 +122,9 @@ const JOBS: [(&str, JobAccess); 164] = [
     ("cert_info", JobAccess::Administrators),
     ("cert_update", JobAccess::Administrators),
     ("clock_accept", JobAccess::Administrators),
+    ("cluster_apply", JobAccess::Administrators),
+    ("cluster_diff", JobAccess::Administrators),
+    ("cluster_export", JobAccess::Administrators),
     ("cluster_info", JobAccess::Everybody),
     ("command_run", JobAccess::Administrators),
     ("config_blame", JobAccess::Administrators),
@@ -154,6 +157,7 @@ const JOBS: [(&str, JobAccess); 164] = [
     ("db_delete", JobAccess::OrGroups(&["exadbadm"])),
     ("db_enlarge", JobAccess::OrGroups(&["exadbadm"])),
     ("db_failover", JobAccess::OrGroups(&["exadbadm"])),
+    ("db_import", JobAccess::Administrators),
     ("db_info", JobAccess::OrGroups(&["exadbadm"])),
     ("db_list", JobAccess::Everybody),
     ("db_remove_reserve_nodes", JobAccess::OrGroups(&["exadbadm"])),

@@ -132,6 +132,51 @@ class BuiltInJobs(Generic[R]):
         another node's clock, make that node the master first, although it is better to correct the
         clock. Returns `{node, off_s}`.
         """
+    def cluster_apply(
+        self, *,
+        definition: Mapping[str, Any],
+        secrets: Mapping[str, Any] | None = ...,
+        prune: bool | None = ...,
+    ) -> R:
+        """
+        Make the cluster match a definition. Changes all entries in one revision, or none. An entry
+        has the parameters of the job that creates it, and replaces the stored one. Passwords,
+        tokens, holds, pins and pauses stay. An equal definition changes nothing. Returns
+        `{changes}`, and the permits that it has `issued` and `revoked`.
+
+        Args:
+            definition: a map of sections, as cluster_export returns it
+            secrets: the secret for each `{$secret: NAME}`, by name; a stored secret stays if its
+                name is absent
+            prune: also remove unlisted entries of the listed sections, except `values` (default:
+                false)
+        """
+    def cluster_diff(
+        self, *,
+        definition: Mapping[str, Any],
+        secrets: Mapping[str, Any] | None = ...,
+        prune: bool | None = ...,
+    ) -> R:
+        """
+        Compare a definition with the cluster. Returns `{changes}`: the diff that `cluster_apply`
+        would make. It fails where that job would fail, but shows a missing secret as a change. A
+        permit allows it only without `secrets`.
+
+        Args:
+            definition: a map of sections, as cluster_export returns it
+            secrets: the secret for each `{$secret: NAME}`, by name; a stored secret stays if its
+                name is absent
+            prune: also remove unlisted entries of the listed sections, except `values` (default:
+                false)
+        """
+    def cluster_export(
+        self,
+    ) -> R:
+        """
+        Describe the cluster as a definition. Returns the settings, groups, users, schemas, values,
+        credentials, programs, profiles, advice, devices, templates, feeds, schedules and permits,
+        without defaults and operating state. Each secret is `{$secret: PATH}`.
+        """
     def cluster_info(
         self,
     ) -> R:
@@ -314,10 +359,10 @@ class BuiltInJobs(Generic[R]):
         job_id: str,
     ) -> R:
         """
-        Take back a change that waits for its confirmation. Makes a new revision with the old
-        values, including secrets. Only the change's user and `exaadm` can revert it, and the master
-        does so when the time is over. A path that has changed since is left as it is, with a
-        warning. Returns the diff.
+        Revert a change that waits for its confirmation. Makes a new revision with the old values,
+        including secrets. Only the change's user and `exaadm` can revert it, and the master does so
+        when the time is over. A path that has changed since is left as it is, with a warning.
+        Returns the diff.
 
         Args:
             job_id: the job that made the change
@@ -651,12 +696,14 @@ class BuiltInJobs(Generic[R]):
         restart: bool | None = ...,
         version: int | str | None = ...,
         timeout: int | str | None = ...,
+        access: Sequence[Any] | None = ...,
+        monitoring: bool | None = ...,
     ) -> R:
         """
-        Change a database's parameters, memory, port, password or version. PostgreSQL checks the new
-        values first, and a wrong one changes nothing. Running instances load the change at once.
-        Returns `{pending_restart}`, the names of the parameters that wait for `db_restart`. A dry
-        run makes all checks. With `version` it runs `pg_upgrade --check`, also on a running
+        Change a database's parameters, memory, port, access, password or version. PostgreSQL checks
+        the new values first, and a wrong one changes nothing. Running instances load the change at
+        once. Returns `{pending_restart}`, the names of the parameters that wait for `db_restart`. A
+        dry run makes all checks. With `version` it runs `pg_upgrade --check`, also on a running
         database, and returns `{from, to, check, needs}`.
 
         Args:
@@ -673,6 +720,9 @@ class BuiltInJobs(Generic[R]):
             restart: restart as db_restart does, if a parameter needs it (default: false)
             version: a newer major version of PostgreSQL; the database must be stopped
             timeout: seconds to wait for the instances; the change stays afterwards (default: 600)
+            access: who may connect, as lines of pg_hba.conf such as `hostssl shop app 10.1.0.0/16
+                scram-sha-256`; [] admits every role with TLS and SCRAM
+            monitoring: give admin the roles pg_monitor and pg_signal_backend, or take them
         """
     def db_create(
         self, *,
@@ -693,6 +743,8 @@ class BuiltInJobs(Generic[R]):
         owner: Sequence[Any] | None = ...,
         cluster: Any | None = ...,
         enable_auditing: Any | None = ...,
+        access: Sequence[Any] | None = ...,
+        monitoring: bool | None = ...,
     ) -> R:
         """
         Create a PostgreSQL database. Checks every node before it creates anything, and ends when
@@ -719,6 +771,9 @@ class BuiltInJobs(Generic[R]):
             owner: a user id and a group id, which are only recorded (default: [500, 500])
             cluster: accepted for ConfD's scripts, and ignored with a warning
             enable_auditing: accepted for ConfD's scripts, and ignored with a warning
+            access: who may connect, as lines of pg_hba.conf such as `hostssl shop app 10.1.0.0/16
+                scram-sha-256`; [] admits every role with TLS and SCRAM
+            monitoring: give admin the roles pg_monitor and pg_signal_backend, or take them
         """
     def db_delete(
         self, *,
@@ -767,6 +822,35 @@ class BuiltInJobs(Generic[R]):
             force: elect among the instances that report within 10 s; this can lose commits, and all
                 other instances are set aside and copied anew (default: false)
             timeout: seconds to wait for the instances; the change stays afterwards (default: 600)
+        """
+    def db_import(
+        self, *,
+        db_name: str,
+        source: str,
+        credential: str,
+        authority: str | None = ...,
+        finish: bool | None = ...,
+        abort: bool | None = ...,
+        timeout: int | str | None = ...,
+    ) -> R:
+        """
+        Copy a running PostgreSQL server into a stopped database. The first call copies the source.
+        Each call catches up, and returns `{behind}`. With `finish`, the job follows the source
+        until you have shut it down, starts the database, and returns `{until}`, the position of the
+        source's last record. Only a replication slot is created on the source. A dry run lists all
+        obstacles.
+
+        Args:
+            db_name: the database's name
+            source: the primary to copy, as HOST or HOST:PORT
+            credential: the name of a credential_set, for a role with REPLICATION that may also run
+                queries
+            authority: the source's CA certificate, in PEM format (default: the source is not
+                verified)
+            finish: wait for the source's shutdown, and then start the database (default: false)
+            abort: drop the copy, and its slot on the source (default: false)
+            timeout: seconds to wait for the source's WAL, its shutdown or the instances (default:
+                600)
         """
     def db_info(
         self, *,
@@ -1103,6 +1187,7 @@ class BuiltInJobs(Generic[R]):
         self, *,
         devices: Sequence[Any] | None = ...,
         by: str | None = ...,
+        details: bool | None = ...,
     ) -> R:
         """
         List the registered devices, or their groups. Reads the registry without contacting any
@@ -1112,6 +1197,7 @@ class BuiltInJobs(Generic[R]):
             devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,
                 `maker=GIGA*`, `!not-these`
             by: list by device or by group (default: device) ["device", "group"]
+            details: add each device's `labels` (default: false)
         """
     def device_power(
         self, *,
@@ -1488,8 +1574,8 @@ class BuiltInJobs(Generic[R]):
         if_none_match: str | None = ...,
     ) -> R:
         """
-        Put a text into a bucket as a file. An existing file is replaced. For large or binary files
-        use `tiebeam bucket put` or HTTP, whose uploads appear in the history as this job.
+        Put a string into a bucket as a file. An existing file is replaced. For large or binary
+        files use `tiebeam bucket put` or HTTP, whose uploads appear in the history as this job.
 
         Args:
             path: the file, as BUCKET/PATH
@@ -2209,7 +2295,7 @@ class BuiltInJobs(Generic[R]):
             may: for devices: device_status, device_reboot[/maintenance or /network],
                 device_power[/TO], device_run[/PROGRAM], firmware_update; for paths: config_get,
                 config_set, config_merge, config_delete, config_log, config_diff, config_blame,
-                config_undo
+                config_undo; for the path app: cluster_export, cluster_diff
             devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,
                 `maker=GIGA*`, `!not-these`
             paths: paths below `app`, in place of `devices`

@@ -18,7 +18,7 @@ use tiebeam_proto::nearest::nearest;
 
 /// The subcommands that take job parameters as `name: value` words.
 const INLINE_COMMANDS: [&str; 2] = ["exec", "start"];
-const COMMANDS_WITH_JOBS: [&str; 4] = ["bucket", "file", "plugin", "template"];
+const COMMANDS_WITH_JOBS: [&str; 5] = ["bucket", "cluster", "file", "plugin", "template"];
 /// The name under which the program behaves as `exec`.
 const CONFD_CLIENT: &str = "confd_client";
 

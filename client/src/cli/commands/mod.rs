@@ -2,6 +2,7 @@
 
 pub mod bucket;
 pub mod cancel;
+pub mod cluster;
 pub mod completion;
 mod completion_words;
 pub mod config;
@@ -59,7 +60,7 @@ fn parse_and_run<C: RunnableSubcommand>(
 }
 
 /// Every command, in the order of the help text.
-pub static COMMANDS: [SubcommandEntry; 31] = [
+pub static COMMANDS: [SubcommandEntry; 32] = [
     subcommand_entry::<exec::ExecJobCommand>(),
     subcommand_entry::<start::StartJobCommand>(),
     subcommand_entry::<wait::WaitForJobCommand>(),
@@ -77,6 +78,7 @@ pub static COMMANDS: [SubcommandEntry; 31] = [
     subcommand_entry::<list_available_jobs::ListJobDeclarationsCommand>(),
     subcommand_entry::<help::HelpCommand>(),
     subcommand_entry::<config::ConfigCommand>(),
+    subcommand_entry::<cluster::ClusterCommand>(),
     subcommand_entry::<status::ClusterStatusCommand>(),
     subcommand_entry::<databases::DatabasesCommand>(),
     subcommand_entry::<bucket::BucketCommand>(),

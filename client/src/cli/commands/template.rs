@@ -12,7 +12,7 @@ use tiebeam_proto::{ResultObject, yaml};
 
 /// JSON pointers to the template fields whose scalars stay strings, so that `0644` or `8.10` is not
 /// parsed as a number.
-const STRING_POINTERS: [&str; 4] = ["/files", "/check", "/reload", "/verify"];
+pub(super) const STRING_POINTERS: [&str; 4] = ["/files", "/check", "/reload", "/verify"];
 
 /// Render the configuration into files on the nodes
 ///
@@ -40,7 +40,7 @@ enum ConfigFileTemplateSubcommand {
     },
 }
 
-fn read_bytes(path: &Path) -> Result<Vec<u8>, CliError> {
+pub(super) fn read_bytes(path: &Path) -> Result<Vec<u8>, CliError> {
     std::fs::read(path).map_err(|source| CliError::File {
         what: "read",
         path: path.to_owned(),
@@ -61,17 +61,28 @@ fn read_template(path: &Path) -> Result<Value, CliError> {
     if !params.is_object() {
         return Err(unusable(&"it must be a map with `name` and `files`"));
     }
+    let locate = |source: &str| Ok(path.with_file_name(source));
+    read_sources(&mut params, &|why| unusable(&why), locate)?;
+    Ok(params)
+}
+
+/// Replaces each `source` in a template's `files` by `text`. `locate` gives the source's path.
+pub(super) fn read_sources(
+    params: &mut Value,
+    unusable: &dyn Fn(String) -> CliError,
+    locate: impl Fn(&str) -> Result<PathBuf, CliError>,
+) -> Result<(), CliError> {
     let files = params.get_mut("files").and_then(Value::as_object_mut).into_iter().flatten();
     for file in files.filter_map(|(_, file)| file.as_object_mut()) {
         let Some(source) = file.remove("source") else { continue };
         let source = source.as_str().filter(|_| !file.contains_key("text"));
-        let source =
-            source.ok_or_else(|| unusable(&"`source` is a file's name, in place of `text`"))?;
-        let text = String::from_utf8(read_bytes(&path.with_file_name(source))?);
-        let text = text.map_err(|_| unusable(&format!("{source} is not UTF-8")))?;
+        let source = source
+            .ok_or_else(|| unusable("`source` is a file's name, in place of `text`".to_owned()))?;
+        let text = String::from_utf8(read_bytes(&locate(source)?)?);
+        let text = text.map_err(|_| unusable(format!("{source} is not UTF-8")))?;
         file.insert("text".to_owned(), text.into());
     }
-    Ok(params)
+    Ok(())
 }
 
 /// Prints what the dry run's template would do on each node. The warnings have named the errors.

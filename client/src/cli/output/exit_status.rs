@@ -22,6 +22,8 @@ pub enum CliExitStatus {
     Unfinished = 5,
     /// It is unknown whether the job took effect.
     Indeterminate = 6,
+    /// `cluster diff` has found a difference.
+    Differs = 7,
 }
 
 impl From<CliExitStatus> for ExitCode {

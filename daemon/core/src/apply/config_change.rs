@@ -186,7 +186,7 @@ impl State {
             }
             PlannedStateWrite::PermitRevoke { id } => drop(pending.permits.issued.remove(id)),
             PlannedStateWrite::PermitTakeOver { id, by } => pending.permits.set_issuer(*id, by),
-            PlannedStateWrite::CancelTokenJobs { .. } => {}
+            PlannedStateWrite::CancelTokenJobs { .. } | PlannedStateWrite::Shown { .. } => {}
             PlannedStateWrite::ApiToken { id, token } => self.add_api_token(pending, id, token),
             PlannedStateWrite::ApiTokenRevoke { id } => drop(pending.api_tokens.remove(&**id)),
             PlannedStateWrite::ResolveUnconfirmed { job } => pending.resolved = Some(job.clone()),

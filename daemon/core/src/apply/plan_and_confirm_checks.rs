@@ -55,12 +55,15 @@ impl State {
         if let Some(id) = resolved.filter(|id| self.unconfirmed_change(id).is_none()) {
             return Some((Outcome::Failed, no_unconfirmed_change_message(id)));
         }
-        if let Some(saved) = job.plan_to_apply()
-            && let Err(why) =
-                saved.check_unchanged(&DryRunPlanFingerprint::from_config_diff(changes))
-            && !(self.feature_level >= SITE_SAFETY && saved.fits_with_existing_parents(changes))
-        {
-            return Some((Outcome::Conflict, why));
+        if let Some(saved) = job.plan_to_apply() {
+            let outside = PlannedStateWrite::shown_changes(&plan.writes);
+            let shown = Vec::from_iter(changes.iter().chain(outside).cloned());
+            if let Err(why) =
+                saved.check_unchanged(&DryRunPlanFingerprint::from_config_diff(&shown))
+                && !(self.feature_level >= SITE_SAFETY && saved.fits_with_existing_parents(&shown))
+            {
+                return Some((Outcome::Conflict, why));
+            }
         }
         if job.record.part_of().is_none()
             && let Some(why) =

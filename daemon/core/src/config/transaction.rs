@@ -139,6 +139,13 @@ impl Transaction {
         diff::diff_trees(&self.base.config, &self.config, &ConfigPath::root())
     }
 
+    /// The diff as a plan shows and binds it.
+    pub fn shown_changes(&self) -> Vec<Change> {
+        let mut changes = self.changes();
+        changes.extend(PlannedStateWrite::shown_changes(&self.writes).cloned());
+        changes
+    }
+
     /// Validates the writes before they are proposed, with the checks that the state machine runs
     /// again later: the schema and the rules that span sections.
     pub fn validate_writes(&self) -> Result<(), Violation> {

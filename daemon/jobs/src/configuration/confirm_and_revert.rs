@@ -47,7 +47,7 @@ pub(crate) static CONFIRM: Job = Job {
 pub(crate) static REVERT: Job = Job {
     declaration: Declaration {
         name: "config_revert",
-        summary: "Take back a change that waits for its confirmation",
+        summary: "Revert a change that waits for its confirmation",
         description: "Makes a new revision with the old values, including secrets. Only the \
             change's user and `exaadm` can revert it, and the master does so when the time is \
             over. A path that has changed since is left as it is, with a warning. Returns the \

@@ -3,7 +3,7 @@
 use super::database_lookup::{self, DB_NAME, TIMEOUT};
 use super::parameter_checks::{self, PostgresParameterValidator};
 use super::rolling_restart::{self, DatabaseRollingRestart};
-use super::{db_set, major_upgrade, node_capacity_checks};
+use super::{access, db_set, major_upgrade, node_capacity_checks};
 use crate::framework::params::{Strings, params};
 use crate::shared::data_volume_access::{self, VolumeRequester};
 use crate::shared::database_handle::{DatabaseHandle, declined_to_failed};
@@ -16,6 +16,7 @@ use tiebeam_core::job::declaration::{Declaration, Redaction};
 use tiebeam_databases::config::{DatabaseConfig, ResolvedDatabase};
 use tiebeam_databases::health::Health;
 use tiebeam_databases::node_requests::{NodeOperation, PasswordChange};
+use tiebeam_databases::server_parameters::LIBRARIES;
 use tiebeam_databases::size_units::format_size;
 use tiebeam_proto::RpcError;
 
@@ -44,12 +45,14 @@ params! { struct Args<'a> {
     /// a newer major version of PostgreSQL; the database must be stopped
     version: Option<&'a str> = optional(IntOrLine);
     timeout: Option<i64> = TIMEOUT;
+    access: Option<Strings<'a>> = access::Args::access;
+    monitoring: Option<bool> = access::Args::monitoring;
 }}
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "db_configure",
-        summary: "Change a database's parameters, memory, port, password or version",
+        summary: "Change a database's parameters, memory, port, access, password or version",
         description: "PostgreSQL checks the new values first, and a wrong one changes nothing. \
             Running instances load the change at once. Returns `{pending_restart}`, the names of \
             the parameters that wait for `db_restart`. A dry run makes all checks. With \
@@ -66,6 +69,7 @@ pub(crate) static JOB: Job = Job {
             {
                 return Err(RpcError::not_in_this_version("version"));
             }
+            access::check_level(state, params)?;
             database_lookup::find_database(state, params).map(drop)
         },
         has_preview: true,
@@ -201,7 +205,13 @@ async fn plan_change(
     if new.memory != old.memory && new.parameters.contains_key("shared_buffers") {
         warnings.push("the parameter shared_buffers overrides its share of `mem_size`".to_owned());
     }
+    if new.parameters.get(LIBRARIES) != old.parameters.get(LIBRARIES) {
+        let nodes = new.all_configured_nodes();
+        node_capacity_checks::check_libraries(&requester, &nodes, new.version, &new.libraries())
+            .await?;
+    }
     check_config_on_nodes(&requester, &health, &new).await?;
+    warnings.extend(access::configure(&requester, &mut new).await?);
     let fallback = rolling_restart::effective_config(&health);
     Ok(DatabaseReconfigurationPlan { old, new, fallback, password_node, warnings })
 }

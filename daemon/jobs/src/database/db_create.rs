@@ -2,7 +2,7 @@
 
 use super::database_lookup::{self, database_name};
 use super::db_create_checks::{self, NewDatabasePlan, VOLUME_FIELDS};
-use super::db_set;
+use super::{access, db_set};
 use crate::framework::params::{Strings, params};
 use crate::shared::data_volume_access::{self, IGNORED, VolumeRequester};
 use crate::shared::database_handle::DatabaseHandle;
@@ -55,6 +55,8 @@ params! { struct Args<'a> {
     owner: Option<&'a Value> = data_volume_access::OWNER;
     cluster: Option<&'a Value> = IGNORED;
     enable_auditing: Option<&'a Value> = IGNORED;
+    access: Option<Strings<'a>> = access::Args::access;
+    monitoring: Option<bool> = access::Args::monitoring;
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -76,6 +78,7 @@ pub(crate) static JOB: Job = Job {
             {
                 return Err(RpcError::not_in_this_version("locale"));
             }
+            access::check_level(state, params)?;
             db_create_checks::check_database_name(state, params)?;
             data_volume_access::find_volume(state, params, VOLUME_FIELDS).map(drop)
         },

@@ -162,6 +162,10 @@ pub(super) async fn plan_new_database(
     let check = PostgresParameterValidator { requester, node: first, version: plan.config.version };
     plan.config.parameters =
         check.validate_parameters(db_create::Args::params, &mut plan.warnings).await?;
+    let libraries = plan.config.libraries();
+    node_capacity_checks::check_libraries(requester, &nodes, plan.config.version, &libraries)
+        .await?;
+    plan.warnings.extend(super::access::configure(requester, &mut plan.config).await?);
     if plan.config.active.len() == 1 && volume.redundancy > 1 {
         plan.warnings.push("with one active node there is no standby and no failover".to_owned());
     } else if plan.config.active.len() > 1 && volume.redundancy == 1 {

@@ -233,6 +233,17 @@ async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<DatabaseRest
         backup.data_bytes,
     )
     .await?;
+    if backup.version != database.config.version {
+        let nodes = database.config.all_configured_nodes();
+        let libraries = database.config.libraries();
+        super::node_capacity_checks::check_libraries(
+            &requester,
+            &nodes,
+            backup.version,
+            &libraries,
+        )
+        .await?;
+    }
     Ok(DatabaseRestorePlan { volume: volume.name.clone(), backup: backup.clone() })
 }
 

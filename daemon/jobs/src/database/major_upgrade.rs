@@ -45,6 +45,9 @@ async fn run_upgrade_prechecks(
     let requester = VolumeRequester::for_database(run, database);
     data_directory_replacement::check_version_and_disk_space(&requester, database, version, 0)
         .await?;
+    let nodes = database.config.all_configured_nodes();
+    let libraries = database.config.libraries();
+    super::node_capacity_checks::check_libraries(&requester, &nodes, version, &libraries).await?;
     let parameters = database.config.parameters.clone();
     let check = NodeOperation::CheckParameters { version, parameters };
     let refused: BTreeMap<String, String> = requester.query(state.last, check).await?;

@@ -2,6 +2,7 @@
 //! `db_set`. They then wait until the node agents and the master's failover controller have brought
 //! the instances into that state.
 
+mod access;
 pub mod backup_delete_and_expiry;
 mod backup_lookup;
 mod backup_params;
@@ -16,6 +17,7 @@ pub mod db_create;
 mod db_create_checks;
 pub mod db_delete;
 pub mod db_failover;
+pub mod db_import;
 pub mod db_info;
 pub mod db_list;
 pub mod db_reset;

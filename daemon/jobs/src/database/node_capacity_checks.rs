@@ -5,6 +5,7 @@ use crate::shared::data_volume_access::VolumeRequester;
 use std::collections::BTreeMap;
 use tiebeam_databases::agent_rules::FREE_BYTES_MIN;
 use tiebeam_databases::config::{self, DatabaseConfig, ResolvedDatabase};
+use tiebeam_databases::import::Collation;
 use tiebeam_databases::node_requests::{NOT_INSTALLED, NodeOperation, PlacementFacts};
 use tiebeam_databases::size_units::{format_size, parse_size};
 
@@ -73,6 +74,47 @@ pub(super) async fn check_locale(
     }
     let why = format!("the `locale` {locale} is not installed: `locale -a` lists those that are");
     Err(requester.decline(node, why))
+}
+
+/// One sentence for each library or collation that one of these nodes lacks. An offline node is an
+/// obstacle too, because it could not start its instance when it returns.
+pub(super) async fn software_obstacles(
+    requester: &VolumeRequester<'_>,
+    nodes: &[u32],
+    version: u32,
+    (libraries, collations): (&[String], &[Collation]),
+) -> Vec<String> {
+    let mut collations = collations.to_vec();
+    collations.retain(|it| !it.is_built_in());
+    if libraries.is_empty() && collations.is_empty() {
+        return Vec::new();
+    }
+    let check = NodeOperation::CheckSoftware { version, libraries: libraries.to_vec(), collations };
+    let queries = nodes.iter().map(|node| requester.query::<Vec<String>>(*node, check.clone()));
+    let answers = futures_util::future::join_all(Vec::from_iter(queries)).await;
+    let describe = |(answer, node): (Result<Vec<String>, JobError>, &u32)| match answer {
+        Ok(found) => found.iter().map(|why| requester.decline(*node, why).to_string()).collect(),
+        Err(error) => vec![error.to_string()],
+    };
+    answers.into_iter().zip(nodes).flat_map(describe).collect()
+}
+
+/// Declines the job unless each of these nodes allows and has the libraries.
+pub(super) async fn check_libraries(
+    requester: &VolumeRequester<'_>,
+    nodes: &[u32],
+    version: u32,
+    libraries: &[String],
+) -> Result<(), JobError> {
+    if let Some(name) = libraries.first()
+        && requester.run.state().feature_level < tiebeam_core::feature_level::SITE_SAFETY
+    {
+        return Err(JobError::Declined(format!(
+            "the library {name} needs this version on all nodes"
+        )));
+    }
+    let obstacles = software_obstacles(requester, nodes, version, (libraries, &[])).await;
+    if obstacles.is_empty() { Ok(()) } else { Err(JobError::Declined(obstacles.join(".\n"))) }
 }
 
 /// The name of a database that has the port on one of `nodes`.

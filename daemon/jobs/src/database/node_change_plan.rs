@@ -101,6 +101,9 @@ impl DatabaseNodeChangePlanner<'_> {
             node_capacity_checks::check_disk_space(&requester, node, &found)?;
             node_capacity_checks::check_memory(&requester, node, &found, config)?;
             node_capacity_checks::check_locale(&requester, node, config).await?;
+            let libraries = config.libraries();
+            node_capacity_checks::check_libraries(&requester, &[node], config.version, &libraries)
+                .await?;
             if found.entries.is_none() {
                 self.change.without_volume.push(node);
             }
@@ -112,7 +115,7 @@ impl DatabaseNodeChangePlanner<'_> {
             )?;
             self.change.new.reserve.push(node);
         }
-        Ok(())
+        super::access::note_source_addresses(&requester, &mut self.change.new).await
     }
 
     fn remove_reserve_nodes(&mut self) -> Result<(), JobError> {

@@ -24,6 +24,7 @@ pub(super) fn check_common_params(params: &Params) -> Result<(), RpcError> {
         return Err(RpcError::invalid("password", "it is empty; give one, or leave it out"));
     }
     data_volume_access::owner_param(params)?;
+    super::access::parse_rules(params)?;
     parse_postgres_parameters(params, super::db_configure::Args::params)?;
     parse_postgres_parameters(params, super::db_configure::Args::params_add).map(drop)
 }
@@ -65,7 +66,7 @@ impl PostgresParameterValidator<'_> {
         let is_md5 = |method: &String| method.eq_ignore_ascii_case("md5");
         if parameters.get("password_encryption").is_some_and(is_md5) {
             let text = "with password_encryption=md5, a role that gets a password cannot log in, \
-                because the database takes only SCRAM";
+                unless a rule of `access` has md5";
             warnings.push(text.to_owned());
         }
         let check = NodeOperation::CheckParameters { version, parameters: parameters.clone() };

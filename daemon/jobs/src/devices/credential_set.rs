@@ -41,7 +41,7 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(credential_set(run)),
 };
 
-fn set_credential(
+pub(crate) fn set_credential(
     registry: &mut DeviceRegistry,
     params: &Params,
 ) -> Result<DeviceRegistryEditSummary, RpcError> {

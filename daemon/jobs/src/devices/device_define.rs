@@ -64,7 +64,7 @@ async fn device_define(run: Run) -> Result<Value, JobError> {
     .await
 }
 
-fn store_definition(
+pub(crate) fn store_definition(
     registry: &mut DeviceRegistry,
     params: &Params,
 ) -> Result<DeviceRegistryEditSummary, RpcError> {

@@ -16,6 +16,8 @@ params! { struct Args<'a> {
     devices: Option<Strings<'a>> = DEVICES_OR_ALL;
     /// list by device or by group (default: device)
     by: Option<&'a str> = optional(Line).with_choices(&["device", "group"]);
+    /// add each device's `labels` (default: false)
+    details: bool = optional(Bool);
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -49,8 +51,16 @@ async fn device_list(run: Run) -> Result<Value, JobError> {
     if args.by == Some("group") {
         return Ok(build_group_table(&devices));
     }
-    let columns = ["device", "address", "bmc", "profile", "groups", "maker", "model", "serial"];
-    Ok(json!({"columns": columns, "rows": Value::from_iter(devices.iter().map(device_row))}))
+    let mut columns =
+        vec!["device", "address", "bmc", "profile", "groups", "maker", "model", "serial"];
+    let mut rows = Vec::from_iter(devices.iter().map(device_row));
+    if args.details {
+        columns.push("labels");
+        for (row, device) in rows.iter_mut().zip(&devices) {
+            row["labels"] = json!(device.entry.labels);
+        }
+    }
+    Ok(json!({"columns": columns, "rows": rows}))
 }
 
 fn device_row(Device { entry, target }: &Device) -> Value {

@@ -28,16 +28,20 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(registry_edit::apply_and_write_edit(run, "devices", remove_devices)),
 };
 
+pub(crate) fn check_not_held_by_job(registry: &DeviceRegistry, name: &str) -> Result<(), RpcError> {
+    if registry.devices[name]["held"]["job"].is_string() {
+        return Err(RpcError::invalid("devices", format!("a job holds {name}; see device_return")));
+    }
+    Ok(())
+}
+
 fn remove_devices(
     registry: &mut DeviceRegistry,
     params: &Params,
 ) -> Result<DeviceRegistryEditSummary, RpcError> {
     let names = Resolver::new(&registry.devices)
         .select_device_names(&shared_params::device_selectors(params))?;
-    if let Some(name) = names.iter().find(|name| registry.devices[*name]["held"]["job"].is_string())
-    {
-        return Err(RpcError::invalid("devices", format!("a job holds {name}; see device_return")));
-    }
+    names.iter().try_for_each(|name| check_not_held_by_job(registry, name))?;
     registry.devices.retain(|name, _| !names.contains(name));
     Ok(DeviceRegistryEditSummary::from_names(names))
 }

@@ -82,7 +82,7 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(registry_edit::apply_and_write_edit(run, "devices", set_device_fields)),
 };
 
-fn set_device_fields(
+pub(crate) fn set_device_fields(
     registry: &mut DeviceRegistry,
     params: &Params,
 ) -> Result<DeviceRegistryEditSummary, RpcError> {

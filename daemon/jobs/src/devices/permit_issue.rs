@@ -4,6 +4,7 @@ use super::action::action_params::{MAINTENANCE_GRANT, NETWORK_GRANT, ParsedDevic
 use super::permit_list::permit_to_json;
 use super::shared_params::{self, DEVICES};
 use crate::framework::params::{Strings, params};
+use crate::shared::config_path_permits::{self, DEFINITION_JOBS};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::access::permits::Permit;
@@ -66,7 +67,8 @@ const ACTIONS_HELP: &str = "device_status, device_reboot[/maintenance or /networ
 
 const MAY_HELP: &str = "for devices: device_status, device_reboot[/maintenance or /network], \
     device_power[/TO], device_run[/PROGRAM], firmware_update; for paths: config_get, config_set, \
-    config_merge, config_delete, config_log, config_diff, config_blame, config_undo";
+    config_merge, config_delete, config_log, config_diff, config_blame, config_undo; for the path app: \
+    cluster_export, cluster_diff";
 
 /// Validates the parameters of a permit that covers config paths instead of devices, and adds
 /// `paths` and `reveal` to `permit`.
@@ -81,7 +83,7 @@ fn parse_path_permit(state: &State, params: &Params, permit: Permit) -> Result<P
     if permit.bytes_max.is_some() && state.feature_level < feature_level::SITE_SAFETY {
         return Err(RpcError::not_in_this_version("bytes_max"));
     }
-    let jobs = crate::shared::config_path_permits::JOBS;
+    let jobs = [&config_path_permits::JOBS[..], &DEFINITION_JOBS].concat();
     if permit.may.is_empty() || !permit.may.iter().all(|may| jobs.contains(&may.as_str())) {
         return Err(RpcError::invalid("may", format!("give some of {}", jobs.join(", "))));
     }
@@ -96,7 +98,20 @@ fn parse_path_permit(state: &State, params: &Params, permit: Permit) -> Result<P
     let given = args.paths.unwrap_or_default().to_vec();
     let paths = given.iter().map(parse).collect::<Option<Vec<_>>>().filter(|all| !all.is_empty());
     let paths = paths.ok_or_else(|| RpcError::invalid("paths", "give paths such as app/web"))?;
+    if permit.may.iter().any(|may| DEFINITION_JOBS.contains(&may.as_str())) {
+        if state.feature_level < feature_level::SITE_SAFETY {
+            return Err(RpcError::not_in_this_version("may"));
+        }
+        if !paths.iter().any(|path| path == "app") {
+            return Err(whole_definition_error());
+        }
+    }
     Ok(Permit { devices: Vec::new(), paths, reveal, ..permit })
+}
+
+fn whole_definition_error() -> RpcError {
+    let why = "cluster_export and cluster_diff show the whole definition, so give `paths: [app]`";
+    RpcError::invalid("paths", why)
 }
 
 fn parse_permit(state: &State, caller: Caller<'_>, params: &Params) -> Result<Permit, RpcError> {
@@ -122,6 +137,9 @@ fn parse_permit(state: &State, caller: Caller<'_>, params: &Params) -> Result<Pe
     }
     if permit.bytes_max.is_some() {
         return Err(RpcError::invalid("bytes_max", "only a permit for `paths` has it"));
+    }
+    if permit.may.iter().any(|may| DEFINITION_JOBS.contains(&may.as_str())) {
+        return Err(whole_definition_error());
     }
     let registry = DeviceRegistry::from_config(&state.config);
     let is_known = |may: &String| match may.split_once('/') {

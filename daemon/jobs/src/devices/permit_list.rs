@@ -23,7 +23,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 /// Formats a permit for a job's result.
-pub(super) fn permit_to_json(
+pub(crate) fn permit_to_json(
     (id, Permit { to, may, devices, paths, reveal, by, until, uses, bytes_max, .. }): (
         &u64,
         &Permit,

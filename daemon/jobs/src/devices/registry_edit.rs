@@ -104,7 +104,13 @@ fn apply_and_validate(
         message: edited.lines.prefix_with_device_line(&error.message),
         ..error
     };
-    registry.validate().map_err(located)?;
+    validate_edit(&registry, state).map_err(located)?;
+    Ok((registry, edited))
+}
+
+/// Validates an edited copy of the registry of `state`.
+pub(crate) fn validate_edit(registry: &DeviceRegistry, state: &State) -> Result<(), RpcError> {
+    registry.validate()?;
     for (name, entry) in &registry.devices {
         let is_moved = |field: &&str| conflicts_with_job_hold(state, name, field, &entry[field]);
         if let Some(field) = ["host", "node"].into_iter().find(is_moved) {
@@ -117,7 +123,7 @@ fn apply_and_validate(
             return Err(RpcError::not_in_this_version(&pointer[1..]));
         }
     }
-    Ok((registry, edited))
+    Ok(())
 }
 
 /// Refuses a call whose edit would make the device registry invalid.

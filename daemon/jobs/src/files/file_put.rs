@@ -21,7 +21,7 @@ params! { struct Args<'a> {
 
 const DECLARATION: Declaration = Declaration {
     name: "file_put",
-    summary: "Put a text into a bucket as a file",
+    summary: "Put a string into a bucket as a file",
     description: "An existing file is replaced. For large or binary files use `tiebeam bucket \
         put` or HTTP, whose uploads appear in the history as this job.",
     params: Args::PARAMS,

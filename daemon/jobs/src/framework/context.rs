@@ -62,6 +62,23 @@ impl Run {
         }
     }
 
+    /// A run with a transaction of its own, so that a job can call another job's function. Nothing
+    /// of it is committed.
+    pub(crate) fn fork(&self, caller: &str, params: Params, base: State) -> Run {
+        Run::new(caller.to_owned(), params, Arc::new(base), self.shared.environment.clone())
+    }
+
+    /// Empties the transaction of a fork.
+    pub(crate) fn take_writes_and_warnings(&self) -> (Vec<PlannedStateWrite>, Vec<String>) {
+        let plan = self.shared.draft.lock().take().into_ok_plan(None);
+        (plan.writes, plan.warnings)
+    }
+
+    /// Checks the writes so far, as the end of a job does.
+    pub(crate) fn validate_writes(&self) -> Result<(), JobError> {
+        Ok(self.shared.draft.lock().validate_writes()?)
+    }
+
     /// The user who started the job.
     pub fn caller(&self) -> &str {
         &self.shared.caller
@@ -256,8 +273,13 @@ impl Run {
         path: &ConfigPath,
         value: &Value,
     ) -> Result<(), JobError> {
+        self.set_config(path, self.seal(path, value)?)
+    }
+
+    /// The stored form of a secret for this path.
+    pub(crate) fn seal(&self, path: &ConfigPath, value: &Value) -> Result<Value, JobError> {
         let sealed = self.environment().secrets().seal(path, value)?;
-        self.set_config(path, config::tree::encode_sealed_secret(&sealed.text, &sealed.digest))
+        Ok(config::tree::encode_sealed_secret(&sealed.text, &sealed.digest))
     }
 
     /// Removes a path from the configuration.
@@ -289,6 +311,11 @@ impl Run {
     /// The diff of this run's changes so far.
     pub fn config_changes(&self) -> Vec<Change> {
         self.shared.draft.lock().changes()
+    }
+
+    /// As [`Run::config_changes`], with the changes outside the configuration that a plan shows.
+    pub(crate) fn shown_changes(&self) -> Vec<Change> {
+        self.shared.draft.lock().shown_changes()
     }
 
     /// Generates a secret for the caller, such as a new user's one-time secret, and returns its
@@ -407,7 +434,7 @@ fn dry_run_plan(draft: &Transaction) -> JobFunctionResult {
     let changes = draft.changes();
     let mut plan = json!({
         "base_revision": draft.base_state().revision,
-        "diff": changes,
+        "diff": draft.shown_changes(),
         "commands": [],
         "locks": [],
     });

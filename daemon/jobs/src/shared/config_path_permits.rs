@@ -22,6 +22,8 @@ pub(crate) const JOBS: [&str; 8] = [
     "config_blame",
     "config_undo",
 ];
+/// These jobs show the whole definition, so their permit must have all of `app`.
+pub(crate) const DEFINITION_JOBS: [&str; 2] = ["cluster_export", "cluster_diff"];
 /// The config jobs for which a permit (delegated right) cannot be checked at submission, because
 /// they have no parameter `path`. Their job functions restrict themselves to the paths that the
 /// caller's permits cover.
@@ -56,6 +58,16 @@ pub(crate) fn covering_permits(
     };
     let covering = caller_permits_for_job(job, state, caller).filter(|(_, permit)| covers(permit));
     let permits = covering.map(|(id, _)| *id).collect();
+    PermitsCoveringJob { permits, ..PermitsCoveringJob::default() }
+}
+
+/// The caller's permits for one of [`DEFINITION_JOBS`].
+pub(crate) fn definition_permits(
+    job: &str,
+    state: &State,
+    caller: Caller<'_>,
+) -> PermitsCoveringJob {
+    let permits = caller_permits_for_job(job, state, caller).map(|(id, _)| *id).collect();
     PermitsCoveringJob { permits, ..PermitsCoveringJob::default() }
 }
 

@@ -150,7 +150,9 @@ impl PostgresAgent {
     ) -> Result<(), String> {
         self.stop_server(false, pipes)?;
         self.select_major_version(self.directory.data_version().unwrap_or(input.version), input)?;
-        server_config::write_hba_and_certificate(&self.directory, &self.system_user)?;
+        crate::software_checks::check_libraries_allowed(&input.settings, &input.parameters)?;
+        self.access_files(input).write_rules()?;
+        self.access_files(input).update_certificate()?;
         self.apply_replication_settings(input, settings.clone())?;
         self.log_offset = PostgresServerLogOffset::at_end(&self.directory.logs);
         let mut control = PostgresControlFile::read(&self.directory.data, &self.programs)?;

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use std::time::{Duration, Instant};
 use tiebeam_databases::agent_protocol::{CatalogFindings, DesiredState};
 use tiebeam_databases::agent_rules::observations_and_actions::PostgresAgentObservation;
-use tiebeam_databases::config::SUPERUSER_ROLE;
+use tiebeam_databases::config::{OWNER_ROLE, SUPERUSER_ROLE};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -86,6 +86,7 @@ impl PostgresAgent {
         self.catalogs.checked = Some((Instant::now(), poll.in_recovery));
         if !poll.in_recovery && self.rules.metadata.is_promoted {
             self.repair_catalogs(input);
+            self.set_monitoring_roles(input);
         }
         let is_elsewhere = self.session.as_ref().is_some_and(|own| own.database != SQL_DATABASE);
         let state_query = format!("SELECT {DATABASE_STATE}");
@@ -112,6 +113,24 @@ impl PostgresAgent {
         };
         let state = catalogs.database_state;
         self.repair(statement, format!("repaired the SQL database postgres, which was {state}"));
+    }
+
+    /// From version 16 on, the owner cannot take these roles by itself. A statement that fails is
+    /// tried again at the next check.
+    pub(super) fn set_monitoring_roles(&mut self, input: &DesiredState) {
+        let Some(is_wanted) = input.monitoring else { return };
+        let granted = format!(
+            "SELECT count(DISTINCT roleid) FROM pg_auth_members WHERE admin_option
+            AND member = to_regrole('{OWNER_ROLE}') AND grantor IN (10, user::regrole::oid)
+            AND roleid IN ('pg_monitor'::regrole, 'pg_signal_backend'::regrole)"
+        );
+        let roles = "pg_monitor, pg_signal_backend";
+        let statement = match (is_wanted, self.execute_sql(&granted).as_deref()) {
+            (true, Ok("0" | "1")) => format!("GRANT {roles} TO {OWNER_ROLE} WITH ADMIN OPTION"),
+            (false, Ok("1" | "2")) => format!("REVOKE {roles} FROM {OWNER_ROLE} CASCADE"),
+            _ => return,
+        };
+        let _ = self.execute_sql(&statement);
     }
 
     fn repair_password(&mut self, verifier: String, password: &str) {

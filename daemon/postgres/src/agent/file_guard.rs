@@ -2,6 +2,7 @@
 //! durability, replication, archiving or the agent's own access.
 
 use super::PostgresAgent;
+use crate::access_files::AccessFiles;
 use crate::server_config::{self, replace_if_different};
 use std::collections::BTreeSet;
 use std::fs;
@@ -122,6 +123,20 @@ impl PostgresAgent {
         self.cancel_checkpoint();
     }
 
+    pub(super) fn access_files<'a>(&'a self, input: &'a DesiredState) -> AccessFiles<'a> {
+        AccessFiles { directory: &self.directory, input, system_user: &self.system_user }
+    }
+
+    /// Gives a running server new access rules or a new certificate. No session ends by that.
+    pub(super) fn update_access(&mut self, input: &DesiredState) -> Result<(), String> {
+        let files = self.access_files(input);
+        let results = [files.update_rules(), files.update_certificate()];
+        if results.contains(&Ok(true)) {
+            self.server.reload();
+        }
+        results.into_iter().try_for_each(|result| result.map(drop))
+    }
+
     /// Lets the superuser in again, if edited access rules may keep the agent or a standby out.
     pub(super) fn guard_access_rules(
         &mut self,
@@ -133,14 +148,16 @@ impl PostgresAgent {
             return;
         }
         self.files.access_checked = Some(Instant::now());
-        let is_edited = server_config::has_edited_access_rules(&self.directory, &self.system_user);
+        // An error stays visible, because the files then count as edited.
+        let _ = self.update_access(input);
+        let is_edited = self.access_files(input).are_edited();
         self.files.edits.has_access_rules = is_edited;
         let primary = seen.last_poll_result().filter(|poll| !poll.in_recovery);
         let misses_standby =
             primary.is_some_and(|poll| poll.standbys.len() + 1 < input.hosts.len());
         if is_edited
             && (misses_standby || self.login.error.is_some())
-            && server_config::readmit_superuser(&self.directory, &self.system_user) == Ok(true)
+            && self.access_files(input).readmit_superuser() == Ok(true)
         {
             self.server.reload();
             self.repairs.record("put the superuser's rules first in pg_hba.conf, which was edited");

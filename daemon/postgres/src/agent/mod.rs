@@ -81,6 +81,7 @@ struct PostgresAgent {
     /// The time since which a server that accepts connections has not answered.
     unanswered_since: Option<Instant>,
     set_aside: (Vec<PathBuf>, Option<Instant>),
+    has_import: bool,
     /// The thread that deletes expired data directories.
     directory_removal: Option<std::thread::JoinHandle<()>>,
     segment_copy: Option<std::thread::JoinHandle<()>>,
@@ -174,6 +175,7 @@ impl PostgresAgent {
             action_error: None,
             unanswered_since: None,
             set_aside: (Vec::new(), None),
+            has_import: false,
             directory_removal: None,
             segment_copy: None,
             promoted: None,
@@ -265,6 +267,13 @@ impl PostgresAgent {
         let is_outdated = self.written_revision != Some(input.spec.revision)
             || self.archive_mode != Some(WalSegmentArchiveAction::for_input(input));
         if (is_disconnected || is_outdated) && !input.spec.failover.held && !seen.has_disk_failed {
+            // A job takes a loaded revision as proof that its access rules and roles are in force.
+            if self.update_access(input).is_err() {
+                return;
+            }
+            if !poll.in_recovery {
+                self.set_monitoring_roles(input);
+            }
             // Ignore errors. The next action that writes the configuration reports them.
             let _ = self.apply_replication_settings(input, self.settings.clone());
         }
@@ -412,6 +421,7 @@ impl PostgresAgent {
                 .latest_disk_space()
                 .map(|pair| pair.map(|bytes| bytes >> 20 << 20)),
             set_aside: self.set_aside.0.clone(),
+            has_import: self.has_import,
             login_error: self.login.error.clone(),
             hand_edits: if seen.is_stopped() {
                 Default::default()
@@ -426,9 +436,12 @@ impl PostgresAgent {
 
     fn scan_and_prune_old_data_dirs(&mut self, may_remove: bool) {
         let (_, scanned) = self.set_aside;
+        let import = self.directory.root.join(crate::import::FOLDER);
+        self.has_import = self.has_import && import.exists();
         if scanned.is_some_and(|at| at.elapsed() <= DIRECTORY_SCAN_INTERVAL) {
             return;
         }
+        self.has_import = import.exists();
         let found = self.directory.list_obsolete_directories();
         let expired = found.iter().filter(|(_, has_expired)| *has_expired);
         let expired: Vec<PathBuf> = expired.map(|(path, _)| path.clone()).collect();

@@ -112,6 +112,9 @@ fn build_agent_input(
             Some((archive.name.clone(), store))
         }),
         recorded_repair_us: 0,
+        access: database.access(state),
+        monitoring: database.config.monitoring,
+        certificate: super::certificate::pem(engine),
     })
 }
 

@@ -39,6 +39,12 @@ pub fn decrypt_database_passwords(engine: &Engine, state: &State, name: &str) ->
     Some(Passwords { admin: changed.or(first.admin), ..first })
 }
 
+/// The user and the secret of a `credential_set`.
+pub fn decrypt_credential(engine: &Engine, state: &State, name: &str) -> Option<(String, String)> {
+    let user = state.config.get_by_segments(&["credentials", name])?.string_field("user")?;
+    Some((user.to_owned(), decrypt_secret(engine, state, &["credentials", name, "secret"])?))
+}
+
 /// Returns the backup location of the remote volume `name`, with its decrypted access keys. If the
 /// credential cannot be decrypted, dummy keys are used, which the object store rejects. Omitting
 /// the keys instead would make pgBackRest fall back to the machine's cloud role.
@@ -50,14 +56,12 @@ pub fn backup_store_with_keys(
     let entry = state.config.get_by_segments(&["remote_volumes", name])?;
     let text = |key: &str| entry.string_field(key).map(str::to_owned);
     let open_keys = |credential: &str| {
-        let entry = state.config.get_by_segments(&["credentials", credential])?;
-        let secret: String = decrypt_secret(engine, state, &["credentials", credential, "secret"])?;
-        let user = entry.string_field("user")?;
+        let (user, secret) = decrypt_credential(engine, state, credential)?;
         // The keys are written into pgBackRest's configuration file, where a line break in a key
         // would inject further options.
         let one_line =
             |text: &str| Some(text.trim().to_owned()).filter(|own| !own.contains(char::is_control));
-        one_line(user).zip(one_line(&secret))
+        one_line(&user).zip(one_line(&secret))
     };
     let missing = || ("missing".to_owned(), "missing".to_owned());
     let url = text("url")?;
@@ -77,8 +81,10 @@ pub fn encode_volume_request(
     listen: IpAddr,
     request: NodeRequest,
     store: Option<BackupRepositoryConnection>,
+    login: Option<(String, String)>,
 ) -> zeroize::Zeroizing<Vec<u8>> {
-    let input = PostgresHelperProcessRequest { settings: settings.clone(), listen, request, store };
+    let input =
+        PostgresHelperProcessRequest { settings: settings.clone(), listen, request, store, login };
     zeroize::Zeroizing::new(serde_json::to_vec(&input).unwrap_or_default())
 }
 

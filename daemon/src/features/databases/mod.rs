@@ -1,6 +1,7 @@
 //! PostgreSQL: this node's agents, and the master's failover loop.
 
 pub mod agents;
+pub mod certificate;
 pub mod child_process;
 pub mod failover;
 pub(crate) mod metrics;
@@ -17,6 +18,7 @@ pub struct Databases;
 
 impl Feature for Databases {
     fn tasks(&self, engine: &Arc<Engine>) -> Vec<Task> {
+        certificate::reload(engine);
         vec![
             ("database-agents", Box::pin(agents::run_database_agents(engine.clone()))),
             ("database-failover", Box::pin(failover::run_database_failover(engine.clone()))),
@@ -34,6 +36,7 @@ impl Feature for Databases {
 
     fn local_problems(&self, engine: &Engine, add: AddProblem<'_>) {
         problems::local_problems(engine).into_iter().for_each(|text| add("volume", text));
+        certificate::problem(engine).into_iter().for_each(|text| add("database_certificate", text));
     }
 
     fn metrics(&self, engine: &Engine, _: &State, gauges: &mut Gauges) {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tiebeam_databases::backup_upgrade_node_requests::{
     BackupRepositoryConnection, DatabaseBackupStoreOperation, DatabaseRestoreOptions,
 };
-use tiebeam_databases::node_requests::{NodeOperation, NodeRequest};
+use tiebeam_databases::node_requests::{InitOptions, NodeOperation, NodeRequest};
 use tiebeamd_host::SpawnSpec;
 use zeroize::Zeroizing;
 
@@ -67,31 +67,45 @@ fn encode_volume_request_stdin(
     store: Option<BackupRepositoryConnection>,
 ) -> Zeroizing<Vec<u8>> {
     let settings = engine.settings.load();
-    child_process::encode_volume_request(&settings.databases, settings.listen.ip(), request, store)
+    let login = login_for_request(engine, &request);
+    let listen = settings.listen.ip();
+    child_process::encode_volume_request(&settings.databases, listen, request, store, login)
+}
+
+/// A password that was read from a file usually ends with a line break that is not part of it.
+fn login_for_request(engine: &Engine, request: &NodeRequest) -> Option<(String, String)> {
+    let NodeOperation::Import(import) = &request.operation else { return None };
+    let state = engine.applied.state();
+    let (user, secret) = child_process::decrypt_credential(engine, &state, &import.credential)?;
+    Some((user, secret.trim_end_matches(['\r', '\n']).to_owned()))
 }
 
 /// Fills in `spec` so that the command runs `tiebeamd postgres` with the volume request on standard
 /// input.
 pub fn prepare_volume_command(engine: &Engine, mut request: NodeRequest, spec: &mut SpawnSpec) {
+    let fill_password = |options: &mut InitOptions| {
+        let state = engine.applied.state();
+        let stored =
+            || child_process::decrypt_database_passwords(engine, &state, &options.database);
+        options.admin_password = options.admin_password.clone().or_else(|| stored()?.admin);
+        options.admin_password.clone()
+    };
     let password = match &mut request.operation {
+        NodeOperation::Import(import) => fill_password(&mut import.seed),
         NodeOperation::CreateInstance(options)
         | NodeOperation::Store {
             operation:
                 DatabaseBackupStoreOperation::Restore(DatabaseRestoreOptions { seed: options, .. }),
             ..
-        } => {
-            let state = engine.applied.state();
-            let stored =
-                || child_process::decrypt_database_passwords(engine, &state, &options.database);
-            options.admin_password = options.admin_password.clone().or_else(|| stored()?.admin);
-            options.admin_password.clone()
-        }
+        } => fill_password(options),
         NodeOperation::SetAdminPassword(change) => Some(change.password.clone()),
         _ => None,
     };
     let store = backup_store_for_request(engine, &request);
     let secret_key = store.as_ref().and_then(|store| store.keys.clone()).map(|(_, secret)| secret);
-    spec.secrets = password.into_iter().chain(secret_key).map(Zeroizing::new).collect();
+    let source_password = login_for_request(engine, &request).map(|(_, secret)| secret);
+    let secrets = [password, secret_key, source_password].into_iter().flatten();
+    spec.secrets = secrets.map(Zeroizing::new).collect();
     let program = engine.host.daemon_binary_path().to_string_lossy();
     let argv = [&program, tiebeamd_postgres::SUBCOMMAND, tiebeamd_postgres::REQUEST];
     spec.argv = argv.map(String::from).into();

@@ -180,6 +180,30 @@ pub const KEYS: &[NodeSettingDeclaration] = &[
         ],
     ),
     define_setting_key(
+        "databases.libraries",
+        NodeSettingSyntax::List,
+        true,
+        &[
+            "Libraries that a database may preload, beside pg_stat_statements and auto_explain:",
+            "[pg_cron, pgaudit]. A library runs as the databases' system user.",
+        ],
+    ),
+    define_setting_key(
+        "databases.certificate",
+        NodeSettingSyntax::Optional,
+        true,
+        &[
+            "A PEM file with the certificate and chain that this node's PostgreSQL presents. It",
+            "is read again at each SIGHUP. By default each instance signs its own.",
+        ],
+    ),
+    define_setting_key(
+        "databases.key",
+        NodeSettingSyntax::Optional,
+        true,
+        &["A PEM file with that certificate's key, without a passphrase, if it is another file."],
+    ),
+    define_setting_key(
         "exec.enabled",
         NodeSettingSyntax::Bool,
         true,

@@ -277,11 +277,13 @@ mod tests {
             "advertise" => ("n.example:2", "\"n.example:2\""),
             "rpc.on_follower" => ("forward", "forward"),
             "rpc.origins" => ("https://a,https://b", "[\"https://a\", \"https://b\"]"),
-            "rpc.hosts" => ("a,b", "[a, b]"),
+            "rpc.hosts" | "databases.libraries" => ("a,b", "[a, b]"),
             "metrics.listen" | "images.listen" | "images.advertise" | "files.listen" => {
                 ("127.0.0.1:9", "\"127.0.0.1:9\"")
             }
-            "images.folder" | "files.folder" => ("/srv/a", "/srv/a"),
+            "images.folder" | "files.folder" | "databases.certificate" | "databases.key" => {
+                ("/srv/a", "/srv/a")
+            }
             "databases.disks" => ("a=/srv/a", "{a: /srv/a}"),
             "exec.allow" | "databases.programs" | "files.allow" => ("/bin/a", "[/bin/a]"),
             "exec.users" => ("a,root", "[a, root]"),

@@ -446,6 +446,12 @@ impl NodeSettings {
                 "databases.programs",
                 "not absolute",
             ),
+            (
+                databases.certificate.iter().all(|at| at.is_absolute()),
+                "databases.certificate",
+                "not absolute",
+            ),
+            (databases.key.iter().all(|at| at.is_absolute()), "databases.key", "not absolute"),
             (exec.allow.iter().all(absolute), "exec.allow", "programs are absolute paths"),
             (exec.users.iter().all(|u| !u.is_empty()), "exec.users", "a name is empty"),
             (

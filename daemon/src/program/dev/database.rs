@@ -103,8 +103,13 @@ pub async fn stop_instances(cluster: &Path, id: u32, data: &Path) {
             let request = NodeRequest { disk: DISK.into(), volume: name_of(&volume), operation };
             let timeout_s = request.operation.timeout_s();
             let listen = settings.listen.ip();
-            let input =
-                child_process::encode_volume_request(&settings.databases, listen, request, None);
+            let input = child_process::encode_volume_request(
+                &settings.databases,
+                listen,
+                request,
+                None,
+                None,
+            );
             if let Err(error) = child_process::run_volume_request(&program, &input, timeout_s).await
             {
                 eprintln!("tiebeamd: cannot stop {}: {error}", instance.path().display());

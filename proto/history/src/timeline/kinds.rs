@@ -48,6 +48,9 @@ const fn kind(name: &'static str, section: &'static str) -> Kind {
     }
 }
 
+/// The job that issues and revokes many permits at once.
+pub(super) const APPLY: &str = "cluster_apply";
+
 /// The sections that have no named entries. Their subjects are paths.
 pub const PLAIN_SECTIONS: [&str; 3] = ["app", "cluster", "ssl"];
 
@@ -171,10 +174,12 @@ pub static TOKEN: Kind = Kind {
 };
 
 pub static PERMIT: Kind = Kind {
-    lifecycle: &[("permit_issue", "issued"), ("permit_revoke", "revoked")],
+    lifecycle: &[("permit_issue", "issued"), ("permit_revoke", "revoked"), (APPLY, "")],
     concerns: |record, id| {
         let own = name_in(&record.output["permit"]).filter(|_| record.name.starts_with("permit_"));
-        own.as_deref() == Some(id) || record.permit.as_deref() == Some(id)
+        own.as_deref() == Some(id)
+            || record.permit.as_deref() == Some(id)
+            || record.applied_permits().any(|(_, it)| name_in(&it["permit"]).as_deref() == Some(id))
     },
     uses: |permit| accounts(permit, &["by", "to"]),
     ..kind("permit", "")

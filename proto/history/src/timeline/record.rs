@@ -106,6 +106,14 @@ impl Record {
             && ["db_set", "device_return", "device_claim"].contains(&&*self.name)
     }
 
+    /// The permits that an applied definition has `issued` or `revoked`, each with that word.
+    pub fn applied_permits(&self) -> impl Iterator<Item = (&'static str, &Value)> {
+        let verbs = ["issued", "revoked"].into_iter().filter(|_| self.name == super::kinds::APPLY);
+        verbs.flat_map(|verb| {
+            self.output[verb].as_array().into_iter().flatten().map(move |permit| (verb, permit))
+        })
+    }
+
     pub fn changes(&self, path: &str) -> bool {
         self.change.iter().any(|change| narrow_change_to_path(change, path).is_some())
     }

@@ -54,6 +54,13 @@ impl Answer<'_> {
         let step = steps.iter().position(|(name, _)| *name == job.name).unwrap_or_default();
         let mut verb = steps[step].1;
         let mut has_ended = step > 0;
+        let is_own = |permit: &serde_json::Value| {
+            subject.name.parse() == Ok(permit["permit"].as_u64().unwrap_or(0))
+        };
+        let applied = job.applied_permits().find(|(_, permit)| is_own(permit));
+        if let Some((own_verb, permit)) = applied.map(|(verb, permit)| (verb, permit.clone())) {
+            (verb, has_ended, job.output) = (own_verb, own_verb == "revoked", permit);
+        }
         // The subject may be a folder, or a token's name without its user.
         let token = job.output["user"].as_str().zip(job.output["name"].as_str());
         let name =

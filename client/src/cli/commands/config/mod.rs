@@ -173,7 +173,7 @@ fn params_without_nulls<const N: usize>(members: [(&str, Value); N]) -> Value {
 }
 
 /// Prints the new revision on standard error.
-fn print_new_revision(session: &CliSession, result: &ResultObject) {
+pub(super) fn print_new_revision(session: &CliSession, result: &ResultObject) {
     match result.result_revision {
         Some(revision) => session.print_note_to_stderr(&format!("revision {revision}")),
         None => session.print_note_to_stderr("nothing to change"),

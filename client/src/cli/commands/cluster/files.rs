@@ -1,0 +1,266 @@
+//! Joins files into one definition, and remembers the file and line of each entry.
+
+use super::Sources;
+use crate::Error;
+use crate::cli::args::file_placeholders::read_file_limited;
+use crate::cli::args::job_words;
+use crate::cli::commands::template;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::session::CliSession;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use tiebeam_inventory::device_fields::STRING_FIELDS;
+use tiebeam_inventory::hostlist;
+use tiebeam_proto::limits::BODY_BYTES_MAX;
+use tiebeam_proto::nearest::nearest;
+use tiebeam_proto::yaml::{self, Content, Name, Node};
+
+const SUFFIXES: [&str; 2] = ["yaml", "yml"];
+/// Comments and indentation make a file larger than the call that it becomes.
+const FILE_BYTES_MAX: usize = 4 * BODY_BYTES_MAX;
+
+pub(super) struct Definition {
+    pub content: Value,
+    /// `FILE:LINE`, by the label with which the daemon's messages begin.
+    places: BTreeMap<String, String>,
+    /// The JSON Schemas of the parameters of scheduled jobs.
+    job_schemas: BTreeMap<String, Value>,
+}
+
+fn unusable(place: impl std::fmt::Display, why: impl std::fmt::Display) -> CliError {
+    CliError::usage(format!("{place}: {why}"))
+}
+
+/// An empty file is refused, because it may have been cut off, and would then prune its entries.
+fn read_map(file: &Path) -> Result<(String, Node), CliError> {
+    let bytes = read_file_limited(&file.to_string_lossy(), FILE_BYTES_MAX, "a definition's file")?;
+    let invalid = |error| unusable(file.display(), error);
+    let text = yaml::decode(&bytes).map_err(invalid)?;
+    match yaml::read(&text).map_err(invalid)? {
+        Some(node) if matches!(node.content, Content::Map(_)) => Ok((text, node)),
+        Some(Node { content: Content::Scalar { value: Ok(Value::Null), .. }, .. }) | None => {
+            Err(unusable(file.display(), "it is empty; fill it, or delete it"))
+        }
+        Some(_) => Err(unusable(file.display(), "it holds no map (`name: value`)")),
+    }
+}
+
+/// A secret keeps its spelling: `0123` and `no` are strings.
+pub(super) fn read_secrets(file: &Path) -> Result<Value, CliError> {
+    let (_, mut node) = read_map(file)?;
+    if let Content::Map(members) = &mut node.content {
+        for (_, secret) in members {
+            if matches!(secret.content, Content::Scalar { .. }) {
+                secret.stringify_scalars_at(&[""]);
+            }
+        }
+    }
+    node.to_value().map_err(|error| unusable(file.display(), error))
+}
+
+fn files_in(directory: &Path, sources: &Sources) -> Result<Vec<PathBuf>, CliError> {
+    let failed = |source| CliError::File { what: "read", path: directory.to_owned(), source };
+    let secrets = sources.secrets.as_ref().and_then(|file| file.canonicalize().ok());
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(directory).map_err(failed)? {
+        let file = entry.map_err(failed)?.path();
+        let is_hidden = file.file_name().is_some_and(|name| name.as_encoded_bytes()[0] == b'.');
+        let suffix = file.extension().unwrap_or_default().to_string_lossy().to_lowercase();
+        if is_hidden || file.is_dir() || secrets.is_some() && file.canonicalize().ok() == secrets {
+            continue;
+        }
+        let stem = Path::new(file.file_stem().unwrap_or_default());
+        let is_saved_as_text =
+            suffix == "txt" && SUFFIXES.iter().any(|it| stem.extension() == Some(it.as_ref()));
+        let is_misspelt = suffix.starts_with('y') && nearest(&suffix, SUFFIXES).is_some();
+        if SUFFIXES.contains(&suffix.as_str()) {
+            files.push(file);
+        } else if sources.prune && (is_misspelt || is_saved_as_text) {
+            let why = "it would not be read, and its entries would be pruned; name it *.yaml";
+            return Err(unusable(file.display(), why));
+        }
+    }
+    files.sort();
+    match files.is_empty() {
+        true => Err(unusable(directory.display(), "it has no *.yaml or *.yml")),
+        false => Ok(files),
+    }
+}
+
+/// A pull request's check must not print other files of its machine.
+fn source_path(file: &Path, source: &str, place: &str) -> Result<PathBuf, CliError> {
+    let directory = file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(".".as_ref());
+    let real = |path: &Path| {
+        path.canonicalize()
+            .map_err(|error| unusable(place, format!("cannot read {source}: {error}")))
+    };
+    let path = real(&directory.join(source))?;
+    match path.starts_with(real(directory)?) {
+        true => Ok(path),
+        false => Err(unusable(place, "`source` must lie below the directory of its file")),
+    }
+}
+
+impl Definition {
+    pub fn read(sources: &Sources, session: &mut CliSession) -> Result<Definition, CliError> {
+        let mut joined = Definition {
+            content: json!({}),
+            places: BTreeMap::new(),
+            job_schemas: BTreeMap::new(),
+        };
+        for path in &sources.paths {
+            let files = if path.is_dir() { files_in(path, sources)? } else { vec![path.clone()] };
+            for file in files {
+                joined.add_file(&file, session)?;
+            }
+        }
+        Ok(joined)
+    }
+
+    fn add_file(&mut self, file: &Path, session: &mut CliSession) -> Result<(), CliError> {
+        let (text, node) = read_map(file)?;
+        let Content::Map(sections) = node.content else { return Ok(()) };
+        if sections.is_empty() {
+            return Err(unusable(file.display(), "it is empty; fill it, or delete it"));
+        }
+        for (name, node) in sections {
+            if name.text == "values" {
+                let warnings = node.warnings_for_ambiguous_numbers(&text, &[] as &[&str]);
+                let located = warnings.iter().map(|it| format!("{}: {it}", file.display()));
+                session.print_warnings(located.collect());
+            }
+            self.add_section(file, &name, node, session)?;
+        }
+        Ok(())
+    }
+
+    fn add_section(
+        &mut self,
+        file: &Path,
+        name: &Name,
+        mut node: Node,
+        session: &mut CliSession,
+    ) -> Result<(), CliError> {
+        let section = name.text.as_str();
+        let place = |line| format!("{}:{line}", file.display());
+        let own = place(name.place.line);
+        let first = self.places.entry(section.to_owned()).or_insert(own.clone()).clone();
+        let (empty, entries) = match node.content {
+            Content::Map(entries) if section != "permits" => {
+                let named = entries.into_iter().map(|(it, node)| (it.text, it.place.line, node));
+                (json!({}), Vec::from_iter(named))
+            }
+            Content::List(items) if section == "permits" => {
+                let before = self.content[section].as_array().map_or(0, Vec::len);
+                let numbered = items.into_iter().zip(before + 1..);
+                (json!([]), numbered.map(|(it, n)| (n.to_string(), it.place.line, it)).collect())
+            }
+            Content::Scalar { .. } if section == "cluster" => {
+                node.stringify_scalars_at(&[""]);
+                (node.to_value().unwrap_or_default(), Vec::new())
+            }
+            _ if section == "permits" => return Err(unusable(own, "permits: give a list, or []")),
+            _ => return Err(unusable(own, format!("{section}: give a map of entries, or {{}}"))),
+        };
+        match self.content.get(section) {
+            None => self.content[section] = empty,
+            Some(other) if section == "cluster" && *other != empty => {
+                return Err(unusable(own, format!("cluster: {first} names another one")));
+            }
+            Some(_) => {}
+        }
+        for (name, line, node) in entries {
+            self.add_entry(file, (section, &name), &place(line), node, session)?;
+        }
+        Ok(())
+    }
+
+    fn add_entry(
+        &mut self,
+        file: &Path,
+        (section, name): (&str, &str),
+        place: &str,
+        mut node: Node,
+        session: &mut CliSession,
+    ) -> Result<(), CliError> {
+        let label = if section == "values" { name.to_owned() } else { format!("{section}/{name}") };
+        let refuse = |why: String| unusable(place, format!("{label}: {why}"));
+        if self.content[section].get(name).is_some() {
+            let first = self.places.get(&label).map_or("", String::as_str);
+            return Err(refuse(format!("it is listed twice, first at {first}")));
+        }
+        node.stringify_scalars_at(&self.string_pointers(section, &node, session));
+        let mut fields = node.to_value().map_err(|error| unusable(file.display(), error))?;
+        if section == "templates" {
+            let place = format!("{place}: {label}");
+            template::read_sources(&mut fields, &refuse, |it| source_path(file, it, &place))?;
+        }
+        if section == "devices" {
+            let names = hostlist::split_outside_brackets(name).flat_map(hostlist::expand).flatten();
+            self.places.extend(names.map(|name| (format!("{section}/{name}"), place.to_owned())));
+        }
+        self.places.insert(label, place.to_owned());
+        match &mut self.content[section] {
+            Value::Array(list) => list.push(fields),
+            entries => entries[name] = fields,
+        }
+        Ok(())
+    }
+
+    /// The parts of an entry in which `0644` or `8.10` keeps its spelling.
+    fn string_pointers(
+        &mut self,
+        section: &str,
+        node: &Node,
+        session: &mut CliSession,
+    ) -> Vec<String> {
+        let fixed: &[&str] = match section {
+            "devices" | "profiles" | "programs" | "advice" => &STRING_FIELDS,
+            "templates" => &template::STRING_POINTERS,
+            "credentials" => &["/user"],
+            "feeds" => &["/what/users"],
+            "permits" => &["/to", "/devices"],
+            "users" => &["/additional_groups"],
+            _ => &[],
+        };
+        let fields = (section == "schedules").then(|| node.to_value().ok()).flatten();
+        let Some(job) = fields.as_ref().and_then(|fields| fields["job"].as_str()) else {
+            return fixed.iter().map(|pointer| (*pointer).to_owned()).collect();
+        };
+        // An unknown job is left to the daemon, whose error names the entry.
+        let schema = self.job_schemas.entry(job.to_owned()).or_insert_with(|| {
+            let description = session.client().ok().and_then(|client| client.job_desc(job).ok());
+            description.map(|it| job_words::schema(&it).clone()).unwrap_or_default()
+        });
+        let mut pointers = Vec::new();
+        for (name, param) in schema["properties"].as_object().into_iter().flatten() {
+            let inner =
+                param["x-strings"].as_array().into_iter().flatten().filter_map(Value::as_str);
+            let whole = (param["type"] == "string").then_some("");
+            pointers.extend(inner.chain(whole).map(|pointer| format!("/params/{name}{pointer}")));
+        }
+        pointers
+    }
+
+    /// Puts file and line before a message that begins with an entry, or with a path inside one.
+    pub fn locate(&self, message: &mut String) {
+        let Some((path, _)) = message.split_once(": ") else { return };
+        let parents = path.rmatch_indices('/').map(|(end, _)| &path[..end]);
+        let below =
+            || self.places.range(format!("{path}/")..).next().filter(|it| it.0.starts_with(path));
+        let found = [path].into_iter().chain(parents).find_map(|label| self.places.get(label));
+        if let Some(place) = found.or_else(|| Some(below()?.1)) {
+            *message = format!("{place}: {message}");
+        }
+    }
+
+    pub fn locate_error(&self, mut error: Error) -> CliError {
+        match &mut error {
+            Error::Rpc(error) => self.locate(&mut error.message),
+            Error::Job(result) => self.locate(&mut result.result_desc),
+            _ => {}
+        }
+        CliError::Call(error)
+    }
+}

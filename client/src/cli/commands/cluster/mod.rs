@@ -1,0 +1,195 @@
+//! `tiebeam cluster`: exports a cluster's definition, compares it with files, and applies those.
+
+mod files;
+
+use super::config::{ConfigWriteCliArgs, print_new_revision};
+use super::subcommand_trait::RunnableSubcommand;
+use crate::StartOptions;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::config_diff::render_config_diff;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::output_settings::{OutputSettings, print_stderr};
+use crate::cli::output::prompt;
+use crate::cli::session::CliSession;
+use files::Definition;
+use serde_json::{Value, json};
+use std::path::PathBuf;
+use tiebeam_proto::ResultObject;
+
+/// Keep the cluster's definition in files
+///
+///   tiebeam cluster export > prod/cluster.yaml
+///   tiebeam cluster diff prod/
+///   tiebeam cluster apply prod/ --secrets secrets.yaml --reason 'git 4f2a'
+///
+/// `tiebeam cluster info` runs the job cluster_info.
+#[derive(clap::Parser, Clone, Debug)]
+#[command(name = "cluster", verbatim_doc_comment)]
+pub struct ClusterCommand {
+    #[command(subcommand)]
+    below: Below,
+}
+
+#[derive(clap::Subcommand, Clone, Debug)]
+enum Below {
+    /// Print the definition, without secrets
+    Export,
+    /// Print what an apply would change; the exit status is 7 if there is a difference
+    Diff(Sources),
+    /// Show the changes, ask, and make them in one revision
+    Apply {
+        #[command(flatten)]
+        sources: Sources,
+        #[command(flatten)]
+        options: ConfigWriteCliArgs,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+        /// Only show the changes
+        #[arg(long, conflicts_with = "wait")]
+        dry_run: bool,
+    },
+}
+
+#[derive(clap::Args, Clone, Debug)]
+struct Sources {
+    /// YAML or JSON files, or directories with *.yaml and *.yml; `-` is standard input
+    #[arg(value_name = "PATH", required = true)]
+    paths: Vec<PathBuf>,
+    /// A YAML map with the secret for each `{$secret: NAME}`; `-` is standard input
+    #[arg(long, value_name = "FILE")]
+    secrets: Option<PathBuf>,
+    /// Also remove unlisted entries of the listed sections, except values
+    #[arg(long)]
+    prune: bool,
+}
+
+/// A definition's files, and the parameters of a job for them.
+struct Call {
+    definition: Definition,
+    params: Value,
+}
+
+impl Call {
+    fn read(sources: &Sources, session: &mut CliSession) -> Result<Call, CliError> {
+        let mut definition = Definition::read(sources, session)?;
+        let mut params = json!({"definition": definition.content.take(), "prune": sources.prune});
+        if let Some(file) = &sources.secrets {
+            params["secrets"] = files::read_secrets(file)?;
+        }
+        let bytes = params.to_string().len();
+        if bytes > tiebeam_proto::limits::BODY_BYTES_MAX - tiebeam_proto::limits::REASON_BYTES_MAX {
+            return Err(CliError::usage_with_hint(
+                format!("the definition has {bytes} bytes, and a call may have 1 MiB"),
+                "put the fields that devices share into a profile, or apply it in parts",
+            ));
+        }
+        Ok(Call { definition, params })
+    }
+
+    fn run(
+        &self,
+        session: &mut CliSession,
+        job: &str,
+        options: &StartOptions,
+    ) -> Result<ResultObject, CliError> {
+        let result = session.client()?.run(job, self.params.clone(), options);
+        let mut result = result.map_err(|error| self.definition.locate_error(error))?;
+        result.result_warnings.iter_mut().for_each(|it| self.definition.locate(it));
+        Ok(result)
+    }
+}
+
+/// A new or removed section gets one line for each entry, so that a reviewer can read it.
+fn render_changes(changes: &Value, screen: &OutputSettings) -> String {
+    if screen.json {
+        return screen.render_value(changes);
+    }
+    let split = |change: &Value| {
+        let key = if change["op"] == "add" { "value" } else { "old" };
+        let section = change["path"].as_str().filter(|path| !path.contains('/'));
+        let Some((section, entries)) = section.zip(change[key].as_object()) else {
+            return vec![change.clone()];
+        };
+        let line = |(name, fields): (&String, _)| json!({"op": change["op"], "path": format!("{section}/{name}"), key: fields});
+        entries.iter().map(line).collect()
+    };
+    render_config_diff(&changes.as_array().into_iter().flatten().flat_map(split).collect(), screen)
+}
+
+fn is_empty(changes: &Value) -> bool {
+    changes.as_array().is_none_or(Vec::is_empty)
+}
+
+fn export(session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+    let result = session.client()?.run("cluster_export", json!({}), &StartOptions::default())?;
+    let definition = result.result_output.unwrap_or_default();
+    match session.screen.json {
+        true => session.print_value(&definition)?,
+        false => session.print(&tiebeam_proto::jobfile::yaml(&definition))?,
+    }
+    Ok(CliExitStatus::Ok)
+}
+
+fn diff(session: &mut CliSession, call: &Call) -> Result<CliExitStatus, CliError> {
+    let result = call.run(session, "cluster_diff", &StartOptions::default())?;
+    let changes = &result.result_output.unwrap_or_default()["changes"];
+    session.print_warnings(result.result_warnings);
+    session.print_result(&render_changes(changes, &session.screen))?;
+    Ok(if is_empty(changes) { CliExitStatus::Ok } else { CliExitStatus::Differs })
+}
+
+fn apply(
+    session: &mut CliSession,
+    call: &Call,
+    options: &ConfigWriteCliArgs,
+    (yes, dry_run): (bool, bool),
+) -> Result<CliExitStatus, CliError> {
+    let planned = call.run(session, "cluster_apply", &options.start_options(true))?;
+    let changes = &planned.result_plan.as_ref().unwrap_or(&Value::Null)["diff"];
+    session.print_warnings(planned.result_warnings.clone());
+    if dry_run || is_empty(changes) {
+        session.print_result(&render_changes(changes, &session.screen))?;
+        if is_empty(changes) {
+            session.print_note_to_stderr("nothing to change");
+        }
+        return options.wait_for_rollouts(session, &planned);
+    }
+    if !yes {
+        print_stderr(&render_changes(changes, &OutputSettings::for_stderr(false)));
+        if !prompt::ask_confirmation("Apply this?")? {
+            return Ok(CliExitStatus::JobFailed);
+        }
+    }
+    let plan = Some(planned.result_jobid.clone());
+    let start = StartOptions { plan, ..options.start_options(false) };
+    let mut result = call.run(session, "cluster_apply", &start)?;
+    result.result_warnings.retain(|warning| !planned.result_warnings.contains(warning));
+    let notes = super::result_printer::render_warnings_and_error;
+    print_stderr(&notes(&result, &OutputSettings::for_stderr(false)));
+    if yes {
+        let changes = &result.result_output.as_ref().unwrap_or(&Value::Null)["changes"];
+        session.print_result(&render_changes(changes, &session.screen))?;
+    }
+    match result.result_revision {
+        Some(_) => print_new_revision(session, &result),
+        None => session.print_note_to_stderr("only permits have changed"),
+    }
+    options.wait_for_rollouts(session, &result)
+}
+
+impl RunnableSubcommand for ClusterCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+        match self.below {
+            Below::Export => export(session),
+            Below::Diff(sources) => {
+                let call = Call::read(&sources, session)?;
+                diff(session, &call)
+            }
+            Below::Apply { sources, options, yes, dry_run } => {
+                let call = Call::read(&sources, session)?;
+                apply(session, &call, &options, (yes, dry_run))
+            }
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! The order of an apply, and the way in which it runs other jobs inside its transaction.
+
+use super::document::{CLUSTER_KEY, Definition, Entry, Section};
+use super::{devices, entries, export, permits, secrets, values};
+use crate::shared::template_changes::with_config;
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use tiebeam_core::config::general_settings::SETTINGS;
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::call_validation::{check_params, non_string_value_warnings};
+use tiebeam_core::job::declaration::Params;
+use tiebeam_core::raft_proposal::PlannedStateWrite;
+use tiebeam_core::{ConfigTree, State};
+
+pub(super) struct Apply<'a> {
+    pub run: &'a Run,
+    pub definition: &'a Definition<'a>,
+    /// Whether a missing secret is a change, and not an error.
+    is_diff: bool,
+    /// The stored entries of the definition's sections.
+    exported: BTreeMap<Section, Params>,
+}
+
+impl<'a> Apply<'a> {
+    pub fn new(run: &'a Run, definition: &'a Definition<'a>, is_diff: bool) -> Apply<'a> {
+        let config = run.config();
+        let sections = definition.sections.keys().filter(|it| **it != Section::Values);
+        let exported = sections.map(|it| (*it, export::entries(&config, *it))).collect();
+        Apply { run, definition, is_diff, exported }
+    }
+
+    pub async fn run(&self) -> Result<Value, JobError> {
+        self.check_cluster_name()?;
+        self.warn_of_unused_secrets();
+        // The nested jobs read a staged State, whose revisions no other job can know.
+        let sections = self.definition.sections.keys().map(|it| it.name());
+        for section in sections.chain(["groups", "schemas"]) {
+            self.run.last_change_revision(&path(&[section]));
+        }
+        self.prune()?;
+        self.set_settings()?;
+        entries::set_all(self, Section::Groups).await?;
+        entries::set_all(self, Section::Users).await?;
+        if !self.staged().may_issue_permits(self.run.caller()) {
+            return Err(JobError::Declined(format!(
+                "{}: this would end your own rights; another administrator must apply it",
+                Section::Users.label(self.run.caller())
+            )));
+        }
+        values::set_all(self).await?;
+        devices::set_all(self)?;
+        for section in [Section::Templates, Section::Feeds, Section::Schedules] {
+            entries::set_all(self, section).await?;
+        }
+        let mut output = permits::set_all(self).await?;
+        output["changes"] = json!(self.run.shown_changes());
+        Ok(output)
+    }
+
+    fn check_cluster_name(&self) -> Result<(), JobError> {
+        let own = &self.run.state().cluster.name;
+        match self.definition.cluster.filter(|name| name != own) {
+            None => Ok(()),
+            Some(name) => Err(JobError::Declined(format!(
+                "{CLUSTER_KEY}: the definition is for the cluster {:?}, and this is {own:?}",
+                tiebeam_proto::error::shown(name)
+            ))),
+        }
+    }
+
+    /// A misspelt name would leave the stored secret in use.
+    fn warn_of_unused_secrets(&self) {
+        let Some(given) = self.definition.secrets else { return };
+        let entries = self.definition.all_entries();
+        let used = entries.flat_map(|entry| secrets::references(entry.fields).into_values());
+        let used = BTreeSet::from_iter(used);
+        let unused = given.keys().filter(|name| !used.contains(name.as_str())).count();
+        // A name is not shown, because a secret may stand in its place by mistake.
+        if unused > 0 {
+            self.run.warn(format!("no `$secret` refers to {unused} of the names in `secrets`"));
+        }
+    }
+
+    /// State with the changes so far.
+    pub fn staged(&self) -> State {
+        with_config(&self.run.state(), self.run.config())
+    }
+
+    pub fn given_secret(&self, name: &str) -> Option<&'a Value> {
+        self.definition.secrets?.get(name).filter(|secret| !secret.is_null())
+    }
+
+    /// Fails, unless this is a diff.
+    pub fn missing_secret(&self, entry: &Entry<'_>, name: &str) -> Result<Value, JobError> {
+        let name = tiebeam_proto::error::shown(name);
+        let why = format!("the secret {name:?} is neither stored nor given in `secrets`");
+        if !self.is_diff {
+            return Err(entry.failure(JobError::Failed(why)));
+        }
+        self.run.warn(format!("{}: {why}", entry.label()));
+        Ok(secrets::missing())
+    }
+
+    pub fn exported(&self, entry: &Entry<'_>) -> Option<&Value> {
+        self.exported.get(&entry.section)?.get(&entry.name)
+    }
+
+    /// The stored entries that the definition prunes. `listed` has the names that stay.
+    pub fn unlisted<'b>(
+        &self,
+        section: Section,
+        listed: impl IntoIterator<Item = &'b String>,
+    ) -> Vec<String> {
+        let Some(stored) = self.exported.get(&section) else { return Vec::new() };
+        let listed = BTreeSet::from_iter(listed);
+        let is_pruned = |name: &&String| self.definition.prunes(section) && !listed.contains(name);
+        stored.keys().filter(is_pruned).cloned().collect()
+    }
+
+    /// Runs a job on `state`, with the checks of a call. Returns the job's configuration and its
+    /// writes, of which this transaction has none yet.
+    pub async fn call(
+        &self,
+        job: &Job,
+        label: &str,
+        given: &Params,
+        state: State,
+    ) -> Result<(ConfigTree, Vec<PlannedStateWrite>), JobError> {
+        let params = check_params(&job.declaration, given)?;
+        (job.declaration.state_check)(&state, self.run.caller_and_time(), &params)?;
+        let mut warnings = non_string_value_warnings(&job.declaration, &params);
+        let nested = self.run.fork(self.run.caller(), params, state);
+        (job.run)(nested.clone()).await?;
+        let config = nested.config();
+        let (writes, own_warnings) = nested.take_writes_and_warnings();
+        warnings.extend(own_warnings);
+        warnings.iter().for_each(|warning| self.run.warn(format!("{label}: {warning}")));
+        Ok((config, writes))
+    }
+
+    /// Removals come first, so that a new entry can take an old one's id or files. A reference to a
+    /// removed entry fails where it is checked.
+    fn prune(&self) -> Result<(), JobError> {
+        use Section::{Feeds, Groups, Schedules, Schemas, Templates, Users};
+        for section in [Users, Groups, Schemas, Templates, Feeds, Schedules] {
+            let listed = self.definition.entries(section).iter().map(|entry| &entry.name);
+            for name in self.unlisted(section, listed) {
+                self.run.remove_config(&path(&[section.name(), &name]))?;
+                match section {
+                    Users => {
+                        self.run.add_state_write(PlannedStateWrite::CredentialRemove { user: name })
+                    }
+                    Templates if self.run.state().retractions.contains_key(&name) => {
+                        self.run
+                            .add_state_write(PlannedStateWrite::DropRetractions { template: name });
+                    }
+                    _ => {}
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The call's own checks have run `general_settings`'s on each entry.
+    fn set_settings(&self) -> Result<(), JobError> {
+        let entries = self.definition.entries(Section::Settings);
+        for setting in &SETTINGS {
+            let entry = entries.iter().find(|entry| entry.name == setting.section);
+            if entry.is_none() && !self.definition.prunes(Section::Settings) {
+                continue;
+            }
+            let at = setting.config_path();
+            let given = entry.map(|it| it.fields[setting.key].clone()).filter(|it| !it.is_null());
+            let present = self.run.get_config(&at).unwrap_or_else(|| setting.default_value());
+            match given {
+                Some(value) if value != present => self.run.set_config(&at, value)?,
+                None if present != setting.default_value() => self.run.remove_config(&at)?,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}

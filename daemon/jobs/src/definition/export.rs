@@ -1,0 +1,153 @@
+//! Turns stored entries back into the parameters of their jobs.
+
+use super::document::{CLUSTER_KEY, Section};
+use super::{devices, permits, secrets};
+use crate::feeds::feed_config::NotificationFormat;
+use crate::schedules::cron_pattern::UTC;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use tiebeam_core::config::general_settings::SETTINGS;
+use tiebeam_core::config::path::path;
+use tiebeam_core::config::tree::{MapKey, TreeNode, sealed_ciphertext};
+use tiebeam_core::config::validation::BUILT_IN_GROUPS;
+use tiebeam_core::job::declaration::Params;
+use tiebeam_core::job::deferred::START_WINDOW_S;
+use tiebeam_core::saved_plans::is_redacted_secret;
+use tiebeam_core::{ConfigPath, ConfigTree, State};
+
+pub(super) fn cluster(state: &State) -> Value {
+    let mut definition = json!({CLUSTER_KEY: state.cluster.name});
+    for section in Section::all().filter(|it| *it != Section::Permits) {
+        let entries = entries(&state.config, section);
+        if !entries.is_empty() {
+            definition[section.name()] = Value::Object(entries);
+        }
+    }
+    let permits = permits::export(state);
+    if !permits.is_empty() {
+        definition[Section::Permits.name()] = Value::Array(permits);
+    }
+    definition
+}
+
+/// The entries of a section that a definition can have. These are the ones that it can prune.
+pub(super) fn entries(config: &ConfigTree, section: Section) -> Params {
+    if section == Section::Settings {
+        return settings(config);
+    }
+    let top = path(&[if section == Section::Values { "app" } else { section.name() }]);
+    let stored = config.get(&top).and_then(|node| node.as_map()).into_iter();
+    let export = |(name, node): (&MapKey, &Arc<TreeNode>)| {
+        let at = top.child(name);
+        let fields = entry(section, name, &at, node.to_sealed_value())?;
+        Some((if section == Section::Values { at.to_string() } else { name.to_string() }, fields))
+    };
+    stored.flat_map(|map| map.iter()).filter_map(export).collect()
+}
+
+fn settings(config: &ConfigTree) -> Params {
+    let mut groups = Params::new();
+    for setting in SETTINGS.iter().filter(|it| it.value_in(config) != it.default_value()) {
+        groups.entry(setting.section).or_insert_with(|| json!({}))[setting.key] =
+            setting.value_in(config);
+    }
+    groups
+}
+
+fn with_references(at: &ConfigPath, value: Value) -> Value {
+    if sealed_ciphertext(&value).is_some() {
+        return secrets::reference(at.as_str());
+    }
+    let Value::Object(members) = value else { return value };
+    let member = |(name, value): (String, Value)| {
+        let value = with_references(&at.child(&name), value);
+        (name, value)
+    };
+    Value::Object(members.into_iter().map(member).collect())
+}
+
+/// Drops each field that is null, or has the value that it has in `defaults`.
+fn without_defaults(mut fields: Value, defaults: &Value) -> Value {
+    if let Some(fields) = fields.as_object_mut() {
+        fields.retain(|name, value| !value.is_null() && *value != defaults[name]);
+    }
+    fields
+}
+
+fn entry(section: Section, name: &str, at: &ConfigPath, stored: Value) -> Option<Value> {
+    let mut stored = with_references(at, stored);
+    Some(match section {
+        Section::Groups if BUILT_IN_GROUPS.iter().any(|(it, _)| *it == name) => return None,
+        Section::Groups => json!({"groupid": stored["id"]}),
+        Section::Users if name == "root" || stored.get("source").is_some() => return None,
+        Section::Users => {
+            let fields = json!({
+                "userid": stored["id"],
+                "group": stored["group"],
+                "additional_groups": stored["additional_groups"],
+                "authorized_keys": stored["authorized_keys"],
+            });
+            without_defaults(fields, &json!({"additional_groups": [], "authorized_keys": []}))
+        }
+        Section::Schemas => serde_json::from_str(stored.as_str()?).ok()?,
+        Section::Credentials => {
+            stored["secret"] = secrets::reference(at.child("secret").as_str());
+            without_defaults(stored, &json!({"ipmi": false}))
+        }
+        Section::Devices => {
+            stored.as_object_mut()?.retain(|it, _| !devices::OPERATING_FIELDS.contains(&&**it));
+            stored
+        }
+        Section::Templates => {
+            stored["strict"] = json!(stored["strict"] == true);
+            let defaults =
+                json!({"nodes": ["all"], "reads": [], "batch": 1, "auto": true, "strict": true});
+            without_defaults(stored, &defaults)
+        }
+        Section::Feeds => feed(at, &stored),
+        // Only the schedule of a database's backup has a colon in its name.
+        Section::Schedules if name.contains(':') => return None,
+        Section::Schedules => schedule(at, &stored)?,
+        _ => stored,
+    })
+}
+
+fn feed(at: &ConfigPath, stored: &Value) -> Value {
+    let form = NotificationFormat::deserialize(&stored["as"]).unwrap_or_default();
+    let mut what = Value::Object(stored["what"].as_object().cloned().unwrap_or_default());
+    if form.is_human_readable() {
+        what["parts"] = json!(what["parts"] != false);
+        what = without_defaults(what, &json!({"parts": false}));
+    }
+    let to = match form {
+        NotificationFormat::Lines => stored["receiver"].clone(),
+        _ => secrets::reference(at.child("to").as_str()),
+    };
+    let fields = json!({
+        "as": form,
+        "to": to,
+        "what": what,
+        "secret": stored["secret"],
+        "authority": stored["authority"],
+        "from": stored["from"],
+    });
+    without_defaults(fields, &json!({"as": "webhook", "what": {}}))
+}
+
+fn schedule(at: &ConfigPath, stored: &Value) -> Option<Value> {
+    let mut params: Params = serde_json::from_str(stored["params"].as_str()?).ok()?;
+    for (name, value) in params.iter_mut().filter(|(_, value)| is_redacted_secret(value)) {
+        *value = secrets::reference(at.child("params").child(name).as_str());
+    }
+    let fields = json!({
+        "cron": stored["cron"],
+        "zone": stored["zone"],
+        "job": stored["job"],
+        "params": params,
+        "start_within_s": stored["start_within_s"],
+        "deadline_s": stored["deadline_s"],
+    });
+    let defaults = json!({"zone": UTC, "params": {}, "start_within_s": START_WINDOW_S});
+    Some(without_defaults(fields, &defaults))
+}

@@ -1,0 +1,133 @@
+//! Permits have no names and lie outside the configuration, so they are compared by content.
+
+use super::apply::Apply;
+use super::document::{Definition, Section, problem};
+use crate::JobError;
+use crate::devices::permit_list::permit_to_json;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use tiebeam_core::State;
+use tiebeam_core::access::permits::Permit;
+use tiebeam_core::config::path::path;
+use tiebeam_core::job::call_validation::check_params;
+use tiebeam_core::raft_proposal::PlannedStateWrite;
+use tiebeam_proto::RpcError;
+use tiebeam_proto::record::{Change, ChangeOp};
+
+/// Entries by their text, which sorts them.
+type Entries = BTreeMap<String, Value>;
+
+fn entry(permit: &Permit) -> (String, Value) {
+    let mut fields = json!({"to": permit.to, "may": BTreeSet::from_iter(&permit.may)});
+    match permit.paths.is_empty() {
+        true => fields["devices"] = json!(BTreeSet::from_iter(&permit.devices)),
+        false => fields["paths"] = json!(BTreeSet::from_iter(&permit.paths)),
+    }
+    if permit.reveal {
+        fields["reveal"] = json!(true);
+    }
+    if let Some(bytes) = permit.bytes_max {
+        fields["bytes_max"] = json!(bytes);
+    }
+    (format!("{} {fields}", permit.to), fields)
+}
+
+/// The permits that end neither by time nor by use, and whose holder and issuer are there.
+fn lasting(state: &State) -> impl Iterator<Item = (&u64, &Permit)> {
+    state.permits.issued.iter().filter(|(_, permit)| {
+        permit.expires_us.is_none()
+            && permit.uses.is_none()
+            && state.config.get_by_segments(&permit.holder_config_path()).is_some()
+            && state.may_issue_permits(&permit.by)
+    })
+}
+
+fn entries(state: &State) -> Entries {
+    lasting(state).map(|(_, permit)| entry(permit)).collect()
+}
+
+pub(super) fn export(state: &State) -> Vec<Value> {
+    entries(state).into_values().collect()
+}
+
+pub(super) fn check_no_duplicate(definition: &Definition<'_>) -> Result<(), RpcError> {
+    let mut seen = BTreeMap::new();
+    for entry in definition.entries(Section::Permits) {
+        let given = entry.params(entry.fields.clone());
+        let params = check_params(&entry.section.job().declaration, &given)?;
+        if let Some(first) = seen.insert(json!(params).to_string(), &entry.name) {
+            return Err(entry.refusal(problem(format!("it is listed twice, first as {first}"))));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the permits that it has `issued` and `revoked`, if there are any.
+pub(super) async fn set_all(apply: &Apply<'_>) -> Result<Value, JobError> {
+    let run = apply.run;
+    let mut output = json!({});
+    let mut note = |key: &str, id: &u64, permit: &Permit| match &mut output[key] {
+        Value::Array(list) => list.push(permit_to_json((id, permit))),
+        absent => *absent = json!([permit_to_json((id, permit))]),
+    };
+    let mut state = apply.staged();
+    let mut present = entries(&state);
+    let mut listed = BTreeSet::new();
+    if apply.definition.sections.contains_key(&Section::Permits) {
+        run.last_change_revision(&path(&[Section::Users.name()]));
+    }
+    for wanted in apply.definition.entries(Section::Permits) {
+        let as_given = format!("{} {}", wanted.fields["to"].as_str().unwrap_or(""), wanted.fields);
+        if present.contains_key(&as_given) {
+            listed.insert(as_given);
+            continue;
+        }
+        let params = wanted.params(wanted.fields.clone());
+        let label = wanted.label();
+        let called = apply.call(wanted.section.job(), &label, &params, state.clone()).await;
+        for write in called.map_err(|error| wanted.failure(error))?.1 {
+            let PlannedStateWrite::Permit { id, permit } = &write else { continue };
+            let (text, fields) = entry(permit);
+            if present.insert(text.clone(), fields).is_none() {
+                note("issued", id, permit);
+                state.permits.issued.insert(*id, Permit::clone(permit));
+                state.permits.last = *id;
+                run.add_state_write(write);
+            }
+            listed.insert(text);
+        }
+    }
+    if apply.definition.prunes(Section::Permits) {
+        for (id, permit) in lasting(&state).filter(|(_, it)| !listed.contains(&entry(it).0)) {
+            note("revoked", id, permit);
+            run.add_state_write(PlannedStateWrite::PermitRevoke { id: *id });
+        }
+        present.retain(|text, _| listed.contains(text));
+    }
+    for change in changes(entries(&run.state()), present) {
+        run.add_state_write(PlannedStateWrite::Shown { change: Box::new(change) });
+    }
+    Ok(output)
+}
+
+/// One change for each holder whose permits differ.
+fn changes(before: Entries, after: Entries) -> Vec<Change> {
+    let mut by_holder = BTreeMap::<String, [Vec<Value>; 2]>::new();
+    for (side, entries) in [before, after].into_iter().enumerate() {
+        for fields in entries.into_values() {
+            let holder = fields["to"].as_str().unwrap_or_default().to_owned();
+            by_holder.entry(holder).or_default()[side].push(fields);
+        }
+    }
+    let change = |(holder, [old, new]): (String, [Vec<Value>; 2])| {
+        let op = match (old.is_empty(), new.is_empty()) {
+            _ if old == new => return None,
+            (true, _) => ChangeOp::Add,
+            (_, true) => ChangeOp::Remove,
+            _ => ChangeOp::Replace,
+        };
+        let [old, value] = [old, new].map(|list| (!list.is_empty()).then(|| json!(list)));
+        Some(Change { op, path: path(&[Section::Permits.name(), &holder]).to_string(), old, value })
+    };
+    by_holder.into_iter().filter_map(change).collect()
+}

@@ -1,0 +1,153 @@
+//! Schemas and values. They may change together, so the values meet the schemas only at the end.
+
+use super::apply::Apply;
+use super::document::{Definition, Entry, Section, problem};
+use super::entries::write_if_changed;
+use super::secrets;
+use crate::JobError;
+use crate::configuration::config_schema_set::plaintext_secret_paths;
+use crate::shared::app_config_writes::{
+    has_secret_mark, refuse_sealed_secret_key, without_secrets, write_value_sealing_secrets,
+};
+use crate::shared::template_changes::with_config;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use tiebeam_core::config::path::path;
+use tiebeam_core::config::schema_check;
+use tiebeam_core::config::tree::sealed_secret_digest;
+use tiebeam_core::config::validation::overlapping_schemas;
+use tiebeam_core::job::path_lock::PathLock;
+use tiebeam_core::{ConfigPath, State};
+use tiebeam_proto::RpcError;
+
+pub(super) fn below(at: &ConfigPath, within: &ConfigPath) -> ConfigPath {
+    within.segments().fold(at.clone(), |path, name| path.child(&name))
+}
+
+/// State with the definition's schemas, which decide what is a secret.
+pub(super) fn preview(state: &State, definition: &Definition<'_>) -> State {
+    let mut config = state.config.clone();
+    if definition.prunes(Section::Schemas) {
+        config = config.without_path(&path(&["schemas"]), 0).unwrap_or(config);
+    }
+    for entry in definition.entries(Section::Schemas) {
+        let text = json!(entry.fields.to_string());
+        config = config.set(&entry.stored_path(), &text, 0).unwrap_or(config);
+    }
+    with_config(state, config)
+}
+
+/// Whether the record may show the definition. A value that fails a schema with secrets may be a
+/// secret under a misspelt key, and another job may be about to mark one.
+pub(super) fn has_no_stray_secret(state: &State, definition: &Definition<'_>) -> bool {
+    let entries = definition.entries(Section::Values);
+    if entries.is_empty() {
+        return true;
+    }
+    let mut config = preview(state, definition).config;
+    let mut schemas = overlapping_schemas(&config, &path(&["app"]));
+    schemas.retain(|(_, schema)| has_secret_mark(schema));
+    for entry in entries.iter().filter(|_| !schemas.is_empty()) {
+        let Ok(changed) = config.set(&entry.stored_path(), entry.fields, 0) else { return false };
+        config = changed;
+    }
+    let awaits_schema = state.has_lock_conflict(&[PathLock::read("schemas")])
+        && state.has_lock_conflict(&definition.locks());
+    !awaits_schema && schemas.iter().all(|(at, it)| schema_check::check(&config, at, it).is_ok())
+}
+
+pub(super) fn check_no_overlap(definition: &Definition<'_>) -> Result<(), RpcError> {
+    let entries = definition.entries(Section::Values);
+    let paths = BTreeSet::from_iter(entries.iter().map(Entry::stored_path));
+    for entry in entries {
+        if let Some(above) = entry.stored_path().ancestors().find(|it| paths.contains(it)) {
+            let error = problem(format!("{above} is listed too, and replaces all below it"));
+            return Err(entry.refusal(error.hint("keep one of the two paths")));
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn set_all(apply: &Apply<'_>) -> Result<(), JobError> {
+    let mut changed = Vec::new();
+    for entry in apply.definition.entries(Section::Schemas) {
+        if apply.exported(entry) != Some(entry.fields) {
+            set_schema(apply, entry).await.map_err(|error| entry.failure(error))?;
+            changed.push(entry);
+        }
+    }
+    for entry in apply.definition.entries(Section::Values) {
+        set_value(apply, entry)?;
+    }
+    for entry in changed {
+        let covered = ConfigPath::from_unchecked(&entry.name);
+        apply.run.last_change_revision(&covered);
+        if let Some(at) = plaintext_secret_paths(&apply.run.config(), &covered, entry.fields).pop()
+        {
+            return Err(entry.failure(clear_value_error(&at)));
+        }
+    }
+    Ok(())
+}
+
+fn clear_value_error(at: &ConfigPath) -> JobError {
+    JobError::Failed(format!(
+        "{at} holds a value in clear, and the history keeps it: list it with `$secret`, and give a \
+         new secret"
+    ))
+}
+
+async fn set_schema(apply: &Apply<'_>, entry: &Entry<'_>) -> Result<(), JobError> {
+    let mut state = apply.staged();
+    state.config = state.config.without_path(&path(&["app"]), state.revision + 1)?;
+    let params = entry.params(entry.fields.clone());
+    let label = entry.label();
+    let (config, _) = apply.call(entry.section.job(), &label, &params, state).await?;
+    let at = entry.stored_path();
+    write_if_changed(apply.run, &at, config.redacted_value(&at).unwrap_or_default())
+}
+
+fn set_value(apply: &Apply<'_>, entry: &Entry<'_>) -> Result<(), JobError> {
+    let run = apply.run;
+    let at = entry.stored_path();
+    let config = run.config();
+    let stored_at = |place: &ConfigPath| config.get(place).map(|node| node.to_sealed_value());
+    let mut missing = Vec::new();
+    let mut exposed = None;
+    // `config_set` keeps a secret if it gets the hash that `config_get` shows.
+    let value = secrets::replace(entry.fields, |within, name| {
+        let place = below(&at, within);
+        let stored = stored_at(&place).unwrap_or_default();
+        let kept = sealed_secret_digest(&stored).map(|digest| json!({"secret": digest}));
+        match (apply.given_secret(name), kept) {
+            (Some(given), Some(kept)) if secrets::is_stored(run, &stored, given) => kept,
+            (Some(given), _) => {
+                exposed = exposed.take().or((*given == stored).then_some(place));
+                given.clone()
+            }
+            (None, Some(kept)) => kept,
+            (None, None) => {
+                missing.push((place, name.to_owned()));
+                Value::Null
+            }
+        }
+    });
+    if let Some(place) = exposed {
+        return Err(entry.failure(clear_value_error(&place)));
+    }
+    if run.get_config(&at).as_ref() == Some(&value) && missing.is_empty() {
+        return Ok(());
+    }
+    let stand_ins = missing.iter().map(|(_, name)| apply.missing_secret(entry, name));
+    let stand_ins = stand_ins.collect::<Result<Vec<_>, _>>()?;
+    let places = Vec::from_iter(missing.into_iter().map(|(place, _)| place));
+    let write = || {
+        refuse_sealed_secret_key(&value)?;
+        if !places.contains(&at) {
+            let known = without_secrets(&value, &at, &places);
+            write_value_sealing_secrets(run, &at, known, &[ConfigPath::root()].into())?;
+        }
+        places.iter().zip(stand_ins).try_for_each(|(place, it)| run.set_config(place, it))
+    };
+    write().map_err(|error| entry.failure(error))
+}

@@ -1,0 +1,120 @@
+//! Writes the files that decide who may connect to an instance: its rules and its certificate.
+
+use crate::instance_directory::PostgresInstanceDirectory;
+use crate::server_config::replace_if_different;
+use crate::{format_path_error, import};
+use std::fs;
+use std::path::PathBuf;
+use tiebeam_databases::agent_protocol::DesiredState;
+use tiebeam_databases::config::SUPERUSER_ROLE;
+use tiebeamd_store::durable_file;
+
+/// The rules as the agent last wrote them. They tell a new configuration from an edit by hand.
+const WRITTEN_RULES: &str = "pg_hba.written";
+/// The first line of `server.pem` while it has the site's certificate.
+const SITE_MARK: &str = "# From databases.certificate and databases.key\n";
+
+/// A file that decides who may log in.
+struct AccessFile {
+    path: PathBuf,
+    text: String,
+    /// The lines that let agents and standbys in, and nobody else.
+    superuser_lines: String,
+}
+
+pub(crate) struct AccessFiles<'a> {
+    pub directory: &'a PostgresInstanceDirectory,
+    pub input: &'a DesiredState,
+    pub system_user: &'a str,
+}
+
+impl AccessFiles<'_> {
+    fn files(&self) -> [AccessFile; 2] {
+        let mut local = format!("local all {SUPERUSER_ROLE} peer map=agent\n");
+        let mut map = format!("agent \"{}\" {SUPERUSER_ROLE}\n", self.system_user);
+        if let Some(role) = import::bootstrap_role(&self.directory.data) {
+            local.push_str(&format!("local all \"{role}\" peer map=agent\n"));
+            map.push_str(&format!("agent \"{}\" \"{role}\"\n", self.system_user));
+        }
+        let open = |roles: &str| {
+            format!(
+                "{local}hostssl all {roles} all scram-sha-256\n\
+                 hostssl replication {SUPERUSER_ROLE} all scram-sha-256\n"
+            )
+        };
+        let (rules, superuser_lines) = match &self.input.access {
+            None => (open("all"), open(SUPERUSER_ROLE)),
+            Some(access) => {
+                let own = format!("{local}{}", access.superuser_lines());
+                (format!("{own}{}\n", access.rules.join("\n")), own)
+            }
+        };
+        let file = |name, text, superuser_lines| AccessFile {
+            path: self.directory.root.join(name),
+            text,
+            superuser_lines,
+        };
+        [file("pg_hba.conf", rules, superuser_lines), file("pg_ident.conf", map.clone(), map)]
+    }
+
+    pub(crate) fn are_edited(&self) -> bool {
+        let is_edited = |file: AccessFile| fs::read_to_string(file.path).ok() != Some(file.text);
+        self.files().into_iter().any(is_edited)
+    }
+
+    /// Puts the superuser's lines before those that somebody has written by hand, which stay.
+    /// Returns whether a file changed.
+    pub(crate) fn readmit_superuser(&self) -> Result<bool, String> {
+        let mut has_changed = false;
+        for AccessFile { path, text, superuser_lines } in self.files() {
+            let found = fs::read_to_string(&path).unwrap_or_else(|_| text.clone());
+            let admits = found.starts_with(&text) || found.starts_with(&superuser_lines);
+            let repaired = if admits { found } else { superuser_lines + &found };
+            has_changed |= replace_if_different(&path, &repaired)?;
+        }
+        Ok(has_changed)
+    }
+
+    pub(crate) fn write_rules(&self) -> Result<(), String> {
+        let files = self.files();
+        files.iter().try_for_each(|file| replace_if_different(&file.path, &file.text).map(drop))?;
+        replace_if_different(&self.directory.root.join(WRITTEN_RULES), &files[0].text).map(drop)
+    }
+
+    /// Writes the rules if they are not those that were last written. Returns whether it did.
+    pub(crate) fn update_rules(&self) -> Result<bool, String> {
+        let [rules, _] = self.files();
+        let is_current = match fs::read_to_string(self.directory.root.join(WRITTEN_RULES)) {
+            Ok(written) => written == rules.text,
+            // An older version has started this server, with the rules that admit everybody.
+            Err(_) => self.input.access.is_none(),
+        };
+        if is_current { Ok(false) } else { self.write_rules().map(|()| true) }
+    }
+
+    /// Returns whether the file changed. While the site's certificate is bad, the old one stays.
+    pub(crate) fn update_certificate(&self) -> Result<bool, String> {
+        let path = self.directory.root.join("server.pem");
+        let found = fs::read_to_string(&path).ok();
+        let is_withdrawn = |text: &String| {
+            text.starts_with(SITE_MARK) && self.input.settings.certificate.is_none()
+        };
+        let text = match &self.input.certificate {
+            Some(pem) => format!("{SITE_MARK}{pem}"),
+            None if found.as_ref().is_some_and(|text| !is_withdrawn(text)) => return Ok(false),
+            None => {
+                // The name in the certificate is arbitrary, because it is never verified. SCRAM
+                // channel binding authenticates the server through the password instead.
+                let made = rcgen::generate_simple_self_signed(["tiebeam-database".to_owned()]);
+                let made = made.map_err(format_path_error("create", &path))?;
+                made.cert.pem() + &made.signing_key.serialize_pem()
+            }
+        };
+        if found.as_ref() == Some(&text) {
+            return Ok(false);
+        }
+        durable_file::replace_atomically(&path, text.as_bytes(), 0o600)
+            .map_err(format_path_error("write", &path))?;
+        Ok(true)
+    }
+}
