@@ -152,6 +152,9 @@ impl SeenCommand {
 fn deserialize_last_output_line<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
     let output = Option::<String>::deserialize(input)?.unwrap_or_default();
     let line = output.rsplit(['\n', '\r']).map(str::trim).find(|line| !line.is_empty());
+    // A rollout prints a heading before each of its commands.
+    let heading = line.and_then(|line| line.strip_prefix(crate::rollout::HEADING_PREFIX));
+    let line = line.filter(|_| !matches!(heading, Some("check" | "reload" | "verify")));
     Ok(line.unwrap_or_default().chars().filter(|c| !c.is_control()).take(LINE_CHARS).collect())
 }
 

@@ -132,6 +132,20 @@ def test_what_led_to_a_failed_rollout_names_it(cluster, rollout, about):
     assert_names(text, rollout.job, "failed", *rollout.cause)
 
 
+def test_a_repeated_failure_names_its_first_cause_and_no_heading(cluster, alice, bob):
+    template = Template(cluster, "proxy")
+    template.install(check=["/bin/sh", "-c", "! grep -rq bad {staged}"], nodes=[11])
+    change = bob.config_set("app/proxy", "bad")
+    assert not template.wait(change).ok
+    wait_for_answer(cluster.client, "template:proxy", "bob")
+    later = template.wait(alice.config_set("app/proxy", "bad too"))
+    assert not later.ok
+    answer = wait_for_answer(cluster.client, "template:proxy", "alice", "failed so")
+    assert_names(said(answer, 3), "bob", change.job_id)
+    assert missing(said(answer), "it printed"), answer
+    cluster.output("template_remove", name="proxy")
+
+
 def test_a_value_that_no_template_reads_names_no_rollout(cluster, rollout):
     assert missing(text := told(cluster, "app/site2", None), rollout.job), text
 
@@ -235,6 +249,36 @@ def test_the_answer_about_a_token_has_its_use_and_no_other(cluster, leak):
 
 def test_the_use_of_a_revoked_token_counts_for_its_user(cluster, leak):
     assert_names(told(cluster, "deploy", None), "1 failed login")
+
+
+def test_the_answer_about_a_user_begins_with_a_lost_right(cluster, alice):
+    dave, robot = cluster.user("dave", "exaadm"), cluster.user("robot", "exausers")
+    dave.exec("permit_issue", {"to": "robot", "may": ["config_set"], "paths": "app/release"})
+    change = alice.exec("user_modify", {"username": "dave", "group": "exausers"}).job_id
+    with pytest.raises(tiebeam.Forbidden):
+        robot.config_set("app/release", 1)
+    wait_for("the denial", lambda: "1 refused" in told(cluster, "robot", None))
+    assert_names(told(cluster, "robot", 2), "permit", "alice", change)
+
+
+def test_a_failed_run_names_what_changed_before_its_schedule(cluster, alice):
+    carol = cluster.user("carol", "exaadm")
+    carol.exec("schedule_add", TICK | {"name": "health"})
+    change = alice.exec("user_modify", {"username": "carol", "login_enabled": False}).job_id
+    answer = wait_for_answer(cluster.client, "health", "declined", change)
+    alice.exec("schedule_remove", {"name": "health"})
+    before, _, _ = said(answer).partition("The schedule of")
+    assert_names(before, "alice", change)
+
+
+def test_the_answer_about_a_dead_node_begins_with_its_silence(make_cluster):
+    cluster = make_cluster(3)
+    node = next(node for node in cluster.nodes if node is not cluster.master())
+    change = cluster.exec("node_label", nid=node.id, set={"rack": "b"}).check().job_id
+    wait_for_record(cluster, change)
+    node.kill9()
+    answer = wait_for_answer(cluster.client, node.name, "does not answer|silent")
+    assert_names(said(answer, 1), "does not answer|silent")
 
 
 @pytest.fixture(scope="module")

@@ -84,7 +84,19 @@ impl<'a> Answer<'a> {
             self.say(format!("The daemon started {id}. Its record does not name the trigger."));
         }
         if let Some(first) = self.first_of_failures(job)? {
-            self.job(&format!("Before {id}, it had failed already since"), &first)?;
+            let cause = first.cause.triggers.iter().find_map(|trigger| match trigger {
+                Trigger::Job(cause) if self.effect(&first) == self.effect(job) => Some(cause),
+                _ => None,
+            });
+            match cause {
+                Some(cause) => {
+                    self.linked_job(
+                        &format!("It has failed so since {}, after", first.id()),
+                        cause,
+                    )?;
+                }
+                None => self.job(&format!("Before {id}, it had failed already since"), &first)?,
+            }
         }
         for trigger in &job.cause.triggers {
             match trigger {
@@ -99,6 +111,12 @@ impl<'a> Answer<'a> {
                 Trigger::Event(..) | Trigger::Due(_) => {}
             }
         }
+        // What changed before a failure explains more than the schedule does.
+        if job.has_failed() { Ok(()) } else { self.schedule_of(job) }
+    }
+
+    pub fn schedule_of(&mut self, job: &Record) -> Result<(), TimelineError> {
+        let id = job.id();
         for schedule in job.cause.uses.keys().filter(|path| path.starts_with("schedules/")) {
             let then = TimelineQuery { until: job.stages.submitted, ..self.question.clone() };
             if let Some(change) = then.last_change(schedule, None)? {

@@ -110,6 +110,7 @@ pub(super) fn compare(
             ));
         }
     }
+    answer.schedule_of(job)?;
     Ok(report)
 }
 

@@ -77,8 +77,12 @@ fn add_changes(
     let change = whole.last_change(subject)?.filter(|change| !change.is_creation);
     whole.conditions(subject)?;
     let outage = outages(placed).into_iter().rfind(|it| it.node.to_string() == subject.name);
+    // The record of an outage comes some seconds after its begin.
+    let is_offline = question.until.is_none()
+        && subject.name.parse().is_ok_and(|node| question.is_offline(node));
     let is_newest = |job: &Record| {
         job.at() >= question.start_time()
+            && !is_offline
             && outage.as_ref().is_none_or(|it| it.to.is_some_and(|end| end < job.at()))
     };
     if let Some(change) = change.as_ref().filter(|it| it.has_ended || is_newest(&it.job)) {
@@ -87,9 +91,11 @@ fn add_changes(
     whole.say_all(incidents);
     if let Some(change) = &change {
         whole.tell_change(subject, change)?;
-        whole.consequences(&change.job)?;
+        if !is_offline {
+            whole.consequences(&change.job)?;
+        }
     }
-    last_job.iter().try_for_each(|job| whole.job("Its last job was", job))?;
+    last_job.iter().try_for_each(|job| whole.job("The last job that named it was", job))?;
     Ok(whole.sentences)
 }
 

@@ -5,6 +5,7 @@ use super::kinds::{PERMIT, TOKEN, USER};
 use super::query::{HistoryTimelineReport, TimelineQuery};
 use super::record::{Record, name_in};
 use super::source::TimelineError;
+use super::state::LastChange;
 use super::subject::{Subject, dependencies};
 use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
 use std::collections::BTreeMap;
@@ -93,27 +94,40 @@ impl Answer<'_> {
         self.conditions(&account)?;
         let change = self.last_change(&account)?;
         match &change {
+            // An ended right is newer than the account, and explains more.
+            Some(change) if change.is_creation => {}
             Some(change) => self.tell_change(&account, change)?,
             None => self.no_record(&account)?,
         }
-        let paths = dependencies(question, vec![account])?;
-        let grant = |job: &Record| {
-            let output = &job.output;
+        let paths = dependencies(question, vec![account.clone()])?;
+        let grant = |output: &serde_json::Value| {
             if output["user"] == user {
                 return Some(Subject::new(&TOKEN, format!("{user}/{}", output["name"].as_str()?)));
             }
             (PERMIT.uses)(output).pop().filter(|holder| paths.contains(holder))?;
             Some(Subject::new(&PERMIT, name_in(&output["permit"])?))
         };
+        let granted = |job: &Record| {
+            let applied = job.applied_permits().map(|(_, permit)| permit);
+            Vec::from_iter(applied.chain([&job.output]).filter_map(grant))
+        };
         let names = TOKEN.lifecycle.iter().chain(PERMIT.lifecycle).map(|(job, _)| *job);
+        let jobs = question.jobs_named(names, "", GRANTS_MAX, |job| !granted(job).is_empty())?;
         let mut grants = Vec::new();
-        for job in question.jobs_named(names, "", GRANTS_MAX, |job| grant(job).is_some())? {
-            let is_new = |it: &Subject| grants.iter().all(|(known, _)| known != it);
-            let Some(grant) = grant(&job).filter(is_new) else { continue };
-            grants.extend(self.last_change(&grant)?.map(|change| (grant, change)));
+        for grant in jobs.iter().flat_map(granted).take(4 * GRANTS_MAX) {
+            if grants.iter().all(|(known, _)| *known != grant) {
+                grants.extend(self.last_change(&grant)?.map(|change| (grant, change)));
+            }
         }
         grants.sort_by_key(|(_, change)| !change.has_ended);
-        for (grant, change) in grants.iter().take(NAMED_MAX) {
+        grants.truncate(NAMED_MAX);
+        let created = change.as_ref().map(|change| change.job.at());
+        let is_lost = |it: &LastChange| it.has_ended && created <= Some(it.job.at());
+        for (grant, change) in grants.iter().filter(|(_, change)| is_lost(change)) {
+            self.tell_change(grant, change)?;
+        }
+        change.iter().try_for_each(|change| self.tell_change(&account, change))?;
+        for (grant, change) in &grants {
             self.tell_change(grant, change)?;
         }
         Ok(change.is_some() || question.source.is_user(user)?)
