@@ -6,6 +6,7 @@ mod changes;
 
 use crate::full::incidents::{IncidentRng, KillOnDropCluster, job_id, options};
 use changes::{CHANGES, JobsDirCopy};
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use std::path::Path;
 use tiebeam_testkit::eventually;
@@ -60,7 +61,8 @@ fn a_forged_user_is_detected_even_without_the_next_job_file() {
 fn generate_history(cluster: &mut TestCluster) {
     let shell = |text: &str, node: u32| json!({"argv": ["/bin/sh", "-c", text], "nodes": [node]});
     cluster.output("node_demote", json!({"nid": 12}));
-    cluster.nodes[1].kill9();
+    // A frozen node still counts as online, so it gets the command.
+    cluster.nodes[1].signal(Signal::SIGSTOP);
     let late = json!(["command_run", {"params": shell("echo late", 12), "deadline_s": 2}]);
     let late = cluster.call(&cluster.admin(), "job_start", late).expect("a job");
     cluster.nodes[0].create_user("alice", 2001, "exaadm");
@@ -75,6 +77,7 @@ fn generate_history(cluster: &mut TestCluster) {
     cluster.output("command_run", shell(r"printf ' one\r\n\033[1m\377two\n\n'", 11));
     assert_ne!(cluster.exec("command_run", shell("echo no room; exit 3", 11))["result_code"], 0);
     assert_eq!(cluster.result(late.as_str().expect("an id"))["result_name"], "INDETERMINATE");
+    cluster.nodes[1].kill9();
     cluster.nodes[1].run();
 }
 
