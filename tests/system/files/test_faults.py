@@ -32,6 +32,9 @@ STEPS = {
     "upload.job.after": True,
     "file.copy.before": True,
 }
+KILLS = [(point, role, 2_000_000) for point in STEPS for role in ("master", "follower")]
+# A file up to this size travels inside the request to the other nodes.
+KILLS += [(point, "master", 65_536) for point in ("upload.store.after", "upload.job.after")]
 
 
 @contextlib.contextmanager
@@ -49,10 +52,9 @@ def follower(cluster):
     return next(node for node in cluster.nodes if node is not master)
 
 
-@pytest.mark.parametrize("role", ["master", "follower"])
-@pytest.mark.parametrize("point", STEPS)
-def test_a_killed_node_leaves_the_old_file_or_the_new(cluster, bucket, point, role):
-    path, old, new = f"{bucket}/x", dice().randbytes(2_000_000), dice().randbytes(2_000_000)
+@pytest.mark.parametrize(("point", "role", "size"), KILLS)
+def test_a_killed_node_leaves_the_old_file_or_the_new(cluster, bucket, point, role, size):
+    path, old, new = f"{bucket}/x", dice().randbytes(size), dice().randbytes(size)
     # The follower's cases begin without a file, and the master's replace one.
     if role == "master":
         put(cluster, cluster.nodes[0], path, old)
