@@ -49,7 +49,7 @@ async function fileCard({ path, after }) {
           cell: (row) => html`<code>${row.sha256.slice(0, 12)}</code>`,
           wide: true,
         },
-        { head: "Uploaded by", cell: (row) => jobLink(row.job), wide: true },
+        { head: "Job", cell: (row) => jobLink(row.job), wide: true },
         {
           head: ACTIONS,
           cell: (row) => (denial ? null : jobButton("Delete", "file_delete", { path: row.path })),
