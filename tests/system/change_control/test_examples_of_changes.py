@@ -78,6 +78,11 @@ def test_users_and_groups(examples, cluster):
     change_each(examples, "user_modify user_delete")
 
 
+@covers("cluster_apply")
+def test_a_definition(examples):
+    examples.change("cluster_apply")
+
+
 @covers("bucket_add", "bucket_modify", "file_put", "file_delete", "bucket_delete")
 def test_buckets_and_files(examples, cluster):
     change_each(examples, "bucket_add bucket_modify")

@@ -194,9 +194,46 @@ def registry(meter, size):
     change = meter("device_set to be confirmed", devices | {"groups": ["b"]}, confirm_within_s=3600)
     meter("config_revert", {"job_id": change.job_id})
     meter("device_list", devices)
+    meter("device_list with labels", devices | {"details": True})
     meter("device_hold", devices | {"why": "on loan"})
     meter("device_release", devices)
     meter("device_remove", devices)
+
+
+def usual_definition(size, text):
+    """`size` values and devices, and a tenth as many entries of each other section."""
+    few, secret = names(size // 10), {"password": {"secret": True}}
+    values = dict.fromkeys(names(10), text)
+    schedule = {"cron": "0 3 29 2 *", "job": "device_list"}
+    definition = {
+        "groups": {name: {"groupid": 5000 + at} for at, name in enumerate(few)},
+        "users": {
+            name: {"userid": 5000 + at, "group": name, "authorized_keys": [f"ssh-rsa AAAA {text}"]}
+            for at, name in enumerate(few)
+        },
+        "schemas": {f"app/{name}": {"properties": secret} for name in few},
+        "values": {f"app/{name}": values | {"password": {"$secret": name}} for name in few},
+        "credentials": {name: {"user": text, "secret": {"$secret": name}} for name in few},
+        "devices": {f"r{at}n{at}": {"labels": {"rack": text}} for at in range(size)},
+        "templates": {
+            name: {"files": {f"/etc/{name}": {"text": text}}, "auto": False} for name in few
+        },
+        "schedules": dict.fromkeys(few, schedule | {"params": {"devices": f"rack={text}"}}),
+        "permits": [{"to": name, "may": ["config_get"], "paths": [f"app/{text}"]} for name in few],
+    }
+    return {"definition": definition, "secrets": dict.fromkeys(few, f"secret-{text}")}
+
+
+@scenario(60, cluster_apply="definition secrets", cluster_diff="definition secrets")
+def definitions(meter, size):
+    meter("cluster_apply of new entries", usual_definition(size, "a"))
+    meter("cluster_apply of equal entries", usual_definition(size, "a"))
+    meter("cluster_diff", usual_definition(size, "b"))
+    meter("cluster_apply of changed entries", usual_definition(size, "b"))
+    exported = meter("cluster_export", {}).output
+    empty = {section: type(exported[section])() for section in exported if section != "cluster"}
+    empty["users"] = {"admin": exported["users"]["admin"]}
+    meter("cluster_apply that prunes", {"definition": empty, "prune": True})
 
 
 @scenario(400)

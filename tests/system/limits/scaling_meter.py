@@ -75,11 +75,11 @@ class Meter(contextlib.ExitStack):
     def __call__(self, case, params, children=False, once=False, until=lambda: True, **options):
         assert case not in self.samples, f"two cases are called {case}"
         job, runs = case.split()[0].rstrip(","), RUNS_WITH_CHILDREN if children and not once else 1
-        before = self._seconds_at_rest(children)
+        before = self.seconds_at_rest(children)
         for _ in range(runs):
             result = self.run(job, params, **options)
         wait_for(f"the work after {case}", until, JOB_SECONDS)
-        after = self._seconds_at_rest(children)
+        after = self.seconds_at_rest(children)
         seconds = sum(after[process] - before.get(process, 0) for process in after) / runs
         sizes = {name: len(json.dumps(value)) for name, value in params.items()}
         self.samples[case] = Sample(job, seconds, sizes)
@@ -112,7 +112,7 @@ class Meter(contextlib.ExitStack):
         with self.published_file.open() as file:
             return int(re.search(r"# revision: (\d+)", file.read(1000))[1])
 
-    def _seconds_at_rest(self, children):
+    def seconds_at_rest(self, children=False):
         """Work after the answer, such as writing the history, belongs to the job."""
         wait_for("the daemon rests", self._rests, JOB_SECONDS, pause=0)
         ticks = sum(map(int, _status(self._daemon)[13:15])) if children else 0

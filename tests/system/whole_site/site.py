@@ -100,9 +100,8 @@ class WholeSite:
     def build(self, farm):
         self.cluster.client.login()
         everything = {"kinds": ["modify", "act", "read", "event", "access"]}
-        self.cluster.output(
-            "feed_set", name="audit", to=f"{self.receiver.url}{MARKER}", what=everything
-        )
+        feed = {"to": {"$secret": "url"}, "what": everything}
+        self.define({"url": f"{self.receiver.url}{MARKER}"}, feeds={"audit": feed})
         self.cluster.output(
             "bucket_add", bucket_name=BUCKET, public=False, write_password=BUCKET_LOGIN[1]
         )
@@ -119,11 +118,17 @@ class WholeSite:
             self.cluster.output("node_label", nid=node.id, set={"role": "web"})
         fields = {"port": {"type": "integer"}, "text": {}, "password": {"secret": True}}
         schema = {"properties": fields, "additionalProperties": False}
-        self.cluster.output("config_schema_set", path="app/web", schema=schema)
-        self.set("app/web/port", WEB_PORT)
-        self.set("app/web/password", self.unique(MARKER))
-        self.set_text()
-        self.rollout(self.cluster.exec("template_set", self.template()).check()).check()
+        values = {"app/web/port": WEB_PORT, "app/web/text": self.unique("text")}
+        password, template = self.unique(MARKER), self.template()
+        change = self.define(
+            {"web": password},
+            schemas={"app/web": schema},
+            values=values | {"app/web/password": {"$secret": "web"}},
+            templates={template.pop("name"): template},
+        )
+        self.ledger.values |= values | {"app/web/password": password}
+        self.ledger.changes.add(change.job_id)
+        self.rollout(change).check()
 
     def template(self, **peers):
         root = f"{self.cluster.folder}/{{node}}/etc"
@@ -147,9 +152,9 @@ class WholeSite:
         ).check()
 
     def _build_machine(self, farm):
-        self.cluster.output("credential_set", name="bmc", user=bmcs.USER, secret=bmcs.PASSWORD)
+        credentials = {"bmc": {"user": bmcs.USER, "secret": {"$secret": "bmc"}}}
         profile = {"address": farm.host, "bmc": {"credential": "bmc"}, "look_s": 0.2}
-        self.cluster.output("device_define", {"what": "profile", "name": "default", "as": profile})
+        self.define({"bmc": bmcs.PASSWORD}, credentials=credentials, profiles={"default": profile})
         self.bmc = Devices(self.cluster, farm, None).machine("web-01")
 
     def _build_plugin(self):
@@ -161,14 +166,20 @@ class WholeSite:
 
     def _build_service(self):
         """Returns the service's token. Its permit and the schedule belong to `owner`."""
-        account = {"username": "service", "userid": 3000, "group": "exausers"}
-        self.cluster.output("user_create", account, login_enabled=True)
         self.owner, client = self.hire()
-        permit = {"to": "service", "may": ["config_get"], "paths": "app/service"}
-        client.exec("permit_issue", permit)
-        schedule = {"name": "ticker", "cron": f"*/{SCHEDULE_SECONDS} * * * * *"}
-        client.exec("schedule_add", schedule | {"job": "beat_tick", "params": {"key": PLUGIN_KEY}})
+        schedule = {"cron": f"*/{SCHEDULE_SECONDS} * * * * *", "job": "beat_tick"}
+        self.define(
+            {"key": PLUGIN_KEY},
+            client,
+            users={"service": {"userid": 3000, "group": "exausers"}},
+            permits=[{"to": "service", "may": ["config_get"], "paths": "app/service"}],
+            schedules={"ticker": schedule | {"params": {"key": {"$secret": "key"}}}},
+        )
         return self.cluster.output("token_create", username="service", name="watch")["token"]
+
+    def define(self, secrets, client=None, **sections):
+        params = {"definition": sections, "secrets": secrets}
+        return (client or self.cluster.client).exec("cluster_apply", params, timeout=DEADLINE)
 
     def close(self):
         for node in list(self._servers):
