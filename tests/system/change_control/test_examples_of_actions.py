@@ -375,7 +375,7 @@ def test_the_life_of_a_database(shop):
 
 
 @covers("db_backup_start", "db_backup_abort", "db_backups_delete", "db_restore")
-@covers("db_backup_change_expiration")
+@covers("db_backup_change_expiration", "db_import")
 def test_backups(shop):
     examples, cluster = shop.examples, shop.cluster
     shop.site.add_directory_store()
@@ -400,6 +400,10 @@ def test_backups(shop):
     examples.act("db_backup_abort", lambda _: shop.instances(), uses=uses, outcome="DECLINED")
     examples.override("db_restore", time="latest")
     shop.check("db_restore", [11, 12, 13])
+    # An abort acts on the same nodes, and needs no source that answers.
+    cluster.output("credential_set", name="old", user="replicator", secret=PASSWORD)
+    examples.override("db_import", source=f"{own_address()}:5432", abort=True)
+    shop.check("db_import")
 
 
 @covers("db_add_reserve_nodes", "db_remove_reserve_nodes", "db_enlarge")

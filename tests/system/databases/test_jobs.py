@@ -93,7 +93,9 @@ def test_a_bad_volume_is_declined_before_anything_is_made(site, cluster, change,
         ({"params": ["work_mem=1MB", "wrok_mem=1MB"]}, 'parameter "wrok_mem"'),
         ({"params": "-work_mem=lots"}, 'invalid value for parameter "work_mem"'),
         ({"params": "fsync=off"}, "fsync cannot be set"),
-        ({"params": "shared_preload_libraries=x"}, "shared_preload_libraries cannot be set"),
+        ({"params": "shared_preload_libraries=x"}, "n11: the library x is not allowed"),
+        ({"params": "shared_preload_libraries=/tmp/x"}, "takes names without a path"),
+        ({"access": ["host all all all trust"]}, "rule 1: the method must be"),
         ({"password": ""}, "`password`: it is empty"),
         *(
             ({name: "x"}, name)

@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import json
 import os
 import re
 import shutil
@@ -145,14 +146,24 @@ class Site:
 
     def create(self, name="shop", redundancy=2, nodes=None, **more):
         """Creates a database with the table `numbers`, on a volume of its own."""
+        database = self.create_empty(name, redundancy, nodes, **more)
+        database.sql("create table numbers (n bigint primary key)")
+        return database
+
+    def create_empty(self, name="shop", redundancy=2, nodes=None, **more):
         ids = [node.id for node in nodes or self.nodes]
         volume = {"type": "data", "disk": "disk1", "size": "512 MiB", "redundancy": redundancy}
         self.cluster.output("st_volume_create", volume, name=name, nodes=ids)
         params = {"db_name": name, "data_volume_name": name, "mem_size": "64 MiB"}
         params |= {"nodes": ids, "num_active_nodes": len(ids), "password": PASSWORD}
-        database = Database(self, name, self.cluster.output("db_create", params | more))
-        database.sql("create table numbers (n bigint primary key)")
-        return database
+        return Database(self, name, self.cluster.output("db_create", params | more))
+
+    def reload_settings(self, node, **databases):
+        """Replaces the section `databases` in the node's file, and sends it SIGHUP."""
+        file = node.data / "tiebeamd.yaml"
+        others = file.read_text().partition("\ndatabases: ")[0]
+        file.write_text(f"{others}\ndatabases: {json.dumps(databases, default=str)}\n")
+        node.process.send_signal(signal.SIGHUP)
 
     def add_directory_store(self, name="depot"):
         """Adds a remote volume that is a directory of all nodes, and returns that directory."""

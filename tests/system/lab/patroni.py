@@ -4,6 +4,7 @@ import contextlib
 import http.client
 import json
 import os
+import shutil
 import signal
 import subprocess
 from pathlib import Path
@@ -12,7 +13,8 @@ import psycopg
 
 from .cluster import PASSWORD, PATIENCE, need, own_address, wait_for
 from .databases import postgres_programs, processes_in, send, shared_folder
-from .neighbour import printed_by
+from .folders import CHECKOUT
+from .neighbour import prepared, printed_by
 from .replication import ACCESS_RULES, AS_POSTGRES, PORT, client_uri, make_server_folder
 
 API_PORT = 8008
@@ -29,9 +31,24 @@ def _program(name):
 
 
 def versions():
-    """The versions of Patroni and etcd. Skips the test if one of them is missing."""
+    """The versions of Patroni and etcd. Skips the test if one of them, or tini, is missing."""
+    need("tini")
     outputs = [printed_by(_program(name), "--version") for name in ("patroni", "etcd")]
     return [output.splitlines()[0] for output in outputs]
+
+
+@contextlib.contextmanager
+def installed():
+    """A folder with Patroni and etcd that the user `postgres` can read. It may download."""
+    printed_by(CHECKOUT / "tests/prepare", "patroni", timeout=600)
+    with shared_folder() as folder:
+        shutil.copytree(prepared("patroni") / "lib", folder / "lib")
+        programs = shutil.copytree(prepared("patroni") / "env/bin", folder / "bin")
+        for name in ("patroni", "patronictl"):
+            script = f"exec /usr/bin/python3 {folder}/lib/bin/{name}"
+            (programs / name).write_text(f'#!/bin/sh\nPYTHONPATH={folder}/lib {script} "$@"\n')
+            (programs / name).chmod(0o755)
+        yield programs
 
 
 @contextlib.contextmanager
@@ -72,7 +89,7 @@ class PatroniNode:
     def start(self, name, *arguments):
         # Patroni takes a dead postmaster for running until it is reaped, and the first process of
         # a container can take seconds for that.
-        reaper = [need("tini"), "-s", "--"]
+        reaper = [tini, "-s", "--"] if (tini := shutil.which("tini")) else []
         with (self.folder / f"{name}.log").open("ab") as log:
             daemon = subprocess.Popen(
                 [*reaper, _program(name), *arguments],

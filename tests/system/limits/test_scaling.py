@@ -76,6 +76,7 @@ BOUNDED = {
     "a node has 64 labels at most": parameters(node_label="set delete"),
     "it has 64 units at most": parameters(log_collect="services"),
     "it has 3 credentials at most": parameters(device_discover="credentials"),
+    "it has 200 rules at most": parameters(db_configure="access", db_create="access"),
     "it has 16 files at most": parameters(template_set="files"),
     "it has 4 KiB at most": parameters(schedule_add="params"),
 }
