@@ -268,6 +268,8 @@ def test_the_master_dies_in_each_step(begin, site, step, has_copy):
         assert result.ok or has_copy
         site.start_nodes()
         if not result.ok:
+            if job in str(site.cluster.output("lock_list")):
+                site.cluster.output("lock_release", job_id=job, reason="a power cut")
             assert moving.database.info()["state"] == "setup"
             if is_down:
                 source.start()
