@@ -227,6 +227,8 @@ UNREADABLE = {
     "two documents": (CLEAN.replace("devices:", "---\ndevices:"), "line [34].*document"),
     "Windows-1252": (CLEAN.encode("cp1252"), "line 2.*UTF-8"),
     "conflict of a merge": (CLEAN.replace("devices:", "<<<<<<< HEAD\ndevices:"), "line [34]"),
+    "fence of Markdown": (f"```yaml\n{CLEAN}```\n", "line 1.*(Markdown|```)"),
+    "no-break space": (CLEAN.replace("auto: ", "auto:\u00a0"), "line 1[01].*no-break space"),
     "unknown alias": (CLEAN.replace(f"m2:{LABELS}", "m2: *m"), "line 6"),
     "cut off": (CLEAN[: CLEAN.index(", port")], "line [23]"),
 }
