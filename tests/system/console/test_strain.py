@@ -30,6 +30,7 @@ def lines_until(page, end):
     return page.locator(".output").text_content().splitlines()
 
 
+@pytest.mark.long
 def test_300000_lines_are_all_in_the_page(profile, cluster, tmp_path):
     lines = [f"{number:06} {'checked ' * 6}well" for number in range(300_000)]
     path = printed(cluster, tmp_path, "\n".join(lines).encode())

@@ -87,6 +87,7 @@ def test_five_commands_update_one_machine_at_a_time(start):
         assert verdict["pass"] > 25 and verdict["warn"] == verdict["fail"] == 0
 
 
+@pytest.mark.long
 def test_ten_things_that_admins_do_with_vcenter_and_s3(start):
     admin, vcenter, bucket = Admin(start), start(open_vcenter), start(open_bucket)
     cluster, (first, second, _) = admin.cluster, admin.web

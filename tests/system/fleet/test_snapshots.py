@@ -1,5 +1,7 @@
 """Remembering versions, and going back to them."""
 
+import pytest
+
 from lab.bmcs import FIVE_TARGETS
 from lab.cluster import wait_for
 from lab.fleet import counts, unfolded
@@ -16,6 +18,7 @@ def drift(fleet):
             item["Version"] = "3.0"
 
 
+@pytest.mark.long
 def test_a_snapshot_of_machines_with_one_two_and_five_targets_goes_back_whole(fleet, cluster):
     bmcs = [fleet.machine(targets) for targets in (["PSU"], ["BIOS", "PSU"], FIVE_TARGETS)]
     bmcs[0].items["PSU"]["Version"] = "0.9"

@@ -45,6 +45,7 @@ def test_the_next_image_waits_until_vcenter_has_the_host_again(rack, vcenter, es
     assert set(column(rack.cluster.result(job).check(), bmc).values()) == {"updated"}
 
 
+@pytest.mark.long
 def test_a_task_whose_progress_rises_is_waited_for_without_any_vm(rack, vcenter, esx):
     bmc = esx()
     rack.image(BIOS, "1.15.2", "host", component="bios")

@@ -4,6 +4,8 @@ import shlex
 import shutil
 import subprocess
 
+import pytest
+
 from lab.buckets import add_bucket, copy_of, file_settings, problems, put, request, wait_for_copy
 from lab.cluster import PATIENCE, Node, wait_for
 from lab.plugins import install
@@ -32,6 +34,7 @@ def join_again(cluster, node):
     cluster.join(node)
 
 
+@pytest.mark.long
 def test_a_restore_keeps_the_last_copies_of_files(make_cluster, tiebeamd):
     cluster = make_cluster(settings=file_settings)
     [node] = cluster.nodes
