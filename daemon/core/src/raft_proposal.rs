@@ -218,8 +218,8 @@ pub enum PlannedStateWrite {
     PermitTakeOver { id: u64, by: String },
     /// Cancels the waiting jobs that were submitted with this API token.
     CancelTokenJobs { user: String, name: String },
-    /// Writes nothing. It describes other writes outside the configuration as a line of the diff, so
-    /// that a plan shows and binds them. From feature level 20 on.
+    /// Writes nothing. It describes other writes outside the configuration as a line of the diff,
+    /// so that a plan shows and binds them. From feature level 20 on.
     Shown { change: Box<tiebeam_proto::record::Change> },
 }
 

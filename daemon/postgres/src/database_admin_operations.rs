@@ -64,33 +64,31 @@ fn perform_volume_operation(
 ) -> Result<(), String> {
     let NodeRequest { volume, operation, .. } = &input.request;
     let settings = &input.settings;
+    let find_programs = |version: u32| PostgresBinDirectory::find(settings, version);
+    let root = disk.join(volume);
     match operation {
         NodeOperation::CreateVolume => create_volume(disk, volume, user),
-        NodeOperation::RemoveVolume => match fs::remove_dir(disk.join(volume)) {
+        NodeOperation::RemoveVolume => match fs::remove_dir(&root) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed.map_err(format_path_error("remove", &disk.join(volume))),
+            removed => removed.map_err(format_path_error("remove", &root)),
         },
         NodeOperation::Inspect { ports } => {
             check_disk_path(disk, user)?;
-            check_owned_or_unused(&disk.join(volume), user)?;
+            check_owned_or_unused(&root, user)?;
             print_json(&inspect_node(input, disk, ports))
         }
-        NodeOperation::CheckParameters { version, parameters } => print_json(
-            &find_invalid_parameters(&PostgresBinDirectory::find(settings, *version)?, parameters),
-        ),
+        NodeOperation::CheckParameters { version, parameters } => {
+            print_json(&find_invalid_parameters(&find_programs(*version)?, parameters))
+        }
         NodeOperation::CheckStart { directory, version, parameters } => {
-            let programs = PostgresBinDirectory::find(settings, *version)?;
-            print_json(&predict_start_error(
-                &programs,
-                &disk.join(volume).join(directory),
-                parameters,
-            )?)
+            let programs = find_programs(*version)?;
+            print_json(&predict_start_error(&programs, &root.join(directory), parameters)?)
         }
         NodeOperation::SetAdminPassword(change) => {
-            set_admin_password(&PostgresBinDirectory::find(settings, change.version)?, disk, change)
+            set_admin_password(&find_programs(change.version)?, disk, change)
         }
         NodeOperation::CreateInstance(options) => {
-            let programs = PostgresBinDirectory::find(settings, options.version)?;
+            let programs = find_programs(options.version)?;
             let directory =
                 PostgresInstanceDirectory::lock_for_staging(disk, volume, &options.directory)?;
             initial_data_directory::create_initial_data_directory(&directory, &programs, options)
@@ -99,38 +97,40 @@ fn perform_volume_operation(
             stop_instance(&PostgresInstanceDirectory::lock(disk, volume, directory)?)
         }
         NodeOperation::RemoveInstance { directory } => {
-            let directory = PostgresInstanceDirectory::lock(disk, volume, directory)?;
-            stop_instance(&directory)?;
-            remove_tree(&directory.root)?;
-            println!("removed {}", directory.root.display());
-            Ok(())
+            remove_instance(&PostgresInstanceDirectory::lock(disk, volume, directory)?)
         }
         NodeOperation::BackupProgress { directory } => {
-            let text = fs::read_to_string(disk.join(volume).join(directory).join(PROGRESS_FILE));
+            let text = fs::read_to_string(root.join(directory).join(PROGRESS_FILE));
             print_json(&text.ok().and_then(|text| text.parse::<u8>().ok()).unwrap_or(0))
         }
         NodeOperation::ArchiveCommit(instance) => {
             LocalPostgresPrimary::find(settings, (disk, volume), instance)?.archive_current_wal()
         }
         NodeOperation::CheckUpgrade(options) => {
-            print_json(&PostgresMajorUpgrade::new(settings, &disk.join(volume), options)?.check()?)
+            print_json(&PostgresMajorUpgrade::new(settings, &root, options)?.check()?)
         }
         NodeOperation::Upgrade(options) => {
             let directory =
                 PostgresInstanceDirectory::lock_for_staging(disk, volume, &options.seed.directory)?;
-            PostgresMajorUpgrade::new(settings, &disk.join(volume), options)?.upgrade(&directory)
+            PostgresMajorUpgrade::new(settings, &root, options)?.upgrade(&directory)
         }
         NodeOperation::Store { operation, .. } => run_backup_store_request(input, operation),
         NodeOperation::CheckSoftware { version, libraries, collations } => {
-            let programs = PostgresBinDirectory::find(settings, *version)?;
-            print_json(&find_obstacles(settings, &programs, libraries, collations)?)
+            print_json(&find_obstacles(settings, &find_programs(*version)?, libraries, collations)?)
         }
         NodeOperation::FindSourceAddresses { hosts } => print_json(&source_addresses(hosts)),
         NodeOperation::FindImport { directory } => {
-            print_json(&import::read_staged(&disk.join(volume).join(directory)))
+            print_json(&import::read_staged(&root.join(directory)))
         }
         NodeOperation::Import(request) => run_import_step(input, disk, request),
     }
+}
+
+fn remove_instance(directory: &PostgresInstanceDirectory) -> Result<(), String> {
+    stop_instance(directory)?;
+    remove_tree(&directory.root)?;
+    println!("removed {}", directory.root.display());
+    Ok(())
 }
 
 fn run_import_step(

@@ -71,7 +71,8 @@ fn collation_obstacle(
     let statements = format!(
         "CREATE DATABASE d{number} TEMPLATE template0 STRATEGY file_copy ENCODING {} LC_COLLATE {} \
          LC_CTYPE {} {}\n\
-         SELECT coalesce(datcollversion, '') AS found FROM pg_database WHERE datname = 'd{number}'\n",
+         SELECT coalesce(datcollversion, '') AS found FROM pg_database \
+         WHERE datname = 'd{number}'\n",
         quote(encoding),
         quote(collate),
         quote(ctype),
@@ -86,11 +87,13 @@ fn collation_obstacle(
     };
     let found = printed.split("found = \"").nth(1).and_then(|rest| rest.split('"').next());
     let version = version.as_deref().unwrap_or_default();
+    let shown = |version: &str| if version.is_empty() { "none" } else { version }.to_owned();
     (found.unwrap_or_default() != version).then(|| {
         format!(
-            "the collation {name} has the version {}, and the source's has {version}, so indexes \
+            "the collation {name} has the version {}, and the source's has {}, so indexes \
              would be corrupt: use the source's system libraries, or pg_dump",
-            found.unwrap_or_default()
+            shown(found.unwrap_or_default()),
+            shown(version)
         )
     })
 }

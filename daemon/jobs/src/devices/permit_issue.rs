@@ -67,8 +67,8 @@ const ACTIONS_HELP: &str = "device_status, device_reboot[/maintenance or /networ
 
 const MAY_HELP: &str = "for devices: device_status, device_reboot[/maintenance or /network], \
     device_power[/TO], device_run[/PROGRAM], firmware_update; for paths: config_get, config_set, \
-    config_merge, config_delete, config_log, config_diff, config_blame, config_undo; for the path app: \
-    cluster_export, cluster_diff";
+    config_merge, config_delete, config_log, config_diff, config_blame, config_undo; for the path \
+    app: cluster_export, cluster_diff";
 
 /// Validates the parameters of a permit that covers config paths instead of devices, and adds
 /// `paths` and `reveal` to `permit`.

@@ -4,7 +4,7 @@
 use super::app_config_writes::{paths_marked_by, secret_paths};
 use crate::Run;
 use crate::framework::error::list_some;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tiebeam_core::config::path::path;
 use tiebeam_core::config::validation::{PathSchema, overlapping_schemas};
@@ -33,7 +33,8 @@ fn looks_secret(key: &str, value: &Value) -> bool {
 /// A list is one value of the configuration, so a secret inside it gives the list's path.
 fn collect_suspects(at: ConfigPath, value: &Value, suspects: &mut Vec<ConfigPath>) {
     match value.as_object() {
-        Some(_) if is_redacted_secret(value) => {}
+        // The diff of a definition shows `missing` for a secret that nobody gave.
+        Some(_) if is_redacted_secret(value) || *value == json!({"secret": "missing"}) => {}
         Some(members) => {
             members.iter().for_each(|(key, it)| collect_suspects(at.child(key), it, suspects));
         }

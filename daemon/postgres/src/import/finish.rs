@@ -168,7 +168,8 @@ mod tests {
     fn only_a_shutdown_checkpoint_in_the_last_line_ends_an_import() {
         let line = |manager: &str, position: &str, text: &str| {
             format!(
-                "rmgr: {manager:11} len (rec/tot): 114/ 114, tx: 0, lsn: {position}, prev 0/1, desc: {text}\n"
+                "rmgr: {manager:11} len (rec/tot): 114/ 114, tx: 0, lsn: {position}, prev 0/1, \
+                 desc: {text}\n"
             )
         };
         let shutdown = line("XLOG", "1/0304EE78", "CHECKPOINT_SHUTDOWN redo 1/304EE78; shutdown");

@@ -20,7 +20,8 @@ pub(super) const MD5_ROLES: &str = "SELECT coalesce(jsonb_agg(rolname ORDER BY r
 const COLLATIONS: &str = "
     SELECT jsonb_build_object('encoding', pg_encoding_to_char(encoding), 'collate', datcollate,
         'ctype', datctype, 'icu', CASE WHEN it->>'datlocprovider' = 'i'
-            THEN coalesce(it->>'daticulocale', it->>'datlocale') END, 'version', it->>'datcollversion')
+            THEN coalesce(it->>'daticulocale', it->>'datlocale') END,
+        'version', it->>'datcollversion')
     FROM pg_database d, to_jsonb(d) it
     WHERE datallowconn AND coalesce(it->>'datlocprovider', 'c') <> 'b'
     UNION SELECT jsonb_build_object('encoding', getdatabaseencoding(),

@@ -403,6 +403,7 @@ impl NodeSettings {
         let NodeSettings { exec, raft, disk, databases, .. } = self;
         let election_min = raft.heartbeat_ticks.saturating_mul(3);
         let absolute = |path: &String| path.starts_with('/') && !path.split('/').any(|p| p == "..");
+        let is_absolute = |path: &std::path::PathBuf| path.is_absolute();
         let loopback = self.metrics.listen.is_none_or(|address| address.ip().is_loopback());
         let advertise = self.advertise.as_deref();
         let are_origins_valid = self.rpc.origins.iter().all(|origin| is_valid_http_origin(origin));
@@ -436,22 +437,14 @@ impl NodeSettings {
             (self.files.folder.iter().all(|at| at.is_absolute()), "files.folder", "not absolute"),
             (self.files.allow.iter().all(|at| at.is_absolute()), "files.allow", "not absolute"),
             (self.files.listen.is_none_or(|at| at.port() != 0), "files.listen", "give the port"),
+            (databases.disks.values().all(is_absolute), "databases.disks", "not absolute"),
+            (databases.programs.iter().all(is_absolute), "databases.programs", "not absolute"),
             (
-                databases.disks.values().all(|at| at.is_absolute()),
-                "databases.disks",
-                "not absolute",
-            ),
-            (
-                databases.programs.iter().all(|p| p.is_absolute()),
-                "databases.programs",
-                "not absolute",
-            ),
-            (
-                databases.certificate.iter().all(|at| at.is_absolute()),
+                databases.certificate.iter().all(is_absolute),
                 "databases.certificate",
                 "not absolute",
             ),
-            (databases.key.iter().all(|at| at.is_absolute()), "databases.key", "not absolute"),
+            (databases.key.iter().all(is_absolute), "databases.key", "not absolute"),
             (exec.allow.iter().all(absolute), "exec.allow", "programs are absolute paths"),
             (exec.users.iter().all(|u| !u.is_empty()), "exec.users", "a name is empty"),
             (

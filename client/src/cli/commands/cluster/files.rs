@@ -14,7 +14,7 @@ use tiebeam_inventory::device_fields::STRING_FIELDS;
 use tiebeam_inventory::hostlist;
 use tiebeam_proto::limits::BODY_BYTES_MAX;
 use tiebeam_proto::nearest::nearest;
-use tiebeam_proto::yaml::{self, Content, Name, Node};
+use tiebeam_proto::yaml::{self, Content, Name, Node, YamlError};
 
 const SUFFIXES: [&str; 2] = ["yaml", "yml"];
 /// Comments and indentation make a file larger than the call that it becomes.
@@ -33,9 +33,9 @@ fn unusable(place: impl std::fmt::Display, why: impl std::fmt::Display) -> CliEr
 }
 
 /// An empty file is refused, because it may have been cut off, and would then prune its entries.
-fn read_map(file: &Path) -> Result<(String, Node), CliError> {
+fn read_map(file: &Path, explain: fn(YamlError) -> String) -> Result<(String, Node), CliError> {
     let bytes = read_file_limited(&file.to_string_lossy(), FILE_BYTES_MAX, "a definition's file")?;
-    let invalid = |error| unusable(file.display(), error);
+    let invalid = |error| unusable(file.display(), explain(error));
     let text = yaml::decode(&bytes).map_err(invalid)?;
     match yaml::read(&text).map_err(invalid)? {
         Some(node) if matches!(node.content, Content::Map(_)) => Ok((text, node)),
@@ -48,7 +48,13 @@ fn read_map(file: &Path) -> Result<(String, Node), CliError> {
 
 /// A secret keeps its spelling: `0123` and `no` are strings.
 pub(super) fn read_secrets(file: &Path) -> Result<Value, CliError> {
-    let (_, mut node) = read_map(file)?;
+    // The parser's own message may quote a secret.
+    let explain = |YamlError { line, column, .. }| {
+        format!(
+            "line {line}, column {column}: give each name once, and its secret in single quotes"
+        )
+    };
+    let (_, mut node) = read_map(file, explain)?;
     if let Content::Map(members) = &mut node.content {
         for (_, secret) in members {
             if matches!(secret.content, Content::Scalar { .. }) {
@@ -56,7 +62,7 @@ pub(super) fn read_secrets(file: &Path) -> Result<Value, CliError> {
             }
         }
     }
-    node.to_value().map_err(|error| unusable(file.display(), error))
+    node.to_value().map_err(|error| unusable(file.display(), explain(error)))
 }
 
 fn files_in(directory: &Path, sources: &Sources) -> Result<Vec<PathBuf>, CliError> {
@@ -119,7 +125,7 @@ impl Definition {
     }
 
     fn add_file(&mut self, file: &Path, session: &mut CliSession) -> Result<(), CliError> {
-        let (text, node) = read_map(file)?;
+        let (text, node) = read_map(file, |error| error.to_string())?;
         let Content::Map(sections) = node.content else { return Ok(()) };
         if sections.is_empty() {
             return Err(unusable(file.display(), "it is empty; fill it, or delete it"));
@@ -247,9 +253,11 @@ impl Definition {
     pub fn locate(&self, message: &mut String) {
         let Some((path, _)) = message.split_once(": ") else { return };
         let parents = path.rmatch_indices('/').map(|(end, _)| &path[..end]);
+        let labels = Vec::from_iter([path].into_iter().chain(parents));
         let below =
             || self.places.range(format!("{path}/")..).next().filter(|it| it.0.starts_with(path));
-        let found = [path].into_iter().chain(parents).find_map(|label| self.places.get(label));
+        let schema = || labels.iter().find_map(|it| self.places.get(&format!("schemas/{it}")));
+        let found = labels.iter().find_map(|label| self.places.get(*label)).or_else(schema);
         if let Some(place) = found.or_else(|| Some(below()?.1)) {
             *message = format!("{place}: {message}");
         }

@@ -111,7 +111,10 @@ fn render_changes(changes: &Value, screen: &OutputSettings) -> String {
         let Some((section, entries)) = section.zip(change[key].as_object()) else {
             return vec![change.clone()];
         };
-        let line = |(name, fields): (&String, _)| json!({"op": change["op"], "path": format!("{section}/{name}"), key: fields});
+        let line = |(name, fields): (&String, _)| {
+            let path = format!("{section}/{name}");
+            json!({"op": change["op"], "path": path, key: fields})
+        };
         entries.iter().map(line).collect()
     };
     render_config_diff(&changes.as_array().into_iter().flatten().flat_map(split).collect(), screen)
