@@ -123,7 +123,6 @@ def test_the_page_moves_a_database_from_patroni_and_back(make_site, monkeypatch)
             primary = fill(old)
             page = Page(site, primary)
             create, *steps, finish = page.steps
-            # The source has a role `admin`, so the password that this prints is never used.
             shop = Database(site, "shop", yaml.safe_load(page.run(create[0])))
             shop.uri = shop.uri.replace("@", f"@{primary.host}:{PORT},")
             with Writers(shop) as writers:
@@ -143,6 +142,8 @@ def test_the_page_moves_a_database_from_patroni_and_back(make_site, monkeypatch)
             earlier = {n for n, (_, end) in writers.times_by_number.items() if end < began}
             go_back(page, old, primary, shop, earlier)
     run_slow(shop, "db_restore", backup_id=backup)
+    # A restore gives `admin` the password from `db_create`, also if that role was imported.
+    shop.exec("db_configure", password=PASSWORD).check()
     wait_for_copies(shop)
     assert not writers.lost() and shop.sql("select count(*) from ballast") == [(ROWS,)]
     print(f"restored {backup}: 0 lost")
