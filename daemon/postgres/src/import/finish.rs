@@ -123,7 +123,10 @@ pub(super) fn make_seed(
         let printed = run_checked_for_stdout(&mut server, &role_statements(import))
             .map_err(|error| format!("postgres: {error}"))?;
         if printed.contains("has_owner = \"t\"") {
-            warn(&format!("the source has a role {OWNER_ROLE}, which keeps its password"));
+            warn(&format!(
+                "the source has a role {OWNER_ROLE}, which keeps its password until a restore: \
+                 give it to db_configure as `password`"
+            ));
         }
         set_tablespace_mode(data, 0o700)?;
         note_bootstrap_role(data, &source.bootstrap_role)?;
