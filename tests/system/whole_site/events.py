@@ -8,6 +8,7 @@ import shutil
 from datetime import UTC, datetime
 
 from lab import nginx
+from lab.answers import ask, times_in
 from lab.folders import clear
 from whole_site import operator, oracle
 from whole_site.site import BUCKET, MARKER, eventually
@@ -123,7 +124,14 @@ def _catches_up(site, node):
     started = datetime.now(UTC)
     node.start()
     oracle.expect(site, oracle.rendered, oracle.served, oracle.copies)
-    site.explains(node.name, "killed", after=started)
+
+    def has_row_of_kill():
+        rows = ask(site.cluster.client, node.name)["rows"]
+        return any("killed" in row["text"] and times_in(row["time"])[0] > started for row in rows)
+
+    eventually("the row of the restart", has_row_of_kill)
+    # On a busy machine the node may stall after its start, and the answer has the last outage.
+    site.explains(node.name, "killed|did not respond", after=started)
 
 
 def _others_go_on(site):
