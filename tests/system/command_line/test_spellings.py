@@ -128,6 +128,7 @@ def test_a_guess_prints_what_the_exact_spelling_prints(shell, guess, exact):
 def test_the_words_of_every_job_name_that_job(cluster, shell):
     # These nouns are commands too, with a help of their own.
     commands = ("config_", "history_", "bucket_", "plugin_", "template_", "what_")
+    commands += ("cluster_apply", "cluster_diff", "cluster_export")
     for job in cluster.client.job_list():
         if not job.startswith(commands):
             described = json.loads(shell(f"help {job.replace('_', ' ')} -j"))
