@@ -37,6 +37,7 @@ def test_a_damaged_file_fails_the_restore_and_leaves_the_old_data(make_site, kin
     assert shop.numbers() == set(range(1, 201))
 
 
+@pytest.mark.long
 def test_a_full_store_fails_the_backup_and_a_long_outage_is_a_named_gap(make_site):
     if os.geteuid():
         lacking("root, who may mount a file system")

@@ -98,6 +98,7 @@ def test_bad_input_names_its_field(site, store):
         assert text in wrong.refusal(job, **params), job
 
 
+@pytest.mark.long
 def test_a_namesake_is_not_restored_or_deleted_by_mistake(site, store):
     earlier = site.create("twin")
     earlier.insert(1, 1)

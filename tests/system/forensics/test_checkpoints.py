@@ -139,6 +139,7 @@ def test_an_offline_voter_stays_among_the_voters(cluster, known, tmp_path):
     )
 
 
+@pytest.mark.long
 def test_all_voters_are_replaced_without_a_loss_of_trust(make_cluster, known, tmp_path):
     cluster = make_cluster(3)
     first = save_checkpoint(cluster, known)

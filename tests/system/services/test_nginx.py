@@ -90,6 +90,7 @@ def test_a_failed_rollout_reverts_an_unconfirmed_change(cluster):
     cluster.output("config_confirm", job_id=good)
 
 
+@pytest.mark.long
 def test_a_thousand_changes_end_in_the_last_value(cluster):
     def rollouts():
         return len(list(cluster.client.history(name="template_apply", limit=2000)))
