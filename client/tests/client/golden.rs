@@ -130,6 +130,10 @@ const GOLDEN: &[(&str, Rendering)] = &[
     ("plugin", |s| {
         s.render_value(&json!({"name": "wiki", "version": "1", "jobs": ["wiki_hello"]}))
     }),
+    ("cluster", |s| {
+        let change = json!({"op": "add", "path": "groups/shop", "value": {"id": 2101}});
+        config_diff::render_config_diff(&json!([change]), s)
+    }),
     ("template", |s| config::set::render_change_diff(&replies::planned_result(), s)),
     ("devices", |s| devices::render_device_table(&replies::devices(), true, s)),
     ("what-happened", |s| what_happened::render_timeline_report(&replies::report(), s)),
