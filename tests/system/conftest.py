@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from lab.cluster import Cluster
+from lab.databases import Site
 from lab.folders import clear
 
 # These files start first, so that no worker ends long after the others. Databases and containers
@@ -83,9 +84,11 @@ def make_module_cluster(tmp_path_factory):
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport():
-    """Shows the end of every node's log beside a failure."""
+    """Shows the end of every log beside a failure."""
     report = yield
     if report.failed:
+        for site in Site.live:
+            report.sections += site.log_tails()
         for cluster in Cluster.live:
             report.sections += [(f"log of {node.name}", node.log_tail()) for node in cluster.nodes]
     return report

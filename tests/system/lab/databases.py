@@ -124,10 +124,14 @@ def open_site(folder, size=3, cuts=False, prepare=None):
         if prepare:
             prepare(site, stack)
         stack.enter_context(site.cluster)
+        Site.live.append(site)
+        stack.callback(Site.live.remove, site)
         yield site
 
 
 class Site:
+    live = []
+
     def __init__(self, cluster, disks, network):
         self.cluster = cluster
         self.nodes = cluster.nodes
@@ -192,6 +196,13 @@ class Site:
         for node in nodes or self.nodes:
             if not node.running:
                 node.start(wait=False)
+
+    def log_tails(self):
+        """The name and the last lines of each log of an agent or of PostgreSQL."""
+        for log in sorted(self.disks.glob("*/*/*/log/*.log")):
+            with contextlib.suppress(OSError):
+                lines = log.read_text(errors="replace").splitlines()
+                yield str(log.relative_to(self.disks)), "\n".join(lines[-8:])
 
     def problems(self):
         info = self.cluster.output("cluster_info")
