@@ -73,7 +73,9 @@ def add_entries(cluster):
     cluster.output("file_put", path="models/README", content="trained")
     cluster.output("token_create", name="ci")
     cluster.output("schedule_add", name="nightly", cron="30 2 * * *", job="node_list")
-    files = {f"{cluster.folder}/motd": {"text": "This is {{ node.name }}.\n"}}
+    # No phone has room for this path in one line.
+    path = f"{cluster.folder}/etc/message_of_the_day.d/50_greeting_with_the_name_of_this_node"
+    files = {path: {"text": "This is {{ node.name }}.\n"}}
     cluster.output("template_set", name="motd", files=files, auto=False)
 
 
@@ -122,6 +124,15 @@ def test_axe_finds_nothing_and_tab_reaches_every_control(page, day, node_modules
     for _ in range(page.evaluate(WATCH_FOCUS) + 2):
         page.keyboard.press("Tab")
     assert not page.evaluate("[...unreached].filter((e) => e.isConnected).map((e) => e.outerHTML)")
+
+
+def test_the_longest_user_name_fits_a_phone(profile, cluster):
+    name = "w" * 32
+    cluster.user(name, "exausers")
+    page = profile.open(cluster.master(), "start", user=name)
+    page.set_viewport_size({"width": 390, "height": 720})
+    expect(page.locator("header")).to_contain_text(name)
+    assert page.evaluate("document.documentElement.scrollWidth") == 390
 
 
 def test_a_device_shows_its_newest_events(page, site):
