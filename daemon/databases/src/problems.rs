@@ -12,6 +12,9 @@ impl Health {
     /// Describes the condition of the instance on each of these nodes for an error message, such as
     /// `n11 is offline`.
     pub fn describe_instances(&self, cluster: &State, nodes: &[u32]) -> String {
+        // Stale data takes part in an election after a recovery, and in a forced one.
+        let state = self.database.failover.as_ref();
+        let needs_trust = state.is_none_or(|state| state.needs == FailoverElectionQuorum::Usual);
         let describe = |node: &u32| {
             let condition = match (self.role(*node), self.status(*node)) {
                 (PostgresInstanceRole::Offline, _) if !cluster.members.contains_key(node) => {
@@ -25,7 +28,9 @@ impl Health {
                 (_, Some(status)) if status.login_error.is_some() => "refuses its agent",
                 (_, Some(status)) if status.is_opening => &self.describe_opening(),
                 (_, Some(status)) if !status.has_data => "has no complete data",
-                (_, Some(status)) if !status.is_trusted => "has data that may be stale",
+                (_, Some(status)) if needs_trust && !status.is_trusted => {
+                    "has data that may be stale"
+                }
                 (PostgresInstanceRole::Standby, _) => "is catching up",
                 (PostgresInstanceRole::Stopped, _) => "is stopped",
                 (PostgresInstanceRole::Primary, _) => "still runs as the primary",

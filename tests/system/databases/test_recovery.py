@@ -155,23 +155,24 @@ def test_a_restore_without_keys_gives_the_superuser_a_new_password(make_site, tm
     wait_for("the standby is rebuilt", lambda: database.numbers(second) == {1})
 
 
+def gate_rewind(site, _):
+    """Makes `pg_rewind` wait for the file `go` beside the disks."""
+    programs = site.disks / "bin"
+    programs.mkdir(mode=0o755)
+    for real in postgres_programs().iterdir():
+        if real.name != "pg_rewind":
+            (programs / real.name).symlink_to(real)
+    wait = f"until [ -e {site.disks}/go ]; do sleep 0.1; done"
+    script = f'#!/bin/sh\n{wait}\nexec {postgres_programs()}/pg_rewind "$@"\n'
+    (programs / "pg_rewind").write_text(script)
+    (programs / "pg_rewind").chmod(0o755)
+    for node in site.nodes:
+        node.settings["databases.programs"] = programs
+
+
 def test_a_standby_whose_rewind_could_not_begin_can_still_be_elected(make_site):
     """The primary dies at the moment at which its only standby starts `pg_rewind`."""
-
-    def wrap_rewind(site, _):
-        programs = site.disks / "bin"
-        programs.mkdir(mode=0o755)
-        for real in postgres_programs().iterdir():
-            if real.name != "pg_rewind":
-                (programs / real.name).symlink_to(real)
-        wait = f"until [ -e {site.disks}/go ]; do sleep 0.1; done"
-        script = f'#!/bin/sh\n{wait}\nexec {postgres_programs()}/pg_rewind "$@"\n'
-        (programs / "pg_rewind").write_text(script)
-        (programs / "pg_rewind").chmod(0o755)
-        for node in site.nodes:
-            node.settings["databases.programs"] = programs
-
-    site = make_site(prepare=wrap_rewind)
+    site = make_site(prepare=gate_rewind)
     database = site.create(nodes=site.nodes[:2], strict=True)
     first, second = database.wait_complete()
     database.sql("insert into numbers values (1)")
@@ -183,3 +184,27 @@ def test_a_standby_whose_rewind_could_not_begin_can_still_be_elected(make_site):
     site.start_nodes()
     database.wait_complete()
     assert database.numbers() == {1}
+
+
+def test_an_election_after_recover_does_not_wait_for_a_copy_that_cannot_open(make_site):
+    """A rewound instance opens only with the primary's next record, and the daemons die first."""
+    site = make_site(prepare=gate_rewind)
+    database = site.create(nodes=site.nodes[:2])
+    rewound, winner = database.wait_complete()
+    send(database.processes(rewound), signal.SIGKILL)
+    wait_for("a rewind", lambda: database.instance(rewound)["role"] == "rebuilding")
+    assert database.primary(other_than=rewound) is winner
+    database.sql("insert into numbers values (1)")
+    for node in site.nodes:
+        node.kill9()
+    # After a switch, the position that the rewind asks for lies behind the last record.
+    database.superuser("select pg_switch_wal()", winner)
+    (site.disks / "go").touch()
+    wait_for("the rewind ends", lambda: "Rewind: done" in database.agent_log(rewound))
+    offline_command("recover", "--data", winner.data, "--only-voter", "--cluster", "test")
+    winner.start()
+    rejoin(site, rewound, winner)
+    database.wait("all agents answer", lambda info: all(i["folder"] for i in info["instances"]))
+    assert database.exec("db_failover").check().output["to"] == winner.name
+    database.wait_complete()
+    wait_for("the copy is replaced", lambda: database.numbers(rewound) == {1})

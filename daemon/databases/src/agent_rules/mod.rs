@@ -373,6 +373,13 @@ impl PostgresAgentStateMachine {
             && (!self.metadata.is_diverged || is_forced)
     }
 
+    /// Whether the data is a copy that has never opened, and lacks the primary's WAL to do so. Such
+    /// a copy has acknowledged no commit and can never report, so no election may wait for it.
+    fn is_copy_unfinished(&self, seen: &PostgresAgentObservation) -> bool {
+        let has_opened = self.metadata.is_standby || self.metadata.timeline != 0;
+        self.metadata.copied_in_epoch != 0 && !has_opened && self.replay.has_ended_closed(seen)
+    }
+
     fn is_data_trusted(&self, spec: &PostgresInstanceSpec) -> bool {
         self.metadata.base == spec.failover.base
             && self.metadata.raft_id == spec.raft_id
@@ -480,7 +487,7 @@ impl PostgresAgentStateMachine {
             epoch: spec.failover.epoch,
             data_epoch: self.metadata.epoch.max(self.metadata.timeline),
             data_base: self.metadata.base,
-            has_data: self.has_data(spec, seen),
+            has_data: self.has_data(spec, seen) && !self.is_copy_unfinished(seen),
             is_diverged: self.metadata.is_diverged,
             has_unprotected_commits: self.metadata.has_unprotected_commits,
             is_replaying: self.replay.is_under_way(seen),

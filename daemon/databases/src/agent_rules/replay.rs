@@ -61,6 +61,11 @@ impl Timers {
         is_replaying && seen.settings.upstream.is_none()
     }
 
+    /// Whether a server without a primary has run out of WAL before it could accept sessions.
+    pub(super) fn has_ended_closed(&self, seen: &PostgresAgentObservation) -> bool {
+        self.progress.is_some() && seen.settings.upstream.is_none() && !self.is_under_way(seen)
+    }
+
     /// The action that lets replay go on, if it waits for a client. A lower
     /// `max_standby_streaming_delay` would not do, because a waiting replay loads no settings.
     pub(super) fn unblock(

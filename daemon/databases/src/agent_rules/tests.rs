@@ -71,3 +71,30 @@ fn a_session_that_does_not_end_costs_its_standby_a_restart_in_an_election() {
     let expected = [PostgresAgentAction::EndClientSessions, PostgresAgentAction::StopImmediately];
     assert_eq!(actions(None, seen), expected);
 }
+
+#[test]
+fn only_a_copy_that_never_opened_loses_its_data_when_its_replay_ends() {
+    let copy = PostgresAgentDurableState { copied_in_epoch: 2, ..Default::default() };
+    for (metadata, upstream, is_replaying, has_data) in [
+        (copy.clone(), None, false, false),
+        (copy.clone(), None, true, true),
+        (copy.clone(), Some(UPSTREAM), false, true),
+        (PostgresAgentDurableState { is_standby: true, ..copy.clone() }, None, false, true),
+        (PostgresAgentDurableState { timeline: 2, ..copy }, None, false, true),
+        (PostgresAgentDurableState::default(), None, false, true),
+    ] {
+        let spec = PostgresInstanceSpec { node: 12, running: true, ..Default::default() };
+        let mut rules = PostgresAgentStateMachine::new(metadata.clone());
+        let mut seen = PostgresAgentObservation { has_data_directory: true, ..Default::default() };
+        seen.settings.upstream = upstream;
+        for second in 1..60 {
+            seen.now_ms = second * 1000;
+            seen.spec_received_ms = seen.now_ms;
+            let progress = if is_replaying { second } else { 1 };
+            seen.server = PostgresServerState::Unavailable { progress };
+            rules.next_action(&spec, &seen);
+        }
+        let case = format!("{metadata:?} {upstream:?} {is_replaying}");
+        assert_eq!(rules.status(&spec, &seen).has_data, has_data, "{case}");
+    }
+}
