@@ -1,8 +1,16 @@
 """The restart that makes a written image run, and the trust in a BMC after it."""
 
+import asyncio
+import base64
+import contextlib
+import http.client
+import ssl
+import threading
+
 import pytest
 
-from lab.cluster import wait_for
+from lab.bmcs import PASSWORD, USER
+from lab.cluster import PATIENCE, wait_for
 from lab.flash import Flash
 
 LOGIN = {"ssh": True}
@@ -168,6 +176,28 @@ def test_repin_does_not_take_the_key_of_another_machine(site):
     start.open()
     flash.ends("unknown", writes=1)
     assert (pin(flash), flash.bmc.count["passwords"]) == (before, 1)
+
+
+def test_a_simulated_restart_drops_a_request_that_has_already_arrived(site):
+    bmc, loop = site.farm.add("dropper"), site.farm.loop
+    line = http.client.HTTPSConnection(bmc.address, context=ssl._create_unverified_context())
+    login = base64.b64encode(f"{USER}:{PASSWORD}".encode()).decode()
+    line.request("GET", "/redfish/v1")
+    line.getresponse().read()
+
+    def send_and_restart():
+        line.request("GET", "/redfish/v1/Systems", headers={"Authorization": f"Basic {login}"})
+        # The loop reads the socket before it runs this timer, and serves the request after it.
+        loop.call_later(0, bmc.disconnect)
+        has_sent.set()
+
+    has_sent = threading.Event()
+    loop.call_soon_threadsafe(send_and_restart)
+    assert has_sent.wait(PATIENCE)
+    with contextlib.closing(line), pytest.raises(OSError):
+        line.getresponse()
+    asyncio.run_coroutine_threadsafe(asyncio.sleep(0), loop).result(PATIENCE)
+    assert bmc.count["passwords"] == 0
 
 
 def test_repin_takes_no_key_after_the_update_of_another_target(site):

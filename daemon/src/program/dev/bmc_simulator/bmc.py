@@ -230,6 +230,7 @@ class Bmc:
             self._server.close()
         for connection in self._connections:
             connection.transport.abort()
+        self._connections.clear()
 
     def _accept(
         self, tls: ssl.SSLContext, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
@@ -243,8 +244,12 @@ class Bmc:
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
-            while response := await self._respond(await wire.read_request(reader)):
-                if writer.is_closing():
+            while request := await wire.read_request(reader):
+                # A request may still lie in the buffer of a connection that the BMC has dropped.
+                if writer not in self._connections:
+                    break
+                response = await self._respond(request)
+                if not response or writer.is_closing():
                     break
                 writer.write(bytes(response))
         except wire.CONNECTION_ERRORS:
