@@ -7,7 +7,6 @@
 
 use crate::record::ChainLink;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
 /// A SHA-256 as raw bytes.
 pub type Hash = [u8; 32];
@@ -23,11 +22,17 @@ const PREFIX: &str = "sha256:";
 
 /// The hash of a record that follows `previous`.
 pub fn hash(previous: &Hash, canonical: &[u8]) -> Hash {
-    let mut digest = Sha256::new();
-    digest.update(DOMAIN);
-    digest.update(previous);
-    digest.update(canonical);
-    digest.finalize().into()
+    sha256(&[DOMAIN, previous, canonical])
+}
+
+/// The SHA-256 of these parts in a row, for what every change hashes. On a processor without SHA
+/// instructions, ring's vector code is much faster than the crate sha2.
+pub fn sha256(parts: &[&[u8]]) -> Hash {
+    let mut context = ring::digest::Context::new(&ring::digest::SHA256);
+    parts.iter().for_each(|part| context.update(part));
+    let mut hash = Hash::default();
+    hash.copy_from_slice(context.finish().as_ref());
+    hash
 }
 
 /// The text form, `sha256:` and 64 lower-case hex digits.
@@ -130,6 +135,7 @@ impl ChainLine {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use sha2::{Digest, Sha256};
 
     #[test]
     fn a_hash_covers_the_one_before_it_and_the_record() {

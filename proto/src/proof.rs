@@ -13,7 +13,6 @@ use crate::chain::{self, Hash};
 use memchr::memmem::Finder;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
-use sha2::{Digest, Sha256};
 use std::sync::LazyLock;
 
 /// The domain separator that is hashed into each link of the chain over record digests.
@@ -33,7 +32,7 @@ const SEAL: &str = "erasable";
 /// The digest of a record: the SHA-256 of its JSON, after each erasable command output has been
 /// replaced by its hash. `canonical` is the record's RFC 8785 JSON.
 pub fn digest(canonical: &[u8]) -> Hash {
-    Sha256::digest(erased_form(canonical).as_deref().unwrap_or(canonical)).into()
+    chain::sha256(&[erased_form(canonical).as_deref().unwrap_or(canonical)])
 }
 
 /// The record without its commands' outputs, which has the same digest. Returns `None` for a record
@@ -97,11 +96,7 @@ fn replace_erasable_with_digest(command: &mut Value) {
 
 /// Computes the link of a record from its digest and the previous link.
 pub fn link(previous: &Hash, digest: &Hash) -> Hash {
-    let mut hash = Sha256::new();
-    hash.update(DOMAIN);
-    hash.update(previous);
-    hash.update(digest);
-    hash.finalize().into()
+    chain::sha256(&[DOMAIN, previous, digest])
 }
 
 /// The name of the file that holds one day's part of the hash chain over record digests, with one
@@ -140,6 +135,7 @@ impl ProofLine {
 mod tests {
     use super::*;
     use serde_json::json;
+    use sha2::{Digest, Sha256};
 
     fn record_digest(record: &Value) -> Hash {
         digest(&canonical::to_vec(record))

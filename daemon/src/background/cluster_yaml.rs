@@ -9,7 +9,6 @@
 use crate::engine::Engine;
 use parking_lot::Mutex;
 use serde_json::Value;
-use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,6 +16,7 @@ use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::config::tree::{Hash, MapKey, MapNode, TreeNode};
 use tiebeam_proto::canonical::hex;
+use tiebeam_proto::chain::sha256;
 use tiebeam_proto::{jobfile, report};
 use tiebeamd_store::{durable_file, pacing};
 
@@ -108,7 +108,7 @@ fn render_file_with_cache(state: &State, cache: &mut ConfigYamlRenderCache) -> S
         .root()
         .as_map()
         .map_or_else(String::new, |root| render_config_body(root, cache));
-    let checksum = hex(&Sha256::digest(body.as_bytes()));
+    let checksum = hex(&sha256(&[body.as_bytes()]));
     let root = hex(&state.config.hash());
     format!(
         "# The configuration of cluster {}, published by tiebeamd: do not edit, use its jobs.\n\
@@ -249,7 +249,7 @@ fn is_manually_edited(file: &[u8]) -> bool {
     let header: usize =
         text.split_inclusive('\n').take_while(|line| line.starts_with('#')).map(str::len).sum();
     let body = text.get(header..).unwrap_or_default();
-    checksum != Some(hex(&Sha256::digest(body)).as_str())
+    checksum != Some(hex(&sha256(&[body.as_ref()])).as_str())
 }
 
 fn restore_file_if_edited(engine: &Arc<Engine>, folder: &Path, published: &str) {
