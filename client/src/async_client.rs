@@ -443,9 +443,13 @@ impl Client {
         let token =
             reply["token"].as_str().ok_or_else(|| malformed_reply("user_login", "no token"))?;
         let token = Secret::new(token);
-        self.caller.set_credentials(ClientCredentials::Token(token.clone()));
+        self.use_token(token.clone());
         let expires = reply["expires"].as_str().unwrap_or_default().to_owned();
         Ok(Login { token, expires })
+    }
+
+    pub(crate) fn use_token(&self, token: Secret) {
+        self.caller.set_credentials(ClientCredentials::Token(token));
     }
 
     /// Revokes a token.

@@ -19,7 +19,7 @@ use http::header::HeaderValue;
 use parking_lot::RwLock;
 use serde_json::{Value, json};
 use std::time::Duration;
-use tiebeam_proto::{ErrorCode, RpcError};
+use tiebeam_proto::{ErrorCode, RpcError, sign_on};
 use tokio::time::Instant;
 
 /// Limit on the hops of a redirect chain. One redirect leads to the master, and a second is needed
@@ -398,6 +398,15 @@ fn classify_attempt(
                 Err(error) => CallRetryAction::Final(error),
             })
         }
+        401 if answer.body.starts_with(sign_on::REFUSED.as_bytes()) => {
+            let error = RpcError::new(ErrorCode::LoginRequired, sign_on_reason(&answer.body));
+            Err(CallRetryAction::Final(Error::Rpc(error)))
+        }
+        // All nodes ask the same servers, and each attempt has already waited for them.
+        503 if answer.body.starts_with(sign_on::UNAVAILABLE.as_bytes()) => {
+            let error = RpcError::new(ErrorCode::TooBusy, sign_on_reason(&answer.body));
+            Err(CallRetryAction::Final(Error::Rpc(error)))
+        }
         401 => Err(CallRetryAction::Final(Error::Login { address: name() })),
         403 => Err(CallRetryAction::Final(Error::Refused {
             address: name(),
@@ -417,6 +426,10 @@ fn classify_attempt(
             text: body_excerpt(&answer.body),
         })),
     }
+}
+
+fn sign_on_reason(body: &[u8]) -> String {
+    String::from_utf8_lossy(body).trim_end().to_owned()
 }
 
 fn retry_on_next_node(error: Error) -> CallRetryAction {

@@ -274,6 +274,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: An update failed before it wrote. Run tiebeam history --name firmware_update.
+      - alert: TiebeamSignOnFailing
+        expr: max by (job, source) (tiebeam_sign_on_failing) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Sign-on by {{ $labels.source }} has a problem. Run tiebeam status."
       - alert: TiebeamFeedStuck
         expr: max by (job, feed) (tiebeam_feed_stuck) == 1
         labels: {severity: warning}

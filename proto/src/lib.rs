@@ -26,6 +26,7 @@ pub mod report;
 pub mod result;
 pub mod rollout;
 pub mod rows;
+pub mod sign_on;
 pub mod time;
 pub mod timeline;
 pub mod xml;

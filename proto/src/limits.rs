@@ -16,6 +16,8 @@ pub const VALUES_MAX: usize = 128 << 10;
 pub const BATCH_MAX: usize = 100;
 /// Largest body that is read before login (`user_login`, `user_init`).
 pub const BODY_BYTES_BEFORE_LOGIN: usize = 4096;
+/// Largest body of `oidc_finish`. Some providers' codes have several KiB.
+pub const OIDC_BODY_BYTES_MAX: usize = 8192;
 /// Timeout for receiving a request's HTTP headers.
 pub const HEAD_READ: Duration = Duration::from_secs(10);
 /// Timeout for receiving a request's body.

@@ -196,6 +196,7 @@ fn limits() -> BTreeMap<&'static str, String> {
         ("VALUES_MAX", limits::VALUES_MAX.to_string()),
         ("BATCH_MAX", limits::BATCH_MAX.to_string()),
         ("BODY_BYTES_BEFORE_LOGIN", format_bytes(limits::BODY_BYTES_BEFORE_LOGIN)),
+        ("OIDC_BODY_BYTES_MAX", format_bytes(limits::OIDC_BODY_BYTES_MAX)),
         ("HEAD_READ", format_seconds(limits::HEAD_READ)),
         ("BODY_READ", format_seconds(limits::BODY_READ)),
         ("IDLE", format_seconds(limits::IDLE)),

@@ -112,6 +112,12 @@ fn widen_to_whole_schedule(path: &str) -> ConfigPath {
     at.segments().take(2).fold(ConfigPath::root(), |parent, name| parent.child(&name))
 }
 
+/// A revert could enable somebody whom the directory has disabled meanwhile.
+fn is_state_of_external_user(at: &ConfigPath) -> bool {
+    let field = at.segments().nth(2);
+    at.section() == "users" && field.is_some_and(|field| field == "locked" || field == "left")
+}
+
 /// Names the first effect of a job that a revert could not undo.
 pub fn find_irreversible_effect(
     writes: &[PlannedStateWrite],
@@ -122,6 +128,7 @@ pub fn find_irreversible_effect(
         Ok(at) if SECTIONS_WITH_FILES.contains(&at.section()) => {
             Some("a change of files on the nodes")
         }
+        Ok(at) if is_state_of_external_user(&at) => Some("a change of an external user"),
         Ok(at) => (at.section() == "users" && at.depth() == 2 && change.value.is_none())
             .then_some(USER_DELETION),
     };

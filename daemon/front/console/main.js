@@ -21,6 +21,7 @@ import { schedule, schedules } from "./pages/schedules.js";
 import { template, templates } from "./pages/templates.js";
 import { start } from "./pages/start.js";
 import { timeline } from "./pages/timeline.js";
+import { takeOidcAnswer } from "./oidc.js";
 import { initSession, session } from "./session.js";
 import { frame } from "./view/frame.js";
 import { refreshUnconfirmed, watchUnconfirmed } from "./view/unconfirmed.js";
@@ -117,6 +118,8 @@ class Visit {
   }
 }
 
+// This changes the address, so it comes before the first page.
+const oidcAnswer = takeOidcAnswer();
 let visit = new Visit();
 
 addEventListener("popstate", () => {
@@ -154,7 +157,7 @@ addEventListener("keydown", (event) => {
 });
 
 visit.draw();
-await initSession();
+await initSession(oidcAnswer);
 visit.refreshLoop();
 watchUnconfirmed();
 watchEvents(() => {

@@ -3,6 +3,7 @@
 
 import { ROOT, storageKey } from "./address.js";
 import { html, render } from "./lib/lit-html.js";
+import { beginOidc, hasOidc } from "./oidc.js";
 
 /**
  * @typedef {{user: string, cluster: string, members: Record<string, string>, idle_s: number,
@@ -67,6 +68,10 @@ export const whenLoggedIn = () =>
  */
 async function openSession(credentials) {
   const response = await post("session", credentials).catch(() => null);
+  const reason = response && !response.ok ? await response.text() : "";
+  if (reason.startsWith("sign-on is ")) return `S${reason.slice(1).trim()}.`;
+  if (response?.status === 401 && "verifier" in credentials)
+    return "The provider's answer was not accepted. The node's log says why.";
   if (response?.status === 401)
     return "code" in credentials
       ? "This link was already used or has expired. Log in."
@@ -102,6 +107,35 @@ async function submit(event) {
   if (message) showLogin(message);
 }
 
+/** @param {string} page @param {boolean} mayMove */
+async function singleSignOn(page, mayMove) {
+  const send = (/** @type {object} */ body) => post("session", body).catch(() => null);
+  const message = await beginOidc(send, page, mayMove);
+  if (message) showLogin(message);
+}
+
+/** @param {string} code */
+function showCode(code) {
+  render(
+    html`<h2 id="login-title">Code for your terminal</h2>
+      <p>Paste it into <code>tiebeam login --sso</code>, if you have just started that yourself.</p>
+      <div class="field">
+        <label for="login-code">Code</label>
+        <input id="login-code" readonly .value=${code} @focus=${selectAll} />
+      </div>
+      <p class="notice bad">
+        Paste it nowhere else, and give it to nobody. Whoever asks for it would log in as you.
+      </p>`,
+    dialog,
+  );
+  dialog.showModal();
+}
+
+const selectAll = (/** @type {Event} */ event) =>
+  /** @type {HTMLInputElement} */ (event.target).select();
+
+const currentPage = () => location.pathname.slice(ROOT.length) + location.search;
+
 /** @param {string} message */
 function showLogin(message) {
   render(
@@ -132,7 +166,16 @@ function showLogin(message) {
         />
       </div>
       ${message ? html`<p class="notice bad" role="alert">${message}</p>` : null}
-      <button class="primary">Log in</button>
+      <div class="row">
+        <button class="primary">Log in</button>
+        ${
+          hasOidc
+            ? html`<button type="button" @click=${() => singleSignOn(currentPage(), true)}>
+                Single sign-on
+              </button>`
+            : null
+        }
+      </div>
     </form>`,
     dialog,
   );
@@ -158,19 +201,28 @@ export async function logOut() {
   location.reload();
 }
 
-/** Sets up the login dialog, and resolves once the user is logged in. */
-export async function initSession() {
+/**
+ * Sets up the login dialog, and resolves once the user is logged in.
+ * @param {import("./oidc.js").OidcAnswer} answer
+ */
+export async function initSession({ proof, error, foreignCode }) {
   dialog.setAttribute("aria-labelledby", "login-title");
   dialog.addEventListener("cancel", (event) => event.preventDefault());
-  dialog.addEventListener("close", syncDialog);
   document.body.append(dialog);
+  if (foreignCode) return new Promise(() => showCode(foreignCode));
+  dialog.addEventListener("close", syncDialog);
   addEventListener("storage", syncDialog);
   addEventListener("click", renew);
   addEventListener("keydown", renew);
-  const code = new URLSearchParams(location.hash.slice(1)).get("code");
-  if (code) history.replaceState(null, "", location.pathname + location.search);
-  const message = code ? await openSession({ code }) : "";
+  const fragment = new URLSearchParams(location.hash.slice(1));
+  const code = fragment.get("code");
+  const movedPage = fragment.get("oidc");
+  if (code || movedPage !== null)
+    history.replaceState(null, "", location.pathname + location.search);
+  const credentials = proof ?? (code && { code });
+  const message = error ?? (credentials ? await openSession(credentials) : "");
   if (message) showLogin(message);
   else syncDialog();
+  if (movedPage !== null && hasOidc) await singleSignOn(movedPage, false);
   await whenLoggedIn();
 }

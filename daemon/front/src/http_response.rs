@@ -2,6 +2,7 @@
 //! challenges are uniform.
 
 use super::call_memory_limit::RpcMemoryQuotaGuard;
+use crate::service_trait::LoginError;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use http::header::{
@@ -162,7 +163,20 @@ pub fn from_metrics_text(text: String, open: bool) -> HttpResponse {
 /// `None` if a web page's script sent the request. A Basic challenge makes the browser show its
 /// password dialog, and no page should be able to trigger that.
 pub fn unauthorized(basic: Option<&'static str>) -> HttpResponse {
-    let mut answer = text(StatusCode::UNAUTHORIZED, "login required");
+    unauthorized_because("login required", basic)
+}
+
+/// The response to a failed login, without a Basic challenge.
+pub fn login_failure(error: &LoginError) -> HttpResponse {
+    match error {
+        LoginError::Wrong => unauthorized(None),
+        LoginError::Refused(_) => unauthorized_because(&error.to_string(), None),
+        LoginError::NoMaster | LoginError::Unavailable(_) => unavailable(&error.to_string()),
+    }
+}
+
+fn unauthorized_because(line: &str, basic: Option<&'static str>) -> HttpResponse {
+    let mut answer = text(StatusCode::UNAUTHORIZED, line);
     let headers = answer.headers_mut();
     if let Some(basic) = basic {
         headers.append(WWW_AUTHENTICATE, HeaderValue::from_static(basic));

@@ -16,7 +16,7 @@ use serde_json::Value;
 use std::net::IpAddr;
 use std::sync::Arc;
 use tiebeam_proto::record::RequestFacts;
-use tiebeam_proto::{Params, RpcError};
+use tiebeam_proto::{ErrorCode, Params, RpcError, sign_on};
 use tokio_util::sync::CancellationToken;
 use zeroize::Zeroizing;
 
@@ -151,17 +151,45 @@ pub enum LoginSourceAddress {
     Unix,
 }
 
-/// The reason for a failed login. Clients get the same response for every variant except
-/// [`LoginError::NoMaster`]: 401, or 403 on the unix socket.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+/// The reason for a failed login.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LoginError {
-    /// The user, the password, the token or the certificate is wrong, disabled or expired.
+    /// The user, the password, the token or the certificate is wrong, disabled or expired. The
+    /// client gets HTTP 401, or 403 on the unix socket.
     #[error("the login is not valid")]
     Wrong,
     /// The login cannot be verified, because there is no master or this node cannot serve requests.
     /// The client gets HTTP 503.
     #[error("the login cannot be verified now")]
     NoMaster,
+    /// A provider has confirmed who the person is, so HTTP 401 may have the reason.
+    #[error("{}: {}", sign_on::REFUSED, .0)]
+    Refused(String),
+    /// The directory or the provider fails. The client gets HTTP 503.
+    #[error("{}: {}", sign_on::UNAVAILABLE, .0)]
+    Unavailable(String),
+}
+
+impl LoginError {
+    /// The error of a method that logs in.
+    pub fn to_rpc_error(&self) -> RpcError {
+        match self {
+            LoginError::Wrong | LoginError::Refused(_) => {
+                RpcError::new(ErrorCode::LoginRequired, self.to_string())
+            }
+            LoginError::NoMaster => RpcError::new(ErrorCode::TooBusy, "too many logins wait"),
+            LoginError::Unavailable(_) => RpcError::new(ErrorCode::TooBusy, self.to_string()),
+        }
+    }
+
+    /// Reads those errors of [`LoginError::to_rpc_error`] back that have a reason.
+    pub(crate) fn of_sign_on(error: &RpcError) -> Option<LoginError> {
+        match error.message.split_once(": ")? {
+            (sign_on::REFUSED, why) => Some(LoginError::Refused(why.to_owned())),
+            (sign_on::UNAVAILABLE, why) => Some(LoginError::Unavailable(why.to_owned())),
+            _ => None,
+        }
+    }
 }
 
 /// The location of the master, as this node knows it.
@@ -204,7 +232,7 @@ pub enum WebSocketLoginValidity {
 /// The context of an RPC call: its caller, request details, source and cancellation token.
 #[derive(Clone)]
 pub struct RpcCallContext {
-    /// The caller; `None` only for `user_login` and `user_init` without credentials.
+    /// The caller; `None` only for the methods that need no login.
     pub caller: Option<Arc<AuthenticatedCaller>>,
     /// The request's details for the job's history record. The service fills in `request_id`.
     pub facts: Arc<RequestFacts>,
@@ -359,6 +387,10 @@ pub trait CallerAuthenticator {
     /// The name of the console's cookie; `None` if this node has no console.
     fn console_cookie_name(&self) -> Option<String> {
         None
+    }
+    /// Whether the console offers single sign-on.
+    fn has_oidc(&self) -> bool {
+        false
     }
     /// Opens a web console session. `_key` is a secret that the browser page sends in a header with
     /// each request. Returns the session token, which is valid only together with that key, and the

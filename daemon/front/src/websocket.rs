@@ -241,6 +241,7 @@ impl WebSocketSession {
             source: self.connection.peer.login_throttling_source(),
             stop: self.stop.clone(),
             response_charges: Arc::default(),
+            sign_on_error: Default::default(),
         });
         let session = &self;
         let context = &context;

@@ -170,8 +170,13 @@ pub static JOBS: &[&Job] = &[
     &crate::users::user_create::JOB,
     &crate::users::user_delete::JOB,
     &crate::users::user_info::JOB,
+    &crate::users::sign_on::LDAP_REMOVE,
+    &crate::users::sign_on::LDAP_SET,
+    &crate::users::sign_on::LDAP_TEST,
     &crate::users::user_list::JOB,
     &crate::users::user_modify::JOB,
+    &crate::users::sign_on::OIDC_REMOVE,
+    &crate::users::sign_on::OIDC_SET,
     &crate::users::user_passwd::JOB,
     &crate::firmware::vcenter_remove::JOB,
     &crate::firmware::vcenter_set::JOB,
@@ -201,6 +206,7 @@ pub fn find_public_or_internal_job(name: &str) -> Option<&'static Job> {
     use crate::firmware::{device_claim, device_repin};
     let unlisted = [
         &crate::users::user_init::USER_INIT,
+        &crate::users::external::SYNC,
         &device_claim::JOB,
         &device_repin::JOB,
         &crate::database::db_set::JOB,

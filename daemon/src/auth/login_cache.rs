@@ -41,6 +41,8 @@ pub enum LoginVerificationResult {
     Wrong,
     /// The verification was refused for lack of capacity.
     Busy,
+    /// The server that verifies the credentials has failed.
+    Unavailable,
 }
 
 /// A cache of successfully verified credentials.
@@ -98,13 +100,14 @@ impl VerifiedCredentialCache {
 
     /// Caches `key` for [`TTL_MS`], and evicts the oldest entries if the cache is full.
     pub fn insert(&self, key: LoginCacheKey, now_ms: u64) {
-        self.inner.lock().insert(key, now_ms, self.entries_max);
+        self.insert_for(key, now_ms, TTL_MS);
     }
 
-    /// Returns the cached result, or runs `verify`. Concurrent calls with the same key share one
-    /// verification.
-    ///
-    /// If the verifying call is dropped, the next waiting call takes over.
+    pub fn insert_for(&self, key: LoginCacheKey, now_ms: u64, ttl_ms: u64) {
+        self.inner.lock().insert(key, now_ms, ttl_ms, self.entries_max);
+    }
+
+    /// Returns the cached result, or runs `verify` by [`Self::verify_once`].
     pub async fn get_or_verify<F>(
         &self,
         key: LoginCacheKey,
@@ -117,22 +120,38 @@ impl VerifiedCredentialCache {
         if self.contains(&key, now_ms) {
             return CredentialCacheOutcome::Cached;
         }
+        let verify_and_insert = || async {
+            let result = verify().await;
+            if result == LoginVerificationResult::Right {
+                self.insert(key, now_ms);
+            }
+            result
+        };
+        CredentialCacheOutcome::Verified(self.verify_once(key, verify_and_insert).await)
+    }
+
+    /// Concurrent calls with the same key share one verification. If the verifying call is
+    /// dropped, the next waiting call takes over.
+    pub async fn verify_once<F>(
+        &self,
+        key: LoginCacheKey,
+        verify: impl FnOnce() -> F,
+    ) -> LoginVerificationResult
+    where
+        F: Future<Output = LoginVerificationResult>,
+    {
         let cell = Arc::clone(self.inner.lock().in_flight.entry(key).or_default());
         let guard = InFlightLoginVerificationGuard { cache: self, key, cell };
-        let result = *guard.cell.get_or_init(verify).await;
-        if result == LoginVerificationResult::Right {
-            self.insert(key, now_ms);
-        }
-        CredentialCacheOutcome::Verified(result)
+        *guard.cell.get_or_init(verify).await
     }
 }
 
 impl VerifiedCredentialCacheState {
-    fn insert(&mut self, key: LoginCacheKey, now_ms: u64, entries_max: usize) {
+    fn insert(&mut self, key: LoginCacheKey, now_ms: u64, ttl_ms: u64, entries_max: usize) {
         if self.expires.get(&key).is_some_and(|expires| now_ms < *expires) {
             return;
         }
-        let expires = now_ms.saturating_add(TTL_MS);
+        let expires = now_ms.saturating_add(ttl_ms);
         self.sequence = self.sequence.wrapping_add(1);
         self.expires.insert(key, expires);
         self.order.insert((expires, self.sequence), key);

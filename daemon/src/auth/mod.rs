@@ -1,4 +1,4 @@
-//! Authentication by password, bearer token, client certificate or unix socket.
+//! Authentication by password, bearer token, client certificate, unix socket, LDAP or OIDC.
 //!
 //! This module identifies the caller, bounds the cost of doing so, and delays failed attempts.
 //! Authorization happens elsewhere. Users are read through [`UserAccountLookup`] and never copied.
@@ -12,8 +12,12 @@ mod access_audit;
 mod api_token_login;
 pub mod audit_event_aggregation;
 pub mod bearer_token;
+pub mod external_login;
+mod id_token;
+pub mod ldap;
 pub mod login_cache;
 pub mod login_throttle;
+pub mod oidc;
 pub mod password;
 
 pub use audit_event_aggregation::AccessAuditEventKind;
@@ -149,6 +153,7 @@ pub struct Authenticator {
     /// Limits concurrent logins to file buckets. It is separate from `throttle`, so that bucket
     /// logins cannot crowd out user logins.
     bucket_throttle: Mutex<LoginThrottle>,
+    external: external_login::ExternalLogins,
     /// Failed logins and denials.
     failures: Mutex<AuditBuffer>,
     /// Successful logins. They have their own buffer, so that failures cannot displace them.
@@ -179,6 +184,7 @@ impl Authenticator {
             audited: VerifiedCredentialCache::new(login_cache::ENTRIES_MAX)?,
             throttle: Mutex::default(),
             bucket_throttle: Mutex::default(),
+            external: external_login::ExternalLogins::new()?,
             failures: Mutex::default(),
             logins: Mutex::default(),
             observations,
@@ -280,7 +286,9 @@ impl Authenticator {
         // Check `enabled` only after the verification, so that a disabled user takes as long as any
         // other.
         let account = match verification {
-            CredentialCacheOutcome::Verified(LoginVerificationResult::Busy) => {
+            CredentialCacheOutcome::Verified(
+                LoginVerificationResult::Busy | LoginVerificationResult::Unavailable,
+            ) => {
                 return Err(LoginDenied::Busy);
             }
             CredentialCacheOutcome::Verified(LoginVerificationResult::Wrong) => None,

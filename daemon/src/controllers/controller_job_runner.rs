@@ -32,7 +32,7 @@ pub(super) async fn repeat_job_until_aborted(engine: Arc<Engine>, job: DueJob) {
 
 /// Runs a job as root, or waits for an identical live job, which the previous master may have
 /// started.
-async fn run_job_as_root(engine: &Arc<Engine>, job: &DueJob) -> Result<(), String> {
+pub(super) async fn run_job_as_root(engine: &Arc<Engine>, job: &DueJob) -> Result<(), String> {
     let name = job.name;
     let params = job.params.as_object().cloned().unwrap_or_default();
     let id = loop {

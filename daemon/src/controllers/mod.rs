@@ -7,6 +7,8 @@ mod controller_job_runner;
 mod cron;
 mod deferred_jobs;
 pub mod device_probe;
+pub mod ldap_check;
+pub mod user_sync;
 
 use crate::engine::Engine;
 use crate::features;

@@ -29,6 +29,7 @@ pub mod propose_to_master;
 pub mod proposed_job_locks;
 pub mod record_lookup;
 pub mod replicated_user_directory;
+pub mod sign_on;
 pub mod support_bundle_header;
 pub mod timeline_history_scan;
 pub mod unrecorded_read_results;
@@ -104,6 +105,7 @@ pub struct Engine {
     pub observations: Arc<AuditEventSpool>,
     /// Authenticates callers.
     pub auth: Authenticator,
+    pub sign_on: sign_on::SignOn,
     /// The locks of jobs whose changes have been proposed but not yet applied.
     pub inflight_locks: InflightJobLockTable,
     /// Results of unrecorded (volatile) read jobs, which have no history record.

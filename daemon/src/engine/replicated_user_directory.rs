@@ -40,6 +40,11 @@ fn certificate_user(certificate: &ClientCertificate, cluster_id: &str) -> Option
     }
 }
 
+/// Only its source can say who a user from LDAP or OIDC is.
+fn is_external(state: &State, name: &str) -> bool {
+    state.config.get_by_segments(&["users", name, "source"]).is_some()
+}
+
 fn load_account(state: &State, name: &str) -> Option<LoginAccount> {
     // Accept only real user names. A bucket's write password belongs to an internal pseudo-user,
     // for which `user_entry_revision` also returns a value. That pseudo-user must not be able to
@@ -66,6 +71,7 @@ impl UserAccountLookup for ReplicatedUserDirectory {
         let users = state.config.get(&path(&["users"]))?;
         let names = users.as_map()?.iter().map(|(name, _)| name.to_string());
         names
+            .filter(|name| !is_external(&state, name))
             .filter_map(|name| load_account(&state, &name))
             .find(|account| account.userid == Some(userid))
     }
@@ -73,8 +79,9 @@ impl UserAccountLookup for ReplicatedUserDirectory {
     fn certificate_user(&self, certificate: &ClientCertificate) -> Option<String> {
         // Check `ssl.cert_verify` again, because client certificates may have been disabled since
         // the connection was opened.
-        accepts_client_certs(&self.applied.state())
-            .then(|| certificate_user(certificate, &self.cluster_id))?
+        let state = self.applied.state();
+        let user = certificate_user(certificate, &self.cluster_id)?;
+        (accepts_client_certs(&state) && !is_external(&state, &user)).then_some(user)
     }
 
     fn is_token_revoked(&self, id: &str) -> bool {

@@ -8,6 +8,7 @@ pub mod feeds;
 pub mod files;
 pub mod plugins;
 mod schedules;
+mod sign_on;
 pub mod templates;
 
 use crate::engine::Engine;
@@ -29,6 +30,7 @@ pub const ALL: &[&dyn Feature] = &[
     &confirmations::Confirmations,
     &schedules::Schedules,
     &templates::Templates,
+    &sign_on::SignOn,
 ];
 
 /// A named loop that runs until the node stops.

@@ -605,7 +605,7 @@ mod tests {
         for good in ["root", "_x", "a-b_9", &"a".repeat(32)] {
             assert!(is_user_name(good), "{good}");
         }
-        for bad in ["", "9a", "-a", "Root", "a b", "ä", "a\0", &"a".repeat(33)] {
+        for bad in ["", "-a", "Root", "a b", "ä", "a\0", &"a".repeat(65)] {
             assert!(!is_user_name(bad), "{bad}");
         }
     }

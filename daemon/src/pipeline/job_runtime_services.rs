@@ -466,6 +466,14 @@ impl Cluster for DaemonJobEnvironment {
         })
     }
 
+    fn test_directory(
+        &self,
+        name: Option<String>,
+    ) -> BoxFuture<'static, Result<Vec<Value>, String>> {
+        let engine = self.engine.clone();
+        Box::pin(async move { engine.test_directory(name.as_deref()).await })
+    }
+
     fn last_background_task_error(&self, kind: TaskKind, subject: &str) -> Option<String> {
         self.engine.background_task_errors.errors_of_kind(kind).remove(subject)
     }

@@ -45,6 +45,7 @@ pub fn spawn_background_loops(
     let loops = [
         ("scheduler", scheduler::run_scheduler(engine.clone()).boxed()),
         ("controllers", controllers::run_controllers(engine.clone()).boxed()),
+        ("ldap-check", controllers::ldap_check::run(engine.clone()).boxed()),
         ("agent", command_agent::run_command_agent(engine.clone()).boxed()),
         ("journal-cleanup", command_agent::prune_command_journals(engine.clone()).boxed()),
         ("membership", membership_loop::run_membership_loop(engine.clone(), raft.clone()).boxed()),

@@ -196,6 +196,7 @@ impl DaemonStartupBuilder {
             host,
             observations,
             auth,
+            sign_on: Default::default(),
             inflight_locks: Default::default(),
             volatile,
             subscriptions: Default::default(),

@@ -1,10 +1,9 @@
 //! Implements the API server's `DaemonApiService` trait for clients: authentication, routing and
 //! RPC methods.
 
-use crate::auth;
 use crate::cluster::master_succession;
 use crate::engine::Engine;
-use crate::engine::login_validity::{self, store_rehashed_password};
+use crate::engine::login_validity;
 use crate::local::settings::FollowerRpcRoutingMode;
 use crate::pipeline::submit::format_request_source;
 use crate::service::joining::handler;
@@ -15,9 +14,9 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Instant;
 use tiebeam_core::State;
-use tiebeam_core::access::api_tokens::split_token;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::public_url::WebConsolePublicUrl;
+use tiebeam_jobs::shared::sign_on::Source;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tiebeamd_front::bucket_request_types::{
     BucketEndpointErrorResponse, BucketHttpReply, IncomingBucketUploadBody,
@@ -48,22 +47,8 @@ pub(super) async fn log_in(
     credentials: RequestCredentials,
     source: LoginSourceAddress,
 ) -> Result<Arc<AuthenticatedCaller>, LoginError> {
-    let token_id = match &credentials {
-        RequestCredentials::Bearer(text) => split_token(text).map(|(id, _)| id.to_owned()),
-        _ => None,
-    };
-    let login = engine.auth.login(credentials, &format_request_source(source)).await;
-    if let (Some(id), Ok(_) | Err(auth::LoginDenied::ExpiredToken)) = (token_id, &login) {
-        login_validity::record_api_token_use(&engine, id, login.is_ok());
-    }
-    match login {
-        Ok(login) => {
-            store_rehashed_password(&engine, &login).await;
-            Ok(Arc::new(login.caller))
-        }
-        Err(auth::LoginDenied::Busy) => Err(LoginError::NoMaster),
-        Err(_) => Err(LoginError::Wrong),
-    }
+    let source = format_request_source(source);
+    Ok(Arc::new(super::login::authenticate(&engine, credentials, &source).await?.caller))
 }
 
 /// Runs a call locally if this node is the master, and forwards it otherwise. Retries if the master
@@ -219,6 +204,10 @@ impl CallerAuthenticator for ClientRpcService {
             .console
             .enabled
             .then(|| format!("__Host-tiebeam-{}", self.0.applied.state().cluster.id))
+    }
+
+    fn has_oidc(&self) -> bool {
+        Source::Oidc.revision(&self.0.applied.state()).is_some()
     }
 
     fn open_console_session(

@@ -11,6 +11,7 @@ mod console_sessions;
 pub mod firmware_image_server;
 pub mod forward_to_master;
 pub mod joining;
+mod login;
 pub mod masterless_reads;
 mod peer_file_requests;
 pub mod peer_handler;

@@ -4,6 +4,7 @@ use super::peer_handler::{PeerResponse, error_response, plain_response};
 use crate::background::health::FactsRequest;
 use crate::background::health::support_archive::DebugRequest;
 use crate::cluster::peer::PeerId;
+use crate::controllers::user_sync::SyncRequest;
 use crate::engine::Engine;
 use crate::engine::checkpoint_signer::HistoryCheckpointSignRequest;
 use crate::engine::peer_request::{PeerRequest, Refusal, Route};
@@ -23,7 +24,7 @@ use tiebeam_jobs::framework::environment::NodeWork;
 
 type Handler = for<'a> fn(&'a Arc<Engine>, &'a str) -> BoxFuture<'a, Result<Vec<u8>, Refusal>>;
 
-static ROUTES: [(Route, Handler); 13] = [
+static ROUTES: [(Route, Handler); 14] = [
     row::<FactsRequest>(),
     row::<DebugRequest>(),
     row::<CommandOutputTailRequest>(),
@@ -37,6 +38,7 @@ static ROUTES: [(Route, Handler); 13] = [
     row::<HistoryCheckpointSignRequest>(),
     row::<HasAllFilesRequest>(),
     row::<UserRequest>(),
+    row::<SyncRequest>(),
 ];
 
 const fn row<R: PeerRequest + 'static>() -> (Route, Handler) {
@@ -89,7 +91,7 @@ mod tests {
             names(Method::GET, false),
             "facts debug database-statuses time-left has-all-files plugin-user"
         );
-        assert_eq!(names(Method::POST, false), "output");
+        assert_eq!(names(Method::POST, false), "output user-sync");
         assert_eq!(
             names(Method::POST, true),
             "survey life errand volume-query template-preview sign-checkpoint"

@@ -158,7 +158,7 @@ fn oversized_body_gets_413_or_401_if_unauthenticated() {
         body
     };
     assert_eq!(post(&node, "/", &padded(1 << 20)).status, 200, "exactly the limit");
-    // Without a login, the server reads at most 4 KiB and parses none of these bodies.
+    // Without a login, the server reads at most 8 KiB and parses none of these bodies.
     for body in [padded(5000), vec![b'['; 100_000], b"<!DOCTYPE a>".to_vec()] {
         let mut wire = node.connect();
         let reply = wire.request("POST", "/", &Login::None, &[], &body).expect("an answer");

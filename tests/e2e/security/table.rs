@@ -68,7 +68,7 @@ impl AccessResult {
 /// `admin`.
 type MethodRow = (&'static str, MethodAccess, fn(&str) -> Value);
 
-const METHODS: [MethodRow; 29] = [
+const METHODS: [MethodRow; 31] = [
     ("console_code", MethodAccess::LoggedIn, |_| json!([])),
     ("console_value", MethodAccess::LoggedIn, |_| json!(["80"])),
     ("events", MethodAccess::LoggedIn, |_| json!(["s0", 0])),
@@ -86,6 +86,8 @@ const METHODS: [MethodRow; 29] = [
     ("job_result", MethodAccess::SeesJob, |job| json!([job])),
     ("job_start", MethodAccess::LoggedIn, |_| json!(["node_list"])),
     ("job_wait", MethodAccess::SeesJob, |job| json!([job, 0])),
+    ("oidc_begin", MethodAccess::Everybody, |_| json!([])),
+    ("oidc_finish", MethodAccess::Everybody, |_| json!([])),
     ("rpc.discover", MethodAccess::LoggedIn, |_| json!([])),
     ("subscribe", MethodAccess::LoggedIn, |_| json!([{}])),
     ("system.getCapabilities", MethodAccess::LoggedIn, |_| json!([])),
@@ -113,7 +115,7 @@ enum JobAccess {
     OrSelf(&'static str),
 }
 
-const JOBS: [(&str, JobAccess); 168] = [
+const JOBS: [(&str, JobAccess); 173] = [
     ("bucket_add", JobAccess::OrGroups(&["exabfsadm"])),
     ("bucket_delete", JobAccess::OrGroups(&["exabfsadm"])),
     ("bucket_modify", JobAccess::OrGroups(&["exabfsadm"])),
@@ -275,8 +277,13 @@ const JOBS: [(&str, JobAccess); 168] = [
     ("user_create", JobAccess::Administrators),
     ("user_delete", JobAccess::Administrators),
     ("user_info", JobAccess::OrSelf("username")),
+    ("user_ldap_remove", JobAccess::Administrators),
+    ("user_ldap_set", JobAccess::Administrators),
+    ("user_ldap_test", JobAccess::Administrators),
     ("user_list", JobAccess::Administrators),
     ("user_modify", JobAccess::Administrators),
+    ("user_oidc_remove", JobAccess::Administrators),
+    ("user_oidc_set", JobAccess::Administrators),
     ("user_passwd", JobAccess::OrSelf("username")),
     ("vcenter_remove", JobAccess::Administrators),
     ("vcenter_set", JobAccess::Administrators),
@@ -508,7 +515,9 @@ fn assert_job_access(crowd: &PrincipalFixture) {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     // No caller may start the daemon's internal jobs.
     for method in ["job_start", "job_exec"] {
-        let error = crowd.node.call(&crowd.node.admin(), method, json!(["user_init"]));
-        assert_eq!(error.expect_err("no job")["code"], -32001);
+        for job in ["user_init", "user_sync"] {
+            let error = crowd.node.call(&crowd.node.admin(), method, json!([job]));
+            assert_eq!(error.expect_err("no job")["code"], -32001);
+        }
     }
 }

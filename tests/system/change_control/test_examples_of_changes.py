@@ -78,6 +78,12 @@ def test_users_and_groups(examples, cluster):
     change_each(examples, "user_modify user_delete")
 
 
+@covers("user_ldap_set", "user_ldap_remove", "user_oidc_set", "user_oidc_remove")
+def test_sign_on(examples):
+    examples.override("user_ldap_set", urls=[f"ldaps://{own_address()}"])
+    change_each(examples, "user_ldap_set user_ldap_remove user_oidc_set user_oidc_remove")
+
+
 @covers("cluster_apply")
 def test_a_definition(examples):
     examples.change("cluster_apply")

@@ -13,14 +13,13 @@ import pytest
 from playwright.sync_api import expect
 
 from lab.browser import Profile, button, findings, log_in, row, shown_job, visit
-from lab.cluster import need, own_address, wait_for
+from lab.cluster import wait_for
 from lab.demo import open_demo
-from lab.neighbour import certificate, serving
+from lab.nginx import manuals_proxy
 from lab.prometheus import dashboard_queries, open_prometheus, series
 from lab.receiver import Receiver
 
 OFF = ["node-01", "node-02", "node-03", "node-04"]
-OPERATING = Path(__file__).parents[3] / "daemon/docs/operating.md"
 
 
 def run(demo, job, /, **params):
@@ -155,25 +154,6 @@ def test_retry_failed_plans_the_failed_machine_again(page):
     expect(page.locator("h1")).to_contain_text("firmware_update on web-03")
     button(page, "Retry failed").click()
     expect(page.get_by_label("devices", exact=True)).to_have_value("web-03")
-
-
-@contextlib.contextmanager
-def manuals_proxy(folder, addresses):
-    """nginx with the manual's configuration. Yields the public URL."""
-    host = own_address()
-    certificate(folder, host)
-    site = re.search(r"```nginx\n(upstream.*?)```", OPERATING.read_text(), re.S)[1]
-    replacements = {f"10.10.10.{11 + at}:20003": own for at, own in enumerate(addresses)}
-    replacements |= {"listen 443": f"listen {host}:8443", "ops.example.org": host}
-    replacements |= {"/etc/nginx/tiebeam.crt": "cert.pem", "/etc/nginx/tiebeam.key": "key.pem"}
-    for old, new in replacements.items():
-        site = site.replace(old, new)
-    temporary = "client_body_temp_path body; proxy_temp_path proxy; proxy_buffering off;"
-    main = f"daemon off; pid nginx.pid; events {{}} http {{ access_log off; {temporary} {site} }}"
-    (folder / "nginx.conf").write_text(main)
-    argv = [need("nginx"), "-p", folder, "-c", folder / "nginx.conf", "-e", "stderr"]
-    with serving(argv, folder / "nginx.log", (host, 8443)):
-        yield f"https://{host}:8443/tiebeam"
 
 
 def test_the_console_and_its_links_work_behind_nginx(profile, demo, addresses, tmp_path):

@@ -1,13 +1,16 @@
-"""Debian's nginx beside each node of a cluster, and a template for its site."""
+"""Debian's nginx beside each node of a cluster, with a template for its site, or in front of it."""
 
 import contextlib
 import os
+import re
 import signal
 import subprocess
 
 import httpx
 
-from .cluster import PATIENCE, Cluster, lacking, need, wait_for
+from .cluster import PATIENCE, Cluster, lacking, need, own_address, wait_for
+from .folders import CHECKOUT
+from .neighbour import certificate, serving
 
 MAIN = """daemon off; pid {root}/nginx.pid; error_log {root}/error.log; events {{}}
 http {{ access_log off; include {root}/conf.d/*.conf; }}
@@ -79,6 +82,26 @@ def rollout_after(cluster, action, name="nginx"):
 
 def results(rollout):
     return [node["result"] for node in rollout.output.values()]
+
+
+@contextlib.contextmanager
+def manuals_proxy(folder, addresses):
+    """nginx with the manual's configuration. Yields the public URL."""
+    host = own_address()
+    certificate(folder, host)
+    manual = (CHECKOUT / "daemon/docs/operating.md").read_text()
+    site = re.search(r"```nginx\n(upstream.*?)```", manual, re.S)[1]
+    replacements = {f"10.10.10.{11 + at}:20003": own for at, own in enumerate(addresses)}
+    replacements |= {"listen 443": f"listen {host}:8443", "ops.example.org": host}
+    replacements |= {"/etc/nginx/tiebeam.crt": "cert.pem", "/etc/nginx/tiebeam.key": "key.pem"}
+    for old, new in replacements.items():
+        site = site.replace(old, new)
+    temporary = "client_body_temp_path body; proxy_temp_path proxy; proxy_buffering off;"
+    main = f"daemon off; pid nginx.pid; events {{}} http {{ access_log off; {temporary} {site} }}"
+    (folder / "nginx.conf").write_text(main)
+    argv = [need("nginx"), "-p", folder, "-c", folder / "nginx.conf", "-e", "stderr"]
+    with serving(argv, folder / "nginx.log", (host, 8443)):
+        yield f"https://{host}:8443/tiebeam"
 
 
 @contextlib.contextmanager

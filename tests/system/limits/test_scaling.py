@@ -78,6 +78,8 @@ BOUNDED = {
     "it has 3 credentials at most": parameters(device_discover="credentials"),
     "it has 200 rules at most": parameters(db_configure="access", db_create="access"),
     "it has 16 files at most": parameters(template_set="files"),
+    "it has 8 servers at most": parameters(user_ldap_set="urls"),
+    "it has 64 names at most": parameters(user_ldap_set="groups", user_oidc_set="groups scopes"),
     "it has 4 KiB at most": parameters(schedule_add="params"),
 }
 

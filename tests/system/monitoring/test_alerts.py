@@ -71,6 +71,7 @@ SERIES = {
     "firmware_updates_failed_total": (1, GROWS),
     "feed_failing": (0, 1),
     "feed_stuck": (0, 1),
+    "sign_on_failing": (0, 1),
 }
 MASTER_ONLY = ("wanted", "writable", "failover_ready", "archive_failing", "backup_end_seconds")
 

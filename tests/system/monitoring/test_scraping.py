@@ -9,7 +9,7 @@ from lab.cluster import wait_for
 from lab.prometheus import FILES, dashboard_queries, open_prometheus, series
 
 # These metrics exist only with databases, devices or feeds. Their tests check them.
-CONDITIONAL = re.compile(r"tiebeam_(database_|devices\b|device_down|firmware_failed|feed_)")
+CONDITIONAL = re.compile(r"tiebeam_(database_|devices\b|device_down|firmware_failed|feed_|sign_on)")
 
 
 @pytest.fixture(scope="module")

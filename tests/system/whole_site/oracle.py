@@ -159,6 +159,15 @@ def jobs_ran_once(site, _):
         yield f"the machine got {site.bmc.host.resets}, and not {site.ledger.resets}"
 
 
+def sign_on(site, _):
+    """A new person logs in, so that no cache can answer."""
+    login = site.directory.person("staff"), site.directory.password
+    answer = site.http.get(f"{site.members()[-1].url}/metrics", auth=login)
+    # Only a user who has logged in is told that `exausers` may not read the metrics.
+    if answer.status_code != 403:
+        yield f"a login by LDAP gets {answer.status_code}: {answer.text}"
+
+
 def problems(site, _):
     yield from site.problems()
 
@@ -199,7 +208,7 @@ def _runs(site):
 # The costly checks come last, and run only when those before them have passed.
 CHECKS = [
     *(problems, jobs_ended, labels, rendered, served, service, writer, feed, schedules),
-    *(copies, last_copies, values, downloads, commits, jobs_ran_once, secrets),
+    *(copies, last_copies, values, downloads, commits, jobs_ran_once, sign_on, secrets),
 ]
 
 

@@ -15,6 +15,7 @@ from lab.answers import wait_for_answer
 from lab.cluster import PASSWORD, PATIENCE, need, wait_for
 from lab.receiver import Receiver
 from lab.site import Site as Devices
+from lab.slapd import open_slapd
 from whole_site.clients import Clients
 
 # Every secret has these letters, which no quoting or escaping changes.
@@ -66,7 +67,8 @@ def open_whole_site(folder):
         receiver = stack.enter_context(Receiver())
         farm = stack.enter_context(bmcs.Farm(folder / "farm"))
         machines = stack.enter_context(databases.open_site(folder, 4, prepare=_prepare))
-        site = WholeSite(machines, receiver)
+        directory = stack.enter_context(open_slapd(folder, f"directory-{MARKER}"))
+        site = WholeSite(machines, receiver, directory)
         stack.callback(site.close)
         site.build(farm)
         stack.enter_context(site.clients)
@@ -82,9 +84,10 @@ def _prepare(machines, _):
 
 
 class WholeSite:
-    def __init__(self, machines, receiver):
+    def __init__(self, machines, receiver, directory):
         self.machines = machines
         self.receiver = receiver
+        self.directory = directory
         self.cluster = machines.cluster
         self.nodes = machines.nodes
         self.voters, self.learner = self.nodes[:3], self.nodes[3]
@@ -105,6 +108,7 @@ class WholeSite:
         self.cluster.output(
             "bucket_add", bucket_name=BUCKET, public=False, write_password=BUCKET_LOGIN[1]
         )
+        self.cluster.output("user_ldap_set", self.directory.settings())
         self._build_web()
         self._build_database()
         self._build_machine(farm)

@@ -181,6 +181,13 @@ def failing_template(site):
     site.cluster.output("template_remove", name="planted")
 
 
+@fails(oracle.sign_on, "401")
+def nobody_is_admitted(site):
+    site.cluster.output("user_ldap_set", site.directory.settings(user_attribute="mail"))
+    yield
+    site.cluster.output("user_ldap_set", site.directory.settings())
+
+
 @fails(oracle.secrets, "the log of n12")
 def encoded_secret_in_a_log(site):
     log, leak = site.nodes[1].log_file, base64.b64encode(f"w:{MARKER}".encode())

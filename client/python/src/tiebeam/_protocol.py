@@ -247,6 +247,9 @@ class Protocol:
                 address = _redirect_url(address, reply)
             elif reply.status == 401:
                 yield from self._renew(call, deadline)
+            elif reply.status == 503 and reply.body.startswith(b"sign-on is unavailable"):
+                # All nodes ask the same directory, and this attempt has already waited for it.
+                raise errors.TooBusy(reply.body.decode(errors="replace").strip())
             elif reply.status == 503:
                 self.members.avoid(member)
                 return _FailedAttempt(member, "no master", _retry_after_s(reply), masterless=True)

@@ -12,13 +12,15 @@ use crate::cli::session::node_address_cache;
 use crate::connection_target::{
     self, ClientConfigFile, ClientConnectionSettingSources, ClusterConnectionTarget,
 };
-use crate::{Error, Secret, StartOptions, blocking};
+use crate::{Error, Login, Secret, StartOptions, blocking};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 use std::io::Write;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tiebeam_proto::jobfile;
+use tiebeam_proto::{jobfile, sign_on};
 
 /// Log in and keep a token, so that further calls need no flags
 ///
@@ -27,6 +29,7 @@ use tiebeam_proto::jobfile;
 /// It is for this cluster: a call to another one (--url, --ca) does not send it.
 ///
 ///   tiebeam login admin --url n11 --url n12 --ca ca.pem
+///   tiebeam login --sso --url n11 --ca ca.pem
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "login", verbatim_doc_comment)]
 pub struct LoginCommand {
@@ -37,6 +40,9 @@ pub struct LoginCommand {
     #[arg(long, value_name = "SECONDS")]
     #[arg(value_parser = whole_seconds)]
     ttl: Option<u64>,
+    /// Log in by single sign-on: print a URL for any browser, and read the code that it shows
+    #[arg(long, conflicts_with_all = ["name", "ttl"])]
+    sso: bool,
 }
 
 /// Revoke the token of the last login
@@ -54,24 +60,17 @@ impl RunnableSubcommand for LoginCommand {
             &options.overrides(),
             &ClientConnectionSettingSources::from_process(&options.overrides())?,
         )?;
-        let user = target
-            .user
-            .take()
-            .ok_or_else(|| CliError::usage_with_hint("no user is named", "`tiebeam login NAME`"))?;
+        let user = target.user.take().filter(|_| !self.sso);
+        if user.is_none() && !self.sso {
+            return Err(CliError::usage_with_hint("no user is named", "`tiebeam login NAME`"));
+        }
         if target.urls.is_empty() {
             return Err(CliError::usage_with_hint(
                 "a login needs an address; the local socket needs no login",
                 "--url https://HOST:20003 --ca FILE",
             ));
         }
-        let password = match target.password_file.take() {
-            Some(path) => Secret::read(&path).map_err(|source| CliError::File {
-                what: "read",
-                path,
-                source,
-            })?,
-            None => prompt::read_password(&format!("Password of {user}: "))?,
-        };
+        let password_file = target.password_file.take();
         // Ignore the saved token. The login request must not carry an old token, and the token's
         // file may no longer exist.
         target.token_file = None;
@@ -80,13 +79,52 @@ impl RunnableSubcommand for LoginCommand {
         // and password, not by the certificate.
         target.foreign_cert = false;
         let client = target.clone().into_client(&options)?;
-        let login = client.login(&user, &password, self.ttl.map(Duration::from_secs))?;
+        let (user, login) = match user {
+            Some(user) => {
+                let password = read_password(&user, password_file)?;
+                let login = client.login(&user, &password, self.ttl.map(Duration::from_secs))?;
+                (user, login)
+            }
+            None => single_sign_on(&client, &session.screen)?,
+        };
         let file =
             save_login(&options, &target, fetch_node_addresses(&client), &user, &login.token)?;
         let reply = json!({"user": user, "expires": login.expires, "file": file});
         session.print(&render_login_message(&reply, &session.screen))?;
         Ok(CliExitStatus::Ok)
     }
+}
+
+fn read_password(user: &str, file: Option<PathBuf>) -> Result<Secret, CliError> {
+    match file {
+        Some(path) => {
+            Secret::read(&path).map_err(|source| CliError::File { what: "read", path, source })
+        }
+        None => prompt::read_password(&format!("Password of {user}: ")),
+    }
+}
+
+/// The code is read from standard input, so the browser may be on another machine.
+fn single_sign_on(
+    client: &blocking::Client,
+    screen: &OutputSettings,
+) -> Result<(String, Login), CliError> {
+    let mut random = [0; 32];
+    let filled = rustls::crypto::ring::default_provider().secure_random.fill(&mut random);
+    filled.map_err(|_| CliError::Failed { message: "no random bytes".to_owned(), hint: None })?;
+    let verifier = URL_SAFE_NO_PAD.encode(random);
+    let begun = client.call("oidc_begin", json!([sign_on::challenge(&verifier)]), true)?;
+    let url = screen.escape_to_single_line(begun["url"].as_str().unwrap_or_default());
+    let code = prompt::read_line(&format!("Log in at this address:\n\n{url}\n\nCode: "))?;
+    if code.trim().is_empty() {
+        return Err(CliError::usage("no code was given: paste the one that the browser shows"));
+    }
+    let reply =
+        client.call("oidc_finish", json!([code.trim(), verifier, begun["redirect_uri"]]), false)?;
+    let text = |key: &str| reply[key].as_str().unwrap_or_default().to_owned();
+    let login = Login { token: Secret::new(text("token")), expires: text("expires") };
+    client.inner().use_token(login.token.clone());
+    Ok((text("user"), login))
 }
 
 impl RunnableSubcommand for LogoutCommand {

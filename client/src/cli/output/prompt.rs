@@ -40,11 +40,20 @@ pub fn ask_confirmation(question: &str) -> Result<bool, CliError> {
             "--yes says yes",
         ));
     }
-    print_stderr(&format!("{question} [y/N] "));
+    let line = read_line(&format!("{question} [y/N] "))?;
+    Ok(matches!(line.trim().to_lowercase().as_str(), "y" | "yes"))
+}
+
+/// Prints a question to standard error, and reads one line of standard input.
+///
+/// # Errors
+/// Standard input cannot be read.
+pub fn read_line(question: &str) -> Result<String, CliError> {
+    print_stderr(question);
     let mut line = String::new();
     std::io::stdin()
         .lock()
         .read_line(&mut line)
         .map_err(|source| CliError::Terminal { what: "read the answer", source })?;
-    Ok(matches!(line.trim().to_lowercase().as_str(), "y" | "yes"))
+    Ok(line)
 }

@@ -126,6 +126,12 @@ pub static SECTIONS: &[Section] = &[
         "template_set or template_remove",
         RollbackRule::External,
     ),
+    define_section(
+        "sign_on",
+        feature_level::SITE_SAFETY,
+        "user_ldap_set or user_oidc_set",
+        RollbackRule::External,
+    ),
 ];
 
 /// The section with this name, at any feature level.

@@ -7,6 +7,7 @@
 use super::path::{ConfigPath, path};
 use super::sections;
 use super::tree::{ConfigTree, TreeNode};
+use crate::feature_level::{API_TOKENS, SITE_SAFETY};
 use crate::replicated_state::UserPasswordCredential;
 use imbl::OrdMap;
 use serde_json::Value;
@@ -51,9 +52,23 @@ pub fn is_posix_account_name(text: &str) -> bool {
             .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || *b == b'_' || *b == b'-')
 }
 
-/// Whether the text can be a user's name. Unlike a group's, it may have `.` and `@`.
+/// A directory's names may be mail addresses or staff numbers.
+pub const USER_NAME_PATTERN: &str = "^[a-z0-9_][a-z0-9_.@-]{0,63}$";
+
+/// Whether the text matches [`USER_NAME_PATTERN`].
 pub fn is_user_name(text: &str) -> bool {
-    !text.starts_with(['.', '@']) && is_posix_account_name(&text.replace(['.', '@'], "_"))
+    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
+    text.len() <= 64
+        && text.starts_with(is_plain)
+        && text.chars().all(|c| is_plain(c) || ".@-".contains(c))
+}
+
+fn is_user_name_at_level(text: &str, level: u32) -> bool {
+    match level {
+        SITE_SAFETY.. => is_user_name(text),
+        API_TOKENS.. => is_user_name(text) && is_posix_account_name(&text.replace(['.', '@'], "_")),
+        _ => is_posix_account_name(text),
+    }
 }
 
 /// Validates the sections of `new` that `changes` touched, by the rules of feature level `level`.
@@ -117,8 +132,7 @@ fn check_users(tree: &ConfigTree, level: u32) -> Result<(), Violation> {
     let mut ids = BTreeMap::new();
     for (name, node) in section_entries(tree, "users") {
         let at = path(&["users", &name]);
-        let is_modern = level >= crate::feature_level::API_TOKENS && is_user_name(&name);
-        let id = validated_account_id(&at, is_modern || is_posix_account_name(&name), &node)?;
+        let id = validated_account_id(&at, is_user_name_at_level(&name, level), &node)?;
         if let Some(other) = ids.insert(id, name.clone()) {
             return Err(violation(&at, format!("the user id {id} belongs to {other}")));
         }
@@ -425,6 +439,19 @@ mod tests {
         }
         for bad in ["", "-x", "2a", "Alice", "a b", "a/b", "a\n", &"a".repeat(33)] {
             assert!(!is_posix_account_name(bad), "{bad}");
+        }
+    }
+
+    #[test]
+    fn each_level_keeps_its_rule_for_user_names() {
+        let long = "a".repeat(33);
+        for (name, since) in [("a", 1), ("a.b@c", API_TOKENS), ("4711", 20), (&long, 20)] {
+            for level in 1..=SITE_SAFETY {
+                assert_eq!(is_user_name_at_level(name, level), level >= since, "{name} {level}");
+            }
+        }
+        for bad in ["", ".a", "@a", "-a", "Jane", "a b", "a/b", "bucket:a", &"a".repeat(65)] {
+            assert!(!is_user_name_at_level(bad, SITE_SAFETY), "{bad}");
         }
     }
 

@@ -5,7 +5,7 @@
 
 use super::declaration::{AllowedValues, Declaration, Param, ParamType, Params};
 use crate::config::path::{ConfigPath, UNREADABLE, can_round_trip_json};
-use crate::config::validation::{is_posix_account_name, is_user_name};
+use crate::config::validation::{USER_NAME_PATTERN, is_posix_account_name, is_user_name};
 use crate::feature_level;
 use crate::unconfirmed_changes::CONFIRM_WITHIN_MAX_S;
 use serde_json::{Map, Value, json};
@@ -451,7 +451,7 @@ fn normalize_param_value(param: &Param, value: &Value) -> Result<Value, RpcError
             type_error("a string without control characters other than tabs and line ends")
         }
         ParamType::UserName if !text.is_some_and(is_user_name) => {
-            type_error("a name: ^[a-z_][a-z0-9_.@-]{0,31}$")
+            type_error(&format!("a name: {USER_NAME_PATTERN}"))
         }
         ParamType::Name if !text.is_some_and(is_posix_account_name) => {
             type_error("a name: ^[a-z_][a-z0-9_-]{0,31}$")

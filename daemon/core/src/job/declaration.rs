@@ -4,6 +4,7 @@
 //! computed at submission and stored in the log entry.
 
 use super::path_lock::PathLock;
+use crate::config::validation::USER_NAME_PATTERN;
 use crate::device_action_state::PermitsCoveringJob;
 use crate::replicated_state::State;
 use crate::saved_plan_targets::JobTargets;
@@ -80,7 +81,7 @@ impl ParamType {
             ParamType::Line | ParamType::Fields | ParamType::Path => json!({"type": "string"}),
             ParamType::Text => json!({"type": "string", "contentMediaType": "text/plain"}),
             ParamType::UserName => {
-                json!({"type": "string", "pattern": "^[a-z_][a-z0-9_.@-]{0,31}$"})
+                json!({"type": "string", "pattern": USER_NAME_PATTERN})
             }
             ParamType::Name => json!({"type": "string", "pattern": "^[a-z_][a-z0-9_-]{0,31}$"}),
             ParamType::JobId => json!({"type": "string", "pattern": JOB_ID_PATTERN}),

@@ -35,6 +35,7 @@ const userTable = (all, denial) =>
     [
       { head: "User", cell: ({ name }) => pageLink("history", name, { about: `user:${name}` }) },
       { head: "Id", cell: (row) => row.id, wide: true },
+      { head: "Source", cell: (row) => row.source?.toUpperCase() ?? "local", wide: true },
       { head: "Groups", cell: (row) => [row.group, ...row.additional_groups].join(", ") },
       {
         head: "Login",
@@ -42,10 +43,10 @@ const userTable = (all, denial) =>
       },
       {
         head: ACTIONS,
-        cell: ({ name: username, group, login_enabled }) =>
+        cell: ({ name: username, group, login_enabled, source, locked }) =>
           denial || username === "root"
             ? null
-            : html`${jobButton("Edit", "user_modify", { username, group, login_enabled })}
+            : html`${jobButton("Edit", "user_modify", source ? { username, login_enabled: !locked } : { username, group, login_enabled })}
               ${jobButton("Delete", "user_delete", { username })}`,
       },
     ],

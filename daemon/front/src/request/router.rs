@@ -29,7 +29,7 @@ use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
 use std::sync::Arc;
 use tiebeam_proto::ErrorCode;
-use tiebeam_proto::limits::{BODY_BYTES_BEFORE_LOGIN, BODY_BYTES_MAX};
+use tiebeam_proto::limits::{BODY_BYTES_BEFORE_LOGIN, BODY_BYTES_MAX, OIDC_BODY_BYTES_MAX};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Endpoint {
@@ -244,7 +244,7 @@ pub(crate) async fn authenticate(
             http_response::forbidden("this operating system user is no user of the cluster")
         }
         LoginError::Wrong => basic_challenge_response(parts),
-        LoginError::NoMaster => http_response::unavailable(&error.to_string()),
+        error => http_response::login_failure(&error),
     })
 }
 
@@ -310,7 +310,7 @@ async fn handle_rpc(
         ParsedCredentials::Malformed => {
             return discard_body_and_respond(&parts, body, basic_challenge_response(&parts)).await;
         }
-        ParsedCredentials::None => BODY_BYTES_BEFORE_LOGIN,
+        ParsedCredentials::None => OIDC_BODY_BYTES_MAX,
         ParsedCredentials::Login(_) => BODY_BYTES_MAX,
     };
     let shared = &connection.shared;
@@ -337,7 +337,7 @@ async fn handle_rpc(
             None
         }
         ParsedCredentials::Login(credentials) => Some(credentials),
-        _ if message.is_login_exempt_call() => None,
+        _ if message.is_login_exempt_call() && fits_before_login(&message, bytes) => None,
         _ => return basic_challenge_response(&parts),
     };
     let class = message.strictest_placement(shared);
@@ -361,6 +361,11 @@ async fn handle_rpc(
         },
     };
     run_rpc_message(connection, &parts, message, class, caller, bytes).await
+}
+
+fn fits_before_login(message: &RpcRequest, bytes: usize) -> bool {
+    bytes <= BODY_BYTES_BEFORE_LOGIN
+        || message.single_call().is_some_and(|(method, _)| method == "oidc_finish")
 }
 
 /// Whether the certificate has no `tiebeam://` URI. The cluster's own certificates name their user
@@ -423,6 +428,9 @@ async fn run_rpc_message(
         request_facts(message.protocol_name(), parts, peer, node_id, caller.as_deref(), bytes);
     let context = Arc::new(DispatchContext::new(connection, caller, Arc::new(facts)));
     let (mut answer, common_error) = message.run(Arc::clone(&context)).await;
+    if let Some(error) = context.sign_on_error.get() {
+        return http_response::login_failure(error);
+    }
     context.charge_response_memory(answer.body_mut());
     match common_error {
         // This node may have lost its leadership after the earlier routing check. `NoMaster`

@@ -9,14 +9,14 @@ use crate::call_memory_limit::RpcMemoryQuotaGuard;
 use crate::http_connection::AcceptedHttpConnection;
 use crate::http_response::HttpResponseBody;
 use crate::service_trait::{
-    AuthenticatedCaller, LoginSourceAddress, RpcCallContext, RpcMethodPlacement,
+    AuthenticatedCaller, LoginError, LoginSourceAddress, RpcCallContext, RpcMethodPlacement,
 };
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tiebeam_proto::json::{weight, weight_of_members};
 use tiebeam_proto::limits::BATCH_MAX;
 use tiebeam_proto::record::RequestFacts;
@@ -47,11 +47,13 @@ pub struct DispatchContext {
     pub stop: CancellationToken,
     /// The guards that count this request's large responses against the user's memory limit.
     pub response_charges: Arc<Mutex<Vec<RpcMemoryQuotaGuard>>>,
+    /// The failure of a login by LDAP or OIDC, which becomes the HTTP status.
+    pub sign_on_error: OnceLock<LoginError>,
 }
 
 /// Whether a method may be called without a login, if it is the only call in its request.
 pub fn is_login_exempt_method(method: &str) -> bool {
-    matches!(method, "user_login" | "user_init")
+    matches!(method, "user_login" | "user_init" | "oidc_begin" | "oidc_finish")
 }
 
 /// Decides whether a call needs the master or may run on any node. A multicall needs the master if
@@ -118,7 +120,8 @@ impl DispatchContext {
         let shared = Arc::clone(&connection.shared);
         let source = connection.peer.login_throttling_source();
         let stop = shared.drain.stop_token().clone();
-        DispatchContext { shared, caller, facts, source, stop, response_charges: Arc::default() }
+        let (response_charges, sign_on_error) = Default::default();
+        DispatchContext { shared, caller, facts, source, stop, response_charges, sign_on_error }
     }
 
     /// Calls a built-in RPC method or a method of the service.
@@ -158,7 +161,11 @@ impl DispatchContext {
         let parameters = open_calls.track_bytes(self.user_name(), bytes);
         let is_read_only = self.shared.service.is_read_only(method, &params);
         let calling = self.shared.service.call(call, method.to_owned(), params);
-        let answer = catch_panic(method, calling).await?;
+        let answer = catch_panic(method, calling).await.inspect_err(|error| {
+            if let Some(error) = LoginError::of_sign_on(error).filter(|_| self.caller.is_none()) {
+                self.sign_on_error.get_or_init(|| error);
+            }
+        })?;
         drop(parameters);
         let bytes = weight(&answer);
         // Check the user's memory limit again before keeping a large response. The check at the

@@ -9,17 +9,16 @@ use crate::request::audit_details::request_facts;
 use crate::request::credentials::ParsedCredentials;
 use crate::request::router::authenticate;
 use crate::rpc::dispatch::DispatchContext;
-use crate::service_trait::{
-    DaemonApiService, LoginError, RequestCredentials, WebConsoleLoginCredential,
-};
+use crate::service_trait::{DaemonApiService, RequestCredentials, WebConsoleLoginCredential};
 use http::header::{COOKIE, HeaderValue, SET_COOKIE};
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode};
 use hyper::body::Incoming;
 use serde::Deserialize;
+use serde_json::Value;
 use std::sync::Arc;
-use tiebeam_proto::Params;
-use tiebeam_proto::limits::BODY_BYTES_BEFORE_LOGIN;
+use tiebeam_proto::limits::OIDC_BODY_BYTES_MAX;
+use tiebeam_proto::{ErrorCode, Params};
 use zeroize::Zeroizing;
 
 const KEY_HEADER: &str = "tiebeam-key";
@@ -33,6 +32,11 @@ struct WebConsoleLoginForm {
     name: Option<String>,
     password: Option<String>,
     code: Option<String>,
+    /// Begins a login by OpenID Connect.
+    challenge: Option<String>,
+    /// Finishes one, together with `code` and `redirect_uri`.
+    verifier: Option<String>,
+    redirect_uri: Option<String>,
 }
 
 fn session_key_from_header(headers: &HeaderMap) -> Option<Zeroizing<String>> {
@@ -86,13 +90,9 @@ pub async fn handle_session(
     let Some(key) = session_key_from_header(&parts.headers) else {
         return http_response::unauthorized(None);
     };
-    let read = request::body::read_body(
-        body,
-        parts,
-        BODY_BYTES_BEFORE_LOGIN,
-        &connection.shared.admission,
-    )
-    .await;
+    let read =
+        request::body::read_body(body, parts, OIDC_BODY_BYTES_MAX, &connection.shared.admission)
+            .await;
     let form = read.ok().and_then(|body| serde_json::from_slice(&body.bytes).ok());
     let proof = match (&parts.method, form, session_token_from_cookie(&parts.headers, service)) {
         (&Method::DELETE, _, Some(token)) => {
@@ -104,6 +104,27 @@ pub async fn handle_session(
                 user,
                 password: Zeroizing::new(password.unwrap_or_default()),
             })
+        }
+        (_, Some(WebConsoleLoginForm { challenge: Some(challenge), .. }), _) => {
+            return match call_without_login(connection, parts, "oidc_begin", [Some(challenge)])
+                .await
+            {
+                Ok(begun) => http_response::json(StatusCode::OK, &begun),
+                Err(answer) => answer,
+            };
+        }
+        (
+            _,
+            Some(WebConsoleLoginForm { verifier: verifier @ Some(_), code, redirect_uri, .. }),
+            _,
+        ) => {
+            let params = [code, verifier, redirect_uri];
+            let login = match call_without_login(connection, parts, "oidc_finish", params).await {
+                Ok(login) => login,
+                Err(answer) => return answer,
+            };
+            let token = Zeroizing::new(login["token"].as_str().unwrap_or_default().to_owned());
+            WebConsoleLoginCredential::Login(RequestCredentials::Bearer(token))
         }
         (_, Some(WebConsoleLoginForm { code: Some(code), .. }), _) => {
             WebConsoleLoginCredential::Code(code)
@@ -121,9 +142,28 @@ pub async fn handle_session(
         Ok((token, about)) => {
             with_session_cookie(http_response::json(StatusCode::OK, &about), service, &token)
         }
-        Err(LoginError::Wrong) => http_response::unauthorized(None),
-        Err(error) => http_response::unavailable(&error.to_string()),
+        Err(error) => http_response::login_failure(&error),
     }
+}
+
+async fn call_without_login<const N: usize>(
+    connection: &AcceptedHttpConnection,
+    parts: &Parts,
+    method: &str,
+    params: [Option<String>; N],
+) -> Result<Value, HttpResponse> {
+    let node = connection.shared.service.node_id();
+    let facts = request_facts("json-rpc", parts, &connection.peer, node, None, 0);
+    let context = DispatchContext::new(connection, None, Arc::new(facts));
+    let params = Params::Positional(params.map(Value::from).into());
+    context.dispatch_rpc_call(method, params).await.map_err(|error| {
+        match (context.sign_on_error.get(), error.code) {
+            (Some(error), _) => http_response::login_failure(error),
+            (None, ErrorCode::LoginRequired) => http_response::unauthorized(None),
+            (None, ErrorCode::TooBusy) => http_response::unavailable(&error.message),
+            (None, _) => http_response::text(StatusCode::BAD_REQUEST, error.message),
+        }
+    })
 }
 
 async fn end_session(

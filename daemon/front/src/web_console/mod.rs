@@ -60,7 +60,7 @@ pub(crate) async fn handle_request(
         (SESSION, _) => login_session::handle_session(connection, &mut parts, &mut body).await,
         ("/console", _) => http_response::redirect(ROOT_FROM_TOP),
         (_, Some(code)) => serve_download(connection, code).await,
-        (path, None) => static_files::serve_file(path).await,
+        (path, None) => static_files::serve_file(path, connection.shared.service.has_oidc()).await,
     };
     let security_headers = [
         ("content-security-policy", POLICY),

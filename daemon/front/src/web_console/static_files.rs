@@ -14,7 +14,7 @@ macro_rules! embedded {
 
 static FILES: &[(&str, &str)] = embedded! {
     "index.html" "icon.svg" "frame.css" "parts.css" "lib/lit-html.js"
-    "address.js" "api.js" "main.js" "news.js" "session.js"
+    "address.js" "api.js" "main.js" "news.js" "oidc.js" "session.js"
     "pages/catalogue.js" "pages/config.js" "pages/databases.js" "pages/device.js"
     "pages/devices.js" "pages/feeds.js" "pages/firmware.js" "pages/job.js" "pages/jobs.js"
     "pages/overview.js" "pages/access.js" "pages/schedules.js" "pages/start.js"
@@ -28,7 +28,7 @@ static FILES: &[(&str, &str)] = embedded! {
 
 /// Serves a static file. Paths outside `/console/files/` get `index.html`, which routes by URL on
 /// the client.
-pub async fn serve_file(path: &str) -> HttpResponse {
+pub async fn serve_file(path: &str, has_oidc: bool) -> HttpResponse {
     let wanted = path.strip_prefix("/console/files/").unwrap_or("index.html");
     let Some((name, text)) = FILES.iter().find(|(name, _)| *name == wanted) else {
         return http_response::text(StatusCode::NOT_FOUND, "the console has no such file");
@@ -47,6 +47,7 @@ pub async fn serve_file(path: &str) -> HttpResponse {
         Ok(mut text) => {
             if *name == "index.html" {
                 text = text.replace("{console}", &relative_path_to_root(path));
+                text = text.replace("{oidc}", &has_oidc.to_string());
             }
             http_response::with_body(StatusCode::OK, kind, text.into_bytes())
         }

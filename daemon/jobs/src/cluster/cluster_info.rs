@@ -1,6 +1,7 @@
 //! `cluster_info`: summarises the cluster.
 
 use super::membership_checks;
+use crate::shared::sign_on;
 use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::job::declaration::Declaration;
@@ -57,12 +58,24 @@ async fn cluster_info(run: Run) -> Result<Value, JobError> {
         "term": term,
         "revision": state.revision,
         "members": members,
-        "health": run.cluster().health(),
+        "health": health(&run),
         "node_problems": problems,
         "versions": versions,
         "even_voters": voters.is_multiple_of(2),
         "unconfirmed": unconfirmed_changes(&run),
     }))
+}
+
+/// Everybody can read a node's problems, so only this job names stopped schedules and permits.
+fn health(run: &Run) -> Value {
+    let mut health = run.cluster().health();
+    if run.state().can_see_all_jobs(run.caller())
+        && let Some(problems) = health.get_mut("problems").and_then(Value::as_array_mut)
+        && let Some(at) = problems.iter().position(|text| text == sign_on::STOPPED_WORK)
+    {
+        problems.splice(at..=at, sign_on::stopped_work(&run.state()).into_iter().map(Value::from));
+    }
+    health
 }
 
 /// The config changes that were made with `confirm_within_s` and still await confirmation. Only

@@ -9,6 +9,7 @@ use crate::configuration::rollback_rules;
 use crate::shared::app_config_writes::{secret_paths, value_at, without_secrets};
 use crate::{JobError, Run};
 use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
 use tiebeam_core::config::path::path;
 use tiebeam_core::config::tree::sealed_secret_digest;
 use tiebeam_core::job::declaration::Params;
@@ -118,8 +119,14 @@ fn restore_users(
             _ => Map::new(),
         }
     };
-    let then = named(then);
-    let now = named(now);
+    let mut then = named(then);
+    let mut now = named(now);
+    let external = then.iter().chain(&now).filter(|(_, user)| user.get("source").is_some());
+    for name in BTreeSet::from_iter(external.map(|(name, _)| name.clone())) {
+        if then.remove(&name) != now.remove(&name) {
+            left_out.push(format!("{}: comes from LDAP or OIDC", path(&["users", &name])));
+        }
+    }
     for name in now.keys().filter(|name| !then.contains_key(*name)) {
         run.remove_config(&path(&["users", name]))?;
         run.add_state_write(PlannedStateWrite::CredentialRemove { user: name.clone() });

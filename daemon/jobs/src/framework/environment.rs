@@ -487,6 +487,11 @@ pub trait Cluster: Send + Sync {
     ) -> BoxFuture<'static, Option<TemplateRolloutStepResult>>;
     /// Sends a test message through a feed.
     fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>>;
+    /// Asks each LDAP server for its groups and for this login name. Returns a row for each server.
+    fn test_directory(
+        &self,
+        name: Option<String>,
+    ) -> BoxFuture<'static, Result<Vec<Value>, String>>;
     /// The error from the master's last attempt at a background task.
     fn last_background_task_error(&self, kind: TaskKind, subject: &str) -> Option<String>;
     /// Whether a node has applied nearly the entire log, so that promoting it to voter will not

@@ -1,5 +1,6 @@
 //! What stops when a user is deleted, disabled or demoted, and how an administrator takes it over.
 
+use super::sign_on::Stopped;
 use super::template_changes::with_config;
 use crate::framework::error::list_some;
 use crate::framework::params::params;
@@ -89,6 +90,19 @@ fn may_run(run: &Run, state: &State, schedule: &ScheduleConfig) -> bool {
     let params = schedule.params_without_secrets();
     let needs = crate::rights_with_permit_scope(state, owner, &job.declaration, &params);
     schedule.is_owned_by(state, owner.user) && state.authorize(owner.user, &needs).is_ok()
+}
+
+/// The user's schedules that cannot run after the job's changes, and the permits that these end.
+pub(crate) fn what_stops(run: &Run, user: &str) -> Stopped {
+    let after = with_config(&run.state(), run.config());
+    let mut schedules = all_schedules(&after);
+    schedules.retain(|(_, it)| it.is_owned_by(&after, user) && !may_run(run, &after, it));
+    let mut permits = permits_for_others(run, user);
+    permits.retain(|_| !after.may_issue_permits(user));
+    Stopped {
+        schedules: schedules.into_iter().map(|(name, _)| name).take(NAMED_MAX).collect(),
+        permits: permits.iter().map(describe_permit).take(NAMED_MAX).collect(),
+    }
 }
 
 fn devices_held_by(state: &State, user: &str) -> Vec<String> {

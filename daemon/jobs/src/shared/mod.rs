@@ -17,4 +17,5 @@ pub(crate) mod plugin_job_definitions;
 pub(crate) mod plugin_job_execution;
 pub mod saved_plan_records;
 pub(crate) mod secret_warnings;
+pub mod sign_on;
 pub mod template_changes;

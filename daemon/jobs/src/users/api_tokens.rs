@@ -2,6 +2,7 @@
 //! in.
 
 use crate::framework::params::params;
+use crate::shared::sign_on::{ExternalUser, Source};
 use crate::{Job, JobError, Run, users};
 use serde_json::{Value, json};
 use tiebeam_core::access::api_tokens::{ApiToken, ID_DIGITS, PREFIX};
@@ -98,7 +99,7 @@ pub(crate) static REVOKE: Job = Job {
 /// who logged in with an API token may not submit such a job.
 pub fn job_creates_credentials(job: &str, params: &Params) -> bool {
     match job {
-        "token_create" | "user_passwd" => true,
+        "token_create" | "user_passwd" | "user_ldap_set" | "user_oidc_set" => true,
         "user_create" | "user_modify" => params.contains_key("password"),
         "schedule_add" => {
             let scheduled = params.get("job").and_then(Value::as_str).unwrap_or_default();
@@ -149,6 +150,10 @@ fn validate_new_token_and_get_ttl(
             USER.name,
             "name a user with `login_enabled`; see user_list",
         ));
+    }
+    if ExternalUser::named(state, user).is_some_and(|user| user.source == Source::Oidc) {
+        let why = "nothing tells the cluster when a user from OIDC leaves; name a local user";
+        return Err(RpcError::invalid(USER.name, why));
     }
     let own = Vec::from_iter(valid_tokens(state, caller).filter(|(_, token)| token.user == user));
     if own.iter().any(|(_, token)| token.name == name_param(params)) {

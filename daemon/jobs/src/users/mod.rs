@@ -5,11 +5,13 @@
 //! tokens.
 
 pub mod api_tokens;
+pub mod external;
 pub mod group_create;
 pub mod group_delete;
 pub mod group_info;
 pub mod group_list;
 pub mod right_check;
+pub mod sign_on;
 pub mod user_create;
 pub mod user_delete;
 pub mod user_info;

@@ -14,7 +14,7 @@ use tiebeam_proto::time::Time;
 const ONE_TIME_US: u64 = 72 * 3600 * 1_000_000;
 
 params! { struct Args<'a> {
-    /// the user's name: up to 32 lowercase letters, digits, _, -, . and @
+    /// the user's name: up to 64 lowercase letters, digits, _, -, . and @
     username: &'a str = mandatory(UserName);
     /// a numeric id that no other user has, such as 1001
     userid: i64 = mandatory(Int).with_range(0, users::ID_MAX);

@@ -3,6 +3,7 @@
 use crate::framework::error::invalid_param;
 use crate::framework::params::{Strings, params};
 use crate::shared::leavers;
+use crate::shared::sign_on::ExternalUser;
 use crate::{Job, JobError, Run, users};
 use serde_json::{Value, json};
 use tiebeam_core::job::declaration::{Declaration, Params};
@@ -32,7 +33,8 @@ pub(crate) static JOB: Job = Job {
             jobs continue, and waiting jobs are declined if the user no longer has the right \
             to run them. The last administrator cannot be disabled or removed from exaadm, \
             and only root can change root. The warnings name the permits, schedules and API \
-            tokens concerned. Returns the diff.",
+            tokens concerned. A user from LDAP or OIDC can only be locked and unlocked. Returns \
+            the diff.",
         params: Args::PARAMS,
         examples: &[
             r#"{"username": "alice", "login_enabled": false}"#,
@@ -58,6 +60,16 @@ async fn user_modify(run: Run) -> Result<Value, JobError> {
     let (name, _) = users::find_user(&run)?;
     users::forbid_others_changing_root(&run, &name)?;
     leavers::take_over(&run, &name)?;
+    if let Some(user) = ExternalUser::named(&run.state(), &name) {
+        if args.group.is_some()
+            || args.additional_groups.is_some()
+            || args.authorized_keys.is_some()
+        {
+            return Err(users::external::refusal(&user, "only `login_enabled` can change here"));
+        }
+        users::external::set_lock(&run, &user, args.login_enabled.map_or(user.locked, |it| !it))?;
+        return Ok(json!(run.config_changes()));
+    }
     let at = users::user_path(&name);
     if let Some(group) = args.group {
         run.set_config(&at.child("group"), json!(users::resolve_group_name(&run, group)?))?;

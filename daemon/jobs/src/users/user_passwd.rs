@@ -1,6 +1,7 @@
 //! `user_passwd`: sets a user's password.
 
 use crate::framework::params::params;
+use crate::shared::sign_on::ExternalUser;
 use crate::{Job, JobError, Run, users};
 use serde_json::Value;
 use tiebeam_core::job::declaration::{Declaration, Redaction};
@@ -38,6 +39,9 @@ pub(crate) static JOB: Job = Job {
 async fn user_passwd(run: Run) -> Result<Value, JobError> {
     let (name, _) = users::find_user(&run)?;
     users::forbid_others_changing_root(&run, &name)?;
+    if let Some(user) = ExternalUser::named(&run.state(), &name) {
+        return Err(users::external::refusal(&user, "has their password there"));
+    }
     let hash = users::hash_password_param(&run).await?;
     users::set_password_hash(&run, &name, hash)?;
     Ok(Value::Null)

@@ -85,8 +85,12 @@ pub(super) async fn authorize(
         credentials => {
             let login = log_in(engine.clone(), credentials, request.call.source).await;
             let caller = login.map_err(|error| match error {
-                LoginError::Wrong => login_error(),
+                LoginError::Wrong | LoginError::Refused(_) => login_error(),
                 LoginError::NoMaster => busy_error(),
+                LoginError::Unavailable(_) => BucketEndpointErrorResponse::new(
+                    StatusCode::SERVICE_UNAVAILABLE,
+                    error.to_string(),
+                ),
             })?;
             let rights = check_user_rights(state, &caller.user, bucket);
             (caller, rights)

@@ -3,7 +3,6 @@
 
 use super::arguments::RpcArguments;
 use super::{RpcLoginRequirement, RpcMethodDeclaration};
-use crate::auth;
 use crate::auth::bearer_token::BearerTokenClaims;
 use crate::background::membership::cluster_key_rotation;
 use crate::engine::Engine;
@@ -73,9 +72,13 @@ fn invalid_login_error() -> RpcError {
 
 /// Converts an expiry from cluster time, the monotonic clock that the log carries, to wall-clock
 /// time.
-fn expiry_to_wall_time(engine: &Engine, expires_us: u64) -> Time {
+pub(super) fn expiry_to_wall_time(engine: &Engine, expires_us: u64) -> Time {
     let left = expires_us.saturating_sub(engine.applied.cluster_time_us());
     Time(engine.proposer.wall_now().0.saturating_add(i64::try_from(left).unwrap_or(i64::MAX)))
+}
+
+pub(super) fn default_ttl_s(engine: &Engine) -> u64 {
+    general_settings::integer_setting(&engine.applied.state().config, "login", "token_ttl_s")
 }
 
 async fn user_login(
@@ -88,18 +91,10 @@ async fn user_login(
     let password = Zeroizing::new(a.required_string(1)?.to_owned());
     let source = format_request_source(call.source);
     let credentials = RequestCredentials::Basic { user, password };
-    let login = match engine.auth.login(credentials, &source).await {
-        Ok(login) => login,
-        Err(auth::LoginDenied::Busy) => {
-            return Err(RpcError::new(ErrorCode::TooBusy, "too many logins wait"));
-        }
-        Err(_) => return Err(invalid_login_error()),
-    };
-    crate::engine::login_validity::store_rehashed_password(&engine, &login).await;
+    let login = crate::service::login::authenticate(&engine, credentials, &source).await;
+    let login = login.map_err(|error| error.to_rpc_error())?;
     cluster_key_rotation::wait_for_key_rotation_end(&engine).await;
-    let default_s =
-        general_settings::integer_setting(&engine.applied.state().config, "login", "token_ttl_s");
-    let issued = engine.auth.issue_token(&login, Some(ttl_s.unwrap_or(default_s)));
+    let issued = engine.auth.issue_token(&login, Some(ttl_s.unwrap_or(default_ttl_s(&engine))));
     let (token, claims) = issued.map_err(|error| {
         RpcError::new(ErrorCode::InvalidArguments, error.to_string()).field("ttl_s")
     })?;

@@ -12,6 +12,7 @@ mod job_catalogue;
 mod job_history;
 mod job_lifecycle;
 mod login;
+mod oidc;
 pub mod openrpc_document;
 mod secret_reveal;
 mod support_bundle_pages;
@@ -73,6 +74,8 @@ pub static METHODS: &[RpcMethodDeclaration] = &[
     job_lifecycle::JOB_RESULT,
     job_lifecycle::JOB_START,
     job_lifecycle::JOB_WAIT,
+    oidc::OIDC_BEGIN,
+    oidc::OIDC_FINISH,
     event_subscriptions::SUBSCRIBE,
     event_subscriptions::UNSUBSCRIBE,
     login::USER_INIT,

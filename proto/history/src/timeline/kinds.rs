@@ -52,7 +52,7 @@ const fn kind(name: &'static str, section: &'static str) -> Kind {
 pub(super) const APPLY: &str = "cluster_apply";
 
 /// The sections that have no named entries. Their subjects are paths.
-pub const PLAIN_SECTIONS: [&str; 3] = ["app", "cluster", "ssl"];
+pub const PLAIN_SECTIONS: [&str; 4] = ["app", "cluster", "sign_on", "ssl"];
 
 /// Among namesakes, the first kind gets a bare name.
 pub static ALL: &[&Kind] = &[

@@ -187,6 +187,9 @@ stub! {
     fn test_feed(&self, name: String) -> StubFuture<Result<(), String>> {
         Box::pin(async { Err(not_provided_error("test_feed").to_string()) })
     }
+    fn test_directory(&self, name: Option<String>) -> StubFuture<Result<Vec<Value>, String>> {
+        Box::pin(async { Err(not_provided_error("test_directory").to_string()) })
+    }
     fn last_background_task_error(&self, kind: TaskKind, subject: &str) -> Option<String> { None }
     fn is_caught_up(&self, node: u32) -> bool { panic_not_provided("is_caught_up") }
     fn transfer_leadership(&self, to: &[u32]) -> StubFuture<Result<(), JobError>> {

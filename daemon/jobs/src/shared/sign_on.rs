@@ -1,0 +1,221 @@
+//! The settings of LDAP and OpenID Connect, and the users who come from there.
+
+use crate::schedules::schedule_config::all_schedules;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use tiebeam_core::State;
+use tiebeam_core::config::tree::TreeNode;
+use tiebeam_core::config::validation::is_user_name;
+use tiebeam_core::public_url::WebConsolePublicUrl;
+
+pub const SECTION: &str = "sign_on";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Source {
+    Ldap,
+    Oidc,
+}
+
+impl Source {
+    pub fn name(self) -> &'static str {
+        match self {
+            Source::Ldap => "ldap",
+            Source::Oidc => "oidc",
+        }
+    }
+
+    /// The revision of this source's settings. It is `None` if the cluster has none.
+    pub fn revision(self, state: &State) -> Option<u64> {
+        state.config.get_by_segments(&[SECTION, self.name()]).map(|node| node.revision())
+    }
+
+    pub fn settings<T: DeserializeOwned>(self, state: &State) -> Option<T> {
+        let stored = state.config.get_by_segments(&[SECTION, self.name()])?;
+        serde_json::from_value(stored.to_redacted_value()).ok()
+    }
+}
+
+/// Each group of the cluster, with the external groups whose members get it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct GroupMap(pub BTreeMap<String, Vec<String>>);
+
+impl GroupMap {
+    /// The cluster's groups for a member of these external groups. A rollback may have removed a
+    /// group that is mapped.
+    pub fn groups_for(&self, state: &State, external: &[String]) -> Vec<String> {
+        let exists = |group: &str| state.config.get_by_segments(&["groups", group]).is_some();
+        let matching = self.0.iter().filter(|(_, all)| all.iter().any(|it| external.contains(it)));
+        matching.map(|(group, _)| group.clone()).filter(|group| exists(group)).collect()
+    }
+}
+
+/// The entry `sign_on/ldap`, without its secret `password`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct LdapSettings {
+    pub urls: Vec<String>,
+    pub base: String,
+    pub bind_dn: String,
+    pub user_attribute: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub filter: Option<String>,
+    pub groups: GroupMap,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub authority: Option<String>,
+    pub recheck_s: u64,
+}
+
+/// The entry `sign_on/oidc`, without its secret `client_secret`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct OidcSettings {
+    pub issuer: String,
+    pub client_id: String,
+    pub scopes: Vec<String>,
+    pub name_claim: String,
+    pub groups_claim: String,
+    pub groups: GroupMap,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub authority: Option<String>,
+}
+
+/// The addresses to which a provider may send a browser back, each with its node. The console's
+/// public URL serves all nodes, and has none.
+pub fn redirect_uris(state: &State) -> Vec<(Option<u32>, String)> {
+    if let Some(public) = WebConsolePublicUrl::from_config(&state.config) {
+        return vec![(None, format!("{}/console/", public.base))];
+    }
+    let of_node = |node: &u32| {
+        let address = state.config.get(&State::node_path(*node))?.string_field("address")?;
+        Some((Some(*node), format!("https://{address}/console/")))
+    };
+    state.members.keys().filter_map(of_node).collect()
+}
+
+/// What stopped when a user lost rights. State forgets an ended permit, so it is described here.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Stopped {
+    pub schedules: Vec<String>,
+    pub permits: Vec<String>,
+}
+
+/// The fields of a user's entry that sign-on reads.
+#[derive(Clone, Debug, Deserialize)]
+pub struct ExternalUser {
+    #[serde(skip)]
+    pub name: String,
+    pub source: Source,
+    pub subject: String,
+    /// An administrator has disabled the user.
+    #[serde(default)]
+    pub locked: bool,
+    /// The source no longer admits the user.
+    #[serde(default)]
+    pub left: bool,
+    #[serde(default)]
+    pub stopped: Stopped,
+}
+
+impl ExternalUser {
+    fn from_entry(name: &str, entry: &TreeNode) -> Option<ExternalUser> {
+        entry.string_field("source")?;
+        let user = serde_json::from_value(entry.to_redacted_value()).ok()?;
+        Some(ExternalUser { name: name.to_owned(), ..user })
+    }
+
+    pub fn named(state: &State, name: &str) -> Option<ExternalUser> {
+        ExternalUser::from_entry(name, state.config.get_by_segments(&["users", name])?)
+    }
+
+    /// The external users whose entry passes `is_wanted`, which spares parsing the others.
+    pub fn all(state: &State, is_wanted: impl Fn(&TreeNode) -> bool) -> Vec<ExternalUser> {
+        let users = state.config.get_by_segments(&["users"]).and_then(|users| users.as_map());
+        let wanted = users.into_iter().flat_map(|it| it.iter()).filter(|(_, it)| is_wanted(it));
+        wanted.filter_map(|(name, entry)| ExternalUser::from_entry(name, entry)).collect()
+    }
+
+    /// The users of a source who have not left it.
+    pub fn present(state: &State, source: Source) -> Vec<ExternalUser> {
+        let mut users = ExternalUser::all(state, |_| true);
+        users.retain(|user| user.source == source && !user.left);
+        users
+    }
+}
+
+/// What a directory or a provider says about a person.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Identity {
+    pub source: Source,
+    pub subject: String,
+    /// The name for a new user. A person who was renamed keeps their user.
+    pub username: String,
+    /// The cluster's groups. Somebody who has left has none.
+    pub groups: Vec<String>,
+    /// The revision of the settings by which the person was looked up.
+    pub revision: u64,
+}
+
+impl Identity {
+    pub fn user(&self, state: &State) -> Option<ExternalUser> {
+        let has_subject = |entry: &TreeNode| entry.string_field("subject") == Some(&self.subject);
+        ExternalUser::all(state, has_subject).into_iter().find(|user| user.source == self.source)
+    }
+
+    /// Whether `user_sync` would write the person's entry.
+    pub fn differs(&self, state: &State) -> bool {
+        match self.user(state) {
+            None => self.refusal(state).is_none(),
+            Some(user) if self.groups.is_empty() => !user.left,
+            Some(user) => user.left || !state.groups_of(&user.name).eq(&self.groups),
+        }
+    }
+
+    /// Why the person may not log in, although the source has confirmed who they are.
+    pub fn refusal(&self, state: &State) -> Option<String> {
+        let name = &self.username;
+        match self.user(state) {
+            _ if self.groups.is_empty() => Some("you are in none of the mapped groups".to_owned()),
+            Some(user) => user.locked.then(|| format!("an administrator has locked {}", user.name)),
+            None if !is_user_name(name) => {
+                Some("a user's name has up to 64 letters, digits, _, -, . and @".to_owned())
+            }
+            None => state.user_entry_revision(name).map(|_| {
+                format!("the name {name} belongs to somebody else, until user_delete frees it")
+            }),
+        }
+    }
+}
+
+/// The problem for those who may not see the names of [`stopped_work`].
+pub const STOPPED_WORK: &str = "schedules or permits have stopped, because a user from LDAP or \
+    OIDC has lost rights. `tiebeam status` names them to an administrator";
+
+/// One problem for each external user whose loss of rights still stops something.
+pub fn stopped_work(state: &State) -> Vec<String> {
+    let has_stopped =
+        |entry: &TreeNode| entry.as_map().is_some_and(|it| it.get("stopped").is_some());
+    let describe = |user: ExternalUser| {
+        let mut schedules = all_schedules(state);
+        schedules.retain(|(name, it)| {
+            user.stopped.schedules.contains(name) && it.is_owned_by(state, &user.name) && !it.paused
+        });
+        let schedules = Vec::from_iter(schedules.into_iter().map(|(name, _)| name));
+        let mut parts = Vec::new();
+        if !schedules.is_empty() {
+            let remedy = "Keep each by schedule_resume with `take_over: true`, or remove it";
+            parts.push(format!("These schedules are declined: {}. {remedy}", schedules.join(", ")));
+        }
+        if !user.stopped.permits.is_empty() {
+            let remedy = "Issue them again if needed. user_modify or user_delete clears this";
+            parts.push(format!(
+                "These permits have ended: {}. {remedy}",
+                user.stopped.permits.join(", ")
+            ));
+        }
+        let change = if user.left { "disabled" } else { "changed the groups of" };
+        let source = user.source.name().to_uppercase();
+        (!parts.is_empty())
+            .then(|| format!("{source} has {change} {}. {}", user.name, parts.join(". ")))
+    };
+    ExternalUser::all(state, has_stopped).into_iter().filter_map(describe).collect()
+}

@@ -1,0 +1,97 @@
+//! The master looks up each user from the LDAP directory, updates their groups, and disables those
+//! who have left. Another node only asks a directory that has failed there, to clear its problem.
+
+use super::user_sync;
+use crate::auth::ldap::{Directory, Found};
+use crate::engine::Engine;
+use crate::engine::sign_on::{Fault, ldap_identity};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tiebeam_core::State;
+use tiebeam_jobs::shared::sign_on::{ExternalUser, Identity, LdapSettings, Source};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The longest pause after a fault.
+const RETRY_S: u64 = 30;
+/// If this many users all leave at once, a mistake in the directory or the settings is likelier.
+const SUSPECT_LEAVERS: usize = 3;
+
+pub async fn run(engine: Arc<Engine>) {
+    // New settings and a new master each start a check at once.
+    let mut last: Option<((u64, bool), Instant)> = None;
+    while engine.wait_for_next_poll(POLL_INTERVAL).await {
+        let state = engine.applied.state();
+        let Some(revision) = Source::Ldap.revision(&state) else { continue };
+        let Some(settings) = Source::Ldap.settings::<LdapSettings>(&state) else { continue };
+        let is_master = engine.is_master();
+        let is_failing = !engine.sign_on_faults().is_empty();
+        let pause_s = if is_failing { settings.recheck_s.min(RETRY_S) } else { settings.recheck_s };
+        let key = (revision, is_master);
+        if last.is_some_and(|(own, at)| own == key && at.elapsed().as_secs() < pause_s) {
+            continue;
+        }
+        last = Some((key, Instant::now()));
+        if !is_master && !engine.sign_on_faults().iter().any(|it| it.source() == Source::Ldap) {
+            continue;
+        }
+        let users =
+            if is_master { ExternalUser::present(&state, Source::Ldap) } else { Vec::new() };
+        let checked = engine.stop.run_until_cancelled(check(&engine, &state, &users)).await;
+        if let Some(Err(why)) = &checked {
+            tracing::warn!(why, "the LDAP directory cannot be checked");
+        }
+        engine.set_sign_on_fault(Fault::Directory, matches!(checked, Some(Err(_))));
+    }
+}
+
+async fn check(engine: &Arc<Engine>, state: &State, users: &[ExternalUser]) -> Result<(), String> {
+    let directory = engine.directory()?;
+    let subjects = Vec::from_iter(users.iter().map(|user| user.subject.as_str()));
+    let people = directory.find_all(&subjects).await?;
+    let identities =
+        users.iter().zip(&people).map(|(user, it)| identity(state, &directory, user, it));
+    let mut identities = Vec::from_iter(identities);
+    let all_left =
+        users.len() >= SUSPECT_LEAVERS && identities.iter().all(|(it, _)| it.groups.is_empty());
+    engine.set_sign_on_fault(Fault::AllLeft, all_left);
+    identities.retain(|(identity, _)| !all_left && identity.differs(state));
+    let mut has_failed = false;
+    for (identity, reason) in identities {
+        let user = identity.username.as_str();
+        // A login during the check has written newer facts.
+        if engine.applied.state().user_entry_revision(user) == state.user_entry_revision(user)
+            && let Err(why) = user_sync::sync(engine, &identity, &reason).await
+        {
+            tracing::warn!(user, why, "the user cannot be updated from the LDAP directory");
+            has_failed = true;
+        }
+    }
+    engine.set_sign_on_fault(Fault::Sync, has_failed);
+    Ok(())
+}
+
+/// What the directory now says about a user, and the reason for a job that writes it.
+fn identity(
+    state: &State,
+    directory: &Directory,
+    user: &ExternalUser,
+    found: &Found,
+) -> (Identity, String) {
+    match found {
+        Ok(person) => {
+            let identity = ldap_identity(state, directory, &user.name, person);
+            let reason = "the groups in the LDAP directory have changed".to_owned();
+            (Identity { subject: user.subject.clone(), ..identity }, reason)
+        }
+        Err(refusal) => {
+            let identity = Identity {
+                source: Source::Ldap,
+                subject: user.subject.clone(),
+                username: user.name.clone(),
+                groups: Vec::new(),
+                revision: directory.revision,
+            };
+            (identity, format!("the person has left the LDAP directory: {refusal}"))
+        }
+    }
+}

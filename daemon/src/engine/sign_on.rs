@@ -1,0 +1,139 @@
+//! This node's clients of the LDAP directory and the OIDC provider, and their last faults.
+
+use super::Engine;
+use super::config_secrets::decrypt_secret;
+use crate::auth::ldap::{Directory, Person};
+use crate::auth::oidc::Provider;
+use crate::local::secret_wrapper::Secret;
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tiebeam_core::State;
+use tiebeam_jobs::shared::sign_on::{Identity, SECTION, Source};
+
+/// Only a login can show that a provider works again, and the next one may be far off.
+const PROVIDER_FAULT_LASTS: Duration = Duration::from_secs(300);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fault {
+    Directory,
+    /// A check would have disabled all users.
+    AllLeft,
+    /// A check could not write a user's entry.
+    Sync,
+    Provider,
+}
+
+impl Fault {
+    pub fn source(self) -> Source {
+        if self == Fault::Provider { Source::Oidc } else { Source::Ldap }
+    }
+}
+
+/// A client, with the revision of its settings.
+type Cached<T> = Mutex<Option<(u64, Arc<T>)>>;
+
+#[derive(Default)]
+pub struct SignOn {
+    directory: Cached<Directory>,
+    provider: Cached<Provider>,
+    /// Each fault has the revision of the settings that met it, and its last time.
+    faults: Mutex<BTreeMap<Fault, (Option<u64>, Instant)>>,
+}
+
+impl Engine {
+    pub fn directory(&self) -> Result<Arc<Directory>, String> {
+        self.sign_on_client(&self.sign_on.directory, Source::Ldap, "password", Directory::new)
+    }
+
+    pub fn provider(&self) -> Result<Arc<Provider>, String> {
+        self.sign_on_client(&self.sign_on.provider, Source::Oidc, "client_secret", Provider::new)
+    }
+
+    fn sign_on_client<S: DeserializeOwned, T>(
+        &self,
+        cache: &Cached<T>,
+        source: Source,
+        secret: &str,
+        new: fn(S, u64, Secret<String>) -> Result<T, String>,
+    ) -> Result<Arc<T>, String> {
+        let state = self.applied.state();
+        let unset = || format!("run user_{}_set first", source.name());
+        let revision = source.revision(&state).ok_or_else(unset)?;
+        let mut cache = cache.lock();
+        if let Some((_, client)) = cache.as_ref().filter(|(own, _)| *own == revision) {
+            return Ok(client.clone());
+        }
+        let settings = source.settings(&state).ok_or_else(unset)?;
+        let plain = decrypt_secret(self, &state, &[SECTION, source.name(), secret]);
+        let plain = plain.ok_or_else(|| format!("`{secret}` cannot be read: {}", unset()))?;
+        let client = Arc::new(new(settings, revision, Secret::new(plain))?);
+        *cache = Some((revision, client.clone()));
+        Ok(client)
+    }
+
+    pub fn set_sign_on_fault(&self, fault: Fault, is_present: bool) {
+        let revision = fault.source().revision(&self.applied.state());
+        let mut faults = self.sign_on.faults.lock();
+        match is_present {
+            true => faults.insert(fault, (revision, Instant::now())),
+            false => faults.remove(&fault),
+        };
+    }
+
+    /// The faults of the present settings.
+    pub fn sign_on_faults(&self) -> Vec<Fault> {
+        let state = self.applied.state();
+        let mut faults = self.sign_on.faults.lock();
+        faults.retain(|fault, (revision, at)| {
+            let is_over = *fault == Fault::Provider && at.elapsed() > PROVIDER_FAULT_LASTS;
+            revision.is_some() && *revision == fault.source().revision(&state) && !is_over
+        });
+        faults.keys().copied().collect()
+    }
+
+    /// The rows of `user_ldap_test`.
+    pub async fn test_directory(&self, name: Option<&str>) -> Result<Vec<Value>, String> {
+        let directory = self.directory()?;
+        let urls = &directory.settings.urls;
+        let tests = Vec::from_iter(urls.iter().map(|url| directory.test(url, name)));
+        let reports = futures_util::future::join_all(tests).await;
+        let state = self.applied.state();
+        let mut rows = Vec::new();
+        for (url, report) in urls.iter().zip(reports) {
+            let mut row = json!({"url": url, "error": report.as_ref().err()});
+            row["missing_groups"] = json!(report.as_ref().ok().map(|it| &it.missing_groups));
+            match report.ok().and_then(|report| report.person) {
+                Some(Ok(person)) => {
+                    let name = name.unwrap_or_default();
+                    let identity = ldap_identity(&state, &directory, name, &person);
+                    row["dn"] = json!(person.dn);
+                    row["groups"] = json!(identity.groups);
+                    row["refusal"] = json!(identity.refusal(&state));
+                }
+                Some(Err(refusal)) => row["refusal"] = json!(refusal.to_string()),
+                None => {}
+            }
+            rows.push(row);
+        }
+        Ok(rows)
+    }
+}
+
+pub fn ldap_identity(
+    state: &State,
+    directory: &Directory,
+    name: &str,
+    person: &Person,
+) -> Identity {
+    Identity {
+        source: Source::Ldap,
+        subject: person.subject.clone(),
+        username: name.to_owned(),
+        groups: directory.settings.groups.groups_for(state, &person.groups),
+        revision: directory.revision,
+    }
+}

@@ -1,0 +1,49 @@
+//! The problems and metrics of LDAP and OpenID Connect. `controllers::ldap_check` finds leavers.
+//!
+//! Everybody can read a problem, so the servers' names and answers are only in the node's log.
+
+use super::{AddProblem, Feature};
+use crate::engine::Engine;
+use crate::engine::gauges::Gauges;
+use crate::engine::sign_on::Fault;
+use tiebeam_core::State;
+use tiebeam_jobs::shared::sign_on::{STOPPED_WORK, Source, stopped_work};
+
+pub struct SignOn;
+
+impl Feature for SignOn {
+    fn problems(&self, _: &Engine, state: &State, add: AddProblem<'_>) {
+        if !stopped_work(state).is_empty() {
+            add("sign_on", STOPPED_WORK.to_owned());
+        }
+    }
+
+    fn local_problems(&self, engine: &Engine, add: AddProblem<'_>) {
+        for fault in engine.sign_on_faults() {
+            let text = match fault {
+                Fault::Directory => {
+                    "the LDAP directory fails, so its users cannot log in, and leavers are not \
+                     noticed: run user_ldap_test"
+                }
+                Fault::AllLeft => {
+                    "the LDAP directory admits none of its users, so none was disabled: run \
+                     user_ldap_test with a `username`, or delete those who have left"
+                }
+                Fault::Sync => "a user cannot be updated from the LDAP directory: see the log",
+                Fault::Provider => "the OIDC provider has failed at the last login: see the log",
+            };
+            add(fault.source().name(), text.to_owned());
+        }
+    }
+
+    fn metrics(&self, engine: &Engine, state: &State, gauges: &mut Gauges) {
+        let faults = engine.sign_on_faults();
+        for source in
+            [Source::Ldap, Source::Oidc].into_iter().filter(|it| it.revision(state).is_some())
+        {
+            let is_failing = faults.iter().any(|fault| fault.source() == source);
+            let help = "Whether this node has a problem with the directory or provider";
+            gauges.set("sign_on_failing", help, &[("source", source.name())], is_failing.into());
+        }
+    }
+}

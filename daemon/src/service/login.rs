@@ -1,0 +1,138 @@
+//! Sends a login to the authenticator, the LDAP directory or the OIDC provider.
+
+use crate::auth::external_login::{Denial, PasswordAttempt, Verified, unavailable};
+use crate::auth::ldap::{Directory, Refusal};
+use crate::auth::{AuthenticatedLogin, LoginDenied};
+use crate::controllers::user_sync;
+use crate::engine::sign_on::{Fault, ldap_identity};
+use crate::engine::{Engine, login_validity};
+use std::sync::Arc;
+use tiebeam_core::State;
+use tiebeam_core::access::api_tokens::split_token;
+use tiebeam_core::config::validation::is_user_name;
+use tiebeam_jobs::shared::sign_on::{Identity, Source, redirect_uris};
+use tiebeamd_front::service_trait::{LoginError, RequestCredentials};
+
+pub(super) async fn authenticate(
+    engine: &Arc<Engine>,
+    credentials: RequestCredentials,
+    source: &str,
+) -> Result<AuthenticatedLogin, LoginError> {
+    let mut token_id = None;
+    match &credentials {
+        RequestCredentials::Basic { user, password } => {
+            if let Some(name) = directory_name(&engine.applied.state(), user) {
+                return Box::pin(by_directory(engine, (user, &name), password, source)).await;
+            }
+        }
+        RequestCredentials::Bearer(text) => {
+            token_id = split_token(text).map(|(id, _)| id.to_owned())
+        }
+        _ => {}
+    }
+    let login = engine.auth.login(credentials, source).await;
+    if let (Some(id), Ok(_) | Err(LoginDenied::ExpiredToken)) = (token_id, &login) {
+        login_validity::record_api_token_use(engine, id, login.is_ok());
+    }
+    match login {
+        Ok(login) => {
+            login_validity::store_rehashed_password(engine, &login).await;
+            Ok(login)
+        }
+        Err(LoginDenied::Busy) => Err(LoginError::NoMaster),
+        Err(_) => Err(LoginError::Wrong),
+    }
+}
+
+/// The name to ask the directory for. A local user's password must never go there, even if the name
+/// was typed with capitals.
+fn directory_name(state: &State, typed: &str) -> Option<String> {
+    Source::Ldap.revision(state)?;
+    let name = Some(typed.to_ascii_lowercase()).filter(|name| is_user_name(name))?;
+    let entry = state.config.get_by_segments(&["users", &name]);
+    let is_ours = entry.is_none_or(|it| it.string_field("source") == Some(Source::Ldap.name()));
+    is_ours.then_some(name)
+}
+
+async fn by_directory(
+    engine: &Arc<Engine>,
+    (typed, name): (&str, &str),
+    password: &str,
+    source: &str,
+) -> Result<AuthenticatedLogin, LoginError> {
+    let directory = engine.directory().map_err(|why| {
+        tracing::warn!(why, "login failed");
+        engine.set_sign_on_fault(Fault::Directory, true);
+        unavailable("the LDAP directory")
+    })?;
+    let settings_revision = directory.revision;
+    let cache_s = directory.settings.recheck_s;
+    let attempt = PasswordAttempt { typed, name, password, source, settings_revision, cache_s };
+    engine
+        .auth
+        .login_by_directory(&attempt, ask_directory(engine, &directory, name, password))
+        .await
+}
+
+async fn ask_directory(
+    engine: &Arc<Engine>,
+    directory: &Directory,
+    name: &str,
+    password: &str,
+) -> Result<Verified, Denial> {
+    let found = directory.log_in(name, password).await;
+    engine.set_sign_on_fault(Fault::Directory, found.is_err());
+    let person = found.map_err(Denial::Unavailable)?.map_err(|refusal| match refusal {
+        Refusal::WrongPassword => Denial::WrongPassword,
+        other => Denial::Refused(other.to_string()),
+    })?;
+    let identity = ldap_identity(&engine.applied.state(), directory, name, &person);
+    admit(engine, &identity, "a login by LDAP").await
+}
+
+pub(super) async fn by_provider(
+    engine: &Arc<Engine>,
+    [code, verifier, redirect_uri]: [&str; 3],
+    source: &str,
+) -> Result<AuthenticatedLogin, LoginError> {
+    let verify = async {
+        if !redirect_uris(&engine.applied.state()).iter().any(|(_, uri)| uri == redirect_uri) {
+            return Err(Denial::Refused("`redirect_uri` is not this cluster's".to_owned()));
+        }
+        let ask = async {
+            let provider = engine.provider().map_err(Denial::Unavailable)?;
+            let person = provider.log_in(code, verifier, redirect_uri).await?;
+            Ok::<_, Denial>(Identity {
+                source: Source::Oidc,
+                subject: person.subject,
+                username: person.name,
+                groups: provider
+                    .settings
+                    .groups
+                    .groups_for(&engine.applied.state(), &person.groups),
+                revision: provider.revision,
+            })
+        };
+        let identity = ask.await;
+        engine.set_sign_on_fault(Fault::Provider, matches!(identity, Err(Denial::Unavailable(_))));
+        admit(engine, &identity?, "a login by OIDC").await
+    };
+    let challenge = tiebeam_proto::sign_on::challenge(verifier);
+    engine.auth.login_by_provider(&challenge, source, verify).await
+}
+
+/// Brings the person's user up to date, and decides whether they may log in.
+async fn admit(engine: &Arc<Engine>, identity: &Identity, why: &str) -> Result<Verified, Denial> {
+    user_sync::sync(engine, identity, why).await.map_err(Denial::Busy)?;
+    let state = engine.applied.state();
+    if let Some(why) = identity.refusal(&state) {
+        return Err(Denial::Explained(why));
+    }
+    let is_current = identity.source.revision(&state) == Some(identity.revision);
+    let user = identity.user(&state).filter(|_| is_current && !identity.differs(&state));
+    let verified = user.and_then(|user| {
+        let credential_revision = state.user_entry_revision(&user.name)?;
+        Some(Verified { user: user.name, credential_revision })
+    });
+    verified.ok_or_else(|| Denial::Busy("the user or the settings changed meanwhile".to_owned()))
+}

@@ -1,0 +1,112 @@
+"""Logins by LDAP and OpenID Connect in Chromium."""
+
+import contextlib
+import re
+
+import pytest
+from playwright.sync_api import expect
+
+from lab.browser import button, findings, log_in, row
+from lab.nginx import manuals_proxy
+from lab.oidc import new_verifier, open_provider
+from lab.slapd import open_slapd
+from sign_on.logins import rpc
+
+
+@pytest.fixture(scope="module")
+def cluster(make_module_cluster, sources):
+    return make_module_cluster(3, environment=sources)
+
+
+@contextlib.contextmanager
+def provider_for(cluster, folder, bases):
+    with open_provider(folder, [f"{base}/console/" for base in bases]) as provider:
+        cluster.output("user_oidc_set", provider.settings())
+        yield provider
+
+
+@pytest.fixture
+def provider(cluster, tmp_path):
+    with provider_for(cluster, tmp_path, [node.url for node in cluster.nodes]) as provider:
+        yield provider
+
+
+def answer_provider(page, subject, meanwhile=lambda: None):
+    page.locator("[name=login]").fill(subject)
+    page.locator("[name=password]").fill("any")
+    page.keyboard.press("Enter")
+    consent = page.get_by_role("button", name="Continue")
+    expect(consent).to_be_visible()
+    meanwhile()
+    consent.click()
+
+
+def test_the_password_form_serves_ldap(profile, cluster, follower, tmp_path):
+    with open_slapd(tmp_path) as slapd:
+        cluster.output("user_ldap_set", slapd.settings())
+        page, name = profile.open(follower, "access", user=None), slapd.person("ops")
+        expect(button(page, "Log in")).to_be_visible()
+        expect(button(page, "Single sign-on")).to_have_count(0)
+        log_in(page, name, slapd.password)
+        expect(row(page, name)).to_contain_text("LDAP")
+    button(page, "Log out").click()
+    page.get_by_label("User").fill("other")
+    page.get_by_label("Password").fill("any")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("alert")).to_contain_text("the LDAP directory fails")
+    cluster.output("user_ldap_remove")
+
+
+def test_a_login_goes_on_across_a_change_of_master(profile, cluster, follower, provider):
+    old = cluster.master()
+    page = profile.open(follower, "jobs?name=user_sync", user=None)
+    button(page, "Single sign-on").click()
+    answer_provider(page, provider.person("jane", "/ops"), meanwhile=old.kill9)
+    expect(row(page, "user_sync").first).to_be_visible()
+    assert page.url == f"{follower.url}/console/jobs?name=user_sync"
+    expect(page.locator("header")).to_contain_text("jane")
+    assert cluster.master() is not old
+    old.start()
+
+
+def test_a_refusal_is_explained(profile, follower, provider, node_modules):
+    page = profile.open(follower, user=None)
+    button(page, "Single sign-on").click()
+    page.get_by_role("link", name="Cancel").click()
+    expect(page.get_by_role("alert")).to_contain_text("The provider has refused the login: ")
+    button(page, "Single sign-on").click()
+    answer_provider(page, provider.person("outsider", "/others"))
+    expect(page.get_by_role("alert")).to_contain_text("in none of the mapped groups")
+    assert not findings(page, "sign-on", node_modules)
+
+
+def test_the_code_of_another_login_is_only_shown(profile, cluster, provider, node_modules):
+    verifier, challenge = new_verifier()
+    begun = rpc(cluster, "oidc_begin", challenge).json()["result"]
+    page = profile.context.new_page()
+    page.goto(begun["url"])
+    answer_provider(page, provider.person("kim", "/staff"))
+    expect(page.locator("dialog")).to_contain_text("Paste it nowhere else")
+    assert not findings(page, "code", node_modules)
+    code = page.get_by_label("Code", exact=True).input_value()
+    assert code not in page.url
+    login = rpc(cluster, "oidc_finish", code, verifier, begun["redirect_uri"]).json()["result"]
+    assert login["user"] == "kim"
+
+
+def test_a_login_behind_nginx_survives_the_death_of_its_node(profile, cluster, follower, tmp_path):
+    first = cluster.master()
+    addresses = [first.address, *(node.address for node in cluster.nodes if node is not first)]
+    with (
+        manuals_proxy(tmp_path, addresses) as public,
+        provider_for(cluster, tmp_path, [public]) as provider,
+    ):
+        changed = cluster.exec("general_settings", changes={"console": {"public_url": public}})
+        cluster.output("config_wait", revision=changed.revision)
+        # The login begins at a node's own address, and moves to the public one.
+        page = profile.open(follower, "access", user=None)
+        button(page, "Single sign-on").click()
+        answer_provider(page, provider.person("ann", "/ops"), meanwhile=first.kill9)
+        expect(row(page, re.compile(r"\bann\b"))).to_contain_text("OIDC")
+        assert page.url == f"{public}/console/access"
+        page.close()

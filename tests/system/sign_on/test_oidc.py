@@ -1,0 +1,145 @@
+"""Logins through npm's `oidc-provider`, by RPC and at the command line."""
+
+import subprocess
+
+import pytest
+import tiebeam
+
+from lab.buckets import problems
+from lab.cluster import PATIENCE, own_address, program
+from lab.oidc import CLIENT_SECRET, new_verifier, open_provider
+from sign_on.logins import entry, files_with, rpc, status, token_status, with_token
+
+
+@pytest.fixture(scope="module")
+def cluster(make_module_cluster):
+    return make_module_cluster(2)
+
+
+@pytest.fixture(scope="module")
+def provider(cluster, tmp_path_factory):
+    uris = [f"{node.url}/console/" for node in cluster.nodes]
+    with open_provider(tmp_path_factory.mktemp("p"), uris) as provider:
+        assert cluster.output("user_oidc_set", provider.settings()) == {"redirect_uris": uris}
+        yield provider
+
+
+@pytest.fixture(autouse=True)
+def _usual_settings(cluster, provider):
+    cluster.output("user_oidc_set", provider.settings())
+
+
+def proof(cluster, provider, subject):
+    """The arguments of `oidc_finish`."""
+    verifier, challenge = new_verifier()
+    begun = rpc(cluster, "oidc_begin", challenge).json()["result"]
+    return provider.code(begun["url"], subject), verifier, begun["redirect_uri"]
+
+
+def finish(cluster, provider, subject):
+    return rpc(cluster, "oidc_finish", *proof(cluster, provider, subject))
+
+
+def log_in(cluster, provider, subject):
+    return finish(cluster, provider, subject).raise_for_status().json()["result"]["token"]
+
+
+def test_another_node_finishes_a_login_and_its_code_works_once(cluster, provider):
+    arguments = proof(cluster, provider, provider.person("Jane.Doe", "/ops", subject="id-1"))
+    login = rpc(cluster, "oidc_finish", *arguments, node=cluster.nodes[1]).json()["result"]
+    assert login["user"] == "jane.doe" and token_status(cluster, login["token"]) == 200
+    user = entry(cluster, "jane.doe")
+    assert (user["source"], user["group"]) == ("oidc", "exaadm")
+    assert user["subject"] == f"{provider.issuer} id-1"
+    assert rpc(cluster, "oidc_finish", *arguments).status_code == 401
+    assert "invalid_grant" in cluster.master().log()
+    assert status(cluster, "jane.doe", "") == 401
+    for secret in (CLIENT_SECRET, arguments[0], arguments[1], login["token"][-40:]):
+        assert files_with(cluster, secret) == []
+
+
+def test_a_code_needs_its_verifier_and_an_address_of_the_cluster(cluster, provider):
+    code, verifier, uri = proof(cluster, provider, provider.person("kim", "/staff"))
+    assert rpc(cluster, "oidc_finish", code, verifier, "https://else.invalid/").status_code == 401
+    assert rpc(cluster, "oidc_finish", code, new_verifier()[0], uri).status_code == 401
+    assert rpc(cluster, "oidc_begin", "short").json()["error"]["data"]["field"] == "challenge"
+
+
+def test_groups_change_at_a_login_and_the_subject_keeps_the_user(cluster, provider):
+    old = log_in(cluster, provider, provider.person("ann", "/ops"))
+    new = log_in(cluster, provider, provider.person("ann.new", "/staff", subject="ann"))
+    assert [token_status(cluster, token) for token in (old, new)] == [401, 200]
+    assert entry(cluster, "ann")["group"] == "exausers"
+    refused = finish(cluster, provider, provider.person("ann", "/others"))
+    assert refused.status_code == 401 and "none of the mapped groups" in refused.text
+    assert token_status(cluster, new) == 401
+
+
+@pytest.mark.parametrize(
+    ("name", "reason"), [("admin", "somebody else"), ("root", "somebody else"), ("J D", "64")]
+)
+def test_a_refusal_after_a_valid_token_has_its_reason(cluster, provider, name, reason):
+    refused = finish(cluster, provider, provider.person(name, "/ops", subject="stranger"))
+    assert refused.status_code == 401 and reason in refused.text
+
+
+def test_a_user_gets_no_api_token_and_is_disabled_by_a_lock_or_the_removal(cluster, provider):
+    token = log_in(cluster, provider, provider.person("bob", "/ops"))
+    with with_token(cluster, token) as own:
+        for client in (own, cluster.client):
+            with pytest.raises(tiebeam.InvalidParameter, match="OIDC"):
+                client.exec("token_create", {"name": "ci", "username": "bob"})
+    cluster.output("user_modify", username="bob", login_enabled=False)
+    assert "has locked bob" in finish(cluster, provider, "bob").text
+    cluster.output("user_modify", username="bob", login_enabled=True)
+    token = log_in(cluster, provider, "bob")
+    cluster.output("user_oidc_remove")
+    assert token_status(cluster, token) == 401
+    assert "no single sign-on" in rpc(cluster, "oidc_begin", new_verifier()[1]).text
+
+
+def test_a_failing_provider_is_a_503_and_a_problem(cluster, provider):
+    cluster.output("user_oidc_set", provider.settings(client_secret="stale"))
+    assert finish(cluster, provider, provider.person("eve", "/ops")).status_code == 503
+    assert "`client_secret` is refused" in cluster.master().log()
+    for issuer in (f"https://{own_address()}", f"{provider.issuer}/"):
+        cluster.output("user_oidc_set", provider.settings(issuer=issuer))
+        assert "OIDC" not in problems(cluster, cluster.master())
+        assert rpc(cluster, "oidc_begin", new_verifier()[1]).status_code == 503
+        assert "OIDC provider has failed" in problems(cluster, cluster.master())
+    assert f"`issuer` is {provider.issuer}/, but" in cluster.master().log()
+
+
+@pytest.mark.parametrize(
+    ("field", "value"),
+    [
+        ("issuer", "http://id.invalid"),
+        ("issuer", "https://id.invalid/.well-known/openid-configuration"),
+        ("groups", {"root": "/ops"}),
+        ("groups", {"nobody": "/ops"}),
+        ("client_secret", ""),
+    ],
+)
+def test_bad_settings_name_their_field(cluster, provider, field, value):
+    with pytest.raises(tiebeam.InvalidParameter) as refused:
+        cluster.exec("user_oidc_set", provider.settings(**{field: value}))
+    assert refused.value.field == field
+
+
+def test_the_command_line_reads_the_code_from_standard_input(cluster, provider, tmp_path):
+    variables = {"HOME": str(tmp_path)}
+    argv = [program("tiebeam"), "login", "--sso", "--url", cluster.nodes[1].url]
+    argv += ["--ca", cluster.ca_file]
+    pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+
+    def log_in_as(subject):
+        with subprocess.Popen(argv, env=variables, text=True, **pipes) as process:
+            url = next(line for line in process.stderr if line.startswith("https://"))
+            return "".join(
+                process.communicate(f" {provider.code(url.strip(), subject)}\n", PATIENCE)
+            )
+
+    assert "none of the mapped groups" in log_in_as(provider.person("outsider", "/others"))
+    assert log_in_as(provider.person("carol", "/staff")).startswith("logged in as carol until")
+    whoami = [program("tiebeam"), "whoami"]
+    assert "carol" in subprocess.check_output(whoami, env=variables, text=True, timeout=PATIENCE)

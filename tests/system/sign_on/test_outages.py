@@ -1,0 +1,150 @@
+"""An LDAP directory that is dead, hangs or is set up wrongly."""
+
+import collections
+import contextlib
+import socketserver
+import ssl
+import statistics
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import tiebeam
+
+from lab.buckets import problems, session
+from lab.cluster import PASSWORD, need, own_address, wait_for
+from lab.neighbour import certificate, printed_by
+from lab.time_limits import time_limit
+from lab.watchers import metrics
+from sign_on.logins import log_in, rpc, status, token_status
+
+CALL = {"jsonrpc": "2.0", "id": 1, "method": "user_state", "params": []}
+
+
+@pytest.fixture(scope="module")
+def cluster(make_module_cluster):
+    return make_module_cluster()
+
+
+@pytest.mark.parametrize("fault", ["dead", "refused account", "unknown authority"])
+def test_a_failing_directory_is_a_503_and_a_problem_and_ends_no_session(
+    cluster, slapd, fault, tmp_path
+):
+    [node], name = cluster.nodes, slapd.person("staff")
+    cluster.output("user_ldap_set", slapd.settings())
+    token = log_in(cluster, name, slapd.password)
+    certificate(tmp_path, slapd.host)
+    mistake, advice = {
+        "dead": ({"urls": [f"ldaps://{own_address()}"]}, "refused"),
+        "refused account": ({"password": "stale"}, "`bind_dn` or its password"),
+        "unknown authority": ({"authority": (tmp_path / "authority.pem").read_text()}, "certif"),
+    }[fault]
+    cluster.output("user_ldap_set", slapd.settings(**mistake))
+    assert status(cluster, name, slapd.password) == 503
+    answer = rpc(cluster, "user_login", name, slapd.password)
+    assert answer.status_code == 503 and "LDAP directory fails" in answer.text
+    assert (token_status(cluster, token), status(cluster, "admin", PASSWORD)) == (200, 200)
+    assert "LDAP directory fails" in problems(cluster, node)
+    assert metrics(cluster, node)['sign_on_failing{source="ldap"}'] == 1
+    tested = cluster.exec("user_ldap_test")
+    assert not tested.ok and advice in tested.output[0]["error"]
+
+
+def test_both_clients_blame_the_directory_and_not_the_master(cluster, slapd):
+    cluster.output("user_ldap_set", slapd.settings(urls=[f"ldaps://{own_address()}"]))
+    with pytest.raises(tiebeam.TooBusy, match="LDAP directory fails"):
+        cluster.connect("jane").exec("node_state")
+    assert "LDAP directory fails" in cluster.cli("whoami", user="jane", check=False).stderr
+
+
+@contextlib.contextmanager
+def stranger(host, answer, tls=None):
+    """A server that sends these bytes to each client. Yields its port, and its connections."""
+    seen = []
+
+    class Handler(socketserver.BaseRequestHandler):
+        def handle(self):
+            seen.append(self.client_address)
+            with contextlib.suppress(OSError):
+                line = tls.wrap_socket(self.request, server_side=True) if tls else self.request
+                while line.recv(4096):
+                    line.sendall(answer)
+
+    with socketserver.ThreadingTCPServer((host, 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=[0.1], daemon=True).start()
+        yield server.server_address[1], seen
+        server.shutdown()
+
+
+def server_tls(folder):
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(folder / "cert.pem", folder / "key.pem")
+    return tls
+
+
+def test_a_silent_server_is_skipped_and_then_goes_last(cluster, slapd):
+    with stranger(slapd.host, b"") as (port, seen):
+        urls = [f"ldaps://{slapd.host}:{port}", slapd.url()]
+        cluster.output("user_ldap_set", slapd.settings(urls=urls))
+        assert status(cluster, slapd.person("staff"), slapd.password) == 200
+        assert seen
+        for _ in range(3):
+            assert status(cluster, slapd.person("staff"), slapd.password) == 200
+        # The master's check may have tried it beside the first login.
+        assert len(seen) <= 2
+
+
+@pytest.mark.parametrize("answer", ["3005 020101 6100", "3003 020101", "485454502f312e31"])
+@pytest.mark.parametrize("scheme", ["ldap", "ldaps"])
+def test_a_malformed_answer_fails_only_that_server(cluster, slapd, scheme, answer):
+    tls = server_tls(slapd.folder) if scheme == "ldaps" else None
+    with stranger(slapd.host, bytes.fromhex(answer) * 20, tls) as (port, _):
+        urls = [f"{scheme}://{slapd.host}:{port}", slapd.url()]
+        cluster.output("user_ldap_set", slapd.settings(urls=urls))
+        assert status(cluster, slapd.person("staff"), slapd.password) == 200
+
+
+def test_a_certificate_without_alternative_names_is_explained(cluster, slapd, tmp_path):
+    new = "req -x509 -nodes -newkey rsa:2048 -keyout key.pem -out cert.pem"
+    new += f" -subj /CN={slapd.host} -addext basicConstraints=CA:FALSE"
+    signer = ["-CA", slapd.folder / "authority.pem", "-CAkey", slapd.folder / "authority.key"]
+    printed_by(need("openssl"), *new.split(), *signer, cwd=tmp_path)
+    with stranger(slapd.host, b"", server_tls(tmp_path)) as (port, _):
+        cluster.output("user_ldap_set", slapd.settings(urls=[f"ldaps://{slapd.host}:{port}"]))
+        assert "alternative names" in cluster.exec("user_ldap_test").description
+
+
+@pytest.mark.timed
+def test_local_users_work_while_the_directory_hangs_under_200_logins(cluster, slapd):
+    cluster.output("user_ldap_set", slapd.settings(recheck_s=5))
+    cluster.user("local", "exausers")
+    url = cluster.master().url
+
+    def median_call_s(http, goes_on):
+        times = []
+        while goes_on(times):
+            began = time.perf_counter()
+            http.post(url, json=CALL, auth=("admin", PASSWORD)).raise_for_status()
+            times.append(time.perf_counter() - began)
+            time.sleep(0.005)
+        return statistics.median(times)
+
+    def log_in_by_directory(number):
+        return crowd.post(url, json=CALL, auth=(f"person{number}", "secret")).status_code
+
+    with session(cluster) as http, session(cluster) as crowd, ThreadPoolExecutor(200) as pool:
+        usual_s = median_call_s(http, lambda times: len(times) < 200)
+        with slapd.hanging():
+            logins = [pool.submit(log_in_by_directory, number) for number in range(200)]
+            # This password is not cached, so it needs a slot of the throttle.
+            assert status(cluster, "local", PASSWORD) == 200
+            loaded_s = median_call_s(http, lambda times: not times or not all(map(done, logins)))
+    answers = collections.Counter(login.result() for login in logins)
+    print(f"{answers}; a local call: {usual_s * 1000:.2f} ms, then {loaded_s * 1000:.2f} ms")
+    assert answers == {503: 200} and loaded_s <= time_limit(2 * usual_s)
+    wait_for("no problem", lambda: "LDAP" not in problems(cluster, cluster.master()))
+
+
+def done(future):
+    return future.done()
