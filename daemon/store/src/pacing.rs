@@ -21,6 +21,22 @@ impl Work {
     }
 
     pub fn pause(self) -> Duration {
-        (cpu_time().saturating_sub(self.0) * PAUSE_FACTOR).min(PAUSE_MAX)
+        pause_after(cpu_time().saturating_sub(self.0))
+    }
+}
+
+fn pause_after(cpu_time: Duration) -> Duration {
+    (cpu_time * PAUSE_FACTOR).min(PAUSE_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_has_19_times_the_work_and_2_s_at_most() {
+        for (work_ms, pause_ms) in [(0, 0), (10, 190), (105, 1995), (106, 2000), (98_000, 2000)] {
+            assert_eq!(pause_after(Duration::from_millis(work_ms)).as_millis(), pause_ms);
+        }
     }
 }

@@ -197,7 +197,7 @@ def test_an_election_after_recover_does_not_wait_for_a_copy_that_cannot_open(mak
     database.sql("insert into numbers values (1)")
     for node in site.nodes:
         node.kill9()
-    # After a switch, the position that the rewind asks for lies behind the last record.
+    # After a switch, the position that the rewind asks for lies beyond the last record.
     database.superuser("select pg_switch_wal()", winner)
     (site.disks / "go").touch()
     wait_for("the rewind ends", lambda: "Rewind: done" in database.agent_log(rewound))
