@@ -28,6 +28,8 @@ fn is_allowed_over_size_limit(path: &ConfigPath, level: u32) -> bool {
         ["users", _, "login_enabled" | "credential"] => true,
         _ if level < feature_level::SITE_SAFETY => false,
         ["databases" | "volumes" | "remote_volumes", _, ..] => true,
+        // A full configuration must not keep a directory from taking rights away.
+        ["users", _, "group" | "additional_groups" | "left" | "locked" | "stopped"] => true,
         ["schedules", _, "paused" | "user" | "account"] => true,
         // Only the schedule of a database's backup has a colon in its name.
         ["schedules", name, ..] => name.contains(':'),
@@ -119,6 +121,15 @@ mod tests {
             for path in ["app/more", "devices/n1", "nodes/11/labels/rack", "users/eve"] {
                 assert!(!fits(path), "{path} at level {level}");
             }
+        }
+    }
+
+    #[test]
+    fn a_leaver_fits_the_reserve_from_level_20_on() {
+        for field in ["group", "additional_groups", "left", "locked", "stopped"] {
+            let at = ConfigPath::parse(&format!("users/jane/{field}")).unwrap();
+            assert!(is_allowed_over_size_limit(&at, feature_level::SITE_SAFETY), "{field}");
+            assert!(!is_allowed_over_size_limit(&at, feature_level::CHECKPOINTS), "{field}");
         }
     }
 

@@ -100,8 +100,8 @@ pub(crate) fn what_stops(run: &Run, user: &str) -> Stopped {
     let mut permits = permits_for_others(run, user);
     permits.retain(|_| !after.may_issue_permits(user));
     Stopped {
-        schedules: schedules.into_iter().map(|(name, _)| name).take(NAMED_MAX).collect(),
-        permits: permits.iter().map(describe_permit).take(NAMED_MAX).collect(),
+        schedules: schedules.into_iter().map(|(name, _)| name).collect(),
+        permits: permits.iter().map(describe_permit).collect(),
     }
 }
 

@@ -17,6 +17,9 @@ use tiebeam_core::{ConfigPath, State, feature_level};
 
 /// The ids of operating systems' users are far below this one.
 const FIRST_ID: i64 = 2_000_000_000;
+/// These limits keep `stopped` within the size of a value, or a leaver could not be disabled.
+const NAMED_MAX: usize = 100;
+const PERMIT_BYTES_MAX: usize = 200;
 
 params! { struct Args<'a> {
     /// ldap or oidc
@@ -101,6 +104,11 @@ fn set_groups(run: &Run, user: &ExternalUser, groups: &[String]) -> Result<(), J
     run.set_config(&at.child("login_enabled"), json!(!groups.is_empty() && !user.locked))?;
     let mut stopped = leavers::what_stops(run, &user.name);
     stopped.permits.extend(user.stopped.permits.iter().cloned());
+    stopped.permits.truncate(NAMED_MAX);
+    stopped.schedules.truncate(NAMED_MAX);
+    for text in &mut stopped.permits {
+        text.truncate(text.floor_char_boundary(PERMIT_BYTES_MAX));
+    }
     set_or_remove(
         run,
         &at.child("stopped"),
