@@ -68,8 +68,8 @@ pub const CHECKPOINTS: u32 = 19;
 /// `N/STEP`, plug-ins' parameters a default and choices, and changes of files a precondition.
 /// A held database can be restored, and databases use the configuration's reserve. Permits can be
 /// taken over and can limit bytes. An expired token that is in use is kept, and a token's jobs can
-/// be cancelled. A plan binds its devices' wiring, and not the absence of a parent map. Users can come
-/// from LDAP or OpenID Connect, and their names can be longer and begin with a digit.
+/// be cancelled. A plan binds its devices' wiring, and not the absence of a parent map. Users can
+/// come from LDAP or OpenID Connect, and their names can be longer and begin with a digit.
 pub const SITE_SAFETY: u32 = 20;
 
 /// A simulated future feature level, one above the newest real level.

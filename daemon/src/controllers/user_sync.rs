@@ -11,10 +11,13 @@ use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::membership::RaftId;
+use tiebeam_history::cause::Trigger;
 use tiebeam_jobs::shared::sign_on::Identity;
 
 /// A provider's code works only once, so a login waits for an election.
 const TIMEOUT: Duration = Duration::from_secs(10);
+
+const NOT_THE_MASTER: Refusal = Refusal(StatusCode::SERVICE_UNAVAILABLE, "this is not the master");
 
 /// A member is trusted to say who has logged in there.
 #[derive(Clone, Serialize, Deserialize)]
@@ -34,15 +37,16 @@ impl PeerRequest for SyncRequest {
             key: String::new(),
             params: json!(self.identity),
             reason: self.reason,
-            triggers: Vec::new(),
+            triggers: vec![Trigger::Event("sign_on".into(), None)],
             problem: None,
         };
         let mut role = engine.role.clone();
         let deposed = async { role.wait_for(|role| !role.leads).await.is_ok() };
-        tokio::select! {
-            ended = run_job_as_root(engine, &job) => Ok(ended.map(|()| engine.applied.state().applied)),
-            _ = deposed => Err(Refusal(StatusCode::SERVICE_UNAVAILABLE, "this node is not the master")),
-        }
+        let ended = tokio::select! {
+            ended = run_job_as_root(engine, &job) => ended,
+            _ = deposed => return Err(NOT_THE_MASTER),
+        };
+        Ok(ended.map(|()| engine.applied.state().applied))
     }
 }
 

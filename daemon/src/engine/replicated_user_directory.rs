@@ -61,19 +61,20 @@ fn load_account(state: &State, name: &str) -> Option<LoginAccount> {
     })
 }
 
+fn local_account_by_uid(state: &State, userid: u32) -> Option<LoginAccount> {
+    let users = state.config.get(&path(&["users"]))?;
+    let local = users.as_map()?.iter().filter(|(name, _)| !is_external(state, name));
+    let mut accounts = local.filter_map(|(name, _)| load_account(state, name));
+    accounts.find(|account| account.userid == Some(userid))
+}
+
 impl UserAccountLookup for ReplicatedUserDirectory {
     fn account_by_name(&self, name: &str) -> Option<LoginAccount> {
         load_account(&self.applied.state(), name)
     }
 
     fn account_by_uid(&self, userid: u32) -> Option<LoginAccount> {
-        let state = self.applied.state();
-        let users = state.config.get(&path(&["users"]))?;
-        let names = users.as_map()?.iter().map(|(name, _)| name.to_string());
-        names
-            .filter(|name| !is_external(&state, name))
-            .filter_map(|name| load_account(&state, &name))
-            .find(|account| account.userid == Some(userid))
+        local_account_by_uid(&self.applied.state(), userid)
     }
 
     fn certificate_user(&self, certificate: &ClientCertificate) -> Option<String> {
@@ -114,6 +115,16 @@ impl UserAccountLookup for ReplicatedUserDirectory {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_external_user_has_no_login_on_the_socket() {
+        let mut state = tiebeam_core::fixture::single_node_state();
+        let id = load_account(&state, "admin").unwrap().userid.unwrap();
+        assert!(local_account_by_uid(&state, id).is_some());
+        let source = path(&["users", "admin", "source"]);
+        state.config = state.config.set(&source, &"ldap".into(), 2).unwrap();
+        assert!(local_account_by_uid(&state, id).is_none());
+    }
 
     #[test]
     fn a_certificate_names_one_user_of_this_cluster_or_nobody() {

@@ -1,7 +1,6 @@
 """Logins by LDAP and OpenID Connect in Chromium."""
 
 import contextlib
-import re
 
 import pytest
 from playwright.sync_api import expect
@@ -107,6 +106,6 @@ def test_a_login_behind_nginx_survives_the_death_of_its_node(profile, cluster, f
         page = profile.open(follower, "access", user=None)
         button(page, "Single sign-on").click()
         answer_provider(page, provider.person("ann", "/ops"), meanwhile=first.kill9)
-        expect(row(page, re.compile(r"\bann\b"))).to_contain_text("OIDC")
+        expect(row(page, "ann")).to_contain_text("OIDC")
         assert page.url == f"{public}/console/access"
         page.close()

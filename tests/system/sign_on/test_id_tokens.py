@@ -165,9 +165,8 @@ def test_refusals_are_throttled_and_recorded(cluster, provider):
     assert time.monotonic() - began >= 1
 
     def is_recorded():
-        return any(
-            it.get("object") == "oidc" for it in cluster.client.history(audit="login_failed")
-        )
+        failures = [it for it in cluster.client.history() if it.get("audit") == "login_failed"]
+        return any(failure.get("object") == "oidc" for failure in failures)
 
     wait_for("the record", is_recorded)
 

@@ -1,6 +1,8 @@
 """Logins through npm's `oidc-provider`, by RPC and at the command line."""
 
+import socket
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import tiebeam
@@ -108,6 +110,18 @@ def test_a_failing_provider_is_a_503_and_a_problem(cluster, provider):
         assert rpc(cluster, "oidc_begin", new_verifier()[1]).status_code == 503
         assert "OIDC provider has failed" in problems(cluster, cluster.master())
     assert f"`issuer` is {provider.issuer}/, but" in cluster.master().log()
+
+
+def test_the_provider_is_reached_through_https_proxy(make_cluster, provider):
+    with socket.create_server((own_address(), 0)) as proxy, ThreadPoolExecutor() as pool:
+        proxy.settimeout(PATIENCE)
+        host, port = proxy.getsockname()
+        cluster = make_cluster(environment={"https_proxy": f"http://{host}:{port}", "no_proxy": ""})
+        cluster.output("user_oidc_set", provider.settings())
+        pool.submit(rpc, cluster, "oidc_begin", new_verifier()[1])
+        with proxy.accept()[0] as line:
+            line.settimeout(PATIENCE)
+            assert line.recv(4096).startswith(f"CONNECT {provider.host}:".encode())
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ import ssl
 import statistics
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 import tiebeam
@@ -139,12 +139,8 @@ def test_local_users_work_while_the_directory_hangs_under_200_logins(cluster, sl
             logins = [pool.submit(log_in_by_directory, number) for number in range(200)]
             # This password is not cached, so it needs a slot of the throttle.
             assert status(cluster, "local", PASSWORD) == 200
-            loaded_s = median_call_s(http, lambda times: not times or not all(map(done, logins)))
+            loaded_s = median_call_s(http, lambda times: not times or not all(map(Future.done, logins)))
     answers = collections.Counter(login.result() for login in logins)
     print(f"{answers}; a local call: {usual_s * 1000:.2f} ms, then {loaded_s * 1000:.2f} ms")
     assert answers == {503: 200} and loaded_s <= time_limit(2 * usual_s)
     wait_for("no problem", lambda: "LDAP" not in problems(cluster, cluster.master()))
-
-
-def done(future):
-    return future.done()

@@ -2999,7 +2999,7 @@ class BuiltInJobs(Generic[R]):
         what the user may do.
 
         Args:
-            username: the user's name: up to 32 lowercase letters, digits, _, -, . and @
+            username: the user's name: up to 64 lowercase letters, digits, _, -, . and @
             userid: a numeric id that no other user has, such as 1001
             group: the name or id of the primary group, such as exausers
             password: the password, or its hash with encode_passwd: false
@@ -3053,6 +3053,55 @@ class BuiltInJobs(Generic[R]):
             username: the name of the user
             userid: the numeric id of the user
         """
+    def user_ldap_remove(
+        self,
+    ) -> R:
+        """
+        Stop logins by LDAP. Disables all users from the directory. The warnings name the permits,
+        schedules and API tokens concerned.
+        """
+    def user_ldap_set(
+        self, *,
+        urls: Sequence[Any],
+        base: str,
+        bind_dn: str,
+        password: str,
+        groups: Mapping[str, Any],
+        user_attribute: str | None = ...,
+        filter: str | None = ...,
+        authority: str | None = ...,
+        recheck_s: int | str | None = ...,
+    ) -> R:
+        """
+        Let people log in with the password of an LDAP directory. Replaces all settings, and
+        contacts no server: `user_ldap_test` does that. The external groups are DNs. Somebody in
+        none of them cannot log in.
+
+        Args:
+            urls: the servers, such as [ldaps://dc1, ldaps://dc2]. ldap:// uses StartTLS
+            base: the DN below which people are searched
+            bind_dn: the account that searches
+            password: the password of `bind_dn`
+            groups: each group of the cluster, with the list of external groups whose members get it
+            user_attribute: the attribute that has the login name. Active Directory's is
+                sAMAccountName (default: uid)
+            filter: a filter that people must also match, such as (objectClass=person)
+            authority: the server's CA certificate, in PEM format (default: the system's CA
+                certificates)
+            recheck_s: seconds between two checks for people who have left (default: 300)
+        """
+    def user_ldap_test(
+        self, *,
+        username: str | None = ...,
+    ) -> R:
+        """
+        Ask each LDAP server, and look a person up. Returns `[{url, error, missing_groups}]`, as the
+        master sees it. With `username`, a row also has `dn`, `groups`, and the `refusal` that the
+        right password would get. The job fails if a server fails.
+
+        Args:
+            username: a login name to look up
+        """
     @overload
     def user_list(
         self: BuiltInJobs[JobResult],
@@ -3083,8 +3132,8 @@ class BuiltInJobs(Generic[R]):
         replaces the entire stored list. Any change revokes the user's bearer tokens immediately.
         Running jobs continue, and waiting jobs are declined if the user no longer has the right to
         run them. The last administrator cannot be disabled or removed from exaadm, and only root
-        can change root. The warnings name the permits, schedules and API tokens concerned. Returns
-        the diff.
+        can change root. The warnings name the permits, schedules and API tokens concerned. A user
+        from LDAP or OIDC can only be locked and unlocked. Returns the diff.
 
         Args:
             username: the name of the user
@@ -3094,6 +3143,41 @@ class BuiltInJobs(Generic[R]):
             authorized_keys: the complete list of public keys, or [] for none
             take_over: become the issuer of the user's permits and the owner of the user's
                 schedules, which then run with your rights (default: false)
+        """
+    def user_oidc_remove(
+        self,
+    ) -> R:
+        """
+        Stop logins by OpenID Connect. Disables all users from the provider. The warnings name the
+        permits and schedules concerned.
+        """
+    def user_oidc_set(
+        self, *,
+        issuer: str,
+        client_id: str,
+        client_secret: str,
+        groups: Mapping[str, Any],
+        scopes: Sequence[Any] | None = ...,
+        name_claim: str | None = ...,
+        groups_claim: str | None = ...,
+        authority: str | None = ...,
+    ) -> R:
+        """
+        Let people log in through an OpenID Connect provider. Replaces all settings, and contacts no
+        server. Returns `{redirect_uris}`, which you register at the provider. Somebody in none of
+        the external groups cannot log in.
+
+        Args:
+            issuer: the provider's https URL, exactly as its discovery document has it
+            client_id: the cluster's client id at the provider
+            client_secret: that client's secret
+            groups: each group of the cluster, with the list of external groups whose members get it
+            scopes: the scopes to ask for. openid is always among them (default: [openid, profile])
+            name_claim: the claim that has the user's name (default: preferred_username)
+            groups_claim: the claim that has the groups, or a JSON pointer such as
+                /realm_access/roles (default: groups)
+            authority: the server's CA certificate, in PEM format (default: the system's CA
+                certificates)
         """
     def user_passwd(
         self, *,

@@ -31,7 +31,7 @@ def new_verifier():
     return verifier, base64url(hashlib.sha256(verifier.encode()).digest())
 
 
-def settings(issuer, folder, **more):
+def settings(issuer, folder, /, **more):
     """The parameters of `user_oidc_set`."""
     client = {"client_id": "tiebeam", "client_secret": CLIENT_SECRET, "groups": GROUPS}
     return client | {"issuer": issuer, "authority": (folder / "authority.pem").read_text()} | more
