@@ -30,6 +30,11 @@ def provider(cluster, tmp_path):
         yield provider
 
 
+def replace_master(cluster):
+    cluster.master().kill9()
+    cluster.master()
+
+
 def answer_provider(page, subject, meanwhile=lambda: None):
     page.locator("[name=login]").fill(subject)
     page.locator("[name=password]").fill("any")
@@ -60,7 +65,7 @@ def test_a_login_goes_on_across_a_change_of_master(profile, cluster, follower, p
     old = cluster.master()
     page = profile.open(follower, "jobs?name=user_sync", user=None)
     button(page, "Single sign-on").click()
-    answer_provider(page, provider.person("jane", "/ops"), meanwhile=old.kill9)
+    answer_provider(page, provider.person("jane", "/ops"), lambda: replace_master(cluster))
     expect(row(page, "user_sync").first).to_be_visible()
     assert page.url == f"{follower.url}/console/jobs?name=user_sync"
     expect(page.locator("header")).to_contain_text("jane")
@@ -105,7 +110,7 @@ def test_a_login_behind_nginx_survives_the_death_of_its_node(profile, cluster, f
         # The login begins at a node's own address, and moves to the public one.
         page = profile.open(follower, "access", user=None)
         button(page, "Single sign-on").click()
-        answer_provider(page, provider.person("ann", "/ops"), meanwhile=first.kill9)
+        answer_provider(page, provider.person("ann", "/ops"), lambda: replace_master(cluster))
         expect(row(page, "ann")).to_contain_text("OIDC")
         assert page.url == f"{public}/console/access"
         page.close()

@@ -95,7 +95,7 @@ def test_a_failed_search_or_the_loss_of_all_disables_nobody(cluster, slapd, mist
     wait_for("the problem", lambda: problem in named_problems(cluster))
     assert [token_status(cluster, token) for token in tokens] == [200] * 3
     set_up(cluster, slapd)
-    assert "LDAP" not in named_problems(cluster)
+    wait_for("no problem", lambda: "LDAP" not in named_problems(cluster))
 
 
 def test_removing_the_directory_disables_its_users(cluster, slapd):

@@ -45,7 +45,7 @@ def test_a_failing_directory_is_a_503_and_a_problem_and_ends_no_session(
     answer = rpc(cluster, "user_login", name, slapd.password)
     assert answer.status_code == 503 and "LDAP directory fails" in answer.text
     assert (token_status(cluster, token), status(cluster, "admin", PASSWORD)) == (200, 200)
-    assert "LDAP directory fails" in problems(cluster, node)
+    wait_for("the problem", lambda: "LDAP directory fails" in problems(cluster, node))
     assert metrics(cluster, node)['sign_on_failing{source="ldap"}'] == 1
     tested = cluster.exec("user_ldap_test")
     assert not tested.ok and advice in tested.output[0]["error"]
@@ -139,7 +139,9 @@ def test_local_users_work_while_the_directory_hangs_under_200_logins(cluster, sl
             logins = [pool.submit(log_in_by_directory, number) for number in range(200)]
             # This password is not cached, so it needs a slot of the throttle.
             assert status(cluster, "local", PASSWORD) == 200
-            loaded_s = median_call_s(http, lambda times: not times or not all(map(Future.done, logins)))
+            loaded_s = median_call_s(
+                http, lambda times: not times or not all(map(Future.done, logins))
+            )
     answers = collections.Counter(login.result() for login in logins)
     print(f"{answers}; a local call: {usual_s * 1000:.2f} ms, then {loaded_s * 1000:.2f} ms")
     assert answers == {503: 200} and loaded_s <= time_limit(2 * usual_s)
