@@ -1,19 +1,22 @@
 """An LDAP directory that is dead, hangs or is set up wrongly."""
 
+import base64
 import collections
 import contextlib
+import json
 import socketserver
 import ssl
 import statistics
 import threading
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
+from http.client import HTTPSConnection
 
 import pytest
 import tiebeam
 
 from lab.buckets import problems, session
-from lab.cluster import PASSWORD, need, own_address, wait_for
+from lab.cluster import PASSWORD, PATIENCE, need, own_address, wait_for
 from lab.neighbour import certificate, printed_by
 from lab.time_limits import time_limit
 from lab.watchers import metrics
@@ -130,10 +133,19 @@ def test_local_users_work_while_the_directory_hangs_under_200_logins(cluster, sl
             time.sleep(0.005)
         return statistics.median(times)
 
-    def log_in_by_directory(number):
-        return crowd.post(url, json=CALL, auth=(f"person{number}", "secret")).status_code
+    tls = ssl.create_default_context(cafile=cluster.ca_file)
+    address = cluster.master().address
+    # A node drops connections beyond its limit of handshakes from one address.
+    handshakes = threading.Semaphore(8)
 
-    with session(cluster) as http, session(cluster) as crowd, ThreadPoolExecutor(200) as pool:
+    def log_in_by_directory(number):
+        login = base64.b64encode(f"person{number}:secret".encode()).decode()
+        with contextlib.closing(HTTPSConnection(address, context=tls, timeout=PATIENCE)) as line:
+            with handshakes:
+                line.request("POST", "/", json.dumps(CALL), {"Authorization": f"Basic {login}"})
+            return line.getresponse().status
+
+    with session(cluster) as http, ThreadPoolExecutor(200) as pool:
         usual_s = median_call_s(http, lambda times: len(times) < 200)
         with slapd.hanging():
             logins = [pool.submit(log_in_by_directory, number) for number in range(200)]
