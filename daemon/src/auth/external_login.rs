@@ -17,6 +17,7 @@ const WRONG_PASSWORD_TTL_MS: u64 = 60_000;
 #[derive(Debug)]
 pub enum Denial {
     WrongPassword,
+    UnknownName(String),
     Refused(String),
     /// The person is known, so the answer has the reason too.
     Explained(String),
@@ -80,7 +81,7 @@ impl Authenticator {
         let is_name = attempt.typed == name || self.users.account_by_name(name).is_some();
         let shown = if is_name { name } else { "" };
         let key = self.cache_key(attempt, "", 0);
-        let ask = || self.ask_directory(attempt, key, shown, verify);
+        let ask = || self.ask_directory(attempt, key, verify);
         match self.cache.verify_once(key, ask).await {
             LoginVerificationResult::Right => {
                 let account = self.cached_account(attempt).ok_or(LoginError::NoMaster)?;
@@ -101,19 +102,24 @@ impl Authenticator {
         &self,
         attempt: &PasswordAttempt<'_>,
         key: LoginCacheKey,
-        shown: &str,
         verify: impl Future<Output = Result<Verified, Denial>>,
     ) -> LoginVerificationResult {
         let ExternalLogins { slots, wrong_passwords, renamed } = &self.external;
+        // The log goes into bundles, so it gets no name that may be a password in the wrong field.
+        let known = self.users.account_by_name(attempt.name).map_or("", |_| attempt.name);
+        let log_denial = |denial: &Denial| match denial {
+            Denial::UnknownName(_) | Denial::Unavailable(_) => log(known, denial),
+            _ => log(attempt.name, denial),
+        };
         if attempt.password.is_empty() || wrong_passwords.contains(&key, self.now_ms()) {
-            tracing::info!(user = shown, "login refused: the password is empty, or was just wrong");
+            tracing::info!(user = known, "login refused: the password is empty, or was just wrong");
             return LoginVerificationResult::Wrong;
         }
         let network = LoginThrottleSubnet::from_source(attempt.source);
         let Some(_slot) = LoginThrottleSlotGuard::begin(slots, attempt.name, &network).await else {
             return LoginVerificationResult::Busy;
         };
-        match verify.await.inspect_err(|denial| log(shown, denial)) {
+        match verify.await.inspect_err(log_denial) {
             Ok(Verified { user, credential_revision }) => {
                 let right = self.cache_key(attempt, &user, credential_revision);
                 let ttl_ms = login_cache::TTL_MS.min(attempt.cache_s * 1000);
@@ -128,7 +134,9 @@ impl Authenticator {
                 wrong_passwords.insert_for(key, self.now_ms(), WRONG_PASSWORD_TTL_MS);
                 LoginVerificationResult::Wrong
             }
-            Err(Denial::Refused(_) | Denial::Explained(_)) => LoginVerificationResult::Wrong,
+            Err(Denial::UnknownName(_) | Denial::Refused(_) | Denial::Explained(_)) => {
+                LoginVerificationResult::Wrong
+            }
             Err(Denial::Unavailable(_)) => LoginVerificationResult::Unavailable,
             Err(Denial::Busy(_)) => LoginVerificationResult::Busy,
         }
@@ -169,7 +177,9 @@ impl Authenticator {
             Err(Denial::Unavailable(_)) => return Err(unavailable("the provider")),
             Err(Denial::Busy(_)) => return Err(LoginError::NoMaster),
             Err(Denial::Explained(why)) => LoginError::Refused(why),
-            Err(Denial::WrongPassword | Denial::Refused(_)) => LoginError::Wrong,
+            Err(Denial::WrongPassword | Denial::UnknownName(_) | Denial::Refused(_)) => {
+                LoginError::Wrong
+            }
         };
         self.reject_external_login("", source, Some("oidc"), began).await;
         Err(error)
@@ -197,7 +207,9 @@ impl Authenticator {
 fn log(user: &str, denial: &Denial) {
     match denial {
         Denial::WrongPassword => tracing::info!(user, "login refused: the password is wrong"),
-        Denial::Refused(why) | Denial::Explained(why) => tracing::info!(user, why, "login refused"),
+        Denial::UnknownName(why) | Denial::Refused(why) | Denial::Explained(why) => {
+            tracing::info!(user, why, "login refused")
+        }
         Denial::Unavailable(why) | Denial::Busy(why) => tracing::warn!(user, why, "login failed"),
     }
 }

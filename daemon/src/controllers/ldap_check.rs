@@ -24,14 +24,14 @@ pub async fn run(engine: Arc<Engine>) {
         let Some(revision) = Source::Ldap.revision(&state) else { continue };
         let Some(settings) = Source::Ldap.settings::<LdapSettings>(&state) else { continue };
         let is_master = engine.is_master();
-        let is_failing = !engine.sign_on_faults().is_empty();
+        let is_failing = engine.sign_on_faults().iter().any(|it| it.source() == Source::Ldap);
         let pause_s = if is_failing { settings.recheck_s.min(RETRY_S) } else { settings.recheck_s };
         let key = (revision, is_master);
         if last.is_some_and(|(own, at)| own == key && at.elapsed().as_secs() < pause_s) {
             continue;
         }
         last = Some((key, Instant::now()));
-        if !is_master && !engine.sign_on_faults().iter().any(|it| it.source() == Source::Ldap) {
+        if !is_master && !is_failing {
             continue;
         }
         let users =
@@ -40,7 +40,7 @@ pub async fn run(engine: Arc<Engine>) {
         if let Some(Err(why)) = &checked {
             tracing::warn!(why, "the LDAP directory cannot be checked");
         }
-        engine.set_sign_on_fault(Fault::Directory, matches!(checked, Some(Err(_))));
+        engine.set_sign_on_fault(Fault::Directory, revision, matches!(checked, Some(Err(_))));
     }
 }
 
@@ -50,14 +50,16 @@ async fn check(engine: &Arc<Engine>, state: &State, users: &[ExternalUser]) -> R
     let people = directory.find_all(&subjects).await?;
     let identities =
         users.iter().zip(&people).map(|(user, it)| identity(state, &directory, user, it));
-    let mut identities = Vec::from_iter(identities);
+    let identities = Vec::from_iter(identities);
     let all_left =
         users.len() >= SUSPECT_LEAVERS && identities.iter().all(|(it, _)| it.groups.is_empty());
-    engine.set_sign_on_fault(Fault::AllLeft, all_left);
-    identities.retain(|(identity, _)| !all_left && identity.differs(state));
+    engine.set_sign_on_fault(Fault::AllLeft, directory.revision, all_left);
     let mut has_failed = false;
-    for (identity, reason) in identities {
-        let user = identity.username.as_str();
+    for (user, (identity, reason)) in users.iter().zip(identities) {
+        if all_left || !identity.differs_from(user, state) {
+            continue;
+        }
+        let user = user.name.as_str();
         // A login during the check has written newer facts.
         if engine.applied.state().user_entry_revision(user) == state.user_entry_revision(user)
             && let Err(why) = user_sync::sync(engine, &identity, &reason).await
@@ -66,7 +68,7 @@ async fn check(engine: &Arc<Engine>, state: &State, users: &[ExternalUser]) -> R
             has_failed = true;
         }
     }
-    engine.set_sign_on_fault(Fault::Sync, has_failed);
+    engine.set_sign_on_fault(Fault::Sync, directory.revision, has_failed);
     Ok(())
 }
 

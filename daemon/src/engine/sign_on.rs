@@ -41,25 +41,26 @@ pub struct SignOn {
     directory: Cached<Directory>,
     provider: Cached<Provider>,
     /// Each fault has the revision of the settings that met it, and its last time.
-    faults: Mutex<BTreeMap<Fault, (Option<u64>, Instant)>>,
+    faults: Mutex<BTreeMap<Fault, (u64, Instant)>>,
 }
 
 impl Engine {
     pub fn directory(&self) -> Result<Arc<Directory>, String> {
-        self.sign_on_client(&self.sign_on.directory, Source::Ldap, "password", Directory::new)
+        self.sign_on_client(&self.sign_on.directory, Fault::Directory, "password", Directory::new)
     }
 
     pub fn provider(&self) -> Result<Arc<Provider>, String> {
-        self.sign_on_client(&self.sign_on.provider, Source::Oidc, "client_secret", Provider::new)
+        self.sign_on_client(&self.sign_on.provider, Fault::Provider, "client_secret", Provider::new)
     }
 
     fn sign_on_client<S: DeserializeOwned, T>(
         &self,
         cache: &Cached<T>,
-        source: Source,
+        fault: Fault,
         secret: &str,
         new: fn(S, u64, Secret<String>) -> Result<T, String>,
     ) -> Result<Arc<T>, String> {
+        let source = fault.source();
         let state = self.applied.state();
         let unset = || format!("run user_{}_set first", source.name());
         let revision = source.revision(&state).ok_or_else(unset)?;
@@ -67,16 +68,24 @@ impl Engine {
         if let Some((_, client)) = cache.as_ref().filter(|(own, _)| *own == revision) {
             return Ok(client.clone());
         }
-        let settings = source.settings(&state).ok_or_else(unset)?;
-        let plain = decrypt_secret(self, &state, &[SECTION, source.name(), secret]);
-        let plain = plain.ok_or_else(|| format!("`{secret}` cannot be read: {}", unset()))?;
-        let client = Arc::new(new(settings, revision, Secret::new(plain))?);
+        let create = || {
+            let settings = source.settings(&state).ok_or_else(unset)?;
+            let plain = decrypt_secret(self, &state, &[SECTION, source.name(), secret]);
+            let plain = plain.ok_or_else(|| format!("`{secret}` cannot be read: {}", unset()))?;
+            new(settings, revision, Secret::new(plain))
+        };
+        let client = create().inspect_err(|_| self.set_sign_on_fault(fault, revision, true))?;
+        let client = Arc::new(client);
         *cache = Some((revision, client.clone()));
         Ok(client)
     }
 
-    pub fn set_sign_on_fault(&self, fault: Fault, is_present: bool) {
-        let revision = fault.source().revision(&self.applied.state());
+    /// A result counts only if the settings of `revision` still hold, because a slow server may
+    /// fail after it has been replaced.
+    pub fn set_sign_on_fault(&self, fault: Fault, revision: u64, is_present: bool) {
+        if fault.source().revision(&self.applied.state()) != Some(revision) {
+            return;
+        }
         let mut faults = self.sign_on.faults.lock();
         match is_present {
             true => faults.insert(fault, (revision, Instant::now())),
@@ -90,7 +99,7 @@ impl Engine {
         let mut faults = self.sign_on.faults.lock();
         faults.retain(|fault, (revision, at)| {
             let is_over = *fault == Fault::Provider && at.elapsed() > PROVIDER_FAULT_LASTS;
-            revision.is_some() && *revision == fault.source().revision(&state) && !is_over
+            fault.source().revision(&state) == Some(*revision) && !is_over
         });
         faults.keys().copied().collect()
     }

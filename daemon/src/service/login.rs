@@ -62,7 +62,6 @@ async fn by_directory(
 ) -> Result<AuthenticatedLogin, LoginError> {
     let directory = engine.directory().map_err(|why| {
         tracing::warn!(why, "login failed");
-        engine.set_sign_on_fault(Fault::Directory, true);
         unavailable("the LDAP directory")
     })?;
     let settings_revision = directory.revision;
@@ -81,9 +80,10 @@ async fn ask_directory(
     password: &str,
 ) -> Result<Verified, Denial> {
     let found = directory.log_in(name, password).await;
-    engine.set_sign_on_fault(Fault::Directory, found.is_err());
+    engine.set_sign_on_fault(Fault::Directory, directory.revision, found.is_err());
     let person = found.map_err(Denial::Unavailable)?.map_err(|refusal| match refusal {
         Refusal::WrongPassword => Denial::WrongPassword,
+        Refusal::Unknown => Denial::UnknownName(refusal.to_string()),
         other => Denial::Refused(other.to_string()),
     })?;
     let identity = ldap_identity(&engine.applied.state(), directory, name, &person);
@@ -99,23 +99,19 @@ pub(super) async fn by_provider(
         if !redirect_uris(&engine.applied.state()).iter().any(|(_, uri)| uri == redirect_uri) {
             return Err(Denial::Refused("`redirect_uri` is not this cluster's".to_owned()));
         }
-        let ask = async {
-            let provider = engine.provider().map_err(Denial::Unavailable)?;
-            let person = provider.log_in(code, verifier, redirect_uri).await?;
-            Ok::<_, Denial>(Identity {
-                source: Source::Oidc,
-                subject: person.subject,
-                username: person.name,
-                groups: provider
-                    .settings
-                    .groups
-                    .groups_for(&engine.applied.state(), &person.groups),
-                revision: provider.revision,
-            })
+        let provider = engine.provider().map_err(Denial::Unavailable)?;
+        let person = provider.log_in(code, verifier, redirect_uri).await;
+        let has_failed = matches!(person, Err(Denial::Unavailable(_)));
+        engine.set_sign_on_fault(Fault::Provider, provider.revision, has_failed);
+        let person = person?;
+        let identity = Identity {
+            source: Source::Oidc,
+            subject: person.subject,
+            username: person.name,
+            groups: provider.settings.groups.groups_for(&engine.applied.state(), &person.groups),
+            revision: provider.revision,
         };
-        let identity = ask.await;
-        engine.set_sign_on_fault(Fault::Provider, matches!(identity, Err(Denial::Unavailable(_))));
-        admit(engine, &identity?, "a login by OIDC").await
+        admit(engine, &identity, "a login by OIDC").await
     };
     let challenge = tiebeam_proto::sign_on::challenge(verifier);
     engine.auth.login_by_provider(&challenge, source, verify).await

@@ -274,6 +274,16 @@ def test_bad_settings_name_their_field(cluster, slapd, field, value):
     assert refused.value.field == field
 
 
+def test_the_log_has_only_names_that_somebody_has(cluster, slapd):
+    unknown, outsider = "could-be-a-password", slapd.person()
+    for name, password in [(unknown, ""), (unknown, "jane"), (outsider, slapd.password)]:
+        assert status(cluster, name, password) == 401
+    cluster.output("user_ldap_set", slapd.settings(password="stale"))
+    assert status(cluster, unknown, "jane") == 503
+    log = cluster.master().log()
+    assert outsider in log and unknown not in log
+
+
 def test_no_file_holds_a_password(cluster, slapd):
     name = logged_in(cluster, slapd)
     assert status(cluster, name, "a-wrong-password-of-jane") == 401

@@ -98,6 +98,17 @@ def test_a_silent_server_is_skipped_and_then_goes_last(cluster, slapd):
         assert len(seen) <= 2
 
 
+def test_a_server_that_fails_after_it_was_replaced_is_no_problem(cluster, slapd):
+    with stranger(slapd.host, b"") as (port, seen), ThreadPoolExecutor(1) as pool:
+        cluster.output("user_ldap_set", slapd.settings(urls=[f"ldaps://{slapd.host}:{port}"]))
+        wait_for("the master's check", lambda: seen)
+        login = pool.submit(status, cluster, "jane", "secret")
+        wait_for("the login", lambda: len(seen) > 1)
+        cluster.output("user_ldap_set", slapd.settings())
+        assert login.result() == 503
+    assert metrics(cluster, cluster.master())['sign_on_failing{source="ldap"}'] == 0
+
+
 @pytest.mark.parametrize("answer", ["3005 020101 6100", "3003 020101", "485454502f312e31"])
 @pytest.mark.parametrize("scheme", ["ldap", "ldaps"])
 def test_a_malformed_answer_fails_only_that_server(cluster, slapd, scheme, answer):

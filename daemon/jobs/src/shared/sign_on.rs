@@ -165,8 +165,15 @@ impl Identity {
     pub fn differs(&self, state: &State) -> bool {
         match self.user(state) {
             None => self.refusal(state).is_none(),
-            Some(user) if self.groups.is_empty() => !user.left,
-            Some(user) => user.left || !state.groups_of(&user.name).eq(&self.groups),
+            Some(user) => self.differs_from(&user, state),
+        }
+    }
+
+    /// A caller that has the person's user spares the search through all users.
+    pub fn differs_from(&self, user: &ExternalUser, state: &State) -> bool {
+        match self.groups.is_empty() {
+            true => !user.left,
+            false => user.left || !state.groups_of(&user.name).eq(&self.groups),
         }
     }
 

@@ -54,10 +54,13 @@ async fn begin(engine: Arc<Engine>, a: RpcArguments) -> Result<Value, RpcError> 
     let own = uris.find(|(node, _)| node.is_none_or(|node| node == engine.identity.node_id));
     let removed = || RpcError::new(ErrorCode::NoMaster, "this node is no member of the cluster");
     let (_, redirect_uri) = own.ok_or_else(removed)?;
-    let url = async { engine.provider()?.login_url(challenge, &redirect_uri).await }.await;
-    let url = url.map_err(|why| {
+    let url = async {
+        let provider = engine.provider()?;
+        let url = provider.login_url(challenge, &redirect_uri).await;
+        url.inspect_err(|_| engine.set_sign_on_fault(Fault::Provider, provider.revision, true))
+    };
+    let url = url.await.map_err(|why| {
         tracing::warn!(why, "login failed");
-        engine.set_sign_on_fault(Fault::Provider, true);
         unavailable("the provider").to_rpc_error()
     })?;
     Ok(json!({"url": url, "redirect_uri": redirect_uri}))
