@@ -76,10 +76,14 @@ def test_cargo_installs_programs_that_run_a_job(tmp_path, cargo_home, sources):
     tools = Path(printed_by(need("rustc"), "--print", "sysroot", cwd=CHECKOUT).strip(), "bin")
     options = in_home(tmp_path, PATH=f"{tools}:{os.defpath}", CARGO_HOME=str(cargo_home))
     options["env"]["CARGO_INSTALL_ROOT"] = str(tmp_path / ".cargo")
-    target = cargo_home / "target"
+    # Optimising would take most of an hour, and changes nothing of what is installed where.
+    options["env"] |= {
+        "CARGO_PROFILE_DEV_DEBUG": "0",
+        "CARGO_PROFILE_DEV_DEBUG_ASSERTIONS": "false",
+    }
+    flags = ["--locked", "--debug", "--target-dir", cargo_home / "target"]
     for source in sources:
-        install = [tools / "cargo", "install", "--locked", "--target-dir", target, *source]
-        printed_by(*install, timeout=3500, **options)
+        printed_by(tools / "cargo", "install", *flags, *source, timeout=3500, **options)
     programs = tmp_path / ".cargo/bin"
     assert sorted(path.name for path in programs.iterdir()) == ["tiebeam", "tiebeamd"]
     dev = [programs / "tiebeamd", "dev", "--nodes", "1", "--listen", f"{own_address()}:{PORT}"]
