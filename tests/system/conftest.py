@@ -1,11 +1,13 @@
 """Fixtures for all system tests."""
 
 import contextlib
+import os
+import subprocess
 from pathlib import Path
 
 import pytest
 
-from lab.cluster import Cluster
+from lab.cluster import PATIENCE, Cluster, program
 from lab.databases import Site
 from lab.folders import clear
 
@@ -80,6 +82,24 @@ def make_cluster(tmp_path_factory):
 def make_module_cluster(tmp_path_factory):
     """As `make_cluster`, for a cluster that the tests of one file share."""
     yield from _clusters(tmp_path_factory)
+
+
+@pytest.fixture(scope="session")
+def tiebeamd():
+    """`tiebeamd("backup", …)` returns the `CompletedProcess`. `node` adds who a new node is."""
+
+    def run(*arguments, node=None, environment=None, stdin="", check=True):
+        argv = [program("tiebeamd"), *arguments]
+        if node:
+            argv += ["--data", node.data, "--listen", node.address]
+            argv += ["--node-id", str(node.id), "--name", node.name]
+        variables = {"PATH": os.environ["PATH"]} | (environment or {})
+        options = {"capture_output": True, "errors": "replace", "timeout": PATIENCE}
+        ended = subprocess.run(argv, env=variables, input=stdin, **options)
+        assert not check or ended.returncode == 0, ended.stderr
+        return ended
+
+    return run
 
 
 @pytest.hookimpl(wrapper=True)

@@ -9,23 +9,8 @@ import pytest
 from lab.buckets import add_bucket, copy_of, file_settings, problems, put, request, wait_for_copy
 from lab.cluster import PATIENCE, Node, wait_for
 from lab.plugins import install
+from lab.restore import back_up
 from lab.templates import Template, open_cluster
-
-
-def back_up(cluster, tiebeamd):
-    """Returns a function that restores the first node, and returns what `restore` printed."""
-    node = cluster.nodes[0]
-    options = [cluster.folder / "backup.tar", "--passphrase-file", cluster.password_file]
-    tiebeamd("backup", "--data", node.data, "--to", *options)
-
-    def restore():
-        node.kill9()
-        shutil.rmtree(node.data)
-        printed = tiebeamd("restore", "--from", *options, node=node).stdout
-        node.start()
-        return printed
-
-    return restore
 
 
 def join_again(cluster, node):

@@ -10,6 +10,7 @@ import tiebeam
 from lab.buckets import problems
 from lab.cluster import PATIENCE, own_address, program
 from lab.oidc import CLIENT_SECRET, new_verifier, open_provider
+from lab.restore import back_up
 from sign_on.logins import entry, files_with, rpc, status, token_status, with_token
 
 
@@ -157,3 +158,16 @@ def test_the_command_line_reads_the_code_from_standard_input(cluster, provider, 
     assert log_in_as(provider.person("carol", "/staff")).startswith("logged in as carol until")
     whoami = [program("tiebeam"), "whoami"]
     assert "carol" in subprocess.check_output(whoami, env=variables, text=True, timeout=PATIENCE)
+
+
+def test_people_log_in_again_after_a_restore(make_cluster, tiebeamd, tmp_path):
+    cluster = make_cluster()
+    [node] = cluster.nodes
+    with open_provider(tmp_path, [f"{node.url}/console/"]) as provider:
+        cluster.output("user_oidc_set", provider.settings())
+        subject = provider.person("lee", "/ops")
+        before = log_in(cluster, provider, subject)
+        user = entry(cluster, "lee")
+        back_up(cluster, tiebeamd)()
+        assert token_status(cluster, log_in(cluster, provider, subject)) == 200
+    assert token_status(cluster, before) == 401 and entry(cluster, "lee") == user

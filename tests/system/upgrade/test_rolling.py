@@ -8,12 +8,15 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+import tiebeam
 
 from forensics.commands import copy_folder, run, save_checkpoint, verify
 from lab.cluster import PATIENCE, Cluster, program, wait_for
 from lab.databases import Writers, open_site
 from lab.nginx import allow_templates, results
+from lab.slapd import open_slapd
 from lab.templates import Template
+from sign_on.logins import status
 
 pytestmark = [pytest.mark.long, pytest.mark.released]
 
@@ -161,3 +164,22 @@ def test_templates_render_alike_until_the_upgrade_ends(older, tmp_path):
         assert results(rollout) == ["unchanged"] * 3 and "`absent`" in str(rollout.warnings)
         wrong.apply().check()
         assert wrong.texts() == ["False2"] * 3
+
+
+def test_sign_on_waits_for_the_last_node(older, tmp_path):
+    cluster = Cluster(tmp_path, 3)
+    for node in cluster.nodes:
+        node.program = older
+    last, *others = cluster.nodes
+    with cluster, open_slapd(tmp_path) as slapd:
+        name = slapd.person("staff", name="4711")
+        for node in others:
+            upgrade(cluster, node, {}, [])
+        cluster.output("master_change", nids=12)
+        with pytest.raises(tiebeam.RpcError, match="level 20"):
+            cluster.output("user_ldap_set", slapd.settings())
+        assert status(cluster, name, slapd.password) == 401
+        upgrade(cluster, last, {}, [])
+        wait_for("the next level", lambda: level(cluster) >= 20)
+        cluster.output("user_ldap_set", slapd.settings())
+        assert status(cluster, name, slapd.password) == 200
