@@ -83,10 +83,16 @@ fn s3_options(store: &BackupRepositoryConnection, private: &Path) -> PgBackRestO
 /// headers that it prints for a failed request to the backup store, are left out.
 pub fn parse_last_error(output: &str) -> Option<String> {
     // Skip the summary error that some pgBackRest commands print last. It only counts the earlier
-    // errors and names no cause.
-    let has_cause = |error: &&str| !error.contains("check the log file for details");
-    let errors = Vec::from_iter(output.split("ERROR: [").skip(1));
-    let error = errors.iter().copied().rfind(has_cause).or(errors.last().copied())?;
+    // errors and names no cause. pgBackRest writes an error line by line, so the newest one in a
+    // log may still end with the colon before its cause.
+    let has_cause = |error: &&String| {
+        !error.contains("check the log file for details") && !error.ends_with(':')
+    };
+    let errors = Vec::from_iter(output.split("ERROR: [").skip(1).filter_map(parse_error));
+    errors.iter().rfind(has_cause).or(errors.last()).cloned()
+}
+
+fn parse_error(error: &str) -> Option<String> {
     let (_, error) = error.split_once("]: ")?;
     let mut lines = error.lines();
     let first = lines.next()?;
@@ -222,6 +228,10 @@ mod tests {
             (
                 "ERROR: [042]: timeout\nERROR: [104]: check the log file for details",
                 Some("timeout"),
+            ),
+            (
+                "ERROR: [104]: errors:\n       repo1: disk full\nERROR: [104]: errors:\n",
+                Some("errors: repo1: disk full"),
             ),
             (
                 "ERROR: [039]: 403:\n   *** Headers ***:\n   <Code>AccessDenied</Code>",
