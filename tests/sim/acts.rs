@@ -98,6 +98,13 @@ fn planted_faults_are_found() {
     }
 }
 
+/// The job ends at a new master, which has not yet heard from the nodes that reach the machine.
+#[test]
+fn a_cancelled_cycle_switches_the_power_on_after_a_failover() {
+    let counts = run_seed(425_111_190, None).unwrap_or_else(|trace| panic!("{trace}"));
+    assert!(counts.contains_key("switched on after a cancel"), "{counts:?}");
+}
+
 #[test]
 fn a_seed_repeats_its_run() {
     assert_eq!(run_seed(7, None), run_seed(7, None));

@@ -279,6 +279,10 @@ impl Clock for DaemonJobEnvironment {
             wait.await;
         })
     }
+
+    fn sleep_despite_stop(&self, milliseconds: u64) -> BoxFuture<'static, ()> {
+        Box::pin(tokio::time::sleep(Duration::from_millis(milliseconds)))
+    }
 }
 
 impl History for DaemonJobEnvironment {

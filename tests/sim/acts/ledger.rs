@@ -83,6 +83,9 @@ impl SimulatedSite {
         let device = job.direct_device_action().unwrap().device.as_str();
         self.trace(format!("job {sequence}: {key} arrives for {device}"));
         self.count("request");
+        if key.ends_with("-on") && job.cancel.is_some() {
+            self.count("switched on after a cancel");
+        }
         let call = record.request.request_id.clone().unwrap_or_else(|| record.job.to_string());
         let is_new = self.ledger.arrived.insert((call, key.to_owned()));
         self.require(is_new, format_args!("{key} of job {sequence} arrives twice"));

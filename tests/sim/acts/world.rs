@@ -258,6 +258,11 @@ impl stub::StubClock for SimulatedJobEnvironment {
             world.is_stopped_within(milliseconds * 1000).await;
         })
     }
+
+    fn sleep_despite_stop(&self, milliseconds: u64) -> Later<()> {
+        let sim = self.sim.clone();
+        Box::pin(async move { sim.clock.sleep(milliseconds * 1000).await })
+    }
 }
 
 impl stub::StubSecrets for SimulatedJobEnvironment {

@@ -389,6 +389,8 @@ pub trait Clock: Send + Sync {
 
     /// Sleeps, but returns early once the job is cancelled or past its deadline.
     fn sleep(&self, milliseconds: u64) -> BoxFuture<'static, ()>;
+    /// Sleeps the whole time, for a job that has stopped and still undoes a step.
+    fn sleep_despite_stop(&self, milliseconds: u64) -> BoxFuture<'static, ()>;
 }
 
 /// Hashing, encryption and certificates. A job never sees a key.

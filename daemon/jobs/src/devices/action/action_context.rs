@@ -22,6 +22,7 @@ use tiebeam_proto::record::CommandRecord;
 /// Seconds to wait for an online node that can reach the device. A newly elected master reports
 /// nodes as offline until it hears from them.
 const CONTACT_WAIT_S: u64 = 3;
+const POLL_MS_MIN: u64 = 500;
 /// Number of trailing lines of a command's output that a request's summary message includes.
 const MESSAGE_LINES: usize = 8;
 /// The key under which a job memoizes the error with which it aborts. If a new master runs the job
@@ -173,7 +174,8 @@ impl<'a> DeviceActionContext<'a> {
 
     /// Sleeps between two polls. The interval grows with the time since `began_s`.
     pub async fn backoff(&self, began_s: u64) -> Result<(), JobError> {
-        self.run.clock().sleep((self.now_s().saturating_sub(began_s) * 100).clamp(500, 5000)).await;
+        let pause_ms = (self.now_s().saturating_sub(began_s) * 100).clamp(POLL_MS_MIN, 5000);
+        self.run.clock().sleep(pause_ms).await;
         self.ensure_not_stopped()
     }
 
@@ -276,7 +278,13 @@ impl<'a> DeviceActionContext<'a> {
     pub async fn choose_sender_node(&self) -> Result<u32, JobError> {
         let own = self.device.entry.node.filter(|_| self.call.is_disruptive());
         let found = || self.online_proxy_nodes().into_iter().find(|node| Some(*node) != own);
-        self.wait_briefly_until(|| found().is_some()).await;
+        // A stopped job waits too, because a new master may have to switch the power back on before
+        // it has heard from any node.
+        let began_s = self.now_s();
+        while found().is_none() && self.now_s() < began_s + CONTACT_WAIT_S {
+            self.run.clock().sleep_despite_stop(POLL_MS_MIN).await;
+            self.current_job()?;
+        }
         found().ok_or_else(|| JobError::failed("no other node of `via` is online"))
     }
 

@@ -283,12 +283,8 @@ impl RebootEscalationRunner<'_> {
         };
         self.is_left_off = attempt.sent != DeviceRequestDeliveryStatus::Complete;
         if self.is_left_off && !feeds.is_empty() {
-            self.is_left_off = !self
-                .send_power_restore(
-                    &format!("{key}-feed"),
-                    DeviceActionRequest::Feed(feeds.clone()),
-                )
-                .await?;
+            let feed = DeviceActionRequest::Feed(feeds.clone());
+            self.restore_power(&format!("{key}-feed"), feed).await?;
         }
         let mut watched = attempt.poll_until_outcome(machine, 1).await;
         let may_be_off = self.is_left_off || !feeds.is_empty();
@@ -299,12 +295,8 @@ impl RebootEscalationRunner<'_> {
         } else if watched.is_err() && may_be_off && machine.device.target.bmc.is_some() {
             // A job that was cancelled or timed out cannot poll any more, so send a power-on
             // request without reading the power state. Power-on does not harm a running machine.
-            self.is_left_off = !self
-                .send_power_restore(
-                    &format!("{key}-on"),
-                    DeviceActionRequest::Power(BmcPowerAction::On),
-                )
-                .await?;
+            let on = DeviceActionRequest::Power(BmcPowerAction::On);
+            self.restore_power(&format!("{key}-on"), on).await?;
         }
         if watched
             .as_ref()
@@ -315,17 +307,18 @@ impl RebootEscalationRunner<'_> {
         watched
     }
 
-    async fn send_power_restore(
-        &self,
+    /// The machine counts as left off unless the request completes, also if no node can send it.
+    async fn restore_power(
+        &mut self,
         key: &str,
         step: DeviceActionRequest,
-    ) -> Result<bool, JobError> {
-        Ok(self
-            .machine
-            .send_at_most_once(key, (step, RESTORE_POLICY), self.machine.choose_sender_node())
-            .await?
-            .sent
-            == DeviceRequestDeliveryStatus::Complete)
+    ) -> Result<(), JobError> {
+        let machine = self.machine;
+        self.is_left_off = true;
+        let sender = machine.choose_sender_node();
+        let answer = machine.send_at_most_once(key, (step, RESTORE_POLICY), sender).await?;
+        self.is_left_off = answer.sent != DeviceRequestDeliveryStatus::Complete;
+        Ok(())
     }
 
     async fn run_failure_notifier(&mut self, error: &str) -> Result<(), JobError> {

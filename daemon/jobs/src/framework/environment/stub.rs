@@ -102,6 +102,9 @@ stub! {
     }
     fn time_zone(&self, name: &str) -> Option<jiff::tz::TimeZone> { None }
     fn sleep(&self, milliseconds: u64) -> StubFuture<()> { panic_not_provided("sleep") }
+    fn sleep_despite_stop(&self, milliseconds: u64) -> StubFuture<()> {
+        StubClock::sleep(self, milliseconds)
+    }
 }
 
 stub! {
