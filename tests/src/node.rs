@@ -596,7 +596,7 @@ pub fn allocate_address_and_dir() -> (SocketAddr, PathBuf) {
         let [low, high] = [(process & 0xff) as u8, ((process >> 8) & 0x3f) as u8];
         let host = Ipv4Addr::new(127, 128 + high, low, (count % 254) as u8 + 1);
         let address = SocketAddr::from((host, PORT));
-        let folder = std::env::temp_dir().join(format!("tiebeam-test-{process}-{count}"));
+        let folder = std::env::temp_dir().join(format!("tiebeam-node-{process}-{count}"));
         if TcpListener::bind(address).is_ok() && std::fs::create_dir(&folder).is_ok() {
             return (address, folder);
         }

@@ -98,7 +98,7 @@ def unpacked_crates(repository, cargo):
     cargo(repository, f"package --offline --no-verify --exclude-lockfile -p {' -p '.join(CRATES)}")
     for archive in repository.parent.glob("target/package/*.crate"):
         printed_by("tar", "xf", archive, cwd=repository.parent)
-    return {name: next(repository.parent.glob(f"{name}-[0-9]*")) for name in CRATES}
+    return {name: next(repository.parent.glob(f"{name}-[0-9]*/")) for name in CRATES}
 
 
 @pytest.fixture(scope="module")

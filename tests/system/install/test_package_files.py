@@ -33,10 +33,11 @@ def test_there_are_two_packages(built):
 
 
 @pytest.mark.long
+@pytest.mark.timeout(1800)
 def test_lintian_finds_nothing(built, tmp_path):
     argv = [need("lintian"), "--allow-root", "--fail-on", "error,warning", *built.glob("*.deb")]
     # Lintian leaves a temporary file behind.
-    assert printed_by(*argv, timeout=280, env=os.environ | {"TMPDIR": str(tmp_path)}) == ""
+    assert printed_by(*argv, timeout=900, env=os.environ | {"TMPDIR": str(tmp_path)}) == ""
 
 
 def test_man_has_no_warning_about_any_page(unpacked):

@@ -221,8 +221,8 @@ def _kill(pids):
             os.kill(pid, signal.SIGKILL)
 
 
-def _run(argv, environment, stdin):
-    options = {"capture_output": True, "text": True, "timeout": PATIENCE}
+def _run(argv, environment, stdin, limit=PATIENCE):
+    options = {"capture_output": True, "text": True, "timeout": limit}
     return subprocess.run(argv, input=stdin, env=_environment(environment), **options)
 
 
@@ -337,8 +337,9 @@ class Cluster:
             "TIEBEAM_PASSWORD_FILE": str(self.password_file),
         }
 
-    def cli(self, *arguments, stdin="", user="admin", check=True):
+    def cli(self, *arguments, stdin="", user="admin", check=True, limit=PATIENCE):
         """Runs `tiebeam`, and returns the `CompletedProcess`."""
-        ended = _run([program("tiebeam"), *map(str, arguments)], self.cli_environment(user), stdin)
+        argv = [program("tiebeam"), *map(str, arguments)]
+        ended = _run(argv, self.cli_environment(user), stdin, limit)
         assert not check or ended.returncode == 0, ended.stdout + ended.stderr
         return ended

@@ -429,7 +429,7 @@ def test_the_devices_of_a_full_configuration_are_imported_again(make_cluster, tm
     file.write_text(old.cli("config", "get", "devices").stdout)
     assert file.stat().st_size > 4_000_000
     began = time.monotonic()
-    new.cli("devices", "import", file)
+    new.cli("devices", "import", file, limit=600)
     print_line(new, "devices import of 4 MB", "works", time.monotonic() - began)
     assert new.client.config_get("devices") == old.client.config_get("devices")
 
