@@ -470,6 +470,13 @@ class Writers:
         """The acknowledged numbers that the database lacks, once all its instances are equal."""
         nodes = self.database.wait_complete(synchronous=False)
         numbers = self.database.numbers(nodes[0])
+
+        # A query can hold back a promotion by hand, so a standby's rebuild may begin only now.
+        def is_equal(node):
+            with contextlib.suppress(psycopg.OperationalError):
+                return self.database.numbers(node) == numbers
+            return False
+
         for node in nodes[1:]:
-            wait_for(f"{node.name} is equal", lambda n=node: self.database.numbers(n) == numbers)
+            wait_for(f"{node.name} is equal", lambda n=node: is_equal(n))
         return self.acknowledged - numbers
