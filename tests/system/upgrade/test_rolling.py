@@ -176,7 +176,7 @@ def test_sign_on_waits_for_the_last_node(older, tmp_path):
         for node in others:
             upgrade(cluster, node, {}, [])
         cluster.output("master_change", nids=12)
-        with pytest.raises(tiebeam.RpcError, match="level 20"):
+        with pytest.raises(tiebeam.UnknownJob):
             cluster.output("user_ldap_set", slapd.settings())
         assert status(cluster, name, slapd.password) == 401
         upgrade(cluster, last, {}, [])
