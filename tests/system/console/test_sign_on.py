@@ -36,11 +36,13 @@ def replace_master(cluster):
 
 
 def answer_provider(page, subject, meanwhile=lambda: None):
+    # The browser logs a message if typing comes before the provider's `autofocus`.
+    expect(page.locator("[name=login]")).to_be_focused()
     page.locator("[name=login]").fill(subject)
     page.locator("[name=password]").fill("any")
     page.keyboard.press("Enter")
     consent = page.get_by_role("button", name="Continue")
-    expect(consent).to_be_visible()
+    expect(consent).to_be_focused()
     meanwhile()
     consent.click()
 
