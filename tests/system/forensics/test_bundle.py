@@ -184,6 +184,8 @@ def test_a_period_is_widened_to_the_checkpoints_around_it(cluster, case, tmp_pat
     since = now()
     inside.append(change("within"))
     until = now()
+    # A record of repeated reads comes late, but its time may lie within the period.
+    wait_for_access_records(cluster, "period-witness")
     inside.append(change("after"))
     closing = save_checkpoint(cluster, tmp_path / "closing.json")["checkpoint"]
     later = change("later")

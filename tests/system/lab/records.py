@@ -17,17 +17,17 @@ def wait_for_record(cluster: Cluster, job: str) -> str:
     return job
 
 
-def wait_for_access_records(cluster: Cluster) -> None:
-    """Waits until the master has recorded all logins and denials so far. Makes the user `witness`.
+def wait_for_access_records(cluster: Cluster, name: str = "witness") -> None:
+    """Waits until the master has recorded all accesses so far. Makes a witness with this name.
 
     Repeats are recorded when their window of 10 s ends. The witness's window ends after the others.
     """
-    witness = cluster.user("witness", "exausers")
+    witness = cluster.user(name, "exausers")
     for _ in range(2):
         with pytest.raises(tiebeam.Forbidden):
             witness.exec("user_delete", {"username": "admin"})
 
     def denials() -> int:
-        return sum(one.get("audit") == "denied" for one in cluster.client.history(user="witness"))
+        return sum(one.get("audit") == "denied" for one in cluster.client.history(user=name))
 
     wait_for("the repeated denial", lambda: denials() == 2, pause=0.5)
