@@ -38,10 +38,10 @@ TIEBEAMD_DEV=1 tiebeamd run --data "$(of_node "$old" data)" 2>/dev/null &
 restarted=$!
 trap 'kill $restarted; wait $restarted' EXIT
 tiebeam exec node_wait_ready "nids: [$old]" "timeout: 60" >/dev/null
-# The node reports its restart a moment after it is ready.
+# The restart and the return are recorded a moment after the node is ready.
 for _ in $(seq 100); do
     summary=$(tiebeam what-happened "n$old")
-    [[ $summary == *'no restart'* ]] || break
+    [[ $summary != *'was offline from'* ]] || break
     sleep 0.1
 done
 show config log app/colour
