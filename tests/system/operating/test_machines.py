@@ -155,9 +155,10 @@ def take_snapshot(node):
 
 
 def last_words(node):
-    """The last line of a node that stops by itself."""
+    """The last error of a node that stops by itself. Other threads may still log after it."""
     assert node.process.wait(PATIENCE) == HALTED
-    return node.log().splitlines()[-1]
+    lines = reversed(node.log().splitlines())
+    return next(line for line in lines if " INFO " not in line and " WARN " not in line)
 
 
 def test_a_reverted_follower_stops_and_says_why(make_cluster):
