@@ -186,6 +186,8 @@ def check_batch(cluster, admin, limit, method, *params):
     reset_peak(cluster.nodes[0])
     began = time.monotonic()
     with admin.connect() as connection:
+        # One response has the work of a hundred large calls, and other tests share the processors.
+        connection.timeout = 5 * PATIENCE
         replies = admin.batch(method, [params] * BATCH, connection)
     seconds = time.monotonic() - began
     refusals = [refusal for reply in replies if (refusal := refusal_in(reply, seconds))]
