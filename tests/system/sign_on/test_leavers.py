@@ -1,6 +1,7 @@
 """The check for people who have left the LDAP directory."""
 
 import contextlib
+import time
 
 import pytest
 
@@ -105,6 +106,15 @@ def test_removing_the_directory_disables_its_users(cluster, slapd):
     assert status(cluster, name, slapd.password) == 401
     set_up(cluster, slapd)
     assert status(cluster, name, slapd.password) == 200
+
+
+def test_new_settings_are_checked_once_and_then_not_before_recheck_s(cluster, slapd):
+    logged_in(cluster, slapd, "staff")
+    set_up(cluster, slapd, recheck_s=3600, filter="(!(cn=hourly))")
+    wait_for("the first check", lambda: "cn=hourly" in slapd.log.read_text())
+    # The master looks every second whether a check is due.
+    time.sleep(3)
+    assert slapd.log.read_text().count("cn=hourly") == 1
 
 
 def test_a_new_master_checks_at_once(make_cluster, slapd):
