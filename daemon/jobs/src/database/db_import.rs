@@ -5,6 +5,7 @@ use super::data_directory_replacement::{self, DatabaseSeedNode};
 use super::database_lookup::{self, DB_NAME};
 use super::{db_set, node_capacity_checks};
 use crate::framework::params::params;
+use crate::shared::authority;
 use crate::shared::data_volume_access::{VolumeRequester, is_online};
 use crate::shared::database_handle::{DatabaseHandle, database_accepts_writes, declined_to_failed};
 use crate::{Job, JobError, Run};
@@ -72,9 +73,7 @@ fn check_params(params: &Params) -> Result<ValidatedNetworkAddress, RpcError> {
     if args.finish && args.abort {
         return Err(RpcError::invalid("abort", "give it or `finish`, not both"));
     }
-    if args.authority.is_some_and(|pem| !pem.contains("BEGIN CERTIFICATE")) {
-        return Err(RpcError::invalid("authority", "give PEM"));
-    }
+    authority::check(args.authority)?;
     ValidatedNetworkAddress::parse(args.source).map_err(|why| RpcError::invalid("source", why))
 }
 

@@ -67,6 +67,11 @@ pub(crate) fn review_changes(job: &Job, run: &Run) -> Result<(), JobError> {
     if has_changed("schemas") {
         secret_warnings::warn_of_lost_marks(run);
     }
+    for section in ["devices", "profiles", "feeds", "remote_volumes"] {
+        if has_changed(section) {
+            secret_warnings::warn_of_keys_in_authorities(run, section);
+        }
+    }
     if has_changed("users") {
         leavers::warn_of_what_stops(run);
     }

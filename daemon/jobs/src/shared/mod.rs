@@ -2,6 +2,7 @@
 
 pub mod affected_resources;
 pub(crate) mod app_config_writes;
+pub(crate) mod authority;
 pub(crate) mod backup_store_lookup;
 pub(crate) mod config_path_permits;
 pub(crate) mod data_volume_access;

@@ -15,12 +15,15 @@ const SECRET_ENDINGS: [&str; 6] = ["password", "passwd", "secret", "token", "api
 const UNMARKED_NAMED_MAX: usize = 5;
 const LOST_NAMED_MAX: usize = 100;
 
+pub(crate) fn has_private_key(text: &str) -> bool {
+    text.contains("-----BEGIN ") && text.contains("PRIVATE KEY-----")
+}
+
 fn looks_secret(key: &str, value: &Value) -> bool {
     match value {
         Value::String(text) if !text.is_empty() => {
             let key = key.to_ascii_lowercase().replace(['_', '-'], "");
-            SECRET_ENDINGS.iter().any(|ending| key.ends_with(ending))
-                || text.contains("-----BEGIN ") && text.contains("PRIVATE KEY-----")
+            SECRET_ENDINGS.iter().any(|ending| key.ends_with(ending)) || has_private_key(text)
         }
         Value::Array(items) => items.iter().any(|item| looks_secret(key, item)),
         Value::Object(members) if !is_redacted_secret(value) => {
@@ -70,6 +73,23 @@ pub(crate) fn warn_of_unmarked_secrets(run: &Run) {
             "this looks like a secret, and the history keeps it in clear: {}. Delete it, mark its \
              path by config_schema_set with `secret: true`, and set a new one. `secret: false` \
              ends this warning",
+            list_some(&suspects, UNMARKED_NAMED_MAX)
+        ));
+    }
+}
+
+/// Many PEM files have the key beside the certificate. Released jobs must go on accepting those.
+pub(crate) fn warn_of_keys_in_authorities(run: &Run, section: &str) {
+    let mut suspects = Vec::new();
+    for change in config::diff::diff_trees(&run.state().config, &run.config(), &path(&[section])) {
+        let Some(value) = &change.value else { continue };
+        collect_suspects(ConfigPath::from_unchecked(&change.path), value, &mut suspects);
+    }
+    suspects.retain(|at| at.as_str().ends_with("/authority"));
+    if !suspects.is_empty() {
+        run.warn(format!(
+            "this has a private key, and the history keeps it in clear: {}. Replace that key, and \
+             give only certificates as `authority`",
             list_some(&suspects, UNMARKED_NAMED_MAX)
         ));
     }

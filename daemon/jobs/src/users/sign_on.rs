@@ -2,6 +2,7 @@
 
 use super::external;
 use crate::framework::params::{Strings, params};
+use crate::shared::authority;
 use crate::shared::sign_on::{
     ExternalUser, GroupMap, LdapSettings, OidcSettings, SECTION, Source, redirect_uris,
 };
@@ -68,6 +69,7 @@ pub(crate) static LDAP_SET: Job = Job {
         examples: &[r#"{"urls": ["ldaps://dc1.example.org"], "base": "dc=example,dc=org",
             "bind_dn": "cn=tiebeam,dc=example,dc=org", "password": "your-password",
             "groups": {"exaadm": ["cn=ops,ou=groups,dc=example,dc=org"]}}"#],
+        precheck: |params| authority::check(LdapArgs::read(params).authority),
         state_check: |state, _, params| ldap_settings(state, params).map(drop),
         ..BASE
     },
@@ -143,6 +145,7 @@ pub(crate) static OIDC_SET: Job = Job {
         params: OidcArgs::PARAMS,
         examples: &[r#"{"issuer": "https://id.example.org/realms/staff", "client_id": "tiebeam",
             "client_secret": "your-secret", "groups": {"exaadm": ["/ops"]}}"#],
+        precheck: |params| authority::check(OidcArgs::read(params).authority),
         state_check: |state, _, params| oidc_settings(state, params).map(drop),
         ..BASE
     },
@@ -195,12 +198,6 @@ fn group_map(state: &State, given: Option<&Params>) -> Result<GroupMap, RpcError
     Ok(map)
 }
 
-fn authority(given: Option<&str>) -> Result<Option<String>, RpcError> {
-    let is_pem = given.is_none_or(|pem| pem.contains("BEGIN CERTIFICATE"));
-    require(is_pem, "authority", "give the certificate itself, in PEM format")?;
-    Ok(given.map(str::to_owned))
-}
-
 /// The LDAP library cannot check a certificate for an IPv6 address.
 fn is_ldap_url(url: &str) -> bool {
     let host = url.strip_prefix("ldaps://").or(url.strip_prefix("ldap://"));
@@ -244,7 +241,7 @@ fn ldap_settings(state: &State, params: &Params) -> Result<LdapSettings, RpcErro
         user_attribute: attribute.to_owned(),
         filter: args.filter.map(str::to_owned),
         groups,
-        authority: authority(args.authority)?,
+        authority: args.authority.map(str::to_owned),
         recheck_s: args.recheck_s,
     })
 }
@@ -276,7 +273,7 @@ fn oidc_settings(state: &State, params: &Params) -> Result<OidcSettings, RpcErro
         name_claim: args.name_claim.to_owned(),
         groups_claim: args.groups_claim.to_owned(),
         groups: group_map(state, args.groups)?,
-        authority: authority(args.authority)?,
+        authority: args.authority.map(str::to_owned),
     })
 }
 
