@@ -56,6 +56,18 @@ pub(crate) fn send_signal(pid: u32, signal: Signal) {
     }
 }
 
+/// A process that serves a connection has `HOST(PORT)` or `[local]` in its title.
+fn is_client(title: &str) -> bool {
+    let port = |word: &str| word.strip_suffix(')')?.rsplit_once('(')?.1.parse::<u16>().ok();
+    title.split([' ', '\0']).any(|word| word == "[local]" || port(word).is_some())
+}
+
+/// PostgreSQL appends `waiting` to the startup process's title during a conflict with a query.
+fn is_blocked_replay(title: &str) -> bool {
+    let is_waiting = title.trim_end_matches([' ', '\0']).ends_with(" waiting");
+    is_waiting && title.contains(": startup ") && !is_client(title)
+}
+
 fn read_nth_line(path: &Path, number: usize) -> Option<String> {
     Some(fs::read_to_string(path).ok()?.lines().nth(number)?.trim().to_owned())
 }
@@ -130,15 +142,29 @@ impl PostmasterProcess {
         pids.filter(|pid| process_matches_name_and_cwd(*pid, program, &self.data)).collect()
     }
 
-    /// The id and the title of the postmaster's child whose title has this word.
-    fn child_titled(&self, word: &str) -> Option<(u32, String)> {
+    /// The id and the title of each child of the postmaster.
+    fn children(&self) -> impl Iterator<Item = (u32, String)> {
         let pid = self.pid.unwrap_or_default();
         let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
-        let children = children.unwrap_or_default();
-        let with_title = |pid: &str| {
-            Some((pid.parse().ok()?, fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?))
-        };
-        children.split_whitespace().filter_map(with_title).find(|(_, title)| title.contains(word))
+        let pids = Vec::from_iter(children.unwrap_or_default().split_whitespace().map(str::parse));
+        let with_title =
+            |pid: u32| Some((pid, fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?));
+        pids.into_iter().flatten().filter_map(with_title)
+    }
+
+    fn child_titled(&self, word: &str) -> Option<(u32, String)> {
+        self.children().find(|(_, title)| title.contains(word))
+    }
+
+    /// Ends the clients' sessions if WAL replay waits for one, and returns whether it did. It needs
+    /// no session, because SIGTERM is what `pg_terminate_backend` sends.
+    pub(crate) fn unblock_replay(&self) -> bool {
+        if !self.children().any(|(_, title)| is_blocked_replay(&title)) {
+            return false;
+        }
+        let clients = Vec::from_iter(self.children().filter(|(_, title)| is_client(title)));
+        clients.iter().for_each(|(pid, _)| send_signal(*pid, Signal::SIGTERM));
+        !clients.is_empty()
     }
 
     pub(crate) fn wal_receiver_pid(&self) -> Option<u32> {
@@ -282,5 +308,25 @@ impl PostmasterProcess {
         self.pid = Some(child.id());
         self.child = Some(child);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn titles_show_clients_and_a_blocked_replay() {
+        for (title, expected) in [
+            ("postgres: startup recovering 000000030000000000000009 waiting\0\0", (false, true)),
+            ("postgres: shop: startup recovering 000000030000000000000009 waiting ", (false, true)),
+            ("postgres: startup recovering 000000030000000000000009\0", (false, false)),
+            ("postgres: startup waiting for 000000030000000000000009", (false, false)),
+            ("postgres: walreceiver streaming 0/9000000", (false, false)),
+            ("postgres: startup shop ::1(40312) SELECT waiting", (true, false)),
+            ("postgres: admin shop [local] idle in transaction", (true, false)),
+        ] {
+            assert_eq!((is_client(title), is_blocked_replay(title)), expected, "{title}");
+        }
     }
 }

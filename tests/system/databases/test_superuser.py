@@ -1,11 +1,14 @@
 """What a superuser does in SQL, in the server's files and with PostgreSQL's own programs."""
 
+import contextlib
 import signal
 
+import psycopg
 import pytest
 
 from lab.cluster import wait_for
 from lab.databases import Writers, paused, send
+from lab.long_queries import UNLIMITED_DELAY
 
 
 @pytest.fixture(scope="module")
@@ -139,6 +142,34 @@ def test_the_superusers_role_is_repaired(database, change, repaired):
     database.superuser(f"alter role tiebeam {change}")
     database.wait_for_repair(f"gave the role tiebeam its {repaired} back")
     switch_over(database)
+
+
+@pytest.mark.parametrize(
+    ("name", "conflict"),
+    [("by_lock", "truncate held"), ("by_snapshot", "delete from held; vacuum held")],
+)
+def test_no_query_keeps_the_roles_repair_from_a_locked_out_standby(create, site, name, conflict):
+    database = create(name, nodes=site.nodes[:2], params=UNLIMITED_DELAY)
+    primary, standby = database.wait_complete()
+    server = database.postmaster(standby)
+    database.sql("create table held as select 1 n")
+    may_log_in = "select rolcanlogin from pg_roles where rolname = 'tiebeam'"
+
+    def on_standby(query):
+        with contextlib.suppress(psycopg.OperationalError), database.connect(standby) as session:
+            return session.execute(query).fetchone()[0]
+
+    wait_for("the table", lambda: on_standby("select to_regclass('held')"))
+    with contextlib.closing(database.connect(standby)) as reader:
+        reader.execute("begin isolation level repeatable read; select from held")
+        with paused(database.processes(primary, "agent")):
+            database.superuser(f"alter role tiebeam nologin; {conflict}", primary)
+        wait_for("the lockout", lambda: on_standby(may_log_in) is False)
+        send(database.processes(standby, "agent"), signal.SIGKILL)
+        wait_for("the role's repair", lambda: on_standby(may_log_in))
+    database.wait_for_repair("held up WAL replay")
+    database.wait_complete()
+    assert database.postmaster(standby) == server
 
 
 def test_a_standby_shows_why_the_primary_refuses_it(create, site):

@@ -29,6 +29,7 @@ const STOP_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 const END_CLIENT_SESSIONS: &str = "SELECT count(pg_terminate_backend(pid))
     FROM pg_stat_get_activity(NULL) WHERE pid <> pg_backend_pid() AND datid IS NOT NULL
     AND backend_type IN ('client backend', 'walsender')";
+pub(super) const REPLAY_UNBLOCKED: &str = "ended its clients' sessions, which held up WAL replay";
 
 impl PostgresAgent {
     pub(super) fn perform_action(
@@ -67,7 +68,7 @@ impl PostgresAgent {
             }
             PostgresAgentAction::EndClientSessions => {
                 if self.execute_sql(END_CLIENT_SESSIONS)? != "0" {
-                    self.repairs.record("ended its clients' sessions, which held up WAL replay");
+                    self.repairs.record(REPLAY_UNBLOCKED);
                 }
                 Ok(())
             }

@@ -289,6 +289,10 @@ impl PostgresAgent {
             self.server.running_pid().into_iter().for_each(|pid| send_signal(pid, Signal::SIGINT));
             self.repairs.record("finished a shutdown that was begun by hand");
         }
+        // The repair of the superuser's role reaches a standby only by replay.
+        if seen.is_locked_out && self.server.unblock_replay() {
+            self.repairs.record(actions::REPLAY_UNBLOCKED);
+        }
         self.guard_access_rules(input, seen);
         self.guard_catalogs(input, seen);
     }
