@@ -5,15 +5,25 @@ import ctypes
 import os
 import subprocess
 
-from .cluster import PATIENCE, lacking, need, wait_for
+from .cluster import PATIENCE, PORT, lacking, need, wait_for
 
 CLONE_NEWNET = 0x40000000
+# The address from which the test and its clients call.
+HUB = "10.77.0.1"
 FILTER = """
 add table ip cuts
 add set ip cuts sources { type ipv4_addr; }
 add chain ip cuts input { type filter hook input priority 0; }
 add rule ip cuts input ip saddr @sources drop
+add chain ip cuts arriving { type filter hook input priority 1; }
+add chain ip cuts leaving { type filter hook output priority 1; }
 """
+HEAL = """
+flush set ip cuts sources
+flush chain ip cuts arriving
+flush chain ip cuts leaving
+"""
+VERDICTS = {"reject": "reject with tcp reset", "drop": "drop"}
 
 
 def _run(*argv, stdin=None):
@@ -29,13 +39,13 @@ def private_network():
     with open("/proc/thread-self/ns/net") as outside, contextlib.ExitStack() as stack:
         assert libc.unshare(CLONE_NEWNET) == 0, os.strerror(ctypes.get_errno())
         stack.callback(libc.setns, outside.fileno(), CLONE_NEWNET)
-        setup = "link set lo up\nlink add hub type bridge\naddr add 10.77.0.1/24 dev hub\n"
+        setup = f"link set lo up\nlink add hub type bridge\naddr add {HUB}/24 dev hub\n"
         _run(need("ip"), "-batch", "-", stdin=setup + "link set hub up\n")
         yield Network(stack)
 
 
 class Network:
-    """The test itself reaches every node at all times."""
+    """The test itself reaches every node, except after `drop_clients` and `power_cut`."""
 
     def __init__(self, stack):
         self._stack = stack
@@ -69,6 +79,31 @@ class Network:
             if other is not node and outgoing:
                 self.drop(node, other)
 
+    def close_port(self, node, verdict="reject"):
+        """Closes the node's port to the other nodes, also for connections that exist."""
+        match = f"iifname eth0 ip saddr != {HUB} tcp dport {PORT}"
+        self._filter(node, f"add rule ip cuts arriving {match} {VERDICTS[verdict]}\n")
+
+    def close_outgoing(self, node, verdict="reject"):
+        """Keeps the node from dialling the other nodes, which can still dial it."""
+        match = f"oifname eth0 ip daddr != {HUB} tcp dport {PORT}"
+        self._filter(node, f"add rule ip cuts leaving {match} {VERDICTS[verdict]}\n")
+
+    def drop_clients(self, node):
+        """Drops all packets between the node and the test."""
+        self._silence(node, f"ip saddr {HUB}", f"ip daddr {HUB}")
+
+    def power_cut(self, node):
+        """Kills the daemon and its commands, and lets no packet tell of it until `heal`."""
+        self._silence(node, "iifname eth0", "oifname eth0")
+        node.kill9()
+        node.kill_commands()
+
+    def _silence(self, node, arriving, leaving):
+        rules = f"insert rule ip cuts arriving {arriving} drop\n"
+        self._filter(node, f"{rules}insert rule ip cuts leaving {leaving} drop\n")
+
     def heal(self):
+        """Undoes every fault of the network. It starts no node."""
         for node in self._nodes:
-            self._filter(node, "flush set ip cuts sources\n")
+            self._filter(node, HEAL)
