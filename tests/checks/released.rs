@@ -13,6 +13,14 @@ const FOLDERS: [&str; 2] = ["fixtures", "released"];
 
 /// Each file's path below `tests`, followed by its SHA-256.
 const PINNED: &str = "
+    fixtures/9cf14916/answers.json
+        c7dd53ad46a52aa942b1238984255e3972ed318df7a87bd2614e815cbf359bf0
+    fixtures/9cf14916/n11.tar.zst
+        81c0276ac2c74753c33e41f225a097f19952d15308679d1ef0316f0024b8fe05
+    fixtures/9cf14916/states.json
+        ae841162987732a56ece596afc8c0f8ca4590551ca6b445f8adc6153b713170f
+    fixtures/9cf14916/tokens.json
+        570621c21dec25a70baf88fe9cc20cf656b151fc4bc11aa190dccd44571760c4
     fixtures/c5c898c/answers.json
         7390a215623ebfe9d8c7afccdcf08f2d132a92c9b8cac9b5996d747be580e9c4
     fixtures/c5c898c/bmc.json
@@ -39,6 +47,30 @@ const PINNED: &str = "
         8b8f122c648433748b8e5a3473e3cf56d236b8655152e223110841f9f6469a41
     fixtures/v1/states.json
         017ad919ee2354c47cbbaa487c10d63f48728ff8c1833e86ef4c9329ce2e5e2a
+    released/9cf14916/client.rs
+        a9f98dd9f40b59efb47ea3e6c13ccd1cf844c39660d311b448437a9fd037e920
+    released/9cf14916/commands.txt
+        56d54e26703fef1a75f46a38cb9d375edae9a3ce1e12f7b122ed7478df7e226f
+    released/9cf14916/history.rs
+        419fa7a27d6d352eda5c7d852de5910b493fb0e0fb2ab12b8a128dae8927de4b
+    released/9cf14916/inventory.rs
+        cacc18233d7b409f047ca584fb40f5585284b2a44523e5ee68293650cb49f7d6
+    released/9cf14916/jobs.txt
+        845d88b9fc92fd7625a23c48475d02668ef65369ebbc8793e91432964dfeacde
+    released/9cf14916/lib.rs
+        da56913e9b63cac88a6a732ba318794a9135d2ed3eaa2af654289e448284760f
+    released/9cf14916/methods.txt
+        aab59ceaec4a6cfe5f9bf8150258b54f74a218f3f7773f2c94b1c048e2a723bd
+    released/9cf14916/metrics.txt
+        7f1755b6a929d8238c2b0589cbe0222d613c2c44a6a785c3cc03df3c73dd9897
+    released/9cf14916/proto.rs
+        b4e166fa58516a4f1a72c8a377bb142e00d231ea85323714bbfe029e54633353
+    released/9cf14916/python.txt
+        50ed6f49f29d46eb602be291ef71289ddf5047827bead945e0e2c7b007f839ac
+    released/9cf14916/routes.txt
+        dfe83e83a5b2b865115ccabe5fe98dce03da29d8ee9293478e550d8c54f37fce
+    released/9cf14916/settings.txt
+        81bba2cc89b3b7df7c4dbffdf1aaeb07f815dd4f6174f09eb7c0ccf631d4a34a
     released/c5c898c/client.rs
         b976464cfb82dba041fe8744e82f0c6a1dfad7dee390e084d062ee1d9505f73e
     released/c5c898c/client_modules.rs

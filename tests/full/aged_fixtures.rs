@@ -56,6 +56,11 @@ fn dd872d7_works_with_an_expired_certificate() {
 }
 
 #[test]
+fn release_9cf14916_works_with_an_expired_certificate() {
+    assert_passes_later(&["9cf14916/n11"], "e2e::released_9cf14916::");
+}
+
+#[test]
 fn all_fixtures_replay_with_expired_certificates() {
     assert_passes_later(&[], "e2e::released_data::every_recorded_folder_replays");
 }
