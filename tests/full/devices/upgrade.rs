@@ -1,11 +1,12 @@
 //! A `device_power` job that a build of feature level 4 started continues under this build.
 //!
 //! `tests/fixtures/power/n11.tar.zst` is the data directory of such a build, killed while it waited
-//! for the power to change. Its keys are for tests only. The ignored tests run an older program,
-//! which is release dd872d7 or a build of level 4:
+//! for the power to change. Its keys are for tests only. The ignored tests run an older program.
+//! `TIEBEAM_DD872D7` is that release or a build of level 4, and `TIEBEAM_OLDER` the last release:
 //!
 //! ```text
-//! TIEBEAM_OLDER=path/to/tiebeamd cargo test -p tiebeam-tests --test all -- --ignored devices::upg
+//! export TIEBEAM_DD872D7=path/to/tiebeamd TIEBEAM_OLDER=path/to/tiebeamd
+//! cargo test -p tiebeam-tests --test all -- --ignored devices::upg
 //! ```
 //!
 //! With `TIEBEAM_RECORD=file` they also record such a directory.
@@ -18,7 +19,7 @@ use crate::e2e::released_data::{pack, recorded_node, wait_for_upgrade};
 use rcgen::{CertificateParams, KeyPair};
 use serde_json::json;
 use std::path::PathBuf;
-use tiebeam_core::feature_level::{CHECKPOINTS, DEVICES};
+use tiebeam_core::feature_level::{CHECKPOINTS, DEVICES, SITE_SAFETY};
 use tiebeam_testkit::eventually;
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::node::read;
@@ -71,9 +72,21 @@ fn a_recorded_power_job_of_level_4_resumes() {
     assert_job_resumes(node, &bmc);
 }
 
+/// An older build: the variable that names its `tiebeamd`, and the feature levels that it may have.
+struct OlderBuild {
+    variable: &'static str,
+    levels: &'static [u32],
+}
+
+const DD872D7: OlderBuild =
+    OlderBuild { variable: "TIEBEAM_DD872D7", levels: &[DEVICES, CHECKPOINTS] };
+const LAST_RELEASE: OlderBuild = OlderBuild { variable: "TIEBEAM_OLDER", levels: &[SITE_SAFETY] };
+
 /// Starts a node of the older build and waits until its reset request is pending at the BMC.
-fn older_member(lab: &Lab) -> (TestNode, MockRedfishBmc) {
-    let older = PathBuf::from(std::env::var("TIEBEAM_OLDER").expect("TIEBEAM_OLDER is a program"));
+fn older_member(lab: &Lab, build: &OlderBuild) -> (TestNode, MockRedfishBmc) {
+    let variable = build.variable;
+    let older = std::env::var(variable).unwrap_or_else(|error| panic!("{variable}: {error}"));
+    let older = PathBuf::from(older);
     let mut node = TestNode::init(lab.options());
     // Initialize with the older build. A data directory created by this build starts at this
     // build's feature level.
@@ -85,7 +98,7 @@ fn older_member(lab: &Lab) -> (TestNode, MockRedfishBmc) {
     node.set_program(&older);
     node.run();
     let level = node.output("cluster_info", json!({}))["feature_level"].take();
-    assert!(level == DEVICES || level == CHECKPOINTS, "TIEBEAM_OLDER has feature level {level}");
+    assert!(build.levels.iter().any(|one| level == *one), "{variable} has feature level {level}");
     let bmc = start_bmc(lab, &node);
     store_credential(&node, "bmc-a", PASSWORD);
     set_device(&node, "m1", device_fields(1, "redfish"));
@@ -101,7 +114,16 @@ fn older_member(lab: &Lab) -> (TestNode, MockRedfishBmc) {
 #[ignore = "needs an older program; see the head of this file"]
 fn a_power_job_survives_an_upgrade_during_its_bmc_request() {
     let Some(lab) = Lab::open(&[]) else { return };
-    let (mut node, bmc) = older_member(&lab);
+    let (mut node, bmc) = older_member(&lab, &DD872D7);
+    node.kill9();
+    assert_job_resumes(node, &bmc);
+}
+
+#[test]
+#[ignore = "needs an older program; see the head of this file"]
+fn a_power_job_survives_an_upgrade_from_the_last_release() {
+    let Some(lab) = Lab::open(&[]) else { return };
+    let (mut node, bmc) = older_member(&lab, &LAST_RELEASE);
     node.kill9();
     assert_job_resumes(node, &bmc);
 }
@@ -110,7 +132,7 @@ fn a_power_job_survives_an_upgrade_during_its_bmc_request() {
 #[ignore = "needs an older program; see the head of this file"]
 fn a_power_job_survives_an_upgrade_while_it_polls_the_power() {
     let Some(lab) = Lab::open(&[]) else { return };
-    let (mut node, bmc) = older_member(&lab);
+    let (mut node, bmc) = older_member(&lab, &DD872D7);
     bmc.state().holds_resets = false;
     wait_for_two_polls(&bmc);
     node.kill9();

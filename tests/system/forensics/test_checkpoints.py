@@ -171,7 +171,7 @@ def test_all_voters_are_replaced_without_a_loss_of_trust(make_cluster, known, tm
 
 @pytest.mark.long
 @pytest.mark.released
-@pytest.mark.parametrize("release", ["TIEBEAM_OLDER", "TIEBEAM_C5C898C"])
+@pytest.mark.parametrize("release", ["TIEBEAM_OLDER", "TIEBEAM_DD872D7", "TIEBEAM_C5C898C"])
 def test_the_released_verify_accepts_a_folder_with_checkpoints(cluster, known, tmp_path, release):
     """Each variable names the `tiebeamd` of a release, beside which its `tiebeam` lies."""
     older = Path(os.environ.get(release) or lacking(release)).with_name("tiebeam")
@@ -179,6 +179,6 @@ def test_the_released_verify_accepts_a_folder_with_checkpoints(cluster, known, t
     printed = run([older, "verify", folder]).stdout
     assert printed.endswith("\nverified\n") and printed == verify(folder).stdout
     # Release c5c898c knows no checkpoints, so only a later one can check their signatures.
-    if release == "TIEBEAM_OLDER":
+    if release != "TIEBEAM_C5C898C":
         printed = run([older, "verify", folder, "--known", known]).stdout
         assert printed == verify(folder, known).stdout

@@ -471,8 +471,9 @@ def test_a_bundle_names_the_same_causes(cluster, bundle, rollout, leak):
 
 @pytest.mark.long
 @pytest.mark.released
-def test_the_released_verify_accepts_a_bundle_with_causes(bundle):
-    older = Path(os.environ.get("TIEBEAM_OLDER") or lacking("TIEBEAM_OLDER")).with_name("tiebeam")
+@pytest.mark.parametrize("release", ["TIEBEAM_OLDER", "TIEBEAM_DD872D7"])
+def test_the_released_verify_accepts_a_bundle_with_causes(bundle, release):
+    older = Path(os.environ.get(release) or lacking(release)).with_name("tiebeam")
     members = [*CAUSE_HEADERS, '"token":"laptop"', '"path":"app/payroll"']
     assert not missing(bundle.path.read_text(), *members)
     report = json.loads(run([older, "verify", bundle.path, "--known", bundle.known, "-j"]).stdout)

@@ -10,3 +10,9 @@ from lab.cluster import lacking
 def older():
     """The last release's `tiebeamd`."""
     return Path(os.environ.get("TIEBEAM_OLDER") or lacking("TIEBEAM_OLDER"))
+
+
+@pytest.fixture(scope="session")
+def dd872d7():
+    """The `tiebeamd` of the last release below feature level 20."""
+    return Path(os.environ.get("TIEBEAM_DD872D7") or lacking("TIEBEAM_DD872D7"))

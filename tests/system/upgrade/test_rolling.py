@@ -1,8 +1,10 @@
 """A running cluster of the last release is upgraded by hand, as `operating.md` says.
 
-TIEBEAM_OLDER names the release's `tiebeamd`, beside which its `tiebeam` lies.
+TIEBEAM_OLDER names the release's `tiebeamd`, beside which its `tiebeam` lies. The tests of the
+step to feature level 20 begin with dd872d7, which TIEBEAM_DD872D7 names.
 """
 
+import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -72,6 +74,22 @@ def runs(node, tiebeamd):
     return Path(f"/proc/{node.process.pid}/exe").samefile(tiebeamd)
 
 
+def version(tiebeamd):
+    return run([tiebeamd, "--version"]).stdout.split()[1]
+
+
+def wait_for_versions(cluster):
+    """Waits until `tiebeam status` shows the version that each node runs, and returns them."""
+    running = {str(node.id): version(node.program) for node in cluster.nodes}
+
+    def shown():
+        return json.loads(cluster.cli("--json", "status").stdout)["cluster"]["versions"]
+
+    # A new master learns the versions from the members' next reports.
+    wait_for(f"the versions {running}", lambda: shown() == running)
+    return set(running.values())
+
+
 def wait_for_commits(writers):
     for writer in writers:
         writer.wait_for_commit()
@@ -104,6 +122,8 @@ def test_a_rolling_upgrade_loses_nothing(site, older, environment, make_cluster,
     last, *others = site.nodes
     old_level = level(cluster)
     new_level = level(make_cluster()) + ("TIEBEAM_NEXT_LEVEL" in environment)
+    old_version, new_version = version(older), version(program("tiebeamd"))
+    assert old_version != new_version
     database = site.create()
     known = tmp_path / "known.json"
     save_checkpoint(cluster, known)
@@ -120,10 +140,13 @@ def test_a_rolling_upgrade_loses_nothing(site, older, environment, make_cluster,
             assert runs(node, program("tiebeamd"))
             lead(database, node, writers)
             assert runs(last, older)
+            assert wait_for_versions(cluster) == {old_version, new_version}
             lead(database, last, writers)
+            assert wait_for_versions(cluster) == {old_version, new_version}
             assert level(cluster) == old_level
         upgrade(cluster, last, environment, writers)
         wait_for("the level of this build", lambda: level(cluster) == new_level)
+        assert wait_for_versions(cluster) == {new_version}
         lead(database, others[0], writers)
 
     assert not sql.lost()
@@ -141,10 +164,10 @@ def test_a_rolling_upgrade_loses_nothing(site, older, environment, make_cluster,
     print(f"{len(sql.acknowledged)} commits, level {old_level} to {new_level}")
 
 
-def test_templates_render_alike_until_the_upgrade_ends(older, tmp_path):
+def test_templates_render_alike_until_the_upgrade_ends(dd872d7, tmp_path):
     cluster = Cluster(tmp_path, 3)
     for node in cluster.nodes:
-        node.program = older
+        node.program = dd872d7
         allow_templates(node)
     with cluster:
         right, wrong = Template(cluster, "right"), Template(cluster, "wrong")
@@ -166,10 +189,10 @@ def test_templates_render_alike_until_the_upgrade_ends(older, tmp_path):
         assert wrong.texts() == ["False2"] * 3
 
 
-def test_sign_on_waits_for_the_last_node(older, tmp_path):
+def test_sign_on_waits_for_the_last_node(dd872d7, tmp_path):
     cluster = Cluster(tmp_path, 3)
     for node in cluster.nodes:
-        node.program = older
+        node.program = dd872d7
     last, *others = cluster.nodes
     with cluster, open_slapd(tmp_path) as slapd:
         name = slapd.person("staff", name="4711")
