@@ -4,3 +4,4 @@ mod docs;
 mod job_reference;
 mod released;
 mod tidy;
+mod version;

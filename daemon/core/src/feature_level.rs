@@ -75,6 +75,17 @@ pub const SITE_SAFETY: u32 = 20;
 /// A simulated future feature level, one above the newest real level.
 pub const NEXT: u32 = crate::replicated_state::FEATURE_LEVEL + 1;
 
+/// The first release that supports a feature level.
+pub const fn first_release(level: u32) -> &'static str {
+    match level {
+        0..PER_NODE => "0.1.0",
+        PER_NODE..=FEEDS => "0.1.1",
+        MAKERS..=CHECKPOINTS => "0.1.2",
+        SITE_SAFETY => "0.1.3",
+        _ => "0.1.4",
+    }
+}
+
 /// The newest feature level that this process supports.
 ///
 /// In upgrade tests, the variable `TIEBEAM_NEXT_LEVEL` makes a process stand for the next version.

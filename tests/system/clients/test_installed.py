@@ -107,7 +107,7 @@ def projects(repository, cargo):
     crates = unpacked_crates(repository, cargo)
     patches = "".join(f'{name}.path = "{path}"\n' for name, path in crates.items())
     sources = {
-        "package": (crates["tiebeam"], f'tiebeam.version = "*"\n[patch.crates-io]\n{patches}'),
+        "package": (crates["tiebeam"], f'tiebeam.version = "0.1"\n[patch.crates-io]\n{patches}'),
         "git": (repository / "client", f'tiebeam.git = "{repository.as_uri()}"\n'),
     }
     found = {name: repository.parent / f"project-{name}" for name in sources}
@@ -132,6 +132,22 @@ def test_python_runs_the_examples_and_has_its_types(make_cluster, repository, py
     run_examples(cluster, lambda name: [pythons[source], examples / f"{name}.py"])
     mypy = [need("mypy"), "--strict", "--python-executable", pythons[source], "-c", MISSPELT]
     printed_by(*mypy, cwd=cluster.folder, env={}, timeout=600)
+
+
+@pytest.mark.parametrize("source", ["package", "git"])
+def test_pip_upgrades_the_last_release(repository, pythons, source, tmp_path):
+    pip = [sys.executable, "-m", "pip", "--no-cache-dir", "--python", tmp_path / "bin/python"]
+    pip += ["install", "--no-index", "--find-links", prepared("client-venv") / "wheels"]
+    version = [tmp_path / "bin/python", "-c", "import tiebeam; print(tiebeam.__version__)"]
+    printed_by(sys.executable, "-m", "venv", "--without-pip", tmp_path)
+    printed_by(*pip, f"git+{CHECKOUT.as_uri()}@9cf14916#subdirectory=client/python", timeout=600)
+    assert printed_by(*version) == "0.1.0\n"
+    new = {
+        "package": ["--find-links", repository.parent, "tiebeam~=0.1.0"],
+        "git": [f"git+{repository.as_uri()}#subdirectory=client/python"],
+    }
+    printed_by(*pip, "--upgrade", *new[source], timeout=600)
+    assert printed_by(*version) == printed_by(pythons[source], *version[1:]) != "0.1.0\n"
 
 
 def test_rust_builds_the_library_without_the_command_line(projects, cargo):

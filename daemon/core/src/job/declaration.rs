@@ -313,8 +313,8 @@ pub struct Declaration {
     pub is_patient: bool,
     /// The plug-in that declares the job.
     pub plugin: Option<&'static crate::plugins::InstalledPluginJob>,
-    /// The version that introduced the job.
-    pub since: &'static str,
+    /// The version that introduced the job, if that is later than the release of `since_level`.
+    pub since: Option<&'static str>,
     /// The lowest feature level at which the job is available.
     pub since_level: u32,
 }
@@ -364,7 +364,7 @@ impl Declaration {
         targets: |_, _, _| Ok(JobTargets::default()),
         is_patient: false,
         plugin: None,
-        since: "0.1.0",
+        since: None,
         since_level: 1,
     };
 
@@ -474,7 +474,7 @@ impl Declaration {
             self.kind.name(),
             self.group,
             self.params_json_schema(),
-            self.since,
+            self.since.unwrap_or(crate::feature_level::first_release(self.since_level)),
             self.description,
         ])
     }
