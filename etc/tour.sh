@@ -27,6 +27,9 @@ show config set app/colour blue --reason 'first try'
 say "The job went through five stages. Its record says who ran it, why, and what it changed."
 show show
 
+say "Every node keeps that record as a job file, below jobs/ in its data directory."
+show file
+
 old=$(master)
 say "Now the master, node $old, is killed with kill -9. The next change finds the new master by itself."
 kill -9 "$(of_node "$old" pid)"

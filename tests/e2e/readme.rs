@@ -9,6 +9,7 @@ use std::process::Command;
 use tiebeam_tests::program::{self, ProgramOutput, profile_folder};
 
 const README: &str = "README.md";
+const CONCEPTS: &str = "daemon/docs/concepts.md";
 const TUTORIAL: &str = "daemon/docs/tutorial.md";
 
 /// Returns a page's fenced code blocks as (language, unindented text).
@@ -52,6 +53,12 @@ fn run_shell(script: &str) -> ProgramOutput {
     program::run(&mut command, "")
 }
 
+/// Ids, times and durations differ in each run, and so do the units of durations.
+fn without_numbers(line: &str) -> String {
+    let line = line.split("  +").next().unwrap_or(line);
+    line.chars().filter(|c| !c.is_ascii_digit()).collect()
+}
+
 #[test]
 fn readme_dev_command_demonstrates_a_failover() {
     let text = find_code_block(README, "sh", "tiebeamd dev");
@@ -68,6 +75,14 @@ fn readme_dev_command_demonstrates_a_failover() {
     );
     for expected in stages.into_iter().chain(failover) {
         assert!(out.contains(expected), "{expected} is missing in:\n{out}");
+    }
+    let printed = Vec::from_iter(out.lines().map(without_numbers));
+    for (page, language) in [(README, "text"), (CONCEPTS, "text"), (CONCEPTS, "yaml")] {
+        let mut rest = printed.iter();
+        for line in find_code_block(page, language, "first try").lines() {
+            let is_printed = rest.any(|printed| *printed == without_numbers(line));
+            assert!(is_printed, "{page} shows `{line}`, which is missing in:\n{out}");
+        }
     }
 }
 
