@@ -239,8 +239,8 @@ impl Error {
                 Some("is the address right, the daemon running, and the CA file that cluster's?")
             }
             Error::NoMaster { .. } => Some(
-                "too few nodes are up, or this one was removed or found damage: its /health/ready \
-                    reports which",
+                "too few nodes are up, the others cannot reach this one's port, or it was removed \
+                    or found damage: its /health/ready reports which",
             ),
             _ => None,
         }

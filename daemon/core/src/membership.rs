@@ -267,20 +267,27 @@ impl State {
 /// configuration instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberLiveness {
-    /// A message from the node arrived within the last election timeout.
+    /// A message from the node arrived within the last election timeout, and messages reach it.
     Online,
     /// No message arrived within the last election timeout, or the node is not a member.
     Offline,
+    /// The node runs, but messages pass in one direction only, as behind a closed port.
+    Unreachable,
     /// The node has joined and is still catching up.
     Joining,
 }
 
 impl MemberLiveness {
-    /// The state's name in job output.
+    /// Whether the node gets no log entries, and so runs no commands.
+    pub const fn is_offline(self) -> bool {
+        matches!(self, MemberLiveness::Offline | MemberLiveness::Unreachable)
+    }
+
+    /// The state's name in job output. Scripts know only these three names.
     pub const fn as_str(self) -> &'static str {
         match self {
             MemberLiveness::Online => "online",
-            MemberLiveness::Offline => "offline",
+            MemberLiveness::Offline | MemberLiveness::Unreachable => "offline",
             MemberLiveness::Joining => "joining",
         }
     }

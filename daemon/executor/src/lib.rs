@@ -17,6 +17,7 @@ pub mod command_journal;
 pub mod command_result;
 pub mod device_request_expiry;
 pub mod fault_injection;
+pub mod fault_tolerance;
 pub mod job_call_admission;
 pub mod job_function_driver;
 pub mod node_command_next_step;

@@ -171,7 +171,7 @@ fn remote_member(engine: &Engine, state: &State, node: u32) -> Result<Option<u64
         return Ok(None);
     }
     let member = state.members.get(&node).map(|member| member.raft_id);
-    let online = member.filter(|member| engine.cluster.is_online(*member));
+    let online = member.filter(|member| engine.cluster.is_reachable(*member));
     online.map(Some).ok_or_else(|| "it is offline".to_owned())
 }
 

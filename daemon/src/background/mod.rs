@@ -9,6 +9,7 @@ pub mod disk_space_monitor;
 pub mod health;
 pub mod history_checkpoints;
 pub mod history_retention;
+pub mod isolation;
 mod leadership_events;
 pub mod membership;
 pub mod node_anomaly_notices;

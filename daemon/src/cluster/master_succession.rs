@@ -44,6 +44,8 @@ pub fn is_only_voter(state: &State, node: u32) -> bool {
 struct SuccessorRank {
     /// Whether the voter's affinity is above 0 and it has not reported `cannot_lead`.
     can_lead: bool,
+    /// Whether the clients accept the certificate at the voter's address.
+    is_covered: bool,
     has_caught_up: bool,
     affinity: i64,
     applied: u64,
@@ -53,11 +55,13 @@ fn successor_rank(
     state: &State,
     node: u32,
     near: bool,
+    is_covered: bool,
     report: Option<&MemberProgressReport>,
 ) -> SuccessorRank {
     let affinity = master_affinity(state, node);
     SuccessorRank {
         can_lead: affinity > 0 && member_report_allows_leading(report),
+        is_covered,
         has_caught_up: near,
         affinity,
         applied: report.map_or(0, |report| report.applied),
@@ -78,17 +82,24 @@ pub fn is_eligible_leader(cluster: &ClusterHandle, state: &State, raft_id: u64) 
         && member_report_allows_leading(cluster.last_member_report(raft_id).as_ref())
 }
 
-/// The other online voters, best successor first. They are ranked by ability to lead, then by being
-/// caught up, by affinity and by applied index.
+/// How much a node is wanted as the master. Whether the certificate covers it weighs more than its
+/// affinity.
+pub fn master_preference(cluster: &ClusterHandle, state: &State, node: u32) -> (bool, i64) {
+    let affinity = master_affinity(state, node);
+    (affinity > 0 && cluster.cert_coverage.covers(state, node), affinity)
+}
+
+/// The other reachable voters, best successor first: see `SuccessorRank`.
 pub fn ranked_successors(cluster: &ClusterHandle, state: &State) -> Vec<u64> {
-    let others = state
-        .voters()
-        .filter(|(node, member)| *node != cluster.node_id() && cluster.is_online(member.raft_id));
+    let others = state.voters().filter(|(node, member)| {
+        *node != cluster.node_id() && cluster.is_reachable(member.raft_id)
+    });
     let mut ranked: Vec<_> = others
         .map(|(node, member)| {
             let near = is_nearly_caught_up(cluster, state, node);
             let report = cluster.last_member_report(member.raft_id);
-            (successor_rank(state, node, near, report.as_ref()), member.raft_id)
+            let is_covered = cluster.cert_coverage.covers(state, node);
+            (successor_rank(state, node, near, is_covered, report.as_ref()), member.raft_id)
         })
         .collect();
     ranked.sort_unstable_by(|one, other| other.cmp(one));
@@ -116,8 +127,8 @@ impl ClusterHandle {
     /// The number of online voters that should campaign before this node.
     pub fn campaign_rank(&self) -> u32 {
         let state = self.applied.state();
-        let key = |node| (master_affinity(&state, node), Reverse(node));
-        let online = state.voters().filter(|(_, member)| self.is_online(member.raft_id));
+        let key = |node| (master_preference(self, &state, node), Reverse(node));
+        let online = state.voters().filter(|(_, member)| self.is_reachable(member.raft_id));
         online.map(|(node, _)| u32::from(key(node) > key(self.node_id()))).sum()
     }
 
@@ -180,7 +191,9 @@ mod tests {
         let state = State { config, ..State::default() };
         let able = MemberProgressReport { applied: 5, ..Default::default() };
         let unable = MemberProgressReport { cannot_lead: true, ..able };
-        let rank = |node, report| successor_rank(&state, node, true, report);
+        let rank = |node, report| successor_rank(&state, node, true, true, report);
+        let uncovered = successor_rank(&state, 12, true, false, Some(&able));
+        assert!(rank(13, Some(&able)) > uncovered && uncovered > rank(13, Some(&unable)));
         assert!(rank(12, Some(&able)) > rank(13, Some(&able)));
         assert!(rank(12, Some(&unable)) < rank(13, Some(&able)));
         assert!(rank(12, Some(&unable)) < rank(13, None), "an earlier version does not say it");

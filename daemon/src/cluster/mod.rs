@@ -6,9 +6,10 @@
 //! until the members have applied a change. `master_succession` decides which members may lead.
 //! `forwarded_call_registry` tracks the calls from followers. `open_snapshot_files` serves
 //! snapshots, and `pending_snapshot_offer` holds the snapshot that this node must fetch.
-//! `clock_skew` compares wall clocks.
+//! `clock_skew` compares wall clocks. `cert_coverage` knows which nodes the clients would refuse.
 
 mod apply_waiters;
+pub mod cert_coverage;
 pub mod clock_skew;
 mod forwarded_call_registry;
 pub mod master_succession;
@@ -21,7 +22,9 @@ pub mod pending_snapshot_offer;
 pub mod stop_notice;
 
 use crate::cluster::clock_skew::ClockSkewMonitor;
-use crate::cluster::peer::{PeerConnectionManager, PeerDialTarget, PeerMembershipSource};
+use crate::cluster::peer::{
+    LinkStatus, PeerConnectionManager, PeerDialTarget, PeerMembershipSource,
+};
 use crate::state::applied_state_publisher::AppliedStatePublisher;
 use crate::state::raft_role::RaftLeadershipView;
 use crate::state::raft_thread::RaftPeerSender;
@@ -96,6 +99,9 @@ pub struct ClusterHandle {
     /// Snapshots that members fetch from this node.
     pub open_snapshots: OpenSnapshotFileCache,
     pub stop_notices: stop_notice::PeerStopNotices,
+    pub cert_coverage: cert_coverage::CertCoverage,
+    /// Whether this node has been cut off from the log for an election timeout.
+    pub isolated: watch::Sender<bool>,
 }
 
 /// Lets the raft thread send to peers, without giving that thread access to the rest of
@@ -208,6 +214,8 @@ impl ClusterHandle {
             forwarded: ForwardedCalls::default(),
             open_snapshots: OpenSnapshotFileCache::default(),
             stop_notices: stop_notice::PeerStopNotices::default(),
+            cert_coverage: cert_coverage::CertCoverage::default(),
+            isolated: watch::Sender::new(false),
         }
     }
 
@@ -236,13 +244,13 @@ impl ClusterHandle {
         self.role.borrow().leadership().is_master(&self.applied.state())
     }
 
-    /// The raft id of the leader, if this node has heard from it within one election timeout.
+    /// The raft id of the leader, if it is reachable from this node.
     /// Raft's own value is not enough. Raft forgets an unresponsive leader when it campaigns, and a
     /// learner or a removed node never campaigns.
     pub fn online_leader(&self) -> Option<u64> {
         let leader = self.role.borrow().leader?;
         let is_member = self.applied.state().members.contains_key(&self.node_id());
-        (is_member && self.is_online(leader)).then_some(leader)
+        (is_member && self.is_reachable(leader)).then_some(leader)
     }
 
     /// Records that this node has applied every entry that was committed before this process
@@ -263,6 +271,17 @@ impl ClusterHandle {
             || self.peers().is_some_and(|peers| peers.is_alive(raft_id, self.election_timeout))
     }
 
+    /// Whether a member is online, and messages pass in both directions. Every claim that a member
+    /// takes part rests on this. To be heard shows only that the member's daemon runs.
+    pub fn is_reachable(&self, raft_id: u64) -> bool {
+        let has_link = || self.peers().is_some_and(|peers| peers.has_working_link(raft_id));
+        raft_id == self.raft_id || self.is_online(raft_id) && has_link()
+    }
+
+    pub fn link_status(&self, raft_id: u64) -> Option<LinkStatus> {
+        self.peers()?.link_status(raft_id)
+    }
+
     /// Whether a member announced its shutdown and has not reconnected.
     pub fn has_announced_shutdown(&self, raft_id: u64) -> bool {
         self.peers.get().is_some_and(|peers| peers.has_announced_shutdown(raft_id))
@@ -275,16 +294,20 @@ impl ClusterHandle {
 
     /// Whether a node is a member that does not answer.
     pub fn is_offline(&self, node: u32) -> bool {
-        self.applied.state().members.contains_key(&node)
-            && self.node_liveness(node) == MemberLiveness::Offline
+        self.applied.state().members.contains_key(&node) && self.node_liveness(node).is_offline()
     }
 
     /// The node's liveness. A node that is not a member counts as offline.
     pub fn node_liveness(&self, node: u32) -> MemberLiveness {
         let state = self.applied.state();
+        // Keepalives come only once a second, so a member with one stream is not always heard
+        // within an election timeout.
+        let has_one_stream =
+            |raft_id| self.link_status(raft_id).is_some_and(|it| it.missing_direction().is_some());
         match state.members.get(&node) {
             Some(member) if member.joining => MemberLiveness::Joining,
-            Some(member) if self.is_online(member.raft_id) => MemberLiveness::Online,
+            Some(member) if self.is_reachable(member.raft_id) => MemberLiveness::Online,
+            Some(member) if has_one_stream(member.raft_id) => MemberLiveness::Unreachable,
             _ => MemberLiveness::Offline,
         }
     }
@@ -298,7 +321,7 @@ impl ClusterHandle {
     pub fn member_report_in_current_term(&self, raft_id: u64) -> Option<MemberProgressReport> {
         let term = self.role.borrow().term;
         let report = self.last_member_report(raft_id).filter(|report| report.term == term);
-        report.filter(|_| self.is_online(raft_id))
+        report.filter(|_| self.is_reachable(raft_id))
     }
 
     /// A member's progress as the master knows it in this term.
@@ -306,7 +329,7 @@ impl ClusterHandle {
         let report = self.last_member_report(raft_id).filter(|report| report.term == term);
         MemberApplyProgress {
             applied: report.map_or(0, |report| report.applied),
-            online: self.is_online(raft_id) && !report.is_some_and(|report| report.log_stalls),
+            online: self.is_reachable(raft_id) && !report.is_some_and(|report| report.log_stalls),
         }
     }
 

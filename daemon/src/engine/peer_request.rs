@@ -105,7 +105,8 @@ impl Engine {
 
     pub fn is_online(&self, node: u32) -> bool {
         let member = self.applied.state().members.get(&node).map(|member| member.raft_id);
-        node == self.identity.node_id || member.is_some_and(|member| self.cluster.is_online(member))
+        node == self.identity.node_id
+            || member.is_some_and(|member| self.cluster.is_reachable(member))
     }
 }
 

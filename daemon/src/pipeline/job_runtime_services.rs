@@ -403,6 +403,20 @@ impl Cluster for DaemonJobEnvironment {
         node == self.engine.identity.node_id || ago.is_some_and(|ago| ago < elapsed)
     }
 
+    fn has_applied(&self, node: u32, index: u64) -> bool {
+        let raft_id = self.latest_state().members.get(&node).map(|member| member.raft_id);
+        let report = raft_id.and_then(|raft_id| self.engine.cluster.last_member_report(raft_id));
+        node == self.engine.identity.node_id || report.is_some_and(|it| it.applied >= index)
+    }
+
+    fn link_fault(&self, node: u32) -> Option<String> {
+        health::links::fault_of_link_to(&self.engine, node)
+    }
+
+    fn survivable_losses(&self) -> usize {
+        health::links::survivable_losses(&self.engine)
+    }
+
     fn node_boot_time(&self, node: u32) -> Option<String> {
         health::node_facts(&self.engine, node).booted
     }

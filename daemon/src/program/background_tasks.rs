@@ -5,7 +5,7 @@ use crate::background::certificates::{renewal, served_certificate};
 use crate::background::membership::{history_backfill, membership_loop, snapshot_install};
 use crate::background::{
     cluster_event_detection, cluster_yaml, disk_space_monitor, history_checkpoints,
-    history_retention, observed_event_sender, output_replication,
+    history_retention, isolation, observed_event_sender, output_replication,
 };
 use crate::engine::Engine;
 use crate::pipeline::{command_agent, scheduler};
@@ -49,6 +49,7 @@ pub fn spawn_background_loops(
         ("agent", command_agent::run_command_agent(engine.clone()).boxed()),
         ("journal-cleanup", command_agent::prune_command_journals(engine.clone()).boxed()),
         ("membership", membership_loop::run_membership_loop(engine.clone(), raft.clone()).boxed()),
+        ("isolation", isolation::monitor(engine.clone()).boxed()),
         ("member-facts", membership_loop::poll_member_statuses(engine.clone()).boxed()),
         (
             "history-progress",

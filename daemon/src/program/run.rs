@@ -245,7 +245,7 @@ async fn report_role_to_systemd(engine: Arc<Engine>) {
         let state = engine.applied.state();
         let voters = state.voters().count();
         let online =
-            state.voters().filter(|(_, one)| engine.cluster.is_online(one.raft_id)).count();
+            state.voters().filter(|(_, one)| engine.cluster.is_reachable(one.raft_id)).count();
         let status = match (now.leads, now.leader) {
             (true, _) if voters == 1 => format!("STATUS=master of one voter, term {}", now.term),
             (true, _) => format!("STATUS=master of {voters} voters, term {}", now.term),

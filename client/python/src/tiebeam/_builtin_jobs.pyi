@@ -1,14 +1,14 @@
 # Written by generate-jobs. Do not edit.
 # ruff: noqa
 # fmt: off
-from collections.abc import Awaitable, Mapping, Sequence
+from collections.abc import Awaitable, Coroutine, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Generic, TypeVar, overload
 
 from . import outputs
 from ._results import JobResult
 
-R = TypeVar("R")
+R = TypeVar("R", covariant=True)
 T = TypeVar("T")
 
 class Result(JobResult, Generic[T]):
@@ -182,10 +182,11 @@ class BuiltInJobs(Generic[R]):
     ) -> R:
         """
         Show the cluster's master, nodes, revision and health. Returns `{name, id, incarnation,
-        feature_level, master, term, revision, members, health, versions, even_voters}`. `members`
-        gives each node's role (voter or learner), and `versions` gives each node's version if it is
-        known. `even_voters` is true if the number of voters is even. An even number tolerates no
-        more failures than one voter fewer, so use it only temporarily. `node_problems` lists the
+        feature_level, master, term, revision, members, health, versions, survives, even_voters}`.
+        `members` gives each node's role (voter or learner), and `versions` gives each node's
+        version if it is known. `survives` is the number of voters that may fail, whichever they
+        are. `even_voters` is true if the number of voters is even. An even number tolerates no more
+        failures than one voter fewer, so use it only temporarily. `node_problems` lists the
         problems that the other nodes report about themselves. `unconfirmed` lists the changes that
         wait for `config_confirm`, as `{job, name, user, paths, confirm_by, remaining_s}`.
         """
@@ -878,6 +879,13 @@ class BuiltInJobs(Generic[R]):
         """
     @overload
     def db_list(
+        self: BuiltInJobs[Coroutine[Any, Any, JobResult]],
+    ) -> Coroutine[Any, Any, Result[list[str]]]:
+        """
+        List the databases. Returns the names of the databases.
+        """
+    @overload
+    def db_list(
         self: BuiltInJobs[Awaitable[JobResult]],
     ) -> Awaitable[Result[list[str]]]:
         """
@@ -986,6 +994,18 @@ class BuiltInJobs(Generic[R]):
         self: BuiltInJobs[JobResult], *,
         db_name: str,
     ) -> Result[str]:
+        """
+        Show whether a database runs. Returns `running` if the database takes writes, `startup` if
+        it should but does not, `shutdown` while it stops, and `setup` when it is stopped.
+
+        Args:
+            db_name: the database's name
+        """
+    @overload
+    def db_state(
+        self: BuiltInJobs[Coroutine[Any, Any, JobResult]], *,
+        db_name: str,
+    ) -> Coroutine[Any, Any, Result[str]]:
         """
         Show whether a database runs. Returns `running` if the database takes writes, `startup` if
         it should but does not, `shutdown` while it stops, and `setup` when it is stopped.
@@ -1541,6 +1561,22 @@ class BuiltInJobs(Generic[R]):
         after: str | None = ...,
         missing: bool | None = ...,
     ) -> Result[list[outputs.File]]:
+        """
+        List the files of a bucket. Returns up to 1,000 files, sorted by path. For the next ones,
+        give the last path as `after`.
+
+        Args:
+            path: a bucket, or BUCKET/PREFIX
+            after: only files whose paths sort after this one
+            missing: only files whose bytes are on no node that answers (default: false)
+        """
+    @overload
+    def file_list(
+        self: BuiltInJobs[Coroutine[Any, Any, JobResult]], *,
+        path: str,
+        after: str | None = ...,
+        missing: bool | None = ...,
+    ) -> Coroutine[Any, Any, Result[list[outputs.File]]]:
         """
         List the files of a bucket. Returns up to 1,000 files, sorted by path. For the next ones,
         give the last path as `after`.
@@ -2110,6 +2146,14 @@ class BuiltInJobs(Generic[R]):
         """
     @overload
     def node_list(
+        self: BuiltInJobs[Coroutine[Any, Any, JobResult]],
+    ) -> Coroutine[Any, Any, Result[dict[str, outputs.Node]]]:
+        """
+        List the nodes of the cluster. Returns one entry per node, by node id: `{id, name, address,
+        role, labels, affinity, added}`. Use `node_state` to see whether a node is online.
+        """
+    @overload
+    def node_list(
         self: BuiltInJobs[Awaitable[JobResult]],
     ) -> Awaitable[Result[dict[str, outputs.Node]]]:
         """
@@ -2355,6 +2399,13 @@ class BuiltInJobs(Generic[R]):
         """
     @overload
     def plugin_list(
+        self: BuiltInJobs[Coroutine[Any, Any, JobResult]],
+    ) -> Coroutine[Any, Any, Result[list[str]]]:
+        """
+        List the installed plug-ins. Returns their names. `job_list` has their jobs.
+        """
+    @overload
+    def plugin_list(
         self: BuiltInJobs[Awaitable[JobResult]],
     ) -> Awaitable[Result[list[str]]]:
         """
@@ -2511,6 +2562,19 @@ class BuiltInJobs(Generic[R]):
         self: BuiltInJobs[JobResult], *,
         details: bool | None = ...,
     ) -> Result[list[outputs.Schedule]]:
+        """
+        List your schedules, or all of them for `exaadm`. Returns `[{name, cron, zone, job, params,
+        user, paused, next, last}]`. `next` is the next due time in UTC. `last` is the newest run,
+        as `{job, due, outcome}`.
+
+        Args:
+            details: also return `start_within_s` and `deadline_s` (default: false)
+        """
+    @overload
+    def schedule_list(
+        self: BuiltInJobs[Coroutine[Any, Any, JobResult]], *,
+        details: bool | None = ...,
+    ) -> Coroutine[Any, Any, Result[list[outputs.Schedule]]]:
         """
         List your schedules, or all of them for `exaadm`. Returns `[{name, cron, zone, job, params,
         user, paused, next, last}]`. `next` is the next due time in UTC. `last` is the newest run,
@@ -2928,6 +2992,24 @@ class BuiltInJobs(Generic[R]):
         """
     @overload
     def token_create(
+        self: BuiltInJobs[Coroutine[Any, Any, JobResult]], *,
+        name: str,
+        username: str | None = ...,
+        ttl_s: int | str | None = ...,
+    ) -> Coroutine[Any, Any, Result[outputs.NewToken]]:
+        """
+        Create an API token, with which a program logs in as a user. Returns `{id, name, user,
+        issuer, expires, last_used, token}`. The token is shown only to you, for 10 minutes, and
+        only its hash is stored. It has the user's rights, but cannot create tokens, set passwords
+        or open the console. Only exaadm may name another user.
+
+        Args:
+            name: the token's name, such as ci
+            username: the token's user (default: the caller)
+            ttl_s: seconds for which it is valid, or 0 for ever (default: 90 days)
+        """
+    @overload
+    def token_create(
         self: BuiltInJobs[Awaitable[JobResult]], *,
         name: str,
         username: str | None = ...,
@@ -2948,6 +3030,15 @@ class BuiltInJobs(Generic[R]):
     def token_list(
         self: BuiltInJobs[JobResult],
     ) -> Result[list[outputs.Token]]:
+        """
+        List the API tokens that are valid. Returns `[{id, name, user, issuer, expires,
+        last_used}]`. `last_used` is noted once an hour. Users outside exaadm see only their own
+        tokens.
+        """
+    @overload
+    def token_list(
+        self: BuiltInJobs[Coroutine[Any, Any, JobResult]],
+    ) -> Coroutine[Any, Any, Result[list[outputs.Token]]]:
         """
         List the API tokens that are valid. Returns `[{id, name, user, issuer, expires,
         last_used}]`. `last_used` is noted once an hour. Users outside exaadm see only their own
@@ -3041,6 +3132,20 @@ class BuiltInJobs(Generic[R]):
         """
     @overload
     def user_info(
+        self: BuiltInJobs[Coroutine[Any, Any, JobResult]], *,
+        username: str | None = ...,
+        userid: int | str | None = ...,
+    ) -> Coroutine[Any, Any, Result[outputs.User]]:
+        """
+        Show a user. Returns `{name, id, group, additional_groups, login_enabled, authorized_keys,
+        has_password}`. All users may see their own entry by `username`. Passwords are never shown.
+
+        Args:
+            username: the name of the user
+            userid: the numeric id of the user
+        """
+    @overload
+    def user_info(
         self: BuiltInJobs[Awaitable[JobResult]], *,
         username: str | None = ...,
         userid: int | str | None = ...,
@@ -3106,6 +3211,14 @@ class BuiltInJobs(Generic[R]):
     def user_list(
         self: BuiltInJobs[JobResult],
     ) -> Result[dict[str, outputs.User]]:
+        """
+        List the users. Returns one entry per user, by name: `{name, id, group, additional_groups,
+        login_enabled, authorized_keys, has_password}`.
+        """
+    @overload
+    def user_list(
+        self: BuiltInJobs[Coroutine[Any, Any, JobResult]],
+    ) -> Coroutine[Any, Any, Result[dict[str, outputs.User]]]:
         """
         List the users. Returns one entry per user, by name: `{name, id, group, additional_groups,
         login_enabled, authorized_keys, has_password}`.
@@ -3245,6 +3358,34 @@ class BuiltInJobs(Generic[R]):
         limit: int | str | None = ...,
         details: bool | None = ...,
     ) -> Result[outputs.Report]:
+        """
+        Show what happened: a summary first, then every event in order. Returns `{answers, rows,
+        left_out, from, to}`. Each row is `{time, kind, who, what, text, job, reason, count, log,
+        record}`. Successful reads are not listed. `about` is a path (`app/web`), a job id, or the
+        name of anything else. Its kind may come first, as in `node:n12`, `file:BUCKET[/PATH]` or
+        `token:USER/NAME`. Without `since`, the job covers the last hour or, for a path, the entire
+        history. It reads at most 200,000 records, and reports if there are more. If a time was
+        corrected, `off_s` says how far ahead the clock was. Users who may not see all jobs see only
+        their own.
+
+        Args:
+            about: a path, a job, or anything with a name, such as app/web, 11.951, n12 or
+                schedule:report
+            since: show only what happened at or after this RFC 3339 time
+            until: show only what happened at or before this RFC 3339 time
+            limit: how many of the newest rows to return, 1 to 1000 (default: 200)
+            details: add `outcome`, `target`, `whole` and a `summary` without JSON to the rows of
+                jobs
+        """
+    @overload
+    def what_happened(
+        self: BuiltInJobs[Coroutine[Any, Any, JobResult]], *,
+        about: str | None = ...,
+        since: str | datetime | None = ...,
+        until: str | datetime | None = ...,
+        limit: int | str | None = ...,
+        details: bool | None = ...,
+    ) -> Coroutine[Any, Any, Result[outputs.Report]]:
         """
         Show what happened: a summary first, then every event in order. Returns `{answers, rows,
         left_out, from, to}`. Each row is `{time, kind, who, what, text, job, reason, count, log,

@@ -143,7 +143,8 @@ fn render_cluster_section(cluster: &Value, members: &[Value], screen: &OutputSet
             writeln!(text, "  {:<9} {}", "pending", describe_unconfirmed_change(change, screen));
     }
     if !members.is_empty() {
-        let (word, tone) = match tolerable_voter_failures(members) {
+        let reported = cluster["survives"].as_u64().map(|voters| voters as usize);
+        let (word, tone) = match reported.unwrap_or_else(|| tolerable_voter_failures(members)) {
             0 => ("no other failure".to_owned(), TextColour::Warning),
             1 => ("the loss of 1 voter".to_owned(), TextColour::Good),
             spare => (format!("the loss of {spare} voters"), TextColour::Good),
@@ -171,7 +172,7 @@ fn describe_unconfirmed_change(change: &Value, screen: &OutputSettings) -> Strin
     screen.colourize(&text, TextColour::Warning)
 }
 
-/// The number of online voters that may fail before the cluster loses its quorum.
+/// The number of online voters above a majority, for a master that does not report `survives`.
 fn tolerable_voter_failures(members: &[Value]) -> usize {
     let voters = || members.iter().filter(|member| member["role"] == "voter");
     // A suspended node runs no commands, but it still votes.

@@ -14,8 +14,9 @@ pub(crate) static JOB: Job = Job {
         group: "cluster",
         summary: "Show the cluster's master, nodes, revision and health",
         description: "Returns `{name, id, incarnation, feature_level, master, term, revision, \
-            members, health, versions, even_voters}`. `members` gives each node's role \
+            members, health, versions, survives, even_voters}`. `members` gives each node's role \
             (voter or learner), and `versions` gives each node's version if it is known. \
+            `survives` is the number of voters that may fail, whichever they are. \
             `even_voters` is true if the number of voters is even. An even number tolerates \
             no more failures than one voter fewer, so use it only temporarily. \
             `node_problems` lists the problems that the other nodes report about themselves. \
@@ -61,6 +62,7 @@ async fn cluster_info(run: Run) -> Result<Value, JobError> {
         "health": health(&run),
         "node_problems": problems,
         "versions": versions,
+        "survives": run.cluster().survivable_losses(),
         "even_voters": voters.is_multiple_of(2),
         "unconfirmed": unconfirmed_changes(&run),
     }))

@@ -32,6 +32,8 @@ pub(crate) const NODE_ID_MAX: i64 = 0xffff;
 /// an election timeout.
 const POLLS_MAX: u32 = 8;
 const POLL_EVERY_MS: u64 = 200;
+/// The number of polls for which online voters may lag before they no longer count.
+const LAG_POLLS_MAX: u32 = 50;
 
 /// The parameter that names one node.
 pub(crate) const NODE_PARAM: Param =
@@ -110,33 +112,34 @@ pub(crate) async fn check_bucket_copies_remain(run: &Run, node: u32) -> Result<(
     )))
 }
 
-/// Declines unless a majority of these voters is online. Polls briefly first, because a new master
-/// has not heard from every node yet.
+/// Declines unless a majority of these voters is online and has applied this job's log entries. A
+/// voter still counts as online for some seconds after its link has failed. Polls briefly first,
+/// because a new master has not heard from every node yet.
 pub(crate) async fn check_online_majority(run: &Run, remaining: &[u32]) -> Result<(), JobError> {
-    let count_online = || {
-        remaining
-            .iter()
-            .filter(|id| run.cluster().node_state(**id) == MemberLiveness::Online)
-            .count()
-    };
-    for _ in 0..POLLS_MAX {
-        if count_online() > remaining.len() / 2 {
+    let index = run.environment().latest_state().applied;
+    let online =
+        || remaining.iter().filter(|id| run.cluster().node_state(**id) == MemberLiveness::Online);
+    let count_current = || online().filter(|id| run.cluster().has_applied(**id, index)).count();
+    for poll in 0..LAG_POLLS_MAX {
+        if count_current() > remaining.len() / 2 {
             return Ok(());
+        }
+        if poll >= POLLS_MAX && online().count() <= remaining.len() / 2 {
+            break;
         }
         run.clock().sleep(POLL_EVERY_MS).await;
     }
-    let online = count_online();
     Err(JobError::Declined(format!(
-        "of the {} voters that would be left {online} answer, which is no majority",
-        remaining.len()
+        "of the {} voters that would be left {} answer, which is no majority",
+        remaining.len(),
+        count_current()
     )))
 }
 
 /// Waits briefly until at least one of these nodes is not offline. A newly elected master reports
 /// nodes as offline until it hears from them.
 pub(crate) async fn wait_until_any_online(run: &Run, nodes: &[u32]) {
-    let is_silent =
-        || nodes.iter().all(|node| run.cluster().node_state(*node) == MemberLiveness::Offline);
+    let is_silent = || nodes.iter().all(|node| run.cluster().node_state(*node).is_offline());
     for _ in 0..POLLS_MAX {
         if !is_silent() {
             return;

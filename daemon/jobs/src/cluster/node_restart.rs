@@ -118,12 +118,14 @@ fn database_evacuation_for_restart(run: &Run, node: u32) -> Option<Evacuation<'_
 async fn check_majority_during_restart(run: &Run, node: u32) -> Result<(), JobError> {
     let environment = run.environment();
     let since_us = run.clock().cluster_time_us();
+    let index = environment.latest_state().applied;
     for _ in 0..CONTACT_POLLS {
         let voters = Vec::from_iter(environment.latest_state().voters().map(|(voter, _)| voter));
         let is_available = |other: &&u32| {
             **other != node
                 && environment.cluster().node_state(**other) == MemberLiveness::Online
                 && environment.cluster().is_caught_up(**other)
+                && environment.cluster().has_applied(**other, index)
                 && environment.cluster().heard_from_node_since(**other, since_us)
         };
         if voters.len() < 3 || voters.iter().filter(is_available).count() > voters.len() / 2 {

@@ -75,6 +75,9 @@ pub(crate) async fn wait_for_nodes(
     if pending.is_empty() {
         return Ok(output);
     }
-    let text = format!("not {state_name}: {}", node_selector::format_nodes(&pending));
+    let mut text = format!("not {state_name}: {}", node_selector::format_nodes(&pending));
+    for fault in pending.iter().filter_map(|node| run.cluster().link_fault(*node)).take(3) {
+        text = format!("{text}; {fault}");
+    }
     Err(JobError::Partly { outcome: Outcome::Timeout, text, output })
 }

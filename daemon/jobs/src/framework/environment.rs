@@ -461,6 +461,13 @@ pub trait Cluster: Send + Sync {
     /// Whether the master has heard from the node after the cluster time `since_us`. This check is
     /// stricter than `node_state`, which reports a dead node as online for a moment.
     fn heard_from_node_since(&self, node: u32, since_us: u64) -> bool;
+    /// Whether a node has applied the log up to `index`. For an index that is newer than a fault,
+    /// this proves that the node still takes part.
+    fn has_applied(&self, node: u32, index: u64) -> bool;
+    /// Why no messages pass between the master and a node, if the master knows that.
+    fn link_fault(&self, node: u32) -> Option<String>;
+    /// The number of voters that may fail, whichever they are.
+    fn survivable_losses(&self) -> usize;
     /// When a node booted, if known, as RFC 3339.
     fn node_boot_time(&self, node: u32) -> Option<String>;
     /// Health of the cluster as this node sees it: `{"ok": bool, …}`.

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use tiebeam_core::Job;
 use tiebeam_core::access::user_name_reuse::Visibility;
 use tiebeam_core::device_action_state::PastDeviceAction;
-use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_history::timeline::source::{
     HistoryScanCoverage, JobWaitReason, RecordVisitor, TimelineError, TimelineLiveStateSource,
@@ -138,7 +137,7 @@ impl TimelineSource for JobHistoryTimelineSource<'_> {
 
 impl TimelineLiveStateSource for JobHistoryTimelineSource<'_> {
     fn is_offline(&self, node: u32) -> bool {
-        self.run.cluster().node_state(node) == MemberLiveness::Offline
+        self.run.cluster().node_state(node).is_offline()
     }
 
     fn job_wait(&self, id: &str) -> Option<JobWaitReason> {

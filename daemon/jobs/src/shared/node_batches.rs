@@ -10,7 +10,6 @@ use crate::{JobError, Run};
 use futures_util::future::{BoxFuture, join_all};
 use serde_json::{Map, Value, json};
 use tiebeam_core::job::declaration::{Param, ParamType, Params};
-use tiebeam_core::membership::MemberLiveness;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::{Outcome, RpcError};
 
@@ -190,7 +189,7 @@ pub(crate) async fn run_in_batches(
 /// The progress message for a batch. The message names offline nodes. The job waits for those,
 /// because they may return and may have started the command.
 fn batch_progress_text(run: &Run, batch: &[u32]) -> String {
-    let is_offline = |node: &u32| run.cluster().node_state(*node) == MemberLiveness::Offline;
+    let is_offline = |node: &u32| run.cluster().node_state(*node).is_offline();
     let offline: Vec<u32> = batch.iter().copied().filter(is_offline).collect();
     let named = node_selector::format_nodes(batch);
     if offline.is_empty() {

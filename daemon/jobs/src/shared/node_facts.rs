@@ -24,6 +24,9 @@ pub struct NodeFacts {
     /// The last rollout of each template whose files were gone when the daemon started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub templates_missing_at_start: Option<BTreeMap<String, String>>,
+    /// The error of the last dial to each node that this one has not reached for some seconds.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub dial_errors: BTreeMap<u32, String>,
 
     /// The facts that are only shown.
     #[serde(flatten)]
@@ -47,7 +50,11 @@ mod tests {
     #[test]
     fn absent_keys_stay_absent_and_unknown_ones_pass() {
         let machine = json!({"uuid": "", "addresses": ["10.0.0.1"], "later": 1});
-        for facts in [json!({}), json!({"problems": [], "load": [0.5], "machine": machine})] {
+        for facts in [
+            json!({}),
+            json!({"problems": [], "load": [0.5], "machine": machine}),
+            json!({"dial_errors": {"12": "refused"}}),
+        ] {
             assert_eq!(json!(NodeFacts::deserialize(&facts).unwrap()), facts);
         }
     }

@@ -60,6 +60,8 @@ pub(super) struct FakeJobEnvironment {
     pub late: Mutex<Vec<u32>>,
     /// Offline nodes, in addition to node 13.
     pub offline: Mutex<Vec<u32>>,
+    /// Nodes that count as online, and get no more log entries.
+    pub stuck: Mutex<Vec<u32>>,
     /// If set, node 13 is online. It is offline by default.
     pub all_online: AtomicBool,
     /// The master's node id. 0 means node 11.
@@ -320,6 +322,10 @@ impl stub::StubCluster for FakeJobEnvironment {
         let away = node == 13 && !self.all_online.load(Relaxed);
         let away = away || self.offline.lock().unwrap().contains(&node);
         if away { MemberLiveness::Offline } else { MemberLiveness::Online }
+    }
+
+    fn has_applied(&self, node: u32, _: u64) -> bool {
+        !self.stuck.lock().unwrap().contains(&node)
     }
 
     fn node_boot_time(&self, node: u32) -> Option<String> {

@@ -180,6 +180,16 @@ fn a_join_token_is_restricted_to_its_node_id_and_role() {
 }
 
 #[test]
+fn a_voter_that_gets_no_entries_does_not_count_for_the_majority() {
+    let cluster = three_voters();
+    cluster.environment.stuck.lock().unwrap().push(12);
+    for job in ["node_remove", "node_demote"] {
+        assert_plan_outcome(&plan(&cluster, job, json!({"nid": 13})), Declined, "1 answer");
+        assert_plan_outcome(&plan(&cluster, job, json!({"nid": 12})), Well, "");
+    }
+}
+
+#[test]
 fn a_node_is_removed_only_if_the_rest_keep_a_quorum() {
     let mut cluster = three_voters();
     let gone = plan(&cluster, "node_remove", json!({"nid": 13}));

@@ -365,7 +365,7 @@ pub fn certificate_warnings(engine: &Engine) -> Vec<String> {
     });
     let issuer = stored("certificate")
         .and_then(|chain| missing_issuer_warning(engine, chain, stored("authority")));
-    ends.chain(early).chain(issuer).chain(uncovered_hosts_warning(&state)).collect()
+    ends.chain(early).chain(issuer).chain(uncovered_hosts_warning(engine, &state)).collect()
 }
 
 fn not_yet_valid_warning(
@@ -389,18 +389,8 @@ fn not_yet_valid_warning(
     )
 }
 
-/// Warns about members that the operator's certificate (installed by `cert_update`) does not cover,
-/// because they joined later or were restored at another address. Clients reject such a member, so
-/// they all lose access if it becomes the master.
-fn uncovered_hosts_warning(state: &State) -> Option<String> {
-    let certificate = state.config.redacted_value(&path(&["ssl", "certificate"]))?;
-    let address = |node: &u32| {
-        let entry = state.config.redacted_value(&State::node_path(*node))?;
-        let (host, _) = crate::local::settings::split_host_port(entry["address"].as_str()?)?;
-        Some(host.to_owned())
-    };
-    let hosts: Vec<String> = state.members.keys().filter_map(address).collect();
-    let missing = cert_parsing::names_missing_from_cert(certificate.as_str()?, &hosts).ok()?;
+fn uncovered_hosts_warning(engine: &Engine, state: &State) -> Option<String> {
+    let missing = Vec::from_iter(engine.cluster.cert_coverage.uncovered(state).values().cloned());
     (!missing.is_empty()).then(|| {
         format!(
             "the certificate `clients` does not cover {}: clients refuse these nodes; run \

@@ -1,6 +1,7 @@
 //! This node's status data (facts) and health problems, for API methods and job functions.
 
 mod expiry;
+pub mod links;
 mod node_address_mismatch;
 pub mod prometheus_metrics;
 pub mod support_archive;
@@ -17,6 +18,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::config::size_limit;
+use tiebeam_core::membership::RaftId;
 use tiebeam_core::replicated_state::{HistoryChainEnds, HistoryDigestChainHead, Member};
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::shared::node_facts::NodeFacts;
@@ -84,6 +86,7 @@ pub fn node_facts(engine: &Engine, node: u32) -> NodeFacts {
         machine: Some(crate::local::machine_id::machine_uuid_and_addresses()),
         drifted_files: Some(drift::drifted_files()),
         templates_missing_at_start: Some(drift::missing_at_start()),
+        dial_errors: links::dial_errors(engine),
         other: shown.as_object().cloned().unwrap_or_default(),
     }
 }
@@ -119,7 +122,9 @@ pub fn health_report(engine: &Engine) -> Value {
     let mut texts: Vec<String> = Vec::new();
     if no_master {
         texts.push("no master is known here".to_owned());
-        texts.extend(removed_from_cluster_problem(engine));
+        let state = engine.applied.state();
+        let broken = || links::problem(&state, &links::one_way_links(engine, &state));
+        texts.extend(removed_from_cluster_problem(engine).or_else(broken));
     }
     texts.extend(collect_health_problems(engine).into_iter().map(|problem| problem.text));
     texts.extend(engine.cluster.clocks.warnings(&engine.applied.state()));
@@ -133,8 +138,15 @@ pub fn collect_health_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
     let mut problems = local_problems(engine);
     let mut add = |key, text| problems.push(NodeHealthProblem { key, text, is_cluster_wide: true });
     if engine.is_master() {
-        let silent = offline_members_problem(&state, |raft_id| engine.cluster.is_online(raft_id));
-        silent.into_iter().for_each(|text| add("silent", text));
+        let mut broken = links::one_way_links(engine, &state);
+        let answers = |raft_id| {
+            let node = RaftId(raft_id).node();
+            engine.cluster.is_reachable(raft_id)
+                || broken.iter().any(|link| link.from == node || link.to == node)
+        };
+        offline_members_problem(&state, answers).into_iter().for_each(|text| add("silent", text));
+        broken.extend(links::broken_links_of_others(engine, &state));
+        links::problem(&state, &broken).into_iter().for_each(|text| add("unreachable", text));
         stalled_disk_problems(engine, &state)
             .into_iter()
             .for_each(|text| add("disk_of_a_member", text));

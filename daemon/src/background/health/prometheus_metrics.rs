@@ -110,7 +110,8 @@ fn certificate_gauges(engine: &Engine) -> impl Iterator<Item = (&'static str, &'
 fn collect_gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
     let state = engine.applied.state();
     let count = |n: usize| u64::try_from(n).unwrap_or(u64::MAX);
-    let online = state.members.values().filter(|member| engine.cluster.is_online(member.raft_id));
+    let online =
+        state.members.values().filter(|member| engine.cluster.is_reachable(member.raft_id));
     [
         ("applied_index", "Log index applied here", state.applied),
         ("term", "Newest raft term known here", engine.role.borrow().term),

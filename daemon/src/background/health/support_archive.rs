@@ -59,7 +59,7 @@ pub fn collect_local_files(engine: &Engine, from: Time, to: Time) -> NodeDebugFi
             "raft_id": member.raft_id,
             "voter": member.voter,
             "joining": member.joining,
-            "online": engine.cluster.is_online(member.raft_id),
+            "online": engine.cluster.is_reachable(member.raft_id),
             "heard_ms": engine.cluster.since_last_contact(member.raft_id)
                 .map(|ago| ago.as_millis()),
             "report": engine.cluster.last_member_report(member.raft_id)

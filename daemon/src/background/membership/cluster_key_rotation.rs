@@ -202,7 +202,7 @@ fn online_members_have_new_key(cluster: &ClusterHandle, state: &State) -> bool {
     state.members.iter().all(|(node, member)| {
         let raft_id = member.raft_id;
         *node == cluster.node_id()
-            || !cluster.is_online(raft_id)
+            || !cluster.is_reachable(raft_id)
             || cluster
                 .member_report_in_current_term(raft_id)
                 .is_some_and(|report| report.key == number)

@@ -1,4 +1,5 @@
-//! Transfers leadership to a voter with a higher affinity, once that voter has been stable.
+//! Transfers leadership to a preferred voter, once that voter has been stable. A voter is preferred
+//! if the site's certificate covers it and not this node, or else if its affinity is higher.
 //!
 //! Raft's priority already prefers that voter in elections, but it may have been offline at the
 //! time. Leadership is transferred once the voter has been online, caught up and able to lead for a
@@ -16,6 +17,9 @@ use tiebeam_core::membership::RaftId;
 /// Number of election timeouts for which a voter must be continuously able to lead before
 /// leadership is transferred to it.
 const STEADY_TIMEOUTS: u32 = 20;
+/// The same while the certificate does not cover this node. It is short, because clients are
+/// locked out meanwhile.
+const UNCOVERED_TIMEOUTS: u32 = 1;
 
 /// The time since which each preferred voter has been continuously able to take over leadership, by
 /// raft id.
@@ -35,14 +39,13 @@ impl PreferredLeaderTracker {
     }
 }
 
-/// The voters that could take over leadership now and have a higher leader priority (affinity) than
-/// this node, best first.
-fn higher_affinity_voters(cluster: &ClusterHandle, state: &State) -> Vec<u64> {
-    let own = master_succession::master_affinity(state, cluster.node_id());
+/// The voters that could take over leadership now and are preferred to this node, best first.
+fn preferred_voters(cluster: &ClusterHandle, state: &State) -> Vec<u64> {
+    let own = master_succession::master_preference(cluster, state, cluster.node_id());
     let mut ranked = master_succession::ranked_successors(cluster, state);
     ranked.retain(|raft_id| {
         state.member_by_raft_id(*raft_id).is_some_and(|(node, _)| {
-            master_succession::master_affinity(state, node) > own
+            master_succession::master_preference(cluster, state, node) > own
                 && master_succession::is_nearly_caught_up(cluster, state, node)
                 && master_succession::is_eligible_leader(cluster, state, *raft_id)
         })
@@ -50,32 +53,29 @@ fn higher_affinity_voters(cluster: &ClusterHandle, state: &State) -> Vec<u64> {
     ranked
 }
 
-/// Transfers leadership to a voter with a higher affinity.
+#[derive(Default)]
 pub struct PreferredLeaderHandover {
     ready: PreferredLeaderTracker,
-    steady: Duration,
 }
 
 impl PreferredLeaderHandover {
-    pub fn new(election_timeout: Duration) -> PreferredLeaderHandover {
-        PreferredLeaderHandover {
-            ready: PreferredLeaderTracker::default(),
-            steady: election_timeout * STEADY_TIMEOUTS,
-        }
-    }
-
     /// Transfers leadership if a preferred voter is stable. The membership loop calls this
     /// periodically and after each member report.
     pub fn transfer_leadership_if_due(&mut self, engine: &Engine, state: &State) {
+        let cluster = &engine.cluster;
         let preferred = match engine.is_master() {
-            true => higher_affinity_voters(&engine.cluster, state),
+            true => preferred_voters(cluster, state),
             false => Vec::new(),
         };
-        if let Some(next) = self.ready.pick_stable_voter(&preferred, Instant::now(), self.steady) {
-            tracing::info!(
-                node = RaftId(next).node(),
-                "a voter with a higher affinity gets the place"
-            );
+        let covers = |raft_id: u64| cluster.cert_coverage.covers(state, RaftId(raft_id).node());
+        let is_urgent = preferred.first().is_some_and(|it| covers(*it) && !covers(cluster.raft_id));
+        let (timeouts, why) = match is_urgent {
+            true => (UNCOVERED_TIMEOUTS, "a voter that the certificate covers gets the place"),
+            false => (STEADY_TIMEOUTS, "a voter with a higher affinity gets the place"),
+        };
+        let steady = cluster.election_timeout() * timeouts;
+        if let Some(next) = self.ready.pick_stable_voter(&preferred, Instant::now(), steady) {
+            tracing::info!(node = RaftId(next).node(), "{why}");
             engine.proposer.transfer_leadership(Some(next));
             // Reset the tracker, so that if the transfer fails, the voter must again stay ready for
             // the time `steady` before the next attempt.

@@ -8,7 +8,7 @@
 
 use super::cluster_key_rotation;
 use super::leader_affinity::PreferredLeaderHandover;
-use crate::background::health::FactsRequest;
+use crate::background::health::{FactsRequest, links};
 use crate::cluster::master_succession::{
     affinity_allows_leading, is_caught_up_with_full_history, is_eligible_leader, is_only_voter,
     master_affinity, nodes_config_path, ranked_successors,
@@ -200,7 +200,7 @@ pub async fn run_membership_loop(engine: Arc<Engine>, raft: Sender<RaftThreadMes
         members: Vec::new(),
         nodes_revision: None,
         candidacy: LeaderEligibilityTracker::new(),
-        balancer: PreferredLeaderHandover::new(engine.cluster.election_timeout()),
+        balancer: PreferredLeaderHandover::default(),
         engine: engine.clone(),
         raft,
     };
@@ -514,8 +514,9 @@ pub async fn poll_member_statuses(engine: Arc<Engine>) {
         for member in engine.cluster.other_members() {
             let node = RaftId(member).node();
             if engine.cluster.is_online(member)
-                && let Ok(found) = request_member_status(&engine.cluster, member).await
+                && let Ok(mut found) = request_member_status(&engine.cluster, member).await
             {
+                links::discard_outdated_errors(&engine, &mut found);
                 if let Some(theirs_us) = found.wall_us {
                     engine.cluster.clocks.record_reading(node, theirs_us);
                 }

@@ -78,7 +78,7 @@ pub(super) fn rank_replica_candidates(digest: &str, mut members: Vec<u64>) -> Ve
 /// The other members that are online.
 pub(super) fn online_peers(engine: &Engine) -> Vec<u64> {
     let mut others = engine.cluster.other_members();
-    others.retain(|member| engine.cluster.is_online(*member));
+    others.retain(|member| engine.cluster.is_reachable(*member));
     others
 }
 

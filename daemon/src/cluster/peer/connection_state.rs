@@ -5,6 +5,7 @@
 //! `frame_stream`, `request_transport` and `accept`.
 
 use super::dns_resolver::PeerDnsResolver;
+use super::link_status::{Direction, LinkStatus};
 use super::outbox::PeerFrameOutbox;
 use super::request_transport::PeerRequestConnection;
 use super::wire_format::PeerConnectionPurpose;
@@ -40,6 +41,7 @@ pub struct PeerLink {
     pub resolver: PeerDnsResolver,
     /// Whether the peer's port has refused a connection since the last contact.
     pub refuses: AtomicBool,
+    pub status: Mutex<LinkStatus>,
     key_hash: String,
     address: ArcSwap<String>,
     good_addresses: Mutex<Vec<String>>,
@@ -66,6 +68,15 @@ pub struct IncomingPeerConnectionRegistration {
     pub close: CancellationToken,
 }
 
+/// Counts a stream as up until it is dropped, which also happens when its task is cancelled.
+pub struct OpenStream<'a>(&'a PeerLink, Direction);
+
+impl Drop for OpenStream<'_> {
+    fn drop(&mut self) {
+        self.0.status.lock().set_stream(self.1, false, Instant::now());
+    }
+}
+
 /// Whether two hex hashes of a public key are equal, ignoring case and an optional `sha256:`
 /// prefix.
 pub fn is_same_key_hash(one: &str, other: &str) -> bool {
@@ -85,6 +96,7 @@ impl PeerLink {
             reading: tokio::sync::Mutex::default(),
             resolver: PeerDnsResolver::default(),
             refuses: AtomicBool::new(false),
+            status: Mutex::new(LinkStatus::new(Instant::now())),
             key_hash: member.key_hash.clone(),
             address: ArcSwap::from_pointee(member.address.clone()),
             good_addresses: Mutex::default(),
@@ -96,6 +108,11 @@ impl PeerLink {
             denies: AtomicBool::new(false),
             slots: Mutex::default(),
         }
+    }
+
+    pub fn open_stream(&self, direction: Direction) -> OpenStream<'_> {
+        self.status.lock().set_stream(direction, true, Instant::now());
+        OpenStream(self, direction)
     }
 
     /// Whether this link has the raft id and key hash of `member`.

@@ -9,6 +9,7 @@
 use super::PeerConnectionManagerState;
 use super::connection_state::PeerLink;
 use super::dial::{self, PeerDialError};
+use super::link_status::Direction;
 use super::outbox::OutgoingPeerFrame;
 use super::read_timeout::{count_idle_tick_or_time_out, keepalive_timer};
 use super::wire_format::{
@@ -74,6 +75,7 @@ async fn reconnect_loop(shared: &PeerConnectionManagerState, link: &PeerLink) {
                     link.refuses.store(true, Ordering::Relaxed);
                     shared.service.on_refused(link.id.raft_id);
                 }
+                link.status.lock().record_failed_dial(report::chain(&error));
                 shared.report_outage(link);
                 log_unreachable(link, &error, &mut logged);
             }
@@ -114,6 +116,7 @@ where
     shared.counters.streams_dialled.fetch_add(1, Ordering::Relaxed);
     link.mark_reachable();
     link.outbox.open();
+    let _open = link.open_stream(Direction::Outgoing);
     let ended = frame_write_loop(shared, link, stream).await;
     let dropped = u64::try_from(link.outbox.close()).unwrap_or(u64::MAX);
     shared.counters.frames_dropped.fetch_add(dropped, Ordering::Relaxed);
@@ -219,6 +222,7 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let _reading = link.reading.lock().await;
+    let _open = link.open_stream(Direction::Incoming);
     // The peer has reconnected, so the shutdown notice of its previous process is obsolete.
     link.set_shutdown_announced(false);
     let mut ticks = keepalive_timer();

@@ -20,6 +20,7 @@ mod dial;
 mod dns_resolver;
 mod frame_stream;
 mod io_thread;
+mod link_status;
 mod log_throttle;
 mod outbox;
 mod read_timeout;
@@ -34,6 +35,7 @@ pub use accept::PeerConnectionAcceptor;
 pub use connection_state::is_same_key_hash;
 pub use dial::PeerDialError;
 pub use frame_stream::take_complete_frames;
+pub use link_status::{Direction, LinkStatus};
 pub use request_transport::PeerTransportError;
 pub use tls::{PeerTlsError, ReloadablePeerTlsConfig};
 pub use wire_format::{FORMAT, FRAME_BYTES_MAX, KEEPALIVE};
@@ -299,6 +301,15 @@ impl PeerConnectionManager {
             let is_heard = link.last_contact().is_some_and(|at| at.elapsed() <= timeout);
             is_heard && !link.has_announced_shutdown() && !link.refuses.load(Ordering::Relaxed)
         })
+    }
+
+    /// Whether frames pass to and from a member. See [`LinkStatus::works`].
+    pub fn has_working_link(&self, peer: u64) -> bool {
+        self.0.links.load().get(&peer).is_some_and(|link| link.status.lock().works(Instant::now()))
+    }
+
+    pub fn link_status(&self, peer: u64) -> Option<LinkStatus> {
+        Some(self.0.links.load().get(&peer)?.status.lock().clone())
     }
 
     /// Whether the outgoing stream to a member is up.

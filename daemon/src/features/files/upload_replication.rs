@@ -168,7 +168,7 @@ pub async fn sync_path_once_job_applied(engine: &Arc<Engine>, request: &SyncRequ
 /// from each other otherwise.
 async fn wait_until_member_unresponsive(engine: &Engine, member: u64) {
     let timeout = engine.cluster.election_timeout();
-    while !engine.is_master() || engine.cluster.is_online(member) {
+    while !engine.is_master() || engine.cluster.is_reachable(member) {
         tokio::time::sleep(PING_INTERVAL).await;
         let ping = peer_rpc::build_get_request("/ping".to_owned());
         if engine.cluster.request_peer(member, ping, timeout).await.is_err() {

@@ -3,7 +3,8 @@
 //! The subscriber's permissions are checked for each event at delivery.
 
 use super::arguments::RpcArguments;
-use super::{RpcLoginRequirement, RpcMethodDeclaration, caller_name, wait_until_caller_revoked};
+use super::{RpcLoginRequirement, RpcMethodDeclaration, caller_name, interruption, isolated_error};
+use crate::background::isolation;
 use crate::engine::Engine;
 use crate::engine::config_read_permission::authorize_config_read;
 use crate::engine::event_subscriptions::{
@@ -181,7 +182,12 @@ fn event_stream(
             };
             ready.extend(events);
             if std::mem::replace(&mut at, next) == next && ready.is_empty() {
-                watcher.changed(&engine, &filter, &mut at).await?;
+                tokio::select! {
+                    changed = watcher.changed(&engine, &filter, &mut at) => changed?,
+                    () = isolation::wait(&engine) => {
+                        return Some((Err(isolated_error()), (engine, user, filter, at, ready)));
+                    }
+                }
             }
         }
     }))
@@ -234,7 +240,7 @@ async fn long_poll_events(
     let _call = filter.path.is_none().then(|| engine.wait_limits.acquire(user)).transpose()?;
     let mut slot = None;
     let mut watcher = EventSubscriptionWatcher::from_now(&engine);
-    let mut revoked = std::pin::pin!(wait_until_caller_revoked(&engine, &call));
+    let mut interrupted = std::pin::pin!(interruption(&engine, &call));
     let mut found = loop {
         let (found, next) = next_event_page(&engine, user, &filter, at)?;
         let moved = next != at;
@@ -252,7 +258,7 @@ async fn long_poll_events(
             _ = watcher.changed(&engine, &filter, &mut at) => {}
             () = tokio::time::sleep_until(until) => break found,
             () = call.stop.cancelled() => break found,
-            () = &mut revoked => break found,
+            ended = &mut interrupted => break ended.map(|()| found)?,
         }
     };
     match id {

@@ -3,7 +3,7 @@
 use super::arguments::RpcArguments;
 use super::{
     RpcLoginRequirement, RpcMethodDeclaration, caller_name, child_job_fields, command_output,
-    secret_reveal, wait_until_revoked_or_isolated,
+    interruption, secret_reveal,
 };
 use crate::auth::AccessDetails;
 use crate::cluster::ApplyWaiterCountGuard;
@@ -266,7 +266,8 @@ fn volatile_result_owner_key(engine: &Engine, call: &RpcCallContext) -> String {
 }
 
 /// Waits for a job to end and returns its record. Returns `None` on timeout, if the node drains or
-/// is removed, or if the caller's login is revoked.
+/// is cut off, or if the caller's login is revoked. The job exists, so its caller must not get
+/// `no_master`, which says that a call had no effect.
 async fn wait_for_job(
     engine: &Arc<Engine>,
     call: &RpcCallContext,
@@ -288,7 +289,7 @@ async fn wait_for_job(
         _ = end => {}
         () = limit => {}
         () = call.stop.cancelled() => {}
-        () = wait_until_revoked_or_isolated(engine, call) => return None,
+        _ = interruption(engine, call) => return None,
     }
     engine.job_record(id).ok()?.and_then(|(record, ended)| ended.then_some(record))
 }

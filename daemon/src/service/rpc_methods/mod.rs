@@ -19,12 +19,12 @@ mod support_bundle_pages;
 mod value_watch;
 mod web_console;
 
+use crate::background::isolation;
 use crate::engine::{Engine, login_validity};
 use arguments::RpcArguments;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 use std::sync::Arc;
-use std::time::Duration;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
 use tiebeamd_front::service_trait::{RpcCallContext, RpcMethodPlacement};
 
@@ -118,33 +118,24 @@ pub(crate) fn caller_name(call: &RpcCallContext) -> &str {
     call.caller.as_ref().map_or("", |caller| caller.user.as_str())
 }
 
-/// Interval at which a blocking call polls for a hung disk or this node's removal. A hung disk
-/// raises no event to wait for.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Resolves when the caller's login is revoked, so that a waiting call can return.
-pub(crate) async fn wait_until_caller_revoked(engine: &Engine, call: &RpcCallContext) {
-    match &call.caller {
-        Some(caller) => login_validity::wait_until_login_revoked(engine, caller).await,
-        None => std::future::pending().await,
-    }
-}
-
-/// Like [`wait_until_caller_revoked`], but also resolves soon after this node was removed from the
-/// cluster, or lost leadership because its disk hangs. Such a node applies no more log entries, so
-/// a call that waits for a job or an event would never end.
-pub(crate) async fn wait_until_revoked_or_isolated(engine: &Engine, call: &RpcCallContext) {
-    let is_member = || engine.applied.state().members.contains_key(&engine.cluster.node_id());
-    let hangs = || engine.metrics.log_stalls.active_for().is_some() && !engine.role.borrow().leads;
-    let cut_off = async {
-        while is_member() && !hangs() {
-            tokio::time::sleep(POLL_INTERVAL).await;
+/// Resolves when a waiting call must end early: with `Ok` if its caller's login is revoked, and
+/// with `no_master` if this node is cut off from the log.
+async fn interruption(engine: &Engine, call: &RpcCallContext) -> Result<(), RpcError> {
+    let revoked = async {
+        match &call.caller {
+            Some(caller) => login_validity::wait_until_login_revoked(engine, caller).await,
+            None => std::future::pending().await,
         }
     };
     tokio::select! {
-        () = wait_until_caller_revoked(engine, call) => {}
-        () = cut_off => {}
+        () = revoked => Ok(()),
+        () = isolation::wait(engine) => Err(isolated_error()),
     }
+}
+
+fn isolated_error() -> RpcError {
+    RpcError::new(ErrorCode::NoMaster, "this node has lost contact with the master")
+        .hint("call again on another node")
 }
 
 /// The job that a call of `job_exec` or `job_start` names.

@@ -1,6 +1,6 @@
 //! `events` with `known`: waits until the value at a path has another digest, and returns it.
 
-use super::{caller_name, wait_until_caller_revoked};
+use super::{caller_name, interruption};
 use crate::engine::Engine;
 use crate::engine::config_read_permission::authorize_config_read;
 use crate::engine::event_subscriptions::{SubscriptionFilter, format_cursor};
@@ -52,7 +52,8 @@ pub(super) async fn wait(
     let mut slot = None;
     // A master that is cut off must neither return an older value than the caller's, nor keep it.
     confirmed_state(engine).await?;
-    let mut revoked = std::pin::pin!(wait_until_caller_revoked(engine, call));
+    let mut is_over = Instant::now() >= until;
+    let mut interrupted = std::pin::pin!(interruption(engine, call));
     let cursor = loop {
         let mut cursor = engine.applied.newest_event_cursor();
         let value = Box::pin(read(engine, caller_name(call), &path)).await?;
@@ -63,14 +64,27 @@ pub(super) async fn wait(
             );
         }
         drop(value);
+        if is_over {
+            break cursor;
+        }
         if slot.is_none() && Instant::now() < until {
             slot = Some(engine.path_watchers.admit()?);
         }
         tokio::select! {
             biased;
-            () = &mut revoked => break cursor,
+            ended = &mut interrupted => break ended.map(|()| cursor)?,
             () = call.stop.cancelled() => break cursor,
-            () = tokio::time::sleep_until(until) => break cursor,
+            () = tokio::time::sleep_until(until) => {
+                // This node may have been cut off without knowing it yet, so a majority must
+                // confirm that the value is unchanged.
+                tokio::select! {
+                    read = engine.linearizable_state() => {
+                        read.map_err(|error| error.to_rpc_error(true))?;
+                    }
+                    ended = &mut interrupted => break ended.map(|()| cursor)?,
+                }
+                is_over = true;
+            }
             () = engine.path_watchers.changed(engine, &path, &mut cursor) => {}
         }
     };

@@ -133,21 +133,20 @@ pub(crate) fn check_quorum_survives(
 }
 
 /// Like `check_quorum_survives`, but counts only voters that the master hears from after this call
-/// begins.
+/// begins, and that have applied the log up to that moment.
 pub(crate) async fn check_quorum_with_fresh_contact(
     machine: &DeviceActionContext<'_>,
 ) -> Result<(), JobError> {
     let environment = machine.run.environment();
     let since_us = machine.run.clock().cluster_time_us();
+    let index = environment.latest_state().applied;
+    let cluster = environment.cluster();
+    let takes_part =
+        |node| cluster.heard_from_node_since(node, since_us) && cluster.has_applied(node, index);
     let check = || {
         let state = environment.latest_state();
         let voters = state.voters().map(|(node, _)| node);
-        check_quorum_survives(
-            machine,
-            &Vec::from_iter(
-                voters.filter(|node| !environment.cluster().heard_from_node_since(*node, since_us)),
-            ),
-        )
+        check_quorum_survives(machine, &Vec::from_iter(voters.filter(|node| !takes_part(*node))))
     };
     machine.wait_briefly_until(|| check().is_ok()).await;
     machine.ensure_not_stopped().and(check())
@@ -202,6 +201,7 @@ pub(crate) async fn wait_for_node_state(machine: &DeviceActionContext<'_>) -> Re
     let is_off = matches!(machine.call.verb, ParsedDeviceAction::SetPower(_));
     let is_settled = || match environment.cluster().node_state(node) {
         MemberLiveness::Online => !is_off && environment.cluster().is_caught_up(node),
+        MemberLiveness::Unreachable => false,
         _ => is_off,
     };
     let began_s = machine.memoize_cluster_time("settling").await?;

@@ -170,6 +170,9 @@ stub! {
     fn node_facts(&self, node: u32) -> NodeFacts { panic_not_provided("node_facts") }
     fn node_state(&self, node: u32) -> MemberLiveness { panic_not_provided("node_state") }
     fn heard_from_node_since(&self, node: u32, since_us: u64) -> bool { true }
+    fn has_applied(&self, node: u32, index: u64) -> bool { true }
+    fn link_fault(&self, node: u32) -> Option<String> { None }
+    fn survivable_losses(&self) -> usize { 0 }
     fn node_boot_time(&self, node: u32) -> Option<String> { None }
     fn health(&self) -> Value { panic_not_provided("health") }
     fn wait_for_config_published(&self, node: u32, revision: u64, timeout_s: u64)
