@@ -2,7 +2,8 @@
 //! before the next one is asked.
 //!
 //! The IP address of the last successful connection to a host is cached. It is used if a later
-//! lookup is slow or fails.
+//! lookup is slow or fails. One name may stand for several nodes, so addresses that have failed
+//! come last.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -14,10 +15,16 @@ use std::time::Duration;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(11);
 /// The shorter timeout of a lookup when a cached address is available as a fallback.
 const CACHED_TIMEOUT: Duration = Duration::from_millis(500);
+/// The number of failed addresses to remember. A cluster has at most 71 nodes.
+const FAILED_MAX: usize = 256;
 
 /// A resolver that caches the last working IP address of each host and port.
 #[derive(Debug, Default)]
-pub(crate) struct CacheFallbackDnsResolver(Mutex<HashMap<(String, u16), SocketAddr>>);
+pub(crate) struct CacheFallbackDnsResolver {
+    working: Mutex<HashMap<(String, u16), SocketAddr>>,
+    /// The addresses that have failed, the most recent one last.
+    failed: Mutex<Vec<SocketAddr>>,
+}
 
 impl CacheFallbackDnsResolver {
     /// Resolves a host to socket addresses, and falls back to the cached address.
@@ -26,13 +33,13 @@ impl CacheFallbackDnsResolver {
             return Ok(vec![SocketAddr::new(ip, port)]);
         }
         let cached = {
-            let cache = self.0.lock();
+            let cache = self.working.lock();
             cache.get(&(host.to_owned(), port)).copied()
         };
         let limit = if cached.is_some() { CACHED_TIMEOUT } else { LOOKUP_TIMEOUT };
         let lookup = tokio::time::timeout(limit, tokio::net::lookup_host((host, port))).await;
         match (lookup, cached) {
-            (Ok(Ok(found)), _) => Ok(found.collect()),
+            (Ok(Ok(found)), _) => Ok(self.failed_last(found.collect())),
             (_, Some(cached)) => Ok(vec![cached]),
             (Ok(Err(error)), None) => Err(error),
             (Err(_late), None) => {
@@ -42,9 +49,25 @@ impl CacheFallbackDnsResolver {
         }
     }
 
+    fn failed_last(&self, mut addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
+        let failed = self.failed.lock();
+        addresses.sort_by_key(|address| failed.iter().position(|other| other == address));
+        addresses
+    }
+
+    /// Puts an address behind the other addresses of its name.
+    pub(crate) fn record_failure(&self, address: SocketAddr) {
+        let mut failed = self.failed.lock();
+        failed.retain(|other| *other != address);
+        failed.push(address);
+        if failed.len() > FAILED_MAX {
+            failed.remove(0);
+        }
+    }
+
     /// Caches the address at which a connection to `host` succeeded.
     pub(crate) fn cache_working_address(&self, host: &str, address: SocketAddr) {
-        let mut cache = self.0.lock();
+        let mut cache = self.working.lock();
         cache.insert((host.to_owned(), address.port()), address);
     }
 }
@@ -52,6 +75,16 @@ impl CacheFallbackDnsResolver {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn addresses_take_turns_as_they_fail() {
+        let names = CacheFallbackDnsResolver::default();
+        let [a, b, c] = [1, 2, 3].map(|last| SocketAddr::from(([127, 0, 0, last], 7)));
+        for (failed, order) in [(a, [b, c, a]), (b, [c, a, b]), (c, [a, b, c]), (a, [b, c, a])] {
+            names.record_failure(failed);
+            assert_eq!(names.failed_last(vec![a, b, c]), order);
+        }
+    }
 
     #[tokio::test]
     async fn failed_lookup_falls_back_to_cached_address() {

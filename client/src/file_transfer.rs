@@ -93,7 +93,7 @@ impl Client {
         let failed = |(HttpSendFailure::NotSent(source) | HttpSendFailure::Unanswered(source))| {
             unreachable_error(node, source)
         };
-        let response = self.caller.transport.open(node, call).await.map_err(failed)?;
+        let response = self.caller.transport.transfer(node, call).await.map_err(failed)?;
         if response.status() == 200 {
             return Ok(response);
         }
@@ -115,7 +115,11 @@ impl Client {
         loop {
             let mut last = Error::NoAddress;
             for node in self.caller.roster.failover_order() {
-                match attempt(node).await {
+                let result = attempt(node.clone()).await;
+                if let Err(Error::Unreachable { .. }) = result {
+                    self.caller.roster.record_failure(node);
+                }
+                match result {
                     Err(error) if !error.retryable() => return Err(error),
                     // Keep an earlier node's refusal as the error to report. It tells the user more
                     // than the fact that this node is unreachable.

@@ -3,22 +3,28 @@
 //! Manages connections and limits the size of responses. Retries, redirects and the parsing of
 //! bodies belong to `RetryingRpcSender`. A failure reports whether the request may have arrived.
 
+use crate::dns_resolver::CacheFallbackDnsResolver;
 use crate::error::Source;
 use crate::node_address::NodeAddress;
-use crate::tls_connector::ClientTlsConnector;
-use http::HeaderMap;
+use crate::tcp_keepalive::Traffic;
+use crate::tls_connector::{ClientTlsConnector, Route};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, DATE, HOST, HeaderValue, LOCATION, RETRY_AFTER};
+use http::{HeaderMap, StatusCode};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
+use hyper_util::client::legacy::connect::{CaptureConnection, capture_connection};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tiebeam_proto::sign_on;
 
 /// Size limit of a response. A full configuration is up to 4 MiB, and a page of records a few times
 /// that.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// A body up to this size fits into the receive window of a node that does not read.
+const SMALL_BYTES_MAX: usize = 16 << 10;
 /// The `User-Agent` header, which the daemon records.
 pub(crate) const USER_AGENT: &str = concat!("tiebeam/", env!("CARGO_PKG_VERSION"));
 
@@ -30,6 +36,13 @@ pub(crate) struct BufferedHttpResponse {
     pub(crate) retry_after: Option<Duration>,
     pub(crate) date: Option<String>,
     pub(crate) body: Vec<u8>,
+}
+
+impl BufferedHttpResponse {
+    /// Whether another node may serve the request. All nodes ask the same servers for a sign-on.
+    pub(crate) fn has_no_master(&self) -> bool {
+        self.status == 503 && !self.body.starts_with(sign_on::UNAVAILABLE.as_bytes())
+    }
 }
 
 /// The reason why a request got no response.
@@ -55,7 +68,15 @@ pub(crate) struct ClientHttpRequest<'a> {
 /// The connections of a client.
 #[derive(Debug)]
 pub(crate) struct ClientHttpTransport {
-    https: Option<PooledHttpsClient>,
+    https: Option<HttpsPools>,
+    dns: Arc<CacheFallbackDnsResolver>,
+}
+
+/// One pool for each kind of [`Traffic`], because their sockets have different options.
+#[derive(Debug)]
+struct HttpsPools {
+    calls: PooledHttpsClient,
+    bulk: PooledHttpsClient,
 }
 
 type PooledHttpsClient = hyper_util::client::legacy::Client<ClientTlsConnector, RequestBody>;
@@ -64,49 +85,102 @@ pub(crate) type RequestBody = BoxBody<Bytes, std::io::Error>;
 impl ClientHttpTransport {
     /// Creates the transport. `tls` is `None` for a client that uses only a unix socket.
     pub(crate) fn new(tls: Option<rustls::ClientConfig>) -> ClientHttpTransport {
-        let mut pool = hyper_util::client::legacy::Client::builder(TokioExecutor::new());
-        pool.pool_timer(TokioTimer::new()).timer(TokioTimer::new());
-        ClientHttpTransport {
-            https: tls.map(|tls| {
-                pool.build(ClientTlsConnector { tls: Arc::new(tls), dns: Arc::default() })
-            }),
-        }
+        let mut builder = hyper_util::client::legacy::Client::builder(TokioExecutor::new());
+        builder.pool_timer(TokioTimer::new()).timer(TokioTimer::new());
+        let dns = Arc::<CacheFallbackDnsResolver>::default();
+        let https = tls.map(Arc::new).map(|tls| {
+            let pool = |traffic| {
+                builder.build(ClientTlsConnector { tls: tls.clone(), dns: dns.clone(), traffic })
+            };
+            HttpsPools { calls: pool(Traffic::Calls), bulk: pool(Traffic::Bulk) }
+        });
+        ClientHttpTransport { https, dns }
     }
 
-    /// Sends one request to one address.
+    /// Sends a request to one address. If that is a name and its node has no master, the name's
+    /// other IP addresses are tried too.
     pub(crate) async fn send(
         &self,
         address: &NodeAddress,
         request: ClientHttpRequest<'_>,
     ) -> Result<BufferedHttpResponse, HttpSendFailure> {
-        let timeout = request.timeout;
-        let sent = async { read_response(self.open(address, request.to_http()?).await?).await };
-        match tokio::time::timeout(timeout, sent).await {
-            Ok(answer) => answer,
-            Err(elapsed) => Err(HttpSendFailure::Unanswered(elapsed.into())),
+        let is_small = request.body.as_ref().is_none_or(|body| body.len() <= SMALL_BYTES_MAX);
+        let traffic = if is_small { Traffic::Calls } else { Traffic::Bulk };
+        let mut tried = 0;
+        loop {
+            let mut call = request.to_http()?;
+            let connection = capture_connection(&mut call);
+            let sent = async { read_response(self.open(address, call, traffic).await?).await };
+            let answer = tokio::time::timeout(request.timeout, sent).await;
+            let answer =
+                answer.unwrap_or_else(|late| Err(HttpSendFailure::Unanswered(late.into())));
+            if answer.as_ref().is_ok_and(|answer| !answer.has_no_master()) {
+                return answer;
+            }
+            tried += 1;
+            if self.leave_address(&connection) <= tried || answer.is_err() {
+                return answer;
+            }
         }
     }
 
-    /// Sends a request, and returns as soon as the response headers have arrived. The request's URI
-    /// is only a path, because `address` supplies the host.
-    pub(crate) async fn open(
+    /// Sends a request for a file, and returns as soon as the response headers have arrived.
+    pub(crate) async fn transfer(
         &self,
         address: &NodeAddress,
         mut call: http::Request<RequestBody>,
+    ) -> Result<http::Response<Incoming>, HttpSendFailure> {
+        let connection = capture_connection(&mut call);
+        let answer = self.open(address, call, Traffic::Bulk).await;
+        if !answer.as_ref().is_ok_and(|answer| answer.status() != 503) {
+            self.leave_address(&connection);
+        }
+        answer
+    }
+
+    /// Makes the next request for the connection's host go to another of its IP addresses, if it
+    /// has several. Returns their number.
+    fn leave_address(&self, connection: &CaptureConnection) -> usize {
+        let Some(connected) = &*connection.connection_metadata() else { return 0 };
+        let mut extras = http::Extensions::new();
+        connected.get_extras(&mut extras);
+        let Some(route) = extras.get::<Route>() else { return 0 };
+        if route.address_count > 1 {
+            self.dns.record_failure(route.address);
+            connected.poison();
+        }
+        route.address_count
+    }
+
+    /// The request's URI is only a path, because `address` supplies the host.
+    async fn open(
+        &self,
+        address: &NodeAddress,
+        mut call: http::Request<RequestBody>,
+        traffic: Traffic,
     ) -> Result<http::Response<Incoming>, HttpSendFailure> {
         let member = match address {
             NodeAddress::Https(member) => member,
             NodeAddress::Unix(path) => return send_over_unix_socket(path, call).await,
         };
-        let pool = self.https.as_ref().ok_or_else(|| {
+        let pools = self.https.as_ref().ok_or_else(|| {
             HttpSendFailure::NotSent("this client has no CA file, so it cannot use TLS".into())
         })?;
         let uri = format!("https://{member}{}", call.uri()).parse::<http::Uri>();
         *call.uri_mut() = uri.map_err(|error| HttpSendFailure::NotSent(error.into()))?;
-        pool.request(call).await.map_err(|error| match error.is_connect() {
+        let pool = if traffic == Traffic::Calls { &pools.calls } else { &pools.bulk };
+        let answer = pool.request(call).await.map_err(|error| match error.is_connect() {
             true => HttpSendFailure::NotSent(error.into()),
             false => HttpSendFailure::Unanswered(error.into()),
-        })
+        })?;
+        match answer.status() {
+            // Nodes never answer a call or a transfer so. The request may have reached a node
+            // before the proxy lost it.
+            status @ (StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT) => {
+                Err(HttpSendFailure::Unanswered(format!("a proxy answers {status}").into()))
+            }
+            _ => Ok(answer),
+        }
     }
 }
 

@@ -27,6 +27,8 @@ pub(crate) struct KnownClusterNodes {
 #[derive(Debug, Default)]
 struct DiscoveredNodeAddresses {
     master: Option<NodeAddress>,
+    /// The last node that gave no answer. To connect to it again may take seconds.
+    failed: Option<NodeAddress>,
     discovered: Vec<NodeAddress>,
     refreshed_at: Option<Instant>,
 }
@@ -43,7 +45,7 @@ impl KnownClusterNodes {
     }
 
     /// The order in which to try nodes: the last known master, the configured nodes, then the
-    /// discovered ones, without duplicates.
+    /// discovered ones, without duplicates. The node that failed last comes last.
     pub(crate) fn failover_order(&self) -> Vec<NodeAddress> {
         let state = self.state.lock();
         let mut order: Vec<NodeAddress> = Vec::new();
@@ -52,12 +54,22 @@ impl KnownClusterNodes {
                 order.push(address.clone());
             }
         }
+        order.sort_by_key(|address| state.failed.as_ref() == Some(address));
         order
+    }
+
+    /// Records that a node gave no answer.
+    pub(crate) fn record_failure(&self, node: NodeAddress) {
+        let mut state = self.state.lock();
+        state.master.take_if(|master| *master == node);
+        state.failed = Some(node);
     }
 
     /// Records the node that responded as master. `None` clears it.
     pub(crate) fn set_master(&self, master: Option<NodeAddress>) {
-        self.state.lock().master = master;
+        let mut state = self.state.lock();
+        state.failed.take_if(|failed| master.as_ref() == Some(failed));
+        state.master = master;
     }
 
     /// The master that answered last.
@@ -106,6 +118,10 @@ mod tests {
         assert_eq!(roster.failover_order(), [address("c:1"), address("a:1"), address("b:1")]);
         roster.set_discovered(&json!({"result_output": {"11": {"address": "e:1"}}}));
         roster.set_master(None);
+        assert_eq!(roster.failover_order(), [address("a:1"), address("b:1"), address("e:1")]);
+        roster.record_failure(address("a:1"));
+        assert_eq!(roster.failover_order(), [address("b:1"), address("e:1"), address("a:1")]);
+        roster.set_master(Some(address("a:1")));
         assert_eq!(roster.failover_order(), [address("a:1"), address("b:1"), address("e:1")]);
         assert!(!KnownClusterNodes::new(Vec::new(), false).claim_discovery_if_due());
     }

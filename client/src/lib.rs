@@ -64,6 +64,7 @@ mod request_id;
 mod rpc_caller;
 mod secret;
 mod start_options;
+mod tcp_keepalive;
 mod tls_config;
 mod tls_connector;
 

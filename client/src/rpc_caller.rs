@@ -313,15 +313,22 @@ impl RetryingRpcSender {
             if let Ok(BufferedHttpResponse { date: Some(date), .. }) = &sent {
                 self.clock.sync_from_date_header(date);
             }
+            let is_answered = sent.is_ok();
             match classify_attempt(sent, &address, call) {
                 Ok(value) => {
                     self.roster.set_master(Some(address));
                     return Ok(value);
                 }
                 Err(CallRetryAction::Redirect(target)) => address = target,
+                Err(verdict @ CallRetryAction::Final(Error::Rpc(_))) => {
+                    self.roster.set_master(Some(address));
+                    return Err(verdict);
+                }
                 Err(verdict) => {
-                    let answered = matches!(verdict, CallRetryAction::Final(Error::Rpc(_)));
-                    self.roster.set_master(answered.then_some(address));
+                    match is_answered {
+                        true => self.roster.set_master(None),
+                        false => self.roster.record_failure(address),
+                    }
                     return Err(verdict);
                 }
             }
@@ -403,7 +410,7 @@ fn classify_attempt(
             Err(CallRetryAction::Final(Error::Rpc(error)))
         }
         // All nodes ask the same servers, and each attempt has already waited for them.
-        503 if answer.body.starts_with(sign_on::UNAVAILABLE.as_bytes()) => {
+        503 if !answer.has_no_master() => {
             let error = RpcError::new(ErrorCode::TooBusy, sign_on_reason(&answer.body));
             Err(CallRetryAction::Final(Error::Rpc(error)))
         }

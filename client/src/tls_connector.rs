@@ -5,6 +5,7 @@
 
 use crate::dns_resolver::CacheFallbackDnsResolver;
 use crate::error::Source;
+use crate::tcp_keepalive::{self, Traffic};
 use hyper::Uri;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::{Connected, Connection};
@@ -20,6 +21,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
@@ -34,6 +36,15 @@ const HEAD_START: Duration = Duration::from_millis(250);
 pub(crate) struct ClientTlsConnector {
     pub(crate) tls: Arc<ClientConfig>,
     pub(crate) dns: Arc<CacheFallbackDnsResolver>,
+    pub(crate) traffic: Traffic,
+}
+
+/// Where a connection leads.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Route {
+    pub(crate) address: SocketAddr,
+    /// The number of addresses that the host's name had.
+    pub(crate) address_count: usize,
 }
 
 impl tower_service::Service<Uri> for ClientTlsConnector {
@@ -46,31 +57,30 @@ impl tower_service::Service<Uri> for ClientTlsConnector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let tls = Arc::clone(&self.tls);
-        let dns = Arc::clone(&self.dns);
-        Box::pin(async move {
-            let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
-            let found = dns.resolve(&host, uri.port_u16().unwrap_or(443)).await?;
-            let connected =
-                tokio::time::timeout(CONNECT_TIMEOUT, connect_tls(&host, found, tls)).await;
-            let (stream, peer) = connected.map_err(|_late| "no connection in 5 s")??;
-            dns.cache_working_address(&host, peer);
-            Ok(stream)
-        })
+        Box::pin(self.clone().connect(uri))
     }
 }
 
-async fn connect_tls(
-    host: &str,
-    found: Vec<SocketAddr>,
-    tls: Arc<ClientConfig>,
-) -> Result<(ClientTlsStream, SocketAddr), Source> {
-    let stream = race_tcp_connections(found.into_iter()).await?;
-    stream.set_nodelay(true)?;
-    let peer = stream.peer_addr()?;
-    let name = ServerName::try_from(host.to_owned())?;
-    let secured = TlsConnector::from(tls).connect(name, stream).await?;
-    Ok((ClientTlsStream(TokioIo::new(secured)), peer))
+impl ClientTlsConnector {
+    async fn connect(self, uri: Uri) -> Result<ClientTlsStream, Source> {
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let name = ServerName::try_from(host.to_owned())?;
+        let found = self.dns.resolve(host, uri.port_u16().unwrap_or(443)).await?;
+        let address_count = found.len();
+        let deadline = Instant::now() + CONNECT_TIMEOUT;
+        let late = |_| io::Error::new(io::ErrorKind::TimedOut, "no connection in 5 s");
+        let stream = timeout_at(deadline, race_tcp_connections(found.into_iter()));
+        let stream = stream.await.map_err(late)??;
+        stream.set_nodelay(true)?;
+        // A call must not fail because a sandbox lacks these socket options.
+        let _ = tcp_keepalive::enable(&stream, self.traffic);
+        let address = stream.peer_addr()?;
+        let handshake = timeout_at(deadline, TlsConnector::from(self.tls).connect(name, stream));
+        let secured = handshake.await.map_err(late).flatten();
+        let secured = secured.inspect_err(|_| self.dns.record_failure(address))?;
+        self.dns.cache_working_address(host, address);
+        Ok(ClientTlsStream(TokioIo::new(secured), Route { address, address_count }))
+    }
 }
 
 /// Races connections to `addresses`, staggered by `HEAD_START`, and returns the first that
@@ -97,14 +107,15 @@ async fn race_tcp_connections(
 
 /// A TLS connection, adapted for hyper.
 #[derive(Debug)]
-pub(crate) struct ClientTlsStream(TokioIo<TlsStream<TcpStream>>);
+pub(crate) struct ClientTlsStream(TokioIo<TlsStream<TcpStream>>, Route);
 
 impl Connection for ClientTlsStream {
     fn connected(&self) -> Connected {
         let (_, session) = self.0.inner().get_ref();
+        let connected = Connected::new().extra(self.1);
         match session.alpn_protocol() {
-            Some(b"h2") => Connected::new().negotiated_h2(),
-            _ => Connected::new(),
+            Some(b"h2") => connected.negotiated_h2(),
+            _ => connected,
         }
     }
 }

@@ -7,6 +7,8 @@ mod calls;
 mod golden;
 #[path = "client/program.rs"]
 mod program;
+#[path = "client/proxy.rs"]
+mod proxy;
 #[path = "client/replies.rs"]
 mod replies;
 #[path = "client/stub.rs"]

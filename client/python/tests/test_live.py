@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import os
 import secrets
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Callable
@@ -230,3 +231,15 @@ def test_another_ca_is_not_trusted(connect: Connect) -> None:
     arguments = {**arguments_from_environment(os.environ), "ca": None}
     with pytest.raises(tiebeam.CertificateRejected):
         connect(**arguments).job_list()
+
+
+@pytest.mark.parametrize(
+    ("known", "value"), [(1, True), (False, 0), ({"a": [0]}, {"a": [False]}), (1, 2)]
+)
+def test_a_watch_tells_a_boolean_from_a_number(
+    client: Any, path: str, known: Any, value: Any
+) -> None:
+    client.config_set(path, value)
+    asked_at = time.monotonic()
+    assert json.dumps(client.config_watch(path, known, timeout=60)) == json.dumps(value)
+    assert time.monotonic() - asked_at < 60, "the watch returned only at its timeout"

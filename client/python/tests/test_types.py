@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Iterator
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Coroutine, Iterator
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Union
 
@@ -14,6 +15,7 @@ from tiebeam import (
     Gap,
     JobRecord,
     JobResult,
+    Jobs,
     JobSummary,
     Login,
 )
@@ -59,7 +61,13 @@ if TYPE_CHECKING:
         assert_type(await client.download("site/a", "a"), int)
         assert_type(await client.job_list(), list[str])
         assert_type(await client.exec("x"), JobResult)
-        assert_type(client.jobs["anything"](a=1), Awaitable[JobResult])
+        assert_type(client.jobs["anything"](a=1), Coroutine[Any, Any, JobResult]).close()
+        assert_type(await asyncio.create_task(client.job_list()), list[str])
+        assert_type((await asyncio.create_task(client.jobs.node_list())).output["11"]["id"], int)
+        client.config_set("app/x", 1)  # type: ignore[unused-coroutine]
+        client.jobs.config_set(path="app/x", value=1)  # type: ignore[unused-coroutine]
+        as_released: Jobs[Awaitable[JobResult]] = client.jobs
+        assert_type((await as_released.node_list()).output["11"]["id"], int)
         assert_type(client.history(), AsyncIterator[JobRecord])
         assert_type(client.events(), AsyncIterator[Happening])
         async with AsyncClient("n11") as entered:

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tiebeam::{Client, Error, ErrorCode, EventFilter, Secret, StartOptions};
 
-fn client(ca: &Ca, members: &[&Stub]) -> Client {
+pub fn client(ca: &Ca, members: &[&Stub]) -> Client {
     let builder = members.iter().fold(Client::builder(), |builder, stub| builder.url(&stub.url));
     builder
         .ca_file(&ca.file)
@@ -19,7 +19,7 @@ fn client(ca: &Ca, members: &[&Stub]) -> Client {
         .unwrap()
 }
 
-fn client_without_retry(ca: &Ca, url: &str) -> Client {
+pub fn client_without_retry(ca: &Ca, url: &str) -> Client {
     let builder = Client::builder().url(url).ca_file(&ca.file).user("admin");
     builder.password(Secret::new("x")).retry_for(Duration::ZERO).build().unwrap()
 }
@@ -30,7 +30,7 @@ fn ok(output: Value) -> Value {
 }
 
 /// Returns a handler that uses `otherwise` for the first `count` calls and `then` for the rest.
-fn switch_after(
+pub fn switch_after(
     count: usize,
     otherwise: impl Fn(&RecordedRequest) -> Reply + Send + Sync + 'static,
     then: impl Fn(&RecordedRequest) -> Reply + Send + Sync + 'static,

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import functools
 import inspect
-from collections.abc import AsyncIterator, Awaitable, Iterator
+from collections.abc import AsyncIterator, Coroutine, Iterator
 from typing import TYPE_CHECKING, Any, Callable, Generic, TypeVar, overload
 
 if TYPE_CHECKING:
@@ -29,7 +29,9 @@ if TYPE_CHECKING:
         @overload
         def __get__(self, client: Client, owner: Any = ...) -> Callable[P, T]: ...
         @overload
-        def __get__(self, client: AsyncClient, owner: Any = ...) -> Callable[P, Awaitable[T]]: ...
+        def __get__(
+            self, client: AsyncClient, owner: Any = ...
+        ) -> Callable[P, Coroutine[Any, Any, T]]: ...
         def __get__(self, client: Any, owner: Any = None) -> Any: ...
 
     class Stream(Generic[P, T]):

@@ -336,7 +336,7 @@ class Calls(HistoryCalls):
             except errors.InvalidArguments:
                 break
             value, digest = events[0].get("value", known), events[0]["digest"]
-            if value != known or (end is not None and self.protocol.now() >= end):
+            if _differs(value, known) or (end is not None and self.protocol.now() >= end):
                 return value
         return (yield from self._watch_by_cursor(path, known, end))
 
@@ -350,7 +350,7 @@ class Calls(HistoryCalls):
             events = yield from self.protocol.run(call)
             event_filter = {"path": path, "since": events[-1]["cursor"]}
             value = yield from self.config_get(path, default=None, volatile=True)
-            if value != known or (end is not None and self.protocol.now() >= end):
+            if _differs(value, known) or (end is not None and self.protocol.now() >= end):
                 return value
             wait_s = max(1, self._poll_wait_s(end))
 
@@ -508,6 +508,15 @@ class Calls(HistoryCalls):
             if self.protocol.now() - asked_at < wait_s / 2:
                 # A draining node responds early. Another node will take over shortly.
                 yield Pause(PAUSE_MAX_S)
+
+
+def _differs(value: Any, known: Any) -> bool:
+    """Like `!=`, for which `True` equals `1`. Here a boolean differs from every number."""
+    if isinstance(value, dict) and isinstance(known, Mapping):
+        return value.keys() != known.keys() or any(_differs(value[k], known[k]) for k in value)
+    if isinstance(value, list) and isinstance(known, list):
+        return len(value) != len(known) or any(map(_differs, value, known))
+    return bool(value != known) or isinstance(value, bool) != isinstance(known, bool)
 
 
 def _guess_digest(value: Any) -> str:

@@ -11,7 +11,7 @@ import contextlib
 import os
 import ssl
 import time
-from collections.abc import AsyncIterator, Awaitable, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator, Mapping
 from pathlib import Path
 from types import TracebackType
 from typing import Any, ClassVar, TypeVar
@@ -25,6 +25,7 @@ from ._flow import Done, Emit, Flow, advance
 from ._jobs import Jobs as Jobs
 from ._names import AddressCache, LookUp, Post, look_up
 from ._nearby import find_cluster
+from ._pools import Pools
 from ._protocol import Pause, Protocol, Reply, Send, SendFailure, Steps
 from ._results import JobResult
 from ._target import Authority, Certificate, PathText, arguments_from_environment, target
@@ -37,10 +38,6 @@ _UNSENT_ERRORS = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
 """Failures that come before the first byte of a request."""
 _LOCAL = "http://localhost"
 """The socket has no TLS."""
-_LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=20)
-"""No connection limit, because each waiting call needs its own connection. The cluster limits the
-number of waiting calls.
-"""
 
 
 class _BaseClient:
@@ -175,17 +172,17 @@ class _BaseClient:
 
 
 class Client(_BaseClient):
-    """A blocking cluster client. Safe to share between threads."""
+    """A blocking cluster client. Safe to share between threads, and to use after a fork."""
 
     asynchronous = False
 
-    _http: httpx.Client
+    _pools: Pools[httpx.Client]
 
     def _open(self, tls: ssl.SSLContext) -> None:
-        local = httpx.HTTPTransport(uds=self._socket, limits=_LIMITS) if self._socket else None
-        self._http = httpx.Client(
-            transport=local, verify=tls, follow_redirects=False, trust_env=False, limits=_LIMITS
-        )
+        def pool(arguments: dict[str, Any]) -> httpx.Client:
+            return httpx.Client(transport=httpx.HTTPTransport(**arguments), trust_env=False)
+
+        self._pools = Pools(pool, verify=tls, uds=self._socket)
 
     @property
     def jobs(self) -> Jobs[JobResult]:
@@ -194,7 +191,8 @@ class Client(_BaseClient):
 
     def close(self) -> None:
         """Closes the connections."""
-        self._http.close()
+        for pool in self._pools.of_this_process():
+            pool.close()
 
     def __enter__(self) -> Client:
         return self
@@ -240,8 +238,9 @@ class Client(_BaseClient):
     def _attempt(self, step: LookUp | Post) -> object:
         if isinstance(step, LookUp):
             return look_up(step.host)
+        pool = self._pools.for_request(step.send)
         try:
-            with self._http.stream(**_request_arguments(step, self._socket)) as answer:
+            with pool.stream(**_request_arguments(step, self._socket)) as answer:
                 download = step.send.transfer
                 if not isinstance(download, Download) or answer.status_code != 200:
                     return _reply(answer, answer.read())
@@ -258,22 +257,24 @@ class AsyncClient(_BaseClient):
 
     asynchronous = True
 
-    _http: httpx.AsyncClient
+    _pools: Pools[httpx.AsyncClient]
 
     def _open(self, tls: ssl.SSLContext) -> None:
-        local = httpx.AsyncHTTPTransport(uds=self._socket, limits=_LIMITS) if self._socket else None
-        self._http = httpx.AsyncClient(
-            transport=local, verify=tls, follow_redirects=False, trust_env=False, limits=_LIMITS
-        )
+        def pool(arguments: dict[str, Any]) -> httpx.AsyncClient:
+            transport = httpx.AsyncHTTPTransport(**arguments)
+            return httpx.AsyncClient(transport=transport, trust_env=False)
+
+        self._pools = Pools(pool, verify=tls, uds=self._socket)
 
     @property
-    def jobs(self) -> Jobs[Awaitable[JobResult]]:
+    def jobs(self) -> Jobs[Coroutine[Any, Any, JobResult]]:
         """Jobs as methods."""
         return Jobs(self.exec)
 
     async def aclose(self) -> None:
         """Closes the connections."""
-        await self._http.aclose()
+        for pool in self._pools.of_this_process():
+            await pool.aclose()
 
     async def __aenter__(self) -> AsyncClient:
         return self
@@ -324,7 +325,7 @@ class AsyncClient(_BaseClient):
         if isinstance(transfer, Upload):
             request["content"] = _in_thread(request["content"])
         try:
-            async with self._http.stream(**request) as answer:
+            async with self._pools.for_request(step.send).stream(**request) as answer:
                 if not isinstance(transfer, Download) or answer.status_code != 200:
                     return _reply(answer, await answer.aread())
                 transfer.begin(answer.headers)
@@ -361,7 +362,11 @@ def _request_arguments(post: Post, socket: str | None) -> dict[str, Any]:
     return request
 
 
-def _reply(answer: httpx.Response, body: bytes = b"") -> Reply:
+def _reply(answer: httpx.Response, body: bytes = b"") -> Reply | SendFailure:
+    if answer.status_code in (502, 504):
+        # Nodes never answer a call or a transfer so. The request may have reached a node before
+        # the proxy lost it.
+        return SendFailure(f"a proxy answers with HTTP status {answer.status_code}", sent=True)
     headers = {name.lower(): value for name, value in answer.headers.items()}
     return Reply(answer.status_code, headers, body)
 

@@ -16,12 +16,12 @@ if TYPE_CHECKING:
 
     from ._calls import ExecOptions
 
-R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
 
 _TYPES = {kind.__name__: kind for kind in (str, int, float, bool, list, dict)}
 
 
-class Jobs(BuiltInJobs[R]):
+class Jobs(BuiltInJobs[R_co]):
     """Jobs as methods: `client.jobs.node_list()` is `client.exec("node_list", {})`.
 
     Keywords are the job's parameters. Options come first: `client.jobs(reason="x").db_stop(…)`.
@@ -31,7 +31,9 @@ class Jobs(BuiltInJobs[R]):
     """
 
     def __init__(
-        self, execute: Callable[[str, Mapping[str, Any]], R], call: Callable[..., Any] | None = None
+        self,
+        execute: Callable[[str, Mapping[str, Any]], R_co],
+        call: Callable[..., Any] | None = None,
     ) -> None:
         self._execute = execute
         self._call = call
@@ -45,12 +47,12 @@ class Jobs(BuiltInJobs[R]):
     def __dir__(self) -> list[str]:
         return list(self._try_call("job_list") or ())
 
-    def __call__(self, **options: Unpack[ExecOptions]) -> Jobs[R]:
+    def __call__(self, **options: Unpack[ExecOptions]) -> Jobs[R_co]:
         """The same jobs, with these options of `exec`."""
-        execute: Callable[..., R] = self._execute
+        execute: Callable[..., R_co] = self._execute
         return Jobs(functools.partial(execute, **options), self._call)
 
-    def __getitem__(self, name: str) -> Callable[..., R]:
+    def __getitem__(self, name: str) -> Callable[..., R_co]:
         return _JobMethod(name, self._execute, self._try_call)
 
     # Python would otherwise iterate by `__getitem__`, without an end.
@@ -59,24 +61,24 @@ class Jobs(BuiltInJobs[R]):
     # A type checker must refuse a misspelt job.
     if not TYPE_CHECKING:
 
-        def __getattr__(self, name: str) -> Callable[..., R]:
+        def __getattr__(self, name: str) -> Callable[..., R_co]:
             if name.startswith("_"):
                 raise AttributeError(name)
             return self[name]
 
 
-class _JobMethod(Generic[R]):
+class _JobMethod(Generic[R_co]):
     def __init__(
         self,
         name: str,
-        execute: Callable[[str, Mapping[str, Any]], R],
+        execute: Callable[[str, Mapping[str, Any]], R_co],
         try_call: Callable[..., Any],
     ) -> None:
         self.__name__ = self.__qualname__ = name
         self._execute = execute
         self._try_call = try_call
 
-    def __call__(self, /, **params: Any) -> R:
+    def __call__(self, /, **params: Any) -> R_co:
         return self._execute(
             self.__name__, {name.removesuffix("_"): value for name, value in params.items()}
         )

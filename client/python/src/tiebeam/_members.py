@@ -6,8 +6,9 @@ decisions are made elsewhere.
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Sequence
+
+from ._lock import LOCK
 
 LEARN_EVERY_S = 60.0
 """Interval between node discoveries. Membership changes are manual and rare."""
@@ -20,8 +21,8 @@ class Members:
 
     def __init__(self, urls: Sequence[str]) -> None:
         self._urls = tuple(urls)
-        self._lock = threading.Lock()
         self._master: str | None = None
+        self._failed: str | None = None
         self._learned: tuple[str, ...] = ()
         self._due_at: float | None = None
 
@@ -34,14 +35,18 @@ class Members:
         return self._urls
 
     def in_order(self) -> list[str]:
-        """The URLs to try, without duplicates: last responder, configured, then discovered."""
-        with self._lock:
+        """The URLs to try, without duplicates: last responder, configured, then discovered.
+
+        The node that gave no answer last comes last, because to connect to it may take seconds.
+        """
+        with LOCK:
             first = () if self._master is None else (self._master,)
-            return list(dict.fromkeys((*first, *self._urls, *self._learned)))
+            urls = dict.fromkeys((*first, *self._urls, *self._learned))
+            return sorted(urls, key=lambda url: url == self._failed)
 
     def claim_discovery(self, now: float) -> bool:
         """Whether node discovery is due. Returns true at most once per `LEARN_EVERY_S`."""
-        with self._lock:
+        with LOCK:
             if self._due_at is not None and now < self._due_at:
                 return False
             self._due_at = now + LEARN_EVERY_S
@@ -49,16 +54,20 @@ class Members:
 
     def learn(self, urls: Sequence[str]) -> None:
         """Replaces the list of discovered nodes."""
-        with self._lock:
+        with LOCK:
             self._learned = tuple(urls)[:LEARNED_MAX]
 
     def prefer(self, url: str) -> None:
         """Asks this member first from now on."""
-        with self._lock:
+        with LOCK:
             self._master = url
+            if self._failed == url:
+                self._failed = None
 
-    def avoid(self, url: str) -> None:
+    def avoid(self, url: str, *, is_silent: bool = False) -> None:
         """Stops preferring this node, if it was the preferred one."""
-        with self._lock:
+        with LOCK:
+            if is_silent:
+                self._failed = url
             if self._master == url:
                 self._master = None

@@ -2,16 +2,19 @@
 
 A lookup has its own timeout, separate from the connect timeout, because an unresponsive nameserver
 costs five seconds before the next one is tried. The last working IP address of a node is cached and
-tried first, so no further lookup is needed while the node is reachable. TLS always verifies the
-host name.
+tried first, so no further lookup is needed while the node is reachable. One name may stand for
+several nodes, so an address that fails or knows no master is tried after the others. TLS always
+verifies the host name.
 """
 
 from __future__ import annotations
 
 import ipaddress
+import math
 import queue
 import socket
 import threading
+import time
 from collections.abc import Generator
 from dataclasses import dataclass
 
@@ -21,6 +24,7 @@ from ._protocol import Reply, Send, SendFailure
 
 LOOK_UP_S = 11.0
 """Lookup timeout. Allows for one unresponsive nameserver and one slow one."""
+_NO_ADDRESS = SendFailure("there is no address", sent=False)
 
 
 @dataclass(frozen=True)
@@ -43,29 +47,38 @@ class AddressCache:
 
     def __init__(self) -> None:
         self._last_working: dict[str, str] = {}
+        self._failed_at: dict[str, float] = {}
 
     def post(self, send: Send) -> Generator[LookUp | Post, object, Reply | SendFailure]:
         """Yields the steps that resolve the host and send the request. Returns the outcome."""
         host = httpx.URL(send.url).host
         if _is_ip_address(host):
             return _outcome((yield Post(send)))
+        outcomes: dict[str, Reply | SendFailure] = {}
         cached = self._last_working.get(host)
         if cached is not None:
-            outcome = _outcome((yield Post(send, cached)))
-            if _reached_node(outcome):
-                return outcome
-            self._last_working.pop(host, None)
+            outcomes[cached] = yield from self._post_to(send, host, cached)
+            if _is_final(outcomes[cached]):
+                return outcomes[cached]
         found = yield LookUp(host)
-        outcome = (
-            found
-            if isinstance(found, SendFailure)
-            else SendFailure("there is no address", sent=False)
-        )
-        for ip in found if isinstance(found, list) else []:
-            outcome = _outcome((yield Post(send, ip)))
-            if _reached_node(outcome):
-                self._last_working[host] = ip
-                break
+        ips = [ip for ip in found if ip not in outcomes] if isinstance(found, list) else []
+        for ip in sorted(ips, key=lambda ip: self._failed_at.get(ip, -math.inf)):
+            outcomes[ip] = yield from self._post_to(send, host, ip)
+            if _is_final(outcomes[ip]):
+                return outcomes[ip]
+        failure = found if isinstance(found, SendFailure) else _NO_ADDRESS
+        # A node's "no master" says more than a failure to reach another one.
+        return max([*outcomes.values(), failure], key=lambda outcome: isinstance(outcome, Reply))
+
+    def _post_to(
+        self, send: Send, host: str, ip: str
+    ) -> Generator[Post, object, Reply | SendFailure]:
+        outcome = _outcome((yield Post(send, ip)))
+        if isinstance(outcome, Reply) and not outcome.has_no_master:
+            self._last_working[host] = ip
+        else:
+            self._last_working.pop(host, None)
+            self._failed_at[ip] = time.monotonic()
         return outcome
 
 
@@ -83,8 +96,9 @@ def _outcome(answer: object) -> Reply | SendFailure:
     return answer
 
 
-def _reached_node(outcome: Reply | SendFailure) -> bool:
-    return isinstance(outcome, Reply) or outcome.sent or outcome.certificate
+def _is_final(outcome: Reply | SendFailure) -> bool:
+    """Whether the request must not go on to the next address: it was answered, or may have run."""
+    return not outcome.has_no_master if isinstance(outcome, Reply) else outcome.sent
 
 
 def look_up(host: str) -> list[str] | SendFailure:

@@ -100,6 +100,11 @@ class Reply:
     headers: dict[str, str]
     body: bytes = field(repr=False)
 
+    @property
+    def has_no_master(self) -> bool:
+        """Whether another node may serve the request. For a sign-on, all ask the same directory."""
+        return self.status == 503 and not self.body.startswith(b"sign-on is unavailable")
+
 
 @dataclass(frozen=True)
 class SendFailure:
@@ -196,8 +201,10 @@ class Protocol:
                     if call.login and not call.ends_login:
                         yield from self._discover_nodes()
                     return outcome.value
-                if outcome.sent:
-                    # Time spent in the requested long poll does not count against the deadline.
+                # Time spent in the requested long poll does not count against the deadline. A node
+                # that is cut off ends the poll with a refusal. Only the first round allows for
+                # that, because a node that forwards calls also takes seconds for each refusal.
+                if outcome.sent or (outcome.refusal is not None and round_number == 0):
                     deadline += min(self._monotonic() - asked_at, call.wait_s)
                 attempts.pop(outcome.url, None)
                 attempts[outcome.url] = outcome
@@ -247,12 +254,12 @@ class Protocol:
                 address = _redirect_url(address, reply)
             elif reply.status == 401:
                 yield from self._renew(call, deadline)
-            elif reply.status == 503 and reply.body.startswith(b"sign-on is unavailable"):
-                # All nodes ask the same directory, and this attempt has already waited for it.
-                raise errors.TooBusy(reply.body.decode(errors="replace").strip())
-            elif reply.status == 503:
+            elif reply.has_no_master:
                 self.members.avoid(member)
                 return _FailedAttempt(member, "no master", _retry_after_s(reply), masterless=True)
+            elif reply.status == 503:
+                # This attempt has already waited for the directory.
+                raise errors.TooBusy(reply.body.decode(errors="replace").strip())
             else:
                 self.members.prefer(member)
                 return self._handle_reply(call, member, reply, call_id)
@@ -287,7 +294,7 @@ class Protocol:
         return reply
 
     def _on_send_failure(self, call: Call, member: str, failure: SendFailure) -> _FailedAttempt:
-        self.members.avoid(member)
+        self.members.avoid(member, is_silent=True)
         attempt = _FailedAttempt(
             member, failure.reason, sent=failure.sent, certificate=failure.certificate
         )

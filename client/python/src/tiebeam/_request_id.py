@@ -8,11 +8,12 @@ latest response, advanced by the monotonic clock.
 from __future__ import annotations
 
 import secrets
-import threading
 import time
 import uuid
 from email.utils import parsedate_to_datetime
 from typing import Callable
+
+from ._lock import LOCK
 
 
 class ClusterClock:
@@ -25,7 +26,6 @@ class ClusterClock:
     ) -> None:
         self._wall = wall
         self._monotonic = monotonic
-        self._lock = threading.Lock()
         self._last_sample: tuple[float, float] | None = None
 
     def observe(self, date: str | None) -> None:
@@ -36,12 +36,12 @@ class ClusterClock:
             seconds = parsedate_to_datetime(date).timestamp()
         except (TypeError, ValueError, IndexError):
             return
-        with self._lock:
+        with LOCK:
             self._last_sample = (seconds, self._monotonic())
 
     def now_ms(self) -> int:
         """Milliseconds since 1970. Uses the local clock until the first response arrives."""
-        with self._lock:
+        with LOCK:
             sample = self._last_sample
         if sample is None:
             return int(self._wall() * 1000)

@@ -11,7 +11,6 @@ import json
 import os
 import re
 import ssl
-import threading
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,6 +18,7 @@ from typing import Any, Union
 
 import httpx
 
+from ._lock import LOCK
 from ._results import Login
 
 PathText = Union[str, "os.PathLike[str]"]
@@ -35,7 +35,6 @@ class Credentials:
     def __init__(self, user: str | None, password: str | None, token: str | None = None) -> None:
         self.user = user
         self._password = password
-        self._lock = threading.Lock()
         self._token = token
         self._ttl_s: int | None = None
         self._from_login = False
@@ -45,7 +44,7 @@ class Credentials:
 
     def header(self) -> str | None:
         """The `Authorization` header, or `None` if only a client certificate can authenticate."""
-        with self._lock:
+        with LOCK:
             if self._token is not None:
                 return f"Bearer {self._token}"
         if self.user is None or self._password is None:
@@ -55,23 +54,23 @@ class Credentials:
 
     def adopt(self, login: Login, ttl_s: int | None) -> None:
         """Sends this token from now on, in place of the password."""
-        with self._lock:
+        with LOCK:
             self._token, self._ttl_s, self._from_login = login.token, ttl_s, True
 
     def forget(self, token: str | None = None) -> None:
         """Discards the current token if it equals `token`, or unconditionally without `token`."""
-        with self._lock:
+        with LOCK:
             if token is None or token == self._token:
                 self._token, self._from_login = None, False
 
     def current(self) -> str | None:
         """The token in use."""
-        with self._lock:
+        with LOCK:
             return self._token
 
     def renewal(self) -> tuple[str, str, int | None] | None:
         """User, password and lifetime to log in again; `None` if that cannot be done."""
-        with self._lock:
+        with LOCK:
             if not self._from_login or self.user is None or self._password is None:
                 return None
             return self.user, self._password, self._ttl_s
