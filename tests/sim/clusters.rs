@@ -31,12 +31,17 @@ const CLUSTER_SECONDS: u64 = 15;
 
 #[test]
 fn invariants_hold_for_the_first_cluster_seeds() {
+    let mut counts = Counts::default();
     for seed in 0..CLUSTER_SEEDS {
         let standard = Settings::standard(seed);
         let pace = Pace { load_us: CLUSTER_SECONDS * 1_000_000, ..standard.pace.clone() };
-        if let Err(violation) = run(&Settings { pace, ..standard }).result {
-            panic!("seed {seed}: {violation}");
+        match run(&Settings { pace, ..standard }).result {
+            Ok(summary) => counts.add(&summary.counts),
+            Err(violation) => panic!("seed {seed}: {violation}"),
         }
+    }
+    for kind in ["one-way partition", "one-way link cut"] {
+        assert!(counts.faults.contains_key(kind), "{counts}");
     }
 }
 

@@ -5,3 +5,4 @@ mod change_control;
 mod clusters;
 mod databases;
 mod last_admin;
+mod voter_losses;

@@ -51,6 +51,7 @@ mod shims;
 mod simulation;
 mod trace_format;
 mod transfer;
+pub mod voter_losses;
 mod world;
 
 use coverage::Counts;
