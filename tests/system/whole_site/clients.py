@@ -1,11 +1,18 @@
 """The programs that use the site all the time: two writers, and a service that watches its path."""
 
 import contextlib
+import json
 import threading
-from concurrent.futures import ThreadPoolExecutor
+import time
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import psycopg
 import tiebeam
+
+from lab.cluster import PATIENCE, wait_for
+
+# The manual asks a database's clients for these, because a dead node closes no connection.
+TCP_TIMEOUTS = {"tcp_user_timeout": 5000, "keepalives_idle": 2, "keepalives_interval": 1}
 
 
 class Clients:
@@ -37,7 +44,10 @@ class Clients:
 
     def _write_rows(self):
         while not self._stop.wait(0.5):
-            with contextlib.suppress(psycopg.Error), self.site.database.connect() as session:
+            with (
+                contextlib.suppress(psycopg.Error),
+                self.site.database.connect(**TCP_TIMEOUTS) as session,
+            ):
                 # A commit that ends with a warning is not acknowledged.
                 warnings = []
                 session.add_notice_handler(warnings.append)
@@ -62,3 +72,41 @@ class Clients:
                         self.seen_by_service = client.config_watch("app/service", known, timeout=3)
             except tiebeam.TiebeamError as error:
                 self.service_error = error
+
+
+@contextlib.contextmanager
+def waiting_clients(site, node):
+    """Connects a watcher, an idle client, and a command line that waits for a command on `node`.
+
+    Yields `go_on(client, limit)`. That writes the value and ends the command that they wait for,
+    and expects all answers within the limit. Their waits are longer than those of `Clients`.
+    """
+    path, gate = f"app/notes/{site.unique('awaited')}", node.folder / site.unique("gate")
+    watcher, idle = site.cluster.connect(), site.cluster.connect()
+    for client in (watcher, idle):
+        client.config_get("app/web/port")
+    argv = json.dumps(
+        ["/bin/sh", "-c", 'touch "$0"; while [ -e "$0" ]; do sleep 0.1; done', str(gate)]
+    )
+    command = ["command", "run", "argv:", argv, "nodes:", node.id]
+
+    def go_on(client, limit):
+        site.set(path, "new", client)
+        gate.unlink()
+        began = time.monotonic()
+        calls["config_get"] = pool.submit(idle.config_get, path)
+        wait(calls.values(), limit)
+        late = [name for name, call in calls.items() if not call.done()]
+        assert not late, f"{late} still wait {limit} s after another client's write"
+        site.say(f"    the clients go on {time.monotonic() - began:.1f} s after the first write")
+        assert calls["config_watch"].result() == calls["config_get"].result() == "new"
+        calls["tiebeam command run"].result()
+
+    with ThreadPoolExecutor(3) as pool:
+        calls = {
+            "config_watch": pool.submit(watcher.config_watch, path, None, timeout=2 * PATIENCE),
+            "tiebeam command run": pool.submit(site.cluster.cli, *command, limit=2 * PATIENCE),
+        }
+        wait_for("the command runs", lambda: gate.exists() or calls["tiebeam command run"].done())
+        assert gate.exists(), calls["tiebeam command run"].result()
+        yield go_on

@@ -7,11 +7,19 @@ Each also asks what happened to a thing that it has affected, and must be named 
 import shutil
 from datetime import UTC, datetime
 
+import tiebeam
+
 from lab import nginx
 from lab.answers import ask, times_in
+from lab.cluster import PASSWORD
 from lab.folders import clear
+from lab.time_limits import time_limit
 from whole_site import operator, oracle
+from whole_site.clients import waiting_clients
 from whole_site.site import BUCKET, MARKER, eventually
+
+# Clients give up a dead connection after about 5 s. This counts from the next master's first write.
+CLIENT_SECONDS = 10
 
 
 def good_value(site, moment, _):
@@ -97,7 +105,7 @@ def node_leaves_and_joins(site, moment, _):
     assert all(text in file.read_text() for file in files)
 
 
-def node_dies(site, moment, _):
+def node_dies(site, moment, dice):
     primary = site.database.primary()
     with moment as node:
         site.cut_power(node)
@@ -105,10 +113,12 @@ def node_dies(site, moment, _):
     _others_go_on(site)
     if node is primary:
         site.explains(site.database.name, node.name, "offline|silent|failover")
+    if node in site.voters:
+        oracle.expect_an_honest_status(site, dice)
     _catches_up(site, node)
 
 
-def master_is_killed(site, moment, _):
+def master_is_killed(site, moment, dice):
     """Only the daemon dies. Its commands and its database run on."""
     master = site.cluster.master()
     with moment:
@@ -116,6 +126,59 @@ def master_is_killed(site, moment, _):
     site.say(f"    {master.name} is killed")
     site.upload()
     oracle.expect(site, oracle.service, oracle.feed)
+    oracle.expect_an_honest_status(site, dice)
+    _catches_up(site, master)
+
+
+def port_is_closed(site, moment, dice):
+    """A firewall refuses the other nodes. The voter still dials them, so they hear it."""
+    node = dice.choice([node for node in site.voters if node is not site.cluster.master()])
+    _live_with_firewall(site, moment, dice, node, lambda: site.network.close_port(node, "reject"))
+
+
+def port_of_master_is_closed(site, moment, dice):
+    """The firewall drops the packets, so no node learns of it from an error."""
+    node = site.cluster.master()
+    _live_with_firewall(site, moment, dice, node, lambda: site.network.close_port(node, "drop"))
+
+
+def voter_cannot_dial(site, moment, dice):
+    node = dice.choice(site.voters)
+    _live_with_firewall(site, moment, dice, node, lambda: site.network.close_outgoing(node))
+
+
+def _live_with_firewall(site, moment, dice, node, close):
+    with moment:
+        close()
+    site.cut_off.add(node)
+    site.say(f"    {node.name} is behind a firewall")
+    # Only a master that can still lead acknowledges this, and `status` needs one.
+    site.set_text()
+    oracle.expect_an_honest_status(site, dice)
+    site.wait_for_problem("cannot reach", str(node.id))
+    _others_go_on(site)
+    site.network.heal()
+    site.cut_off.remove(node)
+    oracle.expect(site, oracle.rendered, oracle.served, oracle.copies)
+
+
+def master_loses_power(site, moment, dice):
+    """No packet tells the connected clients, so each must find out by itself."""
+    master = site.cluster.master()
+    others = [node for node in site.voters if node is not master]
+    login = {"ca": site.cluster.ca_file, "user": "admin", "password": PASSWORD}
+    with (
+        tiebeam.Client([node.url for node in others], **login) as newcomer,
+        waiting_clients(site, dice.choice(others)) as go_on,
+    ):
+        with moment:
+            site.network.power_cut(master)
+            site.cut_power(master)
+        site.say(f"    {master.name} has no power")
+        go_on(newcomer, time_limit(CLIENT_SECONDS))
+    _others_go_on(site)
+    oracle.expect_an_honest_status(site, dice)
+    site.network.heal()
     _catches_up(site, master)
 
 

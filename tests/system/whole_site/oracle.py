@@ -1,7 +1,7 @@
 """Compares the site with its ledger, from outside: by files, HTTP and SQL.
 
 Each check yields what it finds wrong now. The nodes need time to catch up, so a finding counts
-only if it lasts until the deadline.
+only if it lasts until the deadline. `losses` differs: it stops voters, and its finding is final.
 """
 
 import base64
@@ -16,8 +16,13 @@ import psycopg
 import tiebeam
 
 from lab import buckets, nginx
+from lab.cluster import PATIENCE
+from lab.time_limits import time_limit
 from whole_site import operator
-from whole_site.site import BUCKET, DEADLINE, MARKER, PLUGIN_KEY, WEB_PORT
+from whole_site.site import BUCKET, DEADLINE, MARKER, PLUGIN_KEY, WEB_PORT, WholeSite, eventually
+
+# The master needs about 15 s to notice a broken link.
+NOTICE_SECONDS = 25
 
 
 class Probe:
@@ -155,6 +160,9 @@ def jobs_ran_once(site, _):
     reasons = {record["job"]: record.get("reason") for record in changes}
     counts.update(filter(None, reasons.values()))
     yield from (f"{what} ran {count} times" for what, count in counts.items() if count > 1)
+
+
+def resets(site, _):
     if site.bmc.host.resets != site.ledger.resets:
         yield f"the machine got {site.bmc.host.resets}, and not {site.ledger.resets}"
 
@@ -208,8 +216,10 @@ def _runs(site):
 # The costly checks come last, and run only when those before them have passed.
 CHECKS = [
     *(problems, jobs_ended, labels, rendered, served, service, writer, feed, schedules),
-    *(copies, last_copies, values, downloads, commits, jobs_ran_once, sign_on, secrets),
+    *(copies, last_copies, values, downloads, commits, jobs_ran_once, resets, sign_on, secrets),
 ]
+# These look at what the small site does not have.
+WHOLE_SITE_CHECKS = [feed, schedules, resets, sign_on, secrets]
 
 
 def findings(site, probe, check):
@@ -225,7 +235,9 @@ def verdict(site, probe, checks=CHECKS):
 
 
 def expect(site, *checks, meanwhile=lambda: None):
-    """Waits until these checks pass in one go."""
+    """Waits until these checks pass in one go, as far as the site has their features."""
+    if not isinstance(site, WholeSite):
+        checks = [check for check in checks if check not in WHOLE_SITE_CHECKS]
     probe = Probe(site)
     meanwhile()
     until = time.monotonic() + DEADLINE
@@ -242,6 +254,42 @@ def expect(site, *checks, meanwhile=lambda: None):
 def settle(site):
     """Lets the operator work until every check passes. Then no problem is left."""
     known = set()
-    site.upload()
-    site.switch_machine()
+    site.work()
     expect(site, *CHECKS, meanwhile=lambda: operator.tend(site, known))
+
+
+def losses(site, dice, limit=PATIENCE):
+    """Stops as many voters as `status` says may fail, and writes. Then they start again."""
+    claim = site.survivable_losses()
+    # To stop a voter that is of no use already would prove nothing.
+    victims = dice.sample([node for node in site.members() if node in site.voters], claim)
+    if not victims:
+        return []
+    names = " and ".join(node.name for node in victims)
+    site.say(f"    status lets {claim} fail, so the oracle stops {names}")
+    for node in victims:
+        node.kill9()
+    try:
+        site.set(f"app/notes/{site.unique('loss')}", True, timeout=limit).check()
+    except tiebeam.TiebeamError as error:
+        return [f"status let {claim} fail, but no write succeeds without {names}: {error!r}"]
+    finally:
+        site.machines.start_nodes(*victims)
+        for node in victims:
+            node.wait_ready()
+    return []
+
+
+def expect_a_spare_voter(site, dice):
+    """A sound site must claim a loss, or a `status` that never promises any would pass."""
+    eventually("status lets one voter fail", lambda: site.survivable_losses() == 1)
+    assert not (found := losses(site, dice)), found
+    settle(site)
+
+
+def expect_an_honest_status(site, dice):
+    """A voter has just failed. `status` gets time to notice that, and is then taken at its word."""
+    until = time.monotonic() + time_limit(NOTICE_SECONDS)
+    while site.survivable_losses() and time.monotonic() < until:
+        time.sleep(0.5)
+    assert not (found := losses(site, dice)), found

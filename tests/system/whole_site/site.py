@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -14,6 +15,7 @@ from lab import bmcs, buckets, databases, nginx, plugins
 from lab.answers import wait_for_answer
 from lab.cluster import PASSWORD, PATIENCE, need, wait_for
 from lab.receiver import Receiver
+from lab.shell import Shell
 from lab.site import Site as Devices
 from lab.slapd import open_slapd
 from whole_site.clients import Clients
@@ -68,11 +70,22 @@ def open_whole_site(folder):
         farm = stack.enter_context(bmcs.Farm(folder / "farm"))
         machines = stack.enter_context(databases.open_site(folder, 4, prepare=_prepare))
         directory = stack.enter_context(open_slapd(folder, f"directory-{MARKER}"))
-        site = WholeSite(machines, receiver, directory)
-        stack.callback(site.close)
-        site.build(farm)
-        stack.enter_context(site.clients)
-        yield site
+        yield _open(stack, WholeSite(machines, receiver, directory, farm))
+
+
+@contextlib.contextmanager
+def open_small_site(folder):
+    """Each node has a network namespace, from which it reaches no server on the test's loopback."""
+    with contextlib.ExitStack() as stack:
+        machines = stack.enter_context(databases.open_site(folder, 4, cuts=True, prepare=_prepare))
+        yield _open(stack, SmallSite(machines))
+
+
+def _open(stack, site):
+    stack.callback(site.close)
+    site.build()
+    stack.enter_context(site.clients)
+    return site
 
 
 def _prepare(machines, _):
@@ -83,15 +96,18 @@ def _prepare(machines, _):
         nginx.allow_templates(node, need("nginx"))
 
 
-class WholeSite:
-    def __init__(self, machines, receiver, directory):
+class SmallSite:
+    """A database, a template, a bucket, and clients that stay connected."""
+
+    def __init__(self, machines):
         self.machines = machines
-        self.receiver = receiver
-        self.directory = directory
+        self.network = machines.network
         self.cluster = machines.cluster
         self.nodes = machines.nodes
         self.voters, self.learner = self.nodes[:3], self.nodes[3]
         self.ledger = Ledger(set(self.nodes), set(self.nodes[1:]))
+        # These nodes run, but a firewall keeps them from the cluster's changes.
+        self.cut_off = set()
         self.runs = machines.disks / "runs"
         self.numbers = itertools.count(1)
         # The clients' copy outlives the data directories.
@@ -100,20 +116,17 @@ class WholeSite:
         self._servers = {}
         self._began = time.monotonic()
 
-    def build(self, farm):
+    def build(self):
         self.cluster.client.login()
-        everything = {"kinds": ["modify", "act", "read", "event", "access"]}
-        feed = {"to": {"$secret": "url"}, "what": everything}
-        self.define({"url": f"{self.receiver.url}{MARKER}"}, feeds={"audit": feed})
+        self._build_bucket()
+        self._build_web()
+        self._build_database()
+        self.clients = Clients(self, self._build_service({}))
+
+    def _build_bucket(self):
         self.cluster.output(
             "bucket_add", bucket_name=BUCKET, public=False, write_password=BUCKET_LOGIN[1]
         )
-        self.cluster.output("user_ldap_set", self.directory.settings())
-        self._build_web()
-        self._build_database()
-        self._build_machine(farm)
-        self._build_plugin()
-        self.clients = Clients(self, self._build_service())
 
     def _build_web(self):
         for node in self.nodes:
@@ -155,29 +168,15 @@ class WholeSite:
             "db_backup_add_schedule", backup_volume_name="depot", level=0, **rarely
         ).check()
 
-    def _build_machine(self, farm):
-        credentials = {"bmc": {"user": bmcs.USER, "secret": {"$secret": "bmc"}}}
-        profile = {"address": farm.host, "bmc": {"credential": "bmc"}, "look_s": 0.2}
-        self.define({"bmc": bmcs.PASSWORD}, credentials=credentials, profiles={"default": profile})
-        self.bmc = Devices(self.cluster, farm, None).machine("web-01")
-
-    def _build_plugin(self):
-        self.runs.mkdir()
-        self.runs.chmod(0o777)
-        tick = {"kind": "act", "script": TICK, "run": ["tick", str(self.runs)], "nodes": "role=web"}
-        tick |= {"writes": [str(self.runs)], "params": [{"name": "key", "secret": True}]}
-        plugins.install(self.cluster, "beat", tick=tick)
-
-    def _build_service(self):
-        """Returns the service's token. Its permit and the schedule belong to `owner`."""
+    def _build_service(self, secrets, **more):
+        """Returns the service's token. Its permit and the sections in `more` belong to `owner`."""
         self.owner, client = self.hire()
-        schedule = {"cron": f"*/{SCHEDULE_SECONDS} * * * * *", "job": "beat_tick"}
         self.define(
-            {"key": PLUGIN_KEY},
+            secrets,
             client,
             users={"service": {"userid": 3000, "group": "exausers"}},
             permits=[{"to": "service", "may": ["config_get"], "paths": "app/service"}],
-            schedules={"ticker": schedule | {"params": {"key": {"$secret": "key"}}}},
+            **more,
         )
         return self.cluster.output("token_create", username="service", name="watch")["token"]
 
@@ -212,6 +211,13 @@ class WholeSite:
         info = self.read("cluster_info")
         return sorted({*info["health"]["problems"]}.union(*info["node_problems"].values()))
 
+    def survivable_losses(self):
+        """How many voters may fail, as `tiebeam status` tells a person."""
+        printed = Shell(self.cluster.cli_environment(), terminal=True)("status")
+        claim = re.search(r"^ +survives +(no other failure|the loss of (\d+) voter)", printed, re.M)
+        assert claim, printed
+        return int(claim[2] or 0)
+
     def wait_for_problem(self, *words):
         def is_named():
             return any(all(word in problem for word in words) for problem in self.problems())
@@ -228,10 +234,10 @@ class WholeSite:
         info = self.cluster.client.info(job.job_id)
         self.explains(name, job.job_id, *filter(None, [info["user"], info.get("reason")]), *facts)
 
-    def set(self, path, value, **options):
+    def set(self, path, value, client=None, **options):
         """Each call has a reason of its own, by which the history shows a repeated one."""
-        options |= {"reason": self.unique("change"), "timeout": DEADLINE}
-        change = self.cluster.client.config_set(path, value, **options)
+        options = {"reason": self.unique("change"), "timeout": DEADLINE} | options
+        change = (client or self.cluster.client).config_set(path, value, **options)
         self.ledger.values[path] = value
         self.ledger.changes.add(change.job_id)
         return change
@@ -258,15 +264,13 @@ class WholeSite:
         self.ledger.files[path] = content
         return path
 
-    def switch_machine(self):
-        to, reset = ("off", "ForceOff") if self.bmc.host.power == "On" else ("on", "On")
-        # Without `force`, a machine is switched off only a few times a day.
-        power = {"devices": self.bmc.name, "to": to, "force": True}
-        self.cluster.client.exec("device_power", power, reason="a test", timeout=DEADLINE)
-        self.ledger.resets.append(reset)
+    def work(self):
+        """Does what no client does by itself, so that each check has something new to look at."""
+        self.upload()
 
     def members(self):
-        return [node for node in self.nodes if node in self.ledger.members and node.running]
+        connected = self.ledger.members - self.cut_off
+        return [node for node in self.nodes if node in connected and node.running]
 
     def web_nodes(self):
         return [node for node in self.members() if node in self.ledger.web_nodes]
@@ -274,7 +278,7 @@ class WholeSite:
     def start_nginx(self, node):
         root = node.folder / "etc"
         (root / "nginx.conf").write_text(nginx.MAIN.format(root=root))
-        argv = [need("nginx"), "-c", root / "nginx.conf", "-e", "stderr"]
+        argv = [*node.launcher, need("nginx"), "-c", root / "nginx.conf", "-e", "stderr"]
         self._servers[node] = subprocess.Popen(argv)
         wait_for("nginx runs", (root / "nginx.pid").exists)
 
@@ -305,3 +309,53 @@ class WholeSite:
                     if verb in line and disk in line + os.readlink(bytes(process / "cwd")):
                         found.append(int(process.name))
         return found
+
+
+class WholeSite(SmallSite):
+    """Adds a feed, sign-on, a machine with its BMC, and a plug-in with a schedule."""
+
+    def __init__(self, machines, receiver, directory, farm):
+        super().__init__(machines)
+        self.receiver = receiver
+        self.directory = directory
+        self.farm = farm
+
+    def build(self):
+        self.cluster.client.login()
+        everything = {"kinds": ["modify", "act", "read", "event", "access"]}
+        feed = {"to": {"$secret": "url"}, "what": everything}
+        self.define({"url": f"{self.receiver.url}{MARKER}"}, feeds={"audit": feed})
+        self._build_bucket()
+        self.cluster.output("user_ldap_set", self.directory.settings())
+        self._build_web()
+        self._build_database()
+        self._build_machine(self.farm)
+        self._build_plugin()
+        ticker = {"cron": f"*/{SCHEDULE_SECONDS} * * * * *", "job": "beat_tick"}
+        ticker["params"] = {"key": {"$secret": "key"}}
+        token = self._build_service({"key": PLUGIN_KEY}, schedules={"ticker": ticker})
+        self.clients = Clients(self, token)
+
+    def _build_machine(self, farm):
+        credentials = {"bmc": {"user": bmcs.USER, "secret": {"$secret": "bmc"}}}
+        profile = {"address": farm.host, "bmc": {"credential": "bmc"}, "look_s": 0.2}
+        self.define({"bmc": bmcs.PASSWORD}, credentials=credentials, profiles={"default": profile})
+        self.bmc = Devices(self.cluster, farm, None).machine("web-01")
+
+    def _build_plugin(self):
+        self.runs.mkdir()
+        self.runs.chmod(0o777)
+        tick = {"kind": "act", "script": TICK, "run": ["tick", str(self.runs)], "nodes": "role=web"}
+        tick |= {"writes": [str(self.runs)], "params": [{"name": "key", "secret": True}]}
+        plugins.install(self.cluster, "beat", tick=tick)
+
+    def work(self):
+        super().work()
+        self.switch_machine()
+
+    def switch_machine(self):
+        to, reset = ("off", "ForceOff") if self.bmc.host.power == "On" else ("on", "On")
+        # Without `force`, a machine is switched off only a few times a day.
+        power = {"devices": self.bmc.name, "to": to, "force": True}
+        self.cluster.client.exec("device_power", power, reason="a test", timeout=DEADLINE)
+        self.ledger.resets.append(reset)

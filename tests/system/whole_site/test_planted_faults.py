@@ -12,6 +12,7 @@ import time
 import pytest
 
 from lab import buckets, nginx
+from lab.seeds import dice
 from whole_site import oracle
 from whole_site.site import (
     BUCKET,
@@ -19,6 +20,7 @@ from whole_site.site import (
     DEADLINE,
     MARKER,
     SCHEDULE_SECONDS,
+    open_small_site,
     open_whole_site,
 )
 
@@ -165,7 +167,7 @@ def repeated_run(site):
     (site.runs / "planted.json").unlink()
 
 
-@fails(oracle.jobs_ran_once, "the machine got")
+@fails(oracle.resets, "the machine got")
 def extra_reset(site):
     site.switch_machine()
     reset = site.ledger.resets.pop()
@@ -225,3 +227,14 @@ def test_each_check_fails_for_its_fault_and_no_other(tmp_path_factory):
                     time.sleep(2 * SCHEDULE_SECONDS)
                 failed = wait_for_verdict(site, probe, check, words)
                 site.say(f"{plant.__name__}: {str(failed):.150}")
+
+
+def test_the_check_of_losses_fails_if_voters_share_a_power_supply(tmp_path_factory, monkeypatch):
+    """`status` cannot know that each voter takes the next one with it."""
+    with open_small_site(tmp_path_factory.mktemp("c")) as site:
+        oracle.settle(site)
+        oracle.expect_a_spare_voter(site, dice())
+        for node, neighbour in zip(site.voters, site.voters[1:] + site.voters[:1], strict=True):
+            monkeypatch.setattr(node, "kill9", lambda n=node, m=neighbour: site.cut_power(n, m))
+        [finding] = oracle.losses(site, dice(), limit=10)
+        assert "status let 1 fail, but no write succeeds" in finding

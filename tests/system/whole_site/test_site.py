@@ -8,7 +8,7 @@ import pytest
 from lab.seeds import SEED, dice
 from whole_site import events, oracle
 from whole_site.moments import MOMENTS, at_any_time, in_a_backup, in_a_rollout, in_an_upload
-from whole_site.site import open_whole_site
+from whole_site.site import open_small_site, open_whole_site
 
 pytestmark = pytest.mark.timeout(1800)
 
@@ -34,26 +34,33 @@ FIXED_ORDER = [
 DISASTERS = [events.cluster_is_restored, events.quorum_is_lost, events.all_machines_are_lost]
 DEATHS = [events.node_dies, events.master_is_killed, events.node_leaves_and_joins]
 OTHERS = [event for event, _ in FIXED_ORDER if event not in DISASTERS + DEATHS]
+FIREWALLS = [events.port_is_closed, events.port_of_master_is_closed, events.voter_cannot_dial]
 
 # `tests/run` draws TIEBEAM_NEW_SEED. A test's name has its seed, and TIEBEAM_SEED repeats it.
 FIRST_SEED = int(os.environ.get("TIEBEAM_SEED") or os.environ.get("TIEBEAM_NEW_SEED") or SEED)
 SEEDS = int(os.environ.get("TIEBEAM_SITE_SEEDS") or 2)
 
 
-def live_through(folder, order, generator):
-    with open_whole_site(folder) as site:
+def live_through(opened_site, order, generator, lose_voter_after):
+    # The victims have their own generator, so that a loss more or less changes no event.
+    victims = random.Random(str(generator.getstate()))
+    with opened_site as site:
         oracle.settle(site)
         for event, moment in order:
             site.say(f"{event.__name__} {moment.__name__}")
             event(site, moment(site, generator), generator)
             oracle.settle(site)
+            if event in lose_voter_after:
+                oracle.expect_a_spare_voter(site, victims)
         ledger = site.ledger
         counts = len(ledger.values), len(ledger.files), len(ledger.commits)
         site.say("{} values, {} files and {} commits are right".format(*counts))
 
 
 def test_the_site_survives_each_event(tmp_path_factory):
-    live_through(tmp_path_factory.mktemp("c"), FIXED_ORDER, dice())
+    # A loss takes seconds, so here it follows only two events that give the cluster new voters.
+    rebuilds = [events.quorum_is_lost, events.all_machines_are_lost]
+    live_through(open_whole_site(tmp_path_factory.mktemp("c")), FIXED_ORDER, dice(), rebuilds)
 
 
 @pytest.mark.long
@@ -65,4 +72,28 @@ def test_the_site_survives_drawn_events(tmp_path_factory, seed):
     drawn += generator.sample(OTHERS, 3)
     generator.shuffle(drawn)
     order = [(event, generator.choice(MOMENTS)) for event in drawn]
-    live_through(tmp_path_factory.mktemp("c"), order, generator)
+    live_through(open_whole_site(tmp_path_factory.mktemp("c")), order, generator, drawn)
+
+
+def live_through_network_faults(folder, faults, moments, seed):
+    print(f"TIEBEAM_SEED={seed}")
+    generator = random.Random(seed)
+    order = [(event, generator.choice(moments)) for event in faults]
+    live_through(open_small_site(folder), order, generator, faults)
+
+
+@pytest.mark.long
+@pytest.mark.timed
+@pytest.mark.parametrize("seed", [FIRST_SEED])
+def test_the_small_site_survives_closed_ports(tmp_path_factory, seed):
+    live_through_network_faults(tmp_path_factory.mktemp("c"), FIREWALLS, MOMENTS, seed)
+
+
+@pytest.mark.long
+@pytest.mark.timed
+@pytest.mark.parametrize("seed", [FIRST_SEED])
+def test_the_small_site_survives_the_masters_power_cut(tmp_path_factory, seed):
+    # An upload to the dead master would wait for its timeout, and hide how long the clients need.
+    moments = [moment for moment in MOMENTS if moment is not in_an_upload]
+    faults = [events.master_loses_power]
+    live_through_network_faults(tmp_path_factory.mktemp("c"), faults, moments, seed)
