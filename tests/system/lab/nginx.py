@@ -85,7 +85,7 @@ def results(rollout):
 
 
 @contextlib.contextmanager
-def manuals_proxy(folder, addresses):
+def manuals_proxy(folder, addresses, path="/tiebeam", timeout_s=310):
     """nginx with the manual's configuration. Yields the public URL."""
     host = own_address()
     certificate(folder, host)
@@ -94,6 +94,7 @@ def manuals_proxy(folder, addresses):
     replacements = {f"10.10.10.{11 + at}:20003": own for at, own in enumerate(addresses)}
     replacements |= {"listen 443": f"listen {host}:8443", "ops.example.org": host}
     replacements |= {"/etc/nginx/tiebeam.crt": "cert.pem", "/etc/nginx/tiebeam.key": "key.pem"}
+    replacements |= {"location /tiebeam/": f"location {path}/", "310s;": f"{timeout_s}s;"}
     for old, new in replacements.items():
         site = site.replace(old, new)
     temporary = "client_body_temp_path body; proxy_temp_path proxy; proxy_buffering off;"
@@ -101,7 +102,7 @@ def manuals_proxy(folder, addresses):
     (folder / "nginx.conf").write_text(main)
     argv = [need("nginx"), "-p", folder, "-c", folder / "nginx.conf", "-e", "stderr"]
     with serving(argv, folder / "nginx.log", (host, 8443)):
-        yield f"https://{host}:8443/tiebeam"
+        yield f"https://{host}:8443{path}"
 
 
 @contextlib.contextmanager
