@@ -7,11 +7,8 @@ Each also asks what happened to a thing that it has affected, and must be named 
 import shutil
 from datetime import UTC, datetime
 
-import tiebeam
-
 from lab import nginx
 from lab.answers import ask, times_in
-from lab.cluster import PASSWORD
 from lab.folders import clear
 from lab.time_limits import time_limit
 from whole_site import operator, oracle
@@ -166,9 +163,8 @@ def master_loses_power(site, moment, dice):
     """No packet tells the connected clients, so each must find out by itself."""
     master = site.cluster.master()
     others = [node for node in site.voters if node is not master]
-    login = {"ca": site.cluster.ca_file, "user": "admin", "password": PASSWORD}
     with (
-        tiebeam.Client([node.url for node in others], **login) as newcomer,
+        site.connect(others) as newcomer,
         waiting_clients(site, dice.choice(others)) as go_on,
     ):
         with moment:

@@ -270,7 +270,8 @@ def losses(site, dice, limit=PATIENCE):
     for node in victims:
         node.kill9()
     try:
-        site.set(f"app/notes/{site.unique('loss')}", True, timeout=limit).check()
+        with site.connect(site.nodes, limit) as client:
+            site.set(f"app/notes/{site.unique('loss')}", True, client).check()
     except tiebeam.TiebeamError as error:
         return [f"status let {claim} fail, but no write succeeds without {names}: {error!r}"]
     finally:

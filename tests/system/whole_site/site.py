@@ -11,6 +11,8 @@ import time
 from dataclasses import dataclass, field
 from pathlib import Path
 
+import tiebeam
+
 from lab import bmcs, buckets, databases, nginx, plugins
 from lab.answers import wait_for_answer
 from lab.cluster import PASSWORD, PATIENCE, need, wait_for
@@ -203,6 +205,11 @@ class SmallSite:
         self.cluster.output("user_create", account, password=PASSWORD + MARKER, login_enabled=True)
         return name, self.cluster.connect(name, PASSWORD + MARKER)
 
+    def connect(self, nodes, limit=PATIENCE):
+        """A new client that knows only these nodes, and tries each call for `limit` seconds."""
+        login = {"ca": self.cluster.ca_file, "user": "admin", "password": PASSWORD}
+        return tiebeam.Client([node.url for node in nodes], timeout=limit, **login)
+
     def read(self, job, **params):
         """Leaves no record, so that polls do not fill the history."""
         return self.cluster.client.exec(job, params, volatile=True, timeout=PATIENCE).output
@@ -236,7 +243,7 @@ class SmallSite:
 
     def set(self, path, value, client=None, **options):
         """Each call has a reason of its own, by which the history shows a repeated one."""
-        options = {"reason": self.unique("change"), "timeout": DEADLINE} | options
+        options |= {"reason": self.unique("change"), "timeout": DEADLINE}
         change = (client or self.cluster.client).config_set(path, value, **options)
         self.ledger.values[path] = value
         self.ledger.changes.add(change.job_id)
