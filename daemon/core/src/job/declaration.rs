@@ -6,6 +6,7 @@
 use super::path_lock::PathLock;
 use crate::config::validation::USER_NAME_PATTERN;
 use crate::device_action_state::PermitsCoveringJob;
+use crate::feature_level::first_release;
 use crate::replicated_state::State;
 use crate::saved_plan_targets::JobTargets;
 use serde_json::{Map, Value, json};
@@ -313,8 +314,6 @@ pub struct Declaration {
     pub is_patient: bool,
     /// The plug-in that declares the job.
     pub plugin: Option<&'static crate::plugins::InstalledPluginJob>,
-    /// The version that introduced the job, if that is later than the release of `since_level`.
-    pub since: Option<&'static str>,
     /// The lowest feature level at which the job is available.
     pub since_level: u32,
 }
@@ -364,7 +363,6 @@ impl Declaration {
         targets: |_, _, _| Ok(JobTargets::default()),
         is_patient: false,
         plugin: None,
-        since: None,
         since_level: 1,
     };
 
@@ -474,7 +472,7 @@ impl Declaration {
             self.kind.name(),
             self.group,
             self.params_json_schema(),
-            self.since.unwrap_or(crate::feature_level::first_release(self.since_level)),
+            self.plugin.map_or(first_release(self.since_level), |job| &job.plugin.version),
             self.description,
         ])
     }

@@ -87,7 +87,6 @@ fn build_job_definition(job: &'static InstalledPluginJob) -> Job {
         precheck: node_batches::check_batch_params,
         has_preview: spec.dry_run,
         plugin: Some(job),
-        since: Some(&job.plugin.version),
         since_level: feature_level::PLUGINS,
         ..Declaration::ACT
     };
