@@ -136,7 +136,8 @@ def test_a_call_that_must_not_be_repeated_is_not(
     with pytest.raises(tiebeam.AnswerLost):
         client.user_init("alice", "one-time", "new password")
     assert [node.methods() for node in nodes] == [["user_init"], []]
-    nodes[0].script.append(Drop())
+    # The node that gave no answer is asked last from now on.
+    nodes[1].script.append(Drop())
     with pytest.raises(tiebeam.AnswerLost):
         client.call("job_list")
     assert client.call("job_list", idempotent=True) == client.job_list()
