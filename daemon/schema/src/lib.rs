@@ -6,6 +6,12 @@
 //! a configuration value that it governs changes. Errors never include a value, because the value
 //! may be a secret.
 
+pub mod limits;
+mod opaque_branches;
+mod subschemas;
+#[cfg(test)]
+mod tests;
+
 use serde_json::{Value, json};
 
 /// The URI under which the root schema is registered while a subschema is evaluated.
@@ -34,7 +40,7 @@ impl Compiled {
     }
 
     pub fn accepts(&self, value: &Value) -> bool {
-        first_validator_error(&self.0, value).is_none()
+        self.0.is_valid(value)
     }
 }
 
@@ -54,8 +60,7 @@ pub fn first_schema_violation(
     schema: &Value,
     value: &Value,
 ) -> Result<Option<JsonSchemaViolation>, InvalidJsonSchema> {
-    let checker = jsonschema::validator_for(schema).map_err(|_| InvalidJsonSchema)?;
-    Ok(first_validator_error(&checker, value))
+    first_violation(schema, value, |schema| jsonschema::validator_for(schema).ok())
 }
 
 /// The first violation of the subschema at `pointer`. Its references resolve against the whole
@@ -69,14 +74,13 @@ pub fn first_subschema_violation(
     value: &Value,
 ) -> Result<Option<JsonSchemaViolation>, InvalidJsonSchema> {
     let pruned = prune_to_subschema(schema, pointer);
-    let registry =
-        jsonschema::Registry::new().add(ROOT_SCHEMA_URI, pruned.as_ref().unwrap_or(schema));
-    let registry =
-        registry.and_then(|registry| registry.prepare()).map_err(|_| InvalidJsonSchema)?;
     let subschema =
         json!({ "$ref": format!("{ROOT_SCHEMA_URI}#{}", encode_uri_fragment(pointer)) });
-    let checker = jsonschema::options().with_registry(&registry).build(&subschema);
-    let found = first_validator_error(&checker.map_err(|_| InvalidJsonSchema)?, value);
+    let found = first_violation(pruned.as_ref().unwrap_or(schema), value, |schema| {
+        let registry = jsonschema::Registry::new().add(ROOT_SCHEMA_URI, schema);
+        let registry = registry.and_then(|registry| registry.prepare()).ok()?;
+        jsonschema::options().with_registry(&registry).build(&subschema).ok()
+    })?;
     Ok(found.map(|JsonSchemaViolation { value_path: place, rule }| {
         let rule = rule.strip_prefix("/$ref").map_or(rule.clone(), str::to_owned);
         JsonSchemaViolation { value_path: place, rule }
@@ -98,6 +102,21 @@ fn prune_to_subschema(schema: &Value, pointer: &str) -> Option<Value> {
     Some(pruned)
 }
 
+/// Looks for the place only after the value has failed, because errors cost more than a verdict.
+fn first_violation(
+    schema: &Value,
+    value: &Value,
+    compile: impl Fn(&Value) -> Option<jsonschema::Validator>,
+) -> Result<Option<JsonSchemaViolation>, InvalidJsonSchema> {
+    let checker = compile(schema).ok_or(InvalidJsonSchema)?;
+    if checker.is_valid(value) {
+        return Ok(None);
+    }
+    let cheaper = opaque_branches::rewrite(schema).and_then(|schema| compile(&schema));
+    let found = cheaper.and_then(|cheaper| first_validator_error(&cheaper, value));
+    Ok(found.or_else(|| first_validator_error(&checker, value)))
+}
+
 fn first_validator_error(
     checker: &jsonschema::Validator,
     value: &Value,
@@ -106,6 +125,10 @@ fn first_validator_error(
     let place = error.instance_path().to_string();
     let rule = error.schema_path().to_string();
     Some(JsonSchemaViolation { value_path: place, rule })
+}
+
+fn decode_fragment(fragment: &str) -> String {
+    percent_encoding::percent_decode_str(fragment).decode_utf8_lossy().into_owned()
 }
 
 /// Encodes a JSON pointer as a URI fragment. All bytes except letters, digits and `/-._~` are

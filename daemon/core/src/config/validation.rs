@@ -15,7 +15,7 @@ use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tiebeam_proto::record::Change;
-use tiebeam_schema::JsonSchemaViolation;
+use tiebeam_schema::{JsonSchemaViolation, limits};
 
 /// Groups that exist from the first revision on, with their ids.
 pub const BUILT_IN_GROUPS: [(&str, i64); 8] = [
@@ -293,6 +293,25 @@ fn check_app_section(tree: &ConfigTree, changes: &[Change]) -> Result<(), Violat
         super::schema_check::check(tree, &covered, &schema)?;
     }
     Ok(())
+}
+
+/// Checks that a new schema is within the limits on references. Apply never calls this, so a stored
+/// schema stays in force.
+pub fn check_schema_limits(at: &ConfigPath, schema: &Value) -> Result<(), Violation> {
+    let why = match limits::check(schema) {
+        Ok(()) => return Ok(()),
+        Err(limits::Exceeded::Nesting) => format!(
+            "its schema nests more than {} subschemas for one value, by `$ref`, `allOf` and the \
+             like: shorten the chain of references",
+            limits::NESTING_MAX
+        ),
+        Err(limits::Exceeded::Expansion) => format!(
+            "its schema has more than {} subschemas once each `$ref` is written out: refer to each \
+             definition less often",
+            limits::EXPANSION_MAX
+        ),
+    };
+    Err(violation(at, why))
 }
 
 /// Checks that a schema is valid JSON Schema. It also checks the variant that stored values are

@@ -70,7 +70,8 @@ async fn config_schema_set(run: Run) -> Result<Value, JobError> {
         }
         return Ok(json!(run.config_changes()));
     }
-    config::validation::check_schema(&covered, &wanted)
+    config::validation::check_schema_limits(&covered, &wanted)
+        .and_then(|()| config::validation::check_schema(&covered, &wanted))
         .map_err(|why| JobError::failed(why.to_string()))?;
     if has_ignored_secret_mark(&wanted) {
         return Err(JobError::failed(
