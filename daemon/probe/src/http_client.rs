@@ -4,6 +4,9 @@
 use reqwest::{Certificate, ClientBuilder};
 use std::time::Duration;
 
+const ERROR_BODY_TIMEOUT: Duration = Duration::from_secs(2);
+const ERROR_BODY_BYTES_MAX: usize = 4096;
+
 /// The connect and read timeout.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -29,4 +32,19 @@ pub fn client_builder(url: &str, authority: Option<&str>) -> Result<ClientBuilde
 /// Formats an error without its URL, which may contain a signature or a token.
 pub fn error_without_url(error: reqwest::Error) -> String {
     tiebeam_proto::report::chain(&error.without_url())
+}
+
+/// The first few KiB of a body, in which a server gives its reason for a refusal.
+pub async fn start_of_body(mut response: reqwest::Response) -> String {
+    let mut bytes = Vec::new();
+    let read = async {
+        while bytes.len() < ERROR_BODY_BYTES_MAX
+            && let Ok(Some(chunk)) = response.chunk().await
+        {
+            bytes.extend_from_slice(&chunk);
+        }
+    };
+    // Ignore a timeout. The caller reports the HTTP status even if the body never ends.
+    let _ = tokio::time::timeout(ERROR_BODY_TIMEOUT, read).await;
+    String::from_utf8_lossy(&bytes).into_owned()
 }

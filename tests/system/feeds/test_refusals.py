@@ -56,6 +56,30 @@ def test_a_problem_does_not_quote_an_echoed_message(cluster, feed, receiver, cha
     assert "salary" not in problem_with(cluster, "422")
 
 
+@pytest.mark.parametrize(
+    ("form", "body"),
+    [("slack", b'{"ok":false,"error":"not_authed"}'), ("teams", b"it returned HTTP error 429")],
+)
+def test_a_refusal_with_200_is_no_delivery(cluster, feed, receiver, form, body):
+    feed(form, to=receiver.url, what=CHANGES)
+    assert cluster.exec("feed_test", name="ops").ok
+    receiver.body = body
+    assert "does not take the message" in cluster.exec("feed_test", name="ops").description
+
+
+def test_a_redirect_is_a_problem_at_once(cluster, feed, receiver, change):
+    receiver.status = 302
+    feed(to=receiver.url, what=CHANGES)
+    change()
+    assert "the feed ops is stuck" in problem_with(cluster, "302 Found")
+
+
+def test_a_login_in_the_url_is_sent_as_basic(cluster, feed, receiver):
+    feed(to=receiver.url.replace("//", "//bob:p%40ss@"), what=CHANGES)
+    cluster.exec("feed_test", name="ops").check()
+    assert receiver.posts[0].headers["authorization"] == "Basic Ym9iOnBAc3M="
+
+
 @pytest.mark.parametrize("status", [429, 503])
 def test_retry_after_sets_the_pause(cluster, feed, receiver, change, status):
     receiver.status, receiver.headers = status, {"Retry-After": "900"}

@@ -50,7 +50,14 @@ def test_a_bucket_gives_a_file_or_a_folder_and_its_secret_is_nowhere(cluster, bu
 def test_a_wrong_secret_key_is_refused_by_the_server(cluster, bucket):
     cluster.output("remote_volume_add", bucket.volume("wrong"), password="another-secret")
     result = load(cluster, "s3://wrong/guarded.zip")
-    assert result.name == "FAILED" and "403" in result.description
+    assert result.name == "FAILED" and "403 Forbidden (SignatureDoesNotMatch)" in result.description
+
+
+def test_a_bucket_with_a_dot_gets_a_warning(cluster):
+    for name, count in [("my.bucket", 1), ("my-bucket", 0)]:
+        volume = {"vol_type": "s3", "url": f"https://s3.invalid/{name}"}
+        added = cluster.exec("remote_volume_add", volume).check()
+        assert sum("pgBackRest" in warning for warning in added.warnings) == count
 
 
 def test_a_server_of_another_authority_is_not_believed(cluster, bucket, web):

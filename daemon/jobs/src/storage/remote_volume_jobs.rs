@@ -260,6 +260,13 @@ async fn remote_volume_add(run: Run) -> Result<Value, JobError> {
     run.last_change_revision(&path(&[SECTION]));
     let (name, volume) = volume_from_params(&run.state(), run.params())?;
     data_volume_access::warn_about_ignored_params(&run, ADD.declaration.params);
+    let bucket = volume.url.strip_prefix("https://").and_then(|address| address.split_once('/'));
+    if bucket.is_some_and(|(_, bucket)| bucket.contains('.')) {
+        run.warn(
+            "pgBackRest 2.45 refuses a bucket with a dot in its name: for backups of databases, \
+             take another bucket",
+        );
+    }
     let args = AddArgs::read(run.params());
     let secret_key = args.password.or(args.s3_secret_key).map(Value::from);
     if let Some((own, secret)) = volume.credential.as_ref().zip(secret_key) {

@@ -227,7 +227,15 @@ async fn http_get(client: &Client, name: &str, url: &str) -> Result<Response, St
             let advice = region.filter(|_| is_misdirected).map(|region| {
                 format!("; the bucket is in {region:.40}: give that `region`, with its `url`")
             });
-            Err(format!("{name}: the server answers {status}{}", advice.unwrap_or_default()))
+            let body = http_client::start_of_body(answer).await;
+            let code = s3_error_code(&body).map(|code| format!(" ({code})")).unwrap_or_default();
+            Err(format!("{name}: the server answers {status}{code}{}", advice.unwrap_or_default()))
         }
     }
+}
+
+/// Only the code is taken from an error of S3, because its other elements quote the signed request.
+fn s3_error_code(body: &str) -> Option<&str> {
+    let (code, _) = body.split_once("<Code>")?.1.split_once("</Code>")?;
+    (code.len() <= 64 && code.chars().all(|c| c.is_ascii_alphanumeric())).then_some(code)
 }

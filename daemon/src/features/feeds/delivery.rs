@@ -22,8 +22,6 @@ use tokio::io::AsyncWriteExt;
 use zeroize::Zeroizing;
 
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
-const ERROR_BODY_TIMEOUT: Duration = Duration::from_secs(2);
-const ERROR_BODY_BYTES_MAX: usize = 4096;
 /// The exit statuses of sendmail for bad data, an unknown user and an unknown host (`sysexits.h`).
 const MAIL_REFUSALS: [i32; 3] = [65, 67, 68];
 
@@ -111,32 +109,38 @@ impl Destination {
                 request.header("webhook-signature", format!("v1,{}", STANDARD.encode(signature)));
         }
         let response = request.body(body).send().await.map_err(http_client::error_without_url)?;
-        if response.status().is_success() {
-            return Ok(());
-        }
-        Err(self.error_from_response(response, message).await)
+        self.check_response(response, message).await
     }
 
-    async fn error_from_response(
+    async fn check_response(
         &self,
         response: reqwest::Response,
         message: &Notification,
-    ) -> DeliveryError {
-        let status = response.status();
+    ) -> Result<(), DeliveryError> {
+        let (status, form) = (response.status(), self.feed.form);
+        if status.is_success() && form == NotificationFormat::Webhook {
+            return Ok(());
+        }
         let header = response.headers().get(reqwest::header::RETRY_AFTER);
         let retry_after = header
             .and_then(|value| delivery_error::parse_retry_after(value.to_str().ok()?, wall_now()));
-        let kind = DeliveryErrorKind::from_response(status, retry_after);
+        let mut kind = DeliveryErrorKind::from_response(status, retry_after);
         let mut text = format!("the receiver answers {status}");
-        if kind.is_permanent() {
-            let body = read_start_of_body(response).await;
+        if status.is_success() || kind.is_permanent() {
+            let body = http_client::start_of_body(response).await;
+            if status.is_success() {
+                let Some(failure) = delivery_error::failure_in_body(form, &body) else {
+                    return Ok(());
+                };
+                (kind, text) = (failure, format!("{text}, but does not take the message"));
+            }
             let private = Zeroizing::new(format!("{} {}", *self.to, message.data_values_as_text()));
             let excerpt = delivery_error::body_excerpt(&body, &private);
             if !excerpt.is_empty() {
                 text = format!("{text}: {excerpt}");
             }
         }
-        DeliveryError { kind, text }
+        Err(DeliveryError { kind, text })
     }
 
     async fn send_mail(&self, message: &Notification) -> io::Result<ExitStatus> {
@@ -182,20 +186,6 @@ impl Destination {
         }
         written.and(file.sync_data().await)
     }
-}
-
-async fn read_start_of_body(mut response: reqwest::Response) -> String {
-    let mut bytes = Vec::new();
-    let read = async {
-        while bytes.len() < ERROR_BODY_BYTES_MAX
-            && let Ok(Some(chunk)) = response.chunk().await
-        {
-            bytes.extend_from_slice(&chunk);
-        }
-    };
-    // Ignore a timeout. The caller reports the HTTP status even if the body never ends.
-    let _ = tokio::time::timeout(ERROR_BODY_TIMEOUT, read).await;
-    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 fn sendmail_exit_to_result(ended: io::Result<ExitStatus>) -> Result<(), DeliveryError> {

@@ -1,8 +1,10 @@
 //! Classifies a failed delivery, and decides how long the feed waits before its next attempt.
 
 use reqwest::StatusCode;
+use serde_json::Value;
 use std::time::Duration;
 use tiebeam_devices::check::printable_chars;
+use tiebeam_jobs::feed::NotificationFormat;
 use tiebeam_proto::time::Time;
 
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
@@ -45,7 +47,8 @@ impl DeliveryErrorKind {
     pub fn from_response(status: StatusCode, retry_after: Option<Duration>) -> DeliveryErrorKind {
         match status.as_u16() {
             410 => DeliveryErrorKind::Gone,
-            400..=499 if !matches!(status.as_u16(), 408 | 429) => DeliveryErrorKind::Refused,
+            // A redirect is never followed, so it does not mend itself either.
+            300..=499 if !matches!(status.as_u16(), 408 | 429) => DeliveryErrorKind::Refused,
             _ => retry_after.map_or(DeliveryErrorKind::Transient, DeliveryErrorKind::RetryAfter),
         }
     }
@@ -62,6 +65,27 @@ impl DeliveryErrorKind {
             DeliveryErrorKind::RetryAfter(asked) => asked.clamp(FIRST_PAUSE, RETRY_AFTER_MAX),
             DeliveryErrorKind::Gone => GONE_PAUSE,
         }
+    }
+}
+
+/// The failure that a chat reports in the body of a 2xx response. Slack's Web API answers
+/// `{"ok": false}`. The older webhooks of Teams quote the status that they got, and have no other
+/// sign of a failure than that sentence.
+pub(super) fn failure_in_body(form: NotificationFormat, body: &str) -> Option<DeliveryErrorKind> {
+    match form {
+        NotificationFormat::Slack => {
+            let answer: Value = serde_json::from_str(body).ok()?;
+            let is_busy = answer["error"] == "ratelimited";
+            let kind =
+                if is_busy { DeliveryErrorKind::Transient } else { DeliveryErrorKind::Refused };
+            (answer["ok"] == false).then_some(kind)
+        }
+        NotificationFormat::Teams => {
+            let (_, rest) = body.split_once("returned HTTP error ")?;
+            let status = rest.get(..3).and_then(|digits| digits.parse().ok());
+            Some(DeliveryErrorKind::from_response(status.unwrap_or(StatusCode::BAD_GATEWAY), None))
+        }
+        _ => None,
     }
 }
 
@@ -106,7 +130,7 @@ mod tests {
             (429, Some(Duration::ZERO), 1, false),
             (429, Some(Duration::MAX), 86_400, false),
             (408, None, 4, false),
-            (307, None, 4, false),
+            (302, None, 4, true),
             (400, None, 4, true),
             (404, asked, 4, true),
             (410, None, 3600, true),
@@ -117,6 +141,26 @@ mod tests {
             assert_eq!(kind.is_permanent(), is_permanent, "{status}");
         }
         assert_eq!(DeliveryErrorKind::Transient.pause(u32::MAX), LONGEST_PAUSE);
+    }
+
+    #[test]
+    fn a_chat_may_refuse_in_the_body() {
+        use DeliveryErrorKind::{Refused, Transient};
+        use NotificationFormat::{Slack, Teams, Webhook};
+        for (form, body, expected) in [
+            (Slack, r#"{"ok":false,"error":"not_authed"}"#, Some(Refused)),
+            (Slack, r#"{"ok":false,"error":"ratelimited"}"#, Some(Transient)),
+            (Slack, r#"{"ok":true}"#, None),
+            (Slack, "ok", None),
+            (Teams, "the endpoint returned HTTP error 429 with ContextId 1", Some(Transient)),
+            (Teams, "the endpoint returned HTTP error 413", Some(Refused)),
+            (Teams, "the endpoint returned HTTP error ?", Some(Transient)),
+            (Teams, "1", None),
+            (Teams, "", None),
+            (Webhook, r#"{"ok":false}"#, None),
+        ] {
+            assert_eq!(failure_in_body(form, body), expected, "{body}");
+        }
     }
 
     #[test]
