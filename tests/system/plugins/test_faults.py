@@ -48,6 +48,12 @@ def test_a_misbehaving_program_has_a_definite_end(cluster, misbehaving, name):
     wait_for("the run's folder is removed", lambda: not run_folders(cluster))
 
 
+def test_a_killed_python_program_keeps_its_log(cluster):
+    script = "#!/usr/bin/python3\nimport os\nprint('step one')\nos.kill(os.getpid(), 9)\n"
+    install(cluster, "killed", run={"script": script})
+    assert cluster.exec("killed_run", nodes=12).output["12"]["output"] == "step one\n"
+
+
 def test_a_cancel_ends_the_whole_tree(cluster):
     install(cluster, "slow", run={"script": "setsid sleep 600 & sleep 600"})
     job = cluster.start("slow_run")

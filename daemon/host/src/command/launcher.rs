@@ -182,6 +182,8 @@ fn build_command(launch: &LaunchSpec) -> Command {
         command
             .env("HOME", sandbox.home())
             .env("TMPDIR", sandbox.temporary_folder())
+            // Python buffers a pipe, and would lose its log if the program is killed.
+            .env("PYTHONUNBUFFERED", "1")
             .env("TIEBEAM_RESULT", sandbox.result_file());
     }
     command
