@@ -13,7 +13,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
-use tiebeam_jobs::shared::sign_on::LdapSettings;
+use tiebeam_jobs::shared::sign_on::{DEEP_FILTER, LdapSettings, is_filter_too_deep};
 use tokio_util::task::AbortOnDropHandle;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -188,6 +188,10 @@ impl Connection<'_> {
     async fn find(&mut self, term: &str) -> Result<Found, String> {
         let settings = &self.directory.settings;
         let name = settings.user_attribute.as_str();
+        // An earlier release may have stored such a filter.
+        if settings.filter.as_deref().is_some_and(is_filter_too_deep) {
+            return Err(DEEP_FILTER.to_owned());
+        }
         let filter = format!("(&{term}{})", settings.filter.as_deref().unwrap_or_default());
         let wanted = [name, "entryUUID", "objectGUID", "userAccountControl", "accountExpires"];
         let search = self.ldap.with_search_options(SearchOptions::new().sizelimit(2));

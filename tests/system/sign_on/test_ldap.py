@@ -110,7 +110,8 @@ def test_a_name_needs_exactly_one_entry_that_passes_the_filter(cluster, slapd):
     slapd.person("staff", name=twin, dn=f"cn=Twin,{BASE}")
     assert status(cluster, twin, slapd.password) == 401
     name = slapd.person("staff")
-    cluster.output("user_ldap_set", slapd.settings(filter="(employeeType=admitted)"))
+    deepest = "(&" * 63 + "(employeeType=admitted)" + ")" * 63
+    cluster.output("user_ldap_set", slapd.settings(filter=deepest))
     assert status(cluster, name, slapd.password) == 401
     slapd.change(slapd.dn(name), "add", "employeeType", "admitted")
     assert status(cluster, name, slapd.password) == 200
@@ -263,6 +264,7 @@ def test_an_api_token_cannot_bring_its_own_directory(cluster, slapd):
         ("urls", ["ldaps://dc1.invalid/dc=org"]),
         ("password", ""),
         ("filter", "(a=b))(|(uid=*"),
+        pytest.param("filter", "(!" * 64 + "(a=b)" + ")" * 64, id="filter-too-deep"),
         ("user_attribute", "uid=*)(cn"),
         ("authority", "/etc/ssl/ca.pem"),
         ("recheck_s", 4),

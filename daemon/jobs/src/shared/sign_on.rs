@@ -226,3 +226,14 @@ pub fn stopped_work(state: &State) -> Vec<String> {
     };
     ExternalUser::all(state, has_stopped).into_iter().filter_map(describe).collect()
 }
+
+pub const DEEP_FILTER: &str = "`filter` nests more than 64 levels: set a flatter one";
+
+/// The LDAP library parses and encodes a filter by recursion, so a deep one overflows the stack.
+pub fn is_filter_too_deep(filter: &str) -> bool {
+    let mut depth = 0;
+    filter.bytes().any(|byte| {
+        depth += i32::from(byte == b'(') - i32::from(byte == b')');
+        depth > 64
+    })
+}

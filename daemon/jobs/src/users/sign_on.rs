@@ -4,7 +4,8 @@ use super::external;
 use crate::framework::params::{Strings, params};
 use crate::shared::authority;
 use crate::shared::sign_on::{
-    ExternalUser, GroupMap, LdapSettings, OidcSettings, SECTION, Source, redirect_uris,
+    DEEP_FILTER, ExternalUser, GroupMap, LdapSettings, OidcSettings, SECTION, Source,
+    is_filter_too_deep, redirect_uris,
 };
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -230,6 +231,7 @@ fn ldap_settings(state: &State, params: &Params) -> Result<LdapSettings, RpcErro
     require(is_attribute, "user_attribute", "give an attribute's name, such as uid")?;
     let form = "give one filter in parentheses, such as (objectClass=person)";
     require(args.filter.is_none_or(is_one_filter), "filter", form)?;
+    require(!args.filter.is_some_and(is_filter_too_deep), "filter", DEEP_FILTER)?;
     let groups = group_map(state, args.groups)?;
     // A YAML list splits an unquoted DN at its commas.
     let are_dns = groups.0.values().flatten().all(|dn| dn.contains('=') && dn.contains(','));
