@@ -112,6 +112,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The CA of the cluster ends within 30 days.
+      - alert: TiebeamClusterBackupOld
+        expr: time() - max by (job) (tiebeam_cluster_backup_end_seconds != 0) > 2 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: The last backup of the cluster is over two days old. Run tiebeamd backup by hand to see why.
       - alert: TiebeamStrangerConnects
         expr: increase(tiebeam_peer_refused_total[5m]) > 0
         for: 15m

@@ -6,6 +6,7 @@ pub mod disk_reserve;
 pub mod disk_space;
 pub mod hardening;
 pub mod keys;
+pub mod last_backup;
 pub mod logging;
 pub mod machine_id;
 pub mod new_data_dir;

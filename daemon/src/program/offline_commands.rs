@@ -193,6 +193,12 @@ fn run_backup(args: NodeBackupArgs) -> Result<(), Error> {
     };
     let created = backup::create_backup(&options)?;
     let manifest = &created.manifest;
+    if let Err(error) = crate::local::last_backup::write(&options.data, manifest.made) {
+        let why = tiebeam_proto::report::chain(&error);
+        eprintln!(
+            "warning: the backup is complete, but status and metrics will not show it: {why}"
+        );
+    }
     println!("cluster {} as of index {}, {}", manifest.cluster, manifest.index, manifest.made);
     println!(
         "revision {} {}, {} records {}",

@@ -64,6 +64,7 @@ SERIES = {
     "database_archive_failing": (0, 1),
     # The time of promtool begins at zero.
     "database_backup_end_seconds": (0, -9 * 86400),
+    "cluster_backup_end_seconds": (-DAY, -3 * DAY),
     "database_disk_bytes": (100 * GIB, None),
     "database_free_bytes": (50 * GIB, 9 * GIB),
     "device_down": (None, 1),

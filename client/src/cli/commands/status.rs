@@ -142,6 +142,11 @@ fn render_cluster_section(cluster: &Value, members: &[Value], screen: &OutputSet
         let _ =
             writeln!(text, "  {:<9} {}", "pending", describe_unconfirmed_change(change, screen));
     }
+    if let Some(time) = cluster["last_backup"]["time"].as_str() {
+        let time = screen.format_time(time);
+        let _ =
+            writeln!(text, "  {:<9} {time} on node {}", "backup", cluster["last_backup"]["node"]);
+    }
     if !members.is_empty() {
         let reported = cluster["survives"].as_u64().map(|voters| voters as usize);
         let (word, tone) = match reported.unwrap_or_else(|| tolerable_voter_failures(members)) {

@@ -19,6 +19,8 @@ pub(crate) static JOB: Job = Job {
             `survives` is the number of voters that may fail, whichever they are. \
             `even_voters` is true if the number of voters is even. An even number tolerates \
             no more failures than one voter fewer, so use it only temporarily. \
+            `last_backup` is `{time, node}` of the newest `tiebeamd backup` on a node that is \
+            online, or null. \
             `node_problems` lists the problems that the other nodes report about themselves. \
             `unconfirmed` lists the changes that wait for `config_confirm`, as `{job, name, user, \
             paths, confirm_by, remaining_s}`.",
@@ -34,10 +36,12 @@ async fn cluster_info(run: Run) -> Result<Value, JobError> {
     let mut members = Map::new();
     let mut versions = Map::new();
     let mut problems = Map::new();
+    let mut last_backup = None;
     for (node, member) in &state.members {
         let role = if member.voter { "voter" } else { "learner" };
         members.insert(node.to_string(), json!(role));
         let facts = run.cluster().node_facts(*node);
+        last_backup = last_backup.max(facts.last_backup.map(|time| (time, *node)));
         if *node != master
             && let Some(reported) = facts.problems.filter(|all| !all.is_empty())
             && run.cluster().node_state(*node) == MemberLiveness::Online
@@ -63,6 +67,7 @@ async fn cluster_info(run: Run) -> Result<Value, JobError> {
         "node_problems": problems,
         "versions": versions,
         "survives": run.cluster().survivable_losses(),
+        "last_backup": last_backup.map(|(time, node)| json!({"time": time, "node": node})),
         "even_voters": voters.is_multiple_of(2),
         "unconfirmed": unconfirmed_changes(&run),
     }))

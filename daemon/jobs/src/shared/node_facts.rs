@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
+use tiebeam_proto::time::Time;
 
 /// A node that does not answer has no facts.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -24,6 +25,9 @@ pub struct NodeFacts {
     /// The last rollout of each template whose files were gone when the daemon started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub templates_missing_at_start: Option<BTreeMap<String, String>>,
+    /// The time of the last `tiebeamd backup` on this node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_backup: Option<Time>,
     /// The error of the last dial to each node that this one has not reached for some seconds.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub dial_errors: BTreeMap<u32, String>,

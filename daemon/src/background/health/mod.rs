@@ -86,6 +86,7 @@ pub fn node_facts(engine: &Engine, node: u32) -> NodeFacts {
         machine: Some(crate::local::machine_id::machine_uuid_and_addresses()),
         drifted_files: Some(drift::drifted_files()),
         templates_missing_at_start: Some(drift::missing_at_start()),
+        last_backup: crate::local::last_backup::read(&engine.data),
         dial_errors: links::dial_errors(engine),
         other: shown.as_object().cloned().unwrap_or_default(),
     }

@@ -54,6 +54,9 @@ pub fn render_metrics(engine: &Engine) -> String {
     let mut more = Gauges::default();
     let version = [("version", env!("CARGO_PKG_VERSION"))];
     more.set("build_info", "Always 1; the label has the version", &version, 1);
+    let backup_s = crate::local::last_backup::read(&engine.data).map_or(0, |at| at.0 / 1_000_000);
+    let help = "End of the last backup on this node, Unix time; 0 without one";
+    more.count("cluster_backup_end_seconds", help, usize::try_from(backup_s).unwrap_or(0));
     let state = engine.applied.state();
     super::expiry::add_gauges(engine, &state, &mut more);
     for feature in features::ALL {
@@ -117,7 +120,7 @@ fn collect_gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
         ("term", "Newest raft term known here", engine.role.borrow().term),
         ("is_master", "Whether this node is the master", u64::from(engine.is_master())),
         ("members", "Members of the cluster", count(state.members.len())),
-        ("members_online", "Members heard within an election timeout", count(online.count())),
+        ("members_online", "Members that this node hears and reaches", count(online.count())),
         ("feature_level", "Feature level of the cluster", u64::from(state.feature_level)),
         (
             "clock_suspect",
