@@ -81,7 +81,7 @@ def test_no_acknowledged_change_is_lost_or_made_twice(cluster, clients):
                 return
             began = time.monotonic()
             yield f"{name}{number}"
-            acknowledged[name].append((f"{name}{number}", began))
+            acknowledged[name].append((f"{name}{number}", began, time.monotonic()))
 
     def write(client):
         for key in keys("python"):
@@ -96,16 +96,18 @@ def test_no_acknowledged_change_is_lost_or_made_twice(cluster, clients):
             cluster.cli("config", "set", f"app/keys/{key}", 1, "--reason", key)
 
     def all_wrote_after(moment):
-        return all(rows and rows[-1][1] > moment for rows in acknowledged.values())
+        return all(rows and rows[-1][2] > moment for rows in acknowledged.values())
 
     with running_loops() as loops:
         loops.futures["python"] = beside(write, clients.python())
         loops.futures["asyncio"] = clients.in_asyncio(write_in_asyncio)
         loops.futures["cli"] = beside(write_by_cli)
-        for _, after, _ in cuts(cluster, 30):
-            loops.wait_for("all writers go on", lambda after=after: all_wrote_after(after))
+        for *_, survivors in cuts(cluster, 30):
+            cluster.master_among(survivors)
+            now = time.monotonic()
+            loops.wait_for("all writers go on", lambda now=now: all_wrote_after(now))
     assert outcomes(loops.futures) == dict.fromkeys(acknowledged)
-    expected = {key: 1 for rows in acknowledged.values() for key, _ in rows}
+    expected = {key: 1 for rows in acknowledged.values() for key, *_ in rows}
     assert cluster.client.config_get("app/keys") == expected
 
     # A second job for a key would change no value, so only the history can show it.
@@ -115,7 +117,9 @@ def test_no_acknowledged_change_is_lost_or_made_twice(cluster, clients):
         return jobs.keys() >= expected.keys() and jobs
 
     assert wait_for("all records", jobs_by_key, pause=1) == expected
-    print({name: len(rows) for name, rows in acknowledged.items()}, "changes, each made once")
+    for name, rows in acknowledged.items():
+        longest = max(ended - began for _, began, ended in rows)
+        print(f"{name}: {len(rows)} changes, each made once; the longest took {longest:.1f} s")
 
 
 @pytest.mark.bench
