@@ -215,6 +215,7 @@ impl RetryingRpcSender {
         let request = ClientHttpRequest { path, body: None, authorization: None, timeout };
         let answer = self.transport.send(member, request).await.map_err(|failure| {
             let (HttpSendFailure::NotSent(source) | HttpSendFailure::Unanswered(source)) = failure;
+            self.roster.record_failure(member.clone());
             Error::Unreachable { address: member.to_string(), source }
         })?;
         if let Some(date) = &answer.date {

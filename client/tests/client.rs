@@ -5,10 +5,10 @@
 mod calls;
 #[path = "client/golden.rs"]
 mod golden;
+#[path = "client/lost_answers.rs"]
+mod lost_answers;
 #[path = "client/program.rs"]
 mod program;
-#[path = "client/proxy.rs"]
-mod proxy;
 #[path = "client/replies.rs"]
 mod replies;
 #[path = "client/stub.rs"]

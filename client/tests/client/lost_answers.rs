@@ -1,9 +1,9 @@
-//! Tests of calls through a reverse proxy.
+//! Tests of calls that get no answer: behind a reverse proxy, and from a silent node.
 
 use crate::calls::{client, client_without_retry, switch_after};
 use crate::stub::{Ca, RecordedRequest, Reply};
 use serde_json::{Value, json};
-use tiebeam::{Error, StartOptions};
+use tiebeam::{Client, Error, StartOptions};
 
 #[tokio::test]
 async fn a_gateway_error_is_a_lost_answer() {
@@ -21,4 +21,24 @@ async fn a_gateway_error_is_a_lost_answer() {
         assert_eq!((id.as_str(), keys.len()), ("11.89", 3));
         assert_eq!((lost.request_id(), &keys[1]), (keys[0].as_str(), &keys[2]));
     }
+}
+
+/// Each connection to a machine without power costs the whole connect timeout.
+#[tokio::test]
+async fn a_start_connects_to_a_failed_node_only_once() {
+    let ca = Ca::new("failed");
+    let failed = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let working = ca.start(|_| Reply::Result(json!("11.89"))).await;
+    let builder = Client::builder().url(format!("https://{}", failed.local_addr().unwrap()));
+    let client = builder.url(&working.url).ca_file(&ca.file).learn_members(false).build().unwrap();
+    let options = StartOptions::default();
+    let mut start = std::pin::pin!(client.start("user_list", Value::Null, &options));
+    let mut connections = 0;
+    let id = loop {
+        tokio::select! {
+            id = &mut start => break id.unwrap(),
+            _closed_at_once = failed.accept() => connections += 1,
+        }
+    };
+    assert_eq!((id.as_str(), connections), ("11.89", 1));
 }
