@@ -108,7 +108,7 @@ pub fn ranked_successors(cluster: &ClusterHandle, state: &State) -> Vec<u64> {
 
 /// Whether a node is nearly caught up according to its last report. True for this node.
 pub fn is_nearly_caught_up(cluster: &ClusterHandle, state: &State, node: u32) -> bool {
-    let member = state.members.get(&node);
+    let member = state.members.get(&node).filter(|it| !cluster.has_stopped_applying(it.raft_id));
     let report = member.and_then(|member| cluster.last_member_report(member.raft_id));
     node == cluster.node_id()
         || report.is_some_and(|report| is_caught_up_with_full_history(state, &report))

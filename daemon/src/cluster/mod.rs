@@ -8,6 +8,7 @@
 //! snapshots, and `pending_snapshot_offer` holds the snapshot that this node must fetch.
 //! `clock_skew` compares wall clocks. `cert_coverage` knows which nodes the clients would refuse.
 
+mod apply_stalls;
 mod apply_waiters;
 pub mod cert_coverage;
 pub mod clock_skew;
@@ -75,6 +76,7 @@ pub struct ClusterHandle {
     role: watch::Receiver<RaftLeadershipView>,
     peers: OnceLock<Arc<PeerConnectionManager>>,
     reports: Mutex<BTreeMap<u64, MemberProgressReport>>,
+    stalls: apply_stalls::ApplyStalls,
     commits: ClusterWideApplyWaiters,
     /// The number of calls that wait for the members to apply their proposals.
     waiting_calls: AtomicU64,
@@ -202,6 +204,7 @@ impl ClusterHandle {
             role,
             peers: OnceLock::new(),
             reports: Mutex::default(),
+            stalls: apply_stalls::ApplyStalls::default(),
             commits: ClusterWideApplyWaiters::default(),
             waiting_calls: AtomicU64::new(0),
             reported_committed: AtomicU64::new(0),
@@ -324,6 +327,11 @@ impl ClusterHandle {
         report.filter(|_| self.is_reachable(raft_id))
     }
 
+    /// Whether an online member is behind, and has applied nothing for seconds.
+    pub fn has_stopped_applying(&self, raft_id: u64) -> bool {
+        self.stalls.is_stalled(raft_id) && self.member_report_in_current_term(raft_id).is_some()
+    }
+
     /// A member's progress as the master knows it in this term.
     fn member_progress(&self, raft_id: u64, term: u64) -> MemberApplyProgress {
         let report = self.last_member_report(raft_id).filter(|report| report.term == term);
@@ -349,6 +357,10 @@ impl ClusterHandle {
         let summary =
             |report: &MemberProgressReport| (report.term, report.feature_level, report.key);
         let state = self.applied.state();
+        let has_moved =
+            before.is_none_or(|it| report.applied > it.applied || report.term != it.term);
+        let is_stuck = !has_moved && report.applied < state.applied;
+        self.stalls.record_report(from, is_stuck, Instant::now());
         let joins = state.member_by_raft_id(from).is_some_and(|(_, member)| member.joining);
         if joins || before.as_ref().map(summary) != Some(summary(&report)) {
             self.reported.notify_one();

@@ -12,6 +12,7 @@ use futures_util::future::BoxFuture;
 use http::StatusCode;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 use tiebeam_core::State;
 use tiebeam_core::membership::RaftId;
@@ -291,7 +292,11 @@ impl NodeHealthReporter for ClientRpcService {
         // peer. A sole voter has no such peer, so it counts as ready and only reports the missing
         // records.
         let alone = master_succession::is_only_voter(&state, engine.identity.node_id);
-        let ready = led && (is_complete || alone) && caught_up && !engine.stop.is_cancelled();
+        // A follower whose history cannot be written falls behind, and nothing else shows that here.
+        let is_stuck =
+            engine.history_thread.metrics().waits_for_room.load(Relaxed) && !engine.is_master();
+        let is_current = led && (is_complete || alone) && caught_up && !is_stuck;
+        let ready = is_current && !engine.stop.is_cancelled();
         let health = crate::background::health::health_report(engine);
         let about = json!({
             "ready": ready,

@@ -311,3 +311,36 @@ fn a_follower_reports_its_full_disk_and_the_others_continue() {
     site.wait_ready();
     site.stop_and_compare();
 }
+
+#[test]
+fn a_follower_that_applies_nothing_is_not_ready_and_does_not_count() {
+    if !can_mount(GROUP) {
+        return;
+    }
+    let Some(mut site) = start_on_small_disks() else { return };
+    let follower = site.follower();
+    let info = |site: &NamespacedCluster| site.cluster.output("cluster_info", json!({}));
+    eventually("it survives a loss", || (info(&site)["survives"] == 1).then_some(()));
+    fill_disk(site.node(follower), 2 * MIB);
+    eventually("it gives its reserve back", || {
+        reports_problem(site.node(follower), "reserve is given back").then_some(())
+    });
+    fill_disk(site.node(follower), 0);
+    // These records fill the history's queue, and still fit into the log's preallocated segments.
+    for number in 0..200 {
+        let value = format!("{number} {}", "x".repeat(60_000));
+        let set = json!(["config_set", {"params": {"path": "app/large", "value": value}}]);
+        site.cluster.call(&site.cluster.admin(), "job_start", set).expect("the others go on");
+    }
+    let stalled = eventually("the master tells", || {
+        Some(info(&site)).filter(|it| it["health"].to_string().contains("has stopped applying"))
+    });
+    assert_eq!(stalled["survives"], 0, "{stalled}");
+    let wait = json!({"nids": [11 + follower], "timeout": 1});
+    assert_eq!(site.cluster.exec("node_wait_ready", wait)["result_name"], "TIMEOUT");
+    assert_eq!(health(site.node(follower)).expect("it answers")["ready"], false);
+    std::fs::remove_file(site.node(follower).data.join("filler")).expect("it is removed");
+    eventually("it counts again", || (info(&site)["survives"] == 1).then_some(()));
+    site.wait_ready();
+    site.stop_and_compare();
+}

@@ -84,6 +84,9 @@ fn a_master_without_a_quorum_steps_down() {
         health(site.node(old)).filter(|about| about["problems"].to_string().contains("no master"))
     });
     assert_eq!(about["ready"], false, "{about}");
+    eventually("it names the missing voters", || {
+        super::reports_problem(site.node(old), "do not answer").then_some(())
+    });
     let_load_run();
     heal_and_verify(&mut site, load, "symmetric partition of the master");
 }

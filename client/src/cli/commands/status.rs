@@ -112,6 +112,11 @@ pub fn render_cluster_status(
             _ => screen.colourize("not ready", TextColour::Warning),
         };
         let _ = writeln!(text, "  {address}  {word}");
+        // Without a master, only the nodes themselves can say what is wrong.
+        let problems = member["detail"]["problems"].as_array().filter(|_| !cluster.is_object());
+        for problem in problems.into_iter().flatten() {
+            let _ = writeln!(text, "    {}", screen.render_inline(problem));
+        }
     }
     text
 }

@@ -117,7 +117,8 @@ pub fn survivable_losses(engine: &Engine) -> usize {
     let members = cluster.member_progress_source(engine.role.borrow().term);
     let voters = Vec::from_iter(state.voters().map(|(node, member)| Voter {
         node,
-        is_working: members.progress(member.raft_id).online,
+        is_working: members.progress(member.raft_id).online
+            && !cluster.has_stopped_applying(member.raft_id),
         can_lead: master_succession::is_eligible_leader(cluster, &state, member.raft_id),
     }));
     let broken = broken_links_of_others(engine, &state);

@@ -15,7 +15,7 @@ use crate::state::metrics::BlockedLogCompactionMetrics;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tiebeam_core::State;
 use tiebeam_core::config::size_limit;
 use tiebeam_core::membership::RaftId;
@@ -125,7 +125,8 @@ pub fn health_report(engine: &Engine) -> Value {
         texts.push("no master is known here".to_owned());
         let state = engine.applied.state();
         let broken = || links::problem(&state, &links::one_way_links(engine, &state));
-        texts.extend(removed_from_cluster_problem(engine).or_else(broken));
+        let silent = || silent_voters_problem(engine, &state);
+        texts.extend(removed_from_cluster_problem(engine).or_else(broken).or_else(silent));
     }
     texts.extend(collect_health_problems(engine).into_iter().map(|problem| problem.text));
     texts.extend(engine.cluster.clocks.warnings(&engine.applied.state()));
@@ -242,8 +243,7 @@ fn config_size_problem(state: &State) -> Option<String> {
     })
 }
 
-/// Describes the members that do not respond, except those that are still joining. Only the master
-/// is in contact with every member often enough to know.
+/// Describes the members that do not respond, except those that are still joining.
 fn offline_members_problem(state: &State, is_online: impl Fn(u64) -> bool) -> Option<String> {
     let is_offline = |member: &Member| !member.joining && !is_online(member.raft_id);
     let members = state.members.iter().filter(|(_, member)| is_offline(member));
@@ -255,15 +255,27 @@ fn offline_members_problem(state: &State, is_online: impl Fn(u64) -> bool) -> Op
     }
 }
 
-/// Describes each other member that has reported a stalled disk.
+/// Names the voters that a node without a master has no link to.
+fn silent_voters_problem(engine: &Engine, state: &State) -> Option<String> {
+    let has_link = |raft_id| {
+        state.member_by_raft_id(raft_id).is_some_and(|(_, member)| !member.voter)
+            || engine.cluster.link_status(raft_id).is_none_or(|link| link.works(Instant::now()))
+    };
+    offline_members_problem(state, has_link)
+}
+
+/// Describes each other member that has reported a stalled disk, or that applies nothing.
 fn stalled_disk_problems(engine: &Engine, state: &State) -> Vec<String> {
     let own = engine.identity.node_id;
-    let hangs = |(node, member): &(&u32, &Member)| {
-        let report = engine.cluster.member_report_in_current_term(member.raft_id);
-        **node != own && report.is_some_and(|report| report.log_stalls)
+    let describe = |(node, member): (&u32, &Member)| {
+        if engine.cluster.member_report_in_current_term(member.raft_id)?.log_stalls {
+            return Some(format!("the disk under the log of node {node} does not answer"));
+        }
+        (!member.joining && engine.cluster.has_stopped_applying(member.raft_id)).then(|| {
+            format!("node {node} has stopped applying changes: check whether its disk is full")
+        })
     };
-    let text = |(node, _)| format!("the disk under the log of node {node} does not answer");
-    state.members.iter().filter(hangs).map(text).collect()
+    state.members.iter().filter(|(node, _)| **node != own).filter_map(describe).collect()
 }
 
 /// Describes the problem if compaction has been blocked for at least `COMPACTION_WARN_AFTER`.

@@ -171,6 +171,7 @@ async fn serve_peer_connection(
                     ended = receive_frames(&shared, &link, stream) => Some(ended),
                 };
                 slot.close.cancel();
+                ended.iter().for_each(|error| link.status.lock().record_stream_error(error));
                 let why = ended.map(|error| error.to_string());
                 tracing::info!(node = link.id.node, why, "a peer's stream ended");
             });

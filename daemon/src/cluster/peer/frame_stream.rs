@@ -63,6 +63,7 @@ async fn reconnect_loop(shared: &PeerConnectionManagerState, link: &PeerLink) {
             Ok(stream) => {
                 logged = None;
                 let ended = run_outgoing_stream(shared, link, stream).await;
+                link.status.lock().record_stream_error(&ended);
                 tracing::info!(node = link.id.node, %ended, "the stream to a peer ended");
                 // The first dial after a close needs no pause: its refusal starts an election.
                 if closed.replace(Instant::now()).is_none_or(|at| at.elapsed() >= STABLE_AFTER) {

@@ -3,6 +3,7 @@
 //! Raft needs both streams. That bytes arrive from a peer proves only one direction: a node behind
 //! a closed port still dials out, and is heard.
 
+use std::io;
 use std::time::{Duration, Instant};
 
 /// A stream may be down this long before that counts as a fault, so that a redial goes unnoticed.
@@ -22,7 +23,7 @@ pub struct LinkStatus {
     incoming: bool,
     /// The last time that a stream came up or went down.
     changed: Instant,
-    /// The time at which a working link broke, unless a dial has failed since.
+    /// The time at which a working link broke, unless it timed out or a dial has failed since.
     broke: Option<Instant>,
     dial_error: Option<String>,
 }
@@ -45,6 +46,11 @@ impl LinkStatus {
 
     pub(super) fn record_failed_dial(&mut self, error: String) {
         (self.broke, self.dial_error) = (None, Some(error));
+    }
+
+    /// A stream that has timed out was already silent for as long as the grace lasts.
+    pub(super) fn record_stream_error(&mut self, error: &io::Error) {
+        self.broke.take_if(|_| error.kind() == io::ErrorKind::TimedOut);
     }
 
     fn is_two_way(&self) -> bool {
@@ -116,5 +122,10 @@ mod tests {
         assert_eq!((link.works(now), link.dial_error()), (false, Some("refused")));
         link.set_stream(Outgoing, true, now);
         assert_eq!((link.works(now + GRACE), link.dial_error()), (true, None));
+        link.set_stream(Incoming, false, now);
+        link.record_stream_error(&io::ErrorKind::UnexpectedEof.into());
+        assert!(link.works(now));
+        link.record_stream_error(&io::ErrorKind::TimedOut.into());
+        assert!(!link.works(now));
     }
 }

@@ -58,6 +58,8 @@ pub struct HistoryMetrics {
     pub written: AtomicU64,
     /// Index of the newest record that is durable.
     pub durable: AtomicU64,
+    /// Whether a record cannot be written because the disk is full.
+    pub waits_for_room: AtomicBool,
     /// Records appended.
     pub records: AtomicU64,
     /// Bytes of canonical JSON appended.
@@ -452,16 +454,19 @@ impl HistoryWriter {
         &mut self,
         entries: &[RecordToAppend],
     ) -> Result<Arc<HistoryRecordBlock>, HistoryError> {
-        let mut is_logged = false;
+        let waits = &self.shared.metrics.waits_for_room;
         loop {
             match self.segments.append(entries) {
                 Err(error) if error.is_disk_full() && !self.shared.queue.is_stopping() => {
-                    if !std::mem::replace(&mut is_logged, true) {
+                    if !waits.swap(true, Relaxed) {
                         tracing::error!(reason = %chain(&error), "the history waits for room");
                     }
                     std::thread::sleep(DISK_FULL_RETRY_DELAY);
                 }
-                appended => return appended,
+                appended => {
+                    waits.store(false, Relaxed);
+                    return appended;
+                }
             }
         }
     }
