@@ -292,7 +292,7 @@ impl NodeHealthReporter for ClientRpcService {
         // peer. A sole voter has no such peer, so it counts as ready and only reports the missing
         // records.
         let alone = master_succession::is_only_voter(&state, engine.identity.node_id);
-        // A follower whose history cannot be written falls behind, and nothing else shows that here.
+        // A follower that cannot write its history falls behind, and nothing else shows that here.
         let is_stuck =
             engine.history_thread.metrics().waits_for_room.load(Relaxed) && !engine.is_master();
         let is_current = led && (is_complete || alone) && caught_up && !is_stuck;

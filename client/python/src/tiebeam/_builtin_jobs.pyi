@@ -186,7 +186,8 @@ class BuiltInJobs(Generic[R]):
         `members` gives each node's role (voter or learner), and `versions` gives each node's
         version if it is known. `survives` is the number of voters that may fail, whichever they
         are. `even_voters` is true if the number of voters is even. An even number tolerates no more
-        failures than one voter fewer, so use it only temporarily. `node_problems` lists the
+        failures than one voter fewer, so use it only temporarily. `last_backup` is `{time, node}`
+        of the newest `tiebeamd backup` on a node that is online, or null. `node_problems` lists the
         problems that the other nodes report about themselves. `unconfirmed` lists the changes that
         wait for `config_confirm`, as `{job, name, user, paths, confirm_by, remaining_s}`.
         """
