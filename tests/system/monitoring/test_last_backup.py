@@ -19,7 +19,7 @@ def test_only_a_complete_backup_moves_the_time(make_cluster, tmp_path):
         return cluster.output("cluster_info")["last_backup"]
 
     def metric():
-        return metrics(cluster, node)["tiebeam_cluster_backup_end_seconds"]
+        return metrics(cluster, node)["cluster_backup_end_seconds"]
 
     assert (last(), metric()) == (None, 0)
     assert back_up("first.tar") == 0
