@@ -89,6 +89,7 @@ def test_a_failed_first_backup_is_a_problem_and_latest_is_declined(make_site):
     assert "the newest archive has no usable backup" in shop.refusal("db_restore", time="latest")
 
 
+@pytest.mark.long
 def test_a_hanging_store_fails_the_backup_and_can_be_aborted(make_site, bucket):
     site = make_site(1)
     site.cluster.output("remote_volume_add", bucket.volume("depot"))

@@ -35,6 +35,7 @@ def shop(site):
     return shop
 
 
+@pytest.mark.long
 def test_a_pg_cron_job_runs_after_a_failover(shop):
     old, new = shop.wait_complete()
     shop.sql("create table runs (timeline text)")

@@ -11,7 +11,9 @@ from lab.network import private_network
 
 
 # At the lower rate, one HTTP/2 frame takes longer than the time between two pings.
-@pytest.mark.parametrize(("kbit", "kib"), [(600, 1024), (240, 320)])
+@pytest.mark.parametrize(
+    ("kbit", "kib"), [pytest.param(600, 1024, marks=pytest.mark.long), (240, 320)]
+)
 def test_an_upload_reaches_two_nodes_that_share_a_slow_link(tmp_path, kbit, kib):
     with private_network() as network:
         cluster = Cluster(tmp_path, 3)
