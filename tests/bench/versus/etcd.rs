@@ -225,15 +225,19 @@ impl Etcd {
     }
 
     /// Drives the leader with puts or linearizable gets. The counter is CPU time in milliseconds.
-    pub async fn run(&self, reads: bool, clients: usize, length: Duration) -> Measurement {
+    pub async fn run(&self, load: &str, clients: usize, length: Duration) -> Measurement {
         let leader = self.leader().await;
         let mut connections = Vec::new();
         for _ in 0..clients {
             connections.push(self.connect(leader).await.expect("the leader listens"));
         }
+        let (reads, one_key) = (load == "volatile", load == "one-key");
         let request = move |client, number| {
             if reads {
                 (RANGE, grpc::encode_field(1, b"bench/c0"))
+            } else if one_key {
+                let (key, value) = crate::one_key_write(client, number);
+                (PUT, put_request(key, value))
             } else {
                 (PUT, put_request(client, number))
             }

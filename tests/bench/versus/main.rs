@@ -72,8 +72,8 @@ struct Arguments {
     /// Numbers of clients
     #[arg(long, value_delimiter = ',', default_values_t = [1, 8, 32, 128])]
     clients: Vec<usize>,
-    /// Rows: start, exec, volatile
-    #[arg(long, value_delimiter = ',', default_value = "start,exec,volatile")]
+    /// Rows: start, exec, volatile, and one-key, which is exec with one key for all clients
+    #[arg(long, value_delimiter = ',', default_value = "start,exec,volatile,one-key")]
     loads: Vec<String>,
     /// Lines of configuration to begin with
     #[arg(long, default_value_t = 4_000)]
@@ -223,7 +223,7 @@ async fn run_workloads(
                 let job_files_cpu_ms =
                     ours.wait_for_job_files().await as f64 / our.total_successes as f64;
                 let etcd = match theirs {
-                    Some(theirs) => theirs.run(load == "volatile", clients, length).await,
+                    Some(theirs) => theirs.run(load, clients, length).await,
                     None => Measurement::default(),
                 };
                 rounds.push(Round { disk, ours: our, job_files_cpu_ms, etcd });
@@ -231,6 +231,13 @@ async fn run_workloads(
             print_row(load, clients, &rounds);
         }
     }
+}
+
+/// The key and the value of a write in the load `one-key`. No other load has that key. Values
+/// differ between clients, because Tiebeam makes no revision for an equal value.
+fn one_key_write(client: usize, number: usize) -> (usize, usize) {
+    const CLIENTS_MAX: usize = 10_000;
+    (CLIENTS_MAX, number * CLIENTS_MAX + client)
 }
 
 fn median(values: impl Iterator<Item = f64>) -> f64 {

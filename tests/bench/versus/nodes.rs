@@ -218,6 +218,10 @@ impl BenchCluster {
 
 /// The body of a call: `config_set` of 128 bytes, or a read.
 pub fn body(load: &str, client: usize, number: usize) -> String {
+    if load == "one-key" {
+        let (key, value) = crate::one_key_write(client, number);
+        return body("exec", key, value);
+    }
     if load == "volatile" {
         return "{\"jsonrpc\":\"2.0\",\"id\":1,\"method\":\"job_exec\",\"params\":[\"config_get\",\
                 {\"params\":{\"path\":\"app/bench/c0\"},\"volatile\":true}]}"
