@@ -7,12 +7,17 @@
 //! may be a secret.
 
 pub mod limits;
+mod meter;
 mod opaque_branches;
 mod subschemas;
 #[cfg(test)]
 mod tests;
 
+use limits::{Budget, Exceeded};
+use meter::{Counted, Metered};
 use serde_json::{Value, json};
+
+type Validator = jsonschema::Validator<Metered>;
 
 /// The URI under which the root schema is registered while a subschema is evaluated.
 const ROOT_SCHEMA_URI: &str = "urn:tiebeam:schema";
@@ -30,17 +35,21 @@ pub struct JsonSchemaViolation {
     pub rule: String,
 }
 
+fn compile(schema: &Value) -> Option<Validator> {
+    jsonschema::options_for().build(schema).ok()
+}
+
 /// A schema that is ready for many values.
-pub struct Compiled(jsonschema::Validator);
+pub struct Compiled(Validator);
 
 impl Compiled {
     /// Returns `None` for an invalid schema.
     pub fn new(schema: &Value) -> Option<Compiled> {
-        jsonschema::validator_for(schema).ok().map(Compiled)
+        compile(schema).map(Compiled)
     }
 
     pub fn accepts(&self, value: &Value) -> bool {
-        self.0.is_valid(value)
+        self.0.is_valid(Counted(value))
     }
 }
 
@@ -49,7 +58,7 @@ impl Compiled {
 /// # Errors
 /// The schema is invalid.
 pub fn check_schema(schema: &Value) -> Result<(), InvalidJsonSchema> {
-    jsonschema::validator_for(schema).map(drop).map_err(|_| InvalidJsonSchema)
+    compile(schema).map(drop).ok_or(InvalidJsonSchema)
 }
 
 /// The first violation of `schema` by `value`.
@@ -60,31 +69,34 @@ pub fn first_schema_violation(
     schema: &Value,
     value: &Value,
 ) -> Result<Option<JsonSchemaViolation>, InvalidJsonSchema> {
-    first_violation(schema, value, |schema| jsonschema::validator_for(schema).ok())
+    first_violation(schema, value, compile)
 }
 
 /// The first violation of the subschema at `pointer`. Its references resolve against the whole
 /// schema, and the rule's pointer is relative to the subschema.
 ///
 /// # Errors
-/// The schema is invalid.
+/// The check exceeds a limit, or the schema is invalid.
 pub fn first_subschema_violation(
     schema: &Value,
     pointer: &str,
     value: &Value,
-) -> Result<Option<JsonSchemaViolation>, InvalidJsonSchema> {
+) -> Result<Result<Option<JsonSchemaViolation>, InvalidJsonSchema>, Exceeded> {
     let pruned = prune_to_subschema(schema, pointer);
+    let schema = pruned.as_ref().unwrap_or(schema);
     let subschema =
         json!({ "$ref": format!("{ROOT_SCHEMA_URI}#{}", encode_uri_fragment(pointer)) });
-    let found = first_violation(pruned.as_ref().unwrap_or(schema), value, |schema| {
-        let registry = jsonschema::Registry::new().add(ROOT_SCHEMA_URI, schema);
-        let registry = registry.and_then(|registry| registry.prepare()).ok()?;
-        jsonschema::options().with_registry(&registry).build(&subschema).ok()
-    })?;
-    Ok(found.map(|JsonSchemaViolation { value_path: place, rule }| {
-        let rule = rule.strip_prefix("/$ref").map_or(rule.clone(), str::to_owned);
-        JsonSchemaViolation { value_path: place, rule }
-    }))
+    Budget::of(schema).run(|| {
+        let found = first_violation(schema, value, |schema| {
+            let registry = jsonschema::Registry::new().add(ROOT_SCHEMA_URI, schema);
+            let registry = registry.and_then(|registry| registry.prepare()).ok()?;
+            jsonschema::options_for().with_registry(&registry).build(&subschema).ok()
+        })?;
+        Ok(found.map(|JsonSchemaViolation { value_path: place, rule }| {
+            let rule = rule.strip_prefix("/$ref").map_or(rule.clone(), str::to_owned);
+            JsonSchemaViolation { value_path: place, rule }
+        }))
+    })
 }
 
 /// The schema without the subschema's siblings, so that checking each of many subschemas takes
@@ -106,10 +118,10 @@ fn prune_to_subschema(schema: &Value, pointer: &str) -> Option<Value> {
 fn first_violation(
     schema: &Value,
     value: &Value,
-    compile: impl Fn(&Value) -> Option<jsonschema::Validator>,
+    compile: impl Fn(&Value) -> Option<Validator>,
 ) -> Result<Option<JsonSchemaViolation>, InvalidJsonSchema> {
     let checker = compile(schema).ok_or(InvalidJsonSchema)?;
-    if checker.is_valid(value) {
+    if checker.is_valid(Counted(value)) {
         return Ok(None);
     }
     let cheaper = opaque_branches::rewrite(schema).and_then(|schema| compile(&schema));
@@ -117,11 +129,8 @@ fn first_violation(
     Ok(found.or_else(|| first_validator_error(&checker, value)))
 }
 
-fn first_validator_error(
-    checker: &jsonschema::Validator,
-    value: &Value,
-) -> Option<JsonSchemaViolation> {
-    let error = checker.iter_errors(value).next()?;
+fn first_validator_error(checker: &Validator, value: &Value) -> Option<JsonSchemaViolation> {
+    let error = checker.iter_errors(Counted(value)).next()?;
     let place = error.instance_path().to_string();
     let rule = error.schema_path().to_string();
     Some(JsonSchemaViolation { value_path: place, rule })

@@ -1,5 +1,5 @@
-use crate::limits::{self, Exceeded, NESTING_MAX};
-use crate::{first_schema_violation, first_validator_error, opaque_branches};
+use crate::limits::{self, Budget, Exceeded, NESTING_MAX, THREAD_STACK_BYTES};
+use crate::{JsonSchemaViolation, first_schema_violation, opaque_branches};
 use serde_json::{Value, json};
 
 const DRAFTS: [&str; 4] = [
@@ -78,7 +78,10 @@ fn a_violation_is_the_first_error_of_the_library() {
         let Ok(library) = jsonschema::validator_for(&schema) else { continue };
         for _ in 0..5 {
             let value = dice.value(2);
-            let expected = first_validator_error(&library, &value);
+            let expected = library.iter_errors(&value).next().map(|error| JsonSchemaViolation {
+                value_path: error.instance_path().to_string(),
+                rule: error.schema_path().to_string(),
+            });
             compared += 1;
             valid += u64::from(expected.is_none());
             rewritten +=
@@ -143,7 +146,7 @@ fn a_chain_counts_however_its_references_are_spelt() {
     }
 }
 
-/// The daemon's threads have this stack, and a value has at most 32 levels.
+/// The threads of earlier releases have this stack, and a value has at most 32 levels.
 #[test]
 fn the_longest_chain_fits_the_stack_with_the_deepest_value() {
     let check = || {
@@ -155,4 +158,49 @@ fn the_longest_chain_fits_the_stack_with_the_deepest_value() {
         }
     };
     std::thread::Builder::new().stack_size(2 << 20).spawn(check).unwrap().join().unwrap();
+}
+
+fn passes_within_budget(schema: Value, value: Value) -> Result<bool, Exceeded> {
+    let check =
+        move || Budget::of(&schema).run(|| first_schema_violation(&schema, &value) == Ok(None));
+    std::thread::Builder::new().stack_size(THREAD_STACK_BYTES).spawn(check).unwrap().join().unwrap()
+}
+
+fn nested(levels: usize, leaf: Value) -> Value {
+    (0..levels).fold(leaf, |inner, _| json!({"a": inner}))
+}
+
+#[test]
+fn a_check_that_multiplies_runs_out_of_steps() {
+    let below = json!({"properties": {"a": {"$ref": "#"}}});
+    let doubling = json!({"type": "object", "allOf": [below, below]});
+    let into_branch = json!({"type": "object", "oneOf": [below, {"$ref": "#/oneOf/0"}]});
+    let mut empty_leaves = chain(15, |next| json!({"allOf": [next, next]}));
+    empty_leaves["$defs"]["15"] = json!({});
+    empty_leaves["items"] = json!({"$ref": "#/$defs/0"});
+    assert_eq!(passes_within_budget(doubling.clone(), nested(30, json!({}))), Ok(true));
+    assert_eq!(passes_within_budget(doubling.clone(), nested(10, json!(1))), Ok(false));
+    for (schema, value) in [
+        (doubling, nested(30, json!(1))),
+        (into_branch, nested(30, json!(1))),
+        (empty_leaves, json!(vec![0; 30_000])),
+    ] {
+        assert_eq!(limits::check(&schema), Ok(()));
+        assert_eq!(passes_within_budget(schema, value), Err(Exceeded::Steps));
+    }
+}
+
+#[test]
+fn a_stored_schema_past_the_limits_checks_what_it_safely_can() {
+    let long = chain(2_000, |next| next);
+    assert_eq!(passes_within_budget(long.clone(), json!({})), Ok(true));
+    assert_eq!(passes_within_budget(long, nested(30, json!(1))), Err(Exceeded::Stack));
+    let wide = chain(30, |next| json!({"allOf": [next, next]}));
+    assert_eq!(passes_within_budget(wide, json!({})), Err(Exceeded::Expansion));
+}
+
+#[test]
+fn a_full_configuration_fits_the_budget() {
+    let schema = json!({"items": {"type": "integer", "minimum": 0, "maximum": 9}});
+    assert_eq!(passes_within_budget(schema, json!(vec![0; 2 << 20])), Ok(true));
 }

@@ -79,6 +79,7 @@ fn run_node(data: &Path, flags: &[(String, String)]) -> Result<(), DaemonRunErro
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(workers)
         .max_blocking_threads(16)
+        .thread_stack_size(tiebeam_core::config::schema_check::THREAD_STACK_BYTES)
         .enable_all()
         .build()
         .map_err(DaemonRunError::Runtime)?;

@@ -242,6 +242,7 @@ pub(super) fn spawn_critical_thread(
     let work = move || exit_on_panic(|| format!("the thread `{name}` failed"), work);
     std::thread::Builder::new()
         .name(name.to_owned())
+        .stack_size(tiebeam_core::config::schema_check::THREAD_STACK_BYTES)
         .spawn(work)
         .map_err(RaftReplicaStartError::Thread)
 }

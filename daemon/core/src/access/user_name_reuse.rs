@@ -104,6 +104,7 @@ impl State {
 mod tests {
     use super::*;
     use crate::access::permits::Permit;
+    use crate::config::validation::Phase;
     use crate::feature_level;
     use crate::fixture::{apply_next_entry, config_set_submission, single_node_state};
     use crate::initial_state::user_config_entry;
@@ -111,7 +112,7 @@ mod tests {
     use crate::raft_proposal::{Body, JobSubmission, PlannedStateWrite};
 
     fn write(state: &mut State, writes: &[PlannedStateWrite]) {
-        let tried = state.stage_and_validate_writes(writes).unwrap();
+        let tried = state.stage_and_validate_writes(writes, Phase::Apply).unwrap();
         state.commit_writes(&tried);
     }
 

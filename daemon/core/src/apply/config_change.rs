@@ -7,7 +7,7 @@ use crate::access::user_name_reuse::AccountDiff;
 use crate::bucket_files::{self, BucketFileChange};
 use crate::config::path::{ConfigPath, without_descendants};
 use crate::config::tree::ConfigTree;
-use crate::config::validation::Violation;
+use crate::config::validation::{Phase, Violation};
 use crate::job::live::parse_job_id;
 use crate::membership::JoinToken;
 use crate::node_anomaly_notices::NodeClockSkewStatus;
@@ -61,13 +61,14 @@ impl State {
     pub(crate) fn stage_and_validate_writes(
         &self,
         writes: &[PlannedStateWrite],
+        phase: Phase,
     ) -> Result<StagedStateChanges, Violation> {
         let mut pending = self.new_staged_changes(self.config.clone());
         let mut touched = BTreeSet::new();
         for write in writes {
             self.stage_one_write(write, self.revision + 1, &mut pending, &mut touched)?;
         }
-        self.diff_and_validate(&mut pending, touched)?;
+        self.diff_and_validate(&mut pending, touched, phase)?;
         Ok(pending)
     }
 
@@ -78,7 +79,7 @@ impl State {
         paths: &[ConfigPath],
     ) -> Result<(), Violation> {
         let touched = paths.iter().map(|path| topmost_changed_path(&self.config, path)).collect();
-        self.diff_and_validate(&mut self.new_staged_changes(config.clone()), touched)
+        self.diff_and_validate(&mut self.new_staged_changes(config.clone()), touched, Phase::Plan)
     }
 
     fn new_staged_changes(&self, config: ConfigTree) -> StagedStateChanges {
@@ -104,6 +105,7 @@ impl State {
         &self,
         pending: &mut StagedStateChanges,
         mut touched: BTreeSet<ConfigPath>,
+        phase: Phase,
     ) -> Result<(), Violation> {
         // The loop below skips only paths that directly follow their ancestor, but `a-b` sorts
         // between `a` and `a/x`. Entries of earlier levels list the change of `a/x` twice, and must
@@ -132,6 +134,7 @@ impl State {
             &pending.changes,
             &pending.credentials,
             self.feature_level,
+            phase,
         )
     }
 
@@ -372,7 +375,7 @@ mod tests {
         let set = |path: &str| PlannedStateWrite::Set { path: path.to_owned(), value: json!(1) };
         for paths in [&["app/a"][..], &["app/a/b/c"], &["app/a/b", "app/a/c/d"]] {
             let writes: Vec<PlannedStateWrite> = paths.iter().map(|path| set(path)).collect();
-            let tried = state.stage_and_validate_writes(&writes).unwrap();
+            let tried = state.stage_and_validate_writes(&writes, Phase::Apply).unwrap();
             let back =
                 config::diff::config_before_changes(&tried.config, &tried.changes, 3).unwrap();
             assert_eq!(back.hash(), state.config.hash(), "{paths:?}: {:?}", tried.changes);
@@ -384,7 +387,8 @@ mod tests {
     fn a_change_is_listed_once_when_a_sibling_sorts_between_a_path_and_its_child() {
         let set = |path: &str, value| PlannedStateWrite::Set { path: path.to_owned(), value };
         let mut state = fixture::single_node_state();
-        let first = state.stage_and_validate_writes(&[set("app/a/x", json!(1))]).unwrap();
+        let first =
+            state.stage_and_validate_writes(&[set("app/a/x", json!(1))], Phase::Apply).unwrap();
         state.commit_writes(&first);
         let writes = [set("app/a", json!({})), set("app/a-b", json!(2)), set("app/a/x", json!(3))];
         for (level, expected) in [
@@ -392,7 +396,7 @@ mod tests {
             (feature_level::CHECKPOINTS, &["app/a/x", "app/a-b"]),
         ] {
             state.feature_level = level;
-            let changes = state.stage_and_validate_writes(&writes).unwrap().changes;
+            let changes = state.stage_and_validate_writes(&writes, Phase::Apply).unwrap().changes;
             assert_eq!(Vec::from_iter(changes.iter().map(|change| &change.path)), expected);
         }
     }
@@ -408,21 +412,21 @@ mod tests {
         };
         state.clock_us = 7;
         let write = PlannedStateWrite::JoinToken { id: "t".into(), token };
-        let tried = state.stage_and_validate_writes(&[write]).unwrap();
+        let tried = state.stage_and_validate_writes(&[write], Phase::Apply).unwrap();
         assert!(state.commit_writes(&tried).is_none(), "a token makes no revision");
         assert_eq!(state.join_tokens["t"].expires_us, 107);
         let used =
             |key: &str| PlannedStateWrite::JoinTokenUsed { id: "t".into(), key_hash: key.into() };
-        let tried = state.stage_and_validate_writes(&[used("n12")]).unwrap();
+        let tried = state.stage_and_validate_writes(&[used("n12")], Phase::Apply).unwrap();
         state.commit_writes(&tried);
         assert!(
-            state.stage_and_validate_writes(&[used("n12")]).is_ok(),
+            state.stage_and_validate_writes(&[used("n12")], Phase::Apply).is_ok(),
             "its answer may have been lost"
         );
-        assert!(state.stage_and_validate_writes(&[used("n13")]).is_err());
+        assert!(state.stage_and_validate_writes(&[used("n13")], Phase::Apply).is_err());
         let after_a_shutdown = State { wall: Time(state.wall.0 + 100), ..state.clone() };
-        assert!(after_a_shutdown.stage_and_validate_writes(&[used("n12")]).is_err());
+        assert!(after_a_shutdown.stage_and_validate_writes(&[used("n12")], Phase::Apply).is_err());
         state.clock_us = 107;
-        assert!(state.stage_and_validate_writes(&[used("n12")]).is_err());
+        assert!(state.stage_and_validate_writes(&[used("n12")], Phase::Apply).is_err());
     }
 }

@@ -71,6 +71,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::validation::Phase;
     use crate::fixture;
     use crate::raft_proposal::{Body, PlannedStateWrite};
 
@@ -115,9 +116,13 @@ mod tests {
     fn accepted_offset_lasts_until_the_clock_is_right() {
         let mut state = fixture::single_node_state();
         let accept = |node| [PlannedStateWrite::ClockAccept { node, off_us: 90_000_000 }];
-        assert!(state.stage_and_validate_writes(&accept(99)).is_err(), "that is no member");
-        let tried =
-            state.stage_and_validate_writes(&accept(11)).expect("nothing speaks against it");
+        assert!(
+            state.stage_and_validate_writes(&accept(99), Phase::Apply).is_err(),
+            "that is no member"
+        );
+        let tried = state
+            .stage_and_validate_writes(&accept(11), Phase::Apply)
+            .expect("nothing speaks against it");
         assert_eq!(state.commit_writes(&tried), None, "it is no configuration");
         let accepted_after = |state: &mut State, right| {
             notice_events(

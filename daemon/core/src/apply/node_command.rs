@@ -182,6 +182,7 @@ fn refused_result(code: ErrorCode, text: &str) -> ApplyResult {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::validation::Phase;
     use crate::fixture::{
         apply_next_entry, archived_records, command_ended_entry, command_intent_entry,
         config_set_submission, single_node_state,
@@ -326,7 +327,7 @@ mod tests {
         end_command(&mut state, "ok");
         let set =
             crate::raft_proposal::PlannedStateWrite::Set { path: "app/a".into(), value: 1.into() };
-        let tried = state.stage_and_validate_writes(&[set]).expect("it may be set");
+        let tried = state.stage_and_validate_writes(&[set], Phase::Apply).expect("it may be set");
         state.commit_writes(&tried);
         let read = crate::raft_proposal::ConfigReadSetEntry { path: "app/a".into(), seen: None };
         let plan = JobFunctionResult {

@@ -4,6 +4,7 @@
 use super::ApplyContext;
 use super::config_change::StagedStateChanges;
 use crate::apply_effects::ApplyResult;
+use crate::config::validation::Phase;
 use crate::job::idempotency_keys::KeyLookup;
 use crate::job::live::{DERIVED_US, Job, format_job_id};
 use crate::raft_proposal::{JobFunctionResult, JobSubmission, SingleEntryJobProposal};
@@ -73,7 +74,7 @@ impl State {
         if plan.outcome != Outcome::Ok || plan.writes.is_empty() {
             return Ok(None);
         }
-        self.stage_and_validate_writes(&plan.writes)
+        self.stage_and_validate_writes(&plan.writes, Phase::Apply)
             .map(Some)
             .map_err(|violation| violation.to_string())
     }

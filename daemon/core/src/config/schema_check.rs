@@ -11,8 +11,10 @@ use super::validation::{Violation, allow_any_value_for_secrets, check_against_sc
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tiebeam_schema::Compiled;
+pub use tiebeam_schema::limits::THREAD_STACK_BYTES;
+use tiebeam_schema::limits::{Budget, Exceeded};
 
 /// The keywords that relate no key of a map to another.
 const SEPARABLE: &[&str] = &[
@@ -43,15 +45,30 @@ const EXACT_BELOW: f64 = 9_007_199_254_740_992.0;
 
 static CHECKERS: Mutex<BTreeMap<ConfigPath, Arc<Checker>>> = Mutex::new(BTreeMap::new());
 
-/// Checks the value at `covered`, if there is one.
-pub fn check(
+/// Checks the value at `covered`, if there is one, however long that takes.
+pub(super) fn check(
     tree: &ConfigTree,
     covered: &ConfigPath,
     schema: &Arc<Value>,
 ) -> Result<(), Violation> {
     let Some(node) = tree.get(covered) else { return Ok(()) };
+    checker_for(tree, covered, schema).check(covered, node)
+}
+
+/// Returns the verdict on the value at `covered`, unless the check exceeds a limit.
+pub fn check_bounded(
+    tree: &ConfigTree,
+    covered: &ConfigPath,
+    schema: &Arc<Value>,
+) -> Result<Result<(), Violation>, Exceeded> {
+    let Some(node) = tree.get(covered) else { return Ok(Ok(())) };
+    let checker = checker_for(tree, covered, schema);
+    checker.budget.get_or_init(|| Budget::of(&checker.rules)).run(|| checker.check(covered, node))
+}
+
+fn checker_for(tree: &ConfigTree, covered: &ConfigPath, schema: &Arc<Value>) -> Arc<Checker> {
     let known = CHECKERS.lock().get(covered).cloned();
-    let checker = known.filter(|it| it.schema == *schema).unwrap_or_else(|| {
+    known.filter(|it| it.schema == *schema).unwrap_or_else(|| {
         let checker = Arc::new(Checker::new(schema.clone()));
         let schemas = tree.get_by_segments(&["schemas"]).and_then(|it| it.as_map());
         let mut checkers = CHECKERS.lock();
@@ -61,8 +78,7 @@ pub fn check(
         }
         checkers.insert(covered.clone(), checker.clone());
         checker
-    });
-    checker.check(covered, node)
+    })
 }
 
 struct Checker {
@@ -71,6 +87,7 @@ struct Checker {
     rules: Value,
     /// `None` if every check must be whole.
     compiled: Option<Compiled>,
+    budget: OnceLock<Budget>,
     passed: Mutex<Option<Arc<TreeNode>>>,
 }
 
@@ -94,7 +111,7 @@ impl Checker {
                 || part["$ref"].as_str().is_some_and(|uri| !uri.starts_with('#'))
         };
         let compiled = if any_part(&rules, &is_unusual) { None } else { Compiled::new(&rules) };
-        Checker { schema, rules, compiled, passed: Mutex::default() }
+        Checker { schema, rules, compiled, budget: OnceLock::new(), passed: Mutex::default() }
     }
 
     fn check(&self, at: &ConfigPath, node: &Arc<TreeNode>) -> Result<(), Violation> {

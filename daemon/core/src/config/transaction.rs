@@ -4,7 +4,7 @@
 use super::diff;
 use super::path::ConfigPath;
 use super::tree::{self, ConfigTree, TreeError};
-use super::validation::Violation;
+use super::validation::{Phase, Violation};
 use crate::membership::MemberChange;
 use crate::raft_proposal::{
     ConfigReadSetEntry, JobFunctionResult, JobOutputSecretRef, PlannedStateWrite,
@@ -162,7 +162,7 @@ impl Transaction {
         });
         match written.collect::<Option<Vec<ConfigPath>>>() {
             Some(paths) => self.base.validate_changed_paths(&self.config, &paths),
-            None => self.base.stage_and_validate_writes(&self.writes).map(drop),
+            None => self.base.stage_and_validate_writes(&self.writes, Phase::Plan).map(drop),
         }
     }
 

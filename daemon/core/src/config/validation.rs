@@ -71,12 +71,21 @@ fn is_user_name_at_level(text: &str, level: u32) -> bool {
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// A check against a schema has limits, and what exceeds them never reaches the log.
+    Plan,
+    /// There are no limits, because every version must reach the same verdict.
+    Apply,
+}
+
 /// Validates the sections of `new` that `changes` touched, by the rules of feature level `level`.
 pub fn validate_config(
     new: &ConfigTree,
     changes: &[Change],
     credentials: &OrdMap<Arc<str>, UserPasswordCredential>,
     level: u32,
+    phase: Phase,
 ) -> Result<(), Violation> {
     let touched: BTreeSet<String> =
         changes.iter().flat_map(|change| changed_sections(&change.path, new)).collect();
@@ -90,7 +99,7 @@ pub fn validate_config(
         check_administrators(new, credentials)?;
     }
     if touched.contains("app") || touched.contains("schemas") {
-        check_app_section(new, changes)?;
+        check_app_section(new, changes, phase)?;
         crate::feature_level::check_test_only_next_level_rule(new, level)?;
     }
     Ok(())
@@ -272,7 +281,7 @@ fn has_schemas(tree: &ConfigTree) -> bool {
         .is_some_and(|map| !map.is_empty())
 }
 
-fn check_app_section(tree: &ConfigTree, changes: &[Change]) -> Result<(), Violation> {
+fn check_app_section(tree: &ConfigTree, changes: &[Change], phase: Phase) -> Result<(), Violation> {
     if tree.get_by_segments(&["app"]).is_some_and(|node| node.as_map().is_none()) {
         return Err(violation(&path(&["app"]), "the section must be a map"));
     }
@@ -284,13 +293,22 @@ fn check_app_section(tree: &ConfigTree, changes: &[Change]) -> Result<(), Violat
     for change in changes {
         let at = ConfigPath::parse(&change.path).unwrap_or_default();
         if at.section() == "schemas" || at.is_root() {
-            schemas.extend(cache.overlapping(tree, &ConfigPath::root()));
+            let mut affected = cache.overlapping(tree, &ConfigPath::root());
+            if phase == Phase::Plan {
+                // An unchanged value has passed its unchanged schema, perhaps before there were limits.
+                affected.retain(|(covered, _)| at.covers(&path(&["schemas", covered.as_str()])));
+            }
+            schemas.extend(affected);
         } else if at.section() == "app" {
             schemas.extend(cache.overlapping(tree, &at));
         }
     }
     for (covered, schema) in schemas {
-        super::schema_check::check(tree, &covered, &schema)?;
+        match phase {
+            Phase::Apply => super::schema_check::check(tree, &covered, &schema)?,
+            Phase::Plan => super::schema_check::check_bounded(tree, &covered, &schema)
+                .map_err(|limit| limit_error(&covered, limit))??,
+        }
     }
     Ok(())
 }
@@ -298,20 +316,33 @@ fn check_app_section(tree: &ConfigTree, changes: &[Change]) -> Result<(), Violat
 /// Checks that a new schema is within the limits on references. Apply never calls this, so a stored
 /// schema stays in force.
 pub fn check_schema_limits(at: &ConfigPath, schema: &Value) -> Result<(), Violation> {
-    let why = match limits::check(schema) {
-        Ok(()) => return Ok(()),
-        Err(limits::Exceeded::Nesting) => format!(
+    limits::check(schema).map_err(|limit| limit_error(at, limit))
+}
+
+fn limit_error(at: &ConfigPath, limit: limits::Exceeded) -> Violation {
+    let why = match limit {
+        limits::Exceeded::Steps => format!(
+            "the check against its schema takes more than {} steps: give a smaller or flatter \
+             value, or simplify the schema with config_schema_set",
+            limits::STEPS_MAX
+        ),
+        limits::Exceeded::Stack => format!(
+            "the check against its schema needs more than {} KiB of stack: give a flatter value, \
+             or shorten the schema's chain of references with config_schema_set",
+            limits::STACK_BYTES_MAX >> 10
+        ),
+        limits::Exceeded::Nesting => format!(
             "its schema nests more than {} subschemas for one value, by `$ref`, `allOf` and the \
              like: shorten the chain of references",
             limits::NESTING_MAX
         ),
-        Err(limits::Exceeded::Expansion) => format!(
+        limits::Exceeded::Expansion => format!(
             "its schema has more than {} subschemas once each `$ref` is written out: refer to each \
              definition less often",
             limits::EXPANSION_MAX
         ),
     };
-    Err(violation(at, why))
+    violation(at, why)
 }
 
 /// Checks that a schema is valid JSON Schema. It also checks the variant that stored values are
@@ -332,7 +363,7 @@ fn invalid_schema_error(
 
 /// Validates a value against a schema. Subschemas that are marked as secret accept any value here,
 /// because the value holds only the placeholder `{"secret": …}` in place of each encrypted secret.
-pub fn check_against_schema(
+pub(super) fn check_against_schema(
     at: &ConfigPath,
     schema: &Value,
     value: &Value,
@@ -396,7 +427,8 @@ fn check_subschema(
     pointer: &str,
     value: &Value,
 ) -> Result<(), Violation> {
-    let found = tiebeam_schema::first_subschema_violation(schema, pointer, value);
+    let found = tiebeam_schema::first_subschema_violation(schema, pointer, value)
+        .map_err(|limit| limit_error(at, limit))?;
     match found.map_err(invalid_schema_error(at))? {
         None => Ok(()),
         Some(JsonSchemaViolation { value_path: place, rule }) => Err(Violation {
@@ -409,6 +441,15 @@ fn check_subschema(
 /// Whether a schema marks its value as a secret: `"secret": true` or `"writeOnly": true`.
 pub fn is_secret(schema: &Value) -> bool {
     schema["secret"] == true || schema["writeOnly"] == true
+}
+
+/// Whether any part of a schema marks a secret.
+pub fn has_secret_mark(schema: &Value) -> bool {
+    match schema {
+        Value::Object(object) => is_secret(schema) || object.values().any(has_secret_mark),
+        Value::Array(list) => list.iter().any(has_secret_mark),
+        _ => false,
+    }
 }
 
 /// Appends to `out` the paths at or below `at` that exist in `value` and that `schema` marks as

@@ -2,7 +2,7 @@
 
 use crate::framework::error::invalid_param;
 use crate::framework::params::params;
-use crate::shared::app_config_writes::{check_app_path, child_path, has_secret_mark};
+use crate::shared::app_config_writes::{check_app_path, child_path};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config::path::path;
@@ -79,7 +79,7 @@ async fn config_schema_set(run: Run) -> Result<Value, JobError> {
              `additionalProperties`: elsewhere the mark would not be seen",
         ));
     }
-    if let Some(value) = run.get_config(&covered) {
+    if run.get_config(&covered).is_some() {
         let clear = plaintext_secret_paths(&run.config(), &covered, &wanted);
         if let Some(first) = clear.first() {
             return Err(JobError::Failed(format!(
@@ -87,7 +87,6 @@ async fn config_schema_set(run: Run) -> Result<Value, JobError> {
                     config_delete, set the schema, then set a new secret"
             )));
         }
-        config::validation::check_against_schema(&covered, &wanted, &value)?;
     }
     run.set_config(&schema_path, Value::String(wanted.to_string()))?;
     Ok(json!(run.config_changes()))
@@ -122,6 +121,6 @@ fn has_ignored_secret_mark(wanted: &Value) -> bool {
         }
         "additionalProperties" => has_ignored_secret_mark(below),
         "default" | "const" | "enum" | "examples" => false,
-        _ => has_secret_mark(below),
+        _ => config::validation::has_secret_mark(below),
     })
 }

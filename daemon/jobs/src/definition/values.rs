@@ -7,15 +7,14 @@ use super::secrets;
 use crate::JobError;
 use crate::configuration::config_schema_set::plaintext_secret_paths;
 use crate::shared::app_config_writes::{
-    has_secret_mark, refuse_sealed_secret_key, without_secrets, write_value_sealing_secrets,
+    may_record, refuse_sealed_secret_key, without_secrets, write_value_sealing_secrets,
 };
 use crate::shared::template_changes::with_config;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tiebeam_core::config::path::path;
-use tiebeam_core::config::schema_check;
 use tiebeam_core::config::tree::sealed_secret_digest;
-use tiebeam_core::config::validation::overlapping_schemas;
+use tiebeam_core::config::validation::{check_schema_limits, overlapping_schemas};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::RpcError;
@@ -44,16 +43,24 @@ pub(super) fn has_no_stray_secret(state: &State, definition: &Definition<'_>) ->
     if entries.is_empty() {
         return true;
     }
-    let mut config = preview(state, definition).config;
-    let mut schemas = overlapping_schemas(&config, &path(&["app"]));
-    schemas.retain(|(_, schema)| has_secret_mark(schema));
-    for entry in entries.iter().filter(|_| !schemas.is_empty()) {
-        let Ok(changed) = config.set(&entry.stored_path(), entry.fields, 0) else { return false };
-        config = changed;
-    }
+    let config = preview(state, definition).config;
+    let schemas = overlapping_schemas(&config, &path(&["app"]));
+    let changed = || {
+        entries
+            .iter()
+            .try_fold(config.clone(), |config, it| config.set(&it.stored_path(), it.fields, 0))
+    };
+    // The job will refuse such a schema, and even to compile it may overflow the stack.
+    let is_over_limits = definition.entries(Section::Schemas).iter().any(|entry| {
+        let at = entry.stored_path();
+        state.config.redacted_value(&at) != config.redacted_value(&at)
+            && check_schema_limits(&at, entry.fields).is_err()
+    });
     let awaits_schema = state.has_lock_conflict(&[PathLock::read("schemas")])
         && state.has_lock_conflict(&definition.locks());
-    !awaits_schema && schemas.iter().all(|(at, it)| schema_check::check(&config, at, it).is_ok())
+    !awaits_schema
+        && !is_over_limits
+        && (schemas.is_empty() || may_record(changed().ok(), &schemas))
 }
 
 pub(super) fn check_no_overlap(definition: &Definition<'_>) -> Result<(), RpcError> {

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use tiebeam_core::config::path::without_descendants;
 use tiebeam_core::config::transaction;
 use tiebeam_core::config::tree::{SEALED, TreeError, sealed_secret_digest};
+use tiebeam_core::config::validation::{PathSchema, has_secret_mark};
 use tiebeam_core::job::declaration::Params;
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{ConfigPath, ConfigTree, State, config};
@@ -67,8 +68,8 @@ pub(crate) fn params_to_redact(state: &State, params: &Params) -> Vec<&'static s
     if secret { vec!["value"] } else { Vec::new() }
 }
 
-/// Returns `["value"]` if the value fails a schema with secrets, because it may be a secret under a
-/// misspelt key. `apply` makes the path's new value from the old and the given one.
+/// Returns `["value"]` if the record must not show the value: see [`may_record`]. `apply` makes the
+/// path's new value from the old and the given one.
 pub(crate) fn suspect_params(
     state: &State,
     params: &Params,
@@ -77,23 +78,26 @@ pub(crate) fn suspect_params(
     let args = SharedArgs::read(params);
     let path = args.path.map(ConfigPath::parse);
     let (Some(Ok(path)), Some(value)) = (path, args.value) else { return Vec::new() };
-    let mut schemas = config::validation::overlapping_schemas(&state.config, &path);
-    schemas.retain(|(_, schema)| has_secret_mark(schema));
-    let passes = |config: ConfigTree| {
-        schemas.iter().all(|(at, schema)| config::schema_check::check(&config, at, schema).is_ok())
-    };
+    let schemas = config::validation::overlapping_schemas(&state.config, &path);
     let changed = || state.config.set(&path, &apply(state.config.redacted_value(&path), value), 0);
-    if schemas.is_empty() || changed().is_ok_and(passes) { Vec::new() } else { vec!["value"] }
+    if schemas.is_empty() || may_record(changed().ok(), &schemas) {
+        Vec::new()
+    } else {
+        vec!["value"]
+    }
 }
 
-pub(crate) fn has_secret_mark(value: &Value) -> bool {
-    match value {
-        Value::Object(object) => {
-            config::validation::is_secret(value) || object.values().any(has_secret_mark)
+/// Whether a record may show the values that lead to `changed`, which is `None` if they do not fit.
+/// A value that fails a schema with secrets may be a secret under a misspelt key. A value whose
+/// check exceeds a limit is never shown.
+pub(crate) fn may_record(changed: Option<ConfigTree>, schemas: &[PathSchema]) -> bool {
+    schemas.iter().all(|(at, schema)| {
+        match changed.as_ref().map(|it| config::schema_check::check_bounded(it, at, schema)) {
+            Some(Ok(Ok(()))) => true,
+            Some(Ok(Err(_))) | None => !has_secret_mark(schema),
+            Some(Err(_)) => false,
         }
-        Value::Array(list) => list.iter().any(has_secret_mark),
-        _ => false,
-    }
+    })
 }
 
 /// Returns a conflict error if the `expect_revision` parameter differs from the config revision of
@@ -269,7 +273,7 @@ pub(crate) fn secret_paths(run: &Run, path: &ConfigPath, value: &Value) -> Vec<C
 
 /// As [`secret_paths`], by these schemas, which all overlap `path`.
 pub(crate) fn paths_marked_by(
-    schemas: &[config::validation::PathSchema],
+    schemas: &[PathSchema],
     path: &ConfigPath,
     value: &Value,
 ) -> Vec<ConfigPath> {
