@@ -38,7 +38,7 @@ pub struct JobStopReason {
 }
 
 impl JobStopReason {
-    fn cancelled(by: &str) -> JobStopReason {
+    pub fn cancelled(by: &str) -> JobStopReason {
         JobStopReason { outcome: Outcome::Cancelled, text: format!("cancelled by {by}") }
     }
 
@@ -202,6 +202,16 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
             self.stop.as_ref().map_or_else(JobStopReason::deadline_passed, |(why, _)| why.clone());
         let plan = JobFunctionResult::unsuccessful(self.view.revision, why.outcome, why.text);
         self.final_job_result(state, self.next_deadline_us(), plan)
+    }
+
+    /// The final result of a job that ends without a run of its function on this master.
+    pub fn skipped_job_result(&self, state: &State, why: JobStopReason) -> JobFunctionResult {
+        let live = state.jobs.get(&self.job.sequence);
+        // Only the function knows whether a BMC is still writing firmware.
+        let may_write = live.is_some_and(|job| job.is_firmware_job() && !job.commands.is_empty());
+        let outcome = if may_write { Outcome::Indeterminate } else { why.outcome };
+        let plan = JobFunctionResult::unsuccessful(self.view.revision, outcome, "");
+        stopped_job_result(live, plan, JobStopReason { outcome, ..why })
     }
 
     /// The job's final result, given the result that the job function returned at the monotonic

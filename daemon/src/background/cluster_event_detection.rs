@@ -45,10 +45,12 @@ pub async fn run_event_detection(engine: Arc<Engine>) {
         // and only one runs at a time, so that a hung disk neither blocks this task nor ties up
         // more threads.
         if touched.elapsed() >= TOUCH_EVERY && touching.is_finished() {
-            (touched, touching) = (
-                Instant::now(),
-                tokio::task::spawn_blocking(previous_daemon_exit::record_still_alive),
-            );
+            let engine = engine.clone();
+            touched = Instant::now();
+            touching = tokio::task::spawn_blocking(move || {
+                previous_daemon_exit::record_still_alive();
+                engine.crashes.refresh_trace();
+            });
         }
         // Skip the problem `silent` (unresponsive members), because separate events report those
         // members. Only the master reports cluster-wide problems.

@@ -44,6 +44,7 @@ impl CronController {
         }
         let runs = self.timer.due_runs(state, now, &time_zone);
         if !runs.is_empty() {
+            tiebeamd_host::crash_point("controller.cron");
             join_all(runs.into_iter().map(|run| submit_due_scheduled_run(engine, run))).await;
             self.timer.refresh(&engine.applied.state(), &time_zone);
         }

@@ -22,7 +22,7 @@ pub async fn run_device_probe(engine: Arc<Engine>) {
     let mut last_start: Option<Instant> = None;
     while engine.wait_for_next_poll(POLL_INTERVAL).await {
         let every_s = integer_setting(&engine.applied.state().config, "devices", "probe_every_s");
-        if every_s == 0 || !engine.is_master() {
+        if every_s == 0 || !engine.runs_controllers() {
             engine.device_states.store(None);
             last_start = None;
             continue;

@@ -20,6 +20,9 @@ pub async fn run(engine: Arc<Engine>) {
     // New settings and a new master each start a check at once.
     let mut last: Option<((u64, bool), Instant)> = None;
     while engine.wait_for_next_poll(POLL_INTERVAL).await {
+        if engine.is_in_safe_mode() {
+            continue;
+        }
         let state = engine.applied.state();
         let Some(revision) = Source::Ldap.revision(&state) else { continue };
         let Some(settings) = Source::Ldap.settings::<LdapSettings>(&state) else { continue };

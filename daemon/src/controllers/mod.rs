@@ -32,7 +32,7 @@ pub async fn run_controllers(engine: Arc<Engine>) {
     };
     while engine.stop.run_until_cancelled(next_turn(&cron)).await.is_some() {
         let state = engine.applied.state();
-        if !engine.is_master() {
+        if !engine.runs_controllers() {
             tasks.clear();
             cron = CronController::default();
             continue;

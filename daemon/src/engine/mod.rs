@@ -103,6 +103,7 @@ pub struct Engine {
     pub codes: one_time_browser_codes::OneTimeBrowserCodes,
     /// Events and logins that this node observed and that may not be replicated yet.
     pub observations: Arc<AuditEventSpool>,
+    pub crashes: crate::local::crash_log::CrashLog,
     /// Authenticates callers.
     pub auth: Authenticator,
     pub sign_on: sign_on::SignOn,
@@ -156,6 +157,15 @@ impl Engine {
     /// Whether this node is the master and has applied the first entry of its term.
     pub fn is_master(&self) -> bool {
         self.cluster.is_master()
+    }
+
+    pub fn is_in_safe_mode(&self) -> bool {
+        self.settings.load().safe_mode
+    }
+
+    /// Whether this node starts work that no client has just asked for.
+    pub fn runs_controllers(&self) -> bool {
+        self.is_master() && !self.is_in_safe_mode()
     }
 
     /// Returns the newest State after confirming it with raft's read index, so that the read is

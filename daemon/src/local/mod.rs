@@ -2,6 +2,8 @@
 
 pub mod ca;
 pub mod cert_parsing;
+pub mod crash_log;
+mod crash_trace;
 pub mod disk_reserve;
 pub mod disk_space;
 pub mod hardening;

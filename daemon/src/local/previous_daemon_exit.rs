@@ -64,6 +64,11 @@ fn boot_id() -> String {
     id.trim().to_owned()
 }
 
+/// Valid only until [`record_start`].
+pub fn read(data: &Path) -> PreviousDaemonExit {
+    parse_last_run(&std::fs::read_to_string(data.join(NAME)).unwrap_or_default(), &boot_id())
+}
+
 /// Records that this run has started. Returns how the previous run ended and when it was last
 /// alive.
 pub fn record_start(data: &Path) -> (PreviousDaemonExit, Option<Time>) {
@@ -71,7 +76,7 @@ pub fn record_start(data: &Path) -> (PreviousDaemonExit, Option<Time>) {
     let last_alive = std::fs::metadata(&path).and_then(|about| about.modified()).ok();
     let last_alive = last_alive.and_then(|last_alive| last_alive.duration_since(UNIX_EPOCH).ok());
     let last_alive = last_alive.and_then(|since| i64::try_from(since.as_micros()).ok()).map(Time);
-    let last = parse_last_run(&std::fs::read_to_string(&path).unwrap_or_default(), &boot_id());
+    let last = read(data);
     // A failed write is ignored. The next start may then misreport how this run ended.
     let _ =
         durable_file::replace_atomically(&path, format!("runs {}\n", boot_id()).as_bytes(), 0o600);

@@ -23,6 +23,8 @@ pub async fn run_job_function(
     facts: JobExecutionIdentity,
     dry_run: bool,
 ) -> JobFunctionResult {
+    #[cfg(feature = "crash-points")]
+    tiebeamd_host::crash_point(&format!("plan.{}", job.declaration.name));
     let mut environment = DaemonJobEnvironment::new(engine.clone(), facts);
     environment.is_dry_run = dry_run;
     let run = Run::new(user.to_owned(), params.clone(), state, Arc::new(environment));

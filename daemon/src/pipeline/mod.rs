@@ -7,6 +7,7 @@ mod base_revision_check;
 mod bucket_file_access;
 pub(crate) mod child_job;
 pub mod command_agent;
+pub mod crash_guard;
 pub mod daemon_restart_request;
 pub mod database_job_services;
 mod job_crypto_operations;

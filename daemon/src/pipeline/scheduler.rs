@@ -1,6 +1,7 @@
 //! Drives [`tiebeam_executor::scheduler`] with the node's clocks, tasks and log. It decides
 //! nothing itself.
 
+use super::crash_guard::{self, Clearance, CrashGuard};
 use super::job_function_runner;
 use crate::background::history_checkpoints;
 use crate::engine::Engine;
@@ -10,6 +11,7 @@ use crate::pipeline::job_runtime_services::{JobExecutionIdentity, RunningJobHand
 use crate::pipeline::proposal_outcome::to_proposal_outcome;
 use crate::state::proposer::ProposeError;
 use crate::state::task_supervisor;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +39,10 @@ type SharedScheduler = Arc<Mutex<JobScheduler>>;
 /// Runs the scheduler loop until the node stops.
 pub async fn run_scheduler(engine: Arc<Engine>) {
     let scheduler = SharedScheduler::default();
+    let guard = Arc::new(CrashGuard::default());
+    let is_held = |job| {
+        engine.applied.state().jobs.get(&job).is_some_and(|job| crash_guard::is_held(&engine, job))
+    };
     let mut due = engine.applied.watch_due_work();
     let mut role = engine.role.clone();
     loop {
@@ -45,8 +51,9 @@ pub async fn run_scheduler(engine: Arc<Engine>) {
             match act {
                 JobSchedulerAction::Run(sequence) => {
                     tiebeamd_host::crash_point("scheduler.run");
-                    spawn_job(&engine, &scheduler, sequence);
+                    spawn_job(&engine, &scheduler, guard.clone(), sequence);
                 }
+                JobSchedulerAction::Schedule(job) if is_held(job) => {}
                 act => propose_scheduler_action(&engine, &act).await,
             }
         }
@@ -99,33 +106,48 @@ fn now_us(engine: &Engine) -> u64 {
 }
 
 /// Runs a job's function in a task of its own.
-fn spawn_job(engine: &Arc<Engine>, scheduler: &SharedScheduler, sequence: u64) {
+fn spawn_job(
+    engine: &Arc<Engine>,
+    scheduler: &SharedScheduler,
+    guard: Arc<CrashGuard>,
+    sequence: u64,
+) {
     let engine = engine.clone();
     let scheduler = scheduler.clone();
     // A panic in the job function is caught in `run_job_function`, and fails only that job.
     tokio::spawn(task_supervisor::exit_on_task_panic("job-runner", async move {
         let state = engine.applied.state();
         if let Some(job) = state.jobs.get(&sequence) {
-            run_job_to_end(&engine, &state, job).await;
+            run_job_to_end(&engine, &guard, job).await;
         }
         scheduler.lock().on_job_exit(sequence);
         engine.applied.notify_work_due();
     }));
 }
 
-async fn run_job_to_end(engine: &Arc<Engine>, state: &Arc<State>, job: &Arc<Job>) {
-    let began = (engine.role.borrow().leadership(), read_clocks(engine));
+async fn run_job_to_end(engine: &Arc<Engine>, guard: &CrashGuard, job: &Job) {
+    let leadership = engine.role.borrow().leadership();
+    let clearance = guard.clear(engine, job).await;
+    let state = engine.applied.state();
+    let Some(job) = state.jobs.get(&job.sequence) else { return };
+    let began = (leadership, read_clocks(engine));
     let mut run = JobFunctionDriver::begin(
-        state,
+        &state,
         job,
         began,
         engine.proposer.wall_now(),
         (STOP_GRACE_US, NoFaults),
     );
     loop {
-        let plan = match run.replans_exhausted_result() {
-            Some(ended) => ended,
-            None => run_job_function_to_plan(engine, &mut run).await,
+        let plan = match (run.replans_exhausted_result(), &clearance) {
+            (_, Clearance::Leave) => return,
+            (Some(ended), _) => ended,
+            (None, Clearance::End(why)) => {
+                run.skipped_job_result(&engine.applied.state(), why.clone())
+            }
+            (None, Clearance::Run { is_suspect }) => {
+                run_job_function_to_plan(engine, &mut run, guard, *is_suspect).await
+            }
         };
         if !propose_finish(engine, &mut run, plan, engine.proposer.wall_now()).await {
             return;
@@ -139,6 +161,8 @@ async fn run_job_to_end(engine: &Arc<Engine>, state: &Arc<State>, job: &Arc<Job>
 async fn run_job_function_to_plan(
     engine: &Arc<Engine>,
     run: &mut JobFunctionDriver,
+    guard: &CrashGuard,
+    is_suspect: bool,
 ) -> JobFunctionResult {
     let job = run.job().clone();
     let view = run.state_seen_by_job().clone();
@@ -173,7 +197,9 @@ async fn run_job_function_to_plan(
         job_function_runner::run_job_function(engine, found, user, &params, state, facts, dry_run)
             .await
     };
-    tokio::pin!(function);
+    // A set polls its future only when that was woken, and not at each turn of the loop below.
+    let mut function =
+        FuturesUnordered::from_iter([guard.trace(engine, &job, is_suspect, function)]);
     let mut due = engine.applied.watch_due_work_while_jobs_run();
     loop {
         let stopping = run.check_stop_requested(&engine.applied.state(), now_us(engine));
@@ -181,7 +207,7 @@ async fn run_job_function_to_plan(
         let deadline = Duration::from_micros(run.next_deadline_us()) + final_grace;
         tokio::select! {
             biased;
-            plan = &mut function => {
+            Some(plan) = function.next() => {
                 let (state, now_us) = (engine.applied.state(), now_us(engine));
                 // Check for a stop request again. The job function may have ended because of a
                 // cancellation or deadline that this loop has not noticed yet.

@@ -176,6 +176,7 @@ impl DaemonStartupBuilder {
         let engine = Arc::new(Engine {
             space: Arc::new(crate::local::disk_space::DiskSpaceMonitor::new(&data)),
             file_store: Arc::new(tiebeamd_store::file_store::ContentAddressedFileStore::new(&data)),
+            crashes: crate::local::crash_log::CrashLog::open(&data),
             pending_files: Default::default(),
             codes: Default::default(),
             database_statuses: Default::default(),

@@ -12,6 +12,7 @@ use crate::features::databases::failover::StatusRequest;
 use crate::features::devices::request_deadline::TimeLeftRequest;
 use crate::features::files::fetch::HasAllFilesRequest;
 use crate::features::plugins::UserRequest;
+use crate::pipeline::crash_guard::DeathsRequest;
 use crate::pipeline::daemon_restart_request::RestartRequest;
 use crate::pipeline::live_command_output::CommandOutputTailRequest;
 use futures_util::future::BoxFuture;
@@ -24,7 +25,7 @@ use tiebeam_jobs::framework::environment::NodeWork;
 
 type Handler = for<'a> fn(&'a Arc<Engine>, &'a str) -> BoxFuture<'a, Result<Vec<u8>, Refusal>>;
 
-static ROUTES: [(Route, Handler); 14] = [
+static ROUTES: [(Route, Handler); 15] = [
     row::<FactsRequest>(),
     row::<DebugRequest>(),
     row::<CommandOutputTailRequest>(),
@@ -39,6 +40,7 @@ static ROUTES: [(Route, Handler); 14] = [
     row::<HasAllFilesRequest>(),
     row::<UserRequest>(),
     row::<SyncRequest>(),
+    row::<DeathsRequest>(),
 ];
 
 const fn row<R: PeerRequest + 'static>() -> (Route, Handler) {
@@ -89,7 +91,7 @@ mod tests {
         };
         assert_eq!(
             names(Method::GET, false),
-            "facts debug database-statuses time-left has-all-files plugin-user"
+            "facts debug database-statuses time-left has-all-files plugin-user deaths"
         );
         assert_eq!(names(Method::POST, false), "output user-sync");
         assert_eq!(

@@ -9,6 +9,7 @@
 #[cfg(feature = "crash-points")]
 const CRASH_AT: &str = "TIEBEAM_CRASH_AT";
 /// If this environment variable is `panic`, the crash point panics instead of killing the process.
+/// With `overflow`, it overflows the stack.
 #[cfg(feature = "crash-points")]
 const CRASH_BY: &str = "TIEBEAM_CRASH_BY";
 /// The environment variable that names a file to create when the crash point is hit. A test cannot
@@ -39,6 +40,12 @@ pub fn crash_point(name: &str) {
     }
     if std::env::var_os(CRASH_BY).is_some_and(|by| by == "panic") {
         panic!("planted at {name}");
+    }
+    if std::env::var_os(CRASH_BY).is_some_and(|by| by == "overflow") {
+        fn recurse(depth: u64) -> u64 {
+            depth.checked_add(1).map_or(0, |deeper| std::hint::black_box(recurse(deeper)))
+        }
+        recurse(0);
     }
     let _ = kill(nix::unistd::getpid(), Signal::SIGKILL);
     std::process::abort();

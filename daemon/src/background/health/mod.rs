@@ -186,6 +186,13 @@ fn local_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
     if let Some(text) = engine.checkpoints.altered_history_problem() {
         add("history_altered", text);
     }
+    engine.crashes.crash_problem().into_iter().for_each(|text| add("crash", text));
+    engine.crashes.ended_jobs_problem().into_iter().for_each(|text| add("ended_job", text));
+    if engine.is_in_safe_mode() {
+        let text = "this node is in safe mode, so as the master it runs no stored jobs, schedules \
+                    or feeds: remove `safe_mode` from its settings, and reload them";
+        add("safe_mode", text.to_owned());
+    }
     if engine.space.is_exhausted() {
         let text = "the disk is full: the reserve is given back, only volatile reads go";
         add("disk_full", text.to_owned());

@@ -55,7 +55,7 @@ pub async fn run_feeds(engine: Arc<Engine>) {
             .config
             .get_by_segments(&[SECTION])
             .and_then(|node| node.as_map())
-            .filter(|_| engine.is_master());
+            .filter(|_| engine.runs_controllers());
         running.retain(|name, _| {
             section.is_some() && state.config.get_by_segments(&[SECTION, name]).is_some()
         });

@@ -60,6 +60,15 @@ pub const KEYS: &[NodeSettingDeclaration] = &[
         &["HOST:PORT announced to clients and other nodes, if it differs from `listen`."],
     ),
     define_setting_key(
+        "safe_mode",
+        NodeSettingSyntax::Bool,
+        true,
+        &[
+            "As the master, run no stored jobs, schedules, automatic jobs or feeds. New calls and",
+            "databases still run. Use it on all voters if the masters die one after another.",
+        ],
+    ),
+    define_setting_key(
         "rpc.on_follower",
         NodeSettingSyntax::Text,
         true,

@@ -293,7 +293,7 @@ mod tests {
             "unix_socket.group" => ("wheel", "wheel"),
             "peer.listen" => ("", "null"),
             "peer.addresses" => ("12=n12:7", "[\"12=n12:7\"]"),
-            "exec.enabled" | "files.private_needs_master" => ("true", "true"),
+            "safe_mode" | "exec.enabled" | "files.private_needs_master" => ("true", "true"),
             "unix_socket.remote_root" | "console.enabled" | "history.job_files" => {
                 ("false", "false")
             }

@@ -31,6 +31,8 @@ pub struct NodeSettings {
     pub listen: SocketAddr,
     /// The `HOST:PORT` that is advertised to clients and peers, if it differs from `listen`.
     pub advertise: Option<String>,
+    /// Whether stored jobs and controllers are paused while this node is the master.
+    pub safe_mode: bool,
     /// Handling of RPC calls, and the allowed origins and hosts.
     pub rpc: RpcSettings,
     /// The unauthenticated metrics listener.
@@ -275,6 +277,7 @@ impl Default for NodeSettings {
             // reachable from the network.
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 20003)),
             advertise: None,
+            safe_mode: false,
             rpc: RpcSettings::default(),
             metrics: MetricsSettings::default(),
             console: WebConsoleSettings::default(),
