@@ -45,6 +45,10 @@ impl BufferedHttpResponse {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("a proxy answers {0}")]
+pub(crate) struct GatewayError(StatusCode);
+
 /// The reason why a request got no response.
 #[derive(Debug)]
 pub(crate) enum HttpSendFailure {
@@ -177,7 +181,7 @@ impl ClientHttpTransport {
             // Nodes never answer a call or a transfer so. The request may have reached a node
             // before the proxy lost it.
             status @ (StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT) => {
-                Err(HttpSendFailure::Unanswered(format!("a proxy answers {status}").into()))
+                Err(HttpSendFailure::Unanswered(GatewayError(status).into()))
             }
             _ => Ok(answer),
         }

@@ -9,7 +9,7 @@
 use crate::cluster_clock::ClusterClockOffset;
 use crate::error::Error;
 use crate::http_transport::{
-    BufferedHttpResponse, ClientHttpRequest, ClientHttpTransport, HttpSendFailure,
+    BufferedHttpResponse, ClientHttpRequest, ClientHttpTransport, GatewayError, HttpSendFailure,
 };
 use crate::known_nodes::KnownClusterNodes;
 use crate::node_address::NodeAddress;
@@ -29,6 +29,11 @@ const HOPS_MAX: usize = 4;
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// The longest pause between retries, about the duration of one election.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// A submission that has lost this many masters may be what kills them, and is not sent again.
+const LOST_MASTERS_MAX: usize = 5;
+/// After this many, `job_exec` stops waiting. A job that is stored is then acknowledged at once.
+const LOST_MASTERS_TO_STOP_WAITING: usize = 3;
 
 /// Timeout for node discovery. It is short because it delays a call that has already succeeded.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -238,7 +243,7 @@ impl RetryingRpcSender {
     async fn send_with_retries(
         &self,
         call: &OutgoingRpcCall<'_>,
-        body: Vec<u8>,
+        mut body: Vec<u8>,
     ) -> Result<Value, Error> {
         // The time allowed for retries (`retry_for`) counts from the first failure, not from the
         // start of the call. A call that waits a long time on the master before failing would
@@ -248,6 +253,7 @@ impl RetryingRpcSender {
         // The error of the last attempt that may have started the job. It is kept because the
         // failure of a later attempt does not prove that the job never started.
         let mut in_doubt = None;
+        let mut lost_masters = 0;
         let mut waiting = self.timeouts.on_waiting;
         loop {
             let mut retry_after = None;
@@ -264,6 +270,12 @@ impl RetryingRpcSender {
                         if call.request_id().is_some()
                             && error.code() == Some(ErrorCode::OutcomeUnknown)
                         {
+                            lost_masters += usize::from(has_lost_master(&error));
+                            match lost_masters {
+                                LOST_MASTERS_MAX => return Err(abandon(call, error)),
+                                LOST_MASTERS_TO_STOP_WAITING => body = body_without_wait(call),
+                                _ => {}
+                            }
                             in_doubt = Some(error);
                         } else if last.code() != Some(ErrorCode::NoMaster) {
                             // Keep a `NoMaster` error, because it is more useful than an
@@ -364,6 +376,31 @@ fn build_json_rpc_request(method: &str, params: &Value, id: usize) -> Value {
 
 fn request_body(method: &str, params: &Value) -> Vec<u8> {
     build_json_rpc_request(method, params, 1).to_string().into_bytes()
+}
+
+fn body_without_wait(call: &OutgoingRpcCall<'_>) -> Vec<u8> {
+    let mut params = call.params.clone();
+    if let Some(wait_s) = params.pointer_mut("/1/wait_s") {
+        *wait_s = json!(0);
+    }
+    request_body(call.method, &params)
+}
+
+/// A proxy's error and a timeout can both repeat many times under one master.
+fn has_lost_master(in_doubt: &Error) -> bool {
+    let Error::AnswerLost { source, .. } = in_doubt else { return true };
+    !source.is::<GatewayError>() && !source.is::<tokio::time::error::Elapsed>()
+}
+
+fn abandon(call: &OutgoingRpcCall<'_>, last: Error) -> Error {
+    let address = match last {
+        Error::AnswerLost { address, .. } => address,
+        _ => "the cluster".to_owned(),
+    };
+    let why =
+        format!("{LOST_MASTERS_MAX} masters were lost during this call, which may be the cause");
+    let request_id = call.request_id().map(str::to_owned);
+    Error::AnswerLost { method: call.method.to_owned(), address, request_id, source: why.into() }
 }
 
 /// Returns the result of an attempt, or decides whether to fail, retry or follow a redirect. A

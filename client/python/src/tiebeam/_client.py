@@ -378,4 +378,5 @@ def _send_failure(error: httpx.TransportError | ssl.SSLError) -> SendFailure:
             return SendFailure(f"certificate: {cause.verify_message}", sent=False, certificate=True)
         cause = cause.__cause__ or cause.__context__
     reason = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
-    return SendFailure(reason, sent=not isinstance(error, _UNSENT_ERRORS))
+    sent = not isinstance(error, _UNSENT_ERRORS)
+    return SendFailure(reason, sent, broken=sent and not isinstance(error, httpx.TimeoutException))

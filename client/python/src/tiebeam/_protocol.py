@@ -23,7 +23,7 @@ import time
 from collections.abc import Generator
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import Any, Callable, TypeVar, Union
+from typing import Any, Callable, TypeVar, Union, cast
 
 import httpx
 
@@ -54,6 +54,10 @@ LEARN_S = 2.0
 """Timeout for node discovery. It is short because it delays a call that already has its result."""
 RETRY_AFTER_MAX_S = 5.0
 """Upper limit on `Retry-After`, so that a response cannot stall the client."""
+LOST_MASTERS_MAX = 5
+"""A submission that has lost this many masters may be what kills them, and is not sent again."""
+LOST_MASTERS_TO_STOP_WAITING = 3
+"""After this many, `job_exec` stops waiting. A job that is stored is then acknowledged at once."""
 
 _INCONCLUSIVE_ERRORS = (errors.Forbidden, errors.InternalError, errors.ProtocolError)
 """Errors that leave the outcome of an earlier attempt unknown. That attempt may have created a job,
@@ -115,6 +119,8 @@ class SendFailure:
     """Whether any byte of the request may have reached the member."""
     certificate: bool = False
     """Whether the member's certificate was the reason."""
+    broken: bool = False
+    """Whether the connection broke after the request was sent, as when a daemon dies."""
 
 
 Steps = Generator[Step, object, T]
@@ -141,6 +147,7 @@ class Call:
     """A file to send or receive, in place of an RPC."""
     uncertain: bool = field(default=False, init=False)
     """Set once an attempt may have been carried out without the answer being seen."""
+    lost_masters: int = field(default=0, init=False)
     renewed: bool = field(default=False, init=False)
     """Set once the login was renewed for this call."""
     authorization: str | None = field(default=None, init=False, repr=False)
@@ -302,6 +309,8 @@ class Protocol:
             call.uncertain = True
             if call.resend is Resend.UNSENT:
                 raise _final_error(call, [attempt])
+        if failure.broken:
+            _count_lost_master(call, errors.MemberFailure(member, failure.reason))
         return attempt
 
     def _renew(self, call: Call, deadline: float) -> Steps[None]:
@@ -334,6 +343,7 @@ class Protocol:
         except errors.TiebeamError as error:
             if isinstance(error, errors.OutcomeUnknown):
                 call.uncertain = True
+                _count_lost_master(call, errors.MemberFailure(member, error.name))
             # The node reports in `retryable` whether a retry is safe.
             if isinstance(error, errors.RpcError) and error.retryable:
                 return _FailedAttempt(member, error.name, _retry_after_s(reply), refusal=error)
@@ -356,6 +366,21 @@ class Protocol:
         # Obey `Retry-After` only if all nodes sent it, because another node may have a master.
         retry_after_s = min((attempt.pause_s for attempt in attempts.values()), default=0.0)
         return max(pause_s, retry_after_s)
+
+
+def _count_lost_master(call: Call, failure: errors.MemberFailure) -> None:
+    if call.request_id is None or call.transfer:
+        return
+    call.lost_masters += 1
+    if call.lost_masters == LOST_MASTERS_MAX:
+        raise errors.AnswerLost(
+            f"{LOST_MASTERS_MAX} masters were lost during {call.method}, which may be the cause",
+            [failure],
+            call.request_id,
+        )
+    if call.lost_masters == LOST_MASTERS_TO_STOP_WAITING and call.wait_s:
+        job, kwargs = cast("list[Any]", call.params)
+        call.params, call.wait_s = [job, {**kwargs, "wait_s": 0}], 0.0
 
 
 def _node_urls(answer: Any) -> list[str]:
