@@ -71,6 +71,8 @@ pub const CHECKPOINTS: u32 = 19;
 /// be cancelled. A plan binds its devices' wiring, and not the absence of a parent map. Users can
 /// come from LDAP or OpenID Connect, and their names can be longer and begin with a digit.
 pub const SITE_SAFETY: u32 = 20;
+/// From this feature level on, a feed can have headers.
+pub const LIFECYCLE: u32 = 21;
 
 /// A simulated future feature level, one above the newest real level.
 pub const NEXT: u32 = crate::replicated_state::FEATURE_LEVEL + 1;

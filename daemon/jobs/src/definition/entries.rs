@@ -158,14 +158,17 @@ fn keep_feed_secrets(
     new: &mut Value,
 ) -> Result<(), JobError> {
     let references = secrets::references(entry.fields);
-    for (key, derived) in [("to", &["receiver"][..]), ("secret", &[])] {
+    for (key, derived) in [("to", &["receiver"][..]), ("secret", &[]), ("headers", &[])] {
+        // Stored headers must not reach another host.
+        let fits =
+            old["as"] == new["as"] && (key != "headers" || old["receiver"] == new["receiver"]);
         let name = references.get(&ConfigPath::root().child(key));
         match name.filter(|name| apply.given_secret(name).is_none()) {
             None if secrets::is_stored(apply.run, &old[key], &fields[key]) => {
                 keep(old, new, &[key])
             }
             None => {}
-            Some(_) if sealed_ciphertext(&old[key]).is_some() && old["as"] == new["as"] => {
+            Some(_) if sealed_ciphertext(&old[key]).is_some() && fits => {
                 keep(old, new, &[key]);
                 keep(old, new, derived);
             }

@@ -129,6 +129,7 @@ fn feed(at: &ConfigPath, stored: &Value) -> Value {
         "to": to,
         "what": what,
         "secret": stored["secret"],
+        "headers": stored["headers"],
         "authority": stored["authority"],
         "from": stored["from"],
     });

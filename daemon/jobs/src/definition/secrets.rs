@@ -63,6 +63,7 @@ pub(super) fn stand_in(entry: &Entry<'_>, at: &ConfigPath) -> Value {
     match (entry.section, at.as_str()) {
         (Section::Feeds, "to") if entry.fields["as"] == "mail" => json!("secret@invalid"),
         (Section::Feeds, "to") => json!("https://secret.invalid"),
+        (Section::Feeds, "headers") => json!("Authorization: stand-in"),
         (Section::Feeds, _) => json!(format!("whsec_{}", "A".repeat(32))),
         (Section::Schedules, "params/env") => json!({}),
         _ => json!("a stand-in secret"),
@@ -84,9 +85,9 @@ fn secret_places(preview: &State, entry: &Entry<'_>) -> Result<Vec<ConfigPath>, 
     let places = match entry.section {
         Section::Credentials => vec![root.child("secret")],
         Section::Feeds if OPEN_DESTINATIONS.iter().any(|open| fields["to"] == *open) => {
-            vec![root.child("secret")]
+            vec![root.child("headers"), root.child("secret")]
         }
-        Section::Feeds => vec![root.child("secret"), root.child("to")],
+        Section::Feeds => vec![root.child("headers"), root.child("secret"), root.child("to")],
         Section::Schedules => {
             let name = fields["job"].as_str().unwrap_or_default();
             let job = crate::find_available_job(preview, name).ok_or_else(|| {

@@ -31,8 +31,8 @@ pub(crate) const DECLARATION: Declaration = Declaration {
     ..Declaration::MODIFY
 };
 
-/// The unencrypted settings of a notification feed. The fields `to` and `secret` are stored
-/// encrypted in the same config entry.
+/// The unencrypted settings of a notification feed. The fields `to`, `secret` and `headers` are
+/// stored encrypted in the same config entry.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct NotificationFeedConfig {
@@ -137,6 +137,41 @@ impl NotificationFeedFilter {
             && allows(&self.names, &record["name"])
             && allows(&self.users, &record["user"])
     }
+}
+
+/// Parses a feed's `headers`, which has one `Name: value` on each line. An error quotes nothing,
+/// because any part of a wrong line may be the secret.
+pub fn parse_headers(text: &str) -> Result<Vec<(&str, &str)>, String> {
+    const BYTES_MAX: usize = 8192;
+    const OWN: [&str; 8] = [
+        "connection",
+        "content-length",
+        "content-type",
+        "host",
+        "transfer-encoding",
+        "webhook-id",
+        "webhook-signature",
+        "webhook-timestamp",
+    ];
+    if text.len() > BYTES_MAX {
+        return Err(format!("give at most {BYTES_MAX} bytes"));
+    }
+    let mut headers = Vec::new();
+    let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines());
+    for (number, line) in lines.filter(|(_, line)| !line.trim().is_empty()) {
+        let (name, value) = line.split_once(':').unwrap_or_default();
+        let (name, value) = (name.trim(), value.trim());
+        let is_valid = name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c))
+            && value.chars().all(|c| c.is_ascii_graphic() || c == ' ');
+        if name.is_empty() || value.is_empty() || !is_valid {
+            return Err(format!("write line {number} as `Name: value`, in ASCII"));
+        }
+        if let Some(own) = OWN.iter().find(|own| own.eq_ignore_ascii_case(name)) {
+            return Err(format!("leave out line {number}, because the feed sets {own} itself"));
+        }
+        headers.push((name, value));
+    }
+    Ok(headers)
 }
 
 /// Parses all notification feeds from the configuration, by name.

@@ -20,7 +20,8 @@ const RECIPIENTS_MAX: usize = 32;
 /// Maximum length of a mail address, according to RFC 5321.
 const ADDRESS_BYTES_MAX: usize = 254;
 /// The fields that are removed when given as an empty string.
-const REMOVABLE: [&str; 3] = [Args::secret.name, Args::authority.name, Args::from.name];
+const REMOVABLE: [&str; 4] =
+    [Args::secret.name, Args::headers.name, Args::authority.name, Args::from.name];
 
 params! { struct Args<'a> {
     name: &'a str = feed_config::NAME;
@@ -41,6 +42,8 @@ params! { struct Args<'a> {
     from: Option<&'a str> = optional(Line);
     /// never send the messages up to this record, such as one that the receiver refuses
     skip: Option<u64> = optional(Int).with_minimum(1);
+    /// further HTTP headers, one `Name: value` on each line, such as a token
+    headers: Option<&'a str> = optional(Text).with_secrecy(Redaction::Password);
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -48,8 +51,8 @@ pub(crate) static JOB: Job = Job {
         name: "feed_set",
         summary: "Send the history to a webhook, a chat, a mailbox or a file",
         description: "A new feed starts with the record of this job. An existing feed keeps its \
-            cursor and any fields that you do not give. An empty `secret`, `authority` or \
-            `from` removes that field. No records are lost while the receiver is \
+            cursor and any fields that you do not give. An empty `secret`, `headers`, \
+            `authority` or `from` removes that field. No records are lost while the receiver is \
             unreachable. A paused feed tries again at once. A new chat or mail feed gets \
             `parts: false` in `what`, so that a job with child jobs sends one message.",
         params: Args::PARAMS,
@@ -119,6 +122,8 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
         .map(|to| parse_feed_destination(form, to))
         .transpose()
         .map_err(|why| RpcError::invalid("to", why))?;
+    let is_moved = shown.zip(all.get(args.name)).is_some_and(|(to, feed)| to != feed.receiver);
+    check_headers(state, &args, form, is_moved)?;
     let after = if old.is_none() {
         Some(state.chain.index)
     } else {
@@ -135,6 +140,28 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
     let mut fields = given.as_object().cloned().unwrap_or_default();
     fields.retain(|_, value| !value.is_null());
     Ok(fields)
+}
+
+fn check_headers(
+    state: &State,
+    args: &Args<'_>,
+    form: NotificationFormat,
+    is_moved: bool,
+) -> Result<(), RpcError> {
+    let refuse = |why: &str| RpcError::invalid("headers", why);
+    let has_stored = state.config.get_by_segments(&[SECTION, args.name, "headers"]).is_some();
+    match args.headers {
+        None if has_stored && is_moved => Err(refuse("the stored headers are for another host")
+            .hint("give `headers` again, or an empty text to remove them")),
+        None | Some("") => Ok(()),
+        Some(_) if state.feature_level < feature_level::LIFECYCLE => {
+            Err(RpcError::not_in_this_version("headers"))
+        }
+        Some(_) if matches!(form, NotificationFormat::Mail | NotificationFormat::Lines) => {
+            Err(refuse("only a feed to a URL has headers"))
+        }
+        Some(text) => feed_config::parse_headers(text).map(drop).map_err(|why| refuse(&why)),
+    }
 }
 
 /// Checks that the call's fields are valid for the feed's format `form`, and that a new feed does
@@ -255,8 +282,9 @@ async fn feed_set(run: Run) -> Result<Value, JobError> {
         run.set_config(&at.child(&key), value)?;
     }
     let args = Args::read(run.params());
-    for (key, text) in [("to", args.to), ("secret", args.secret.filter(|it| !it.is_empty()))] {
-        text.map_or(Ok(()), |text| run.set_secret(&at.child(key), &text.into()))?;
+    for (key, text) in [("to", args.to), ("secret", args.secret), ("headers", args.headers)] {
+        text.filter(|it| !it.is_empty())
+            .map_or(Ok(()), |text| run.set_secret(&at.child(key), &text.into()))?;
     }
     for key in REMOVABLE.into_iter().filter(|key| call_removes_field(run.params(), key)) {
         if run.state().config.get(&at.child(key)).is_some() {

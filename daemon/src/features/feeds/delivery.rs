@@ -16,7 +16,9 @@ use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::config::tree::sealed_ciphertext;
 use tiebeam_core::feed_cursor::SECTION;
-use tiebeam_jobs::feed::{NotificationFeedConfig, NotificationFormat, configured_feeds};
+use tiebeam_jobs::feed::{
+    NotificationFeedConfig, NotificationFormat, configured_feeds, parse_headers,
+};
 use tiebeamd_probe::http_client;
 use tokio::io::AsyncWriteExt;
 use zeroize::Zeroizing;
@@ -30,6 +32,7 @@ pub struct Destination {
     /// The feed's non-secret settings.
     pub feed: NotificationFeedConfig,
     to: Zeroizing<String>,
+    headers: Zeroizing<String>,
     key: Option<hmac::Key>,
     client: reqwest::Client,
     file: PathBuf,
@@ -47,7 +50,7 @@ impl Destination {
             let opened = engine.keys.cluster.open(sealed_ciphertext(&sealed)?).ok()?;
             serde_json::from_slice::<String>(opened.expose()).ok().map(Zeroizing::new)
         };
-        let lost = "`to` or `secret` cannot be read; give it again by feed_set";
+        let lost = "`to`, `secret` or `headers` cannot be read; give it again by feed_set";
         let key = state.config.get_by_segments(&[SECTION, name, "secret"]).map(|_| {
             let bytes = decrypt("secret")
                 .and_then(|text| STANDARD.decode(text.strip_prefix("whsec_")?).ok());
@@ -55,12 +58,17 @@ impl Destination {
         });
         let to = decrypt("to").ok_or(lost)?;
         let key = key.transpose()?;
+        let headers = match state.config.get_by_segments(&[SECTION, name, "headers"]) {
+            Some(_) => decrypt("headers").ok_or(lost)?,
+            None => Zeroizing::default(),
+        };
         let client = http_client::client_builder(&to, feed.authority.as_deref())?
             .redirect(reqwest::redirect::Policy::none());
         let file = engine.data.join(SECTION).join(format!("{name}.jsonl"));
         Ok(Destination {
             feed,
             to,
+            headers,
             key,
             client: client.build().map_err(http_client::error_without_url)?,
             file,
@@ -103,6 +111,9 @@ impl Destination {
         let mut request =
             self.client.post(self.to.as_str()).header("content-type", "application/json");
         request = request.header("webhook-id", id).header("webhook-timestamp", now_s);
+        for (name, value) in parse_headers(&self.headers)? {
+            request = request.header(name, value);
+        }
         if let Some(key) = &self.key {
             let signature = hmac::sign(key, format!("{id}.{now_s}.{body}").as_bytes());
             request =
@@ -134,7 +145,12 @@ impl Destination {
                 };
                 (kind, text) = (failure, format!("{text}, but does not take the message"));
             }
-            let private = Zeroizing::new(format!("{} {}", *self.to, message.data_values_as_text()));
+            let private = Zeroizing::new(format!(
+                "{} {} {}",
+                *self.to,
+                *self.headers,
+                message.data_values_as_text()
+            ));
             let excerpt = delivery_error::body_excerpt(&body, &private);
             if !excerpt.is_empty() {
                 text = format!("{text}: {excerpt}");
