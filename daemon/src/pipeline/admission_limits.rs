@@ -57,8 +57,8 @@ fn check_deferred_job_limit(state: &State, call: &AdmittedJobCall) -> Result<(),
     Ok(())
 }
 
-/// Limits the bytes that a user's read jobs add to the history. A full history drops its oldest
-/// records of any kind, so a read-only user must not be able to fill the history.
+/// Limits the bytes that a user's read jobs add to the history. Young reads are never pruned, so a
+/// read-only user must not be able to fill the disk with parameters.
 fn charge_read_job_history_quota(
     engine: &Engine,
     state: &State,

@@ -317,7 +317,10 @@ fn spawn_job_file_writer(
     history: &RunningHistoryStore,
     jobs_waiting: &Arc<AtomicU64>,
 ) -> Result<job_yaml::JobFileWriterThread, DaemonRunError> {
-    let mut limits = job_yaml::JobYamlRetentionLimits::default();
+    let mut limits = job_yaml::JobYamlRetentionLimits {
+        chain_days: settings.history.chain_days,
+        ..Default::default()
+    };
     if !settings.history.job_files {
         limits.files = 0;
     }

@@ -38,13 +38,19 @@ const DAY_US: u64 = 24 * CHECKPOINT_INTERVAL_US;
 const DEADLINES_KEPT: u64 = 5;
 
 impl State {
+    /// The age below which no limit on number or size prunes the record of a read.
+    pub fn young_read_us(&self) -> u64 {
+        integer_setting(&self.config, "jobs", "deadline_s")
+            .saturating_mul(DEADLINES_KEPT * 1_000_000)
+    }
+
     /// Returns the proposal that prunes the records of read-only jobs that are past retention at
     /// this cluster time, or `None` if there are none.
     pub fn proposal_to_prune_read_jobs(&self, clock_us: u64) -> Option<TruncateHistoryProposal> {
         let setting = |section, key| integer_setting(&self.config, section, key);
         let age_us = setting("history", "reads_keep_days").saturating_mul(DAY_US);
         let count = setting("history", "reads_keep_count");
-        let young_us = setting("jobs", "deadline_s").saturating_mul(DEADLINES_KEPT * 1_000_000);
+        let young_us = self.young_read_us();
         let is_due = |mark: &ReadOnlyJobRetentionMark| {
             let old_us = clock_us.saturating_sub(mark.clock_us);
             let above = self.chain.reads.saturating_sub(mark.reads);

@@ -218,6 +218,8 @@ fn local_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
         let text = "what this node sees is in memory only: the file `notices` cannot be written";
         add("notices", text.to_owned());
     }
+    let lines = crate::background::history_retention::chain_lines_problem(engine);
+    lines.into_iter().for_each(|text| add("chain_lines", text));
     compaction_problem(&engine.metrics.log_held_back).into_iter().for_each(|text| add("log", text));
     let state = engine.applied.state();
     let node = engine.identity.node_id;

@@ -198,6 +198,7 @@ fn storage_gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
             "Outputs of commands with fewer copies than there should be",
             engine.metrics.under_replicated.load(Ordering::Relaxed),
         ),
+        ("job_files_bytes", "Bytes of job files and chain lines", engine.job_files.total_bytes()),
         ("job_files_lag_records", "Records whose job file is not written", job_files_lag),
         ("job_files_skipped", "Job files left out because there were newer ones", skipped),
         ("disk_free_bytes", "Free bytes on the file system of the data directory", free),

@@ -266,7 +266,7 @@ pub const KEYS: &[NodeSettingDeclaration] = &[
         true,
         &[
             "Maximum size of the history. Warns at 80 %. Above the limit, the oldest records are",
-            "deleted.",
+            "deleted, and those of reads go first.",
         ],
     ),
     define_setting_key(
@@ -274,6 +274,15 @@ pub const KEYS: &[NodeSettingDeclaration] = &[
         NodeSettingSyntax::Bool,
         false,
         &["Whether jobs/ has a file for each job. `tiebeam file` works without them."],
+    ),
+    define_setting_key(
+        "history.chain_days",
+        NodeSettingSyntax::Number,
+        false,
+        &[
+            "The number of days that jobs/ keeps, with their lines of the hash chains. The history",
+            "itself is not affected. With 0, a day stays as long as its records.",
+        ],
     ),
     define_setting_key(
         "disk.free_bytes_min",

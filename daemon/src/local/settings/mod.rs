@@ -166,6 +166,7 @@ pub struct JobHistorySizeSettings {
     /// Bytes that the history may use on this node.
     pub bytes_max: ByteSize,
     pub job_files: bool,
+    pub chain_days: usize,
 }
 
 /// The settings file's section `disk`: thresholds for free disk space.
@@ -348,7 +349,7 @@ impl CommandExecutionSettings {
 
 impl Default for JobHistorySizeSettings {
     fn default() -> JobHistorySizeSettings {
-        JobHistorySizeSettings { bytes_max: ByteSize(20 << 30), job_files: true }
+        JobHistorySizeSettings { bytes_max: ByteSize(20 << 30), job_files: true, chain_days: 0 }
     }
 }
 

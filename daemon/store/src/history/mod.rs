@@ -50,6 +50,7 @@ mod missing_ranges;
 pub mod offline_reader;
 mod options;
 mod read_job_pruning;
+mod read_usage;
 mod retention;
 mod search;
 mod search_block_skipping;
@@ -73,6 +74,7 @@ pub use lookup::{
     ConfigRevisionHistoryPage, History, RecordWithChainLink, record_touches_config_path,
 };
 pub use options::HistoryStoreOpenOptions;
+pub use read_usage::{ReadUsage, Reclaimable};
 pub use search::{HistorySearchPage, IndexFieldsSearchPage, format_cursor, parse_cursor};
 pub use segment::writer::OpenReport;
 pub use tiebeam_history::index_fields::{HistoryRecordIndexFields, HistoryRecordType, JobId};

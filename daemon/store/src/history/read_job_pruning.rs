@@ -123,6 +123,19 @@ fn wake_writer(shared: &HistorySharedState) {
 }
 
 impl History {
+    /// Whether hidden reads stay on the disk because no snapshot has their bound yet.
+    pub fn needs_snapshot_to_prune(&self) -> bool {
+        let durable = self.shared.reads.durable_below.load(Relaxed);
+        let hidden = self.read_jobs_hidden_below();
+        let segments = self.shared.segments_above_floor();
+        segments.iter().any(|it| needs_pruning(it, hidden) && !needs_pruning(it, durable))
+    }
+
+    /// The first record of the segment that still grows, and so cannot be pruned.
+    pub fn open_segment_start(&self) -> u64 {
+        self.shared.segment_set.segments().last().map_or(0, |segment| segment.first)
+    }
+
     /// The index below which records of read jobs are hidden.
     pub fn read_jobs_hidden_below(&self) -> u64 {
         self.shared.reads.hidden_below()

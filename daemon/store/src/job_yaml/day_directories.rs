@@ -28,11 +28,13 @@ pub struct JobYamlRetentionLimits {
     pub bytes: u64,
     /// Maximum number of days that have job files.
     pub days: usize,
+    /// Maximum number of days that have hash chain lines. With 0, lines stay as long as records.
+    pub chain_days: usize,
 }
 
 impl Default for JobYamlRetentionLimits {
     fn default() -> JobYamlRetentionLimits {
-        JobYamlRetentionLimits { files: 100_000, bytes: 1 << 30, days: 30 }
+        JobYamlRetentionLimits { files: 100_000, bytes: 1 << 30, days: 30, chain_days: 0 }
     }
 }
 
@@ -126,6 +128,10 @@ impl JobFileDir {
             }
         }
         Ok(folder)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.total.bytes
     }
 
     fn adjust_usage(&mut self, day: &Path, files: isize, bytes: i64) {

@@ -10,6 +10,7 @@ use super::day_directories::{create_private_dir, day_path, list_day_directories}
 use super::digest_chain_file::DigestChainFileTail;
 use super::unsynced::Unsynced;
 use crate::history::{HistoryRecordIndexFields, RecordWithChainLink};
+use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -29,6 +30,9 @@ pub(super) struct HashChainFileWriter {
     folder: PathBuf,
     /// The index of the newest record whose hash chain line has been written.
     pub(super) upto: u64,
+    /// The size of the lines of both chains, and the directories that have some.
+    pub(super) bytes: u64,
+    days: BTreeSet<PathBuf>,
     /// The end time of the last appended record. Pruned records have no time of their own and are
     /// filed under this time.
     ended: i64,
@@ -68,13 +72,45 @@ impl HashChainFileWriter {
         let upto = confirmed.map_or(mark, |(index, _)| index);
         files.iter().try_for_each(|file| truncate_lines_after_record(file, upto))?;
         let proofs = DigestChainFileTail::open_and_truncate(days, upto)?;
-        Ok(HashChainFileWriter {
+        let mut writer = HashChainFileWriter {
             folder: folder.to_owned(),
             upto,
+            bytes: 0,
+            days: BTreeSet::new(),
             ended: 0,
             proofs,
             unsynced: Unsynced::default(),
-        })
+        };
+        writer.measure()?;
+        Ok(writer)
+    }
+
+    /// Call this after lines were deleted.
+    pub(super) fn measure(&mut self) -> io::Result<()> {
+        let size = |file: PathBuf| file.metadata().map_or(0, |about| about.len());
+        self.days = list_day_directories(&self.folder)?.into_iter().collect();
+        self.days.retain(|day| size(day.join(LINES_NAME)) > 0);
+        let files =
+            self.days.iter().flat_map(|day| [day.join(LINES_NAME), day.join(proof::LINES_NAME)]);
+        self.bytes = files.map(size).sum();
+        Ok(())
+    }
+
+    /// The oldest record that has a line.
+    pub(super) fn first_index(&self) -> Option<u64> {
+        let span = |day: &PathBuf| repair_and_read_index_range(&day.join(LINES_NAME)).ok()?;
+        self.days.iter().filter_map(span).map(|(first, _)| first).min()
+    }
+
+    /// The last record before the newest `kept` days. It is 0 if all days are kept.
+    pub(super) fn last_before_days(&self, kept: usize) -> io::Result<u64> {
+        let Some(day) = self.days.iter().nth_back(kept).filter(|_| kept > 0) else { return Ok(0) };
+        let span = match repair_and_read_index_range(&day.join(LINES_NAME)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            span => span?,
+        };
+        // After the clock was set back, an old day has the newest line.
+        Ok(span.map(|(_, last)| last).filter(|last| *last < self.upto).unwrap_or(0))
     }
 
     /// Truncates `chain.jsonl` at the first record whose line is missing from `proof.jsonl`, so
@@ -92,7 +128,7 @@ impl HashChainFileWriter {
             )?;
         }
         self.upto = complete_to;
-        Ok(())
+        self.measure()
     }
 
     /// Appends one hash chain line for each of `records`, oldest first. `proof` is the start of the
@@ -120,8 +156,12 @@ impl HashChainFileWriter {
             let lines = proofs.format_lines(group.iter().map(|(_, record, _)| *record), proof);
             append_to_file(&day, proof::LINES_NAME, &lines)?;
             self.proofs = proofs;
+            self.bytes += lines.len() as u64;
             let lines = group.iter().map(|(_, record, fields)| format_line(&record.link, fields));
-            append_to_file(&day, LINES_NAME, &lines.collect::<String>())?;
+            let lines = String::from_iter(lines);
+            append_to_file(&day, LINES_NAME, &lines)?;
+            self.bytes += lines.len() as u64;
+            self.days.insert(day);
             self.upto = group.last().map_or(self.upto, |(_, record, _)| record.link.index);
         }
         Ok(())

@@ -107,6 +107,14 @@ pub struct JobYamlWriterMetrics {
     pub failed: AtomicU64,
     /// The history index up to which every job file has been either written durably or skipped.
     pub durable: AtomicU64,
+    pub file_bytes: AtomicU64,
+    pub line_bytes: AtomicU64,
+}
+
+impl JobYamlWriterMetrics {
+    pub fn total_bytes(&self) -> u64 {
+        self.file_bytes.load(Relaxed) + self.line_bytes.load(Relaxed)
+    }
 }
 
 /// A handle to the thread that writes job files.
@@ -260,6 +268,8 @@ impl<'a> JobYamlWriterWorker<'a> {
         let known = if empty { before } else { files_mark.unwrap_or(before).max(before) };
         let known = known.min(options.history.newest_index());
         lines.upto = lines.upto.max(before);
+        let lineless_to =
+            lines.first_index().map_or(0, |first| first.saturating_sub(1)).min(lines.upto);
         let reads_removed_to = reads_mark.unwrap_or(before).max(before);
         if lines_mark.is_some() {
             options.handle.allow_read_job_pruning_up_to(lines.upto.min(reads_removed_to));
@@ -274,7 +284,7 @@ impl<'a> JobYamlWriterWorker<'a> {
             backlog: UnwrittenJobYamlRanges::default(),
             known,
             reads_removed_to,
-            dropped_to: 0,
+            dropped_to: lineless_to,
             is_proof_checked: false,
             jobs_with_addenda: BTreeSet::new(),
             idle_at: Instant::now(),
@@ -309,7 +319,7 @@ impl<'a> JobYamlWriterWorker<'a> {
                 self.bounds.raise_lower_bound(self.backlog.written_up_to_index(newest));
             }
         }
-        self.update_lag_metrics();
+        self.update_metrics();
         self.metrics.seen.store(newest, Relaxed);
         if self.pauses_for_burst() {
             return POLL_INTERVAL;
@@ -320,7 +330,7 @@ impl<'a> JobYamlWriterWorker<'a> {
             .and_then(|()| self.write_files())
             .and_then(|()| self.remove_pruned_job_files())
             .and_then(|()| self.write_range_manifest());
-        self.update_lag_metrics();
+        self.update_metrics();
         if let Err(error) = done.and_then(|()| self.sync_if_due()) {
             return self.report_failure(&error);
         }
@@ -370,10 +380,11 @@ impl<'a> JobYamlWriterWorker<'a> {
 
     /// Deletes the day directories whose records are older than the oldest retained record. If a
     /// record was dropped before its hash chain line was written, the chain has a hole, so all day
-    /// directories are deleted.
+    /// directories are deleted. The days beyond `chain_days` go too.
     fn remove_expired_day_directories(&mut self) -> io::Result<()> {
-        let cut = self.options.history.retention_floor() - 1;
-        if cut == self.dropped_to {
+        let by_days = self.lines.last_before_days(self.options.limits.chain_days)?;
+        let cut = by_days.max(self.options.history.retention_floor() - 1);
+        if cut <= self.dropped_to {
             return Ok(());
         }
         let upto = self.lines.upto;
@@ -394,6 +405,7 @@ impl<'a> JobYamlWriterWorker<'a> {
             remove_day_directory(day)?;
         }
         if !gone.is_empty() {
+            self.lines.measure()?;
             self.folder = JobFileDir::open(&self.options.folder, self.options.limits)?;
         }
         self.dropped_to = cut;
@@ -419,8 +431,10 @@ impl<'a> JobYamlWriterWorker<'a> {
         self.bounds.write()
     }
 
-    fn update_lag_metrics(&self) {
+    fn update_metrics(&self) {
         let newest = self.options.history.newest_index();
+        self.metrics.file_bytes.store(self.folder.bytes(), Relaxed);
+        self.metrics.line_bytes.store(self.lines.bytes, Relaxed);
         self.metrics.lag.store(self.backlog.count(), Relaxed);
         self.metrics.lines_lag.store(newest.saturating_sub(self.lines.upto), Relaxed);
     }
@@ -504,6 +518,10 @@ impl<'a> JobYamlWriterWorker<'a> {
             let Some(index) = self.backlog.pop_newest() else {
                 break;
             };
+            // A file must not outlive its line.
+            if index <= self.dropped_to {
+                continue;
+            }
             let written = self.write_file_for_record(index);
             self.attempts = if written.is_err() { self.attempts + 1 } else { 0 };
             if self.attempts >= WRITE_ATTEMPTS {
@@ -1074,11 +1092,9 @@ mod tests {
         thread.stop().unwrap();
     }
 
-    #[test]
-    fn days_are_removed_with_their_dropped_records() {
-        let scratch = Scratch::new();
+    fn open_with_three_days(scratch: &Scratch) -> RunningHistoryStore {
         let mut maker = RecordGenerator::new();
-        let thread = open(&scratch);
+        let thread = open(scratch);
         for day in 0..3 {
             for _ in 0..100 {
                 let mut job = history::fixture::sample_job_record(maker.0.index + 1);
@@ -1089,6 +1105,36 @@ mod tests {
                 thread.handle.archive(maker.chain_record(&job)).unwrap();
             }
         }
+        thread
+    }
+
+    #[test]
+    fn days_beyond_the_setting_go_and_stay_gone_after_a_restart() {
+        let scratch = Scratch::new();
+        let thread = open_with_three_days(&scratch);
+        let folder = projection_folder(&thread);
+        for _ in 0..2 {
+            let limits = JobYamlRetentionLimits { chain_days: 2, ..limits(1000) };
+            let projection = spawn(&scratch, &thread, limits);
+            wait_caught_up(&projection, &thread);
+            let metrics = projection.metrics.clone();
+            projection.stop();
+            let report = verify_folder(&folder).unwrap();
+            let found = (report.from, report.to, report.files, report.problem_count);
+            assert_eq!(found, (101, 300, 200, 0), "{report:?}");
+            let days = list_day_directories(&folder).unwrap();
+            let files = days.iter().flat_map(|day| std::fs::read_dir(day).unwrap());
+            let bytes: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
+            assert_eq!(metrics.total_bytes(), bytes);
+        }
+        assert!(thread.history.record(1).unwrap().is_some());
+        thread.stop().unwrap();
+    }
+
+    #[test]
+    fn days_are_removed_with_their_dropped_records() {
+        let scratch = Scratch::new();
+        let thread = open_with_three_days(&scratch);
         let projection = spawn(&scratch, &thread, limits(1000));
         wait_caught_up(&projection, &thread);
         let folder = projection_folder(&thread);

@@ -263,3 +263,22 @@ fn pruned_reads_leave_their_digests_and_every_link_can_be_computed() {
     assert!(!batch.0.records().any(lacks));
     thread.stop().unwrap();
 }
+
+#[test]
+fn the_room_that_reads_take_is_known_before_they_are_pruned() {
+    let (folder, _) = sealed_history(800);
+    let thread = spawn(&folder);
+    wait_until_sealed(&thread);
+    let mut usage = crate::history::ReadUsage::default();
+    let all = usage.oldest(&thread.history, u64::MAX).unwrap();
+    let half = usage.oldest(&thread.history, all.bytes / 2).unwrap();
+    assert!(half.bytes > 0 && half.below < 600 && all.below == 801, "{half:?} {all:?}");
+    let before = thread.history.disk_bytes();
+    thread.handle.hide_read_jobs_below(half.below);
+    assert!(thread.history.needs_snapshot_to_prune());
+    prune(&thread, half.below);
+    assert!(!thread.history.needs_snapshot_to_prune());
+    assert!(before - thread.history.disk_bytes() >= half.bytes);
+    assert_eq!(usage.oldest(&thread.history, u64::MAX).unwrap().bytes, all.bytes - half.bytes);
+    thread.stop().unwrap();
+}
