@@ -14,7 +14,7 @@ use tiebeam_core::job::call_validation::{self, CallOptions};
 use tiebeam_core::job::declaration::{Declaration, ExecutionMode, Params, Redaction};
 use tiebeam_core::job::deferred::{self, StartWindow};
 use tiebeam_core::job::idempotency_keys::KeyLookup;
-use tiebeam_core::job::path_lock::{LockTable, PathLock};
+use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::job::submission_options::ChangeControl;
 use tiebeam_core::raft_proposal::{
     JobFunctionResult, JobIdempotencyKey, JobSubmission, RequiredJobRights, SingleEntryJobProposal,
@@ -290,41 +290,12 @@ impl<F: FaultInjector> AdmittedJobCall<F> {
         SingleEntryJobProposal { submission, plan, times }
     }
 
-    /// Reserves the job's locks if the job can run in a single log entry, and returns whether it
-    /// can. The job's declaration must allow that mode, and its locks must not conflict with held,
-    /// awaited or in-flight locks. The locks stay reserved until they are released.
-    pub fn try_reserve_single_entry_locks(
-        &self,
-        state: &State,
-        inflight_locks: &mut ProposedJobLockReservations,
-    ) -> bool {
+    /// Whether the job can run in a single log entry, once it has its locks from the
+    /// [`crate::lock_queue`].
+    pub fn fits_single_entry(&self, state: &State) -> bool {
         self.declaration.execution == ExecutionMode::Once
             && self.kwargs.not_before.is_none()
-            && inflight_locks.reserve(state, &self.locks)
-    }
-}
-
-/// The locks of jobs that ran without queueing, and whose single raft log entry is proposed but not
-/// yet applied. The replicated state cannot track these locks, because it knows only running and
-/// waiting jobs.
-#[derive(Clone, Debug, Default)]
-pub struct ProposedJobLockReservations {
-    locks: LockTable,
-}
-
-impl ProposedJobLockReservations {
-    /// Reserves `locks`, unless they conflict with a held, awaited or in-flight lock.
-    pub fn reserve(&mut self, state: &State, locks: &[PathLock]) -> bool {
-        if state.has_lock_conflict(locks) || self.locks.conflicts_with_any(locks) {
-            return false;
-        }
-        self.locks.acquire(locks);
-        true
-    }
-
-    /// Releases reserved locks.
-    pub fn release(&mut self, locks: &[PathLock]) {
-        self.locks.release(locks);
+            && !state.has_lock_conflict(&self.locks)
     }
 }
 
@@ -405,18 +376,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn inflight_locks_conflict_until_released() {
-        let state = State::default();
-        let mut inflight_locks = ProposedJobLockReservations::default();
-        let one = [PathLock::write("a")];
-        let other = [PathLock::read("a"), PathLock::write("b")];
-        assert!(inflight_locks.reserve(&state, &one));
-        assert!(!inflight_locks.reserve(&state, &other));
-        inflight_locks.release(&one);
-        assert!(inflight_locks.reserve(&state, &other));
-    }
 
-    #[test]
     fn repeatedly_stale_job_ends_as_a_conflict() {
         let state = State::default();
         let mut attempts = JobReplanCounter::default();

@@ -21,6 +21,7 @@ pub mod fault_injection;
 pub mod fault_tolerance;
 pub mod job_call_admission;
 pub mod job_function_driver;
+pub mod lock_queue;
 pub mod node_command_next_step;
 pub mod refused_scheduled_run;
 pub mod saved_plan_params;

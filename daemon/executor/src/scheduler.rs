@@ -89,7 +89,7 @@ impl JobSchedulerAction {
 pub enum NextSchedulerWakeup {
     /// Wake up after this many microseconds, even if work becomes due earlier. The delay collects
     /// the jobs whose config changes have reached the members, so that one log entry can mark them
-    /// all as `committed`.
+    /// all as `committed`. It is used only while no other job waits or runs.
     After(u64),
     /// Run the scheduler again when work becomes due or the leadership changes, and at the latest
     /// after this many microseconds.
@@ -115,6 +115,8 @@ pub struct JobScheduler<F = NoFaults> {
     first_seen_us: BTreeMap<u64, u64>,
     /// The time of the next check of the waiting jobs' deadlines.
     next_check_us: u64,
+    /// No job is marked as `committed` before this time.
+    next_mark_us: u64,
 }
 
 impl<F: FaultInjector> JobScheduler<F> {
@@ -124,6 +126,7 @@ impl<F: FaultInjector> JobScheduler<F> {
             running: BTreeSet::new(),
             first_seen_us: BTreeMap::new(),
             next_check_us: 0,
+            next_mark_us: 0,
         }
     }
 
@@ -152,12 +155,17 @@ impl<F: FaultInjector> JobScheduler<F> {
         }
         let new = due.run.into_iter().filter(|job| self.running.insert(*job));
         actions.extend(new.map(JobSchedulerAction::Run));
-        actions.extend(self.build_mark_committed_actions(input, &due.commit, members));
-        let waits = !due.commit.is_empty();
-        let wakeup = if waits {
-            NextSchedulerWakeup::After(COMMIT_EVERY_US)
-        } else {
+        if !due.commit.is_empty() && input.now_us >= self.next_mark_us {
+            actions.extend(self.build_mark_committed_actions(input, &due.commit, members));
+            self.next_mark_us = input.now_us.saturating_add(COMMIT_EVERY_US);
+        }
+        let until_mark_us = self.next_mark_us.saturating_sub(input.now_us);
+        let wakeup = if due.commit.is_empty() {
             NextSchedulerWakeup::OnNotify(POLL_INTERVAL_US)
+        } else if input.state.waiting.is_empty() && input.state.running.is_empty() {
+            NextSchedulerWakeup::After(until_mark_us)
+        } else {
+            NextSchedulerWakeup::OnNotify(until_mark_us)
         };
         JobSchedulerOutput { actions, wakeup }
     }

@@ -1,43 +1,64 @@
-//! The locks of jobs that this node has proposed but not yet applied
-//! ([`tiebeam_executor::job_call_admission::ProposedJobLockReservations`]). All calls on this node
-//! share the table. A guard releases a call's locks however the call ends.
+//! The locks of jobs that this node has proposed but not yet applied. All calls on this node share
+//! one [`LockQueue`]. A guard releases a call's locks however the call ends.
 
 use parking_lot::Mutex;
-use std::sync::Arc;
-use tiebeam_core::State;
+use std::time::Duration;
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_executor::job_call_admission::{self, AdmittedJobCall};
+use tiebeam_executor::job_call_admission::AdmittedJobCall;
+use tiebeam_executor::lock_queue::LockQueue;
+use tiebeam_proto::json::weight_of_members;
+use tokio::sync::{Semaphore, oneshot};
 
-/// A shared handle to the table of in-flight locks.
-#[derive(Clone, Default)]
+/// A call that waits in memory has no job id yet, so nobody can see or cancel it.
+const WAIT_MAX_S: u64 = 5;
+/// The waiting calls may have this many bytes of parameters together.
+const WAITING_BYTES_MAX: usize = 16 << 20;
+/// Each call counts with at least this size, so at most 1,024 wait.
+const CALL_BYTES_MIN: usize = 16 << 10;
+
 pub struct InflightJobLockTable {
-    table: Arc<Mutex<job_call_admission::ProposedJobLockReservations>>,
+    queue: Mutex<LockQueue<oneshot::Sender<()>>>,
+    room: Semaphore,
 }
 
-/// Holds in-flight locks, and releases them when dropped.
-pub struct InflightLockGuard {
-    inflight_locks: InflightJobLockTable,
-    locks: Arc<[PathLock]>,
-}
-
-impl InflightJobLockTable {
-    /// Reserves the locks of a job that is to be submitted and completed by a single raft log entry
-    /// (the fast path). Returns `None` if the job cannot be completed that way.
-    pub fn try_reserve_locks(
-        &self,
-        state: &State,
-        admitted: &AdmittedJobCall,
-    ) -> Option<InflightLockGuard> {
-        let reserved = admitted.try_reserve_single_entry_locks(state, &mut self.table.lock());
-        reserved.then(|| InflightLockGuard {
-            inflight_locks: self.clone(),
-            locks: admitted.locks.clone(),
-        })
+impl Default for InflightJobLockTable {
+    fn default() -> InflightJobLockTable {
+        InflightJobLockTable { queue: Mutex::default(), room: Semaphore::new(WAITING_BYTES_MAX) }
     }
 }
 
-impl Drop for InflightLockGuard {
+/// Holds in-flight locks, and releases them when dropped.
+pub struct InflightLockGuard<'a> {
+    table: &'a InflightJobLockTable,
+    locks: &'a [PathLock],
+    ticket: Option<u64>,
+}
+
+impl InflightJobLockTable {
+    /// Waits for the call's turn. Returns `None` if the call must wait in State's queue instead.
+    pub async fn acquire<'a>(&'a self, call: &'a AdmittedJobCall) -> Option<InflightLockGuard<'a>> {
+        let guard = |ticket| InflightLockGuard { table: self, locks: &call.locks, ticket };
+        let (_room, waiter, turn) = {
+            let mut queue = self.queue.lock();
+            if queue.try_acquire(&call.locks) {
+                return Some(guard(None));
+            }
+            let bytes = weight_of_members(&call.params).max(CALL_BYTES_MIN);
+            let room = self.room.try_acquire_many(u32::try_from(bytes).ok()?).ok()?;
+            let (wake, turn) = oneshot::channel();
+            (room, guard(Some(queue.enqueue(call.locks.clone(), wake))), turn)
+        };
+        let wait_s = call.kwargs.deadline_s.unwrap_or(WAIT_MAX_S).min(WAIT_MAX_S);
+        tokio::time::timeout(Duration::from_secs(wait_s), turn).await.is_ok().then_some(waiter)
+    }
+}
+
+impl Drop for InflightLockGuard<'_> {
     fn drop(&mut self) {
-        self.inflight_locks.table.lock().release(&self.locks);
+        let granted = self.table.queue.lock().leave(self.locks, self.ticket);
+        for wake in granted {
+            // A call that has just stopped waiting releases the locks by its own guard.
+            let _ = wake.send(());
+        }
     }
 }

@@ -332,10 +332,16 @@ async fn run_or_queue_job(
     engine: &Arc<Engine>,
     admitted: AdmittedJobSubmission,
 ) -> Result<AcceptedJob, RpcError> {
+    let call = &admitted.call;
+    let turn = match call.fits_single_entry(&engine.applied.state()) {
+        true => engine.inflight_locks.acquire(call).await,
+        false => None,
+    };
     let state = engine.applied.state();
-    match engine.inflight_locks.try_reserve_locks(&state, &admitted.call) {
-        Some(_reserved) => run_single_entry_job(engine, &admitted, state).await,
-        None => Box::pin(queue_job(engine, &admitted.call, &state)).await,
+    if turn.is_some() && call.fits_single_entry(&state) {
+        run_single_entry_job(engine, &admitted, state).await
+    } else {
+        Box::pin(queue_job(engine, call, &state)).await
     }
 }
 

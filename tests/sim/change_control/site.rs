@@ -198,7 +198,7 @@ impl Site {
     fn to_proposal(&self, call: &AdmittedJobCall) -> Body {
         let commit = |_: &str, _: &[u8]| Ok::<_, Infallible>("sha256:0".to_owned());
         let Ok(shown) = call.redacted_params(&self.state, commit);
-        if !call.try_reserve_single_entry_locks(&self.state, &mut Default::default()) {
+        if !call.fits_single_entry(&self.state) {
             let inputs = Some(seal(&json!(call.params)));
             return Body::Submit(Box::new(call.build_submission(
                 &self.state,

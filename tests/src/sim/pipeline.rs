@@ -285,7 +285,10 @@ impl Simulation {
     /// The one-entry path if it can be taken; else the long one.
     fn reserve(&mut self, at: usize, number: u64, call: &mut Call) {
         let Some(process) = &mut self.machines[at].process else { return };
-        if !call.admitted.try_reserve_single_entry_locks(&call.view, &mut process.inflight_locks) {
+        // A wait in memory is the same as a later arrival, so a call here never waits.
+        if !call.admitted.fits_single_entry(&call.view)
+            || !process.inflight_locks.try_acquire(&call.admitted.locks)
+        {
             return self.queue(at, number, call);
         }
         call.reserved = true;
@@ -483,7 +486,7 @@ impl Simulation {
         if let Some(process) = &mut self.machines[at].process
             && std::mem::take(&mut call.reserved)
         {
-            process.inflight_locks.release(&call.admitted.locks);
+            process.inflight_locks.leave(&call.admitted.locks, None);
         }
     }
 

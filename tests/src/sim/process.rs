@@ -22,7 +22,7 @@ use tiebeam_core::membership::RaftId;
 use tiebeam_core::raft_proposal::{Body, Proposal, RaftProposalHeader};
 use tiebeam_core::{State, state_snapshot as state_bytes};
 use tiebeam_executor::LocalLeadershipStatus;
-use tiebeam_executor::job_call_admission::ProposedJobLockReservations;
+use tiebeam_executor::lock_queue::LockQueue;
 use tiebeam_proto::chain::Head;
 use tiebeam_proto::time::Time;
 use tiebeam_replica::compaction::{
@@ -73,7 +73,7 @@ pub(super) struct Process {
     applying: VecDeque<Batch>,
     waiters: BTreeMap<u64, (u64, u64)>,
     /// Locks of plans on their way into the log.
-    pub(super) inflight_locks: ProposedJobLockReservations,
+    pub(super) inflight_locks: LockQueue<()>,
     pub(super) role: RaftLeadershipState,
     stamped_us: u64,
     since_snapshot: u64,
@@ -145,7 +145,7 @@ impl Process {
             writing: VecDeque::new(),
             applying: VecDeque::new(),
             waiters: BTreeMap::new(),
-            inflight_locks: ProposedJobLockReservations::default(),
+            inflight_locks: LockQueue::default(),
             stamped_us: now_us,
             since_snapshot: 0,
             fetched: None,
