@@ -10,6 +10,11 @@ use tiebeam_core::config::general_settings;
 pub trait MemberApplyProgressSource {
     /// The progress of the member with this raft id.
     fn progress(&self, raft_id: u64) -> MemberApplyProgress;
+
+    /// False for a member that has missed a wait, and is not known to be quick again.
+    fn is_awaited(&self, _raft_id: u64) -> bool {
+        true
+    }
 }
 
 impl<T: Fn(u64) -> MemberApplyProgress> MemberApplyProgressSource for T {
@@ -34,7 +39,7 @@ pub fn has_quorum(state: &State, own: u32, members: &impl MemberApplyProgressSou
 }
 
 /// The highest log index that all other online members are known to have applied, ignoring members
-/// that are still joining. `own` is the master's node id. Returns 0 without a quorum.
+/// that are late or still joining. `own` is the master's node id. Returns 0 without a quorum.
 pub fn lowest_applied_index(
     state: &State,
     own: u32,
@@ -44,7 +49,8 @@ pub fn lowest_applied_index(
         return 0;
     }
     let others = state.members.iter().filter(|(node, member)| **node != own && !member.joining);
-    let progress = others.map(|(_, member)| members.progress(member.raft_id));
+    let awaited = others.filter(|(_, member)| members.is_awaited(member.raft_id));
+    let progress = awaited.map(|(_, member)| members.progress(member.raft_id));
     progress.filter(|heard| heard.online).map(|heard| heard.applied).min().unwrap_or(u64::MAX)
 }
 

@@ -205,7 +205,10 @@ impl<F: FaultInjector> JobScheduler<F> {
             let status = input
                 .state
                 .change_propagation_status(input.own, *index, |raft_id| members.progress(raft_id));
-            let lagging = status.pending.iter().any(|(_, why)| why == "lagging");
+            let lagging = status.pending.iter().any(|(node, _)| {
+                let raft_id = input.state.members[node].raft_id;
+                members.progress(raft_id).online && members.is_awaited(raft_id)
+            });
             let waited = input.now_us.saturating_sub(since) >= wait_us;
             if !lagging || waited {
                 groups.entry(status).or_default().push(*job);

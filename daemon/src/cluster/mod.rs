@@ -13,6 +13,7 @@ mod apply_waiters;
 pub mod cert_coverage;
 pub mod clock_skew;
 mod forwarded_call_registry;
+mod late_members;
 pub mod master_succession;
 mod member_progress_report;
 pub mod open_snapshot_files;
@@ -77,6 +78,7 @@ pub struct ClusterHandle {
     peers: OnceLock<Arc<PeerConnectionManager>>,
     reports: Mutex<BTreeMap<u64, MemberProgressReport>>,
     stalls: apply_stalls::ApplyStalls,
+    late: late_members::LateMembers,
     commits: ClusterWideApplyWaiters,
     /// The number of calls that wait for the members to apply their proposals.
     waiting_calls: AtomicU64,
@@ -153,6 +155,18 @@ impl PeerMembershipSource for ClusterHandle {
     }
 }
 
+struct ProgressInTerm<'a>(&'a ClusterHandle, u64);
+
+impl MemberApplyProgressSource for ProgressInTerm<'_> {
+    fn progress(&self, raft_id: u64) -> MemberApplyProgress {
+        self.0.member_progress(raft_id, self.1)
+    }
+
+    fn is_awaited(&self, raft_id: u64) -> bool {
+        self.0.late.is_awaited((self.1, raft_id))
+    }
+}
+
 /// The advertised `host:port` of a member.
 pub fn member_address(state: &State, raft_id: u64) -> Option<String> {
     let (node, _) = state.member_by_raft_id(raft_id)?;
@@ -205,6 +219,7 @@ impl ClusterHandle {
             peers: OnceLock::new(),
             reports: Mutex::default(),
             stalls: apply_stalls::ApplyStalls::default(),
+            late: late_members::LateMembers::default(),
             commits: ClusterWideApplyWaiters::default(),
             waiting_calls: AtomicU64::new(0),
             reported_committed: AtomicU64::new(0),
@@ -332,6 +347,30 @@ impl ClusterHandle {
         self.stalls.is_stalled(raft_id) && self.member_report_in_current_term(raft_id).is_some()
     }
 
+    /// Whether an online member keeps applying changes later than `jobs.commit_wait_ms`.
+    pub fn stays_late(&self, raft_id: u64) -> bool {
+        self.member_report_in_current_term(raft_id)
+            .is_some_and(|report| self.late.stays_late((report.term, raft_id), Instant::now()))
+    }
+
+    /// Notes the online members that lack the change at `index`, whose wait ends at `due`.
+    fn record_lagging_members(&self, state: &State, index: u64, due: Instant) {
+        let now = Instant::now();
+        if now < due && self.late.is_empty()
+            || change_propagation_wait::member_apply_timeout_us(state) == 0
+        {
+            return;
+        }
+        let term = self.role.borrow().term;
+        for member in state.members.values().filter(|it| !it.joining && it.raft_id != self.raft_id)
+        {
+            let progress = self.member_progress(member.raft_id, term);
+            if progress.online && progress.applied < index {
+                self.late.record_lag((term, member.raft_id), (index, due), now);
+            }
+        }
+    }
+
     /// A member's progress as the master knows it in this term.
     fn member_progress(&self, raft_id: u64, term: u64) -> MemberApplyProgress {
         let report = self.last_member_report(raft_id).filter(|report| report.term == term);
@@ -361,6 +400,7 @@ impl ClusterHandle {
             before.is_none_or(|it| report.applied > it.applied || report.term != it.term);
         let is_stuck = !has_moved && report.applied < state.applied;
         self.stalls.record_report(from, is_stuck, Instant::now());
+        self.late.record_report((report.term, from), report.applied, state.applied, Instant::now());
         let joins = state.member_by_raft_id(from).is_some_and(|(_, member)| member.joining);
         if joins || before.as_ref().map(summary) != Some(summary(&report)) {
             self.reported.notify_one();
@@ -395,7 +435,7 @@ impl ClusterHandle {
 
     /// The members' progress as the master knows it in this term.
     pub fn member_progress_source(&self, term: u64) -> impl MemberApplyProgressSource {
-        move |raft_id| self.member_progress(raft_id, term)
+        ProgressInTerm(self, term)
     }
 
     /// The highest log index up to which a call need not wait for the members to apply its change.
@@ -409,7 +449,7 @@ impl ClusterHandle {
     }
 
     /// The highest log index that all other online members have applied, ignoring members that are
-    /// still joining. Returns 0 without a quorum.
+    /// late or still joining. Returns 0 without a quorum.
     fn min_applied_index(&self) -> u64 {
         let term = self.role.borrow().term;
         change_propagation_wait::lowest_applied_index(
@@ -435,6 +475,7 @@ impl ClusterHandle {
         let state = self.applied.state();
         let wait = MemberApplyWaitTracker::begin(&state, self.role.borrow().leadership(), index, 0);
         let until = begin + Duration::from_micros(wait.deadline_us());
+        self.record_lagging_members(&state, index, until.into_std());
         if !wait.is_over(self.cluster_wide_applied_index(), 0) {
             let mut wakeup = self.commits.wait(index);
             loop {
@@ -452,6 +493,7 @@ impl ClusterHandle {
             leadership,
             &self.member_progress_source(leadership.term),
         )?;
+        self.record_lagging_members(&state, index, until.into_std());
         self.reported_committed.fetch_max(index, Ordering::Relaxed);
         Some(status)
     }

@@ -152,6 +152,7 @@ pub fn collect_health_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
         stalled_disk_problems(engine, &state)
             .into_iter()
             .for_each(|text| add("disk_of_a_member", text));
+        late_members_problem(engine, &state).into_iter().for_each(|text| add("late", text));
     }
     for feature in features::ALL {
         feature.problems(engine, &state, &mut add);
@@ -262,6 +263,19 @@ fn offline_members_problem(state: &State, is_online: impl Fn(u64) -> bool) -> Op
         [node] => Some(format!("node {node} does not answer")),
         _ => Some(format!("nodes {} do not answer", nodes.join(", "))),
     }
+}
+
+fn late_members_problem(engine: &Engine, state: &State) -> Option<String> {
+    let late = state.members.iter().filter(|(_, member)| engine.cluster.stays_late(member.raft_id));
+    let who = match Vec::from_iter(late.map(|(node, _)| node.to_string())).as_slice() {
+        [] => return None,
+        [node] => format!("node {node} applies"),
+        nodes => format!("nodes {} apply", nodes.join(", ")),
+    };
+    Some(format!(
+        "{who} changes late, so callers get their answer first: check the link, the disk and the \
+         load there, or raise jobs.commit_wait_ms"
+    ))
 }
 
 /// Names the voters that a node without a master has no link to.
