@@ -5,11 +5,14 @@
 //! revisions are stored in the same directory. The file is derived from the replicated State. If
 //! its content differs from what was published, the file is saved as `edited-<time>.yaml` and
 //! rewritten.
+//!
+//! The newest `cluster-<revision>.yaml` is a hard link, so that the text is written only once.
 
 use crate::engine::Engine;
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,6 +25,8 @@ use tiebeamd_store::{durable_file, pacing};
 
 /// Minimum interval between two publications.
 const PUBLISH_INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// A large file is published less often, to spare the disk: a second for each MB, up to this pause.
+const SIZE_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// A larger map is rendered and cached key by key.
 const FRAGMENT_BYTES_MAX: usize = 4096;
 /// The interval for comparing the file with the published content.
@@ -124,13 +129,37 @@ fn write_revision_files(
 ) -> Result<String, ClusterYamlWriteError> {
     let text = render_file_with_cache(state, cache);
     durable_file::ensure_dir(folder, 0o700).map_err(ClusterYamlWriteError::Write)?;
-    let revision_file = folder.join(format!("cluster-{}.yaml", state.revision));
-    durable_file::replace_atomically(&revision_file, text.as_bytes(), 0o600)
-        .map_err(ClusterYamlWriteError::Write)?;
-    durable_file::replace_atomically(&folder.join(FILE), text.as_bytes(), 0o600)
-        .map_err(ClusterYamlWriteError::Write)?;
+    let write = |file: &Path| {
+        durable_file::replace_atomically(file, text.as_bytes(), 0o600)
+            .map_err(ClusterYamlWriteError::Write)
+    };
+    let (current, numbered) = (folder.join(FILE), revision_file(folder, state.revision));
+    write(&current)?;
+    // The link fails if the name exists, as after a restart, and on some file systems.
+    std::fs::hard_link(&current, &numbered).or_else(|_| write(&numbered))?;
     prune_numbered_files(folder, "cluster-")?;
     Ok(text)
+}
+
+fn revision_file(folder: &Path, revision: u64) -> PathBuf {
+    folder.join(format!("cluster-{revision}.yaml"))
+}
+
+/// An edit in place has also changed the numbered file. Writes `published` anew, and removes any
+/// other numbered file that has the edit.
+fn repair_revision_file(
+    folder: &Path,
+    edited: &Path,
+    (revision, published): (u64, &str),
+) -> std::io::Result<()> {
+    let inode = |file: &Path| file.metadata().ok().map(|about| about.ino());
+    for (_, name) in list_numbered_files(folder, "cluster-").unwrap_or_default() {
+        if inode(&folder.join(&name)) == inode(edited) {
+            std::fs::remove_file(folder.join(name))?;
+        }
+    }
+    durable_file::replace_atomically(&revision_file(folder, revision), published.as_bytes(), 0o600)
+        .map_err(std::io::Error::other)
 }
 
 /// Lists the files named `<prefix><number>.yaml`, sorted by number.
@@ -189,7 +218,9 @@ pub async fn run_cluster_yaml_publisher(engine: Arc<Engine>) {
         let state = engine.applied.state();
         if last.as_ref().map(|(revision, _)| *revision) != Some(state.revision) {
             let pause = publish_cluster_yaml(&engine, &folder, state, &mut last, &cache).await;
-            tokio::time::sleep(PUBLISH_INTERVAL_MIN.max(pause)).await;
+            let bytes = last.as_ref().map_or(0, |(_, text)| text.len() as u64);
+            let pause = pause.max(Duration::from_micros(bytes).min(SIZE_PAUSE_MAX));
+            pause_unless_awaited(&engine, pause).await;
         }
         tokio::select! {
             _ = due.changed() => {}
@@ -201,6 +232,22 @@ pub async fn run_cluster_yaml_publisher(engine: Arc<Engine>) {
             () = engine.stop.cancelled() => return,
         }
     }
+}
+
+/// Every node sees a running `config_wait` in its State, so the job needs no message to hurry them.
+async fn pause_unless_awaited(engine: &Engine, pause: Duration) {
+    tokio::time::sleep(PUBLISH_INTERVAL_MIN).await;
+    let is_awaited = |_: &u64| {
+        let state = engine.applied.state();
+        let unpublished = engine.published.revision() + 1..=state.revision;
+        state.running.iter().map(|job| &state.jobs[job].record).any(|record| {
+            let revision = || record.parameters.get("revision")?.as_u64();
+            &*record.name == "config_wait" && revision().is_some_and(|it| unpublished.contains(&it))
+        })
+    };
+    let mut jobs = engine.applied.watch_due_work_while_jobs_run();
+    let rest = pause.saturating_sub(PUBLISH_INTERVAL_MIN);
+    let _ = tokio::time::timeout(rest, jobs.wait_for(is_awaited)).await;
 }
 
 /// Returns the pause that is due before the next write.
@@ -216,11 +263,9 @@ async fn publish_cluster_yaml(
     if std::fs::read(folder.join(FILE))
         .is_ok_and(|file| !is_own(&file) && is_manually_edited(&file))
     {
-        back_up_manual_edit(
-            engine,
-            folder,
-            last.as_ref().map_or(state.revision, |(revision, _)| *revision),
-        );
+        let (revision, text) =
+            last.clone().unwrap_or_else(|| (state.revision, render_cluster_yaml(&state)));
+        back_up_manual_edit(engine, folder, revision, &text);
     }
     let directory = folder.to_owned();
     let snapshot = state.clone();
@@ -258,17 +303,20 @@ fn restore_file_if_edited(engine: &Arc<Engine>, folder: &Path, published: &str) 
     if same {
         return;
     }
-    back_up_manual_edit(engine, folder, engine.published.revision());
+    back_up_manual_edit(engine, folder, engine.published.revision(), published);
     if let Err(error) = durable_file::replace_atomically(&file, published.as_bytes(), 0o600) {
         tracing::error!(error = %report::chain(&error), "config not put back");
     }
 }
 
-fn back_up_manual_edit(engine: &Arc<Engine>, folder: &Path, revision: u64) {
+fn back_up_manual_edit(engine: &Arc<Engine>, folder: &Path, revision: u64, published: &str) {
     let seconds = u64::try_from(crate::local::wall_clock::wall_now().0 / 1_000_000).unwrap_or(0);
     let backup = manual_edit_backup_path(folder, seconds);
     engine.metrics.hand_edits.inc();
     let renamed = std::fs::rename(folder.join(FILE), &backup);
+    if let Err(error) = repair_revision_file(folder, &backup, (revision, published)) {
+        tracing::warn!(%error, revision, "the numbered copy of the configuration may have the edit");
+    }
     let name = backup.file_name().filter(|_| renamed.is_ok());
     let name = name.map(|name| name.to_string_lossy().into_owned());
     let paths =
