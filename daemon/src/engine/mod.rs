@@ -33,6 +33,7 @@ pub mod sign_on;
 pub mod support_bundle_header;
 pub mod timeline_history_scan;
 pub mod unrecorded_read_results;
+pub mod value_digests;
 pub mod waiting_call_limits;
 
 use crate::auth::Authenticator;
@@ -115,6 +116,7 @@ pub struct Engine {
     pub subscriptions: event_subscriptions::PolledEventSubscriptions,
     pub wait_limits: Arc<JobWaiterLimiter>,
     pub path_watchers: path_watchers::PathWatchers,
+    pub value_digests: value_digests::ValueDigests,
     /// Caches the number of the first job that each account owns. Earlier jobs with the same user
     /// name belong to a deleted account.
     pub first_jobs: account_job_ownership::JobOwnershipCutoffCache,

@@ -203,6 +203,7 @@ impl DaemonStartupBuilder {
             subscriptions: Default::default(),
             wait_limits: Default::default(),
             path_watchers: Default::default(),
+            value_digests: Default::default(),
             first_jobs: Default::default(),
             checkpoints: Default::default(),
             read_parameters: Default::default(),
