@@ -53,8 +53,9 @@ pub fn decode(bytes: &[u8]) -> Result<State, StateSnapshotDecodeError> {
     if format == 0 || format > FORMAT {
         return Err(StateSnapshotDecodeError::Format(format));
     }
-    let state: State =
+    let mut state: State =
         serde_json::from_slice(&bytes[line_end + 1..]).map_err(StateSnapshotDecodeError::Body)?;
+    state.requests.share_keys();
     match state.feature_level {
         level if level > feature_level::supported() => Err(StateSnapshotDecodeError::Level(level)),
         _ => Ok(state),

@@ -48,6 +48,13 @@ pub enum KeyLookup {
 }
 
 impl RequestIds {
+    /// A snapshot has each key twice. This makes both tables use one copy again.
+    pub(crate) fn share_keys(&mut self) {
+        for (key, used) in &self.used {
+            self.order.insert(used.number, key.clone());
+        }
+    }
+
     /// Looks up `user`'s key.
     pub fn look_up(&self, user: &str, key: &JobIdempotencyKey) -> KeyLookup {
         match self.used.get(user_scoped_key(user, &key.key).as_str()) {
@@ -165,6 +172,16 @@ mod tests {
         assert_eq!(ids.look_up("a", &key(old, "d")), KeyLookup::New);
         assert!(ids.is_expired(old, clock_us, wall) && !ids.is_expired("y", clock_us, wall));
         assert_eq!((ids.len(), ids.dropped_early), (1, 0));
+    }
+
+    #[test]
+    fn a_loaded_snapshot_has_each_key_once_in_memory() {
+        let mut state = crate::fixture::single_node_state();
+        state.requests.insert("a", &key("x", "d"), "11.1".into(), 0, Time(0));
+        let loaded = crate::state_snapshot::decode(&crate::state_snapshot::encode(&state)).unwrap();
+        assert_eq!(loaded, state);
+        let ids = &loaded.requests;
+        assert!(Arc::ptr_eq(&ids.order[&0], ids.used.keys().next().unwrap()));
     }
 
     #[test]
