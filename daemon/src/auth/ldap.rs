@@ -5,7 +5,7 @@
 
 use crate::local::secret_wrapper::Secret;
 use futures_util::FutureExt;
-use ldap3::{Ldap, LdapConnAsync, LdapConnSettings, LdapError, Scope, SearchEntry, ldap_escape};
+use ldap3::{Ldap, LdapError, Scope, SearchEntry, ldap_escape};
 use ldap3::{SearchOptions, SearchResult};
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use std::collections::BTreeSet;
@@ -65,8 +65,7 @@ pub struct Directory {
     pub settings: LdapSettings,
     pub revision: u64,
     password: Secret<String>,
-    /// Without it, the library trusts the system's CA certificates.
-    tls: Option<Arc<rustls::ClientConfig>>,
+    tls: Arc<rustls::ClientConfig>,
     last_good: AtomicUsize,
 }
 
@@ -76,9 +75,7 @@ impl Directory {
         revision: u64,
         password: Secret<String>,
     ) -> Result<Directory, String> {
-        // This only fails if a provider is already installed.
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let tls = settings.authority.as_deref().map(tls_config).transpose()?;
+        let tls = tls_config(settings.authority.as_deref())?;
         Ok(Directory { settings, revision, password, tls, last_good: AtomicUsize::new(0) })
     }
 
@@ -161,13 +158,8 @@ impl Directory {
     }
 
     async fn connect(&self, url: &str) -> Result<Connection<'_>, String> {
-        let mut options = LdapConnSettings::new().set_starttls(true);
-        if let Some(tls) = &self.tls {
-            options = options.set_config(tls.clone());
-        }
-        let (driver, mut ldap) =
-            LdapConnAsync::with_settings(options, url).await.map_err(describe)?;
-        let driver = AbortOnDropHandle::new(tokio::spawn(driver.drive()));
+        let (mut ldap, driver) =
+            super::ldap_transport::connect(url, self.tls.clone()).await.map_err(describe)?;
         let bound = ldap.simple_bind(&self.settings.bind_dn, self.password.expose()).await;
         let bound = bound.map_err(describe)?.success();
         bound.map_err(|error| {
@@ -181,7 +173,7 @@ impl Directory {
 struct Connection<'a> {
     directory: &'a Directory,
     ldap: Ldap,
-    _driver: AbortOnDropHandle<Result<(), LdapError>>,
+    _driver: AbortOnDropHandle<()>,
 }
 
 impl Connection<'_> {
@@ -293,11 +285,15 @@ fn describe(error: LdapError) -> String {
     }
 }
 
-fn tls_config(authority: &str) -> Result<Arc<rustls::ClientConfig>, String> {
-    let pem = tiebeam_proto::pem::text(authority.as_bytes());
+fn tls_config(authority: Option<&str>) -> Result<Arc<rustls::ClientConfig>, String> {
     let mut roots = rustls::RootCertStore::empty();
-    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
-    if roots.is_empty() {
+    roots.add_parsable_certificates(
+        match authority.map(|it| tiebeam_proto::pem::text(it.as_bytes())) {
+            Some(pem) => CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect(),
+            None => rustls_native_certs::load_native_certs().certs,
+        },
+    );
+    if roots.is_empty() && authority.is_some() {
         return Err("`authority` has no certificate that can be read".to_owned());
     }
     let provider = Arc::new(crate::local::cert_parsing::crypto_provider());

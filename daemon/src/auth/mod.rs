@@ -15,6 +15,7 @@ pub mod bearer_token;
 pub mod external_login;
 mod id_token;
 pub mod ldap;
+mod ldap_transport;
 pub mod login_cache;
 pub mod login_throttle;
 pub mod oidc;
