@@ -14,6 +14,8 @@ const BMC_FACTS: [&str; 4] = ["maker", "model", "serial", "uuid"];
 /// Maximum number of names and fields that a file may mention, including repeats. This bounds the
 /// parsing time.
 const MENTIONS_MAX: usize = 32 * hostlist::NAMES_MAX;
+/// Maximum size of the texts that a file repeats for many devices. This bounds the memory.
+const COPIED_BYTES_MAX: usize = 8 * CONFIG_LIMITS.1;
 const WARNINGS_MAX: usize = 20;
 
 /// The result of a parsing step. The error message includes the line number.
@@ -29,6 +31,7 @@ pub struct ImportedDeviceListBuilder {
     pub groups: BTreeSet<String>,
     mentions: usize,
     bytes: usize,
+    copied_bytes: usize,
 }
 
 impl ImportedDeviceListBuilder {
@@ -47,6 +50,7 @@ impl ImportedDeviceListBuilder {
             groups: BTreeSet::new(),
             mentions: 0,
             bytes: 0,
+            copied_bytes: 0,
         }
     }
 
@@ -99,6 +103,15 @@ impl ImportedDeviceListBuilder {
         self.check_fits_in_config(self.bytes)
     }
 
+    /// Call this before a text of the file is copied for each of many devices or lines.
+    pub fn count_copied_bytes(&mut self, bytes: usize) -> InventoryParseResult {
+        self.copied_bytes = self.copied_bytes.saturating_add(bytes);
+        match self.copied_bytes {
+            ..=COPIED_BYTES_MAX => Ok(()),
+            too_many => self.check_fits_in_config(too_many),
+        }
+    }
+
     /// The fields of a device, which is added if it is new.
     pub fn get_or_add_device(&mut self, device: &str) -> InventoryParseResult<&mut Value> {
         self.spend_parse_budget(1)?;
@@ -118,6 +131,7 @@ impl ImportedDeviceListBuilder {
         device: &str,
         fields: &Value,
     ) -> InventoryParseResult<Vec<String>> {
+        self.count_copied_bytes(fields.to_string().len())?;
         Ok(merge_missing_fields(self.get_or_add_device(device)?, fields))
     }
 
@@ -139,7 +153,7 @@ impl ImportedDeviceListBuilder {
         }
         if let Err(why) = name_validation::validate_name(group) {
             self.warn(format!("the group `{group:.63}` is left out: {why}"));
-            return Ok(());
+            return self.spend_parse_budget(1);
         }
         let groups = self.get_or_add_device(device)?["groups"].as_array();
         let known = groups.map_or(0, Vec::len);

@@ -2,7 +2,10 @@
 
 use crate::builder::{ImportedDeviceListBuilder, InventoryParseResult};
 use serde_json::json;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Other keys are dropped, because a default is copied for each line.
+const KEYS: [&str; 6] = ["feature", "features", "nodeaddr", "nodehostname", "nodes", "state"];
 
 /// The `Key=value` pairs of a line, with keys in lower case, as Slurm ignores their case.
 type SlurmKeyValuePairs = BTreeMap<String, String>;
@@ -70,6 +73,10 @@ impl SlurmConfReader {
         let mut pairs: SlurmKeyValuePairs =
             pairs.map(|(k, v)| (k.to_ascii_lowercase(), v.to_owned())).collect();
         let name = pairs.remove(&first).unwrap_or_default();
+        pairs.retain(|key, _| KEYS.contains(&key.as_str()));
+        let defaults =
+            if first == "nodename" { &self.node_defaults } else { &self.partition_defaults };
+        builder.count_copied_bytes(defaults.values().map(String::len).sum())?;
         let is_default = name.eq_ignore_ascii_case("default");
         let with_defaults = |defaults: &SlurmKeyValuePairs| {
             defaults.clone().into_iter().chain(pairs.clone()).collect()
@@ -107,11 +114,14 @@ impl SlurmConfReader {
             );
         }
         let features = pairs.get("features").or(pairs.get("feature"));
+        let features = features.into_iter().flat_map(|list| list.split(','));
+        let features = Vec::from_iter(features.filter(|feature| !feature.is_empty()));
         for (at, name) in names.into_iter().enumerate() {
             let address = addresses.get(at).or(addresses.first()).filter(|found| **found != name);
             builder
                 .merge_fields_or_fail(&name, &json!({"scheduler": "slurm", "address": address}))?;
-            for feature in features.into_iter().flat_map(|list| list.split(',')) {
+            builder.count_copied_bytes(features.len() * (name.len() + size_of::<String>()))?;
+            for feature in features.iter().copied() {
                 builder.add_to_group(&name, feature)?;
                 self.features.entry(feature.to_owned()).or_default().push(name.clone());
             }
@@ -121,23 +131,23 @@ impl SlurmConfReader {
     }
 
     fn add_groups(&self, builder: &mut ImportedDeviceListBuilder) -> InventoryParseResult {
-        let known: std::collections::BTreeSet<&String> = self.nodes.iter().collect();
-        let mut sets = BTreeMap::<&str, Vec<String>>::new();
+        let known = BTreeSet::from_iter(&self.nodes);
+        let mut sets = BTreeMap::<&str, BTreeSet<&String>>::new();
         for (line, group, pairs) in self.sets.iter().chain(&self.partitions) {
             builder.line = *line;
             let with_feature = pairs.get("feature").and_then(|name| self.features.get(name));
-            let mut members = with_feature.cloned().unwrap_or_default();
+            let mut members = BTreeSet::from_iter(with_feature.into_iter().flatten());
+            builder.count_copied_bytes(with_feature.map_or(0, Vec::len) * size_of::<&String>())?;
             for item in builder.expand_host_list(pairs.get("nodes").map_or("", String::as_str))? {
-                match sets.get(item.as_str()) {
-                    _ if item.eq_ignore_ascii_case("all") => members.extend(self.nodes.clone()),
-                    Some(set) if !known.contains(&item) => members.extend(set.clone()),
-                    _ => members.push(item),
-                }
-                builder.check_fits_in_config(members.len())?;
+                let named = match sets.get(item.as_str()) {
+                    _ if item.eq_ignore_ascii_case("all") => &known,
+                    Some(set) if !known.contains(&item) => set,
+                    // An unknown node is defined in an included file, or has `State=FUTURE`.
+                    _ => &BTreeSet::from_iter(known.get(&item).copied()),
+                };
+                builder.count_copied_bytes(named.len() * size_of::<&String>())?;
+                members.extend(named);
             }
-            // Drop the members that are not known nodes. Such nodes are defined in an included
-            // file, or have `State=FUTURE`.
-            members.retain(|member| known.contains(member));
             members.iter().try_for_each(|member| builder.add_to_group(member, group))?;
             sets.entry(group).or_insert(members);
         }

@@ -18,6 +18,10 @@ const DEPTH_MAX: usize = 32;
 /// The line number and value of each Ansible variable. The value is `None` for a list or map.
 type AnsibleVariables = BTreeMap<String, (usize, Option<String>)>;
 
+/// A host counts with this size, beside its texts. That allows more hosts than a configuration has
+/// room for.
+const HOST_BYTES: usize = 96;
+
 #[derive(Default)]
 struct AnsibleHost {
     line: usize,
@@ -69,6 +73,11 @@ impl AnsibleInventory {
         let line = builder.line;
         let (names, port) = host_pattern::expand_host_pattern(pattern, builder)?;
         builder.spend_parse_budget(names.len() * variables.len())?;
+        let texts = variables.iter().flat_map(|(name, (_, value))| value.iter().chain([name]));
+        let bytes = group.len() + texts.map(String::len).sum::<usize>();
+        builder.count_copied_bytes(names.len().saturating_mul(bytes))?;
+        let new = names.iter().filter(|name| !self.hosts.contains_key(*name)).count();
+        builder.count_copied_bytes(new * HOST_BYTES)?;
         self.get_or_add_group(group, line);
         for name in names {
             let host = self
