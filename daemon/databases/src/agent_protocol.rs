@@ -102,7 +102,8 @@ pub struct HandEdits {
     pub has_access_rules: bool,
 }
 
-/// What a primary's catalogs show that operators should know. Each list has a few entries at most.
+/// What a server's catalogs show that operators should know. Each list has a few entries at most.
+/// A standby reports only its slots and collations, because it shares the rest with its primary.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CatalogFindings {
@@ -110,6 +111,11 @@ pub struct CatalogFindings {
     /// The roles and SQL databases whose commits wait for no standby by default, each as the start
     /// of the statement that changes it, such as `ALTER ROLE admin`.
     pub asynchronous_defaults: Vec<String>,
+    /// The subscriptions that confirm rows before a standby has them, each with its SQL database.
+    pub asynchronous_subscriptions: Vec<(String, String)>,
+    /// The SQL databases whose collation has another version here, with the recorded and the actual
+    /// version.
+    pub changed_collations: Vec<(String, String, String)>,
     /// The replication slots that nobody reads, and that keep more WAL than `wal_keep_size`.
     pub idle_slots: Vec<String>,
     /// The oldest open transactions that have written something.
@@ -207,6 +213,12 @@ pub struct PostgresInstanceStatus {
     pub restart: u64,
     /// The configuration that the running server has loaded.
     pub loaded: Option<LoadedPostgresConfig>,
+    /// The version that the server says it has, such as `15.18`.
+    pub server_version: Option<String>,
+    /// Whether the installed program is not the one that runs.
+    pub is_program_replaced: bool,
+    /// The reason why PostgreSQL refuses the site's certificate.
+    pub certificate_error: Option<String>,
     /// The process id of the postmaster.
     pub pid: Option<u32>,
     pub directory: PathBuf,

@@ -142,7 +142,9 @@ impl Health {
     /// Whether the database takes writes and would survive the loss of its primary.
     pub fn is_failover_ready(&self) -> bool {
         let skips_standbys = |status: &PostgresInstanceStatus| {
-            status.has_unprotected_commits || !status.findings.asynchronous_defaults.is_empty()
+            status.has_unprotected_commits
+                || !status.findings.asynchronous_defaults.is_empty()
+                || !status.findings.asynchronous_subscriptions.is_empty()
         };
         self.has_streaming_quorum() && !self.primary().is_some_and(|(_, own)| skips_standbys(own))
     }

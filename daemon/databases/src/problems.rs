@@ -84,6 +84,7 @@ impl Health {
             problems.extend(self.wal_archiving_problem());
             problems.extend(self.describe_active_node_problems(cluster, state));
             problems.extend(self.describe_pending_restart());
+            problems.extend(self.describe_replaced_programs(cluster));
         }
         problems.extend(self.database.config.describe_backup_damage());
         if let Some((_, status)) = self.primary() {
@@ -178,7 +179,16 @@ impl Health {
              overridden, until a standby has confirmed them"
                 .to_owned()
         });
-        status.findings.asynchronous_defaults.iter().map(describe).chain(overridden).collect()
+        let subscriptions = status.findings.asynchronous_subscriptions.iter();
+        let subscriptions = subscriptions.map(|(name, database)| {
+            format!(
+                "a failover can lose rows, because a subscription confirms them before a standby \
+                 has them: in {database}, run ALTER SUBSCRIPTION {name} SET (synchronous_commit = \
+                 on)"
+            )
+        });
+        let defaults = status.findings.asynchronous_defaults.iter().map(describe);
+        defaults.chain(subscriptions).chain(overridden).collect()
     }
 
     fn describe_lost_standbys(
@@ -231,6 +241,20 @@ impl Health {
         problems
     }
 
+    fn describe_replaced_programs(&self, cluster: &State) -> Option<String> {
+        let is_replaced =
+            |node: &&u32| self.status(**node).is_some_and(|it| it.is_program_replaced);
+        let nodes = self.instances.keys().filter(is_replaced).map(|node| cluster.node_name(*node));
+        let nodes = Vec::from_iter(nodes).join(", ");
+        (!nodes.is_empty()).then(|| {
+            format!(
+                "PostgreSQL's program was replaced on {nodes}, so new sessions may fail to load its \
+                 libraries: run db_restart db_name: {}",
+                self.database.name
+            )
+        })
+    }
+
     fn describe_pending_restart(&self) -> Option<String> {
         let names = self.parameter_names_pending_restart().join(", ");
         (!names.is_empty()).then(|| format!("a restart is pending for {names}: run db_restart"))
@@ -254,18 +278,31 @@ pub fn describe_tablespace(name: &str) -> String {
 
 fn catalog_problems(findings: &CatalogFindings) -> Vec<String> {
     let mut problems = Vec::from_iter(findings.tablespaces.iter().map(|n| describe_tablespace(n)));
-    for slot in &findings.idle_slots {
-        problems.push(format!(
-            "the unused replication slot {slot} keeps WAL until the disk is full: run SELECT \
-             pg_drop_replication_slot('{slot}')"
-        ));
-    }
+
     if findings.lacks_checksums {
         let text = "data checksums are off, so no backup notices damage: run db_stop, and \
                     pg_checksums --enable on each node";
         problems.push(text.to_owned());
     }
     problems
+}
+
+/// The findings that differ between the instances of a database.
+fn own_catalog_problems(findings: &CatalogFindings) -> Vec<String> {
+    let slots = findings.idle_slots.iter().map(|slot| {
+        format!(
+            "the unused replication slot {slot} keeps WAL until the disk is full: run SELECT \
+             pg_drop_replication_slot('{slot}')"
+        )
+    });
+    let collations = findings.changed_collations.iter().map(|(name, recorded, actual)| {
+        format!(
+            "the collation of the SQL database {name} has the version {actual}, and its indexes \
+             were built with {recorded}: give all nodes the same system libraries, then run \
+             REINDEX DATABASE {name} and ALTER DATABASE {name} REFRESH COLLATION VERSION"
+        )
+    });
+    slots.chain(collations).collect()
 }
 
 fn hand_edit_problems(status: &PostgresInstanceStatus) -> Vec<String> {
@@ -307,6 +344,13 @@ fn instance_problems(status: &PostgresInstanceStatus) -> Vec<String> {
                     `finish: true` or `abort: true`";
         problems.push(text.to_owned());
     }
+    if let Some(error) = &status.certificate_error {
+        problems.push(format!(
+            "PostgreSQL refuses databases.certificate, and does not present it: {error}. Correct \
+             it, and reload tiebeamd"
+        ));
+    }
+    problems.extend(own_catalog_problems(&status.findings));
     problems.extend(hand_edit_problems(status));
     if let Some([free, total]) = status.disk_bytes
         && (free < total / 10 || free < FREE_BYTES_MIN)

@@ -1,18 +1,15 @@
-//! Writes the files that decide who may connect to an instance: its rules and its certificate.
+//! Writes the files that decide who may connect to an instance.
 
+use crate::import;
 use crate::instance_directory::PostgresInstanceDirectory;
 use crate::server_config::replace_if_different;
-use crate::{format_path_error, import};
 use std::fs;
 use std::path::PathBuf;
 use tiebeam_databases::agent_protocol::DesiredState;
 use tiebeam_databases::config::SUPERUSER_ROLE;
-use tiebeamd_store::durable_file;
 
 /// The rules as the agent last wrote them. They tell a new configuration from an edit by hand.
 const WRITTEN_RULES: &str = "pg_hba.written";
-/// The first line of `server.pem` while it has the site's certificate.
-const SITE_MARK: &str = "# From databases.certificate and databases.key\n";
 
 /// A file that decides who may log in.
 struct AccessFile {
@@ -90,31 +87,5 @@ impl AccessFiles<'_> {
             Err(_) => self.input.access.is_none(),
         };
         if is_current { Ok(false) } else { self.write_rules().map(|()| true) }
-    }
-
-    /// Returns whether the file changed. While the site's certificate is bad, the old one stays.
-    pub(crate) fn update_certificate(&self) -> Result<bool, String> {
-        let path = self.directory.root.join("server.pem");
-        let found = fs::read_to_string(&path).ok();
-        let is_withdrawn = |text: &String| {
-            text.starts_with(SITE_MARK) && self.input.settings.certificate.is_none()
-        };
-        let text = match &self.input.certificate {
-            Some(pem) => format!("{SITE_MARK}{pem}"),
-            None if found.as_ref().is_some_and(|text| !is_withdrawn(text)) => return Ok(false),
-            None => {
-                // The name in the certificate is arbitrary, because it is never verified. SCRAM
-                // channel binding authenticates the server through the password instead.
-                let made = rcgen::generate_simple_self_signed(["tiebeam-database".to_owned()]);
-                let made = made.map_err(format_path_error("create", &path))?;
-                made.cert.pem() + &made.signing_key.serialize_pem()
-            }
-        };
-        if found.as_ref() == Some(&text) {
-            return Ok(false);
-        }
-        durable_file::replace_atomically(&path, text.as_bytes(), 0o600)
-            .map_err(format_path_error("write", &path))?;
-        Ok(true)
     }
 }

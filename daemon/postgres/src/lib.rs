@@ -33,6 +33,7 @@ mod software_checks;
 mod superuser_role;
 mod tablespaces;
 mod timeline_files;
+mod tls_check;
 mod wal_archiver;
 
 // These parsers are public for the mutation test.

@@ -4,7 +4,7 @@ use crate::instance_directory::remove_tree;
 use crate::programs::{PostgresBinDirectory, run_checked_for_stdout};
 use crate::psql_session::local_psql_command;
 use crate::server_process::PostmasterProcess;
-use crate::{format_path_error, server_config};
+use crate::{format_path_error, server_config, software_checks, tls_check};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
@@ -16,6 +16,13 @@ pub(crate) fn find_invalid_parameters(
     parameters: &BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
     let check = |(name, value): (&String, &String)| {
+        if name == tls_check::CIPHERS {
+            let load = || {
+                let scratch = software_checks::empty_data_directory(programs)?;
+                tls_check::load(programs, scratch.path(), &tls_check::self_signed()?, Some(value))
+            };
+            return Some((name.clone(), load().err()?));
+        }
         let mut command = programs.command("postgres");
         command.args(["-C", "port", "-D", "/", "--config-file=/dev/null"]);
         command.args(["-c", &format!("{name}={value}")]);
@@ -39,14 +46,32 @@ pub(crate) fn predict_start_error(
     if let Some(error) = prepared_transactions_error(programs, &data, parameters) {
         return Ok(Some(error));
     }
-    // Run the check in a minimal copy of the data directory. PostgreSQL compares parameters with
-    // each other only after it has locked a data directory, and the running server holds the lock
-    // on the real one.
+    if let Some(ciphers) = parameters.get(tls_check::CIPHERS)
+        && let Err(error) = tls_check::load_in_instance(
+            programs,
+            instance,
+            &tls_check::self_signed()?,
+            Some(ciphers),
+        )
+    {
+        return Ok(Some(error));
+    }
+    in_stub_data_directory(instance, parameters, |stub| shared_memory_error(programs, stub))
+}
+
+/// Runs a check in a minimal copy of the instance's data directory. PostgreSQL compares parameters
+/// with each other only after it has locked a data directory, and the running server holds the lock
+/// on the real one.
+pub(crate) fn in_stub_data_directory<T>(
+    instance: &Path,
+    parameters: &BTreeMap<String, String>,
+    check: impl FnOnce(&Path) -> T,
+) -> Result<T, String> {
     let scratch = instance.join(format!("check-{}", std::process::id()));
-    let error = create_stub_data_directory(&data, &scratch, parameters)
-        .map(|()| shared_memory_error(programs, &scratch));
+    let found = create_stub_data_directory(&instance.join("data"), &scratch, parameters)
+        .map(|()| check(&scratch));
     remove_tree(&scratch)?;
-    error.map_err(format_path_error("create", &scratch))
+    found.map_err(format_path_error("create", &scratch))
 }
 
 /// Names the prepared transactions, if there are more than `parameters` allow. A stopped server

@@ -55,11 +55,14 @@ pub fn installed_versions(settings: &DatabaseNodeSettings) -> BTreeMap<u32, Post
 }
 
 /// Parses `postgres (PostgreSQL) 15.18 (Debian …)`.
-fn major_version(directory: &Path) -> Option<u32> {
+fn full_version(directory: &Path) -> Option<String> {
     let mut postgres = command_with_clean_env(&directory.join("postgres"));
     let printed = run_checked_for_stdout(postgres.arg("--version"), "").ok()?;
-    let version = printed.split_whitespace().nth(2)?;
-    version.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()
+    printed.split_whitespace().nth(2).map(str::to_owned)
+}
+
+fn major_version(directory: &Path) -> Option<u32> {
+    full_version(directory)?.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()
 }
 
 impl PostgresBinDirectory {
@@ -74,6 +77,11 @@ impl PostgresBinDirectory {
 
     pub(crate) fn version(&self) -> u32 {
         self.version
+    }
+
+    /// Asks the program that is installed now. The answer has the minor version too.
+    pub(crate) fn installed_version(&self) -> Option<String> {
+        full_version(&self.path)
     }
 
     /// The value of `PGOPTIONS` for a program that connects as the superuser.

@@ -102,6 +102,11 @@ impl PostmasterProcess {
         self.pid
     }
 
+    pub(crate) fn is_program_deleted(&self) -> bool {
+        let program = self.pid.and_then(|pid| fs::read_link(format!("/proc/{pid}/exe")).ok());
+        program.is_some_and(|path| path.to_string_lossy().ends_with(" (deleted)"))
+    }
+
     pub(crate) fn accepts_connections(&self) -> bool {
         read_nth_line(&self.data.join("postmaster.pid"), 7).as_deref() == Some("ready")
     }

@@ -28,6 +28,17 @@ pub(crate) fn check_libraries_allowed(
     libraries.iter().find_map(|library| refusal(settings, library)).map_or(Ok(()), Err)
 }
 
+pub(crate) fn empty_data_directory(
+    programs: &PostgresBinDirectory,
+) -> Result<tempfile::TempDir, String> {
+    let temporary = std::env::temp_dir();
+    let scratch = tempfile::tempdir().map_err(format_path_error("write to", &temporary))?;
+    let mut initdb = programs.command("initdb");
+    initdb.arg("--pgdata").arg(scratch.path()).args(["--no-sync", "--locale=C", "--wal-segsize=1"]);
+    run_checked_for_stdout(&mut initdb, "").map_err(|error| format!("initdb: {error}"))?;
+    Ok(scratch)
+}
+
 /// One sentence for each library or collation that the node lacks.
 pub(crate) fn find_obstacles(
     settings: &DatabaseNodeSettings,
@@ -35,12 +46,8 @@ pub(crate) fn find_obstacles(
     libraries: &[String],
     collations: &[Collation],
 ) -> Result<Vec<String>, String> {
-    let temporary = std::env::temp_dir();
-    let scratch = tempfile::tempdir().map_err(format_path_error("write to", &temporary))?;
+    let scratch = empty_data_directory(programs)?;
     let data = scratch.path();
-    let mut initdb = programs.command("initdb");
-    initdb.arg("--pgdata").arg(data).args(["--no-sync", "--locale=C", "--wal-segsize=1"]);
-    run_checked_for_stdout(&mut initdb, "").map_err(|error| format!("initdb: {error}"))?;
     let load = |library: &String| {
         let mut server = programs.command("postgres");
         // PostgreSQL loads the libraries only for a parameter that depends on them.
@@ -64,7 +71,7 @@ fn collation_obstacle(
     number: usize,
     collation: &Collation,
 ) -> Option<String> {
-    let Collation { encoding, collate, ctype, icu, version } = collation;
+    let Collation { encoding, collate, ctype, icu, version, databases } = collation;
     // Single-user mode ends a statement at a line break, and the source has chosen these names.
     let quote = |text: &str| sql_literal(&text.replace(char::is_control, " "));
     let provider = icu.as_ref().map(|it| format!("LOCALE_PROVIDER icu ICU_LOCALE {}", quote(it)));
@@ -90,10 +97,13 @@ fn collation_obstacle(
     let shown = |version: &str| if version.is_empty() { "none" } else { version }.to_owned();
     (found.unwrap_or_default() != version).then(|| {
         format!(
-            "the collation {name} has the version {}, and the source's has {}, so indexes \
-             would be corrupt: use the source's system libraries, or pg_dump",
+            "the collation {name} has the version {}, and the source's has {} in the SQL database \
+             {:.300}, so indexes would be corrupt. If the source has the same system libraries, \
+             run REINDEX and ALTER DATABASE … REFRESH COLLATION VERSION there, or ALTER COLLATION \
+             … REFRESH VERSION for a column's. Otherwise use the source's libraries, or pg_dump",
             shown(found.unwrap_or_default()),
-            shown(version)
+            shown(version),
+            databases.join(", ")
         )
     })
 }

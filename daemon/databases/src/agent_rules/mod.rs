@@ -142,6 +142,8 @@ struct PostgresAgentEpochState {
     has_primary_history: bool,
     /// Whether the standby has stalled, and has not streamed steadily since.
     lacks_wal: bool,
+    /// Whether the standby was restarted for a stall, and has not streamed steadily since.
+    has_tried_restart: bool,
     has_tried_lower_limits: bool,
 }
 
@@ -222,6 +224,7 @@ impl PostgresAgentStateMachine {
         {
             self.failures = 0;
             self.in_epoch.is_rebuild_unproven = false;
+            self.in_epoch.has_tried_restart = false;
         }
         self.in_epoch.has_opened |= seen.settings.is_open && !seen.is_stopped();
     }

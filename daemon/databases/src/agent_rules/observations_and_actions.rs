@@ -137,6 +137,7 @@ pub struct PostgresAgentObservation {
     /// Whether the server was started with a limit such as `max_connections` above its configured
     /// value. A standby needs limits at least as high as those of its last primary.
     pub has_raised_limits: bool,
+    pub is_program_replaced: bool,
 }
 
 impl PostgresAgentObservation {

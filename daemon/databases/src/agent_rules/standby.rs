@@ -15,6 +15,8 @@ const IDLE_CONFIRMATION_MS: u64 = 300;
 /// A standby is rebuilt if it neither streams nor replays WAL for this long while its primary is
 /// ready.
 const STALL_TIMEOUT_MS: u64 = 30_000;
+/// A restart may cure a stall, and costs far less than a copy. It comes after this time.
+const STALL_RESTART_MS: u64 = 10_000;
 /// The stall timeout for a standby that has not streamed since it was rebuilt. It is long, because
 /// a second rebuild seldom helps.
 const FRESH_COPY_STALL_TIMEOUT_MS: u64 = 600_000;
@@ -107,6 +109,10 @@ impl PostgresAgentStateMachine {
         if self.in_epoch.needs_rebuild || self.in_epoch.needs_rewind {
             return self.copy_from_primary(spec, seen);
         }
+        if self.may_restart_cure_stall(seen) {
+            self.in_epoch.has_tried_restart = true;
+            return Some(PostgresAgentAction::StopFast);
+        }
         let upstream = |uses_epoch_name| {
             standby_settings(ReplicationUpstream {
                 node: primary,
@@ -156,6 +162,18 @@ impl PostgresAgentStateMachine {
             return None;
         }
         self.replay.unblock(seen)
+    }
+
+    /// A server whose program was replaced may be unable to load its WAL receiver, so it does not
+    /// wait. A server that takes no session is left alone, because it would lose its replay.
+    fn may_restart_cure_stall(&self, seen: &PostgresAgentObservation) -> bool {
+        let Some(ready_since_ms) = self.in_epoch.primary_ready_since_ms else { return false };
+        let stalled_ms = self.stalled_ms(seen).min(seen.now_ms - ready_since_ms);
+        let wait_ms = if seen.is_program_replaced { 0 } else { STALL_RESTART_MS };
+        !self.in_epoch.has_tried_restart
+            && seen.last_poll_result().is_some_and(|poll| !poll.is_streaming)
+            && self.stalled_ms(seen) >= PRIMARY_CHECK_EVERY_MS
+            && stalled_ms >= wait_ms
     }
 
     /// Whether a standby needs more WAL before its agent can log in. Either its WAL ends inside a

@@ -13,6 +13,15 @@ const UPSTREAM: ReplicationUpstream =
 
 /// Shows node 12 the same server each second for a minute. Returns its distinct actions.
 fn actions(primary: Option<u32>, seen: PostgresAgentObservation) -> Vec<PostgresAgentAction> {
+    let mut actions = Vec::from_iter(timed_actions(primary, seen).into_iter().map(|(_, it)| it));
+    actions.dedup();
+    actions
+}
+
+fn timed_actions(
+    primary: Option<u32>,
+    seen: PostgresAgentObservation,
+) -> Vec<(u64, PostgresAgentAction)> {
     let failover = DatabaseFailoverState::for_new_database(11, 1, "11.1", 0);
     let failover = DatabaseFailoverState { primary, ..failover };
     let spec = PostgresInstanceSpec { node: 12, running: true, failover, ..Default::default() };
@@ -32,11 +41,22 @@ fn actions(primary: Option<u32>, seen: PostgresAgentObservation) -> Vec<Postgres
             ready_primary,
             ..seen.clone()
         };
-        rules.next_action(&spec, &seen)
+        rules.next_action(&spec, &seen).map(|action| (second, action))
     };
-    let mut actions = Vec::from_iter((0..60).filter_map(step));
-    actions.dedup();
-    actions
+    (0..60).filter_map(step).collect()
+}
+
+#[test]
+fn a_stalled_standby_is_restarted_once_before_it_is_stopped_for_a_copy() {
+    for (is_program_replaced, restart_s) in [(false, 12), (true, 2)] {
+        let poll = PostgresPollResult { in_recovery: true, ..Default::default() };
+        let server = PostgresServerState::Available(poll);
+        let mut seen =
+            PostgresAgentObservation { server, is_program_replaced, ..Default::default() };
+        seen.settings.upstream = Some(UPSTREAM);
+        let stops = [restart_s, 32].map(|second| (second, PostgresAgentAction::StopFast));
+        assert_eq!(timed_actions(Some(11), seen)[..2], stops);
+    }
 }
 
 #[test]

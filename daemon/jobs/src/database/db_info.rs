@@ -21,7 +21,8 @@ pub(crate) static JOB: Job = Job {
             `primary`, `failover_ready`, `version`, `suspended`, `problems`, `pending_restart`, \
             `last_backup` and `instances`, which are those of active and suspended nodes. Each \
             has `node`, `name`, `role`, `timeline`, `lag_bytes` (WAL that it has not received), \
-            `unreplayed_bytes` (WAL that it has not replayed), `pid` and `folder`. A role is \
+            `unreplayed_bytes` (WAL that it has not replayed), `pid`, `folder` and the \
+            `version` that runs. A role is \
             `primary`, `standby`, `starting`, `rebuilding`, `stopped`, `failed` or `offline`. \
             `config.backups` has the backup schedules.",
         ..database_lookup::READ
@@ -90,5 +91,6 @@ fn describe_instance(state: &State, health: &Health, node: u32) -> Value {
         "folder": status.map(|status| &status.directory),
         // A new key must sort last, because scripts find `pid` in the line before `role`.
         "unreplayed_bytes": status.and_then(|status| status.replay_lag_bytes),
+        "version": status.and_then(|status| status.server_version.as_ref()),
     })
 }

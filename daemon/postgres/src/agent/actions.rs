@@ -153,7 +153,9 @@ impl PostgresAgent {
         self.select_major_version(self.directory.data_version().unwrap_or(input.version), input)?;
         crate::software_checks::check_libraries_allowed(&input.settings, &input.parameters)?;
         self.access_files(input).write_rules()?;
-        self.access_files(input).update_certificate()?;
+        // The system's TLS library may have become stricter since the last check.
+        self.certificate = Default::default();
+        self.update_certificate(input)?;
         self.apply_replication_settings(input, settings.clone())?;
         self.log_offset = PostgresServerLogOffset::at_end(&self.directory.logs);
         let mut control = PostgresControlFile::read(&self.directory.data, &self.programs)?;

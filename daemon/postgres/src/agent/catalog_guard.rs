@@ -1,5 +1,6 @@
 //! Reads a primary's catalogs each second. Repairs the superuser's role and the SQL database
 //! `postgres`, which agents and standbys need, and notes what else operators should know.
+//! Slots and collations differ between instances, so standbys read those too.
 
 use super::PostgresAgent;
 use crate::psql_session::{SQL_DATABASE, sql_literal};
@@ -11,6 +12,7 @@ use tiebeam_databases::agent_rules::observations_and_actions::PostgresAgentObser
 use tiebeam_databases::config::{OWNER_ROLE, SUPERUSER_ROLE};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const INSTANCE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The state of the SQL database `postgres`. An interrupted `DROP DATABASE` leaves the limit -2.
 const DATABASE_STATE: &str = "coalesce((
@@ -26,10 +28,20 @@ const ASYNCHRONOUS_DEFAULTS: &str = "SELECT CASE
     FROM pg_db_role_setting LEFT JOIN pg_database ON oid = setdatabase, unnest(setconfig) setting
     WHERE setting ~* '^synchronous_commit=(off|false|no|0|local)$' ORDER BY 1 LIMIT 5";
 
+const ASYNCHRONOUS_SUBSCRIPTIONS: &str = "SELECT ARRAY[quote_ident(subname), quote_ident(datname)]
+    FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
+    WHERE subenabled AND subsynccommit ~* '^(off|false|no|0|local)$' ORDER BY 1 LIMIT 5";
+
 const IDLE_SLOTS: &str = "SELECT slot_name FROM pg_get_replication_slots()
-    WHERE NOT active
-        AND pg_current_wal_lsn() - restart_lsn > pg_size_bytes(current_setting('wal_keep_size'))
+    WHERE NOT active AND CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()
+        ELSE pg_current_wal_lsn() END - restart_lsn
+        > pg_size_bytes(current_setting('wal_keep_size'))
     ORDER BY 1 LIMIT 5";
+
+const CHANGED_COLLATIONS: &str = "
+    SELECT ARRAY[quote_ident(datname), datcollversion, coalesce(actual, 'none')]
+    FROM pg_database, pg_database_collation_actual_version(oid) actual
+    WHERE datallowconn AND datcollversion <> coalesce(actual, '') ORDER BY 1 LIMIT 5";
 
 const OLD_TRANSACTIONS: &str = "SELECT name FROM (
         SELECT xact_start, format('%s (pid %s)', backend_xid, pid) FROM pg_stat_get_activity(NULL)
@@ -49,6 +61,7 @@ struct Catalogs {
 pub(super) struct CatalogGuard {
     /// The time of the last check, and whether the server was a standby then.
     checked: Option<(Instant, bool)>,
+    instance_checked: Option<Instant>,
     /// The last verifier that matched the superuser's password. A comparison takes milliseconds.
     right_verifier: Option<String>,
     pub findings: CatalogFindings,
@@ -63,7 +76,7 @@ fn catalog_query() -> String {
             'findings', jsonb_build_object(
                 'tablespaces', ARRAY({}),
                 'asynchronous_defaults', ARRAY({ASYNCHRONOUS_DEFAULTS}),
-                'idle_slots', ARRAY({IDLE_SLOTS}),
+                'asynchronous_subscriptions', ARRAY({ASYNCHRONOUS_SUBSCRIPTIONS}),
                 'old_transactions', ARRAY({OLD_TRANSACTIONS}),
                 'lacks_checksums', current_setting('data_checksums') = 'off'))
         FROM pg_authid WHERE {}",
@@ -88,6 +101,11 @@ impl PostgresAgent {
             self.repair_catalogs(input);
             self.set_monitoring_roles(input);
         }
+        self.guard_program();
+        // A query must not hold up a standby that an election waits for.
+        if !poll.in_recovery || poll.is_streaming {
+            self.read_instance_findings();
+        }
         let is_elsewhere = self.session.as_ref().is_some_and(|own| own.database != SQL_DATABASE);
         let state_query = format!("SELECT {DATABASE_STATE}");
         if is_elsewhere && self.execute_sql(&state_query).as_deref() == Ok("open") {
@@ -95,10 +113,26 @@ impl PostgresAgent {
         }
     }
 
+    fn read_instance_findings(&mut self) {
+        if self.catalogs.instance_checked.is_some_and(|at| at.elapsed() < INSTANCE_CHECK_INTERVAL) {
+            return;
+        }
+        self.catalogs.instance_checked = Some(Instant::now());
+        let query =
+            format!("SELECT jsonb_build_array(ARRAY({IDLE_SLOTS}), ARRAY({CHANGED_COLLATIONS}))");
+        if let Ok(found) = serde_json::from_str(&self.execute_sql(&query).unwrap_or_default()) {
+            let findings = &mut self.catalogs.findings;
+            (findings.idle_slots, findings.changed_collations) = found;
+        }
+    }
+
     pub(super) fn repair_catalogs(&mut self, input: &DesiredState) {
         let row = self.execute_sql(&catalog_query()).unwrap_or_default();
         let Ok(catalogs) = serde_json::from_str::<Catalogs>(&row) else { return };
-        self.catalogs.findings = catalogs.findings;
+        let CatalogFindings { idle_slots, changed_collations, .. } =
+            std::mem::take(&mut self.catalogs.findings);
+        self.catalogs.findings =
+            CatalogFindings { idle_slots, changed_collations, ..catalogs.findings };
         if !catalogs.is_role_intact {
             let text = format!("gave the role {SUPERUSER_ROLE} its attributes back");
             self.repair(&superuser_role::repair_statement(), text);

@@ -17,9 +17,9 @@ const ALTERED_FILE: &str = "postgresql.auto.conf";
 const ACCESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A file's inode, size and time of change. It differs after each write, even of the old content.
-type Stamp = Option<(u64, u64, i64, i64)>;
+pub(super) type Stamp = Option<(u64, u64, i64, i64)>;
 
-fn stamp(path: &Path) -> Stamp {
+pub(super) fn stamp(path: &Path) -> Stamp {
     fs::metadata(path).ok().map(|file| (file.ino(), file.size(), file.ctime(), file.ctime_nsec()))
 }
 
@@ -129,8 +129,7 @@ impl PostgresAgent {
 
     /// Gives a running server new access rules or a new certificate. No session ends by that.
     pub(super) fn update_access(&mut self, input: &DesiredState) -> Result<(), String> {
-        let files = self.access_files(input);
-        let results = [files.update_rules(), files.update_certificate()];
+        let results = [self.access_files(input).update_rules(), self.update_certificate(input)];
         if results.contains(&Ok(true)) {
             self.server.reload();
         }

@@ -7,8 +7,10 @@
 
 mod actions;
 mod catalog_guard;
+mod certificate;
 mod file_guard;
 mod polling;
+mod program_guard;
 mod repairs;
 mod wal_fetch;
 
@@ -60,6 +62,8 @@ struct PostgresAgent {
     login: polling::Login,
     files: file_guard::FileGuard,
     catalogs: catalog_guard::CatalogGuard,
+    program: program_guard::ProgramGuard,
+    certificate: certificate::LastCheck,
     repairs: repairs::Repairs,
     wal_fetch: wal_fetch::WalFetch,
     settings: PostgresReplicationSettings,
@@ -161,6 +165,8 @@ impl PostgresAgent {
             login: polling::Login::default(),
             files: file_guard::FileGuard::default(),
             catalogs: catalog_guard::CatalogGuard::default(),
+            program: program_guard::ProgramGuard::default(),
+            certificate: certificate::LastCheck::default(),
             repairs: repairs::Repairs::open(&directory),
             wal_fetch: wal_fetch::WalFetch::default(),
             settings: server_config::read_replication_settings(&directory).unwrap_or_default(),
@@ -345,6 +351,7 @@ impl PostgresAgent {
             is_server_hung: self.unanswered_since.is_some_and(|at| at.elapsed() > ANSWER_TIMEOUT),
             is_locked_out: self.login.error.as_deref().is_some_and(superuser_role::is_lockout),
             has_live_receiver: self.login.has_live_receiver(),
+            is_program_replaced: self.program.is_replaced,
             free_bytes: self.disk.latest_disk_space().map(|[free, _]| free),
             has_raised_limits: !input.spec.failover.writable
                 && control_file::started_with_limit_overrides(
@@ -371,6 +378,7 @@ impl PostgresAgent {
         self.session = None;
         self.login = polling::Login::default();
         self.catalogs = catalog_guard::CatalogGuard::default();
+        self.program = program_guard::ProgramGuard::default();
         self.unanswered_since = None;
         self.has_requeued_wal = false;
         self.cancel_checkpoint();
@@ -426,6 +434,9 @@ impl PostgresAgent {
                 .map(|pair| pair.map(|bytes| bytes >> 20 << 20)),
             set_aside: self.set_aside.0.clone(),
             has_import: self.has_import,
+            server_version: self.program.running_version.clone(),
+            is_program_replaced: self.program.is_replaced,
+            certificate_error: self.certificate.error.clone().filter(|_| !seen.is_stopped()),
             login_error: self.login.error.clone(),
             hand_edits: if seen.is_stopped() {
                 Default::default()

@@ -1,12 +1,16 @@
 //! Reads the site's certificate for this node's PostgreSQL instances.
 //!
-//! PostgreSQL reloads a bad certificate without an error, and then fails at its next start. So only
-//! a checked one reaches the agents.
+//! The agents get the chain and the key encoded anew, because OpenSSL reads PEM more strictly, and
+//! takes the first key that it finds.
 
 use crate::engine::Engine;
 use crate::engine::database_statuses::SiteCertificate;
-use crate::local::cert_parsing::{CertSummary, build_certified_key, chain_from_pem};
+use crate::local::ca::encode_pem;
+use crate::local::cert_parsing::{
+    CertSummary, build_certified_key, chain_from_pem, parse_private_key,
+};
 use crate::local::secret_wrapper::Secret;
+use rustls::pki_types::PrivateKeyDer;
 use std::path::Path;
 use tiebeam_proto::time::Time;
 use x509_parser::oid_registry as oid;
@@ -45,11 +49,18 @@ fn read(certificate: &Path, key: &Path) -> Result<SiteCertificate, String> {
         let why = "it must be signed by RSA or ECDSA with SHA-2: Ed25519 breaks channel binding";
         return Err(why.to_owned());
     }
+    let encoded = String::from_iter(chain.iter().map(|it| encode_pem("CERTIFICATE", it)));
     build_certified_key(&key, chain).map_err(|it| it.to_string())?;
+    let key = parse_private_key(&key).map_err(|it| it.to_string())?;
+    let label = match key {
+        PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
+        PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
+        _ => "PRIVATE KEY",
+    };
     // A short-lived certificate is renewed when a third of its time is left.
     let warning_us = WARNING_US.min((leaf.not_after.0 - leaf.not_before.0) / 4);
     Ok(SiteCertificate {
-        pem: Secret::new(format!("{}\n{}\n", certificates.expose(), key.expose())),
+        pem: Secret::new(encoded + &encode_pem(label, key.secret_der())),
         warn_from: Time(leaf.not_after.0 - warning_us),
         expires: leaf.not_after,
     })
