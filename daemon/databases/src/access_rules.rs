@@ -10,6 +10,7 @@ use std::net::IpAddr;
 
 const RULES_MAX: usize = 200;
 const RULE_BYTES_MAX: usize = 250;
+const SAME_NETWORKS: [&str; 2] = ["samehost", "samenet"];
 const FORM: &str = "give five fields, such as: hostssl shop app 10.1.0.0/16 scram-sha-256";
 
 /// A database's own rules, and the addresses from which its instances connect to each other.
@@ -41,7 +42,9 @@ fn is_name_list(field: &str, allows_groups: bool) -> bool {
 }
 
 fn is_network(field: &str) -> bool {
-    let Some((address, bits)) = field.split_once('/') else { return field == "all" };
+    let Some((address, bits)) = field.split_once('/') else {
+        return field == "all" || SAME_NETWORKS.contains(&field);
+    };
     let most = match address.parse() {
         Ok(IpAddr::V4(_)) => 32,
         Ok(IpAddr::V6(_)) => 128,
@@ -58,13 +61,20 @@ fn parse_rule(text: &str) -> Result<String, &'static str> {
     let why = match fields[..] {
         ["local", ..] => "the socket is only for the superuser; begin with hostssl or host",
         [_, _, _, _, _, option, ..] if option.contains('=') => "options are not taken",
-        [kind, _, _, _, _] if !["host", "hostssl"].contains(&kind) => "begin with hostssl or host",
+        ["hostnossl", _, _, _, method] if method != "reject" => {
+            "hostnossl can only reject; begin with hostssl or host"
+        }
+        [kind, _, _, _, _] if !["host", "hostssl", "hostnossl"].contains(&kind) => {
+            "begin with hostssl or host"
+        }
         [_, databases, roles, _, _]
             if !is_name_list(databases, false) || !is_name_list(roles, true) =>
         {
             "give names with commas between them, or all; no quotes, patterns or @file"
         }
-        [_, _, _, network, _] if !is_network(network) => "give all, or a CIDR such as 10.1.0.0/16",
+        [_, _, _, network, _] if !is_network(network) => {
+            "give all, samehost, samenet, or a CIDR such as 10.1.0.0/16"
+        }
         [_, _, _, _, "scram-sha-256" | "md5" | "reject"] if text.len() > RULE_BYTES_MAX => {
             "it has over 250 bytes; make two rules of it"
         }
@@ -89,6 +99,12 @@ pub fn parse(rules: &[String]) -> Result<Vec<String>, String> {
     rules.iter().zip(1..).map(parse).collect()
 }
 
+/// Whether a parsed rule has a word that versions before feature level 21 refuse.
+pub fn needs_level_21(rule: &str) -> bool {
+    rule.starts_with("hostnossl ")
+        || rule.split(' ').nth(3).is_some_and(|it| SAME_NETWORKS.contains(&it))
+}
+
 /// Warnings for rules that [`parse`] has returned.
 pub fn warnings(rules: &[String]) -> Vec<String> {
     let fields = Vec::from_iter(rules.iter().map(|rule| Vec::from_iter(rule.split(' '))));
@@ -100,7 +116,9 @@ pub fn warnings(rules: &[String]) -> Vec<String> {
     let names_owner =
         |rule: &[&str]| rule[2].split(',').any(|it| ["all", OWNER_ROLE].contains(&it));
     let decides = |rule: &&Vec<&str>| {
-        names_owner(rule) && (rule[4] != "reject" || rule[1] == "all" && rule[3] == "all")
+        rule[0] != "hostnossl"
+            && names_owner(rule)
+            && (rule[4] != "reject" || rule[1] == "all" && rule[3] == "all")
     };
     if !rules.is_empty() && fields.iter().find(decides).is_none_or(|rule| rule[4] == "reject") {
         warnings.push(format!("no rule admits the role {OWNER_ROLE}"));
@@ -118,6 +136,7 @@ mod tests {
     fn rules_are_stored_with_single_spaces() {
         for (given, stored) in [
             (GOOD, GOOD),
+            ("hostnossl all all samenet reject", "hostnossl all all samenet reject"),
             (" host\tall  +staff,j.doe@x  ::1/128 md5 ", "host all +staff,j.doe@x ::1/128 md5"),
             ("host replication,a-b all all reject", "host replication,a-b all all reject"),
         ] {
@@ -160,6 +179,7 @@ mod tests {
             warnings(&Vec::from_iter(rules.iter().map(ToString::to_string))).join("; ")
         };
         assert_eq!(warnings_of(&[]), "");
+        assert_eq!(warnings_of(&["hostnossl all all all reject", "hostssl all all all md5"]), "");
         assert_eq!(warnings_of(&["host all bob all reject", "hostssl all all all md5"]), "");
         assert!(warnings_of(&["host all admin all md5"]).starts_with("rule 1 also admits"));
         for rules in [&[GOOD][..], &["host all all all reject", "hostssl all admin all md5"]] {

@@ -2,7 +2,7 @@
 
 use crate::config::SUPERUSER_ROLE;
 use crate::node_requests::InitOptions;
-use crate::server_parameters::{self, is_reserved_parameter};
+use crate::server_parameters;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -11,17 +11,9 @@ pub const SLOT: &str = "tiebeam_import";
 /// From this message on, the copy gets the source's last record.
 pub const READY_FOR_SHUTDOWN: &str = "caught up; now shut the source down";
 const WAL_SEGMENT_BYTES: u64 = 16 << 20;
-/// `initdb` and Patroni set these on every server, or the agent has values of its own.
-const UNCOMPARED: [&str; 8] = [
-    "cluster_name",
-    "datestyle",
-    "default_text_search",
-    "dynamic_shared",
-    "lc_",
-    "log_",
-    "wal_keep",
-    "wal_log_hints",
-];
+/// The parameters that `initdb` chooses for a site, and that change the answers to queries.
+const TAKEN_OVER: [&str; 6] =
+    ["datestyle", "default_text_search_config", "lc_monetary", "lc_numeric", "lc_time", "timezone"];
 
 /// The node's daemon adds the credential's user and password.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -83,6 +75,9 @@ pub struct Collation {
     pub ctype: String,
     pub icu: Option<String>,
     pub version: Option<String>,
+    /// The SQL databases that use it.
+    #[serde(default)]
+    pub databases: Vec<String>,
 }
 
 impl Collation {
@@ -115,8 +110,10 @@ pub struct Source {
     pub prepared_transactions: u64,
     /// `None` if the login may not read the setting.
     pub libraries: Option<String>,
-    /// The parameters that the source's files set.
+    /// The source's parameters that the target would not have so.
     pub parameters: BTreeMap<String, String>,
+    /// The parameters whose value for the whole server is hidden by that of the role or SQL database.
+    pub hidden_parameters: Vec<String>,
     pub superusers: Vec<String>,
     pub logical_slots: Vec<String>,
     pub unlogged_tables: Vec<String>,
@@ -169,7 +166,8 @@ impl Source {
                 !self.databases.contains(database),
                 format!(
                     "the source has no SQL database {database}, only {:.300}: take one of these \
-                     as `db_name`",
+                     but postgres as `db_name`, or run CREATE DATABASE {database} there. An empty \
+                     SQL database will do, because all others come too",
                     self.databases.join(", ")
                 ),
             ),
@@ -197,29 +195,56 @@ impl Source {
         rules.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text).collect()
     }
 
-    pub fn warnings(&self, target: &InitOptions) -> Vec<String> {
-        let differs = |(name, value): &(&String, &String)| {
-            let is_compared = *name == server_parameters::LIBRARIES
-                || !is_reserved_parameter(name, value)
-                    && !UNCOMPARED.iter().any(|start| name.starts_with(start));
-            is_compared && !value.is_empty() && target.parameters.get(*name) != Some(value)
-        };
-        let differing = self.parameters.iter().filter(differs);
-        let differing = Vec::from_iter(differing.map(|(name, value)| format!("{name}={value}")));
+    /// The parameters to take over, if the nodes accept them.
+    pub fn wanted_parameters(&self, target: &InitOptions) -> BTreeMap<String, String> {
+        let mut wanted = self.parameters.clone();
+        wanted.retain(|name, _| {
+            TAKEN_OVER.contains(&&**name) && !target.parameters.contains_key(name)
+        });
+        wanted
+    }
+
+    fn parameter_warnings(&self, taken: &BTreeMap<String, String>) -> Vec<String> {
+        let (mut settable, mut refused) = (Vec::new(), Vec::new());
+        for (name, value) in self.parameters.iter().filter(|(name, _)| !taken.contains_key(*name)) {
+            let entry = format!("{name}={value}");
+            let is_settable = name == server_parameters::LIBRARIES
+                || server_parameters::accept_value(name, value).is_ok();
+            if is_settable { settable.push(entry) } else { refused.push(entry) }
+        }
+        let taken = Vec::from_iter(taken.iter().map(|(name, value)| format!("{name}={value}")));
         let lists = [
-            ("these parameters of the source are not taken over; see db_configure", &differing),
+            ("these parameters of the source are taken over at the finish", &taken),
+            ("these parameters of the source are not taken over; see db_configure", &settable),
+            ("these parameters of the source cannot be set here", &refused),
+            (
+                "compare these yourself, because the login has its own values",
+                &self.hidden_parameters,
+            ),
+        ];
+        let named = lists.into_iter().filter(|(_, items)| !items.is_empty());
+        named.map(|(text, items)| format!("{text}: {}", items.join(", "))).collect()
+    }
+
+    pub fn warnings(&self, taken: &BTreeMap<String, String>) -> Vec<String> {
+        let lists = [
             ("these unlogged tables arrive empty", &self.unlogged_tables),
             ("these logical slots are not copied", &self.logical_slots),
             ("these superusers can log in with their passwords; see `access`", &self.superusers),
         ];
         let named = lists.into_iter().filter(|(_, items)| !items.is_empty());
-        let mut warnings = Vec::from_iter(
-            named.map(|(text, items)| format!("{text}: {:.1000}", items.join(", "))),
-        );
+        let mut warnings = self.parameter_warnings(taken);
+        warnings.extend(named.map(|(text, items)| format!("{text}: {:.1000}", items.join(", "))));
         warnings.extend((!self.md5_roles.is_empty()).then(|| describe_md5_roles(&self.md5_roles)));
         if self.libraries.is_none() {
             let text = "the source's preloaded libraries are checked only after the copy, because \
-                        the credential's role lacks pg_read_all_settings";
+                        the credential's role lacks pg_read_all_settings. That also hides some other \
+                        parameters";
+            warnings.push(text.to_owned());
+        }
+        if self.parameters.get("synchronous_standby_names").is_some_and(|it| it.contains('*')) {
+            let text = "the source's synchronous_standby_names has *, so the copy alone may \
+                        confirm its commits: name the source's own standbys there";
             warnings.push(text.to_owned());
         }
         if self.other_standbys > 0 {

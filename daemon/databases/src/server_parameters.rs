@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 /// The PostgreSQL parameters that users may not set, because the agent sets them, or because
 /// failover or security depends on them. A leading or trailing `*` is a wildcard.
-const MANAGED: [&str; 34] = [
+const MANAGED: [&str; 33] = [
     "*_command",
     "*_directories",
     "*_directory",
@@ -23,7 +23,6 @@ const MANAGED: [&str; 34] = [
     "include*",
     "jit_provider",
     "listen_addresses",
-    "log_destination",
     "log_filename",
     "logging_collector",
     "max_wal_senders",
@@ -40,6 +39,7 @@ const MANAGED: [&str; 34] = [
     "wal_retrieve_retry_interval",
     "wal_sender_timeout",
 ];
+const LOG_DESTINATION: &str = "log_destination";
 pub const LIBRARIES: &str = "shared_preload_libraries";
 /// Any other library needs the consent of each node's root.
 const PRELOADABLE_LIBRARIES: [&str; 2] = ["pg_stat_statements", "auto_explain"];
@@ -66,10 +66,60 @@ pub fn is_library_name(name: &str) -> bool {
     name.starts_with(char::is_alphanumeric) && name.bytes().all(is_allowed)
 }
 
+/// Whether a parameter may have only some values. Before feature level 21 it may have none.
+pub fn is_allowed_by_value(name: &str) -> bool {
+    value_rule(name, "").is_some()
+}
+
+/// Returns whether the value weakens no promise, and the advice for one that does.
+fn value_rule(name: &str, value: &str) -> Option<(bool, &'static str)> {
+    let value = value.to_ascii_lowercase();
+    let mut items = value.split([',', ':', ' ']);
+    let is_weak = |cipher: &str| {
+        let words = ["null", "complementof", "@seclevel"];
+        !cipher.starts_with(['!', '-']) && words.iter().any(|word| cipher.contains(word))
+    };
+    Some(match name {
+        // The agent finds PostgreSQL's errors in the log of `stderr`.
+        LOG_DESTINATION => (items.any(|it| it == "stderr"), "add stderr"),
+        "ssl_ciphers" => (!items.any(is_weak), "leave out NULL ciphers and @SECLEVEL"),
+        "ssl_min_protocol_version" => {
+            (matches!(&*value, "tlsv1.2" | "tlsv1.3"), "give TLSv1.2 or TLSv1.3")
+        }
+        "synchronous_commit" => (value == "remote_apply", "give remote_apply, or leave it out"),
+        _ => return None,
+    })
+}
+
+/// Returns the value to store for a parameter that a user gives.
+///
+/// # Errors
+/// The text names the parameter and the way out.
+pub fn accept_value(name: &str, value: &str) -> Result<String, String> {
+    if name == LIBRARIES {
+        if let Some(wrong) = value.split(',').map(str::trim).find(|it| !is_library_name(it)) {
+            return Err(format!("{name} takes names without a path, and {wrong:?} is none"));
+        }
+    } else if is_reserved_parameter(name, value) {
+        let (how, advice) = match value_rule(name, value) {
+            _ if name == LOG_DESTINATION => return Ok(format!("stderr,{value}")),
+            Some((_, advice)) => (" to this value", advice),
+            None => ("", "leave it out"),
+        };
+        return Err(format!(
+            "{name} cannot be set{how}, because failover or security depends on it: {advice}"
+        ));
+    }
+    Ok(value.to_owned())
+}
+
 /// Whether the agent reverts this value if a superuser sets it. `name` is in lower case.
 pub fn is_reserved_parameter(name: &str, value: &str) -> bool {
     if name == LIBRARIES {
         return !value.split(',').all(|library| PRELOADABLE_LIBRARIES.contains(&library.trim()));
+    }
+    if let Some((is_allowed, _)) = value_rule(name, value) {
+        return !is_allowed;
     }
     let matches = |pattern: &&str| match (pattern.strip_prefix('*'), pattern.strip_suffix('*')) {
         (Some(end), _) => name.ends_with(end),
@@ -107,16 +157,7 @@ pub fn parse_parameters(
         }
         let value = value.trim();
         let unquoted = value.strip_prefix('\'').and_then(|rest| rest.strip_suffix('\''));
-        let value = unquoted.unwrap_or(value).to_owned();
-        if name == LIBRARIES {
-            if let Some(wrong) = value.split(',').map(str::trim).find(|it| !is_library_name(it)) {
-                return Err(format!("{name} takes names without a path, and {wrong:?} is none"));
-            }
-        } else if is_reserved_parameter(&name, &value) {
-            return Err(format!(
-                "{name} cannot be set, because failover or security depends on it: leave it out"
-            ));
-        }
+        let value = accept_value(&name, unquoted.unwrap_or(value))?;
         if parameters.insert(name.clone(), PostgresParameterValue { value, had_dash }).is_some() {
             return Err(format!("{name} is given twice: keep one"));
         }
@@ -142,6 +183,10 @@ mod tests {
             (&["search_path = a, b", "-writeTouchInit=1"], "search_path=a, b;writetouchinit=1;"),
             (&["-forceProtocolEncryption"], "forceprotocolencryption=;"),
             (&["shared_preload_libraries=auto_explain"], "shared_preload_libraries=auto_explain;"),
+            (&["log_destination=syslog"], "log_destination=stderr,syslog;"),
+            (&["synchronous_commit=remote_apply"], "synchronous_commit=remote_apply;"),
+            (&["ssl_min_protocol_version=TLSv1.3"], "ssl_min_protocol_version=TLSv1.3;"),
+            (&["ssl_ciphers=HIGH:!aNULL"], "ssl_ciphers=HIGH:!aNULL;"),
             (&[""], ""),
         ] {
             assert_eq!(parse(entries).as_deref(), Ok(expected));
@@ -152,6 +197,10 @@ mod tests {
     fn managed_and_malformed_entries_are_refused() {
         for (entry, named) in [
             ("FSYNC=off", "fsync"),
+            ("synchronous_commit=remote_write", "remote_apply"),
+            ("ssl_min_protocol_version=TLSv1.1", "TLSv1.2"),
+            ("ssl_ciphers=HIGH:eNULL", "NULL"),
+            ("ssl=off", "ssl"),
             ("-synchronous_commit=off", "synchronous_commit"),
             ("restore_command=x", "restore_command"),
             ("include_dir=/x", "include_dir"),

@@ -49,6 +49,35 @@ const FIXED: [(&str, &str); 11] = [
     ("wal_sender_timeout", "5s"),
 ];
 
+/// Keeps libpq from using the files in `~/.postgresql`. With a `root.crt` there, it would verify
+/// every server against that. No file can have this path.
+pub(crate) const NO_ROOT_CERTIFICATE: &str = "sslrootcert=/dev/null/none";
+
+/// The value that every instance has, unless its database sets another.
+pub(crate) fn constant_value(name: &str) -> Option<&'static str> {
+    DEFAULTS.into_iter().chain(FIXED).find(|(own, _)| *own == name).map(|(_, value)| value)
+}
+
+/// Whether the agent derives a parameter from the instance's place or role.
+pub(crate) fn is_per_instance(name: &str) -> bool {
+    const NAMES: [&str; 13] = [
+        "archive_command",
+        "config_file",
+        "data_directory",
+        "hba_file",
+        "ident_file",
+        "listen_addresses",
+        "log_directory",
+        "port",
+        "primary_conninfo",
+        "ssl_cert_file",
+        "ssl_key_file",
+        "synchronous_standby_names",
+        "unix_socket_directories",
+    ];
+    NAMES.contains(&name)
+}
+
 pub(crate) fn config_file(directory: &PostgresInstanceDirectory) -> PathBuf {
     directory.root.join("postgresql.conf")
 }
@@ -75,7 +104,7 @@ pub(crate) fn remote_node_conninfo(
     Some(format!(
         "host={host} port={} user={SUPERUSER_ROLE} dbname=postgres passfile={passfile} \
          sslmode=require channel_binding=require connect_timeout=2 keepalives_idle=5 \
-         keepalives_interval=2 tcp_user_timeout=15000",
+         keepalives_interval=2 tcp_user_timeout=15000 {NO_ROOT_CERTIFICATE} sslcert=/dev/null/none",
         input.port
     ))
 }

@@ -46,6 +46,8 @@ impl PostgresServerLogOffset {
     pub(crate) fn at_end(logs: &Path) -> PostgresServerLogOffset {
         let entries = fs::read_dir(logs).into_iter().flatten().flatten();
         let daily = entries.filter(|e| e.file_name().to_string_lossy().starts_with("postgresql-"));
+        // Other values of `log_destination` write their files beside those of `stderr`.
+        let daily = daily.filter(|entry| entry.path().extension().is_some_and(|it| it == "log"));
         let files = daily.filter_map(|entry| Some((entry.path(), entry.metadata().ok()?)));
         let newest = files.max_by_key(|(_, metadata)| metadata.modified().ok());
         PostgresServerLogOffset(newest.map(|(path, metadata)| (path, metadata.len())))

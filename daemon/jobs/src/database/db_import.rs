@@ -12,6 +12,7 @@ use crate::{Job, JobError, Run};
 use futures_util::future::{Either, select};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::pin::pin;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::{State, feature_level};
@@ -88,6 +89,9 @@ struct Plan {
     seed: DatabaseSeedNode,
     bytes: u64,
     locale: Option<String>,
+    /// The source's parameters that the database gets at the finish.
+    #[serde(default)]
+    parameters: BTreeMap<String, String>,
     has_checked_libraries: bool,
     warnings: Vec<String>,
 }
@@ -168,6 +172,23 @@ impl Import<'_> {
         obstacles
     }
 
+    /// An instance does not start with a locale or a time zone that its node lacks.
+    async fn parameters_to_take_over(&self, source: &Source) -> BTreeMap<String, String> {
+        let config = &self.database.config;
+        let mut taken = source.wanted_parameters(&self.target());
+        for node in config.all_configured_nodes() {
+            let check = NodeOperation::CheckParameters {
+                version: config.version,
+                parameters: taken.clone(),
+            };
+            match self.requester.query::<BTreeMap<String, String>>(node, check).await {
+                Ok(refused) => taken.retain(|name, _| !refused.contains_key(name)),
+                Err(_) => taken.retain(|name, _| !node_capacity_checks::depends_on_system(name)),
+            }
+        }
+        taken
+    }
+
     async fn plan(&self) -> Result<Plan, JobError> {
         let health = database_lookup::ensure_initialized_and_not_held(&self.handle).await?;
         let (seed, staged) = self.choose_node(&health).await?;
@@ -176,6 +197,7 @@ impl Import<'_> {
                 seed,
                 bytes: 0,
                 locale: None,
+                parameters: BTreeMap::new(),
                 has_checked_libraries: true,
                 warnings: Vec::new(),
             });
@@ -195,8 +217,10 @@ impl Import<'_> {
             return Err(JobError::Declined(obstacles.join(".\n")));
         };
         let is_for_utf8 = |it: &String| it.to_lowercase().replace('-', "").ends_with(".utf8");
-        let warnings = source.warnings(&self.target());
+        let parameters = self.parameters_to_take_over(&source).await;
+        let warnings = source.warnings(&parameters);
         Ok(Plan {
+            parameters,
             seed,
             bytes: source.bytes,
             locale: source.locale.filter(is_for_utf8),
@@ -256,6 +280,12 @@ impl Import<'_> {
         // A node that is added later must have the data's locale.
         if let Some(locale) = &plan.locale {
             start["set"]["locale"] = json!(locale);
+        }
+        if !plan.parameters.is_empty() {
+            let own = async { Ok(self.handle.health().await?.database.config.parameters) };
+            let mut parameters = plan.parameters.clone();
+            parameters.append(&mut self.run.memoize_across_reruns("parameters", own).await?);
+            start["set"]["parameters"] = json!(parameters);
         }
         db_set::run_db_set_job(&self.handle, "start", start).await.map_err(declined_to_failed)?;
         let health = self.handle.wait_until("started", database_accepts_writes).await?;

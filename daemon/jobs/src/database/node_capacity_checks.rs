@@ -59,17 +59,31 @@ pub(super) fn check_memory(
     Err(requester.decline(node, why))
 }
 
-/// Declines the job if the node lacks the database's locale. PostgreSQL checks the value of
-/// `lc_time` against the same locales.
+/// Whether a parameter names a locale or a time zone, which one node may have and another not.
+pub(super) fn depends_on_system(name: &str) -> bool {
+    name.starts_with("lc_") || name.ends_with("timezone")
+}
+
+/// Declines the job if the node lacks the database's locale, or one that a parameter names.
+/// PostgreSQL checks the value of `lc_time` against the same locales.
 pub(super) async fn check_locale(
     requester: &VolumeRequester<'_>,
     node: u32,
     config: &DatabaseConfig,
 ) -> Result<(), JobError> {
+    let refusals = |parameters| {
+        let check = NodeOperation::CheckParameters { version: config.version, parameters };
+        requester.query::<BTreeMap<String, String>>(node, check)
+    };
+    let mut named = config.parameters.clone();
+    named.retain(|name, _| depends_on_system(name));
+    if !named.is_empty()
+        && let Some((name, error)) = refusals(named).await?.pop_first()
+    {
+        return Err(requester.decline(node, format!("{error}: install it there, or change {name}")));
+    }
     let Some(locale) = &config.locale else { return Ok(()) };
-    let parameters = BTreeMap::from([("lc_time".to_owned(), locale.clone())]);
-    let check = NodeOperation::CheckParameters { version: config.version, parameters };
-    if requester.query::<BTreeMap<String, String>>(node, check).await?.is_empty() {
+    if refusals([("lc_time".to_owned(), locale.clone())].into()).await?.is_empty() {
         return Ok(());
     }
     let why = format!("the `locale` {locale} is not installed: `locale -a` lists those that are");

@@ -17,8 +17,6 @@ use std::time::{Duration, Instant};
 use tiebeam_databases::config::{OWNER_ROLE, SUPERUSER_ROLE};
 use tiebeam_databases::import::{READY_FOR_SHUTDOWN, Source};
 
-/// The time between the end of the connection and the end of a source that shuts down.
-const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 const AGAIN: &str = "The copy is kept: start the source if it is down, and call again";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -82,13 +80,24 @@ pub(super) fn await_shutdown(
         }
         std::thread::sleep(POLL_INTERVAL / 5);
     }
-    let deadline = Instant::now() + EXIT_TIMEOUT;
+    // After its last checkpoint, PostgreSQL still waits for its archiver and each WAL sender.
+    let deadline = Instant::now() + Duration::from_secs(timeout_s);
+    let mut is_reported = false;
     loop {
         match connection.ping() {
             Ping::Down => break,
-            Ping::StartsOrStops if Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
+            Ping::StartsOrStops if Instant::now() > deadline => {
+                return Err(format!(
+                    "the source has not ended its shutdown within {timeout_s} s: look at its \
+                     archiver and its WAL senders. {AGAIN}"
+                ));
+            }
+            Ping::StartsOrStops if !std::mem::replace(&mut is_reported, true) => {
+                import.report(source, "the source is shutting down")?
+            }
+            Ping::StartsOrStops => std::thread::sleep(POLL_INTERVAL),
             // A source that is up again may commit, and then crash before the copy hears of it.
-            _ => {
+            Ping::Up => {
                 return Err(format!("the connection broke, and the source still answers. {AGAIN}"));
             }
         }

@@ -4,6 +4,7 @@
 //! replication slot is created.
 
 mod finish;
+mod parameters;
 mod source;
 mod standby;
 

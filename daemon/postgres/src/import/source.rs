@@ -1,8 +1,10 @@
 //! The connection to the server that is imported.
 
+use super::parameters;
 use crate::format_path_error;
 use crate::programs::{PostgresBinDirectory, run_and_capture};
 use crate::psql_session::sql_literal;
+use crate::server_config::NO_ROOT_CERTIFICATE;
 use crate::server_config::quote_connection_value as quote;
 use std::process::Command;
 use std::time::Duration;
@@ -21,12 +23,13 @@ const COLLATIONS: &str = "
     SELECT jsonb_build_object('encoding', pg_encoding_to_char(encoding), 'collate', datcollate,
         'ctype', datctype, 'icu', CASE WHEN it->>'datlocprovider' = 'i'
             THEN coalesce(it->>'daticulocale', it->>'datlocale') END,
-        'version', it->>'datcollversion')
+        'version', it->>'datcollversion'), datname
     FROM pg_database d, to_jsonb(d) it
     WHERE datallowconn AND coalesce(it->>'datlocprovider', 'c') <> 'b'
     UNION SELECT jsonb_build_object('encoding', getdatabaseencoding(),
         'collate', coalesce(collcollate, 'C'), 'ctype', coalesce(collctype, 'C'),
-        'icu', coalesce(it->>'colliculocale', it->>'colllocale'), 'version', collversion)
+        'icu', coalesce(it->>'colliculocale', it->>'colllocale'), 'version', collversion),
+        current_database()
     FROM pg_collation c, to_jsonb(c) it
     WHERE collprovider IN ('c', 'i') AND collversion IS NOT NULL
         AND c.oid IN (SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass)";
@@ -45,16 +48,14 @@ fn facts_query(database: &str) -> String {
             WHERE has_database_privilege(oid, 'CONNECT')),
         'databases', ARRAY(SELECT datname FROM pg_database WHERE NOT datistemplate ORDER BY 1),
         'tablespaces', ARRAY({tablespaces}),
-        'collations', ARRAY({COLLATIONS}),
+        'collations', ARRAY(SELECT rules || jsonb_build_object('databases', jsonb_agg(name))
+            FROM ({COLLATIONS}) used (rules, name) GROUP BY rules),
         'locale', (SELECT datcollate FROM pg_database WHERE datname = {database}),
         'bootstrap_role', pg_get_userbyid(10),
         'has_own_role', to_regrole('{SUPERUSER_ROLE}') IS NOT NULL,
         'has_slot', EXISTS(SELECT FROM pg_replication_slots WHERE slot_name = '{SLOT}'),
         'prepared_transactions', (SELECT count(*) FROM pg_prepared_xacts),
         'libraries', (SELECT setting FROM pg_settings WHERE name = 'shared_preload_libraries'),
-        'parameters', (SELECT coalesce(jsonb_object_agg(lower(name), current_setting(name)), '{{}}')
-            FROM pg_settings WHERE source IN ('configuration file', 'command line')
-                AND setting IS DISTINCT FROM boot_val AND name !~ 'conninfo|command'),
         'superusers', ARRAY(SELECT rolname FROM pg_roles WHERE rolsuper AND rolcanlogin ORDER BY 1),
         'logical_slots', ARRAY(SELECT slot_name FROM pg_replication_slots
             WHERE slot_type = 'logical' ORDER BY 1),
@@ -106,6 +107,8 @@ impl<'a> Connection<'a> {
             std::fs::write(&path, authority).map_err(format_path_error("write", &path))?;
             let path = quote(&path.to_string_lossy());
             conninfo.push_str(&format!(" sslmode=verify-full sslrootcert={path}"));
+        } else {
+            conninfo.push_str(&format!(" {NO_ROOT_CERTIFICATE}"));
         }
         let database = request.seed.database.clone();
         let mut connection = Connection { programs, request, login, conninfo, database, private };
@@ -130,9 +133,20 @@ impl<'a> Connection<'a> {
     }
 
     pub(super) fn query(&self, sql: &str) -> Result<String, String> {
+        self.query_with_options(SESSION_OPTIONS, sql)
+    }
+
+    /// The usual options would hide the source's own values of those parameters.
+    fn read_parameters(&self) -> Result<Vec<parameters::Row>, String> {
+        let rows = self.query_with_options("-c client_encoding=UTF8", parameters::QUERY);
+        let rows = rows.or_else(|_| self.query(parameters::QUERY))?;
+        serde_json::from_str(&rows).map_err(|it| format!("the source: {it}"))
+    }
+
+    fn query_with_options(&self, options: &str, sql: &str) -> Result<String, String> {
         let mut psql =
             self.programs.psql(&format!("{} dbname={}", self.conninfo, quote(&self.database)));
-        self.with_password(&mut psql).env("PGOPTIONS", SESSION_OPTIONS);
+        self.with_password(&mut psql).env("PGOPTIONS", options);
         run_sql(&mut psql, sql).map_err(|error| format!("the source: {error}"))
     }
 
@@ -145,7 +159,15 @@ impl<'a> Connection<'a> {
         let mut psql = self.programs.psql(&format!("{} replication=true", self.conninfo));
         self.with_password(&mut psql).env_remove("PGOPTIONS");
         let replication_error = run_sql(&mut psql, "IDENTIFY_SYSTEM").err();
-        Ok(Source { md5_roles: md5_roles.unwrap_or_default(), replication_error, ..source })
+        let (parameters, hidden_parameters) =
+            parameters::compare(self.read_parameters()?, &self.request.seed.parameters);
+        Ok(Source {
+            md5_roles: md5_roles.unwrap_or_default(),
+            parameters,
+            hidden_parameters,
+            replication_error,
+            ..source
+        })
     }
 
     pub(super) fn ping(&self) -> Ping {
