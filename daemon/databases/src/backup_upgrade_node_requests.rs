@@ -104,6 +104,15 @@ pub struct DatabaseRestoreOptions {
     /// The name that the SQL database has in the backup.
     pub source: String,
     pub target: DatabaseRecoveryTarget,
+    /// Whether the backup is of another database with the same name, as in another cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_of_namesake: bool,
+}
+
+impl DatabaseRestoreOptions {
+    pub fn is_in_place(&self) -> bool {
+        self.source == self.seed.database && !self.is_of_namesake
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -415,6 +415,10 @@ pub trait NodeHealthReporter {
     fn is_database_primary(&self, _name: &str) -> bool {
         false
     }
+    /// Whether this node's instance of the database streams from its primary, and keeps up.
+    fn is_database_standby(&self, _name: &str) -> bool {
+        false
+    }
 
     /// `/health/live`: whether the node is alive, and a JSON object with details.
     fn liveness(&self) -> (bool, Value);

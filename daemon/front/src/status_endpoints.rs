@@ -33,18 +33,21 @@ pub async fn leadership_check_response(service: &dyn DaemonApiService) -> HttpRe
     true_or_false_response(service.confirm_leadership_with_quorum().await)
 }
 
-/// The database's name in a path of the form `/db/NAME/primary`.
-pub fn database_name_from_path(path: &str) -> Option<&str> {
-    path.strip_prefix("/db/")?.strip_suffix("/primary").filter(|name| !name.contains('/'))
+/// The database's name and the role in `/db/NAME/primary` or `/db/NAME/standby`.
+pub fn parse_database_path(path: &str) -> Option<(&str, &str)> {
+    path.strip_prefix("/db/")?
+        .split_once('/')
+        .filter(|(_, role)| matches!(*role, "primary" | "standby"))
 }
 
-/// Serves `/db/NAME/primary`, which is `true` if this node runs the database's primary. An unknown
-/// database also yields `false`, so that a caller without a login cannot learn which databases
-/// exist.
-pub fn database_primary_response(service: &dyn DaemonApiService, path: &str) -> HttpResponse {
-    true_or_false_response(
-        database_name_from_path(path).is_some_and(|db| service.is_database_primary(db)),
-    )
+/// Answers `true` if this node's instance has the role. An unknown database also yields `false`, so
+/// that a caller without a login cannot learn which databases exist.
+pub fn database_role_response(service: &dyn DaemonApiService, path: &str) -> HttpResponse {
+    true_or_false_response(match parse_database_path(path) {
+        Some((name, "primary")) => service.is_database_primary(name),
+        Some((name, _)) => service.is_database_standby(name),
+        None => false,
+    })
 }
 
 fn true_or_false_response(has_role: bool) -> HttpResponse {

@@ -156,6 +156,13 @@ impl Engine {
         Health { database, instances, spares }
     }
 
+    pub fn is_current_standby(&self, database: &ResolvedDatabase) -> bool {
+        let status = self.database_statuses.recent_local_status(&database.config.id);
+        database.config.running
+            && status
+                .is_some_and(|it| it.role == PostgresInstanceRole::Standby && !it.is_replay_late)
+    }
+
     /// Whether this node's instance of a database takes writes, as far as this node can know.
     pub fn is_writable_primary(&self, database: &ResolvedDatabase) -> bool {
         let Some(state) = &database.failover else { return false };

@@ -278,6 +278,12 @@ impl NodeHealthReporter for ClientRpcService {
         database.is_some_and(|database| engine.is_writable_primary(&database))
     }
 
+    fn is_database_standby(&self, name: &str) -> bool {
+        let engine = self.engine();
+        let database = tiebeam_databases::config::database(&engine.applied.state(), name);
+        database.is_some_and(|database| engine.is_current_standby(&database))
+    }
+
     fn liveness(&self) -> (bool, Value) {
         (true, json!({"live": true, "version": env!("CARGO_PKG_VERSION")}))
     }

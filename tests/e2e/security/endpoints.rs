@@ -89,6 +89,8 @@ const ENDPOINTS: [HttpEndpoint; 36] = [
     HttpEndpoint { method: "GET", path: "/is_master", status: |_| 200 },
     HttpEndpoint { method: "GET", path: "/db/shop/primary", status: |_| 503 },
     HttpEndpoint { method: "POST", path: "/db/shop/primary", status: |_| 405 },
+    HttpEndpoint { method: "GET", path: "/db/shop/standby", status: |_| 503 },
+    HttpEndpoint { method: "POST", path: "/db/shop/standby", status: |_| 405 },
     HttpEndpoint { method: "GET", path: "/health/live", status: |_| 200 },
     HttpEndpoint { method: "GET", path: "/health/ready", status: |_| 200 },
     // `/join` needs no login, but a join token in the body. The RPC call sent here is not one.

@@ -47,7 +47,7 @@ enum Endpoint {
     WebSocket,
     Master,
     IsMaster,
-    DatabasePrimary,
+    DatabaseRole,
     Live,
     Ready,
     Metrics,
@@ -65,9 +65,7 @@ impl Endpoint {
             "/health/live" => Endpoint::Live,
             "/health/ready" => Endpoint::Ready,
             "/metrics" => Endpoint::Metrics,
-            _ if status_endpoints::database_name_from_path(path).is_some() => {
-                Endpoint::DatabasePrimary
-            }
+            _ if status_endpoints::parse_database_path(path).is_some() => Endpoint::DatabaseRole,
             _ if api_v1::is_api_path(path) => Endpoint::Facade(api_v1::allowed_methods(path)),
             _ if path.starts_with(fas::PREFIX) => Endpoint::Fas,
             web_console::RPC => Endpoint::ConsoleRpc,
@@ -199,8 +197,8 @@ async fn route_request(
         Endpoint::WebSocket => Box::pin(websocket::handle_upgrade(connection, parts)).await,
         Endpoint::Master => status_endpoints::master_address_response(service, parts.uri.query()),
         Endpoint::IsMaster => status_endpoints::leadership_check_response(service).await,
-        Endpoint::DatabasePrimary => {
-            status_endpoints::database_primary_response(service, parts.uri.path())
+        Endpoint::DatabaseRole => {
+            status_endpoints::database_role_response(service, parts.uri.path())
         }
         Endpoint::Live => status_endpoints::health_response(service.liveness()),
         Endpoint::Ready => status_endpoints::health_response(service.readiness()),

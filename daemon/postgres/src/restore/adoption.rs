@@ -21,6 +21,7 @@ pub(super) struct Contents {
     databases: BTreeMap<String, bool>,
     has_owner: bool,
     prepared: Vec<String>,
+    subscriptions: Vec<String>,
 }
 
 impl Contents {
@@ -59,6 +60,7 @@ impl Restore<'_> {
             "SELECT jsonb_build_object(\
              'databases', (SELECT json_object_agg(datname, datconnlimit <> -2) FROM pg_database), \
              'has_owner', to_regrole('{OWNER_ROLE}') IS NOT NULL, \
+             'subscriptions', ARRAY(SELECT subname FROM pg_subscription ORDER BY 1), \
              'prepared', ARRAY(SELECT gid FROM pg_prepared_xacts ORDER BY prepared)) AS contents\n"
         );
         let (printed, errors) = self.run_statements(|| self.roomy_server_command(), &query)?;
@@ -102,6 +104,36 @@ impl Restore<'_> {
             ));
         }
         warn_about_leftovers(contents);
+        self.settle_subscriptions(&contents.subscriptions, run)
+    }
+
+    /// A publisher's slot sends each row once, so a copy must not read or drop the original's.
+    fn settle_subscriptions(
+        &self,
+        names: &[String],
+        run: impl Fn(String) -> Result<Vec<String>, String>,
+    ) -> Result<(), String> {
+        if names.is_empty() {
+            return Ok(());
+        }
+        let names = names.join(", ");
+        if self.options.is_in_place() {
+            warn(&format!(
+                "the subscriptions {names:.300} are missing the rows that came after the restored \
+                 time, and their publishers do not send them again: copy those rows, or subscribe \
+                 anew"
+            ));
+            return Ok(());
+        }
+        let detach = "UPDATE pg_subscription SET subenabled = false, subslotname = NULL\n";
+        if let Some(error) = run(detach.to_owned())?.pop() {
+            return Err(format!("the subscriptions {names:.300} cannot be disabled: {error}"));
+        }
+        warn(&format!(
+            "the subscriptions {names:.300} are disabled, so that they take no rows from the \
+             original. If this database replaces it, run ALTER SUBSCRIPTION with SET (slot_name = \
+             …), and then with ENABLE"
+        ));
         Ok(())
     }
 }
