@@ -274,8 +274,16 @@ class Cluster:
             self.join(node)
         wait_for("all voters", lambda: len(self.voters()) >= min(3, len(self.nodes)))
 
-    def join(self, node):
-        token = self.output("node_token")["token"]
+    def add_learner(self):
+        """Joins a new node with the settings of the first, and returns it."""
+        node = Node(self.folder, self.nodes[-1].id + 1)
+        node.settings |= self.nodes[0].settings
+        self.nodes.append(node)
+        self.join(node, role="learner")
+        return node
+
+    def join(self, node, **token_params):
+        token = self.output("node_token", token_params)["token"]
         node.create("join", "--master", self.master().address, "--token", "-", stdin=token)
         node.start()
 

@@ -34,3 +34,13 @@ def clear(folder, keep=()):
             shutil.rmtree(entry, ignore_errors=True)
         else:
             entry.unlink(missing_ok=True)
+
+
+def disk_bytes(path):
+    """The blocks of a file or folder, as `du` counts them. Files may vanish meanwhile."""
+    blocks = {}
+    for entry in [path, *path.rglob("*")]:
+        with contextlib.suppress(FileNotFoundError):
+            status = entry.lstat()
+            blocks[status.st_ino] = status.st_blocks
+    return 512 * sum(blocks.values())

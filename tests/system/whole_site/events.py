@@ -10,6 +10,7 @@ from datetime import UTC, datetime
 from lab import nginx
 from lab.answers import ask, times_in
 from lab.folders import clear
+from lab.late_link import behind_relay
 from lab.time_limits import time_limit
 from whole_site import operator, oracle
 from whole_site.clients import waiting_clients
@@ -157,6 +158,23 @@ def _live_with_firewall(site, moment, dice, node, close):
     site.network.heal()
     site.cut_off.remove(node)
     oracle.expect(site, oracle.rendered, oracle.served, oracle.copies)
+
+
+def member_is_late(site, moment, dice):
+    """The delay is above `jobs.commit_wait_ms`, and too short to make the node offline."""
+    master = site.cluster.master()
+    node = dice.choice([node for node in site.nodes if node is not master])
+    problem = f"node {node.id} applies changes late"
+    with behind_relay(site.cluster, node) as relay:
+        with moment:
+            relay.delay_s = 1.5
+        site.say(f"    {node.name} is late")
+        assert node.id in site.set_text().nodes_pending
+        _others_go_on(site)
+        site.wait_for_problem(problem)
+        site.explains(node.name, "applies changes late")
+        relay.delay_s = 0
+        eventually("the problem ends", lambda: problem not in str(site.problems()))
 
 
 def master_loses_power(site, moment, dice):

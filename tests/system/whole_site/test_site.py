@@ -75,6 +75,15 @@ def test_the_site_survives_drawn_events(tmp_path_factory, seed):
     live_through(open_whole_site(tmp_path_factory.mktemp("c")), order, generator, drawn)
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [FIRST_SEED])
+def test_the_site_survives_a_late_member(tmp_path_factory, seed):
+    print(f"TIEBEAM_SEED={seed}")
+    generator = random.Random(seed)
+    order = [(events.member_is_late, generator.choice(MOMENTS))]
+    live_through(open_whole_site(tmp_path_factory.mktemp("c")), order, generator, [])
+
+
 def live_through_network_faults(folder, faults, moments, seed):
     print(f"TIEBEAM_SEED={seed}")
     generator = random.Random(seed)
