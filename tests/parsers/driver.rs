@@ -63,14 +63,28 @@ pub fn file(name: &'static str, input: &[u8]) -> &'static Path {
 /// Returns a report for each parser that fails. `test` is the full name of the calling test, which
 /// each child runs again up to this call.
 pub fn find_failures(test: &str, parsers: &[Parser]) -> Vec<String> {
+    let names = Vec::from_iter(parsers.iter().map(|parser| parser.name));
+    run_in_children(test, &names, |at, seed| parse_all_inputs(&parsers[at], seed))
+}
+
+/// As [`find_failures`], for any `check`. It gets the index of its name, and the seed.
+pub fn run_in_children(
+    test: &str,
+    names: &[&str],
+    check: impl Fn(usize, u64) + Sync,
+) -> Vec<String> {
     let seed = tiebeam_testkit::seed(1);
-    let Ok(name) = std::env::var(CHILD_VARIABLE) else {
-        return parsers.iter().filter_map(|parser| run_child(test, parser.name, seed)).collect();
+    let Ok(own) = std::env::var(CHILD_VARIABLE) else {
+        return names.iter().filter_map(|name| run_child(test, name, seed)).collect();
     };
-    let parser = parsers.iter().find(|parser| parser.name == name).expect("the parser exists");
+    let at = names.iter().position(|name| *name == own).expect("the parser exists");
+    let limited_check = || {
+        limit_this_process();
+        check(at, seed);
+    };
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
-        thread.spawn_scoped(scope, || parse_all_inputs(parser, seed)).unwrap();
+        thread.spawn_scoped(scope, limited_check).unwrap();
     });
     std::process::exit(PASSED_STATUS)
 }
@@ -93,7 +107,9 @@ fn run_child(test: &str, name: &str, seed: u64) -> Option<String> {
         (_, "") => ended.out,
         (_, message) => message.to_owned(),
     };
-    let input = fs::read(folder.path().join(LAST_INPUT_FILE)).unwrap_or_default();
+    let Ok(input) = fs::read(folder.path().join(LAST_INPUT_FILE)) else {
+        return Some(format!("parser {name:?}: {cause}"));
+    };
     let length = input.len();
     let shown = input[..length.min(SHOWN_BYTES_MAX)].escape_ascii();
     Some(format!(
@@ -115,7 +131,6 @@ fn limit_this_process() {
 }
 
 fn parse_all_inputs(parser: &Parser, seed: u64) {
-    limit_this_process();
     let last_input = File::create(LAST_INPUT_FILE).unwrap();
     let accepts = |input: &[u8]| {
         last_input.write_all_at(input, 0).unwrap();

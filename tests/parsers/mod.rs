@@ -6,6 +6,7 @@ mod driver;
 mod firmware;
 mod json;
 mod mutation;
+mod nesting;
 mod peer_frames;
 mod program_output;
 mod regressions;

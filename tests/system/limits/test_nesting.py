@@ -122,7 +122,6 @@ def test_a_deep_filter_or_certificate_is_refused(cluster):
     assert "certificate" in outcome(cluster, "user_ldap_set", settings, authority=deep)
 
 
-@pytest.mark.xfail(strict=True, reason="the LDAP library decodes BER without a limit on depth")
 @pytest.mark.parametrize("scheme", ["ldap", "ldaps"])
 def test_a_deep_ldap_answer_fails_only_that_server(cluster, tmp_path, scheme):
     with answering(tmp_path, scheme, ber_sequences(DEEP)) as (url, authority):
