@@ -228,6 +228,16 @@ def start() -> Call:
     return Call("job_start", ["x", {}], Resend.FREELY, request_id="key-1")
 
 
+def test_a_submission_ends_after_five_lost_masters_and_asks_for_its_id_before() -> None:
+    bench = Bench(A)
+    bench.begin(Call("job_exec", ["x", {"wait_s": 30}], Resend.FREELY, wait_s=30, request_id="k"))
+    death, gateway = SendFailure("reset", sent=True, broken=True), SendFailure("502", sent=True)
+    requests = [bench.answer(outcome) for outcome in [gateway] * 5 + [death] * 4]
+    assert [json.loads(it.body)["params"][1]["wait_s"] for it in requests] == [30] * 7 + [0] * 2
+    with pytest.raises(AnswerLost, match="5 masters"):
+        bench.answer(death)
+
+
 def test_a_busy_master_does_not_hide_that_a_start_was_lost() -> None:
     bench = Bench(A, timeout_s=1)
     bench.begin(start())

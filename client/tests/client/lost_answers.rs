@@ -42,3 +42,13 @@ async fn a_start_connects_to_a_failed_node_only_once() {
     };
     assert_eq!((id.as_str(), connections), ("11.89", 1));
 }
+
+#[tokio::test]
+async fn a_submission_ends_after_five_lost_masters_and_asks_for_its_id_before() {
+    let ca = Ca::new("deaths");
+    let node = ca.start(|_| Reply::Disconnect).await;
+    let lost = client(&ca, &[&node]).exec("user_list", Value::Null, &Default::default()).await;
+    assert!(matches!(lost, Err(Error::AnswerLost { request_id: Some(_), .. })), "{lost:?}");
+    let waits = Vec::from_iter(node.calls().iter().map(|it| it.params()[1]["wait_s"] != 0));
+    assert_eq!(waits, [true, true, true, false, false]);
+}
