@@ -124,6 +124,7 @@ fn first_violation(
     if checker.is_valid(Counted(value)) {
         return Ok(None);
     }
+    meter::weigh_errors(schema, value);
     let cheaper = opaque_branches::rewrite(schema).and_then(|schema| compile(&schema));
     let found = cheaper.and_then(|cheaper| first_validator_error(&cheaper, value));
     Ok(found.or_else(|| first_validator_error(&checker, value)))

@@ -11,14 +11,16 @@ use std::borrow::Cow;
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-/// The library keeps all errors in memory, so this weight limits a check to 100,000 of them.
+/// The library keeps all errors in memory. These weights limit them to about 100 MB.
 const ERROR_STEPS: usize = 200;
+const ERROR_BYTES_PER_STEP: usize = 2;
 const TEXT_BYTES_PER_STEP: usize = 16;
 
 #[derive(Clone, Copy)]
 struct Meter {
     steps_left: usize,
     part_steps: usize,
+    error_steps: usize,
     stack_start: usize,
 }
 
@@ -33,11 +35,40 @@ fn stack_address() -> usize {
 
 /// Runs `check` within the limits. Each visit of a key or an item costs `part_steps`.
 pub fn run<T>(part_steps: usize, check: impl FnOnce() -> T) -> Result<T, Exceeded> {
-    let meter = Meter { steps_left: STEPS_MAX, part_steps, stack_start: stack_address() };
+    let meter = Meter {
+        steps_left: STEPS_MAX,
+        part_steps,
+        error_steps: ERROR_STEPS,
+        stack_start: stack_address(),
+    };
     let outer = METER.replace(Some(meter));
     let result = catch_unwind(AssertUnwindSafe(check));
     METER.set(outer);
     result.map_err(|payload| *payload.downcast().unwrap_or_else(|panic| resume_unwind(panic)))
+}
+
+/// Each error has a copy of its place in the value, and may have one of its keyword.
+pub fn weigh_errors(schema: &Value, value: &Value) {
+    let Some(meter) = METER.get() else { return };
+    let error_steps = ERROR_STEPS
+        + longest_path(value) / ERROR_BYTES_PER_STEP
+        + 2 * largest_copied_keyword(schema);
+    METER.set(Some(Meter { error_steps, ..meter }));
+}
+
+fn longest_path(value: &Value) -> usize {
+    let items = value.as_array().into_iter().flatten().map(longest_path);
+    let members = value.as_object().into_iter().flatten();
+    items.chain(members.map(|(key, part)| key.len() + longest_path(part))).max().unwrap_or(0)
+}
+
+fn largest_copied_keyword(schema: &Value) -> usize {
+    let items = schema.as_array().into_iter().flatten().map(largest_copied_keyword);
+    let members = schema.as_object().into_iter().flatten().map(|(key, part)| match &**key {
+        "const" | "enum" | "not" | "pattern" | "required" => part.to_string().len(),
+        _ => largest_copied_keyword(part),
+    });
+    items.chain(members).max().unwrap_or(0)
 }
 
 fn charge(steps: usize) {
@@ -131,7 +162,7 @@ impl<'a> Node<'a, Metered> for Counted<'a> {
 
     /// The library calls this for each error that it builds.
     fn to_value(&self) -> Cow<'a, Value> {
-        charge(ERROR_STEPS);
+        charge(METER.get().map_or(0, |meter| meter.error_steps));
         Cow::Borrowed(self.0)
     }
 

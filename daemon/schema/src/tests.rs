@@ -204,3 +204,15 @@ fn a_full_configuration_fits_the_budget() {
     let schema = json!({"items": {"type": "integer", "minimum": 0, "maximum": 9}});
     assert_eq!(passes_within_budget(schema, json!(vec![0; 2 << 20])), Ok(true));
 }
+
+#[test]
+fn large_errors_use_the_budget_up_sooner() {
+    let check = |key: String, options: usize| {
+        let items = json!({"enum": Vec::from_iter(1..=options)});
+        let schema = json!({"additionalProperties": {"items": items}});
+        passes_within_budget(schema, json!({key: vec![0; 5_000]}))
+    };
+    assert_eq!(check("k".to_owned(), 3), Ok(false));
+    assert_eq!(check("k".repeat(20_000), 3), Err(Exceeded::Steps));
+    assert_eq!(check("k".to_owned(), 1_000), Err(Exceeded::Steps));
+}

@@ -295,7 +295,7 @@ fn check_app_section(tree: &ConfigTree, changes: &[Change], phase: Phase) -> Res
         if at.section() == "schemas" || at.is_root() {
             let mut affected = cache.overlapping(tree, &ConfigPath::root());
             if phase == Phase::Plan {
-                // An unchanged value has passed its unchanged schema, perhaps before there were limits.
+                // The other schemas have passed, perhaps before there were limits.
                 affected.retain(|(covered, _)| at.covers(&path(&["schemas", covered.as_str()])));
             }
             schemas.extend(affected);
