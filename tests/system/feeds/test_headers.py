@@ -65,6 +65,7 @@ def test_a_feed_without_http_takes_no_headers(feed):
 @pytest.mark.parametrize(("again", "sent"), [(HEADERS, SENT), ("", {})], ids=["given", "emptied"])
 def test_headers_do_not_follow_a_feed_to_another_host(feed, receiver, again, sent):
     feed(to=receiver.url, headers=HEADERS)
+    assert refused_field(feed, to=receiver.url) == "headers", "it may have been https before"
     with Receiver() as other:
         assert refused_field(feed, to=other.url) == "headers"
         assert headers_about(other, feed(to=other.url, headers=again)) == sent

@@ -159,9 +159,10 @@ fn keep_feed_secrets(
 ) -> Result<(), JobError> {
     let references = secrets::references(entry.fields);
     for (key, derived) in [("to", &["receiver"][..]), ("secret", &[]), ("headers", &[])] {
-        // Stored headers must not reach another host.
-        let fits =
-            old["as"] == new["as"] && (key != "headers" || old["receiver"] == new["receiver"]);
+        // Stored headers must not reach another host, or travel in clear by mistake.
+        let is_clear = fields["to"].as_str().is_some_and(|to| to.starts_with("http://"));
+        let is_moved = old["receiver"] != new["receiver"] || is_clear && old["to"] != new["to"];
+        let fits = old["as"] == new["as"] && (key != "headers" || !is_moved);
         let name = references.get(&ConfigPath::root().child(key));
         match name.filter(|name| apply.given_secret(name).is_none()) {
             None if secrets::is_stored(apply.run, &old[key], &fields[key]) => {

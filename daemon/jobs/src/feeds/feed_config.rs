@@ -143,16 +143,8 @@ impl NotificationFeedFilter {
 /// because any part of a wrong line may be the secret.
 pub fn parse_headers(text: &str) -> Result<Vec<(&str, &str)>, String> {
     const BYTES_MAX: usize = 8192;
-    const OWN: [&str; 8] = [
-        "connection",
-        "content-length",
-        "content-type",
-        "host",
-        "transfer-encoding",
-        "webhook-id",
-        "webhook-signature",
-        "webhook-timestamp",
-    ];
+    const OWN: [&str; 5] =
+        ["connection", "content-length", "content-type", "host", "transfer-encoding"];
     if text.len() > BYTES_MAX {
         return Err(format!("give at most {BYTES_MAX} bytes"));
     }
@@ -166,10 +158,14 @@ pub fn parse_headers(text: &str) -> Result<Vec<(&str, &str)>, String> {
         if name.is_empty() || value.is_empty() || !is_valid {
             return Err(format!("write line {number} as `Name: value`, in ASCII"));
         }
-        if let Some(own) = OWN.iter().find(|own| own.eq_ignore_ascii_case(name)) {
-            return Err(format!("leave out line {number}, because the feed sets {own} itself"));
+        let lower = name.to_ascii_lowercase();
+        if OWN.contains(&&*lower) || lower.starts_with("webhook-") {
+            return Err(format!("leave out line {number}, because the feed sets such headers"));
         }
         headers.push((name, value));
+    }
+    if headers.is_empty() && !text.is_empty() {
+        return Err("it has only blank lines: give `Name: value`, or an empty text".to_owned());
     }
     Ok(headers)
 }

@@ -122,7 +122,8 @@ fn validated_fields(state: &State, params: &Params) -> Result<Map<String, Value>
         .map(|to| parse_feed_destination(form, to))
         .transpose()
         .map_err(|why| RpcError::invalid("to", why))?;
-    let is_moved = shown.zip(all.get(args.name)).is_some_and(|(to, feed)| to != feed.receiver);
+    let is_moved = shown.zip(all.get(args.name)).is_some_and(|(to, feed)| to != feed.receiver)
+        || args.to.is_some_and(|to| to.starts_with("http://"));
     check_headers(state, &args, form, is_moved)?;
     let after = if old.is_none() {
         Some(state.chain.index)
@@ -151,8 +152,10 @@ fn check_headers(
     let refuse = |why: &str| RpcError::invalid("headers", why);
     let has_stored = state.config.get_by_segments(&[SECTION, args.name, "headers"]).is_some();
     match args.headers {
-        None if has_stored && is_moved => Err(refuse("the stored headers are for another host")
-            .hint("give `headers` again, or an empty text to remove them")),
+        None if has_stored && is_moved => {
+            Err(refuse("stored headers go to no other host, and to no new http:// URL")
+                .hint("give `headers` again, or an empty text to remove them"))
+        }
         None | Some("") => Ok(()),
         Some(_) if state.feature_level < feature_level::LIFECYCLE => {
             Err(RpcError::not_in_this_version("headers"))

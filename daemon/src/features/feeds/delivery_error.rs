@@ -18,6 +18,8 @@ const BODY_CHARS_SHOWN: usize = 120;
 /// `body_excerpt` redacts the words of a response body that also occur in the request, but only
 /// those of at least this length. Shorter words would match by chance.
 const HIDDEN_WORD_BYTES_MIN: usize = 3;
+/// A private word of this length is also hidden as a part of a longer word.
+const TOKEN_BYTES_MIN: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DeliveryErrorKind {
@@ -107,7 +109,11 @@ pub(super) fn body_excerpt(body: &str, private: &str) -> String {
     let private = private.to_lowercase();
     let is_hidden = |word: &str| {
         let is_mixed = word.contains(char::is_numeric) && word.contains(char::is_alphabetic);
-        is_mixed || word.len() >= HIDDEN_WORD_BYTES_MIN && private.contains(&word.to_lowercase())
+        let word = word.to_lowercase();
+        let mut tokens = private.split(is_separator).filter(|it| it.len() >= TOKEN_BYTES_MIN);
+        is_mixed
+            || word.len() >= HIDDEN_WORD_BYTES_MIN && private.contains(&word)
+            || tokens.any(|token| word.contains(token))
     };
     let cleaned = String::from_iter(body.split_inclusive(is_separator).map(|piece| {
         let word = piece.trim_end_matches(is_separator);
@@ -119,6 +125,11 @@ pub(super) fn body_excerpt(body: &str, private: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_token_is_hidden_inside_a_longer_word() {
+        assert_eq!(body_excerpt("bad key_Opensesame", "X-Key: opensesame"), "bad …");
+    }
 
     #[test]
     fn the_status_decides_the_pause_and_whether_a_person_must_act() {
