@@ -112,7 +112,7 @@ pub struct Source {
     pub libraries: Option<String>,
     /// The source's parameters that the target would not have so.
     pub parameters: BTreeMap<String, String>,
-    /// The parameters whose value for the whole server is hidden by that of the role or SQL database.
+    /// The parameters for which the role's or SQL database's value hides the server's.
     pub hidden_parameters: Vec<String>,
     pub superusers: Vec<String>,
     pub logical_slots: Vec<String>,
@@ -238,8 +238,8 @@ impl Source {
         warnings.extend((!self.md5_roles.is_empty()).then(|| describe_md5_roles(&self.md5_roles)));
         if self.libraries.is_none() {
             let text = "the source's preloaded libraries are checked only after the copy, because \
-                        the credential's role lacks pg_read_all_settings. That also hides some other \
-                        parameters";
+                        the credential's role lacks pg_read_all_settings. That also hides some \
+                        other parameters";
             warnings.push(text.to_owned());
         }
         if self.parameters.get("synchronous_standby_names").is_some_and(|it| it.contains('*')) {

@@ -248,8 +248,8 @@ impl Health {
         let nodes = Vec::from_iter(nodes).join(", ");
         (!nodes.is_empty()).then(|| {
             format!(
-                "PostgreSQL's program was replaced on {nodes}, so new sessions may fail to load its \
-                 libraries: run db_restart db_name: {}",
+                "PostgreSQL's program was replaced on {nodes}, so new sessions may fail to load \
+                 its libraries: run db_restart db_name: {}",
                 self.database.name
             )
         })

@@ -54,7 +54,7 @@ fn probe_status(rank: AccessLevel) -> u16 {
     or_not_found(monitor_status(rank))
 }
 
-const ENDPOINTS: [HttpEndpoint; 36] = [
+const ENDPOINTS: [HttpEndpoint; 38] = [
     HttpEndpoint { method: "POST", path: "/", status: login_status },
     HttpEndpoint { method: "POST", path: "/rpc2", status: login_status },
     HttpEndpoint { method: "POST", path: "/RPC2", status: login_status },

@@ -294,7 +294,12 @@ impl PostgresAgentStateMachine {
         {
             return Some(PostgresAgentAction::StopFast);
         }
-        if self.is_restart_due(spec, seen) || self.stays_overridden(seen) {
+        let is_restart_due = self.is_restart_due(spec, seen);
+        if is_restart_due && seen.last_poll_result().is_some() {
+            // The server works, so an earlier crash must not make this stop look like a failure.
+            self.failures = 0;
+        }
+        if is_restart_due || self.stays_overridden(seen) {
             return Some(PostgresAgentAction::StopFast);
         }
         if state.primary == Some(spec.node) {

@@ -173,7 +173,11 @@ impl Import<'_> {
     }
 
     /// An instance does not start with a locale or a time zone that its node lacks.
-    async fn parameters_to_take_over(&self, source: &Source) -> BTreeMap<String, String> {
+    async fn parameters_to_take_over(
+        &self,
+        source: &Source,
+    ) -> (BTreeMap<String, String>, Vec<String>) {
+        let mut warnings = Vec::new();
         let config = &self.database.config;
         let mut taken = source.wanted_parameters(&self.target());
         for node in config.all_configured_nodes() {
@@ -181,12 +185,20 @@ impl Import<'_> {
                 version: config.version,
                 parameters: taken.clone(),
             };
-            match self.requester.query::<BTreeMap<String, String>>(node, check).await {
-                Ok(refused) => taken.retain(|name, _| !refused.contains_key(name)),
-                Err(_) => taken.retain(|name, _| !node_capacity_checks::depends_on_system(name)),
-            }
+            let answer = self.requester.query::<BTreeMap<String, String>>(node, check).await;
+            taken.retain(|name, _| {
+                let refusal = match &answer {
+                    Ok(refused) => refused.get(name).map(|why| self.requester.decline(node, why)),
+                    Err(error) => {
+                        node_capacity_checks::depends_on_system(name).then(|| error.clone())
+                    }
+                };
+                let warn = |why| format!("answers may change without the source's {name}: {why}");
+                warnings.extend(refusal.as_ref().map(warn));
+                refusal.is_none()
+            });
         }
-        taken
+        (taken, warnings)
     }
 
     async fn plan(&self) -> Result<Plan, JobError> {
@@ -217,8 +229,8 @@ impl Import<'_> {
             return Err(JobError::Declined(obstacles.join(".\n")));
         };
         let is_for_utf8 = |it: &String| it.to_lowercase().replace('-', "").ends_with(".utf8");
-        let parameters = self.parameters_to_take_over(&source).await;
-        let warnings = source.warnings(&parameters);
+        let (parameters, mut warnings) = self.parameters_to_take_over(&source).await;
+        warnings.extend(source.warnings(&parameters));
         Ok(Plan {
             parameters,
             seed,
