@@ -14,6 +14,11 @@
 # (needs a restart; TIEBEAMD_ADVERTISE)
 #advertise: null
 
+# As the master, run no stored jobs, schedules, automatic jobs or feeds. New calls and
+# databases still run. Use it on all voters if the masters die one after another.
+# (changes live; TIEBEAMD_SAFE_MODE)
+#safe_mode: false
+
 #rpc:
   # How this node handles a call while it is not the master: `redirect` answers 302 with
   # the master's address, and `forward` passes the call on to the master.
@@ -140,13 +145,18 @@
 
 #history:
   # Maximum size of the history. Warns at 80 %. Above the limit, the oldest records are
-  # deleted.
+  # deleted, and those of reads go first.
   # (changes live; TIEBEAMD_HISTORY_BYTES_MAX)
 #  bytes_max: "20GiB"
 
   # Whether jobs/ has a file for each job. `tiebeam file` works without them.
   # (needs a restart; TIEBEAMD_HISTORY_JOB_FILES)
 #  job_files: true
+
+  # The number of days that jobs/ keeps, with their lines of the hash chains. The history
+  # itself is not affected. With 0, a day stays as long as its records.
+  # (needs a restart; TIEBEAMD_HISTORY_CHAIN_DAYS)
+#  chain_days: 0
 
 #disk:
   # If the data directory has less free space than this, jobs that change something are

@@ -864,9 +864,9 @@ class BuiltInJobs(Generic[R]):
         `config`. It adds `connect`, `primary`, `failover_ready`, `version`, `suspended`,
         `problems`, `pending_restart`, `last_backup` and `instances`, which are those of active and
         suspended nodes. Each has `node`, `name`, `role`, `timeline`, `lag_bytes` (WAL that it has
-        not received), `unreplayed_bytes` (WAL that it has not replayed), `pid` and `folder`. A role
-        is `primary`, `standby`, `starting`, `rebuilding`, `stopped`, `failed` or `offline`.
-        `config.backups` has the backup schedules.
+        not received), `unreplayed_bytes` (WAL that it has not replayed), `pid`, `folder` and the
+        `version` that runs. A role is `primary`, `standby`, `starting`, `rebuilding`, `stopped`,
+        `failed` or `offline`. `config.backups` has the backup schedules.
 
         Args:
             db_name: the database's name
@@ -1496,13 +1496,14 @@ class BuiltInJobs(Generic[R]):
         authority: str | None = ...,
         from_: str | None = ...,
         skip: int | str | None = ...,
+        headers: str | None = ...,
     ) -> R:
         """
         Send the history to a webhook, a chat, a mailbox or a file. A new feed starts with the
         record of this job. An existing feed keeps its cursor and any fields that you do not give.
-        An empty `secret`, `authority` or `from` removes that field. No records are lost while the
-        receiver is unreachable. A paused feed tries again at once. A new chat or mail feed gets
-        `parts: false` in `what`, so that a job with child jobs sends one message.
+        An empty `secret`, `headers`, `authority` or `from` removes that field. No records are lost
+        while the receiver is unreachable. A paused feed tries again at once. A new chat or mail
+        feed gets `parts: false` in `what`, so that a job with child jobs sends one message.
 
         Args:
             name: the feed's name
@@ -1517,6 +1518,7 @@ class BuiltInJobs(Generic[R]):
                 certificates)
             from_: the sender address for mail (default: chosen by sendmail)
             skip: never send the messages up to this record, such as one that the receiver refuses
+            headers: further HTTP headers, one `Name: value` on each line, such as a token
         """
     def feed_test(
         self, *,
