@@ -113,7 +113,7 @@ groups:
         annotations:
           summary: The CA of the cluster ends within 30 days.
       - alert: TiebeamClusterBackupOld
-        expr: time() - max by (job) (tiebeam_cluster_backup_end_seconds != 0) > 2 * 86400
+        expr: time() - max by (job) (last_over_time(tiebeam_cluster_backup_end_seconds[14d]) != 0) > 2 * 86400
         for: 1h
         labels: {severity: warning}
         annotations:
