@@ -38,6 +38,8 @@ pub(super) struct SchedulerDriver {
     /// Something became due meanwhile.
     due: bool,
     rests_until_us: u64,
+    /// The time of the last wakeup that was set for the mark `committed`.
+    wakes_at_us: u64,
 }
 
 /// A job whose function runs on this node.
@@ -88,8 +90,15 @@ impl Simulation {
         let scheduler = conducting.scheduler.get_or_insert_with(|| JobScheduler::new(planted));
         let round = scheduler.next_actions(input, &heard);
         conducting.acts = round.actions.into();
-        if let NextSchedulerWakeup::After(us) = round.wakeup {
-            conducting.rests_until_us = self.now_us + us;
+        match round.wakeup {
+            NextSchedulerWakeup::After(us) => conducting.rests_until_us = self.now_us + us,
+            NextSchedulerWakeup::OnNotify(us)
+                if us < POLL_INTERVAL_US && conducting.wakes_at_us <= self.now_us =>
+            {
+                conducting.wakes_at_us = self.now_us + us;
+                self.schedule_local(at, us, Event::Schedule);
+            }
+            NextSchedulerWakeup::OnNotify(_) => {}
         }
         self.run_scheduler_actions(at);
         self.drive_replica(at);
