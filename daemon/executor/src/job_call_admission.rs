@@ -376,7 +376,6 @@ mod tests {
     use super::*;
 
     #[test]
-
     fn repeatedly_stale_job_ends_as_a_conflict() {
         let state = State::default();
         let mut attempts = JobReplanCounter::default();

@@ -281,7 +281,10 @@ async fn publish_cluster_yaml(
             engine.published.set(state.revision);
             *last = Some((state.revision, text));
         }
-        Err(error) => tracing::error!(error = %report::chain(&error), "config not published"),
+        Err(error) => {
+            engine.published.record_failure();
+            tracing::error!(error = %report::chain(&error), "config not published");
+        }
     }
     pause
 }
@@ -315,7 +318,7 @@ fn back_up_manual_edit(engine: &Arc<Engine>, folder: &Path, revision: u64, publi
     engine.metrics.hand_edits.inc();
     let renamed = std::fs::rename(folder.join(FILE), &backup);
     if let Err(error) = repair_revision_file(folder, &backup, (revision, published)) {
-        tracing::warn!(%error, revision, "the numbered copy of the configuration may have the edit");
+        tracing::warn!(%error, revision, "the numbered file may have the edit");
     }
     let name = backup.file_name().filter(|_| renamed.is_ok());
     let name = name.map(|name| name.to_string_lossy().into_owned());

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 const PROBLEM_AFTER: Duration = Duration::from_secs(30);
+const FORGIVEN_AFTER: Duration = Duration::from_secs(60);
 /// Without changes nothing is observed, so an older miss is no problem.
 const PROBLEM_FOR: Duration = Duration::from_secs(600);
 
@@ -54,7 +55,8 @@ impl LateMembers {
             (late.misses, late.last_miss) = (late.misses + 1, now);
         }
         // One miss may be a hiccup. Behind a slow link, a member also catches up between changes.
-        late.is_awaited |= late.misses == 1 && applied >= newest;
+        let is_forgiven = late.misses == 1 || now - late.last_miss >= FORGIVEN_AFTER;
+        late.is_awaited |= is_forgiven && applied >= newest;
     }
 
     pub fn is_empty(&self) -> bool {
@@ -101,5 +103,9 @@ mod tests {
         assert_eq!(change(130, 3), (false, true));
         assert!(late.is_awaited((5, 12)) && !late.stays_late(key, at(800)));
         assert_eq!(change(140, 1), (true, false));
+        change(150, 3);
+        assert_eq!(change(160, 3), (false, false));
+        late.record_report(key, 160, 160, at(223));
+        assert!(late.is_awaited(key));
     }
 }

@@ -66,7 +66,7 @@ impl CrashLog {
             serde_json::to_vec(&*entries).unwrap_or_default()
         };
         if let Err(error) = durable_file::replace_atomically(&self.path, &json, 0o600) {
-            tracing::warn!(error = %report::chain(&error), "the crashes are known only to this run");
+            tracing::warn!(error = %report::chain(&error), "the crash log cannot be written");
         }
     }
 
@@ -106,7 +106,7 @@ impl CrashLog {
         self.recent().into_iter().rev().find_map(|(time, entry)| {
             let how = match entry {
                 Entry::Crash(Cause::Abort, _) => "it aborted, and its log has the reason",
-                Entry::Crash(Cause::OutOfMemory, _) => "it was killed when memory ran out",
+                Entry::Crash(Cause::OutOfMemory, _) => "it was killed, probably for lack of memory",
                 Entry::Crash(Cause::Unknown, _) | Entry::EndedJob(_) => return None,
             };
             Some(format!("the daemon crashed before its start at {time}: {how}. {WAY_OUT}"))

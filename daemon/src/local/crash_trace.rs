@@ -16,6 +16,8 @@ use std::time::Duration;
 use tiebeam_executor::crash_loop::{Death, Position};
 
 const NAME: &str = "crash-trace";
+/// The kernel counts its kills for the whole machine, so they explain only a recent death.
+const OOM_WINDOW: Duration = Duration::from_secs(120);
 /// After this wait for another thread's write, the disk counts as hung.
 const WRITE_WAIT: Duration = Duration::from_millis(100);
 
@@ -36,7 +38,9 @@ pub enum Cause {
 
 /// Reads the trace of a run that has died since the machine's boot.
 pub fn read(data: &Path) -> Option<(Cause, Death)> {
-    parse(&std::fs::read(data.join(NAME)).ok()?, oom_kills())
+    let path = data.join(NAME);
+    let age = path.metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default();
+    parse(&std::fs::read(path).ok()?, oom_kills().filter(|_| age < OOM_WINDOW))
 }
 
 fn parse(bytes: &[u8], oom_kills: Option<u64>) -> Option<(Cause, Death)> {

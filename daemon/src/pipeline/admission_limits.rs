@@ -112,7 +112,7 @@ pub fn check_queued_parameter_bytes(state: &State, call: &AdmittedJobCall) -> Re
     let text = format!("the parameters of {whose} waiting jobs may have {} MiB", limit >> 20);
     Err(RpcError::new(ErrorCode::TooLarge, text)
         .field("params")
-        .hint("wait until some have begun, or cancel some; `tiebeam jobs` lists them"))
+        .hint("wait until some have begun, or cancel some; `tiebeam history` lists them"))
 }
 
 /// Estimates the memory that a queued job's parameters need. The job holds them twice: in its

@@ -33,6 +33,9 @@ pub async fn run_job_function(
     {
         run.warn(warning);
     }
+    if job.declaration.kind != tiebeam_proto::Kind::Read && engine.is_in_safe_mode() {
+        run.warn("the master is in safe mode: rollouts, reverts and schedules wait until it ends");
+    }
     let function =
         AssertUnwindSafe(tiebeam_jobs::run_job_and_build_commit_plan(job, run.clone(), dry_run));
     let mut plan = function.catch_unwind().await.unwrap_or_else(|_| {

@@ -2,7 +2,7 @@
 //! nothing itself.
 
 use super::crash_guard::{self, Clearance, CrashGuard};
-use super::job_function_runner;
+use super::job_function_runner::run_job_function;
 use crate::background::history_checkpoints;
 use crate::engine::Engine;
 use crate::engine::config_secrets::wait_for_cluster_key;
@@ -15,9 +15,9 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
+use tiebeam_core::Job;
 use tiebeam_core::job::declaration::Params;
 use tiebeam_core::raft_proposal::{Body, JobFunctionResult};
-use tiebeam_core::{Job, State};
 use tiebeam_executor::fault_injection::NoFaults;
 use tiebeam_executor::job_function_driver::{
     self, JobDriverAction, JobFunctionDriver, MonotonicAndClusterTime, STOP_GRACE_US,
@@ -193,9 +193,7 @@ async fn run_job_function_to_plan(
         let Some(params) = decrypt_params(&engine.keys.cluster, &job).await else {
             return indeterminate("the job's parameters cannot be opened with this node's keys");
         };
-        let state = view.clone();
-        job_function_runner::run_job_function(engine, found, user, &params, state, facts, dry_run)
-            .await
+        run_job_function(engine, found, user, &params, view.clone(), facts, dry_run).await
     };
     // A set polls its future only when that was woken, and not at each turn of the loop below.
     let mut function =

@@ -75,7 +75,7 @@ def test_delay_of_cluster_yaml_after_a_stall(make_cluster):
         revision = change()
 
         def has_begun():
-            return any(folder.glob(f"*cluster-{revision}.yaml*"))
+            return any(folder.glob(".cluster.yaml.*")) or published_revision(node) >= revision
 
         wait_for("the write begins", has_begun, pause=0.0005)
         node.pause()

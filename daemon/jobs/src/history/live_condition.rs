@@ -2,6 +2,7 @@
 
 use crate::Run;
 use crate::framework::environment::TaskKind;
+use crate::shared::node_facts;
 use crate::shared::template_changes::input_digests;
 use tiebeam_core::templates::{Template, all_templates, find_template};
 use tiebeam_core::{ConfigPath, State};
@@ -15,7 +16,11 @@ pub(super) fn describe(run: &Run, subject: &Subject) -> Vec<String> {
     let state = run.state();
     let name = subject.name.as_str();
     let mut problems = problems(run);
-    problems.retain(|text| subject.is_named_in(text) && *subject.kind != kinds::NODE);
+    // A node's other problems are in its own events. Only the master knows that it is late.
+    problems.retain(|text| match *subject.kind == kinds::NODE {
+        true => name.parse().is_ok_and(|node| *text == node_facts::late_problem(node)),
+        false => subject.is_named_in(text),
+    });
     let mut sentences = Vec::new();
     match subject.kind.name {
         "feed" if problems.is_empty() => {

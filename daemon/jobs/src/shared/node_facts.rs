@@ -46,6 +46,13 @@ pub struct Machine {
     pub other: Map<String, Value>,
 }
 
+pub fn late_problem(node: u32) -> String {
+    format!(
+        "node {node} applies changes late, so callers get their answer first: check its link, disk \
+         and load, or raise jobs.commit_wait_ms"
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

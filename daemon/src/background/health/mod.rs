@@ -21,7 +21,7 @@ use tiebeam_core::config::size_limit;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::replicated_state::{HistoryChainEnds, HistoryDigestChainHead, Member};
 use tiebeam_jobs::JobError;
-use tiebeam_jobs::shared::node_facts::NodeFacts;
+use tiebeam_jobs::shared::node_facts::{NodeFacts, late_problem};
 use tiebeam_proto::chain::to_text as text_of;
 use tiebeam_proto::limits::CONFIG_LIMITS;
 use tiebeam_proto::record::Archived;
@@ -152,7 +152,8 @@ pub fn collect_health_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
         stalled_disk_problems(engine, &state)
             .into_iter()
             .for_each(|text| add("disk_of_a_member", text));
-        late_members_problem(engine, &state).into_iter().for_each(|text| add("late", text));
+        let late = state.members.iter().filter(|(_, it)| engine.cluster.stays_late(it.raft_id));
+        late.for_each(|(node, _)| add("late", late_problem(*node)));
     }
     for feature in features::ALL {
         feature.problems(engine, &state, &mut add);
@@ -187,12 +188,10 @@ fn local_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
     if let Some(text) = engine.checkpoints.altered_history_problem() {
         add("history_altered", text);
     }
-    engine.crashes.crash_problem().into_iter().for_each(|text| add("crash", text));
-    engine.crashes.ended_jobs_problem().into_iter().for_each(|text| add("ended_job", text));
-    if engine.is_in_safe_mode() {
-        let text = "this node is in safe mode, so as the master it runs no stored jobs, schedules \
-                    or feeds: remove `safe_mode` from its settings, and reload them";
-        add("safe_mode", text.to_owned());
+    crash_problems(engine, &mut add);
+    if engine.published.keeps_failing() {
+        let text = "config/cluster.yaml cannot be written, and is out of date: see the log";
+        add("cluster_yaml", text.to_owned());
     }
     if engine.space.is_exhausted() {
         let text = "the disk is full: the reserve is given back, only volatile reads go";
@@ -239,6 +238,16 @@ fn local_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
     problems
 }
 
+fn crash_problems(engine: &Engine, add: features::AddProblem<'_>) {
+    engine.crashes.crash_problem().into_iter().for_each(|text| add("crash", text));
+    engine.crashes.ended_jobs_problem().into_iter().for_each(|text| add("ended_job", text));
+    if engine.is_in_safe_mode() {
+        let text = "this node is in safe mode, so as the master it pauses earlier jobs, schedules \
+                    and feeds: remove `safe_mode` from its settings, and reload them";
+        add("safe_mode", text.to_owned());
+    }
+}
+
 fn config_size_problem(state: &State) -> Option<String> {
     let percent = state.config.size_bytes() * 100 / CONFIG_LIMITS.1;
     (percent >= size_limit::WARN_PERCENT).then(|| {
@@ -263,19 +272,6 @@ fn offline_members_problem(state: &State, is_online: impl Fn(u64) -> bool) -> Op
         [node] => Some(format!("node {node} does not answer")),
         _ => Some(format!("nodes {} do not answer", nodes.join(", "))),
     }
-}
-
-fn late_members_problem(engine: &Engine, state: &State) -> Option<String> {
-    let late = state.members.iter().filter(|(_, member)| engine.cluster.stays_late(member.raft_id));
-    let who = match Vec::from_iter(late.map(|(node, _)| node.to_string())).as_slice() {
-        [] => return None,
-        [node] => format!("node {node} applies"),
-        nodes => format!("nodes {} apply", nodes.join(", ")),
-    };
-    Some(format!(
-        "{who} changes late, so callers get their answer first: check the link, the disk and the \
-         load there, or raise jobs.commit_wait_ms"
-    ))
 }
 
 /// Names the voters that a node without a master has no link to.
