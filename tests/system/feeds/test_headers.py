@@ -42,7 +42,7 @@ def test_messages_and_tests_carry_the_headers(cluster, feed, receiver, form):
 
 def test_headers_stay_until_they_are_replaced_or_emptied(cluster, feed, receiver):
     feed(to=receiver.url, headers=HEADERS)
-    assert headers_about(receiver, feed(to=f"{receiver.url}-on-the-same-host")) == SENT
+    assert headers_about(receiver, feed(what={"kinds": ["modify"]})) == SENT
     assert headers_about(receiver, feed(headers="X-Route:day\r\n")) == {"x-route": "day"}
     assert headers_about(receiver, feed(headers="")) == {}
     assert "headers" not in cluster.client.config_get("feeds/ops")
