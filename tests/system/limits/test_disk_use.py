@@ -152,11 +152,12 @@ def test_an_edit_on_a_stopped_node_stays_in_no_numbered_file(make_cluster):
 @pytest.mark.long
 def test_a_cluster_yaml_that_cannot_be_written_is_a_problem(make_cluster):
     cluster = make_cluster(1)
-    folder = cluster.nodes[0].data / "config"
+    node = cluster.nodes[0]
+    folder = node.data / "config"
     cluster.output("config_wait", revision=cluster.client.config_set("app/a", 1).revision)
     folder.rename(folder.with_name("aside"))
     folder.touch()
     cluster.client.config_set("app/a", 2)
-    wait_for("the problem", lambda: "cluster.yaml cannot" in str(problems(cluster)), limit=120)
+    wait_for("the problem", lambda: "cluster.yaml cannot" in problems(cluster, node), limit=120)
     folder.unlink()
-    wait_for("its end", lambda: not problems(cluster), limit=120)
+    wait_for("its end", lambda: not problems(cluster, node), limit=120)
