@@ -51,7 +51,7 @@ const FIXED: [(&str, &str); 11] = [
 
 /// Keeps libpq from using the files in `~/.postgresql`. With a `root.crt` there, it would verify
 /// every server against that. No file can have this path.
-pub(crate) const NO_ROOT_CERTIFICATE: &str = "sslrootcert=/dev/null/none";
+const NO_ROOT_CERTIFICATE: &str = "sslrootcert=/dev/null/none";
 
 /// The value that every instance has, unless its database sets another.
 pub(crate) fn constant_value(name: &str) -> Option<&'static str> {

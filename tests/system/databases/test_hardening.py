@@ -9,6 +9,7 @@ import pytest
 
 from lab.cluster import need, wait_for
 from lab.databases import open_site
+from lab.imports import Import, open_source
 from lab.neighbour import certificate, printed_by
 from lab.postgres_packages import mount_for
 
@@ -141,7 +142,11 @@ def test_a_root_certificate_of_the_system_user_stops_no_standby(make_site, tmp_p
         for node in site.nodes:
             mount_for(node, home, pwd.getpwnam("postgres").pw_dir)
 
-    shop = make_site(2, prepare=give_home).create()
+    site = make_site(2, prepare=give_home)
+    shop = site.create()
     shop.wait_complete()
     shop.exec("db_switchover").check()
     shop.wait_complete()
+    with open_source("foreign") as source:
+        refusal = Import(site, source, site.nodes[:1]).dry_run().description
+    assert "certificate verify failed" in refusal

@@ -22,10 +22,13 @@ impl PostgresAgent {
         }
         let Some(running) = &self.program.running_version else { return };
         let installed = stamp(&self.programs.directory().join("postgres"));
-        if self.program.compared.replace(installed) != Some(installed) {
+        if self.program.compared != Some(installed) {
+            let version = self.programs.installed_version();
+            // The program may fail while a package is being installed, so it is asked again.
+            self.program.compared = version.is_some().then_some(installed);
             // A link to another directory changes the version, and deletes nothing.
-            self.program.is_replaced = self.server.is_program_deleted()
-                || self.programs.installed_version().is_some_and(|it| it != *running);
+            self.program.is_replaced =
+                self.server.is_program_deleted() || version.is_some_and(|it| it != *running);
         }
     }
 }

@@ -17,8 +17,7 @@ const LOCAL: [&str; 3] = ["application_name", "client_encoding", "max_stack_dept
 
 fn may_be_secret(name: &str) -> bool {
     let has = |words: &[&str]| words.iter().any(|word| name.contains(word));
-    name.ends_with("_command")
-        || has(&["conninfo"])
+    has(&["conninfo", "command"])
         || name.contains('.') && has(&["pass", "secret", "key", "token", "dsn", "url"])
 }
 
@@ -62,6 +61,7 @@ mod tests {
             ("DateStyle", file, "ISO, DMY", "ISO, MDY"),
             ("TimeZone", "default", "GMT", "GMT"),
             ("archive_command", file, "put --key 1", ""),
+            ("basebackup_to_shell.command", file, "put --key 2", ""),
             ("fsync", file, "on", "on"),
             ("jit", "default", "on", "on"),
             ("search_path", "user", "a", "b"),
@@ -71,7 +71,7 @@ mod tests {
             (name.into(), origin.into(), value.into(), Some(value.into()), Some(default.into()))
         });
         let (differing, hidden) = compare(rows.into(), &[("jit".into(), "off".into())].into());
-        assert_eq!(Vec::from_iter(differing.values()), ["…", "ISO, DMY", "on", "GMT"]);
+        assert_eq!(Vec::from_iter(differing.values()), ["…", "…", "ISO, DMY", "on", "GMT"]);
         assert_eq!(hidden, ["search_path"]);
     }
 }

@@ -4,7 +4,6 @@ use super::parameters;
 use crate::format_path_error;
 use crate::programs::{PostgresBinDirectory, run_and_capture};
 use crate::psql_session::sql_literal;
-use crate::server_config::NO_ROOT_CERTIFICATE;
 use crate::server_config::quote_connection_value as quote;
 use std::process::Command;
 use std::time::Duration;
@@ -107,8 +106,6 @@ impl<'a> Connection<'a> {
             std::fs::write(&path, authority).map_err(format_path_error("write", &path))?;
             let path = quote(&path.to_string_lossy());
             conninfo.push_str(&format!(" sslmode=verify-full sslrootcert={path}"));
-        } else {
-            conninfo.push_str(&format!(" {NO_ROOT_CERTIFICATE}"));
         }
         let database = request.seed.database.clone();
         let mut connection = Connection { programs, request, login, conninfo, database, private };
