@@ -4,6 +4,7 @@ use crate::check::{sanitize_line, sanitized_string};
 use crate::firmware::bmc_inventory::resource_id;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use std::borrow::Borrow;
 use tiebeam_proto::natural;
 use tiebeam_proto::time::Time;
 
@@ -33,6 +34,19 @@ pub struct Entry {
     pub severity: Option<String>,
     pub message: String,
 }
+
+/// The fields that [`Entry::from_redfish`] reads.
+pub const REDFISH_FIELDS: [&str; 9] = [
+    "@odata.id",
+    "Id",
+    "Created",
+    "EventTimestamp",
+    "Severity",
+    "Message",
+    "SensorType",
+    "EntryCode",
+    "MessageId",
+];
 
 impl Entry {
     /// Reads a Redfish `LogEntry`, or a bare link to one.
@@ -78,16 +92,17 @@ fn parse_ipmitool_time(date: &str, time: &str) -> Option<Time> {
 }
 
 /// By how many neighbours the times rise more often than they fall.
-fn trend(resources: &[Value]) -> i64 {
-    let times = Vec::from_iter(resources.iter().filter_map(|one| Entry::from_redfish(one).time));
+fn trend(resources: &[impl Borrow<Value>]) -> i64 {
+    let entries = resources.iter().map(|one| Entry::from_redfish(one.borrow()));
+    let times = Vec::from_iter(entries.filter_map(|entry| entry.time));
     times.windows(2).map(|pair| pair[1].cmp(&pair[0]) as i64).sum()
 }
 
 /// Orders Redfish entries, the newest first. They are not sorted by time, because a BMC's clock
 /// jumps. The times only choose between the orders of the ids and of the list, and the direction.
-pub fn newest_first(listed: Vec<Value>) -> Vec<Value> {
+pub fn newest_first<T: Borrow<Value> + Clone>(listed: Vec<T>) -> Vec<T> {
     let mut by_id = listed.clone();
-    by_id.sort_by_cached_key(|resource| natural::key(&Entry::from_redfish(resource).id));
+    by_id.sort_by_cached_key(|resource| natural::key(&Entry::from_redfish(resource.borrow()).id));
     let mut ordered =
         if trend(&listed).abs() > trend(&by_id).abs().max(1) { listed } else { by_id };
     // A single step back is more likely a clock that was reset.

@@ -1,6 +1,7 @@
 //! A hold (reservation) on a device, placed by a user or by a job that has taken the machine out of
 //! service.
 
+use crate::check::kind::CheckKind;
 use crate::signs_of_life::{Sign, Signs};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -42,6 +43,9 @@ pub struct Hold {
 #[serde(default)]
 pub struct Baseline {
     pub signs: Signs,
+    /// The device's own checks that passed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub checks: Vec<CheckKind>,
     pub healthy: bool,
     /// The checks of the update's parameter `require`.
     #[serde(skip_serializing_if = "Vec::is_empty")]

@@ -19,6 +19,7 @@ pub mod firmware;
 pub mod hold;
 pub mod liveness;
 pub mod network_address;
+pub mod own_checks;
 pub mod pdu;
 mod pdu_outlet_lookup;
 pub mod polled_machine_status;

@@ -22,6 +22,10 @@ pub struct MachinePowerAndBootStatus {
     pub login: Result<(), Failure>,
     /// The boot id.
     pub boot: Option<String>,
+    /// The ssh host key that the machine shows, if it is not the pinned one. Only a network boot
+    /// asks for it. `state` and `boot` then come from a login with this key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub host_key: Option<String>,
 }
 
 impl MachinePowerAndBootStatus {
@@ -40,6 +44,7 @@ impl MachinePowerAndBootStatus {
             power: text(CheckKind::Power, "BMC"),
             login: text(CheckKind::Ssh, "ssh").map(drop),
             boot: text(CheckKind::Boot, "ssh").ok(),
+            host_key: None,
         }
     }
 

@@ -79,19 +79,30 @@ pub enum BootOverride {
     /// Fails unless a network boot is still set.
     Verify,
     /// Takes back a network boot that is still set.
-    Revert { previous: Option<serde_json::Value>, mode: Option<String> },
+    Revert {
+        previous: Option<serde_json::Value>,
+        mode: Option<String>,
+        /// Writes even if the BMC shows no network boot, because it may store one later.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        always: bool,
+    },
 }
 
 /// The output of a [`BootOverride`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct BootOverrideReport {
     /// The reason why the override may not be as requested.
     pub failure: Option<String>,
-    /// Redfish's override before the request, if there was one.
+    /// The override before the request, if there was one.
     pub previous: Option<serde_json::Value>,
     /// Whether the BMC has set the network for every boot instead of one.
     pub is_permanent: bool,
-    /// The boot mode that the request has replaced.
+    /// Whether a request was sent, and the BMC has not shown its values.
+    pub is_unconfirmed: bool,
+    /// Whether the BMC has refused because the machine is in its self-test.
+    pub needs_power_off: bool,
+    /// Redfish's boot mode before the request.
     pub previous_mode: Option<String>,
     /// Whether a revert has found the one boot from the network still to come.
     pub was_unused: bool,

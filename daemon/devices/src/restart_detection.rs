@@ -35,8 +35,6 @@ pub struct DeviceRestartTracker<'a> {
     /// Whether the power may still be off. If so, a machine that does not respond must be powered
     /// on.
     pub may_be_off: bool,
-    /// Whether the restart may install a new system, which has a new ssh host key.
-    pub may_reinstall: bool,
     /// Seconds from the request until the machine was seen down.
     pub down_after_s: Option<u64>,
     /// The time at which the machine stopped responding, and the number of polls since.
@@ -54,7 +52,6 @@ impl<'a> DeviceRestartTracker<'a> {
             before,
             has_cut_power: false,
             may_be_off: false,
-            may_reinstall: false,
             down_after_s: None,
             silence: None,
         }
@@ -69,8 +66,7 @@ impl<'a> DeviceRestartTracker<'a> {
     ) -> Option<DeviceRestartOutcome> {
         let is_same_boot = self.before.boot.as_ref().zip(status.boot.as_ref()).map(|(a, b)| a == b);
         let is_silent = self.track_unresponsive_polls(status, after_s);
-        let is_reinstalled =
-            self.may_reinstall && status.has_new_host_key() && !self.before.has_new_host_key();
+        let is_reinstalled = status.host_key.is_some() && status.host_key != self.before.host_key;
         if is_silent
             || is_reinstalled
             || status.has_power_state("off")
@@ -81,7 +77,8 @@ impl<'a> DeviceRestartTracker<'a> {
         let was_alive = self.is_machine_alive(self.before);
         // If the boot id is unchanged, the machine did not restart, and unanswered polls only mean
         // that the network was down.
-        let was_down = is_same_boot != Some(true) && (self.down_after_s.is_some() || !was_alive);
+        let was_down = is_reinstalled
+            || is_same_boot != Some(true) && (self.down_after_s.is_some() || !was_alive);
         let down_s = self.device.entry.shutdown_timeout_s();
         let up_s = self.device.entry.boot_timeout_s();
         // Treat a machine that no longer answers SSH as still restarting. If the restart were
@@ -106,7 +103,7 @@ impl<'a> DeviceRestartTracker<'a> {
     /// Whether the machine is alive, by the strongest signal that the device supports.
     fn is_machine_alive(&self, status: &MachinePowerAndBootStatus) -> bool {
         match (self.device.target.has_liveness_check(), self.before.is_responsive()) {
-            (true, _) => status.is_up() || self.may_reinstall && status.has_new_host_key(),
+            (true, _) => status.is_up(),
             (false, true) => status.is_responsive(),
             (false, false) => status.is_responsive() || status.has_power_state("on"),
         }
@@ -134,13 +131,13 @@ mod tests {
     use crate::config::{DeviceEntry, deserialize_fields};
     use serde_json::json;
 
-    /// Parses a status from `state power boot`, with `-` for an unknown value.
+    /// Parses a status from `state power boot key`, with `-` for an unknown value.
     fn parse_status(words: &str) -> MachinePowerAndBootStatus {
         let mut words = words.split(' ').map(|word| Some(word.to_owned()).filter(|w| w != "-"));
         let mut next = || words.next().flatten();
         let state = serde_json::from_value(json!(next())).unwrap();
         let power = next().ok_or(FailureKind::Silent.into_failure(""));
-        MachinePowerAndBootStatus { state, power, login: Ok(()), boot: next() }
+        MachinePowerAndBootStatus { state, power, login: Ok(()), boot: next(), host_key: next() }
     }
 
     /// The outcome for polls that are 5 s apart. The first poll precedes the request.
@@ -166,6 +163,9 @@ mod tests {
             ("up on, off off, up on", Some(Up)),
             ("up on, off off, partly on, partly on, partly on, partly on", None),
             ("hung on, up on b", Some(Up)),
+            ("up on a, partly on - installer, partly on - new", None),
+            ("up on a, partly on - installer, up on b new", Some(Up)),
+            ("up on a old, up on a old", None),
             ("hung on, hung on, hung on, hung on, hung on, hung on", Some(NotUp)),
         ] {
             assert_eq!(outcome_of(&["port:22"], polls), expected, "{polls}");

@@ -31,7 +31,11 @@ pub fn client_builder(url: &str, authority: Option<&str>) -> Result<ClientBuilde
 
 /// Formats an error without its URL, which may contain a signature or a token.
 pub fn error_without_url(error: reqwest::Error) -> String {
-    tiebeam_proto::report::chain(&error.without_url())
+    let text = tiebeam_proto::report::chain(&error.without_url());
+    match text.contains("CaUsedAsEndEntity") {
+        true => text + ". The server shows a CA's certificate; give it one with CA:FALSE",
+        false => text,
+    }
 }
 
 /// The first few KiB of a body, in which a server gives its reason for a refusal.

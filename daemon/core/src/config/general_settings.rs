@@ -37,7 +37,7 @@ pub struct Setting {
 }
 
 /// Every setting.
-pub const SETTINGS: [Setting; 11] = [
+pub const SETTINGS: [Setting; 12] = [
     Setting {
         section: "console",
         key: "public_url",
@@ -51,6 +51,13 @@ pub const SETTINGS: [Setting; 11] = [
         kind: SettingType::Int(0, 3600),
         default: "0",
         about: "Seconds between the master's probes of all devices, for the metrics; 0: no probes",
+    },
+    Setting {
+        section: "firmware",
+        key: "fas_batch",
+        kind: SettingType::Int(1, 200),
+        default: "1",
+        about: "How many machines an action of the FAS routes updates at once, without `?batch=`",
     },
     Setting {
         section: "history",

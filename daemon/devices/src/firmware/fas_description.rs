@@ -15,12 +15,22 @@ pub fn convert(mut keys: Map<String, Value>) -> (Value, Vec<String>) {
             "forceresettype" | "semanticfirmwareversion" => value.is_string(),
             _ => true,
         });
+    let denies_reboot = keys
+        .iter()
+        .any(|(key, value)| key.eq_ignore_ascii_case("needManualReboot") && value == false);
     let fields = take_fields(&mut keys);
     keys.extend(mistyped);
     let mut warnings = Vec::new();
     if !keys.is_empty() {
         let names = Vec::from_iter(keys.keys().map(String::as_str));
         warnings.push(format!("these keys are ignored: {}", names.join(", ")));
+    }
+    if denies_reboot && matches!(fields["component"].as_str(), Some("bios" | "cpld")) {
+        warnings.push(
+            "needManualReboot is false, but the machine will be restarted, because only that \
+             activates such an image; see `restart` of firmware_image_set"
+                .to_owned(),
+        );
     }
     if fields["fits"]["models"].is_null() && fields["fits"]["ids"].is_null() {
         let text = "without models or softwareIds, it fits every model of its maker";

@@ -108,15 +108,18 @@ impl ObservedFirmwareVersion {
             });
             added.next().filter(|_| added.next().is_none())
         };
+        let old = before.find_item_by_target(target).map(|item| &item.version);
         let version = &now
             .find_item_by_target(target)
             .or_else(renamed)
-            .filter(|item| !means_no_firmware_installed(&item.version))?
+            .filter(|item| {
+                !means_no_firmware_installed(&item.version) || Some(&item.version) == old
+            })?
             .version;
         if image.matches_version(version) {
             return Some(ObservedFirmwareVersion::New(version.clone()));
         }
-        if *version != before.find_item_by_target(target)?.version {
+        if version != old? {
             return Some(ObservedFirmwareVersion::Other(format!(
                 "a third version runs: {version}"
             )));

@@ -56,6 +56,11 @@ impl<'a> FirmwareImageSelector<'a> {
         running.find(|(_, image)| self.is_compatible(image))
     }
 
+    /// Cray's BMCs report the version `undefined` for some parts that are there and take images.
+    fn is_version_unknown(self) -> bool {
+        self.item.version.eq_ignore_ascii_case("undefined") && !self.item.is_fixed
+    }
+
     fn is_compatible(self, image: &FirmwareImageMetadata) -> bool {
         image.fits.find_mismatch(self.system, self.item).is_none()
     }
@@ -64,7 +69,7 @@ impl<'a> FirmwareImageSelector<'a> {
     /// Returns `None` if the image has no date, or if both versions are dotted numbers and so can
     /// be compared directly.
     fn compare_release_dates(self, image: &FirmwareImageMetadata) -> Option<Ordering> {
-        let released = image.release_time()?;
+        let released = image.release_time().filter(|_| !self.is_version_unknown())?;
         if FirmwareVersionSortKey::parse_strict(&image.version)
             .and(FirmwareVersionSortKey::parse_strict(&self.item.version))
             .is_some()
@@ -166,10 +171,10 @@ impl<'a> FirmwareImageSelector<'a> {
         self,
         request: &FirmwareSelectionOptions,
     ) -> Result<(NamedImage<'a>, Option<String>), String> {
-        if means_no_firmware_installed(&self.item.version) {
+        let named = request.to.as_ref().filter(|to| self.images.contains_key(*to));
+        if means_no_firmware_installed(&self.item.version) && !self.is_version_unknown() {
             return Err("nothing is installed there".to_owned());
         }
-        let named = request.to.as_ref().filter(|to| self.images.contains_key(*to));
         let mut fitting = Vec::new();
         let mut objections = Vec::new();
         for one in self.images.iter().filter(|(name, _)| named.is_none_or(|to| to == *name)) {
@@ -241,8 +246,14 @@ impl<'a> FirmwareImageSelector<'a> {
         request: &FirmwareSelectionOptions,
     ) -> Option<String> {
         let power = self.system.power.clone().unwrap_or_default();
-        let sorts_later = request.text_order
-            && compare_same_form(&image.version, &self.item.version) == Some(Ordering::Greater);
+        let sorts_later = match self.is_version_unknown() {
+            true => request.to.as_ref().is_some_and(|to| self.images.contains_key(to)),
+            false => {
+                request.text_order
+                    && compare_same_form(&image.version, &self.item.version)
+                        == Some(Ordering::Greater)
+            }
+        };
         let why = match self.compare_with_installed(image) {
             _ if self.item.is_fixed => "the BMC cannot update this target",
             _ if !image.needs.power.is_empty() && !image.needs.power.contains(&power) => {

@@ -136,6 +136,9 @@ impl Action {
         action["command"] = self.request()["command"].take();
         action["blockedBy"] = json!([]);
         action["errors"] = error.into_iter().chain(warnings).collect();
+        if !result["result_warnings"][0].is_null() {
+            action["warnings"] = result["result_warnings"].clone();
+        }
         action[key] = operations;
         action
     }

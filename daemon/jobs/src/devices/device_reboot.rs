@@ -25,6 +25,8 @@ params! { struct Args<'a> {
     boot: Option<&'a str> = optional(Line).with_choices(&["network"]);
     /// with `boot`: uefi or legacy (default: unchanged by Redfish, uefi by IPMI)
     boot_mode: Option<&'a str> = optional(Line).with_choices(&["uefi", "legacy"]);
+    /// checks of device_status that must pass after the restart
+    require: Option<Strings<'a>> = optional(Lines);
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -32,7 +34,8 @@ pub(crate) static JOB: Job = Job {
         name: "device_reboot",
         group: "devices",
         summary: "Restart devices by ssh, escalating to reset, cycle or outlets",
-        description: "Succeeds once probes have seen the machine go down and come back. A device \
+        description: "Succeeds once probes have seen the machine go down and come back, and \
+            each of its own checks that passed before passes again. A device \
             is declined if it is held, is in use or was restarted too often. With several \
             devices, each gets its own child job. Cluster nodes are restarted last, and \
             never so that the cluster loses its majority. A dry run reports what would be \

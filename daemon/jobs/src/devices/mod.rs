@@ -27,6 +27,7 @@ pub mod permit_revoke;
 pub(crate) mod probe_requests;
 mod register_discovered;
 pub(crate) mod registry_edit;
+pub(crate) mod required_checks;
 pub(crate) mod result_summary;
 pub(crate) mod shared_params;
 mod status_advice;

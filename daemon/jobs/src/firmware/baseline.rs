@@ -2,7 +2,7 @@
 //! one machine reaches no other.
 
 use super::inventory::{self, BmcFirmwarePollResult};
-use super::{preconditions, shared_job_params};
+use super::shared_job_params;
 use crate::JobError;
 use crate::devices::action::action_context::DeviceActionContext;
 use crate::devices::action::boot_wait;
@@ -24,6 +24,7 @@ pub async fn read(
     let args = shared_job_params::InheritedArgs::read(machine.run.params());
     Ok(Baseline {
         signs: boot_wait::read_signs(machine, status, &polled.system).await?,
+        checks: boot_wait::passing_checks(machine).await?,
         healthy: polled.firmware.defect.is_none(),
         require: args.require.to_vec(),
         // With `same`, equal versions do not prove that nothing was written.
@@ -40,17 +41,18 @@ pub async fn regression(
     if let Some(sign) = boot_wait::missing_sign(machine, &before.signs, &polled.system).await? {
         return Ok(Some(sign.absence().to_owned()));
     }
-    // A fault under the old firmware is not the update's, and keeps no machine out of service.
+    // A restart can break a check even if the update has failed.
+    if let Some(why) = boot_wait::failing_check(machine, &before.checks, &[]).await? {
+        return Ok(Some(why));
+    }
+    // Any other fault under the old firmware keeps no machine out of service.
     if versions_hash(polled) == before.versions {
         return Ok(None);
     }
     if before.healthy && polled.firmware.defect.is_some() {
         return Ok(polled.firmware.defect.clone());
     }
-    let devices = std::slice::from_ref(machine.device);
-    let unmet =
-        preconditions::unmet_requirements(machine.run, machine.registry, devices, &before.require);
-    Ok(unmet.await?.into_values().next())
+    boot_wait::failing_check(machine, &[], &before.require).await
 }
 
 /// Waits up to `up_s` until the machine is as well as `before`. Returns what stays worse.

@@ -1,4 +1,4 @@
-//! `device_repin`: an internal child job that pins a BMC's new TLS key. `job_list` omits this job.
+//! `device_repin`: an internal child job that pins a device's new key. `job_list` omits this job.
 
 use super::shared_job_params::{self, DEVICE};
 use crate::devices::shared_params;
@@ -15,6 +15,8 @@ params! { struct Args<'a> {
     device: &'a str = DEVICE;
     /// the pin of the new key
     pin: Option<&'a str> = mandatory(Line);
+    /// it is the ssh host key, and not the BMC's key
+    ssh: bool = optional(Bool);
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -32,6 +34,10 @@ async fn device_repin(run: Run) -> Result<Value, JobError> {
     let registry = DeviceRegistry::from_config(&run.state().config);
     let bmc = |device: &Device| device.target.bmc.as_ref().map(|bmc| bmc.address.clone());
     let own = bmc(&registry.resolve_device(args.device)?);
+    if args.ssh {
+        run.set_config(&path(&["devices", args.device, "pins", "ssh"]), json!(args.pin))?;
+        return Ok(Value::Null);
+    }
     for device in shared_params::selected_devices(&registry, &Params::new())?
         .iter()
         .filter(|one| bmc(one) == own)

@@ -28,7 +28,7 @@ pub(crate) static JOB: Job = Job {
             only once, even if a node fails during the job. Returns `{result, from, to, \
             task, attempts}`. Use `firmware_update` to also drain machines and return them \
             to service.",
-        params: &shared_job_params::with_inherited_params::<14>(Args::PARAMS),
+        params: &shared_job_params::with_inherited_params::<15>(Args::PARAMS),
         examples: &[r#"{"device": "web-04", "target": "BIOS", "image": "r750-bios-1.15.2"}"#],
         locks: device_and_bmc_locks,
         precheck: shared_job_params::check_inherited_params,

@@ -33,7 +33,7 @@ pub(crate) static JOB: Job = Job {
         description: "Holds the machine, takes it out of service, and starts a `firmware_flash` \
             job for each row. Afterwards, the master returns the machine to service with \
             `device_return`. Returns `{target: {result, job, why}}`.",
-        params: &shared_job_params::with_inherited_params::<13>(Args::PARAMS),
+        params: &shared_job_params::with_inherited_params::<14>(Args::PARAMS),
         examples: &[r#"{"device": "web-04", "rows": [{"target": "BIOS", "image": "bios-2"}]}"#],
         locks: |state, params| shared_job_params::maintenance_locks(state, params, PathLock::write),
         precheck: |params| {

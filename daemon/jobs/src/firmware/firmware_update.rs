@@ -2,7 +2,7 @@
 
 use super::image_and_plan_lookup::{self, PLAN_KEY};
 use super::plan_rows::FirmwareUpdateReport;
-use super::shared_job_params::{self, ACT_PARAMS, TAG, TARGETS, WEEK_S};
+use super::shared_job_params::{self, ACT_PARAMS, LIMIT_S, TAG, TARGETS, WEEK_S};
 use super::{device_filter, plan_rows, preconditions, rollout, update_planner};
 use crate::devices::access_rights::{self, CallerDevicePermits};
 use crate::devices::action::action_context::{
@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tiebeam_core::device_action_state::PermitsCoveringJob;
 use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_core::{State, saved_plans};
+use tiebeam_core::{State, feature_level, saved_plans};
 use tiebeam_devices::config::Device;
 use tiebeam_devices::firmware::image::images_from_config;
 use tiebeam_devices::probe_action_request::DeviceActionRequest;
@@ -59,7 +59,7 @@ pub(crate) static JOB: Job = Job {
             `{plan, summary, counts, rows, next}`. With `plan`, it applies exactly that \
             plan, with one child job per machine, and returns `{plan, summary, counts, rows, \
             held}`.",
-        params: &shared_job_params::with_inherited_params::<23>(Args::PARAMS),
+        params: &shared_job_params::with_inherited_params::<24>(Args::PARAMS),
         examples: &[r#"{"devices": "group:web"}"#, r#"{"plan": "11.57", "batch": "10%"}"#],
         locks: |_, params| {
             let takes_turn = applies_firmware_plan(params) && !Args::read(params).beside;
@@ -203,9 +203,19 @@ async fn apply_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
         let all = plan.rows_by_device();
         let ready =
             all.iter().filter(|(_, rows)| rows.iter().any(plan_rows::FirmwarePlanRow::is_ready));
+        if Args::read(run.params()).plan.is_some() {
+            update_planner::warn_if_over_deadline(run, &all);
+        }
         let permits = rollout::caller_permits(run, &Vec::from_iter(ready.map(|(name, _)| name)));
         if permits.is_some_and(|permits| permits.is_empty() || !has_no_admin_params(&params)) {
             return Err(JobError::Declined("no valid permit covers the whole plan".to_owned()));
+        }
+        // HPE's service restarts no machine, so the time limits of its recipes are for the write.
+        if Args::read(run.params()).fas_request.is_some()
+            && run.state().feature_level >= feature_level::LIFECYCLE
+        {
+            let limit_s = shared_job_params::flash_limit_s(&params).max(LIMIT_S.0);
+            params.entry("restart_limit_s").or_insert(limit_s.into());
         }
         let older = Args::read(&params).snapshot.is_some().then(|| json!({"older": true}));
         plan.params = Some(shared_job_params::child_job_params(&params, older.unwrap_or_default()));

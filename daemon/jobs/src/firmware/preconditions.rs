@@ -3,18 +3,14 @@
 
 use super::inventory::BmcFirmwarePollResult;
 use super::shared_job_params;
+use crate::JobError;
 use crate::devices::action::action_context::DeviceActionContext;
-use crate::devices::probe_requests;
-use crate::{JobError, Run};
-use serde_json::Value;
-use std::collections::BTreeMap;
+use crate::devices::required_checks::{parse_checks, unmet_requirements};
 use tiebeam_core::State;
 use tiebeam_core::job::declaration::Params;
-use tiebeam_devices::config::Device;
 use tiebeam_devices::duplicates;
 use tiebeam_devices::firmware::flash_outcome::UNRESPONSIVE_POLLS;
 use tiebeam_devices::hold::Hold;
-use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::status_report::StatusQuery;
 use tiebeam_proto::{Outcome, RpcError};
@@ -101,46 +97,6 @@ pub fn parse_required_checks(
     params: &Params,
 ) -> Result<Option<StatusQuery>, RpcError> {
     parse_checks(registry, &shared_job_params::InheritedArgs::read(params).require.to_vec())
-}
-
-fn parse_checks(
-    registry: &DeviceRegistry,
-    checks: &[String],
-) -> Result<Option<StatusQuery>, RpcError> {
-    let query = (!checks.is_empty()).then(|| StatusQuery::parse(registry, checks, &Value::Null));
-    query.transpose().map_err(|error| error.field("require"))
-}
-
-/// Runs the checks that the parameter `require` lists, and returns a reason for each device that
-/// fails them.
-pub async fn unmet_requirements(
-    run: &Run,
-    registry: &DeviceRegistry,
-    devices: &[Device],
-    require: &[String],
-) -> Result<BTreeMap<String, String>, JobError> {
-    let Some(query) = parse_checks(registry, require)? else {
-        return Ok(BTreeMap::new());
-    };
-    let base = DevicePollRequest {
-        timeout_s: DeviceProbeOperation::Checks.timeout_s(),
-        ..DevicePollRequest::default()
-    };
-    let probes = probe_requests::collect_status_reports(
-        run,
-        registry,
-        (&query, devices),
-        &base,
-        BTreeMap::new(),
-    );
-    let table = query.build_table(devices, Box::pin(probes).await, |_, _| {});
-    let unmet = table["rows"].as_array().into_iter().flatten().filter_map(|row| {
-        let counted = ["jobs", "users"].into_iter().find(|key| row[key].as_u64() > Some(0));
-        let why =
-            row["why"].as_str().map(str::to_owned).or(counted.map(|key| format!("it has {key}")))?;
-        Some((row["device"].as_str()?.to_owned(), format!("`require` is not met: {why}")))
-    });
-    Ok(unmet.collect())
 }
 
 /// Declines the job if the machine fails a check that the parameter `require` lists.

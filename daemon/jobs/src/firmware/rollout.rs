@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::State;
+use tiebeam_core::config::general_settings::integer_setting;
 use tiebeam_core::job::declaration::Params;
 use tiebeam_devices::config::Device;
 use tiebeam_devices::hold::Hold;
@@ -134,6 +135,16 @@ pub async fn wait_for_orphaned_child_jobs(run: &Run) -> Result<(), JobError> {
     Ok(())
 }
 
+/// How many of `count` machines are updated at once.
+pub fn batch_size(run: &Run, count: usize) -> usize {
+    let args = firmware_update::Args::read(run.params());
+    match (args.batch, args.fas_request) {
+        (Some(_), _) => BatchLimits::from_params(run, count).size.min(CONCURRENCY_MAX),
+        (None, Some(_)) => integer_setting(&run.state().config, "firmware", "fas_batch") as usize,
+        (None, None) => 1,
+    }
+}
+
 /// Applies a firmware update plan to all its machines.
 pub async fn run_rollout(
     run: &Run,
@@ -168,8 +179,7 @@ pub async fn run_rollout(
         count,
         term,
     };
-    let at_once =
-        args.batch.map_or(1, |_| BatchLimits::from_params(run, count).size.min(CONCURRENCY_MAX));
+    let at_once = batch_size(run, count);
     let failures_max = args.stop_after_failures;
     let mut window = Window::new(run, &rollout, usize::try_from(failures_max).unwrap_or(0));
     window.run(&others, at_once).await?;

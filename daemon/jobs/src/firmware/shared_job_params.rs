@@ -55,6 +55,8 @@ params! { struct InheritedArgs<'a> {
     when: Option<&'a str> = optional(Line).with_choices(&["restart", "now"]);
     /// order versions of one form, such as C27 and C38, as text (default: false)
     text_order: Option<bool> = optional(Bool);
+    /// a separate time limit in seconds for the restart; `limit_s` then covers only the write
+    restart_limit_s: Option<u64> = optional(Int).with_range(1, LIMIT_S.1.cast_signed());
 }}
 
 params! { struct SharedArgs<'a> {

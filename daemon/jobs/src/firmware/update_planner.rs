@@ -7,7 +7,7 @@ use super::plan_rows::{
 };
 use super::shared_job_params::{self, WEEK_S};
 use super::{device_filter, firmware_update, image_and_plan_lookup, image_replicas, preconditions};
-use crate::devices::{access_rights, probe_requests, shared_params};
+use crate::devices::{access_rights, probe_requests, required_checks, shared_params};
 use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::{JobError, Run};
 use serde_json::Value;
@@ -49,7 +49,7 @@ pub async fn build_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
         devices.retain(|device| known.contains_key(&device.target.name));
     }
     let (devices, statuses) = device_filter::poll_matching(run, &registry, devices).await?;
-    let unmet = preconditions::unmet_requirements(
+    let unmet = required_checks::unmet_requirements(
         run,
         &registry,
         &devices,
@@ -88,6 +88,7 @@ pub async fn build_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
     }
     decline_unavailable_images(run, &images, &mut all).await?;
     warn_of_own_holds(run, &devices, &all);
+    warn_if_over_deadline(run, &all);
     warn_of_bmc_clock_and_key_change(run, &devices, &statuses, &all);
     warn_of_undeclared_restarts(run, &images, &devices, &statuses, &all);
     Box::pin(warn_of_active_users(run, &registry, (&devices, &images), &all)).await;
@@ -248,10 +249,16 @@ fn choose_row_image(
             row.set_result(FirmwareTargetOutcome::Already, note.as_deref())
         }
         Some(why) => row.set_result(FirmwareTargetOutcome::Declined, Some(&why)),
-        None => row.set_result(
-            FirmwareTargetOutcome::Ready,
-            note.or(choice.bmc_only_rollback_note(image)).as_deref(),
-        ),
+        None => {
+            let restart = match image.restart_if_staged {
+                true => "the machine will be restarted if its BMC asks for that",
+                false => "the machine will be restarted",
+            };
+            let note = note.or(choice.bmc_only_rollback_note(image));
+            let notes = [note.as_deref(), image.restarts_host().then_some(restart)];
+            let why = Vec::from_iter(notes.into_iter().flatten()).join("; ");
+            row.set_result(FirmwareTargetOutcome::Ready, Some(&*why).filter(|it| !it.is_empty()));
+        }
     }
 }
 
@@ -371,6 +378,22 @@ async fn warn_of_active_users(
     if !names.is_empty() {
         let text = "users are logged in, which declines a restart unless the plan has `busy`";
         run.warn(format!("{:.300}: {text}", compress_names(names)));
+    }
+}
+
+pub fn warn_if_over_deadline(run: &Run, all: &FirmwarePlanRowsByDevice) {
+    let ready = all.values().map(|rows| rows.iter().filter(|row| row.is_ready()).count() as u64);
+    let needed = (ready.clone().sum::<u64>() * FLASH_ESTIMATE_S).div_ceil(WEEK_S);
+    let batch = super::rollout::batch_size(run, ready.filter(|count| *count > 0).count());
+    if needed > batch as u64 {
+        let knob = match firmware_update::Args::read(run.params()).fas_request {
+            Some(_) => "the setting firmware.fas_batch",
+            None => "`batch`",
+        };
+        run.warn(format!(
+            "with {batch} at a time, the machines may need more than the update's 7 days; raise \
+             {knob} to {needed} or more"
+        ));
     }
 }
 

@@ -11,8 +11,16 @@ use tiebeam_proto::record::{JobRecord, Mode};
 /// parameter `plan`.
 pub const FIRMWARE_UPDATE: &str = "firmware_update";
 /// The parameters for applying a firmware plan. All others are for creating a plan.
-pub(crate) const FIRMWARE_APPLY_PARAMS: [&str; 7] =
-    ["batch", "beside", "limit_s", "plan", "stop_after_failures", "tell", "when"];
+pub(crate) const FIRMWARE_APPLY_PARAMS: [&str; 8] = [
+    "batch",
+    "beside",
+    "limit_s",
+    "plan",
+    "restart_limit_s",
+    "stop_after_failures",
+    "tell",
+    "when",
+];
 
 /// Returns the record of job `id` if that job succeeded and was a dry run or created a firmware
 /// update plan.

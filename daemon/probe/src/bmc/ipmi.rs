@@ -34,6 +34,13 @@ const EVENT_LOG_TIMEOUT: Duration = Duration::from_secs(55);
 /// "Set System Boot Options", section 28.12 of IPMI 2.0.
 const SET_BOOT_OPTION: [&str; 3] = ["raw", "0x00", "0x08"];
 
+/// The boot option 5. Its first byte has the three bits below, and its second the device.
+type BootFlags = [u8; 5];
+const VALID: u8 = 0x80;
+const PERSISTENT: u8 = 0x40;
+const UEFI: u8 = 0x20;
+const PXE: u8 = 0x04;
+
 /// Checks that a BMC responds at `address`.
 pub async fn check_bmc_responds(address: SocketAddr) -> Result<(), Failure> {
     with_socket_permit(async {
@@ -106,12 +113,24 @@ async fn change_boot(
     change: &BootOverride,
 ) -> Result<BootOverrideReport, Failure> {
     action_deadline::ensure_time_left(BMC_RESPONSE_S)?;
-    // The first byte means "valid for one boot", with or without UEFI. The second is the device.
-    let [flags, device] = match change {
-        BootOverride::Network { uefi: Some(false) } => ["0x80", "0x04"],
-        BootOverride::Network { .. } => ["0xa0", "0x04"],
-        BootOverride::Verify => return verify_network_boot(conversation, cipher).await,
-        BootOverride::Revert { .. } => ["0x00", "0x00"],
+    let present = read_boot_flags(conversation, cipher).await?;
+    let is_unused = present.as_ref().is_ok_and(is_one_network_boot);
+    let mut report = BootOverrideReport::default();
+    let flags = match change {
+        BootOverride::Network { uefi } => {
+            let previous = present.ok().filter(|it| it[0] & VALID != 0 && !is_unused);
+            report.previous = previous.filter(|it| it[1..] != [0; 4]).map(|it| it.to_vec().into());
+            [if *uefi == Some(false) { VALID } else { VALID | UEFI }, PXE, 0, 0, 0]
+        }
+        BootOverride::Verify => {
+            let gone = (!is_unused).then(|| "the BMC no longer shows it".to_owned());
+            return Ok(BootOverrideReport { failure: present.err().or(gone), ..report });
+        }
+        BootOverride::Revert { previous, always, .. } => {
+            let previous = previous.clone().and_then(|it| serde_json::from_value(it).ok());
+            let still_holds = |it: &BootFlags| it[0] & PERSISTENT != 0 || is_unused || *always;
+            previous.filter(still_holds).unwrap_or_default()
+        }
     };
     if matches!(change, BootOverride::Network { .. }) {
         // Without this option, the override ends after 60 s, or at a restart that is not by IPMI.
@@ -119,24 +138,28 @@ async fn change_boot(
         let keep = [&SET_BOOT_OPTION[..], &["0x03", "0x0a"]].concat();
         run_ipmitool(conversation, cipher, &keep).await?;
     }
-    let set = [&SET_BOOT_OPTION[..], &["0x05", flags, device, "0x00", "0x00", "0x00"]].concat();
+    let flags = flags.map(|byte| format!("{byte:#04x}"));
+    let set = [&SET_BOOT_OPTION[..], &["0x05"], &flags.each_ref().map(String::as_str)].concat();
     let ended = run_ipmitool(conversation, cipher, &set).await?;
     let failure = (ended.status != Some(0)).then(|| ipmitool_failure(&ended).why);
-    Ok(BootOverrideReport { failure, ..BootOverrideReport::default() })
+    Ok(BootOverrideReport { is_unconfirmed: failure.is_some(), failure, ..report })
 }
 
-async fn verify_network_boot(
+fn is_one_network_boot(flags: &BootFlags) -> bool {
+    flags[0] & (VALID | PERSISTENT) == VALID && flags[1] == PXE
+}
+
+/// The inner error says why the BMC has not told its flags.
+async fn read_boot_flags(
     conversation: &BmcOperationContext<'_>,
     cipher: u8,
-) -> Result<BootOverrideReport, Failure> {
+) -> Result<Result<BootFlags, String>, Failure> {
     let get_boot_flags = ["raw", "0x00", "0x09", "0x05", "0x00", "0x00"];
     let ended = run_ipmitool(conversation, cipher, &get_boot_flags).await?;
-    let failure = match Vec::from_iter(ended.output.split_whitespace())[..] {
-        _ if ended.status != Some(0) => Some(ipmitool_failure(&ended).why),
-        [_version, _option, "80" | "a0", "04", ..] => None,
-        _ => Some("the BMC no longer shows it".to_owned()),
-    };
-    Ok(BootOverrideReport { failure, ..BootOverrideReport::default() })
+    // The answer begins with a version and the option's number.
+    let words = ended.output.split_whitespace().skip(2).take(5);
+    let bytes = Vec::from_iter(words.map_while(|hex| u8::from_str_radix(hex, 16).ok()));
+    Ok(bytes.try_into().map_err(|_| ipmitool_failure(&ended).why))
 }
 
 async fn read_event_log(

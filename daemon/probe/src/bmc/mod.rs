@@ -10,6 +10,7 @@ mod redfish;
 mod redfish_boot;
 mod redfish_client;
 mod redfish_log;
+mod redfish_log_page;
 mod redfish_tasks;
 pub mod tls;
 mod update_service_discovery;

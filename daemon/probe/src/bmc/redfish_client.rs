@@ -20,9 +20,6 @@ use std::time::Duration;
 use tiebeam_devices::check::{self, Failure, FailureKind, sanitized_string};
 use tiebeam_devices::config::BmcSettings;
 
-/// Maximum size of a response. The largest system resource in recordings of real BMCs is about 2%
-/// of this limit.
-const BODY_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of redirects. BMCs redirect to add or drop a trailing slash.
 const REDIRECTS_MAX: usize = 3;
 /// Minimum timeout of a POST. Real BMCs need this long for a power request.
@@ -33,6 +30,19 @@ const SESSIONS: &str = "/redfish/v1/SessionService/Sessions";
 const TOKEN_HEADER: &str = "x-auth-token";
 
 type Body = UnsyncBoxBody<Bytes, std::io::Error>;
+
+/// The size limit and the parser for the body of a response.
+#[derive(Clone, Copy)]
+pub struct BodyReader {
+    pub mib_max: usize,
+    pub parse: fn(&str) -> Result<Value, String>,
+}
+
+impl BodyReader {
+    /// The largest system resource in recordings of real BMCs is about 2% of this limit.
+    pub const DEFAULT: BodyReader =
+        BodyReader { mib_max: 1, parse: |text| Ok(serde_json::from_str(text).unwrap_or_default()) };
+}
 
 /// The body of a request. The default is an empty body.
 #[derive(Default)]
@@ -59,6 +69,7 @@ struct KeyPinnedBmcConnection {
     address: SocketAddr,
     key: String,
     timeout: Duration,
+    reader: BodyReader,
     open: Option<SendRequest<Body>>,
     /// The authentication header.
     login: Option<(&'static str, String)>,
@@ -152,20 +163,20 @@ impl KeyPinnedBmcConnection {
         }
         let request = request.body(body).map_err(http_failure)?;
         let mut sender = self.take_or_open_http_connection().await?;
+        let BodyReader { mib_max, parse } = self.reader;
         let exchange = async {
             let (head, body) =
                 sender.send_request(request).await.map_err(http_failure)?.into_parts();
-            let bytes = match Limited::new(body, BODY_BYTES_MAX).collect().await {
+            let bytes = match Limited::new(body, mib_max << 20).collect().await {
                 Ok(body) => body.to_bytes(),
                 Err(error) if error.is::<LengthLimitError>() => {
-                    return Err(
-                        FailureKind::Failed.into_failure("the BMC's answer is larger than 1 MiB")
-                    );
+                    let why = format!("the BMC's answer is larger than {mib_max} MiB");
+                    return Err(FailureKind::Failed.into_failure(why));
                 }
                 Err(error) => return Err(http_failure(error)),
             };
-            let mut body: Value =
-                serde_json::from_str(&String::from_utf8_lossy(&bytes)).unwrap_or_default();
+            let mut body = parse(&String::from_utf8_lossy(&bytes))
+                .map_err(|why| FailureKind::Failed.into_failure(why))?;
             let tag = head.headers.get(http::header::ETAG).and_then(|tag| tag.to_str().ok());
             if let Some((tag, resource)) = tag.zip(body.as_object_mut()) {
                 resource.insert("@odata.etag".to_owned(), json!(tag));
@@ -243,6 +254,7 @@ impl<'a> RedfishClient<'a> {
             address,
             key,
             timeout: limit,
+            reader: BodyReader::DEFAULT,
             open: None,
             login: None,
             session: None,
@@ -320,6 +332,14 @@ impl<'a> RedfishClient<'a> {
                 Err(FailureKind::Failed.into_failure(why))
             }
         }
+    }
+
+    /// Like [`Self::get`], for a resource that may be large.
+    pub async fn get_with(&mut self, path: &str, reader: BodyReader) -> Result<Value, Failure> {
+        self.link.reader = reader;
+        let resource = self.get(path).await;
+        self.link.reader = BodyReader::DEFAULT;
+        resource
     }
 
     /// Posts a Redfish action. Call `get` first, which logs in. The request is repeated only if the

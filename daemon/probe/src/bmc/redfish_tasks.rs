@@ -6,7 +6,7 @@ use super::redfish_client::RedfishClient;
 use super::update_service_discovery::RedfishUpdateServiceResources;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
-use tiebeam_devices::check::{Failure, sanitized_string};
+use tiebeam_devices::check::{Failure, FailureKind, sanitized_string};
 use tiebeam_devices::firmware::bmc_inventory::resource_id;
 use tiebeam_devices::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 
@@ -76,6 +76,8 @@ struct Found {
     writes: Vec<BmcTask>,
     /// Whether each id that was read is unfinished. A task and its job have the same id.
     is_open: BTreeMap<String, bool>,
+    /// The ids of the jobs in which tasks have continued.
+    successors: Vec<String>,
 }
 
 impl Found {
@@ -88,12 +90,35 @@ impl Found {
         // named `Tasks`.
         let service = get_linked_resource(client, &bmc.root["Tasks"]).await?;
         self.read_list(client, bmc, &service["Tasks"]).await?;
-        for list in bmc.vendor_profile().job_collection_paths(bmc.vendor_detection_resources()) {
+        let lists = bmc.vendor_profile().job_collection_paths(bmc.vendor_detection_resources());
+        if lists.is_empty() {
+            // Many BMCs link a job service that they do not implement.
+            let failure = self.read_jobs_without_task(client, bmc).await.err();
+            return failure
+                .filter(|it| it.is_unavailable() || it.fault == FailureKind::Silent)
+                .map_or(Ok(()), Err);
+        }
+        for list in lists {
             if self.read_list(client, bmc, &json!({"@odata.id": list})).await? {
                 break;
             }
         }
         Ok(())
+    }
+
+    /// Reads the standard job service, whose ids have nothing to do with those of the tasks.
+    async fn read_jobs_without_task(
+        &mut self,
+        client: &mut RedfishClient<'_>,
+        bmc: &RedfishUpdateServiceResources<'_>,
+    ) -> Result<(), Failure> {
+        let Some(service) = bmc.root["JobService"]["@odata.id"].as_str() else { return Ok(()) };
+        let list = json!({"@odata.id": format!("{}/Jobs", service.trim_end_matches('/'))});
+        let is_open = self.successors.drain(..).map(|id| (id, false)).collect();
+        let mut jobs = Found { is_open, ..Found::default() };
+        let read = jobs.read_list(client, bmc, &list).await;
+        self.writes.extend(jobs.writes.into_iter().filter(BmcTask::is_unfinished));
+        read.map(drop)
     }
 
     /// Returns false if the collection is empty.
@@ -134,6 +159,8 @@ impl Found {
             || task.phase == BmcTaskPhase::Running && BmcTask::is_running_bios_setup(&resource)
         {
             self.writes.push(task);
+            let successor = BmcTask::successor_bmc_job_path(&resource);
+            self.successors.extend(successor.map(|job| resource_id(job).to_owned()));
         }
         Ok(is_open)
     }

@@ -124,6 +124,16 @@ impl<'a> DeviceActionContext<'a> {
         DeviceActionContext { run, registry, call, device, term: run.raft_term() }
     }
 
+    /// The same handle for a copy of the device that has other pins.
+    pub fn with_device(&self, device: &'a Device) -> Self {
+        DeviceActionContext { device, ..*self }
+    }
+
+    /// Whether each node that may take this job over knows the steps of feature level 21.
+    pub fn is_cluster_upgraded(&self) -> bool {
+        self.run.state().feature_level >= tiebeam_core::feature_level::LIFECYCLE
+    }
+
     /// The device's canonical name in the registry.
     pub fn name(&self) -> &str {
         &self.device.target.name

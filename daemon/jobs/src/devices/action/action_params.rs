@@ -2,7 +2,7 @@
 
 use crate::JobError;
 use crate::devices::access_rights::CallerDevicePermits;
-use crate::devices::{device_power, device_reboot, device_run, shared_params};
+use crate::devices::{device_power, device_reboot, device_run, required_checks, shared_params};
 use crate::framework::params::{Strings, params};
 use crate::shared::node_batches::{self, BatchLimits};
 use tiebeam_core::device_action_state::{self, ActionOnDevice, PermitsCoveringJob};
@@ -77,6 +77,7 @@ params! { struct SharedArgs<'a> {
     boot: Option<&'a str> = device_reboot::Args::boot;
     boot_mode: Option<&'a str> = device_reboot::Args::boot_mode;
     busy: bool = BUSY;
+    require: Strings<'a> = device_reboot::Args::require;
 }}
 
 #[derive(Clone, Debug, PartialEq)]
@@ -338,6 +339,12 @@ fn check_devices_support_action(
     let is_upgraded = state.feature_level >= feature_level::SITE_SAFETY;
     if call.boots_network && !is_upgraded {
         return Err(RpcError::not_in_this_version("boot"));
+    }
+    let require = SharedArgs::read(params).require.to_vec();
+    if required_checks::parse_checks(&registry, &require)?.is_some()
+        && state.feature_level < feature_level::LIFECYCLE
+    {
+        return Err(RpcError::not_in_this_version("require"));
     }
     for device @ Device { entry, target } in &devices {
         if call.boots_network && call.escalation_steps(device).is_empty() {

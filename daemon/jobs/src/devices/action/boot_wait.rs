@@ -1,10 +1,13 @@
-//! Reads a machine's signs of life, and waits for them after a reboot or a firmware update.
+//! Decides whether a machine is back after a reboot, a reinstallation or a firmware update: it
+//! shows the signs of life, and passes the own checks, that it did before.
 
 use super::action_context::DeviceActionContext;
 use super::poll_timer::PollTimer;
 use super::vcenter;
 use crate::JobError;
+use crate::devices::required_checks::unmet_requirements;
 use tiebeam_devices::check::kind::CheckKind;
+use tiebeam_devices::own_checks;
 use tiebeam_devices::polled_machine_status::MachinePowerAndBootStatus;
 use tiebeam_devices::probe_protocol::{BmcComputerSystem, DeviceProbeOperation};
 use tiebeam_devices::signs_of_life::{Sign, Signs};
@@ -69,4 +72,59 @@ pub async fn wait_for_signs(
         let why = missing.map_or("vCenter has not noticed the restart", Sign::absence);
         wait.report_progress_and_sleep(95, &format!("{}: {why}", machine.name())).await?;
     }
+}
+
+/// The device's own checks that pass now.
+pub async fn passing_checks(machine: &DeviceActionContext<'_>) -> Result<Vec<CheckKind>, JobError> {
+    let entry = &machine.device.entry;
+    let mut checks = own_checks::of(entry);
+    if !checks.is_empty() {
+        let report = machine.probe_once(DeviceProbeOperation::Checks, &checks).await?;
+        checks.retain(|check| own_checks::failure(entry, &report, check).is_none());
+    }
+    Ok(checks)
+}
+
+/// Describes the first check of `before` or `require` that fails now. A check that the device no
+/// longer has does not count.
+pub async fn failing_check(
+    machine: &DeviceActionContext<'_>,
+    before: &[CheckKind],
+    require: &[String],
+) -> Result<Option<String>, JobError> {
+    let entry = &machine.device.entry;
+    let mut checks = own_checks::of(entry);
+    checks.retain(|check| before.contains(check));
+    if !checks.is_empty() {
+        let report = machine.probe_once(DeviceProbeOperation::Checks, &checks).await?;
+        if let Some(why) = checks.iter().find_map(|it| own_checks::failure(entry, &report, it)) {
+            return Ok(Some(why));
+        }
+    }
+    let devices = std::slice::from_ref(machine.device);
+    let unmet = unmet_requirements(machine.run, machine.registry, devices, require).await?;
+    Ok(unmet.into_values().next())
+}
+
+/// Waits up to `up_s` for these checks, and describes one that still fails. A job may call this
+/// only once, because the result is recorded.
+pub async fn wait_for_checks(
+    machine: &DeviceActionContext<'_>,
+    before: &[CheckKind],
+    require: &[String],
+) -> Result<Option<String>, JobError> {
+    if before.is_empty() && require.is_empty() {
+        return Ok(None);
+    }
+    let wait = PollTimer::new(machine);
+    let poll = async {
+        while let Some(why) = failing_check(machine, before, require).await? {
+            if wait.has_elapsed_seconds(machine.device.entry.boot_timeout_s()) {
+                return Ok(Some(why));
+            }
+            wait.report_progress_and_sleep(97, &format!("{}: {why}", machine.name())).await?;
+        }
+        Ok(None)
+    };
+    machine.memoize("checks", poll).await
 }

@@ -16,6 +16,7 @@ mod action_result;
 pub(crate) mod boot_wait;
 pub(crate) mod child_jobs;
 mod dry_run;
+mod host_key;
 mod maintenance_mode;
 pub(crate) mod multi_device;
 mod network_boot;
@@ -65,6 +66,11 @@ pub(crate) async fn run_device_action(run: Run) -> Result<Value, JobError> {
     let machine = DeviceActionContext::new(&run, &registry, &call, &device);
     let mut job_output = DeviceActionOutput::default();
     let ended = run_single_device_action(&machine, &mut job_output).await;
+    match &job_output.host_key {
+        Some(key) if ended.is_ok() => host_key::pin(&machine, key)?,
+        Some(key) => Box::pin(host_key::pin_despite_failure(&machine, key)).await?,
+        None => {}
+    }
     let outcome = match ended.as_ref().map_err(JobError::outcome) {
         // If a request may already have been sent to the device, report `Failed` instead of
         // `Declined`, because `Declined` tells callers that nothing was done.

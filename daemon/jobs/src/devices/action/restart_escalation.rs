@@ -7,10 +7,14 @@ use super::action_context::{
 };
 use super::action_result::DeviceActionOutput;
 use super::network_boot::NetworkBoot;
-use super::{boot_wait, preconditions, quorum_guard, run_program, set_power};
+use super::{
+    action_params, boot_wait, host_key, preconditions, quorum_guard, run_program, set_power,
+};
 use crate::JobError;
+use futures_util::future::try_join;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use tiebeam_devices::check::kind::CheckKind;
 use tiebeam_devices::polled_machine_status::{self, MachinePowerAndBootStatus};
 use tiebeam_devices::probe_action_request::{BmcPowerAction, DeviceActionRequest};
 use tiebeam_devices::probe_protocol::BmcComputerSystem;
@@ -41,6 +45,9 @@ struct Before {
     status: MachinePowerAndBootStatus,
     #[serde(default)]
     signs: Signs,
+    /// The device's own checks that passed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    checks: Vec<CheckKind>,
 }
 
 struct RebootEscalationRunner<'a> {
@@ -64,10 +71,12 @@ pub(super) async fn restart_device(
     job_output: &mut DeviceActionOutput,
 ) -> Result<(), JobError> {
     let before = async {
-        let (status, system) = prepare_outage_and_probe(machine).await?;
-        Ok(Before { signs: boot_wait::read_signs(machine, &status, &system).await?, status })
+        let system = prepare_outage(machine).await?;
+        let (status, checks) = try_join(probe(machine), boot_wait::passing_checks(machine)).await?;
+        let signs = boot_wait::read_signs(machine, &status, &system).await?;
+        Ok(Before { status, signs, checks })
     };
-    let Before { status, mut signs } = machine.memoize("sight", before).await?;
+    let Before { status, mut signs, checks } = machine.memoize("sight", before).await?;
     let mut escalation = RebootEscalationRunner {
         machine,
         job_output,
@@ -93,9 +102,34 @@ pub(super) async fn restart_device(
     }
     let has_booted = ended.as_ref().map(|()| status.is_up() || status.has_new_host_key());
     Box::pin(network_boot.finish(machine, has_booted)).await?;
+    if !Box::pin(network_boot.restore_power(machine)).await {
+        job_output.result = Some("left off".to_owned());
+    }
     ended?;
-    if machine.call.boots_network && status.has_new_host_key() {
+    job_output.host_key.clone_from(&status.host_key);
+    // The verdict of an older master has no key.
+    if machine.call.boots_network && status.has_new_host_key() && status.host_key.is_none() {
         Box::pin(run_program::repin_host_key(machine, None)).await?;
+    }
+    let device = host_key::device_with(machine.device, status.host_key.as_ref());
+    Box::pin(verify_checks(&machine.with_device(&device), &checks)).await
+}
+
+/// A reinstalled machine lacks its services until it is configured. So its own checks only warn,
+/// unless it is to take work at once.
+async fn verify_checks(
+    machine: &DeviceActionContext<'_>,
+    before: &[CheckKind],
+) -> Result<(), JobError> {
+    let args = action_params::SharedArgs::read(machine.run.params());
+    let only_warns = machine.call.boots_network && !args.resume;
+    let awaited = if only_warns { &[] } else { before };
+    if let Some(why) = boot_wait::wait_for_checks(machine, awaited, &args.require.to_vec()).await? {
+        let stays = if args.resume { ". It is not resumed" } else { "" };
+        return Err(JobError::Failed(format!("it has restarted, but after up_s {why}{stays}")));
+    }
+    if only_warns && let Some(why) = boot_wait::failing_check(machine, before, &[]).await? {
+        machine.warn(format!("it is up, but {why}"));
     }
     Ok(())
 }
@@ -131,17 +165,18 @@ async fn wait_until_back(
 }
 
 /// Waits until the BMC is idle, and prepares the cluster for the outage if the machine is one of
-/// its nodes. Then polls the machine's status. The poll comes last, because the machine may come up
-/// during those waits.
-async fn prepare_outage_and_probe(
-    machine: &DeviceActionContext<'_>,
-) -> Result<(MachinePowerAndBootStatus, BmcComputerSystem), JobError> {
+/// its nodes. Poll the machine afterwards, because it may come up during those waits.
+async fn prepare_outage(machine: &DeviceActionContext<'_>) -> Result<BmcComputerSystem, JobError> {
     let system = preconditions::wait_until_bmc_idle(machine).await?;
     if !machine.current_job()?.has_logged_device_request() {
         quorum_guard::prepare_node_outage(machine).await?;
     }
+    Ok(system)
+}
+
+async fn probe(machine: &DeviceActionContext<'_>) -> Result<MachinePowerAndBootStatus, JobError> {
     let report = machine.probe_until_state_check_runs(&polled_machine_status::CHECKS).await?;
-    Ok((MachinePowerAndBootStatus::from_report(&report), system))
+    host_key::retry_with_new(machine, MachinePowerAndBootStatus::from_report(&report)).await
 }
 
 impl RebootEscalationRunner<'_> {
@@ -163,6 +198,7 @@ impl RebootEscalationRunner<'_> {
                 return Ok(());
             }
             if self.may_be_installing
+                || self.network_boot.owes_power_on
                 || self.last.is_some() && self.status.is_ssh_login_or_key_rejected()
             {
                 break;
@@ -187,7 +223,10 @@ impl RebootEscalationRunner<'_> {
     async fn has_previous_step_worked(&mut self, key: &str) -> Result<bool, JobError> {
         let Some(last) = &self.last else { return Ok(false) };
         let machine = self.machine;
-        let poll = async { Ok((prepare_outage_and_probe(machine).await?.0, machine.now_s())) };
+        let poll = async {
+            prepare_outage(machine).await?;
+            Ok((probe(machine).await?, machine.now_s()))
+        };
         let (status, at_s) = machine.memoize(&format!("{key}-sight"), poll).await?;
         let is_back = last.rebuild_restart_tracker(machine, at_s).process_poll(&status, 0)
             == Some(DeviceRestartOutcome::Up);
@@ -217,7 +256,9 @@ impl RebootEscalationRunner<'_> {
             if self.last.is_some() {
                 self.network_boot.check_unused(machine, &key).await?;
             }
-            self.network_boot.set(machine, &key).await?;
+            if !Box::pin(self.network_boot.set(machine, rung, &key)).await? {
+                return Ok(self.record_failure(rung, "left out (it hangs in its self-test)"));
+            }
         }
         let answer = machine
             .send_at_most_once(
@@ -229,6 +270,7 @@ impl RebootEscalationRunner<'_> {
         if answer.sent == DeviceRequestDeliveryStatus::NotSent {
             return Ok(self.record_failure(rung, &answer.message));
         }
+        self.network_boot.owes_power_on = false;
         let expires_us =
             machine.current_job()?.command_by_key(&key).map_or(0, |command| command.deadline_us);
         let began_s = (expires_us / 1_000_000).saturating_sub(step.time_limit_s());
@@ -364,7 +406,6 @@ impl AttemptedRebootEscalationStep {
     ) -> DeviceRestartTracker<'a> {
         let mut watch = DeviceRestartTracker::new(machine.device, &self.before);
         watch.has_cut_power = matches!(self.step, DeviceActionRequest::Cycle { .. });
-        watch.may_reinstall = machine.call.boots_network;
         watch.down_after_s =
             self.recorded_first_seen_down_s(machine).map(|down_s| down_s.saturating_sub(since_s));
         watch
@@ -393,7 +434,8 @@ impl AttemptedRebootEscalationStep {
             is_by_bmc && self.sent != DeviceRequestDeliveryStatus::Complete && nth == 1;
         let poll = async {
             loop {
-                let status = machine.probe_status().await?;
+                let status =
+                    host_key::retry_with_new(machine, machine.probe_status().await?).await?;
                 let verdict = watch.process_poll(&status, machine.now_s().saturating_sub(since_s));
                 if watch.down_after_s.is_some() {
                     machine.memoize_cluster_time(&self.first_seen_down_key()).await?;

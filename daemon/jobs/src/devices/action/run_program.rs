@@ -2,14 +2,12 @@
 
 use super::action_context::{DEVICE_POLICY, DeviceActionContext, DeviceRequestDeliveryStatus};
 use super::action_result::DeviceActionOutput;
-use super::preconditions;
+use super::{host_key, preconditions};
 use crate::JobError;
 use serde_json::json;
 use std::collections::BTreeMap;
-use tiebeam_core::config::path::path;
 use tiebeam_core::device_action_state::DeviceCommandExecutionFlags;
 use tiebeam_devices::probe_action_request::DeviceActionRequest;
-use tiebeam_devices::probe_protocol::DeviceProbeOperation;
 
 /// Number of trailing bytes of the program's output that the job's result includes. The command's
 /// record in the job history holds more.
@@ -55,17 +53,8 @@ pub(super) async fn repin_host_key(
 ) -> Result<(), JobError> {
     let began_s = machine.memoize_cluster_time("rekeying").await?;
     let key = machine.memoize("host-key", wait_for_new_host_key(machine, boot, began_s)).await?;
-    let is_registered = machine
-        .run
-        .environment()
-        .latest_state()
-        .config
-        .get_by_segments(&["devices", machine.name()])
-        .is_some();
-    match key.filter(|_| is_registered) {
-        Some(key) => machine
-            .run
-            .set_config(&path(&["devices", machine.name(), "pins", "ssh"]), json!(key))?,
+    match key {
+        Some(key) => host_key::pin(machine, &key)?,
         None => machine.run.warn(format!("{} has shown no new host key", machine.name())),
     }
     Ok(())
@@ -78,15 +67,9 @@ async fn wait_for_new_host_key(
     boot: Option<String>,
     began_s: u64,
 ) -> Result<Option<String>, JobError> {
-    let mut unpinned_device = machine.device.clone();
-    unpinned_device.target.bmc = None;
-    let old = unpinned_device.target.pins.ssh.take();
-    let unpinned =
-        DeviceActionContext::new(machine.run, machine.registry, machine.call, &unpinned_device);
     loop {
-        let key = unpinned.probe_once(DeviceProbeOperation::Trust, &[]).await?.pins.ssh;
-        if key.is_some() && key != old {
-            return Ok(key);
+        if let Some(key) = host_key::fetch_new(machine).await? {
+            return Ok(Some(key));
         }
         let now = machine.probe_status().await?.boot;
         if now.is_some() && now != boot

@@ -104,7 +104,7 @@ pub(super) async fn power_back_on(
 
 /// Polls the power state until it equals `to` or `wait_s` has passed. Returns the id of the master
 /// that polled, and the last state.
-async fn wait_for_power_state(
+pub(super) async fn wait_for_power_state(
     machine: &DeviceActionContext<'_>,
     to: BmcPowerAction,
     wait_s: u64,

@@ -4,7 +4,6 @@ use super::super::inventory::BmcFirmwarePollResult;
 use super::flash_state::FirmwareFlashState;
 use super::restart;
 use crate::JobError;
-use crate::devices::action::action_context::DeviceActionContext;
 use crate::devices::action::poll_timer::PollTimer;
 use crate::devices::action::{boot_wait, quorum_guard};
 use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
@@ -50,14 +49,15 @@ pub async fn confirm_version(operation: &FirmwareFlashState<'_>) -> Result<Strin
     }
 }
 
-/// Waits for a restarted machine's signs of life, and returns one that stays away.
-pub async fn wait_until_back(operation: &FirmwareFlashState<'_>) -> Result<Option<Sign>, JobError> {
+/// Waits for a restarted machine's signs of life and own checks, and says what stays away.
+pub async fn wait_until_back(
+    operation: &FirmwareFlashState<'_>,
+) -> Result<Option<String>, JobError> {
     if !operation.image.restarts_host() {
         return Ok(None);
     }
-    let DeviceActionContext { run, registry, call, .. } = operation.machine;
     let device = operation.pinned_device();
-    let machine = DeviceActionContext::new(run, registry, call, &device);
+    let machine = operation.machine.with_device(&device);
     let before = &operation.before.signs;
     let mut awaited = before.clone();
     // An ESXi host that was off must boot too, because it ignores a shutdown request until then.
@@ -65,7 +65,10 @@ pub async fn wait_until_back(operation: &FirmwareFlashState<'_>) -> Result<Optio
         awaited.0.insert(Sign::Vcenter);
     }
     let wait = boot_wait::wait_for_signs(&machine, &awaited);
-    Ok(operation.machine.memoize(BACK_KEY, wait).await?.filter(|sign| before.has(*sign)))
+    match machine.memoize(BACK_KEY, wait).await?.filter(|sign| before.has(*sign)) {
+        Some(sign) => Ok(Some(sign.absence().to_owned())),
+        None => boot_wait::wait_for_checks(&machine, &operation.before.checks, &[]).await,
+    }
 }
 
 fn should_be_powered_on(operation: &FirmwareFlashState<'_>) -> bool {

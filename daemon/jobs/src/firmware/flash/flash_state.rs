@@ -51,9 +51,11 @@ pub struct FirmwareFlashState<'a> {
     pub may_go_down: bool,
     /// The boot id from before the restart. A different id proves that the machine restarted.
     pub old_boot: Option<String>,
-    /// The sign of life that did not return after the restart.
-    pub not_back: Option<&'static str>,
+    /// The sign of life or the check that did not return after the restart.
+    pub not_back: Option<String>,
     deadline_s: u64,
+    /// The parameter from which `deadline_s` comes.
+    limit_param: &'static str,
 }
 
 /// Parses the BMC's response to an update request.
@@ -88,8 +90,19 @@ impl<'a> FirmwareFlashState<'a> {
             may_go_down: false,
             old_boot: None,
             not_back: None,
+            limit_param: "limit_s",
             deadline_s,
         }
+    }
+
+    /// With `restart_limit_s`, the steps after the write get a time limit of their own.
+    pub async fn begin_restart_limit(&mut self) -> Result<(), JobError> {
+        let args = shared_job_params::InheritedArgs::read(self.machine.run.params());
+        if let Some(limit_s) = args.restart_limit_s {
+            self.deadline_s = self.machine.memoize_cluster_time("restart-began").await? + limit_s;
+            self.limit_param = "restart_limit_s";
+        }
+        Ok(())
     }
 
     /// Starts a new poll timer.
@@ -105,7 +118,7 @@ impl<'a> FirmwareFlashState<'a> {
         state: &str,
     ) -> Result<(), JobError> {
         if self.machine.now_s() >= self.deadline_s {
-            return Err(JobError::Indeterminate(format!("limit_s is over: {state}")));
+            return Err(JobError::Indeterminate(format!("{} is over: {state}", self.limit_param)));
         }
         // Memoize the current time periodically, only to append a raft log entry. The update's time
         // limit is measured in cluster time, a monotonic clock that a new master resumes from the

@@ -45,7 +45,7 @@ struct FirmwareWriteAttemptsOutput {
     task: Option<String>,
     attempts: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    not_back: Option<&'static str>,
+    not_back: Option<String>,
 }
 
 /// The job function of `firmware_flash`.
@@ -107,15 +107,16 @@ async fn write_restart_and_confirm(
     operation: &mut FirmwareFlashState<'_>,
 ) -> Result<String, JobError> {
     Box::pin(write_image::write_image(operation)).await?;
+    operation.begin_restart_limit().await?;
     Box::pin(restart::restart_if_needed(operation)).await?;
     let version = match Box::pin(confirm_version::confirm_version(operation)).await {
         Err(error) if error.outcome() != Outcome::Failed => return Err(error),
         definite => definite,
     };
     operation.may_write = false;
-    if let Some(sign) = Box::pin(confirm_version::wait_until_back(operation)).await? {
-        operation.machine.run.warn(format!("it is not back after up_s: {}", sign.absence()));
-        operation.not_back = Some(sign.absence());
+    operation.not_back = Box::pin(confirm_version::wait_until_back(operation)).await?;
+    if let Some(why) = &operation.not_back {
+        operation.machine.run.warn(format!("it is not back after up_s: {why}"));
     }
     if let Err(error) = Box::pin(restart::restore_power_state(operation)).await {
         operation.machine.run.warn(error.to_string());

@@ -8,7 +8,9 @@ use crate::devices::action::poll_timer::PollTimer;
 use crate::devices::action::preconditions::{self as acts, decline_if};
 use crate::devices::action::{boot_wait, quorum_guard};
 use crate::firmware::firmware_flash;
+use futures_util::future::try_join;
 use serde::{Deserialize, Serialize};
+use tiebeam_devices::check::kind::CheckKind;
 use tiebeam_devices::firmware::bmc_inventory::{FirmwareInventoryItem, FirmwarePollDepth};
 use tiebeam_devices::firmware::flash_outcome::STALE_VERSION_POLLS;
 use tiebeam_devices::firmware::image::{
@@ -30,6 +32,9 @@ pub struct DeviceStateBeforeFlash {
     pub sight: MachinePowerAndBootStatus,
     #[serde(default)]
     pub signs: Signs,
+    /// The device's own checks that passed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub checks: Vec<CheckKind>,
 }
 
 /// Reads the full inventory. An unresponsive BMC is retried for a limited time.
@@ -67,9 +72,10 @@ pub async fn run_preflight_checks(
     let item = find_firmware_target(&seen, firmware_flash::Args::read(run.params()).target)
         .map_err(JobError::Declined)?
         .clone();
-    let sight = machine.probe_status().await?;
+    let (sight, checks) =
+        try_join(machine.probe_status(), boot_wait::passing_checks(machine)).await?;
     let signs = boot_wait::read_signs(machine, &sight, &seen.system).await?;
-    let before = DeviceStateBeforeFlash { seen, item, sight, signs };
+    let before = DeviceStateBeforeFlash { seen, item, sight, signs, checks };
     let request = shared_job_params::image_selection_options(run.params());
     let running = &before.item.version;
     if image.matches_version(running) && !request.same {
