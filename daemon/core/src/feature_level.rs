@@ -71,7 +71,9 @@ pub const CHECKPOINTS: u32 = 19;
 /// be cancelled. A plan binds its devices' wiring, and not the absence of a parent map. Users can
 /// come from LDAP or OpenID Connect, and their names can be longer and begin with a digit.
 pub const SITE_SAFETY: u32 = 20;
-/// From this feature level on, a feed can have headers.
+/// From this feature level on, a feed can have headers, a definition a name, and a template the
+/// second edition of Jinja. External users can be released, and suspended without losing their
+/// tokens and permits. Deferred jobs outlast a change that only adds groups to their user.
 pub const LIFECYCLE: u32 = 21;
 
 /// A simulated future feature level, one above the newest real level.

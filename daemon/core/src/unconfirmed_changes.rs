@@ -115,7 +115,8 @@ fn widen_to_whole_schedule(path: &str) -> ConfigPath {
 /// A revert could enable somebody whom the directory has disabled meanwhile.
 fn is_state_of_external_user(at: &ConfigPath) -> bool {
     let field = at.segments().nth(2);
-    at.section() == "users" && field.is_some_and(|field| field == "locked" || field == "left")
+    at.section() == "users"
+        && field.is_some_and(|field| ["locked", "left", "suspended", "subject"].contains(&&*field))
 }
 
 /// Names the first effect of a job that a revert could not undo.

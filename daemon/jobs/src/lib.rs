@@ -46,7 +46,7 @@ pub use framework::environment::{CommandRequest, JobEnvironment};
 pub use framework::error::JobError;
 pub use framework::execution::run_job_and_build_commit_plan;
 pub use history::{reader, uses};
-pub use users::api_tokens::job_creates_credentials;
+pub use shared::token_rule::job_creates_credentials;
 pub use users::user_init::USER_INIT;
 
 #[cfg(test)]

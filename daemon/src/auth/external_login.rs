@@ -16,11 +16,15 @@ const WRONG_PASSWORD_TTL_MS: u64 = 60_000;
 /// Why a login has failed. The node's log gets the text.
 #[derive(Debug)]
 pub enum Denial {
-    WrongPassword,
+    /// It has the directory's own words, which may name another cause, such as an expired password.
+    WrongPassword(String),
     UnknownName(String),
     Refused(String),
     /// The person is known, so the answer has the reason too.
-    Explained(String),
+    Explained {
+        user: String,
+        why: String,
+    },
     Unavailable(String),
     /// The cluster cannot write the user's entry now.
     Busy(String),
@@ -90,7 +94,8 @@ impl Authenticator {
                 Ok(new_login(account, AuthMethod::Basic))
             }
             LoginVerificationResult::Wrong => {
-                self.reject_external_login(shown, source, None, began).await;
+                self.record_audit_event(AccessAuditEventKind::LoginFailed, shown, source, None);
+                self.reject_external_login(shown, source, began).await;
                 Err(LoginError::Wrong)
             }
             LoginVerificationResult::Busy => Err(LoginError::NoMaster),
@@ -130,11 +135,11 @@ impl Authenticator {
                 };
                 LoginVerificationResult::Right
             }
-            Err(Denial::WrongPassword) => {
+            Err(Denial::WrongPassword(_)) => {
                 wrong_passwords.insert_for(key, self.now_ms(), WRONG_PASSWORD_TTL_MS);
                 LoginVerificationResult::Wrong
             }
-            Err(Denial::UnknownName(_) | Denial::Refused(_) | Denial::Explained(_)) => {
+            Err(Denial::UnknownName(_) | Denial::Refused(_) | Denial::Explained { .. }) => {
                 LoginVerificationResult::Wrong
             }
             Err(Denial::Unavailable(_)) => LoginVerificationResult::Unavailable,
@@ -166,7 +171,7 @@ impl Authenticator {
         let network = LoginThrottleSubnet::from_source(source);
         let slot = LoginThrottleSlotGuard::begin(&self.external.slots, challenge, &network).await;
         let _slot = slot.ok_or(LoginError::NoMaster)?;
-        let error = match verify.await.inspect_err(|denial| log("", denial)) {
+        let (user, error) = match verify.await.inspect_err(|denial| log("", denial)) {
             Ok(Verified { user, credential_revision }) => {
                 let account = self.users.account_by_name(&user);
                 let account = account.filter(|it| it.credential_revision == credential_revision);
@@ -176,12 +181,14 @@ impl Authenticator {
             }
             Err(Denial::Unavailable(_)) => return Err(unavailable("the provider")),
             Err(Denial::Busy(_)) => return Err(LoginError::NoMaster),
-            Err(Denial::Explained(why)) => LoginError::Refused(why),
-            Err(Denial::WrongPassword | Denial::UnknownName(_) | Denial::Refused(_)) => {
-                LoginError::Wrong
+            Err(Denial::Explained { user, why }) => (user, LoginError::Refused(why)),
+            Err(Denial::WrongPassword(_) | Denial::UnknownName(_) | Denial::Refused(_)) => {
+                (String::new(), LoginError::Wrong)
             }
         };
-        self.reject_external_login("", source, Some("oidc"), began).await;
+        self.record_audit_event(AccessAuditEventKind::LoginFailed, &user, source, Some("oidc"));
+        // The provider's name may be that of a local user, whose logins must not be slowed down.
+        self.reject_external_login("", source, began).await;
         Err(error)
     }
 
@@ -191,14 +198,7 @@ impl Authenticator {
         self.wait_for_audit_sync().await;
     }
 
-    async fn reject_external_login(
-        &self,
-        name: &str,
-        source: &str,
-        via: Option<&str>,
-        began: Instant,
-    ) {
-        self.record_audit_event(AccessAuditEventKind::LoginFailed, name, source, via);
+    async fn reject_external_login(&self, name: &str, source: &str, began: Instant) {
         self.delay_rejection(name, &LoginThrottleSubnet::from_source(source), began).await;
         self.wait_for_audit_sync().await;
     }
@@ -206,8 +206,10 @@ impl Authenticator {
 
 fn log(user: &str, denial: &Denial) {
     match denial {
-        Denial::WrongPassword => tracing::info!(user, "login refused: the password is wrong"),
-        Denial::UnknownName(why) | Denial::Refused(why) | Denial::Explained(why) => {
+        Denial::Explained { user, why } => {
+            tracing::info!(user = &*tiebeam_proto::error::shown(user), why, "login refused")
+        }
+        Denial::WrongPassword(why) | Denial::UnknownName(why) | Denial::Refused(why) => {
             tracing::info!(user, why, "login refused")
         }
         Denial::Unavailable(why) | Denial::Busy(why) => tracing::warn!(user, why, "login failed"),

@@ -15,6 +15,8 @@ pub mod bearer_token;
 pub mod external_login;
 mod id_token;
 pub mod ldap;
+mod ldap_bind_pause;
+mod ldap_tls;
 mod ldap_transport;
 pub mod login_cache;
 pub mod login_throttle;

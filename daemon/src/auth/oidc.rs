@@ -35,7 +35,8 @@ struct Discovery {
 pub struct Person {
     pub subject: String,
     pub name: String,
-    pub groups: Vec<String>,
+    /// `None` if the provider has left the claim out, as some do for a person without groups.
+    pub groups: Option<Vec<String>>,
 }
 
 /// A document of the provider, with the time at which it was read.
@@ -99,42 +100,52 @@ impl Provider {
         let nonce = tiebeam_proto::sign_on::challenge(verifier);
         let claims = self.validate(&discovery, token, &nonce).await?;
         let OidcSettings { name_claim, groups_claim, .. } = &self.settings;
-        if claims["_claim_names"].get(groups_claim).is_some() {
-            let remedy = "Make it send only the groups or roles of this application";
-            let why =
-                format!("the provider has left out your groups, as they are too many. {remedy}");
-            return Err(Denial::Explained(why));
-        }
         let mut info = Value::Null;
         if let Some(endpoint) = &discovery.userinfo_endpoint
+            && !is_withheld(&claims, groups_claim)
             && (claim(&claims, name_claim).is_none() || claim(&claims, groups_claim).is_none())
         {
             let access = tokens["access_token"].as_str().unwrap_or_default();
             let request = self.client.get(endpoint).bearer_auth(access);
             info = document("userinfo", request).await.map_err(Denial::Unavailable)?;
             if info["sub"] != claims["sub"] {
-                return Err(Denial::Explained("`userinfo` describes somebody else".to_owned()));
+                return Err(self.denial(
+                    &claims,
+                    &Value::Null,
+                    "`userinfo` describes somebody else".to_owned(),
+                ));
             }
         }
-        self.person(&claims, &info).map_err(Denial::Explained)
+        self.person(&claims, &info).map_err(|why| self.denial(&claims, &info, why))
+    }
+
+    fn denial(&self, claims: &Value, info: &Value, why: String) -> Denial {
+        let name = [claims, info].into_iter().find_map(|it| claim(it, &self.settings.name_claim));
+        let user = name.and_then(Value::as_str).unwrap_or_default().to_ascii_lowercase();
+        Denial::Explained { user, why }
     }
 
     fn person(&self, claims: &Value, info: &Value) -> Result<Person, String> {
         let OidcSettings { issuer, name_claim, groups_claim, .. } = &self.settings;
+        if is_withheld(claims, groups_claim) || is_withheld(info, groups_claim) {
+            let remedy = "Make it send only the groups or roles of this application";
+            return Err(format!(
+                "the provider has left out your groups, as they are too many. {remedy}"
+            ));
+        }
         let find = |name: &str| {
-            let missing = || format!("the provider sends no claim `{name}` for you");
-            claim(claims, name).or(claim(info, name)).ok_or_else(missing)
+            claim(claims, name).or(claim(info, name)).ok_or_else(|| missing_claim(name))
         };
         if name_claim == "email" && find("email_verified").is_ok_and(|it| it == false) {
             return Err("the provider has not verified your mail address".to_owned());
         }
-        let groups = find(groups_claim)?;
-        let groups = groups.as_array().map_or(std::slice::from_ref(groups), |groups| groups);
+        let groups = find(groups_claim).ok();
+        let groups = groups.map(|it| it.as_array().map_or(std::slice::from_ref(it), |list| list));
         let text = |value: &Value| value.as_str().map_or(value.to_string(), str::to_owned);
         Ok(Person {
             subject: format!("{issuer} {}", text(&claims["sub"])),
             name: text(find(name_claim)?).to_ascii_lowercase(),
-            groups: groups.iter().map(text).collect(),
+            groups: groups.map(|groups| groups.iter().map(text).collect()),
         })
     }
 
@@ -216,6 +227,16 @@ async fn cached<T>(
     let value = Arc::new(read.await?);
     *cache = Some((Instant::now(), value.clone()));
     Ok(value)
+}
+
+pub fn missing_claim(name: &str) -> String {
+    format!("the provider sends no claim `{name}` for you")
+}
+
+/// Whether the claim is left to another source, by section 5.6.2 of OpenID Connect Core.
+fn is_withheld(claims: &Value, name: &str) -> bool {
+    let top = name.strip_prefix('/').and_then(|pointer| pointer.split('/').next());
+    claims["_claim_names"].get(top.unwrap_or(name)).is_some()
 }
 
 fn claim<'a>(claims: &'a Value, name: &str) -> Option<&'a Value> {

@@ -42,7 +42,7 @@ async fn probe_all_devices(engine: &Arc<Engine>) -> Option<ProbedDeviceStates> {
         ("checks".to_owned(), json!(["state"])),
         ("max_age_s".to_owned(), json!(0)),
     ]);
-    let context = JobExecutionIdentity { nonce: String::new(), live: None };
+    let context = JobExecutionIdentity::default();
     let before = engine.applied.state();
     let plan = run_job_function(engine, job, "root", &params, before.clone(), context, false).await;
     let after = engine.applied.state();

@@ -2,13 +2,14 @@
 //! who have left. Another node only asks a directory that has failed there, to clear its problem.
 
 use super::user_sync;
-use crate::auth::ldap::{Directory, Found};
+use crate::auth::ldap::{Directory, Found, Report};
 use crate::engine::Engine;
 use crate::engine::sign_on::{Fault, ldap_identity};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
-use tiebeam_jobs::shared::sign_on::{ExternalUser, Identity, LdapSettings, Source};
+use tiebeam_core::config::path::path;
+use tiebeam_jobs::shared::sign_on::{ExternalUser, Identity, LdapSettings, SECTION, Source};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest pause after a fault.
@@ -16,7 +17,37 @@ const RETRY_S: u64 = 30;
 /// If this many users all leave at once, a mistake in the directory or the settings is likelier.
 const SUSPECT_LEAVERS: usize = 3;
 
+/// A mistake in new settings must not end tokens and permits before anybody can test them. Each
+/// node notes their time, so that a new master neither ends the grace period nor begins another.
+struct GracePeriod {
+    revision: Option<u64>,
+    changed: Option<Instant>,
+}
+
+impl GracePeriod {
+    /// The last revision that may have changed who is found. A new password does not.
+    fn lookup_revision(state: &State) -> Option<u64> {
+        let keys = ["urls", "base", "bind_dn", "user_attribute", "filter", "groups"];
+        keys.iter().filter_map(|key| state.config.revision_at(&path(&[SECTION, "ldap", key]))).max()
+    }
+
+    fn observe(&mut self, state: &State) {
+        let revision = GracePeriod::lookup_revision(state);
+        if std::mem::replace(&mut self.revision, revision) != revision {
+            self.changed = Some(Instant::now());
+        }
+    }
+
+    fn holds(&self, state: &State, recheck_s: u64) -> bool {
+        let mut unconfirmed = state.unconfirmed.values().flat_map(|change| &change.paths);
+        self.changed.is_some_and(|at| at.elapsed().as_secs() < recheck_s)
+            || unconfirmed.any(|it| it.path.starts_with("sign_on/ldap/"))
+    }
+}
+
 pub async fn run(engine: Arc<Engine>) {
+    let revision = GracePeriod::lookup_revision(&engine.applied.state());
+    let mut grace = GracePeriod { revision, changed: None };
     // New settings and a new master each start a check at once.
     let mut last: Option<((u64, bool), Instant)> = None;
     while engine.wait_for_next_poll(POLL_INTERVAL).await {
@@ -24,6 +55,7 @@ pub async fn run(engine: Arc<Engine>) {
             continue;
         }
         let state = engine.applied.state();
+        grace.observe(&state);
         let Some(revision) = Source::Ldap.revision(&state) else { continue };
         let Some(settings) = Source::Ldap.settings::<LdapSettings>(&state) else { continue };
         let is_master = engine.is_master();
@@ -37,9 +69,8 @@ pub async fn run(engine: Arc<Engine>) {
         if !is_master && !is_failing {
             continue;
         }
-        let users =
-            if is_master { ExternalUser::present(&state, Source::Ldap) } else { Vec::new() };
-        let checked = engine.stop.run_until_cancelled(check(&engine, &state, &users)).await;
+        let only_reports = grace.holds(&state, settings.recheck_s);
+        let checked = engine.stop.run_until_cancelled(check(&engine, &state, only_reports)).await;
         if let Some(Err(why)) = &checked {
             tracing::warn!(why, "the LDAP directory cannot be checked");
         }
@@ -47,19 +78,39 @@ pub async fn run(engine: Arc<Engine>) {
     }
 }
 
-async fn check(engine: &Arc<Engine>, state: &State, users: &[ExternalUser]) -> Result<(), String> {
+async fn check(engine: &Arc<Engine>, state: &State, only_reports: bool) -> Result<(), String> {
     let directory = engine.directory()?;
-    let subjects = Vec::from_iter(users.iter().map(|user| user.subject.as_str()));
-    let people = directory.find_all(&subjects).await?;
+    // Settings that have come this moment get their own check, with their grace period.
+    if Source::Ldap.revision(state) != Some(directory.revision) {
+        return Ok(());
+    }
+    let is_master = engine.is_master();
+    let users = if is_master { ExternalUser::present(state, Source::Ldap) } else { Vec::new() };
+    let filters = users.iter().map(|user| match user.is_released(state) {
+        true => directory.name_filter(&user.name),
+        false => format!("({})", user.subject),
+    });
+    let Report { mut missing_groups, people } =
+        directory.find_all(&Vec::from_iter(filters)).await?;
+    missing_groups.retain(|_| is_master);
+    engine.set_sign_on_fault_names(Fault::MissingGroup, directory.revision, missing_groups);
     let identities =
         users.iter().zip(&people).map(|(user, it)| identity(state, &directory, user, it));
     let identities = Vec::from_iter(identities);
-    let all_left =
-        users.len() >= SUSPECT_LEAVERS && identities.iter().all(|(it, _)| it.groups.is_empty());
+    let all_left = users.len() >= SUSPECT_LEAVERS
+        && users.iter().zip(&identities).all(|(user, (it, _))| {
+            it.groups.is_empty() && it.suspended_groups(user, state).is_empty()
+        });
     engine.set_sign_on_fault(Fault::AllLeft, directory.revision, all_left);
     let mut has_failed = false;
+    let mut spared = Vec::new();
     for (user, (identity, reason)) in users.iter().zip(identities) {
         if all_left || !identity.differs_from(user, state) {
+            continue;
+        }
+        if only_reports && identity.takes_rights_from(user, state) {
+            tracing::warn!(user = user.name, reason, "the new LDAP settings will take rights away");
+            spared.push(user.name.clone());
             continue;
         }
         let user = user.name.as_str();
@@ -71,6 +122,7 @@ async fn check(engine: &Arc<Engine>, state: &State, users: &[ExternalUser]) -> R
             has_failed = true;
         }
     }
+    engine.set_sign_on_fault_names(Fault::PendingLoss, directory.revision, spared);
     engine.set_sign_on_fault(Fault::Sync, directory.revision, has_failed);
     Ok(())
 }
@@ -85,7 +137,12 @@ fn identity(
     match found {
         Ok(person) => {
             let identity = ldap_identity(state, directory, &user.name, person);
-            let reason = "the groups in the LDAP directory have changed".to_owned();
+            let reason = match identity.suspended_groups(user, state).first() {
+                Some(group) => {
+                    format!("the LDAP directory does not show a group that gives {group}")
+                }
+                None => "the groups in the LDAP directory have changed".to_owned(),
+            };
             (Identity { subject: user.subject.clone(), ..identity }, reason)
         }
         Err(refusal) => {
@@ -95,6 +152,8 @@ fn identity(
                 username: user.name.clone(),
                 groups: Vec::new(),
                 revision: directory.revision,
+                missing: Vec::new(),
+                groups_claim: None,
             };
             (identity, format!("the person has left the LDAP directory: {refusal}"))
         }

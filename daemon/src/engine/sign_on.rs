@@ -2,20 +2,25 @@
 
 use super::Engine;
 use super::config_secrets::decrypt_secret;
-use crate::auth::ldap::{Directory, Person};
+use super::peer_request::{PeerRequest, Refusal, Route};
+use crate::auth::ldap::{self, Directory, Person};
 use crate::auth::oidc::Provider;
 use crate::local::secret_wrapper::Secret;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tiebeam_core::State;
+use tiebeam_core::feature_level::LIFECYCLE;
 use tiebeam_jobs::shared::sign_on::{Identity, SECTION, Source};
 
 /// Only a login can show that a provider works again, and the next one may be far off.
 const PROVIDER_FAULT_LASTS: Duration = Duration::from_secs(300);
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
@@ -24,6 +29,10 @@ pub enum Fault {
     AllLeft,
     /// A check could not write a user's entry.
     Sync,
+    /// The directory does not show a mapped group.
+    MissingGroup,
+    /// New settings would disable or demote users.
+    PendingLoss,
     Provider,
 }
 
@@ -40,8 +49,28 @@ type Cached<T> = Mutex<Option<(u64, Arc<T>)>>;
 pub struct SignOn {
     directory: Cached<Directory>,
     provider: Cached<Provider>,
-    /// Each fault has the revision of the settings that met it, and its last time.
-    faults: Mutex<BTreeMap<Fault, (u64, Instant)>>,
+    faults: Mutex<BTreeMap<Fault, Occurrence>>,
+}
+
+struct Occurrence {
+    /// The revision of the settings that met the fault.
+    revision: u64,
+    at: Instant,
+    /// The groups or users concerned.
+    names: Vec<String>,
+}
+
+/// Tells a node that the directory takes the password of `bind_dn` again.
+#[derive(Serialize, Deserialize)]
+pub struct EndBindPause {}
+
+impl PeerRequest for EndBindPause {
+    const ROUTE: Route = Route::post("end-bind-pause").master_only();
+    type Response = bool;
+
+    async fn serve(self, engine: &Arc<Engine>) -> Result<bool, Refusal> {
+        Ok(engine.directory().inspect(|directory| directory.pause.end()).is_ok())
+    }
 }
 
 impl Engine {
@@ -83,13 +112,29 @@ impl Engine {
     /// A result counts only if the settings of `revision` still hold, because a slow server may
     /// fail after it has been replaced.
     pub fn set_sign_on_fault(&self, fault: Fault, revision: u64, is_present: bool) {
+        self.store_sign_on_fault(fault, revision, is_present.then(Vec::new));
+    }
+
+    /// The fault is present if it concerns any group or user.
+    pub fn set_sign_on_fault_names(&self, fault: Fault, revision: u64, names: Vec<String>) {
+        self.store_sign_on_fault(fault, revision, Some(names).filter(|it| !it.is_empty()));
+    }
+
+    pub fn sign_on_fault_names(&self, fault: Fault) -> Vec<String> {
+        let revision = fault.source().revision(&self.applied.state());
+        let faults = self.sign_on.faults.lock();
+        let found = faults.get(&fault).filter(|it| Some(it.revision) == revision);
+        found.map(|it| it.names.clone()).unwrap_or_default()
+    }
+
+    fn store_sign_on_fault(&self, fault: Fault, revision: u64, names: Option<Vec<String>>) {
         if fault.source().revision(&self.applied.state()) != Some(revision) {
             return;
         }
         let mut faults = self.sign_on.faults.lock();
-        match is_present {
-            true => faults.insert(fault, (revision, Instant::now())),
-            false => faults.remove(&fault),
+        match names {
+            Some(names) => faults.insert(fault, Occurrence { revision, at: Instant::now(), names }),
+            None => faults.remove(&fault),
         };
     }
 
@@ -97,25 +142,40 @@ impl Engine {
     pub fn sign_on_faults(&self) -> Vec<Fault> {
         let state = self.applied.state();
         let mut faults = self.sign_on.faults.lock();
-        faults.retain(|fault, (revision, at)| {
+        faults.retain(|fault, Occurrence { revision, at, .. }| {
             let is_over = *fault == Fault::Provider && at.elapsed() > PROVIDER_FAULT_LASTS;
             fault.source().revision(&state) == Some(*revision) && !is_over
         });
         faults.keys().copied().collect()
     }
 
-    /// The rows of `user_ldap_test`.
-    pub async fn test_directory(&self, name: Option<&str>) -> Result<Vec<Value>, String> {
+    /// The rows of `user_ldap_test`, each with the `warnings` for its result.
+    pub async fn test_directory(
+        self: &Arc<Self>,
+        name: Option<&str>,
+    ) -> Result<Vec<Value>, String> {
         let directory = self.directory()?;
         let urls = &directory.settings.urls;
         let tests = Vec::from_iter(urls.iter().map(|url| directory.test(url, name)));
-        let reports = futures_util::future::join_all(tests).await;
+        let reports = join_all(tests).await;
         let state = self.applied.state();
+        if reports.iter().any(Result::is_ok) {
+            let tell = |node: &u32| self.request_if_online(*node, EndBindPause {}, PEER_TIMEOUT);
+            join_all(Vec::from_iter(state.members.keys().map(tell))).await;
+        }
+        let losers = self.sign_on_fault_names(Fault::PendingLoss).join(", ");
+        let loss = (!losers.is_empty())
+            .then(|| format!("these settings will disable or demote: {losers:.2000}"));
         let mut rows = Vec::new();
         for (url, report) in urls.iter().zip(reports) {
             let mut row = json!({"url": url, "error": report.as_ref().err()});
             row["missing_groups"] = json!(report.as_ref().ok().map(|it| &it.missing_groups));
-            match report.ok().and_then(|report| report.person) {
+            let mut warnings = Vec::from_iter(loss.clone());
+            match report.ok().and_then(|mut report| report.people.pop()) {
+                Some(Err(nobody @ ldap::Refusal::Unknown)) if name.is_none() => {
+                    warnings.push(format!("{url}: {nobody}, so nobody can log in"));
+                }
+                _ if name.is_none() => {}
                 Some(Ok(person)) => {
                     let name = name.unwrap_or_default();
                     let identity = ldap_identity(&state, &directory, name, &person);
@@ -126,6 +186,7 @@ impl Engine {
                 Some(Err(refusal)) => row["refusal"] = json!(refusal.to_string()),
                 None => {}
             }
+            row["warnings"] = json!(warnings);
             rows.push(row);
         }
         Ok(rows)
@@ -138,11 +199,14 @@ pub fn ldap_identity(
     name: &str,
     person: &Person,
 ) -> Identity {
+    let missing = if state.feature_level >= LIFECYCLE { &person.missing_groups[..] } else { &[] };
     Identity {
         source: Source::Ldap,
         subject: person.subject.clone(),
         username: name.to_owned(),
         groups: directory.settings.groups.groups_for(state, &person.groups),
         revision: directory.revision,
+        missing: directory.settings.groups.groups_for(state, missing),
+        groups_claim: None,
     }
 }

@@ -27,8 +27,19 @@ impl Feature for SignOn {
                 }
                 Fault::AllLeft => {
                     "the LDAP directory admits none of its users, so none was disabled: run \
-                     user_ldap_test with a `username`, or delete those who have left"
+                     user_ldap_test with a `username`, or delete those who have left. For a \
+                     rebuilt directory, see `release` of user_ldap_set"
                 }
+                Fault::MissingGroup => &format!(
+                    "the LDAP directory does not show the mapped group {:.500}, so it gives no \
+                     rights: bring it back, or correct `groups` of user_ldap_set",
+                    engine.sign_on_fault_names(fault).join(" or ")
+                ),
+                Fault::PendingLoss => &format!(
+                    "the new LDAP settings will disable or demote {} of the users: \
+                     user_ldap_test names them. If that is a mistake, correct the settings now",
+                    engine.sign_on_fault_names(fault).len()
+                ),
                 Fault::Sync => "a user cannot be updated from the LDAP directory: see the log",
                 Fault::Provider => "the OIDC provider has failed at the last login: see the log",
             };

@@ -26,10 +26,7 @@ pub(super) fn check_base_revision(
     if has_conflict {
         return Err(stale_revision_error("another job is changing the same place".to_owned()));
     }
-    let environment = DaemonJobEnvironment::new(
-        engine.clone(),
-        JobExecutionIdentity { nonce: String::new(), live: None },
-    );
+    let environment = DaemonJobEnvironment::new(engine.clone(), JobExecutionIdentity::default());
     let base_tree = environment
         .config_at_revision(base)
         .map_err(|error| stale_revision_error(error.to_string()))?;

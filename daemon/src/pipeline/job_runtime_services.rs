@@ -53,8 +53,10 @@ use tokio::sync::watch;
 /// away. The limit is therefore twice `TREE_EVERY`.
 const UNDO_STEPS_MAX: u64 = 2 * TREE_EVERY;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct JobExecutionIdentity {
+    /// Only a job that may write needs to know this.
+    pub has_api_token: bool,
     /// A random value of this job. The job's record shows each secret as a salted hash, and the
     /// salts are derived from this value.
     pub nonce: String,
@@ -62,6 +64,17 @@ pub struct JobExecutionIdentity {
     /// read job that leaves no history record, and for a job that a single log entry both submits
     /// and completes. Those jobs cannot run commands.
     pub live: Option<RunningJobHandle>,
+}
+
+impl JobExecutionIdentity {
+    /// The login is read from the request's record, because a job may run long after its call.
+    pub fn new(
+        nonce: String,
+        request: &tiebeam_proto::record::RequestFacts,
+    ) -> JobExecutionIdentity {
+        let has_api_token = tiebeam_history::cause::Cause::read(&request.headers).token.is_some();
+        JobExecutionIdentity { has_api_token, nonce, live: None }
+    }
 }
 
 /// A job that is stored in the replicated State while it runs, and so may run commands and child

@@ -28,10 +28,7 @@ pub(super) fn resolve_saved_plan(
     let Some(id) = kwargs.plan.clone() else { return Ok(None) };
     check_options_fit_job(declaration, kwargs)?;
     check_options_fit_feature_level(declaration, kwargs, engine.applied.state().feature_level)?;
-    let environment = DaemonJobEnvironment::new(
-        engine.clone(),
-        JobExecutionIdentity { nonce: String::new(), live: None },
-    );
+    let environment = DaemonJobEnvironment::new(engine.clone(), JobExecutionIdentity::default());
     let record = saved_plan_records::find_plan(&environment, &id)
         .filter(|record| engine.job_visibility_for_user(user).owns_job(&record.user, &record.job))
         .ok_or_else(|| unknown_plan_error(&id))?;

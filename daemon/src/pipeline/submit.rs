@@ -384,7 +384,7 @@ async fn run_single_entry_job(
         let plan = match attempts.replans_exhausted_result(state.revision) {
             Some(ended) => ended,
             None => {
-                let facts = JobExecutionIdentity { nonce: call.nonce.clone(), live: None };
+                let facts = JobExecutionIdentity::new(call.nonce.clone(), &call.request);
                 let view = state.clone();
                 let dry_run = call.kwargs.dry_run;
                 job_function_runner::run_job_function(

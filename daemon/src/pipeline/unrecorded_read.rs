@@ -34,7 +34,7 @@ pub async fn run_unrecorded_read(
     let state = confirmed_state(engine).await?;
     let job_call_admission::AdmittedJobCall { user, params, nonce, .. } = admitted.call;
     (job.declaration.state_check)(&state, calling_user_and_time(engine, &user), &params)?;
-    let facts = JobExecutionIdentity { nonce, live: None };
+    let facts = JobExecutionIdentity { nonce, ..JobExecutionIdentity::default() };
     let plan =
         job_function_runner::run_job_function(engine, job, &user, &params, state, facts, false)
             .await;

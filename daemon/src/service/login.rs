@@ -2,6 +2,7 @@
 
 use crate::auth::external_login::{Denial, PasswordAttempt, Verified, unavailable};
 use crate::auth::ldap::{Directory, Refusal};
+use crate::auth::oidc::{self, Provider};
 use crate::auth::{AuthenticatedLogin, LoginDenied};
 use crate::controllers::user_sync;
 use crate::engine::sign_on::{Fault, ldap_identity};
@@ -10,8 +11,12 @@ use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::access::api_tokens::split_token;
 use tiebeam_core::config::validation::is_user_name;
+use tiebeam_core::feature_level::LIFECYCLE;
 use tiebeam_jobs::shared::sign_on::{Identity, Source, redirect_uris};
+use tiebeam_proto::error::shown;
 use tiebeamd_front::service_trait::{LoginError, RequestCredentials};
+
+const LOGGED_GROUPS_MAX: usize = 10;
 
 pub(super) async fn authenticate(
     engine: &Arc<Engine>,
@@ -82,7 +87,7 @@ async fn ask_directory(
     let found = directory.log_in(name, password).await;
     engine.set_sign_on_fault(Fault::Directory, directory.revision, found.is_err());
     let person = found.map_err(Denial::Unavailable)?.map_err(|refusal| match refusal {
-        Refusal::WrongPassword => Denial::WrongPassword,
+        Refusal::WrongPassword(_) => Denial::WrongPassword(refusal.to_string()),
         Refusal::Unknown => Denial::UnknownName(refusal.to_string()),
         other => Denial::Refused(other.to_string()),
     })?;
@@ -103,18 +108,48 @@ pub(super) async fn by_provider(
         let person = provider.log_in(code, verifier, redirect_uri).await;
         let has_failed = matches!(person, Err(Denial::Unavailable(_)));
         engine.set_sign_on_fault(Fault::Provider, provider.revision, has_failed);
-        let person = person?;
-        let identity = Identity {
-            source: Source::Oidc,
-            subject: person.subject,
-            username: person.name,
-            groups: provider.settings.groups.groups_for(&engine.applied.state(), &person.groups),
-            revision: provider.revision,
-        };
-        admit(engine, &identity, "a login by OIDC").await
+        admit_from_provider(engine, &provider, person?).await
     };
     let challenge = tiebeam_proto::sign_on::challenge(verifier);
     engine.auth.login_by_provider(&challenge, source, verify).await
+}
+
+async fn admit_from_provider(
+    engine: &Arc<Engine>,
+    provider: &Provider,
+    person: oidc::Person,
+) -> Result<Verified, Denial> {
+    let state = engine.applied.state();
+    let claim = &provider.settings.groups_claim;
+    let sent = person.groups.as_deref().unwrap_or_default();
+    let identity = Identity {
+        source: Source::Oidc,
+        subject: person.subject,
+        username: person.name,
+        groups: provider.settings.groups.groups_for(&state, sent),
+        revision: provider.revision,
+        missing: Vec::new(),
+        groups_claim: (state.feature_level >= LIFECYCLE).then(|| claim.clone()),
+    };
+    let reason = "a login by OIDC";
+    if person.groups.is_none() {
+        // A claim that this person has never had may be mistyped, and so disables nobody.
+        if identity.user(&state).is_some_and(|user| user.has_had_claim(&state, claim)) {
+            user_sync::sync(engine, &identity, reason).await.map_err(Denial::Busy)?;
+        }
+        return Err(Denial::Explained { user: identity.username, why: oidc::missing_claim(claim) });
+    }
+    if identity.groups.is_empty() {
+        let groups = Vec::from_iter(sent.iter().take(LOGGED_GROUPS_MAX).map(|it| shown(it)));
+        let user = shown(&identity.username);
+        tracing::info!(
+            user = &*user,
+            ?groups,
+            count = sent.len(),
+            "the provider sends no mapped group"
+        );
+    }
+    admit(engine, &identity, reason).await
 }
 
 /// Brings the person's user up to date, and decides whether they may log in.
@@ -122,7 +157,7 @@ async fn admit(engine: &Arc<Engine>, identity: &Identity, why: &str) -> Result<V
     user_sync::sync(engine, identity, why).await.map_err(Denial::Busy)?;
     let state = engine.applied.state();
     if let Some(why) = identity.refusal(&state) {
-        return Err(Denial::Explained(why));
+        return Err(Denial::Explained { user: identity.username.clone(), why });
     }
     let is_current = identity.source.revision(&state) == Some(identity.revision);
     let user = identity.user(&state).filter(|_| is_current && !identity.differs(&state));

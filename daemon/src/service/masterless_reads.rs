@@ -58,7 +58,7 @@ pub async fn answer_locally(
         JOB,
         AccessDetails::of_call(call),
     );
-    let facts = JobExecutionIdentity { nonce: String::new(), live: None };
+    let facts = JobExecutionIdentity::default();
     let plan =
         job_function_runner::run_job_function(engine, job, &user, &given, state, facts, false)
             .await;

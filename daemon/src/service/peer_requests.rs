@@ -8,6 +8,7 @@ use crate::controllers::user_sync::SyncRequest;
 use crate::engine::Engine;
 use crate::engine::checkpoint_signer::HistoryCheckpointSignRequest;
 use crate::engine::peer_request::{PeerRequest, Refusal, Route};
+use crate::engine::sign_on::EndBindPause;
 use crate::features::databases::failover::StatusRequest;
 use crate::features::devices::request_deadline::TimeLeftRequest;
 use crate::features::files::fetch::HasAllFilesRequest;
@@ -25,7 +26,7 @@ use tiebeam_jobs::framework::environment::NodeWork;
 
 type Handler = for<'a> fn(&'a Arc<Engine>, &'a str) -> BoxFuture<'a, Result<Vec<u8>, Refusal>>;
 
-static ROUTES: [(Route, Handler); 15] = [
+static ROUTES: [(Route, Handler); 16] = [
     row::<FactsRequest>(),
     row::<DebugRequest>(),
     row::<CommandOutputTailRequest>(),
@@ -41,6 +42,7 @@ static ROUTES: [(Route, Handler); 15] = [
     row::<UserRequest>(),
     row::<SyncRequest>(),
     row::<DeathsRequest>(),
+    row::<EndBindPause>(),
 ];
 
 const fn row<R: PeerRequest + 'static>() -> (Route, Handler) {
@@ -96,7 +98,7 @@ mod tests {
         assert_eq!(names(Method::POST, false), "output user-sync");
         assert_eq!(
             names(Method::POST, true),
-            "survey life errand volume-query template-preview sign-checkpoint"
+            "survey life errand volume-query template-preview sign-checkpoint end-bind-pause"
         );
     }
 

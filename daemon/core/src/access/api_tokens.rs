@@ -128,7 +128,7 @@ impl State {
                 && names.insert(token.name.clone())
         };
         let mut has_ended = |token: &ApiToken| {
-            !self.is_user_enabled(&token.user) || !(token.is_valid(now) || keep_expired(token))
+            !self.keeps_tokens_of(&token.user) || !(token.is_valid(now) || keep_expired(token))
         };
         let mut kept = self.api_tokens.clone();
         for (id, _) in self.api_tokens.iter().filter(|(_, token)| has_ended(token)) {

@@ -3,4 +3,5 @@
 pub mod api_tokens;
 pub mod credential_expiry;
 pub mod permits;
+pub mod user_changes;
 pub mod user_name_reuse;

@@ -126,7 +126,9 @@ impl State {
             ["groups", group] => self.is_in_any_group(user, &[group]),
             [_, name] => name == user,
         };
-        self.permits.issued.iter().filter(move |(_, one)| one.is_valid(now) && is_held(one))
+        self.permits.issued.iter().filter(move |(_, one)| {
+            one.is_valid(now) && is_held(one) && !self.is_issuer_suspended(&one.by)
+        })
     }
 
     /// The permit that allows a call. Unlimited permits are preferred, to save the uses of limited
@@ -149,7 +151,7 @@ impl State {
         let now = Now::from_cluster_time(self.clock_us);
         let ended = self.permits.issued.iter().filter(|(_, permit)| {
             let has_holder = self.config.get_by_segments(&permit.holder_config_path()).is_some();
-            !(permit.is_valid(now) && has_holder && self.may_issue_permits(&permit.by))
+            !(permit.is_valid(now) && has_holder && self.keeps_permits_of(&permit.by))
         });
         for id in ended.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.permits.issued.remove(&id);

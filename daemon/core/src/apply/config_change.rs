@@ -297,6 +297,7 @@ impl State {
         if touches("users") || touches("groups") {
             self.prune_permits();
             self.prune_api_tokens();
+            self.renew_deferred_jobs(&before);
         }
         if touches(crate::templates::SECTION) || touches("nodes") {
             self.prune_rollouts();

@@ -66,6 +66,10 @@ impl Transaction {
         self.member = Some(change);
     }
 
+    pub fn writes(&self) -> &[PlannedStateWrite] {
+        &self.writes
+    }
+
     /// Whether the transaction has no writes.
     pub fn is_empty(&self) -> bool {
         self.writes.is_empty()

@@ -49,6 +49,12 @@ async fn permit_list(run: Run) -> Result<Value, JobError> {
     if !state.may_issue_permits(user) {
         return Ok(state.valid_user_permits(user, now).map(permit_to_json).collect());
     }
+    let suspended = state.permits.issued.iter().filter(|(_, it)| state.is_issuer_suspended(&it.by));
+    let ids = Vec::from_iter(suspended.map(|(id, _)| id));
+    if !ids.is_empty() {
+        let ids = crate::framework::error::list_some(&ids, 20);
+        run.warn(format!("these permits allow nothing while their issuer is suspended: {ids}"));
+    }
     Ok(state
         .permits
         .issued

@@ -27,6 +27,8 @@ use tiebeam_proto::record::{Change, CommandRecord};
 #[derive(Clone)]
 pub struct Run {
     shared: Arc<Shared>,
+    /// Whether the caller has logged in with an API token.
+    pub has_api_token: bool,
 }
 
 struct Shared {
@@ -51,6 +53,7 @@ impl Run {
         let draft = Mutex::new(Transaction::new(base));
         let requested = Mutex::default();
         Run {
+            has_api_token: false,
             shared: Arc::new(Shared {
                 caller,
                 params,
@@ -72,6 +75,11 @@ impl Run {
     pub(crate) fn take_writes_and_warnings(&self) -> (Vec<PlannedStateWrite>, Vec<String>) {
         let plan = self.shared.draft.lock().take().into_ok_plan(None);
         (plan.writes, plan.warnings)
+    }
+
+    /// `is_wanted` must not call this run.
+    pub(crate) fn has_write(&self, is_wanted: impl Fn(&PlannedStateWrite) -> bool) -> bool {
+        self.shared.draft.lock().writes().iter().any(is_wanted)
     }
 
     /// Checks the writes so far, as the end of a job does.

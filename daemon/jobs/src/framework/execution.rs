@@ -2,12 +2,14 @@
 //! the job's targets, and a job that applies the saved dry run checks that they are unchanged.
 
 use crate::shared::template_changes::preview::preview_rollouts;
-use crate::shared::{config_path_permits, leavers, plugin_job_execution, secret_warnings};
+use crate::shared::{
+    config_path_permits, leavers, plugin_job_execution, secret_warnings, sign_on, token_rule,
+};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::feature_level;
-use tiebeam_core::raft_proposal::JobFunctionResult;
+use tiebeam_core::raft_proposal::{JobFunctionResult, PlannedStateWrite};
 use tiebeam_core::saved_plan_targets::JobTargets;
 use tiebeam_core::saved_plans::DryRunPlanFingerprint;
 use tiebeam_devices::registry::DeviceRegistry;
@@ -60,6 +62,15 @@ pub(crate) fn review_changes(job: &Job, run: &Run) -> Result<(), JobError> {
             configs.each_ref().map(|it| it.get_by_segments(&[section]).map(Arc::as_ptr));
         old != new
     };
+    // The revert of an unconfirmed change must not fail, and would come by itself anyway.
+    let is_revert =
+        || run.has_write(|it| matches!(it, PlannedStateWrite::ResolveUnconfirmed { .. }));
+    if run.has_api_token && !is_revert() {
+        token_rule::check_writes(run)?;
+    }
+    if has_changed("groups") && !is_revert() {
+        sign_on::check_mapped_groups_stay(run)?;
+    }
     if has_changed("app") {
         config_path_permits::check_size_limits(run, job.declaration.name)?;
         secret_warnings::warn_of_unmarked_secrets(run);

@@ -6,6 +6,7 @@ use crate::framework::error::list_some;
 use crate::framework::params::params;
 use crate::schedules::schedule_config::{ScheduleConfig, all_schedules, give_to_caller};
 use crate::{JobError, Run};
+use std::collections::BTreeSet;
 use tiebeam_core::access::api_tokens::ApiToken;
 use tiebeam_core::access::permits::{ISSUERS, Permit};
 use tiebeam_core::access::user_name_reuse::account_creation_revision;
@@ -84,7 +85,7 @@ pub(crate) fn take_over(run: &Run, user: &str) -> Result<(), JobError> {
     Ok(())
 }
 
-fn may_run(run: &Run, state: &State, schedule: &ScheduleConfig) -> bool {
+pub(crate) fn may_run(run: &Run, state: &State, schedule: &ScheduleConfig) -> bool {
     let Some(job) = crate::find_available_job(state, &schedule.job) else { return false };
     let owner = Caller { user: &schedule.user, ..run.caller_and_time() };
     let params = schedule.params_without_secrets();
@@ -92,14 +93,33 @@ fn may_run(run: &Run, state: &State, schedule: &ScheduleConfig) -> bool {
     schedule.is_owned_by(state, owner.user) && state.authorize(owner.user, &needs).is_ok()
 }
 
-/// The user's schedules that cannot run after the job's changes, and the permits that these end.
+fn declined_deferred_jobs(before: &State, after: &State, user: &str) -> Vec<String> {
+    if after.keeps_deferred_jobs_of(&before.config, user) {
+        return Vec::new();
+    }
+    let deferred = before.deferred.iter().map(|job| &before.jobs[job].record);
+    deferred.filter(|it| *it.user == *user).map(|it| it.job.to_string()).collect()
+}
+
+/// Whether the job issues a permit with the same rights, as a definition does.
+fn is_issued_anew(run: &Run, old: &Permit) -> bool {
+    let rights = |it: &Permit| {
+        let lists = [&it.may, &it.paths, &it.devices].map(|list| BTreeSet::from_iter(list.clone()));
+        (it.to.clone(), lists, it.reveal)
+    };
+    run.has_write(|write| matches!(write, PlannedStateWrite::Permit { permit, .. } if rights(permit) == rights(old)))
+}
+
+/// The user's schedules and deferred jobs that cannot run after the job's changes, and the permits
+/// that these end.
 pub(crate) fn what_stops(run: &Run, user: &str) -> Stopped {
     let after = with_config(&run.state(), run.config());
     let mut schedules = all_schedules(&after);
     schedules.retain(|(_, it)| it.is_owned_by(&after, user) && !may_run(run, &after, it));
     let mut permits = permits_for_others(run, user);
-    permits.retain(|_| !after.may_issue_permits(user));
+    permits.retain(|_| !after.keeps_permits_of(user));
     Stopped {
+        jobs: declined_deferred_jobs(&run.state(), &after, user),
         schedules: schedules.into_iter().map(|(name, _)| name).collect(),
         permits: permits.iter().map(describe_permit).collect(),
     }
@@ -118,8 +138,8 @@ fn devices_held_by(state: &State, user: &str) -> Vec<String> {
 fn warn_of_user(run: &Run, after: &State, user: &str) {
     let before = run.state();
     let account = |state: &State| account_creation_revision(&state.config, user);
-    let is_locked_out = account(&before) != account(after) || !after.is_user_enabled(user);
-    let is_demoted = before.may_issue_permits(user) && !after.may_issue_permits(user);
+    let is_locked_out = account(&before) != account(after) || !after.keeps_tokens_of(user);
+    let is_demoted = before.keeps_permits_of(user) && !after.keeps_permits_of(user);
     let now = run.caller_and_time().now;
     let tokens = |is_wanted: &dyn Fn(&ApiToken) -> bool| {
         let found = before.api_tokens.values().filter(|it| it.is_valid(now) && is_wanted(it));
@@ -139,10 +159,11 @@ fn warn_of_user(run: &Run, after: &State, user: &str) {
     if (is_locked_out || is_demoted) && !SharedArgs::read(run.params()).take_over {
         let what = format!("{user} has issued these permits, which end for good");
         let remedy = ". `take_over: true` of user_modify or user_delete prevents that";
-        warn(run, what, permits_for_others(run, user).iter().map(describe_permit), remedy);
+        let mut permits = permits_for_others(run, user);
+        permits.retain(|(_, permit)| !is_issued_anew(run, permit));
+        warn(run, what, permits.iter().map(describe_permit), remedy);
     }
-    let deferred = before.deferred.iter().map(|job| &before.jobs[job].record);
-    let deferred = deferred.filter(|it| *it.user == *user).map(|it| it.job.to_string());
+    let deferred = declined_deferred_jobs(&before, after, user);
     warn(run, format!("these deferred jobs of {user} will be declined"), deferred, "");
 }
 

@@ -20,3 +20,4 @@ pub mod saved_plan_records;
 pub(crate) mod secret_warnings;
 pub mod sign_on;
 pub mod template_changes;
+pub(crate) mod token_rule;

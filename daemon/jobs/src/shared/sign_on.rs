@@ -1,10 +1,12 @@
 //! The settings of LDAP and OpenID Connect, and the users who come from there.
 
 use crate::schedules::schedule_config::all_schedules;
+use crate::{JobError, Run};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use tiebeam_core::State;
+use tiebeam_core::config::path::path;
 use tiebeam_core::config::tree::TreeNode;
 use tiebeam_core::config::validation::is_user_name;
 use tiebeam_core::public_url::WebConsolePublicUrl;
@@ -19,6 +21,16 @@ pub enum Source {
 }
 
 impl Source {
+    pub const ALL: [Source; 2] = [Source::Ldap, Source::Oidc];
+
+    /// The subject of a user whom the next login of that name takes over. It has the issuer, so
+    /// that a release does not hold for a later one. No subject of a source begins like it.
+    pub fn released_subject(self, state: &State, name: &str) -> String {
+        let settings = state.config.get_by_segments(&[SECTION, self.name()]);
+        let origin = settings.and_then(|it| it.string_field("issuer")).unwrap_or(self.name());
+        format!("released {origin} {name}")
+    }
+
     pub fn name(self) -> &'static str {
         match self {
             Source::Ldap => "ldap",
@@ -42,13 +54,31 @@ impl Source {
 pub struct GroupMap(pub BTreeMap<String, Vec<String>>);
 
 impl GroupMap {
-    /// The cluster's groups for a member of these external groups. A rollback may have removed a
+    /// The cluster's groups for a member of these external groups. A revert may have removed a
     /// group that is mapped.
     pub fn groups_for(&self, state: &State, external: &[String]) -> Vec<String> {
         let exists = |group: &str| state.config.get_by_segments(&["groups", group]).is_some();
         let matching = self.0.iter().filter(|(_, all)| all.iter().any(|it| external.contains(it)));
         matching.map(|(group, _)| group.clone()).filter(|group| exists(group)).collect()
     }
+}
+
+/// Fails if the job removes a group that external groups are mapped to.
+pub(crate) fn check_mapped_groups_stay(run: &Run) -> Result<(), JobError> {
+    let [before, after] = [run.state().config.clone(), run.config()];
+    let groups = before.get_by_segments(&["groups"]).and_then(|it| it.as_map());
+    for (name, _) in groups.into_iter().flat_map(|it| it.iter()) {
+        let is_mapped =
+            |source: &&str| run.has_config_path(&path(&[SECTION, source, "groups", name]));
+        if after.get_by_segments(&["groups", name]).is_none()
+            && let Some(source) = Source::ALL.map(Source::name).into_iter().find(is_mapped)
+        {
+            return Err(JobError::Failed(format!(
+                "the group {name} is in `groups` of user_{source}_set"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// The entry `sign_on/ldap`, without its secret `password`.
@@ -97,6 +127,9 @@ pub fn redirect_uris(state: &State) -> Vec<(Option<u32>, String)> {
 pub struct Stopped {
     pub schedules: Vec<String>,
     pub permits: Vec<String>,
+    /// The ids of deferred jobs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub jobs: Vec<String>,
 }
 
 /// The fields of a user's entry that sign-on reads.
@@ -114,6 +147,11 @@ pub struct ExternalUser {
     pub left: bool,
     #[serde(default)]
     pub stopped: Stopped,
+    /// The groups that the user gets back when the directory shows a missing group again.
+    #[serde(default)]
+    pub suspended: Vec<String>,
+    /// The claim in which the provider has last sent the person's groups.
+    pub groups_claim: Option<String>,
 }
 
 impl ExternalUser {
@@ -134,10 +172,33 @@ impl ExternalUser {
         wanted.filter_map(|(name, entry)| ExternalUser::from_entry(name, entry)).collect()
     }
 
-    /// The users of a source who have not left it.
+    pub fn is_released(&self, state: &State) -> bool {
+        self.subject == self.source.released_subject(state, &self.name)
+    }
+
+    /// The entry of somebody who has left keeps its last groups, which do not count.
+    fn groups<'a>(&self, state: &'a State) -> Vec<&'a str> {
+        state.groups_of(&self.name).filter(|_| !self.left).collect()
+    }
+
+    /// Whether an earlier login had `claim`, the present `groups_claim`. An older version has not
+    /// noted the claim, but created a user only from a login that had it.
+    pub fn has_had_claim(&self, state: &State, claim: &str) -> bool {
+        let revision = |names: &[&str]| state.config.revision_at(&path(names));
+        match &self.groups_claim {
+            _ if self.is_released(state) => false,
+            Some(own) => own == claim,
+            None => {
+                revision(&[SECTION, "oidc", "groups_claim"])
+                    < revision(&["users", &self.name, "subject"])
+            }
+        }
+    }
+
+    /// The users of a source who have not left it for good.
     pub fn present(state: &State, source: Source) -> Vec<ExternalUser> {
         let mut users = ExternalUser::all(state, |_| true);
-        users.retain(|user| user.source == source && !user.left);
+        users.retain(|user| user.source == source && (!user.left || !user.suspended.is_empty()));
         users
     }
 }
@@ -153,12 +214,39 @@ pub struct Identity {
     pub groups: Vec<String>,
     /// The revision of the settings by which the person was looked up.
     pub revision: u64,
+    /// The cluster's groups that are mapped to a group which the directory does not show.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing: Vec<String>,
+    /// The claim that had the groups.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub groups_claim: Option<String>,
 }
 
 impl Identity {
     pub fn user(&self, state: &State) -> Option<ExternalUser> {
         let has_subject = |entry: &TreeNode| entry.string_field("subject") == Some(&self.subject);
-        ExternalUser::all(state, has_subject).into_iter().find(|user| user.source == self.source)
+        let released =
+            ExternalUser::named(state, &self.username).filter(|it| it.is_released(state));
+        let mut users = ExternalUser::all(state, has_subject).into_iter().chain(released);
+        users.find(|user| user.source == self.source)
+    }
+
+    /// The user's present and suspended groups that the source does not confirm.
+    fn unconfirmed_groups(&self, user: &ExternalUser, state: &State) -> Vec<String> {
+        let had = user.groups(state).into_iter().map(str::to_owned).chain(user.suspended.clone());
+        had.filter(|group| !self.groups.contains(group)).collect()
+    }
+
+    pub fn suspended_groups(&self, user: &ExternalUser, state: &State) -> Vec<String> {
+        let unconfirmed = self.unconfirmed_groups(user, state);
+        self.missing.iter().filter(|group| unconfirmed.contains(group)).cloned().collect()
+    }
+
+    /// Whether the user would lose a group, or a suspended one for good.
+    pub fn takes_rights_from(&self, user: &ExternalUser, state: &State) -> bool {
+        let stays_suspended =
+            |group: &String| user.suspended.contains(group) && self.missing.contains(group);
+        !self.unconfirmed_groups(user, state).iter().all(stays_suspended)
     }
 
     /// Whether `user_sync` would write the person's entry.
@@ -171,10 +259,11 @@ impl Identity {
 
     /// A caller that has the person's user spares the search through all users.
     pub fn differs_from(&self, user: &ExternalUser, state: &State) -> bool {
-        match self.groups.is_empty() {
-            true => !user.left,
-            false => user.left || !state.groups_of(&user.name).eq(&self.groups),
-        }
+        let has_new_claim =
+            self.groups_claim.as_ref().is_some_and(|it| !user.has_had_claim(state, it));
+        user.groups(state) != self.groups
+            || user.suspended != self.suspended_groups(user, state)
+            || !self.groups.is_empty() && (user.subject != self.subject || has_new_claim)
     }
 
     /// Why the person may not log in, although the source has confirmed who they are.
@@ -187,15 +276,23 @@ impl Identity {
                 Some("a user's name has up to 64 letters, digits, _, -, . and @".to_owned())
             }
             None => state.user_entry_revision(name).map(|_| {
-                format!("the name {name} belongs to somebody else, until user_delete frees it")
+                let release = match ExternalUser::named(state, name) {
+                    Some(_) => {
+                        format!(", or `release` of user_{}_set hands it over", self.source.name())
+                    }
+                    None => String::new(),
+                };
+                format!(
+                    "the name {name} belongs to somebody else, until user_delete frees it{release}"
+                )
             }),
         }
     }
 }
 
 /// The problem for those who may not see the names of [`stopped_work`].
-pub const STOPPED_WORK: &str = "schedules or permits have stopped, because a user from LDAP or \
-    OIDC has lost rights. `tiebeam status` names them to an administrator";
+pub const STOPPED_WORK: &str = "deferred jobs, schedules or permits have stopped, because a user \
+    from LDAP or OIDC has lost rights. `tiebeam status` names them to an administrator";
 
 /// One problem for each external user whose loss of rights still stops something.
 pub fn stopped_work(state: &State) -> Vec<String> {
@@ -219,7 +316,16 @@ pub fn stopped_work(state: &State) -> Vec<String> {
                 user.stopped.permits.join(", ")
             ));
         }
-        let change = if user.left { "disabled" } else { "changed the groups of" };
+        if !user.stopped.jobs.is_empty() {
+            let remedy = "Call them again if needed. user_modify or user_delete clears this";
+            let jobs = user.stopped.jobs.join(", ");
+            parts.push(format!("These deferred jobs are declined: {jobs}. {remedy}"));
+        }
+        let change = match user.left {
+            _ if !user.suspended.is_empty() => "suspended",
+            true => "disabled",
+            false => "changed the groups of",
+        };
         let source = user.source.name().to_uppercase();
         (!parts.is_empty())
             .then(|| format!("{source} has {change} {}. {}", user.name, parts.join(". ")))

@@ -95,21 +95,6 @@ pub(crate) static REVOKE: Job = Job {
     run: |run| Box::pin(async move { token_revoke(&run) }),
 };
 
-/// Whether the job would create a token or set a password, directly or through a schedule. A caller
-/// who logged in with an API token may not submit such a job.
-pub fn job_creates_credentials(job: &str, params: &Params) -> bool {
-    match job {
-        "token_create" | "user_passwd" | "user_ldap_set" | "user_oidc_set" => true,
-        "user_create" | "user_modify" => params.contains_key("password"),
-        "schedule_add" => {
-            let scheduled = params.get("job").and_then(Value::as_str).unwrap_or_default();
-            let given = params.get("params").and_then(Value::as_object);
-            scheduled != job && job_creates_credentials(scheduled, given.unwrap_or(&Params::new()))
-        }
-        _ => false,
-    }
-}
-
 fn name_param(params: &Params) -> &str {
     CreateArgs::read(params).name
 }

@@ -32,6 +32,10 @@ params! { struct Args<'a> {
     groups: Strings<'a> = mandatory(Lines);
     /// the revision of the source's settings
     revision: u64 = mandatory(Int).with_minimum(0);
+    /// the groups whose external group is missing
+    missing: Strings<'a> = optional(Lines);
+    /// the claim that had the groups
+    groups_claim: Option<&'a str> = optional(Line);
 }}
 
 pub(crate) static SYNC: Job = Job {
@@ -63,9 +67,20 @@ fn user_sync(run: &Run) -> Result<(), JobError> {
         return Ok(());
     }
     match identity.user(&state) {
-        Some(user) => set_groups(run, &user, &identity.groups),
+        Some(user) => {
+            if !identity.groups.is_empty() {
+                let at = users::user_path(&user.name);
+                run.set_config(&at.child("subject"), json!(identity.subject))?;
+                set_or_remove(
+                    run,
+                    &at.child("groups_claim"),
+                    identity.groups_claim.clone().map(Value::from),
+                )?;
+            }
+            set_groups(run, &user, &identity.groups, &identity.suspended_groups(&user, &state))
+        }
         None => {
-            let entry = json!({
+            let mut entry = json!({
                 "id": free_id(&state),
                 "group": identity.groups.first(),
                 "additional_groups": identity.groups.get(1..),
@@ -74,6 +89,9 @@ fn user_sync(run: &Run) -> Result<(), JobError> {
                 "source": identity.source,
                 "subject": identity.subject,
             });
+            if let Some(claim) = &identity.groups_claim {
+                entry["groups_claim"] = json!(claim);
+            }
             run.set_config(&users::user_path(&identity.username), entry)
         }
     }
@@ -94,7 +112,12 @@ fn set_or_remove(run: &Run, at: &ConfigPath, value: Option<Value>) -> Result<(),
 }
 
 /// Without groups, the user has left. The entry then keeps its last ones.
-fn set_groups(run: &Run, user: &ExternalUser, groups: &[String]) -> Result<(), JobError> {
+fn set_groups(
+    run: &Run,
+    user: &ExternalUser,
+    groups: &[String],
+    suspended: &[String],
+) -> Result<(), JobError> {
     let at = users::user_path(&user.name);
     if let Some((first, others)) = groups.split_first() {
         run.set_config(&at.child("group"), json!(first))?;
@@ -102,7 +125,10 @@ fn set_groups(run: &Run, user: &ExternalUser, groups: &[String]) -> Result<(), J
     }
     set_or_remove(run, &at.child("left"), groups.is_empty().then_some(json!(true)))?;
     run.set_config(&at.child("login_enabled"), json!(!groups.is_empty() && !user.locked))?;
+    set_or_remove(run, &at.child("suspended"), (!suspended.is_empty()).then(|| json!(suspended)))?;
     let mut stopped = leavers::what_stops(run, &user.name);
+    let jobs = BTreeSet::from_iter(stopped.jobs.iter().chain(&user.stopped.jobs).cloned());
+    stopped.jobs = jobs.into_iter().take(NAMED_MAX).collect();
     stopped.permits.extend(user.stopped.permits.iter().cloned());
     stopped.permits.truncate(NAMED_MAX);
     stopped.schedules.truncate(NAMED_MAX);
@@ -119,7 +145,9 @@ fn set_groups(run: &Run, user: &ExternalUser, groups: &[String]) -> Result<(), J
 /// Disables all users of a source whose settings are removed.
 pub(super) fn disable_all(run: &Run, source: Source) -> Result<(), JobError> {
     run.last_change_revision(&path(&["users"]));
-    ExternalUser::present(&run.state(), source).iter().try_for_each(|it| set_groups(run, it, &[]))
+    ExternalUser::present(&run.state(), source)
+        .iter()
+        .try_for_each(|it| set_groups(run, it, &[], &[]))
 }
 
 pub(super) fn set_lock(run: &Run, user: &ExternalUser, is_locked: bool) -> Result<(), JobError> {

@@ -2,7 +2,6 @@
 
 use crate::framework::error::list_some;
 use crate::framework::params::params;
-use crate::shared::sign_on::{SECTION, Source};
 use crate::{Job, JobError, Run, users};
 use serde_json::Value;
 use tiebeam_core::config::path::path;
@@ -48,12 +47,6 @@ async fn group_delete(run: Run) -> Result<Value, JobError> {
     if !members.is_empty() {
         let text = format!("the group {name} is in use by {}", list_some(&members, NAMED_MAX));
         return Err(JobError::Failed(text));
-    }
-    for source in [Source::Ldap, Source::Oidc].map(Source::name) {
-        if run.has_config_path(&path(&[SECTION, source, "groups", &name])) {
-            let text = format!("the group {name} is in `groups` of user_{source}_set");
-            return Err(JobError::Failed(text));
-        }
     }
     run.remove_config(&path(&["groups", &name]))?;
     Ok(Value::Null)

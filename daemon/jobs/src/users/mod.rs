@@ -10,6 +10,7 @@ pub mod group_create;
 pub mod group_delete;
 pub mod group_info;
 pub mod group_list;
+mod release;
 pub mod right_check;
 pub mod sign_on;
 pub mod user_create;

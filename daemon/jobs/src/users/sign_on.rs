@@ -1,6 +1,6 @@
 //! The jobs that set, test and remove the cluster's LDAP directory and OpenID Connect provider.
 
-use super::external;
+use super::{external, release};
 use crate::framework::params::{Strings, params};
 use crate::shared::authority;
 use crate::shared::sign_on::{
@@ -36,7 +36,10 @@ const AUTHORITY: Param = Param::optional(
 
 const BASE: Declaration = Declaration {
     group: "users",
-    locks: |_, _| vec![PathLock::write(SECTION)],
+    locks: |state, params| match params.contains_key(release::SharedArgs::release.name) {
+        true => locks_with_users(state, params),
+        false => vec![PathLock::write(SECTION)],
+    },
     since_level: feature_level::SITE_SAFETY,
     ..Declaration::MODIFY
 };
@@ -58,6 +61,7 @@ params! { struct LdapArgs<'a> {
     authority: Option<&'a str> = AUTHORITY;
     /// seconds between two checks for people who have left (default: 300)
     recheck_s: u64 = optional(Int).with_range(5, 86_400), default 300;
+    release: Strings<'a> = release::SharedArgs::release;
 }}
 
 pub(crate) static LDAP_SET: Job = Job {
@@ -71,12 +75,19 @@ pub(crate) static LDAP_SET: Job = Job {
             "bind_dn": "cn=tiebeam,dc=example,dc=org", "password": "your-password",
             "groups": {"exaadm": ["cn=ops,ou=groups,dc=example,dc=org"]}}"#],
         precheck: |params| authority::check(LdapArgs::read(params).authority),
-        state_check: |state, _, params| ldap_settings(state, params).map(drop),
+        state_check: |state, _, params| {
+            ldap_settings(state, params).and(release::selected_users(state, params)).map(drop)
+        },
         ..BASE
     },
     run: |run| {
         Box::pin(async move {
             let settings = ldap_settings(&run.state(), run.params())?;
+            let has_placeholder =
+                |it: &String| ["%s", "%u", "{0}", "{{"].iter().any(|sign| it.contains(sign));
+            if settings.filter.as_ref().is_some_and(has_placeholder) {
+                run.warn("`filter` takes no placeholder such as %s: `user_attribute` has the name");
+            }
             let secret = ("password", LdapArgs::read(run.params()).password);
             store(&run, Source::Ldap, json!(settings), secret).and(Ok(Value::Null))
         })
@@ -111,7 +122,7 @@ pub(crate) static LDAP_REMOVE: Job = Job {
         summary: "Stop logins by LDAP",
         description: "Disables all users from the directory. The warnings name the permits, \
             schedules and API tokens concerned.",
-        locks: removal_locks,
+        locks: locks_with_users,
         state_check: |state, _, _| require_settings(state, Source::Ldap),
         ..BASE
     },
@@ -134,6 +145,7 @@ params! { struct OidcArgs<'a> {
     /// groups)
     groups_claim: &'a str = optional(Line), default "groups";
     authority: Option<&'a str> = AUTHORITY;
+    release: Strings<'a> = release::SharedArgs::release;
 }}
 
 pub(crate) static OIDC_SET: Job = Job {
@@ -147,7 +159,9 @@ pub(crate) static OIDC_SET: Job = Job {
         examples: &[r#"{"issuer": "https://id.example.org/realms/staff", "client_id": "tiebeam",
             "client_secret": "your-secret", "groups": {"exaadm": ["/ops"]}}"#],
         precheck: |params| authority::check(OidcArgs::read(params).authority),
-        state_check: |state, _, params| oidc_settings(state, params).map(drop),
+        state_check: |state, _, params| {
+            oidc_settings(state, params).and(release::selected_users(state, params)).map(drop)
+        },
         ..BASE
     },
     run: |run| Box::pin(oidc_set(run)),
@@ -159,14 +173,14 @@ pub(crate) static OIDC_REMOVE: Job = Job {
         summary: "Stop logins by OpenID Connect",
         description: "Disables all users from the provider. The warnings name the permits and \
             schedules concerned.",
-        locks: removal_locks,
+        locks: locks_with_users,
         state_check: |state, _, _| require_settings(state, Source::Oidc),
         ..BASE
     },
     run: |run| Box::pin(remove(run, Source::Oidc)),
 };
 
-fn removal_locks(_: &State, _: &Params) -> Vec<PathLock> {
+fn locks_with_users(_: &State, _: &Params) -> Vec<PathLock> {
     vec![PathLock::write(SECTION), PathLock::write("users")]
 }
 
@@ -289,18 +303,23 @@ fn store(
     run.last_change_revision(&at);
     run.last_change_revision(&path(&["groups"]));
     run.set_config(&at, settings)?;
-    run.set_secret(&at.child(key), &secret.into())
+    run.set_secret(&at.child(key), &secret.into())?;
+    release::release(run, source)
 }
 
 async fn ldap_test(run: Run) -> Result<Value, JobError> {
     let name = TestArgs::read(run.params()).username.map(str::to_lowercase);
-    let rows = run.cluster().test_directory(name).await.map_err(JobError::Failed)?;
+    let mut rows = run.cluster().test_directory(name).await.map_err(JobError::Failed)?;
     let mut errors = Vec::new();
-    for row in &rows {
+    for row in &mut rows {
+        let warnings = row.as_object_mut().and_then(|row| row.remove("warnings"));
+        for warning in warnings.iter().filter_map(Value::as_array).flatten() {
+            run.warn_once(warning.as_str().unwrap_or_default().to_owned());
+        }
         let url = row["url"].as_str().unwrap_or_default();
         errors.extend(row["error"].as_str().map(|error| format!("{url}: {error}")));
         for group in row["missing_groups"].as_array().into_iter().flatten() {
-            run.warn(format!("{url} does not show the group {group}, so it counts as empty"));
+            run.warn(format!("{url} does not show the group {group}, so it gives no rights"));
         }
     }
     if errors.is_empty() {
@@ -312,9 +331,8 @@ async fn ldap_test(run: Run) -> Result<Value, JobError> {
 async fn oidc_set(run: Run) -> Result<Value, JobError> {
     let state = run.state();
     let settings = oidc_settings(&state, run.params())?;
-    let is_other = |old: OidcSettings| {
-        (old.issuer, old.groups.0) != (settings.issuer.clone(), settings.groups.0.clone())
-    };
+    let is_other =
+        |old: OidcSettings| old.issuer == settings.issuer && old.groups.0 != settings.groups.0;
     if Source::Oidc.settings(&state).is_some_and(is_other)
         && !ExternalUser::present(&state, Source::Oidc).is_empty()
     {
@@ -322,6 +340,7 @@ async fn oidc_set(run: Run) -> Result<Value, JobError> {
     }
     let secret = ("client_secret", OidcArgs::read(run.params()).client_secret);
     store(&run, Source::Oidc, json!(settings), secret)?;
+    release::warn_of_other_issuers(&run, &settings.issuer);
     let uris = Vec::from_iter(redirect_uris(&state).into_iter().map(|(_, uri)| uri));
     Ok(json!({"redirect_uris": uris}))
 }

@@ -39,7 +39,7 @@ async fn read(
     }
     let job = find_job_definition(engine, "config_get")?;
     let params = [("path".to_owned(), json!(path.as_str()))].into_iter().collect();
-    let identity = JobExecutionIdentity { nonce: String::new(), live: None };
+    let identity = JobExecutionIdentity::default();
     let plan = run_job_function(engine, job, user, &params, state, identity, false).await;
     match plan.outcome {
         Outcome::Ok => Ok(plan.output.map(Arc::unwrap_or_clone).unwrap_or_default()),
