@@ -83,6 +83,11 @@ enum DaemonSubcommand {
     },
     /// Verify log, snapshots, history and chain of a stopped node
     Check(offline_commands::DataDirCheckArguments),
+    /// Check a settings file before it replaces tiebeamd.yaml
+    CheckSettings {
+        /// The new file
+        file: PathBuf,
+    },
     /// Print the history of a stopped node as a support bundle
     Export(offline_commands::HistoryExportArguments),
     /// Back up the state and history of a running or stopped node to one file
@@ -166,6 +171,7 @@ fn main() -> ExitCode {
             dev::run_dev_cluster(&options).unwrap_or_else(|error| report_failure(&error))
         }
         DaemonSubcommand::Check(args) => offline_commands::check_main(&args),
+        DaemonSubcommand::CheckSettings { file } => offline_commands::check_settings_main(&file),
         DaemonSubcommand::Export(args) => offline_commands::export_main(&args),
         DaemonSubcommand::Backup(args) => offline_commands::backup_main(args),
         DaemonSubcommand::Restore(args) => offline_commands::restore_main(args),

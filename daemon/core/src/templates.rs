@@ -36,6 +36,10 @@ pub struct Template {
     /// Whether an undefined value in a filter, list or map is an error, and not only a warning.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub strict: bool,
+    /// The edition of Jinja, if it is not the first. A stored template keeps its own, so that an
+    /// upgrade changes no file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub edition: Option<u8>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -68,14 +68,14 @@ fn replacement<'a>(
         lookup @ (GetAttr(_) | GetItem) => chainable(lookup, lookups.text_at(code, at), start),
         ApplyFilter(name, Some(count), _) => checked(undefined::APPLY_FILTER, name, *count),
         PerformTest(name, Some(count), _) => checked(undefined::PERFORM_TEST, name, *count),
-        StringConcat if dialect == Dialect::Strict => {
+        StringConcat if dialect.is_strict() => {
             let check = ApplyFilter(undefined::REQUIRE, Some(1), UNCACHED);
             vec![Swap, check.clone(), Swap, check, StringConcat]
         }
-        Instruction::Lt if dialect == Dialect::Strict => checked(undefined::PERFORM_TEST, "<", 2),
-        Instruction::Lte if dialect == Dialect::Strict => checked(undefined::PERFORM_TEST, "<=", 2),
-        Instruction::Gt if dialect == Dialect::Strict => checked(undefined::PERFORM_TEST, ">", 2),
-        Instruction::Gte if dialect == Dialect::Strict => checked(undefined::PERFORM_TEST, ">=", 2),
+        Instruction::Lt if dialect.is_strict() => checked(undefined::PERFORM_TEST, "<", 2),
+        Instruction::Lte if dialect.is_strict() => checked(undefined::PERFORM_TEST, "<=", 2),
+        Instruction::Gt if dialect.is_strict() => checked(undefined::PERFORM_TEST, ">", 2),
+        Instruction::Gte if dialect.is_strict() => checked(undefined::PERFORM_TEST, ">=", 2),
         Rem => checked(undefined::APPLY_FILTER, filters::PERCENT, 2),
         other => vec![other.clone()],
     })
@@ -118,8 +118,8 @@ fn rewrite<'a>(old: &Instructions<'a>, dialect: Dialect) -> Instructions<'a> {
 }
 
 pub(crate) fn run(source: &Source<'_>, values: &Value, dialect: Dialect) -> Result<String, Error> {
-    let mut generator = CodeGenerator::new("", source.body);
-    generator.compile_stmt(&machinery::parse(source.body, "", source.syntax.clone())?);
+    let mut generator = CodeGenerator::new("", &source.body);
+    generator.compile_stmt(&machinery::parse(&source.body, "", source.syntax.clone())?);
     let (code, blocks) = generator.finish();
     let environment = crate::environment(dialect);
     let code = rewrite(&code, dialect);

@@ -29,6 +29,19 @@ pub enum Dialect {
     /// Like `Strict`, but a doubtful value that `Plain` accepts is only a warning.
     Lenient,
     Strict,
+    /// The second edition, from feature level 21 on, prints null and newlines as Ansible does.
+    Lenient2,
+    Strict2,
+}
+
+impl Dialect {
+    fn is_strict(self) -> bool {
+        matches!(self, Dialect::Strict | Dialect::Strict2)
+    }
+
+    fn is_edition_2(self) -> bool {
+        matches!(self, Dialect::Lenient2 | Dialect::Strict2)
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -56,7 +69,9 @@ fn environment<'a>(dialect: Dialect) -> Environment<'a> {
 
 fn render_as(text: &str, values: &Value, dialect: Dialect) -> Result<String, String> {
     let source = syntax::Source::new(text, dialect)?;
-    bytecode::run(&source, values, dialect).map_err(|error| error::describe(&error, &source))
+    let rendered = bytecode::run(&source, values, dialect)
+        .map_err(|error| error::describe(&error, &source))?;
+    Ok(source.with_final_newlines(rendered))
 }
 
 /// Renders a text with the members of `values` as its variables.
@@ -69,9 +84,13 @@ pub fn render(
     dialect: Dialect,
 ) -> Result<Rendered, String> {
     let values = Value::from(Serde(values));
-    let first = if dialect == Dialect::Lenient { Dialect::Strict } else { dialect };
+    let first = match dialect {
+        Dialect::Lenient => Dialect::Strict,
+        Dialect::Lenient2 => Dialect::Strict2,
+        other => other,
+    };
     match render_as(text, &values, first) {
-        Err(why) if dialect == Dialect::Lenient => {
+        Err(why) if dialect != first => {
             Ok(Rendered { text: render_as(text, &values, dialect)?, warning: Some(why) })
         }
         rendered => Ok(Rendered { text: rendered?, warning: None }),

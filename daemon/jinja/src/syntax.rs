@@ -3,17 +3,23 @@
 use crate::Dialect;
 use minijinja::machinery::{Token, parse, tokenize};
 use minijinja::syntax::SyntaxConfig;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 const HEADER: &str = "#jinja2:";
 const PARSER_STACK_BYTES: usize = 256 << 20;
 const WARNINGS_MAX: usize = 5;
+const NO_BREAK_SPACE: &str = "\u{a0}";
+/// Each one costs a pass over the text.
+const NO_BREAK_SPACES_MAX: usize = 256;
 
 pub(crate) struct Source<'a> {
     /// The text after the `#jinja2:` line.
-    pub body: &'a str,
+    pub body: Cow<'a, str>,
     pub syntax: SyntaxConfig,
     header_lines: usize,
+    /// The number of newlines in which a result must end.
+    final_newlines: usize,
 }
 
 fn parse_header(header: &str) -> Result<SyntaxConfig, String> {
@@ -41,18 +47,68 @@ fn parse_header(header: &str) -> Result<SyntaxConfig, String> {
     }
 }
 
+fn count_final_newlines(text: &str) -> usize {
+    text.len() - text.trim_end_matches('\n').len()
+}
+
 impl<'a> Source<'a> {
     pub fn new(text: &'a str, dialect: Dialect) -> Result<Source<'a>, String> {
+        let mut source = Source::split_header(text, dialect)?;
+        if dialect.is_edition_2() {
+            // Jinja drops the text's last newline, and Ansible adds those that the result then lacks.
+            if source.body.ends_with('\n')
+                && source.body.len() > 1
+                && !source.body.ends_with("\r\n")
+            {
+                source.final_newlines = count_final_newlines(&source.body);
+                source.body.to_mut().pop();
+            }
+            source.replace_no_break_spaces();
+        }
+        Ok(source)
+    }
+
+    /// Only the tokenizer knows whether one is in a tag, and not in a string or in plain text.
+    fn replace_no_break_spaces(&mut self) {
+        for _ in 0..self.body.matches(NO_BREAK_SPACE).count().min(NO_BREAK_SPACES_MAX) {
+            let error = tokenize(&self.body, false, self.syntax.clone()).find_map(Result::err);
+            let place =
+                error.and_then(|it| it.range()).map(|it| it.start..it.start + NO_BREAK_SPACE.len());
+            match place.filter(|place| self.body.get(place.clone()) == Some(NO_BREAK_SPACE)) {
+                Some(place) => self.body.to_mut().replace_range(place, " "),
+                None => break,
+            }
+        }
+    }
+
+    pub fn with_final_newlines(&self, result: String) -> String {
+        let missing = self.final_newlines.saturating_sub(count_final_newlines(&result));
+        if result.is_empty() { result } else { result + &"\n".repeat(missing) }
+    }
+
+    fn split_header(text: &'a str, dialect: Dialect) -> Result<Source<'a>, String> {
         let rest = text.trim_start_matches('\u{feff}').strip_prefix(HEADER);
         let split = rest.and_then(|rest| rest.split_once('\n'));
         if let Some((header, body)) = split.filter(|_| dialect != Dialect::Plain) {
             match parse_header(header) {
-                Ok(syntax) => return Ok(Source { body, syntax, header_lines: 1 }),
-                Err(why) if dialect == Dialect::Strict => return Err(format!("line 1: {why}")),
+                Ok(syntax) => {
+                    return Ok(Source {
+                        body: body.into(),
+                        syntax,
+                        header_lines: 1,
+                        final_newlines: 0,
+                    });
+                }
+                Err(why) if dialect.is_strict() => return Err(format!("line 1: {why}")),
                 Err(_) => {}
             }
         }
-        Ok(Source { body: text, syntax: parse_header("")?, header_lines: 0 })
+        Ok(Source {
+            body: text.into(),
+            syntax: parse_header("")?,
+            header_lines: 0,
+            final_newlines: 0,
+        })
     }
 
     /// Converts a line number of the body to one of the whole text.
@@ -80,13 +136,19 @@ fn check_names(source: &Source<'_>, dialect: Dialect) -> Result<Vec<String>, Str
     use Token::{BlockStart, Ident, Pipe};
     let environment = crate::environment(dialect);
     let mut state = environment.empty_state();
-    let tokens = tokenize(source.body, false, source.syntax.clone()).map_while(Result::ok);
+    let tokens = tokenize(&source.body, false, source.syntax.clone()).map_while(Result::ok);
     let (tokens, spans): (Vec<_>, Vec<_>) = tokens.unzip();
     let mut warnings = Vec::new();
     for (at, span) in spans.iter().enumerate() {
         let line = source.line(span.start_line.into());
         let (kind, rest) = match &tokens[at..] {
-            [BlockStart, Ident(tag @ ("include" | "import" | "from" | "extends")), ..] => {
+            [BlockStart, Ident("include"), ..] => {
+                return Err(format!(
+                    "line {line}: `include` needs a fixed name and a file's `source`; or paste \
+                     that text in"
+                ));
+            }
+            [BlockStart, Ident(tag @ ("import" | "from" | "extends")), ..] => {
                 return Err(format!("line {line}: `{tag}` is not supported; paste that text in"));
             }
             [BlockStart, Ident("block"), ..] if dialect == Dialect::Plain => {
@@ -115,7 +177,7 @@ fn check_names(source: &Source<'_>, dialect: Dialect) -> Result<Vec<String>, Str
 pub fn check(text: &str, dialect: Dialect) -> Result<Vec<String>, String> {
     let source = Source::new(text, dialect)?;
     let parse_body = || {
-        parse(source.body, "", source.syntax.clone()).map(drop).map_err(|error| {
+        parse(&source.body, "", source.syntax.clone()).map(drop).map_err(|error| {
             let line = source.line(error.line().unwrap_or(1));
             format!("line {line}: {}", error.detail().unwrap_or("syntax error"))
         })

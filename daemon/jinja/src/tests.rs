@@ -5,6 +5,9 @@ use serde_json::{Value, json};
 /// ansible-core 2.19.15 wrote for it, or null for an error.
 const ANSIBLE: &str = include_str!("tests/ansible.jsonl");
 
+/// Further lines of that form, which only the second edition renders alike.
+const EDITION_2: &str = include_str!("tests/ansible_edition_2.jsonl");
+
 fn values() -> Value {
     serde_json::from_str(ANSIBLE.lines().next().unwrap()).unwrap()
 }
@@ -19,8 +22,11 @@ fn text_of(text: &str, dialect: Dialect) -> Result<String, String> {
 
 #[test]
 fn texts_render_as_in_ansible() {
-    let wrong = cases().filter_map(|(text, expected)| {
-        let found = text_of(&text, Dialect::Strict);
+    let second = cases().chain(EDITION_2.lines().map(|line| serde_json::from_str(line).unwrap()));
+    let all =
+        cases().map(|it| (it, Dialect::Strict)).chain(second.map(|it| (it, Dialect::Strict2)));
+    let wrong = all.filter_map(|((text, expected), dialect)| {
+        let found = text_of(&text, dialect);
         (found.as_ref().ok() != expected.as_ref())
             .then(|| format!("{text}\n  {found:?}\n  {expected:?}\n"))
     });
@@ -45,6 +51,14 @@ fn the_differences_that_the_manual_lists_stay() {
             assert_eq!(text_of(text, dialect).as_deref(), Ok(expected));
         }
     }
+}
+
+#[test]
+fn the_second_edition_keeps_the_newline_after_a_lone_value_and_can_be_lenient() {
+    assert_eq!(text_of("{{ ports }}\n", Dialect::Strict2).unwrap(), "[80, 443]\n");
+    let lenient = render("{{ none }}{{ absent | tojson }}", &values(), Dialect::Lenient2).unwrap();
+    assert_eq!((&*lenient.text, lenient.warning.is_some()), ("null", true));
+    assert!(text_of("{{ absent }}", Dialect::Lenient2).is_err());
 }
 
 #[test]

@@ -93,7 +93,7 @@ fn split_name(args: Rest<ValueOrKwargs>) -> (String, Vec<Value>) {
 }
 
 pub(crate) fn register(environment: &mut Environment<'_>, dialect: Dialect) {
-    let is_strict = dialect == Dialect::Strict;
+    let is_strict = dialect.is_strict();
     environment.add_filter(APPLY_FILTER, move |state: &mut State, args: Rest<ValueOrKwargs>| {
         let (name, args) = split_name(args);
         if is_strict && !args.is_empty() && !matches!(&*name, "default" | "d") {
@@ -116,18 +116,23 @@ pub(crate) fn register(environment: &mut Environment<'_>, dialect: Dialect) {
     environment.add_filter(REQUIRE, |state: &State, value: Value| {
         require_deeply(state, &value, 0).map(|()| value)
     });
-    environment.set_unknown_method_callback(|state, value, method, args| {
+    environment.set_unknown_method_callback(move |state, value, method, args| {
         if value.is_undefined() {
             return Ok(value.clone());
         }
         if method != "get" {
             args.iter().try_for_each(|arg| require_deeply(state, arg, 0))?;
         }
-        crate::filters::call_method(state, value, method, args)
+        crate::filters::call_method(state, value, method, args, dialect)
     });
-    if is_strict {
-        environment.set_formatter(|output, state, value| {
-            require_deeply(state, value, 0)?;
+    if is_strict || dialect.is_edition_2() {
+        environment.set_formatter(move |output, state, value| {
+            if is_strict {
+                require_deeply(state, value, 0)?;
+            }
+            if value.is_none() && dialect.is_edition_2() {
+                return Ok(());
+            }
             minijinja::escape_formatter(output, state, value)
         });
     }

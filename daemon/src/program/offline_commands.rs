@@ -3,6 +3,7 @@
 //! This module defines only their arguments and output. `main` calls it.
 
 use crate::local::hardening;
+use crate::local::settings::NodeSettings;
 use crate::program::backup::{self, ClusterBackupOptions};
 use crate::program::data_dir_check;
 use crate::program::new_node_args::NodeSetupCliArgs;
@@ -129,6 +130,10 @@ pub fn check_main(args: &DataDirCheckArguments) -> ExitCode {
         Ok(false) => ExitCode::FAILURE,
         Err(error) => report_error_as_exit_code(Err(error.into())),
     }
+}
+
+pub fn check_settings_main(file: &Path) -> ExitCode {
+    report_error_as_exit_code(NodeSettings::check_file(file).map_err(Error::from))
 }
 
 /// Runs `tiebeamd recover` and returns its exit status.

@@ -15,7 +15,13 @@ options:
     description: The secret for each C($secret), by name. It is never logged.
     type: dict
   prune:
-    description: Also remove unlisted entries of the listed sections, except values.
+    description:
+      - Also remove what has left the definition.
+      - Without a C(name), that is each unlisted entry of the listed sections, except values.
+    type: bool
+    default: false
+  wait:
+    description: Wait for the rollouts of the definition's templates, and fail if one has failed.
     type: bool
     default: false
   reason:

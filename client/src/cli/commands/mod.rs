@@ -28,6 +28,7 @@ pub mod start;
 pub mod status;
 pub mod subcommand_trait;
 pub mod template;
+mod template_includes;
 pub mod verify;
 pub mod wait;
 pub mod web_console;

@@ -3,6 +3,7 @@
 use super::config::set::render_change_diff;
 use super::config::{ConfigWriteCliArgs, run_job};
 use super::subcommand_trait::RunnableSubcommand;
+use super::template_includes::Includes;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
@@ -78,8 +79,16 @@ pub(super) fn read_sources(
         let source = source.as_str().filter(|_| !file.contains_key("text"));
         let source = source
             .ok_or_else(|| unusable("`source` is a file's name, in place of `text`".to_owned()))?;
-        let text = String::from_utf8(read_bytes(&locate(source)?)?);
-        let text = text.map_err(|_| unusable(format!("{source} is not UTF-8")))?;
+        let read = |path: PathBuf, name: &str| {
+            String::from_utf8(read_bytes(&path)?)
+                .map_err(|_| unusable(format!("{name} is not UTF-8")))
+        };
+        let read_included = |name: &str| {
+            let beside = locate(&Path::new(source).with_file_name(name).to_string_lossy());
+            read(beside.ok().filter(|path| path.exists()).map_or_else(|| locate(name), Ok)?, name)
+        };
+        let text =
+            Includes { read: &read_included, unusable }.paste(&read(locate(source)?, source)?)?;
         file.insert("text".to_owned(), text.into());
     }
     Ok(())

@@ -33,6 +33,9 @@ pub enum RollbackRule {
     External,
 }
 
+/// The section that lists what each named definition has applied.
+pub const DEFINITIONS: &str = "definitions";
+
 const DEVICE_JOBS: &str = "the jobs of the group devices";
 const FIRMWARE_JOBS: &str = "the jobs of the group firmware";
 
@@ -132,6 +135,7 @@ pub static SECTIONS: &[Section] = &[
         "user_ldap_set or user_oidc_set",
         RollbackRule::External,
     ),
+    define_section(DEFINITIONS, feature_level::LIFECYCLE, "cluster_apply", RollbackRule::External),
 ];
 
 /// The section with this name, at any feature level.

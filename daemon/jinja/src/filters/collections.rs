@@ -4,7 +4,7 @@ use super::{is_list, members};
 use crate::error::invalid;
 use minijinja::value::{Kwargs, Rest, ValueKind, ValueOrKwargs, from_args};
 use minijinja::{Error, Value, context};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 fn flattened(items: impl Iterator<Item = Value>, levels: usize) -> Result<Vec<Value>, Error> {
     let is_null = |item: &Value| item.is_none() || matches!(item.as_str(), Some("None" | "null"));
@@ -58,4 +58,28 @@ pub(super) fn combine(args: Rest<ValueOrKwargs>) -> Result<Value, Error> {
 
 pub(super) fn dict2items(map: &Value) -> Result<Value, Error> {
     Ok(members(map)?.into_iter().map(|(key, value)| context! { key, value }).collect())
+}
+
+fn items(list: &Value) -> Result<impl Iterator<Item = Value>, Error> {
+    if list.is_none() { Err(invalid("give a list")) } else { list.try_iter() }
+}
+
+/// Keeps the order of first appearance. Ansible's order changes from run to run.
+fn distinct(items: impl Iterator<Item = Value>) -> Value {
+    let mut seen = BTreeSet::new();
+    items.filter(|item| seen.insert(item.clone())).collect()
+}
+
+pub(super) fn difference(left: &Value, right: &Value) -> Result<Value, Error> {
+    let right = BTreeSet::from_iter(items(right)?);
+    Ok(distinct(items(left)?.filter(|item| !right.contains(item))))
+}
+
+pub(super) fn intersect(left: &Value, right: &Value) -> Result<Value, Error> {
+    let right = BTreeSet::from_iter(items(right)?);
+    Ok(distinct(items(left)?.filter(|item| right.contains(item))))
+}
+
+pub(super) fn union(left: &Value, right: &Value) -> Result<Value, Error> {
+    Ok(distinct(items(left)?.chain(items(right)?)))
 }

@@ -8,7 +8,7 @@ mod yaml;
 
 use crate::Dialect;
 use crate::error::{invalid, with_hint};
-use minijinja::value::{Rest, ValueKind};
+use minijinja::value::{Kwargs, Rest, ValueKind};
 use minijinja::{Environment, Error, ErrorKind, State, Value};
 
 /// The filter that stands for the operator `%`. No text can spell its name.
@@ -20,7 +20,7 @@ fn to_bool(state: &State, value: &Value, dialect: Dialect) -> Result<bool, Error
         "no" | "off" | "false" | "0" => Ok(false),
         "yes" | "on" | "true" | "1" | "1.0" => Ok(true),
         // Ansible takes any other word for false, and MiniJinja for true.
-        _ if is_true && dialect == Dialect::Strict => {
+        _ if is_true && dialect.is_strict() => {
             Err(invalid("give yes, on, true or 1, or no, off, false or 0"))
         }
         _ => Ok(is_true),
@@ -35,11 +35,37 @@ fn ternary(value: &Value, choices: Rest<Value>) -> Result<Value, Error> {
     }
 }
 
+/// An empty string is 0. Any other word stays an error, unless there is a default.
+fn to_int(
+    state: &State,
+    value: Value,
+    default: Option<Value>,
+    base: Option<u32>,
+    named: Kwargs,
+) -> Result<Value, Error> {
+    let trimmed =
+        value.as_str().map(|text| Value::from(Some(text.trim()).filter(|it| !it.is_empty())));
+    minijinja::filters::int(state, &trimmed.unwrap_or(value), default, base, named)
+}
+
+fn type_debug(value: &Value) -> &'static str {
+    match value.kind() {
+        ValueKind::None | ValueKind::Undefined => "NoneType",
+        ValueKind::Bool => "bool",
+        ValueKind::Number if value.is_integer() => "int",
+        ValueKind::Number => "float",
+        ValueKind::Seq | ValueKind::Iterable => "list",
+        ValueKind::Map => "dict",
+        _ => "str",
+    }
+}
+
 pub(crate) fn call_method(
     state: &mut State,
     value: &Value,
     method: &str,
     args: &[Value],
+    dialect: Dialect,
 ) -> Result<Value, Error> {
     if matches!(method, "append" | "extend" | "update" | "pop") {
         let hint = "lists and maps cannot change; assign a new one to a member of a `namespace()`";
@@ -47,6 +73,7 @@ pub(crate) fn call_method(
     }
     match value.as_str() {
         Some(text) if matches!(method, "ljust" | "rjust") => text::justify(text, method, args),
+        Some(text) if method == "rsplit" && dialect.is_edition_2() => text::rsplit(text, args),
         // The library's method differs from Python's after `_` and an apostrophe.
         Some(_) if method == "title" => Err(with_hint(ErrorKind::UnknownMethod, "use `| title`")),
         _ => minijinja_contrib::pycompat::unknown_method_callback(state, value, method, args),
@@ -87,4 +114,14 @@ pub(crate) fn register(environment: &mut Environment<'_>, dialect: Dialect) {
     environment.add_filter("from_json", json::from_json);
     environment.add_filter("to_yaml", yaml::to_yaml);
     environment.add_filter("to_nice_yaml", yaml::to_nice_yaml);
+    if dialect.is_edition_2() {
+        environment.add_filter("int", to_int);
+        environment.add_filter("type_debug", type_debug);
+        environment.add_filter("indent", text::indent);
+        environment.add_filter("hash", text::hash);
+        environment.add_filter("regex_findall", regex::find_all);
+        environment.add_filter("difference", collections::difference);
+        environment.add_filter("intersect", collections::intersect);
+        environment.add_filter("union", collections::union);
+    }
 }

@@ -97,6 +97,24 @@ pub(super) fn search(text: String, pattern: &str, named: Kwargs) -> Result<Value
     Ok(found.map(|found| found.as_str()).into())
 }
 
+pub(super) fn find_all(
+    text: String,
+    pattern: &str,
+    multiline: Option<bool>,
+    named: Kwargs,
+) -> Result<Value, Error> {
+    let flags = if multiline == Some(true) { "(?m)" } else { "" };
+    let regex = compile(&format!("{flags}{pattern}"), &named)?;
+    let item = |groups: &Captures<'_, str>| {
+        let group = |at| Value::from(groups.get(at).map_or("", |found| found.as_str()));
+        match groups.len() {
+            count @ (1 | 2) => group(count - 1),
+            count => (1..count).map(group).collect(),
+        }
+    };
+    Ok(all_matches(&regex, &text)?.iter().map(item).collect())
+}
+
 pub(crate) fn matches(text: String, pattern: &str, named: Kwargs) -> Result<bool, Error> {
     compile(pattern, &named)?.is_match(text.as_str()).map_err(too_slow)
 }

@@ -103,3 +103,64 @@ pub(super) fn percent(state: &mut State, left: Value, right: Value) -> Result<Va
     }
     state.apply_filter("format", &args)
 }
+
+/// Unlike MiniJinja's, this keeps a final newline.
+pub(super) fn indent(
+    text: &str,
+    width: Option<Value>,
+    first: Option<Value>,
+    blank: Option<Value>,
+    named: Kwargs,
+) -> Result<String, Error> {
+    let width = width.or(named.get("width")?).unwrap_or(4.into());
+    let first = first.or(named.get("first")?).is_some_and(|it| it.is_true());
+    let blank = blank.or(named.get("blank")?).is_some_and(|it| it.is_true());
+    named.assert_all_used()?;
+    let margin = match width.as_str() {
+        Some(margin) => margin.to_owned(),
+        None => " ".repeat(u16::try_from(width)?.into()),
+    };
+    let lines = text.split('\n').enumerate().map(|(at, line)| {
+        let is_indented = if at == 0 { first } else { blank || !matches!(line, "" | "\r") };
+        [if is_indented { &margin } else { "" }, line].concat()
+    });
+    Ok(Vec::from_iter(lines).join("\n"))
+}
+
+pub(super) fn hash(text: String, kind: Option<&str>, named: Kwargs) -> Result<String, Error> {
+    use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, SHA384, SHA512, digest};
+    let by = |algorithm| digest(algorithm, text.as_bytes()).as_ref().to_vec();
+    let bytes = match kind.or(named.get("hashtype")?).unwrap_or("sha1") {
+        "md5" => <md5::Md5 as md5::Digest>::digest(&text).to_vec(),
+        "sha1" => by(&SHA1_FOR_LEGACY_USE_ONLY),
+        "sha256" => by(&SHA256),
+        "sha384" => by(&SHA384),
+        "sha512" => by(&SHA512),
+        _ => return Err(invalid("give md5, sha1, sha256, sha384 or sha512")),
+    };
+    named.assert_all_used()?;
+    Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+}
+
+pub(super) fn rsplit(text: &str, args: &[Value]) -> Result<Value, Error> {
+    let (separator, splits, named): (Option<&str>, Option<i64>, Kwargs) = from_args(args)?;
+    let splits = splits.or(named.get("maxsplit")?).and_then(|count| usize::try_from(count).ok());
+    let count = splits.map_or(usize::MAX, |splits| splits + 1);
+    let mut parts = Vec::new();
+    match separator.or(named.get("sep")?) {
+        Some("") => return Err(invalid("the separator is empty")),
+        Some(separator) => parts.extend(text.rsplitn(count, separator)),
+        None => {
+            let mut rest = text.trim_end();
+            while !rest.is_empty() {
+                let split =
+                    rest.rsplit_once(char::is_whitespace).filter(|_| parts.len() + 1 < count);
+                let (before, last) = split.unwrap_or(("", rest));
+                parts.push(last);
+                rest = before.trim_end();
+            }
+        }
+    }
+    named.assert_all_used()?;
+    Ok(parts.into_iter().rev().collect())
+}

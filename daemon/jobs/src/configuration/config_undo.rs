@@ -57,7 +57,9 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
         return Err(JobError::Failed(text));
     };
     let before = config::diff::config_before_changes(&after, &record.change, 0)?;
-    let paths = paths_to_revert(&record.change);
+    let mut paths = paths_to_revert(&record.change);
+    // A definition's next apply brings its list of entries up to date.
+    paths.retain(|at| at.section() != config::sections::DEFINITIONS);
     let permitted = permitted_paths(&run, "config_undo");
     let is_outside = |own| !paths.iter().all(|at| at.is_within(own));
     if permitted.as_ref().is_some_and(is_outside) {

@@ -1,13 +1,15 @@
 //! The order of an apply, and the way in which it runs other jobs inside its transaction.
 
 use super::document::{CLUSTER_KEY, Definition, Entry, Section};
-use super::{devices, entries, export, permits, secrets, values};
+use super::ownership::{self, Listed};
+use super::{devices, entries, export, permits, prune, secrets, values};
 use crate::shared::template_changes::with_config;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::config::general_settings::SETTINGS;
 use tiebeam_core::config::path::path;
+use tiebeam_core::config::sections::DEFINITIONS;
 use tiebeam_core::job::call_validation::{check_params, non_string_value_warnings};
 use tiebeam_core::job::declaration::Params;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
@@ -33,12 +35,13 @@ impl<'a> Apply<'a> {
     pub async fn run(&self) -> Result<Value, JobError> {
         self.check_cluster_name()?;
         self.warn_of_unused_secrets();
+        self.warn_of_doubtful_secrets();
         // The nested jobs read a staged State, whose revisions no other job can know.
         let sections = self.definition.sections.keys().map(|it| it.name());
-        for section in sections.chain(["groups", "schemas"]) {
+        for section in sections.chain(["groups", "schemas", DEFINITIONS]) {
             self.run.last_change_revision(&path(&[section]));
         }
-        self.prune()?;
+        prune::remove_entries(self)?;
         self.set_settings()?;
         entries::set_all(self, Section::Groups).await?;
         entries::set_all(self, Section::Users).await?;
@@ -49,12 +52,23 @@ impl<'a> Apply<'a> {
             )));
         }
         values::set_all(self).await?;
-        devices::set_all(self)?;
+        let names = |entries: &[Entry<'_>]| entries.iter().map(|it| it.name.clone()).collect();
+        let mut listed =
+            Listed::from_iter(self.definition.sections.iter().map(|(it, all)| (*it, names(all))));
+        listed.insert(Section::Devices, devices::set_all(self)?);
         for section in [Section::Templates, Section::Feeds, Section::Schedules] {
             entries::set_all(self, section).await?;
         }
-        let mut output = permits::set_all(self).await?;
-        output["changes"] = json!(self.run.shown_changes());
+        let permits::Applied { mut output, names, state } = permits::set_all(self).await?;
+        listed.insert(Section::Permits, names);
+        entries::take_over_stopped_schedules(self, &state)?;
+        prune::warn_of_what_stays(self);
+        let changes = self.run.shown_changes();
+        ownership::record(self.run, self.definition, listed)?;
+        if self.is_diff && changes.is_empty() && !self.run.config_changes().is_empty() {
+            self.run.warn("apply this definition, so that the cluster notes which entries it has");
+        }
+        output["changes"] = json!(changes);
         Ok(output)
     }
 
@@ -79,6 +93,18 @@ impl<'a> Apply<'a> {
         // A name is not shown, because a secret may stand in its place by mistake.
         if unused > 0 {
             self.run.warn(format!("no `$secret` refers to {unused} of the names in `secrets`"));
+        }
+    }
+
+    fn warn_of_doubtful_secrets(&self) {
+        let Some(given) = self.definition.secrets else { return };
+        for entry in self.definition.all_entries() {
+            for name in secrets::references(entry.fields).into_values() {
+                if let Some(doubt) = given.get(name).and_then(secrets::doubt) {
+                    let name = tiebeam_proto::error::shown(name);
+                    self.run.warn(format!("{}: the secret {name:?} {doubt}", entry.label()));
+                }
+            }
         }
     }
 
@@ -114,8 +140,8 @@ impl<'a> Apply<'a> {
     ) -> Vec<String> {
         let Some(stored) = self.exported.get(&section) else { return Vec::new() };
         let listed = BTreeSet::from_iter(listed);
-        let is_pruned = |name: &&String| self.definition.prunes(section) && !listed.contains(name);
-        stored.keys().filter(is_pruned).cloned().collect()
+        let unlisted = stored.keys().filter(|name| !listed.contains(name));
+        prune::select(self, section, unlisted.map(String::as_str))
     }
 
     /// Runs a job on `state`, with the checks of a call. Returns the job's configuration and its
@@ -139,35 +165,13 @@ impl<'a> Apply<'a> {
         Ok((config, writes))
     }
 
-    /// Removals come first, so that a new entry can take an old one's id or files. A reference to a
-    /// removed entry fails where it is checked.
-    fn prune(&self) -> Result<(), JobError> {
-        use Section::{Feeds, Groups, Schedules, Schemas, Templates, Users};
-        for section in [Users, Groups, Schemas, Templates, Feeds, Schedules] {
-            let listed = self.definition.entries(section).iter().map(|entry| &entry.name);
-            for name in self.unlisted(section, listed) {
-                self.run.remove_config(&path(&[section.name(), &name]))?;
-                match section {
-                    Users => {
-                        self.run.add_state_write(PlannedStateWrite::CredentialRemove { user: name })
-                    }
-                    Templates if self.run.state().retractions.contains_key(&name) => {
-                        self.run
-                            .add_state_write(PlannedStateWrite::DropRetractions { template: name });
-                    }
-                    _ => {}
-                }
-            }
-        }
-        Ok(())
-    }
-
     /// The call's own checks have run `general_settings`'s on each entry.
     fn set_settings(&self) -> Result<(), JobError> {
         let entries = self.definition.entries(Section::Settings);
+        let pruned = self.unlisted(Section::Settings, entries.iter().map(|entry| &entry.name));
         for setting in &SETTINGS {
             let entry = entries.iter().find(|entry| entry.name == setting.section);
-            if entry.is_none() && !self.definition.prunes(Section::Settings) {
+            if entry.is_none() && !pruned.iter().any(|name| name == setting.section) {
                 continue;
             }
             let at = setting.config_path();

@@ -9,7 +9,7 @@ use crate::JobError;
 use crate::devices::registry_edit::{self, section_entries};
 use crate::devices::{credential_set, device_define, device_remove, device_set};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::config::path::path;
 use tiebeam_core::config::sections::device_sections;
 use tiebeam_core::config::tree::{merge_patch, sealed_ciphertext};
@@ -56,9 +56,10 @@ pub(super) fn expand(definition: &Definition<'_>) -> Result<BTreeMap<String, Val
     Ok(devices)
 }
 
-pub(super) fn set_all(apply: &Apply<'_>) -> Result<(), JobError> {
+/// Returns the names of the listed devices.
+pub(super) fn set_all(apply: &Apply<'_>) -> Result<BTreeSet<String>, JobError> {
     if !apply.definition.sections.keys().any(|section| section.is_in_registry()) {
-        return Ok(());
+        return Ok(BTreeSet::new());
     }
     let run = apply.run;
     for section in device_sections().chain(["vcenters", "remote_volumes"]) {
@@ -87,6 +88,7 @@ pub(super) fn set_all(apply: &Apply<'_>) -> Result<(), JobError> {
         }
     }
     let devices = edit_devices(apply, &mut registry)?;
+    let names = devices.iter().filter(|it| registry.devices.contains_key(*it)).cloned().collect();
     touched.extend(devices.into_iter().map(|name| (Section::Devices, name)));
     registry_edit::validate_edit(&registry, &run.state()).map_err(|it| locate(&registry, it))?;
     for (section, name) in touched {
@@ -96,7 +98,7 @@ pub(super) fn set_all(apply: &Apply<'_>) -> Result<(), JobError> {
             None => run.remove_config(&at)?,
         }
     }
-    Ok(())
+    Ok(names)
 }
 
 /// Returns the names of the listed and of the removed devices.

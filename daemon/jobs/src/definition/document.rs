@@ -1,18 +1,21 @@
 //! The shape of a definition: its sections, and the job behind each entry.
 
 use super::Args;
+use super::ownership::Owners;
 use crate::{Job, JobError};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
-use tiebeam_core::ConfigPath;
+use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::config::path::path;
-use tiebeam_core::config::sections::device_sections;
+use tiebeam_core::config::sections::{DEFINITIONS, device_sections};
 use tiebeam_core::job::declaration::Params;
 use tiebeam_core::job::path_lock::PathLock;
+use tiebeam_core::{ConfigPath, State, feature_level};
+use tiebeam_devices::network_address::is_valid_identifier;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::error::shown;
 
 pub(super) const CLUSTER_KEY: &str = "cluster";
+pub(super) const NAME_KEY: &str = "name";
 /// More paths than this lock all of `app`, because the log and the record list each lock.
 const PATH_LOCKS_MAX: usize = 64;
 
@@ -65,6 +68,13 @@ impl Section {
         crate::find_job(SECTIONS[self as usize].2).expect("the table names built-in jobs")
     }
 
+    pub fn stored_path(self, name: &str) -> ConfigPath {
+        match self {
+            Section::Values => ConfigPath::from_unchecked(name),
+            section => path(&[section.name(), name]),
+        }
+    }
+
     pub fn is_in_registry(self) -> bool {
         (Section::Credentials..=Section::Devices).contains(&self)
     }
@@ -114,10 +124,7 @@ impl Entry<'_> {
     }
 
     pub fn stored_path(&self) -> ConfigPath {
-        match self.section {
-            Section::Values => ConfigPath::from_unchecked(&self.name),
-            section => path(&[section.name(), &self.name]),
-        }
+        self.section.stored_path(&self.name)
     }
 
     /// The parameters of the section's job, with these fields in place of the entry's own.
@@ -179,30 +186,58 @@ pub(super) fn refusal(label: &str, error: RpcError) -> RpcError {
     RpcError { hint: error.hint, ..problem(format!("{label}: {}", error.message)) }
 }
 
+pub(super) fn check_name<'a>(state: &State, name: Option<&'a str>) -> Result<&'a str, RpcError> {
+    if state.feature_level < feature_level::LIFECYCLE {
+        return Err(RpcError::not_in_this_version(NAME_KEY));
+    }
+    let wrong = || RpcError::invalid(NAME_KEY, "give up to 63 letters, digits, `.`, `_` and `-`");
+    name.filter(|name| is_valid_identifier(name, 63)).ok_or_else(wrong)
+}
+
+#[derive(Default)]
 pub(super) struct Definition<'a> {
     pub cluster: Option<&'a str>,
+    pub name: Option<&'a str>,
+    /// A definition that prunes also has each section in which its name has applied entries.
     pub sections: BTreeMap<Section, Vec<Entry<'a>>>,
+    /// The paths of `values` that it may have to prune.
+    pub applied_paths: Vec<String>,
     pub secrets: Option<&'a Params>,
-    prune: bool,
+    pub prune: bool,
 }
 
 impl<'a> Definition<'a> {
-    pub fn parse(params: &'a Params) -> Result<Definition<'a>, RpcError> {
+    pub fn parse(state: &State, params: &'a Params) -> Result<Definition<'a>, RpcError> {
         let Args { definition, secrets, prune } = Args::read(params);
-        let mut parsed = Definition { cluster: None, sections: BTreeMap::new(), secrets, prune };
+        let mut parsed = Definition { secrets, prune, ..Definition::default() };
         for (name, content) in definition.into_iter().flatten() {
+            if name == NAME_KEY {
+                parsed.name =
+                    Some(check_name(state, content.as_str()).map_err(|it| refusal(name, it))?);
+                continue;
+            }
             if name == CLUSTER_KEY {
                 let wrong = || refusal(name, problem("give the cluster's name as a string"));
                 parsed.cluster = Some(content.as_str().ok_or_else(wrong)?);
                 continue;
             }
             let section = Section::all().find(|it| it.name() == name).ok_or_else(|| {
-                let known = Section::all().map(Section::name).chain([CLUSTER_KEY]);
+                let known = Section::all().map(Section::name).chain([CLUSTER_KEY, NAME_KEY]);
                 refusal(&shown(name), RpcError::no_such("", "section", name, known))
             })?;
             parsed.sections.insert(section, parse_entries(section, content)?);
         }
-        if parsed.sections.is_empty() {
+        if let Some(name) = parsed.name.filter(|_| prune) {
+            let has_applied = |it: &Section| {
+                state.config.get_by_segments(&[DEFINITIONS, name, it.name()]).is_some()
+            };
+            for section in Section::all().filter(has_applied) {
+                parsed.sections.entry(section).or_default();
+            }
+            let paths = Owners::read(&state.config, Some(name), Section::Values).own;
+            parsed.applied_paths = paths.into_keys().map(str::to_owned).collect();
+        }
+        if parsed.sections.is_empty() && parsed.name.is_none() {
             return Err(problem("the definition has no section").hint("see cluster_export"));
         }
         Ok(parsed)
@@ -217,16 +252,20 @@ impl<'a> Definition<'a> {
     }
 
     pub fn prunes(&self, section: Section) -> bool {
-        self.prune && section != Section::Values && self.sections.contains_key(&section)
+        self.prune
+            && (section != Section::Values || self.name.is_some())
+            && self.sections.contains_key(&section)
     }
 
     pub fn locks(&self) -> Vec<PathLock> {
-        let values = self.entries(Section::Values);
-        let mut paths = std::collections::BTreeSet::new();
+        let listed = self.entries(Section::Values).iter().map(|entry| &entry.name);
+        let values = BTreeSet::from_iter(listed.chain(&self.applied_paths).map(String::as_str));
+        let own = self.name.map(|name| path(&[DEFINITIONS, name]));
+        let mut paths = BTreeSet::from_iter(own.as_ref().map(ConfigPath::as_str));
         for section in self.sections.keys() {
             match section {
                 Section::Values if values.len() > PATH_LOCKS_MAX => paths.extend(["app"]),
-                Section::Values => paths.extend(values.iter().map(|entry| &*entry.name)),
+                Section::Values => paths.extend(&values),
                 Section::Settings => paths.extend(["settings", "ssl"]),
                 _ if section.is_in_registry() => paths.extend(Vec::from_iter(device_sections())),
                 _ => paths.extend([section.name()]),

@@ -3,8 +3,11 @@
 
 use super::apply::Apply;
 use super::document::{Entry, Section};
-use super::secrets;
+use super::{export, secrets};
 use crate::feeds::feed_config::NotificationFeedFilter;
+use crate::schedules::schedule_config::{all_schedules, give_to_caller};
+use crate::shared::{leavers, token_rule};
+use crate::templates::template_set::parse_template;
 use crate::{JobError, Run};
 use serde::Deserialize;
 use serde_json::Value;
@@ -68,11 +71,66 @@ pub(super) async fn set_all(apply: &Apply<'_>, section: Section) -> Result<(), J
     Ok(())
 }
 
+/// The entry's parameters as its job reads them, so that `role=web` equals `[role=web]`.
+fn checked_form(state: &State, entry: &Entry<'_>, fields: &Value) -> Option<Value> {
+    let filled = secrets::replace(fields, |at, _| secrets::stand_in(entry, at));
+    let params = check_params(&entry.section.job().declaration, &entry.params(filled)).ok()?;
+    match entry.section {
+        Section::Templates => serde_json::to_value(parse_template(&params).ok()?).ok(),
+        Section::Schedules => {
+            let mut form = Value::Object(params);
+            let job = crate::find_available_job(state, form["job"].as_str()?)?;
+            let given = form["params"].as_object().cloned().unwrap_or_default();
+            let mut checked = check_params(&job.declaration, &given).ok()?;
+            checked.retain(|name, _| given.contains_key(name));
+            form["params"] = checked.into();
+            let stored = state.config.redacted_value(&entry.stored_path().child("paused"));
+            form.as_object_mut()?.entry("paused").or_insert(stored?);
+            Some(export::without_schedule_defaults(form))
+        }
+        _ => Some(params.into()),
+    }
+}
+
+fn is_as_stored(apply: &Apply<'_>, entry: &Entry<'_>) -> bool {
+    let Some(stored) = apply.exported(entry) else { return false };
+    let form = |fields| checked_form(&apply.run.state(), entry, fields);
+    secrets::are_alike(stored, entry.fields)
+        || secrets::references(stored).keys().eq(secrets::references(entry.fields).keys())
+            && form(stored).is_some_and(|stored| Some(stored) == form(entry.fields))
+}
+
+/// Gives the caller each listed schedule that its owner can no longer run in `state`.
+pub(super) fn take_over_stopped_schedules(
+    apply: &Apply<'_>,
+    state: &State,
+) -> Result<(), JobError> {
+    let run = apply.run;
+    let schedules = std::collections::BTreeMap::from_iter(all_schedules(state));
+    for entry in apply.definition.entries(Section::Schedules) {
+        let Some(schedule) = schedules.get(&entry.name) else { continue };
+        if schedule.is_owned_by(state, run.caller()) || leavers::may_run(run, state, schedule) {
+            continue;
+        }
+        let why = format!("{}: {} can no longer run it", entry.label(), schedule.user);
+        if run.has_api_token
+            && entry.fields.as_object().is_some_and(token_rule::schedule_creates_credentials)
+        {
+            run.warn(format!(
+                "{why}, and an API token cannot take it over; log in with a password"
+            ));
+        } else {
+            give_to_caller(run, &entry.stored_path())?;
+            run.warn(format!("{why}, so it passes to whoever applies the definition"));
+        }
+    }
+    Ok(())
+}
+
 async fn set(apply: &Apply<'_>, entry: &Entry<'_>) -> Result<(), JobError> {
     let references = secrets::references(entry.fields);
-    let is_as_stored = apply.exported(entry).is_some_and(|it| secrets::are_alike(it, entry.fields));
     let has_secret = references.values().any(|name| apply.given_secret(name).is_some());
-    if is_as_stored && !has_secret {
+    if !has_secret && is_as_stored(apply, entry) {
         return Ok(());
     }
     let at = entry.stored_path();

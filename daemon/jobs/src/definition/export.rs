@@ -46,6 +46,15 @@ pub(super) fn entries(config: &ConfigTree, section: Section) -> Params {
     stored.flat_map(|map| map.iter()).filter_map(export).collect()
 }
 
+/// One of [`entries`]. Values are left out, because a definition may list them at any depth.
+pub(super) fn one(config: &ConfigTree, section: Section, name: &str) -> Option<Value> {
+    let at = section.stored_path(name);
+    match section {
+        Section::Settings => settings(config).remove(name),
+        _ => entry(section, name, &at, config.get(&at)?.to_sealed_value()),
+    }
+}
+
 fn settings(config: &ConfigTree) -> Params {
     let mut groups = Params::new();
     for setting in SETTINGS.iter().filter(|it| it.value_in(config) != it.default_value()) {
@@ -100,6 +109,7 @@ fn entry(section: Section, name: &str, at: &ConfigPath, stored: Value) -> Option
             stored
         }
         Section::Templates => {
+            stored.as_object_mut()?.remove("edition");
             stored["strict"] = json!(stored["strict"] == true);
             let defaults =
                 json!({"nodes": ["all"], "reads": [], "batch": 1, "auto": true, "strict": true});
@@ -149,6 +159,9 @@ fn schedule(at: &ConfigPath, stored: &Value) -> Option<Value> {
         "start_within_s": stored["start_within_s"],
         "deadline_s": stored["deadline_s"],
     });
-    let defaults = json!({"zone": UTC, "params": {}, "start_within_s": START_WINDOW_S});
-    Some(without_defaults(fields, &defaults))
+    Some(without_schedule_defaults(fields))
+}
+
+pub(super) fn without_schedule_defaults(fields: Value) -> Value {
+    without_defaults(fields, &json!({"zone": UTC, "params": {}, "start_within_s": START_WINDOW_S}))
 }

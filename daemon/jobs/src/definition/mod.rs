@@ -8,13 +8,16 @@ mod devices;
 mod document;
 mod entries;
 mod export;
+mod ownership;
 mod permits;
+mod prune;
 mod secrets;
 mod values;
 
 use crate::framework::execution::review_changes;
 use crate::framework::params::params;
 use crate::shared::config_path_permits::definition_permits;
+use crate::shared::template_changes::preview::{Sight, failing_templates};
 use crate::{Job, JobError, Run};
 use apply::Apply;
 use document::Definition;
@@ -30,8 +33,14 @@ params! { struct Args<'a> {
     definition: Option<&'a Params> = mandatory(Dict);
     /// the secret for each `{$secret: NAME}`, by name; a stored secret stays if its name is absent
     secrets: Option<&'a Params> = optional(Dict).with_secrecy(Redaction::Password);
-    /// also remove unlisted entries of the listed sections, except `values` (default: false)
+    /// also remove what has left the definition. Without a `name`, that is each unlisted entry of
+    /// the listed sections, except `values` (default: false)
     prune: bool = optional(Bool);
+}}
+
+params! { struct ExportArgs<'a> {
+    /// the definition's `name`, by which the cluster knows what it has applied
+    name: Option<&'a str> = optional(Line);
 }}
 
 pub(crate) static EXPORT: Job = Job {
@@ -42,11 +51,16 @@ pub(crate) static EXPORT: Job = Job {
         description: "Returns the settings, groups, users, schemas, values, credentials, programs, \
             profiles, advice, devices, templates, feeds, schedules and permits, without defaults \
             and operating state. Each secret is `{$secret: PATH}`.",
+        params: ExportArgs::PARAMS,
+        state_check: |state, _, params| match ExportArgs::read(params).name {
+            None => Ok(()),
+            name => document::check_name(state, name).map(drop),
+        },
         scope: Some(|state, caller, _| definition_permits("cluster_export", state, caller)),
         since_level: SITE_SAFETY,
         ..Declaration::READ
     },
-    run: |run| Box::pin(async move { Ok(export::cluster(&run.state())) }),
+    run: |run| Box::pin(cluster_export(run)),
 };
 
 const WITH_DEFINITION: Declaration = Declaration {
@@ -56,7 +70,7 @@ const WITH_DEFINITION: Declaration = Declaration {
         "values": {"app/web": {"port": 8080}}}}"#],
     state_check: |state, _, params| check_call(state, params).map(drop),
     suspect_params: |state, params| {
-        let definition = Definition::parse(params);
+        let definition = Definition::parse(state, params);
         match definition.is_ok_and(|it| values::has_no_stray_secret(state, &it)) {
             true => Vec::new(),
             false => vec![Args::definition.name],
@@ -71,7 +85,8 @@ pub(crate) static DIFF: Job = Job {
         name: "cluster_diff",
         summary: "Compare a definition with the cluster",
         description: "Returns `{changes}`: the diff that `cluster_apply` would make. It fails \
-            where that job would fail, but shows a missing secret as a change. A permit allows it \
+            where that job would fail, but shows a missing secret as a change. If a rollout would \
+            fail, it warns and adds `failing_templates`. A permit allows it \
             only without `secrets`.",
         scope: Some(permits_for_diff),
         ..WITH_DEFINITION
@@ -88,7 +103,9 @@ pub(crate) static APPLY: Job = Job {
             the job that creates it, and replaces the stored one. Passwords, tokens, holds, pins \
             and pauses stay. An equal definition changes nothing. Returns `{changes}`, and the \
             permits that it has `issued` and `revoked`.",
-        locks: |_, params| Definition::parse(params).map(|it| it.locks()).unwrap_or_default(),
+        locks: |state, params| {
+            Definition::parse(state, params).map(|it| it.locks()).unwrap_or_default()
+        },
         ..WITH_DEFINITION
     },
     run: |run| Box::pin(cluster_apply(run)),
@@ -104,7 +121,7 @@ fn permits_for_diff(state: &State, caller: Caller<'_>, params: &Params) -> Permi
 
 /// Refuses what must not reach a record: any misplaced field may be a secret.
 fn check_call<'a>(state: &State, params: &'a Params) -> Result<Definition<'a>, RpcError> {
-    let definition = Definition::parse(params)?;
+    let definition = Definition::parse(state, params)?;
     let preview = values::preview(state, &definition);
     for entry in definition.all_entries() {
         secrets::check_places(&preview, &definition, entry).map_err(|it| entry.refusal(it))?;
@@ -114,6 +131,14 @@ fn check_call<'a>(state: &State, params: &'a Params) -> Result<Definition<'a>, R
     values::check_no_overlap(&definition)?;
     devices::expand(&definition)?;
     permits::check_no_duplicate(&definition)?;
+    Ok(definition)
+}
+
+async fn cluster_export(run: Run) -> Result<Value, JobError> {
+    let mut definition = export::cluster(&run.state());
+    if let Some(name) = ExportArgs::read(run.params()).name {
+        definition[document::NAME_KEY] = json!(name);
+    }
     Ok(definition)
 }
 
@@ -135,7 +160,15 @@ async fn cluster_diff(run: Run) -> Result<Value, JobError> {
     draft.validate_writes()?;
     if is_administrator {
         review_changes(&DIFF, &draft)?;
+    } else {
+        crate::shared::sign_on::check_mapped_groups_stay(&draft)?;
     }
+    let sight = if is_administrator { Sight::All } else { Sight::NoSecrets };
+    let failing = Box::pin(failing_templates(&draft, sight)).await;
     draft.take_writes_and_warnings().1.into_iter().for_each(|warning| run.warn(warning));
-    Ok(json!({"changes": output["changes"]}))
+    let mut output = json!({"changes": output["changes"]});
+    if !failing.is_empty() {
+        output["failing_templates"] = json!(failing);
+    }
+    Ok(output)
 }

@@ -2,6 +2,7 @@
 
 use super::apply::Apply;
 use super::document::{Definition, Section, problem};
+use super::{ownership, prune};
 use crate::JobError;
 use crate::devices::permit_list::permit_to_json;
 use serde_json::{Value, json};
@@ -38,7 +39,7 @@ fn lasting(state: &State) -> impl Iterator<Item = (&u64, &Permit)> {
         permit.expires_us.is_none()
             && permit.uses.is_none()
             && state.config.get_by_segments(&permit.holder_config_path()).is_some()
-            && state.may_issue_permits(&permit.by)
+            && state.keeps_permits_of(&permit.by)
     })
 }
 
@@ -48,6 +49,19 @@ fn entries(state: &State) -> Entries {
 
 pub(super) fn export(state: &State) -> Vec<Value> {
     entries(state).into_values().collect()
+}
+
+pub(super) fn holders(state: &State) -> BTreeSet<String> {
+    lasting(state).map(|(_, permit)| permit.to.clone()).collect()
+}
+
+/// The name under which a definition owns the permit with this text.
+fn owned_name(text: &str) -> String {
+    format!(
+        "{} {}",
+        text.split(' ').next().unwrap_or_default(),
+        ownership::short_hash(&text.into())
+    )
 }
 
 pub(super) fn check_no_duplicate(definition: &Definition<'_>) -> Result<(), RpcError> {
@@ -62,8 +76,29 @@ pub(super) fn check_no_duplicate(definition: &Definition<'_>) -> Result<(), RpcE
     Ok(())
 }
 
-/// Returns the permits that it has `issued` and `revoked`, if there are any.
-pub(super) async fn set_all(apply: &Apply<'_>) -> Result<Value, JobError> {
+pub(super) struct Applied {
+    /// The permits that were `issued` and `revoked`, if there are any.
+    pub output: Value,
+    pub names: BTreeSet<String>,
+    /// State with all changes of the definition.
+    pub state: State,
+}
+
+/// The ids of the permits to revoke. `listed` has the names of those that stay.
+fn pruned(apply: &Apply<'_>, state: &State, listed: &BTreeSet<String>) -> Vec<u64> {
+    let mut ids = BTreeMap::<String, Vec<u64>>::new();
+    for (id, permit) in lasting(state) {
+        ids.entry(owned_name(&entry(permit).0)).or_default().push(*id);
+    }
+    let unlisted = ids.keys().filter(|name| !listed.contains(*name)).map(String::as_str);
+    // A named definition owns one permit of each kind. An equal one was issued by hand.
+    let count = if apply.definition.name.is_some() { 1 } else { usize::MAX };
+    let names = prune::select(apply, Section::Permits, unlisted);
+    let sorted = BTreeSet::from_iter(names.iter().flat_map(|name| ids[name].iter().take(count)));
+    sorted.into_iter().copied().collect()
+}
+
+pub(super) async fn set_all(apply: &Apply<'_>) -> Result<Applied, JobError> {
     let run = apply.run;
     let mut output = json!({});
     let mut note = |key: &str, id: &u64, permit: &Permit| match &mut output[key] {
@@ -71,6 +106,8 @@ pub(super) async fn set_all(apply: &Apply<'_>) -> Result<Value, JobError> {
         absent => *absent = json!([permit_to_json((id, permit))]),
     };
     let mut state = apply.staged();
+    let all = std::mem::take(&mut state.permits.issued).into_iter();
+    state.permits.issued = all.filter(|(_, permit)| state.keeps_permits_of(&permit.by)).collect();
     let mut present = entries(&state);
     let mut listed = BTreeSet::new();
     if apply.definition.sections.contains_key(&Section::Permits) {
@@ -97,17 +134,15 @@ pub(super) async fn set_all(apply: &Apply<'_>) -> Result<Value, JobError> {
             listed.insert(text);
         }
     }
-    if apply.definition.prunes(Section::Permits) {
-        for (id, permit) in lasting(&state).filter(|(_, it)| !listed.contains(&entry(it).0)) {
-            note("revoked", id, permit);
-            run.add_state_write(PlannedStateWrite::PermitRevoke { id: *id });
-        }
-        present.retain(|text, _| listed.contains(text));
+    let names = listed.iter().map(|text| owned_name(text)).collect();
+    for id in pruned(apply, &state, &names) {
+        note("revoked", &id, &state.permits.issued.remove(&id).unwrap_or_default());
+        run.add_state_write(PlannedStateWrite::PermitRevoke { id });
     }
-    for change in changes(entries(&run.state()), present) {
+    for change in changes(entries(&run.state()), entries(&state)) {
         run.add_state_write(PlannedStateWrite::Shown { change: Box::new(change) });
     }
-    Ok(output)
+    Ok(Applied { output, names, state })
 }
 
 /// One change for each holder whose permits differ.

@@ -53,6 +53,21 @@ pub(super) fn is_stored(run: &Run, sealed: &Value, plain: &Value) -> bool {
     sealed_ciphertext(sealed).is_some_and(|it| run.secrets().is_current_ciphertext_of(it, plain))
 }
 
+/// Says why a given secret looks like the mistake of a pipeline.
+pub(super) fn doubt(secret: &Value) -> Option<&'static str> {
+    match secret.as_str().map(str::trim) {
+        None if secret.is_null() => Some("has no value, so it counts as not given"),
+        Some("") => Some("is empty; is a variable not set?"),
+        Some(text) if text.starts_with("{<") && text.ends_with('}') => {
+            Some("is stored as it is written, because `{< FILE}` reads no file here")
+        }
+        Some(text) if text.starts_with("ENC[") => {
+            Some("looks encrypted by sops, and is stored as it is written")
+        }
+        _ => None,
+    }
+}
+
 /// Stands for a secret that nobody gave. Only a diff has it, and shows `{secret: missing}`.
 pub(super) fn missing() -> Value {
     encode_sealed_secret("", "missing")

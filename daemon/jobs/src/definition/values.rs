@@ -3,6 +3,7 @@
 use super::apply::Apply;
 use super::document::{Definition, Entry, Section, problem};
 use super::entries::write_if_changed;
+use super::ownership::Owners;
 use super::secrets;
 use crate::JobError;
 use crate::configuration::config_schema_set::plaintext_secret_paths;
@@ -27,7 +28,15 @@ pub(super) fn below(at: &ConfigPath, within: &ConfigPath) -> ConfigPath {
 pub(super) fn preview(state: &State, definition: &Definition<'_>) -> State {
     let mut config = state.config.clone();
     if definition.prunes(Section::Schemas) {
-        config = config.without_path(&path(&["schemas"]), 0).unwrap_or(config);
+        let owners = Owners::read(&state.config, definition.name, Section::Schemas);
+        let stored = state.config.get_by_segments(&["schemas"]).and_then(|it| it.as_map());
+        for (name, _) in stored.into_iter().flat_map(|it| it.iter()) {
+            let is_own = definition.name.is_none() || owners.own.contains_key(&**name);
+            if is_own && owners.obstacle(name).is_none() {
+                config =
+                    config.without_path(&Section::Schemas.stored_path(name), 0).unwrap_or(config);
+            }
+        }
     }
     for entry in definition.entries(Section::Schemas) {
         let text = json!(entry.fields.to_string());

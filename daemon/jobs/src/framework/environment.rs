@@ -134,6 +134,9 @@ pub struct RolloutRequest {
 /// One node's part of a rollout: its texts, values and commands, and the files to take back.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct NodeWork {
+    /// Whether a preview passes over files that a rollout would refuse to overwrite.
+    #[serde(default)]
+    pub ignores_files: bool,
     pub name: String,
     /// On a node that only retracts, this has just `reload` and `user`.
     pub template: Template,

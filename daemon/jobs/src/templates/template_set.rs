@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::config::path::path;
-use tiebeam_core::feature_level::SITE_SAFETY;
+use tiebeam_core::feature_level::{LIFECYCLE, SITE_SAFETY};
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
@@ -131,7 +131,7 @@ fn parse_files_param(
         .collect()
 }
 
-fn parse_template(params: &Params) -> Result<Template, RpcError> {
+pub(crate) fn parse_template(params: &Params) -> Result<Template, RpcError> {
     let args = SetArgs::read(params);
     let parse_read = |text: String| {
         let path =
@@ -154,6 +154,7 @@ fn parse_template(params: &Params) -> Result<Template, RpcError> {
         batch: args.batch.map_or(1, |batch| batch as usize),
         auto: args.auto,
         strict: args.strict,
+        edition: None,
     };
     if template.files.len() > 1 && template.check.iter().any(|word| word.contains("{staged}")) {
         return Err(RpcError::invalid("check", "`{staged}` needs a template with one file"));
@@ -167,6 +168,7 @@ fn parse_template(params: &Params) -> Result<Template, RpcError> {
 fn check_template(state: &State, params: &Params) -> Result<(Template, Vec<String>), RpcError> {
     let mut template = parse_template(params)?;
     template.strict &= state.feature_level >= SITE_SAFETY;
+    template.edition = (state.feature_level >= LIFECYCLE).then_some(2);
     let mut warnings = Vec::new();
     for (path, file) in &template.files {
         let found = tiebeam_jinja::check(&file.text, dialect(state, &template));

@@ -10,7 +10,7 @@ use crate::{Job, JobError, Run};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use tiebeam_core::job::declaration::{Declaration, ExecutionMode};
-use tiebeam_core::templates::{all_templates, find_template, rollout_lock};
+use tiebeam_core::templates::{SECTION, all_templates, find_template, rollout_lock};
 use tiebeam_core::{ConfigPath, State, config, feature_level};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::JobRecord;
@@ -27,7 +27,8 @@ pub(crate) static JOB: Job = Job {
         name: "template_wait",
         summary: "Wait for the rollouts of a change, and fail with them",
         description: "You can wait for each job that you may see. If that job changed nothing, \
-            the last rollouts of the templates that read its path count. Offline nodes and \
+            the last rollouts of the templates that it names, or that read its paths, \
+            count. Offline nodes and \
             templates with `auto: false` are not awaited, and get a warning. Returns \
             `{template: {job, result}}`, where `result` is ok, failed or not_run.",
         execution: ExecutionMode::Long,
@@ -49,19 +50,28 @@ enum End {
     Manual,
 }
 
+/// The templates that a job sets, or whose values it locks, even if it has changed none of them.
+fn locked_templates(state: &State, change: &JobRecord) -> Vec<(String, bool)> {
+    let locks = change.scheduling.locks.iter().filter_map(|lock| lock.strip_prefix("write "));
+    let locks = Vec::from_iter(locks.map(ConfigPath::from_unchecked));
+    // All templates share one lock, so the parameters say which ones are meant.
+    let param = |key| change.parameters.get(key).unwrap_or(&Value::Null);
+    let is_named =
+        |name: &str| param("name") == name || param("definition")[SECTION].get(name).is_some();
+    let mut templates = all_templates(&state.config);
+    templates.retain(|(name, template)| {
+        locks
+            .iter()
+            .any(|at| template.depends_on_path(at) || at.as_str() == SECTION && is_named(name))
+    });
+    templates.into_iter().map(|(name, _)| (name, false)).collect()
+}
+
 /// The templates that a job concerns, each with whether the job removed it.
 fn concerned_templates(run: &Run, change: &JobRecord) -> Result<Vec<(String, bool)>, JobError> {
     let state = run.state();
     let Some(revision) = change.result.result_revision.filter(|_| !change.change.is_empty()) else {
-        let text = |key| change.parameters.get(key).and_then(Value::as_str);
-        let path = text("path").filter(|_| change.name.starts_with("config_"));
-        let named = text("name").filter(|_| &*change.name == "template_set");
-        let mut templates = all_templates(&state.config);
-        templates.retain(|(name, template)| {
-            named == Some(name)
-                || path.is_some_and(|at| template.depends_on_path(&ConfigPath::from_unchecked(at)))
-        });
-        return Ok(templates.into_iter().map(|(name, _)| (name, false)).collect());
+        return Ok(locked_templates(&state, change));
     };
     let after = with_config(&state, run.history().config_at_revision(revision)?);
     let before = config::diff::config_before_changes(&after.config, &change.change, 0)?;
@@ -69,7 +79,14 @@ fn concerned_templates(run: &Run, change: &JobRecord) -> Result<Vec<(String, boo
     removed.retain(|(name, _)| find_template(&after.config, name).is_none());
     let changed = changed_templates(&with_config(&state, before), &after).into_iter();
     let removed = removed.into_iter().map(|(name, _)| (name, true));
-    Ok(changed.map(|(name, _)| (name, false)).chain(removed).collect())
+    let mut concerned = Vec::from_iter(changed.map(|(name, _)| (name, false)).chain(removed));
+    // A definition stands for all that it lists, so a later commit must not hide a failed rollout.
+    if change.parameters.contains_key("definition") {
+        let mut listed = locked_templates(&after, change);
+        listed.retain(|it| !concerned.contains(it));
+        concerned.extend(listed);
+    }
+    Ok(concerned)
 }
 
 /// Returns `None` while the template's rollout of this revision is due or runs.
@@ -106,7 +123,7 @@ fn visible_record(run: &Run, job: &str) -> Option<Arc<JobRecord>> {
     run.caller_job_visibility().can_see_job(&record.user, job).then_some(record)
 }
 
-fn warn_of_rollout(run: &Run, name: &str, job: Option<&str>) {
+fn warn_of_rollout(run: &Run, name: &str, job: Option<&str>, is_old: bool) {
     let state = run.environment().latest_state();
     let template = find_template(&state.config, name).unwrap_or_default();
     let mut missing = stale_nodes(&state, name, &template);
@@ -116,6 +133,19 @@ fn warn_of_rollout(run: &Run, name: &str, job: Option<&str>) {
     });
     if !missing.is_empty() {
         run.warn(format!("the template {name} has not reached {}", format_nodes(&missing)));
+    }
+    let has_drift = |node: &u32| {
+        let drifted = run.cluster().node_facts(*node).drifted_files;
+        drifted.is_some_and(|it| it.get(name).is_some_and(|paths| !paths.is_empty()))
+    };
+    // A node's report of drift may be older than a rollout that has just ended.
+    let drifted =
+        Vec::from_iter(state.members.keys().copied().filter(|it| is_old && has_drift(it)));
+    if !drifted.is_empty() {
+        run.warn(format!(
+            "the template {name} has drift on {}; see template_list",
+            format_nodes(&drifted)
+        ));
     }
     if let Some(record) = job.and_then(|job| visible_record(run, job)) {
         record.result.result_warnings.iter().for_each(|warning| run.warn(warning));
@@ -140,7 +170,7 @@ async fn template_wait(run: Run) -> Result<Value, JobError> {
         };
         let (result, job) = match end {
             End::Ok(job) => {
-                warn_of_rollout(&run, &name, job.as_deref());
+                warn_of_rollout(&run, &name, job.as_deref(), change.change.is_empty());
                 ("ok", job)
             }
             End::Manual => {

@@ -150,7 +150,7 @@ pub(crate) fn preview_input(
     Ok(RenderInput {
         job: String::new(),
         step: TemplateRolloutStep::Diff,
-        force: false,
+        force: work.ignores_files,
         files: template.files.iter().map(file).collect::<Result<_, _>>().map_err(Refused)?,
         values,
         masked_values: work.masked_values,

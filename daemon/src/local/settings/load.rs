@@ -79,6 +79,16 @@ pub enum SettingsError {
 }
 
 impl NodeSettings {
+    /// Checks a file by itself, without the environment and the flags.
+    ///
+    /// # Errors
+    /// The first error in the file.
+    pub fn check_file(path: &Path) -> Result<(), SettingsError> {
+        let unreadable = |source| SettingsError::Read { path: path.to_owned(), source };
+        let text = read_settings_file(path, File::open(path).map_err(unreadable)?)?;
+        parse_settings(path, &text)?.validate()
+    }
+
     /// Loads the settings of a data directory. Without a file, the defaults apply.
     ///
     /// `environment` is usually [`std::env::vars_os`]; only `TIEBEAMD_…` is looked at. `flags` are

@@ -101,6 +101,7 @@ pub static ALL: &[&Kind] = &[
     },
     &SCHEMA,
     &SETTING,
+    &kind("definition", "definitions"),
 ];
 
 pub static PATH: Kind = Kind { report: config_path_timeline::build, ..kind("path", "") };

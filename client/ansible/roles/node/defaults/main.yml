@@ -7,4 +7,9 @@ tiebeam_listen: 0.0.0.0:20003
 # Files on the controller, the client's package first. Without any, the packages come from the
 # host's repositories.
 tiebeam_debs: []
+# Labels to set, such as {role: web}. Other labels stay.
+tiebeam_labels: {}
+# Settings to merge into tiebeamd.yaml, such as {files: {allow: [/etc/nginx]}}. After a change the
+# file has lost its comments, and the nodes restart one at a time.
+tiebeam_settings: {}
 # These have no default: tiebeam_node_id for each host, and tiebeam_admin_password for `init`.

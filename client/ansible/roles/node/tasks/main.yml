@@ -92,3 +92,12 @@
   retries: 30
   delay: 2
   changed_when: false
+
+# The settings come first, because a label may start a rollout that needs them.
+- name: Change the settings
+  ansible.builtin.include_tasks: settings.yml
+  when: tiebeam_settings | length > 0 and (tiebeam_has_data or not ansible_check_mode)
+
+- name: Set the labels
+  ansible.builtin.include_tasks: labels.yml
+  when: tiebeam_labels | length > 0 and (tiebeam_has_data or not ansible_check_mode)

@@ -1,6 +1,7 @@
 //! Joins files into one definition, and remembers the file and line of each entry.
 
 use super::Sources;
+use super::unread::{self, UnreadFile};
 use crate::Error;
 use crate::cli::args::file_placeholders::read_file_limited;
 use crate::cli::args::job_words;
@@ -8,7 +9,7 @@ use crate::cli::commands::template;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use tiebeam_inventory::device_fields::STRING_FIELDS;
 use tiebeam_inventory::hostlist;
@@ -26,6 +27,9 @@ pub(super) struct Definition {
     places: BTreeMap<String, String>,
     /// The JSON Schemas of the parameters of scheduled jobs.
     job_schemas: BTreeMap<String, Value>,
+    /// The real paths of the files that were read, also as a template's `source`.
+    used: std::cell::RefCell<BTreeSet<PathBuf>>,
+    unread: Vec<UnreadFile>,
 }
 
 fn unusable(place: impl std::fmt::Display, why: impl std::fmt::Display) -> CliError {
@@ -104,7 +108,12 @@ fn source_path(file: &Path, source: &str, place: &str) -> Result<PathBuf, CliErr
     let path = real(&directory.join(source))?;
     match path.starts_with(real(directory)?) {
         true => Ok(path),
-        false => Err(unusable(place, "`source` must lie below the directory of its file")),
+        false => Err(unusable(
+            place,
+            format!(
+                "{source}: a `source` must lie below the directory of its file, and so must what it includes"
+            ),
+        )),
     }
 }
 
@@ -114,14 +123,32 @@ impl Definition {
             content: json!({}),
             places: BTreeMap::new(),
             job_schemas: BTreeMap::new(),
+            used: BTreeSet::from_iter(sources.secrets.iter().flat_map(|it| it.canonicalize()))
+                .into(),
+            unread: Vec::new(),
         };
         for path in &sources.paths {
             let files = if path.is_dir() { files_in(path, sources)? } else { vec![path.clone()] };
             for file in files {
                 joined.add_file(&file, session)?;
+                joined.used.get_mut().extend(file.canonicalize());
             }
         }
+        for file in sources.paths.iter().flat_map(|path| unread::candidates(path)) {
+            if file.canonicalize().is_ok_and(|real| joined.used.get_mut().insert(real))
+                && let Ok((_, node)) = read_map(&file, |_| String::new())
+            {
+                joined.unread.extend(UnreadFile::new(file, &node));
+            }
+        }
+        session.print_warnings(joined.unread.iter().map(UnreadFile::warning).collect());
         Ok(joined)
+    }
+
+    /// Fails if a prune with these changes would remove what an unread file lists.
+    pub fn check_unread_files(&self, changes: &Value) -> Result<(), CliError> {
+        let is_listed = |label: &str| self.places.contains_key(label);
+        self.unread.iter().try_for_each(|file| file.check_not_pruned(changes, is_listed))
     }
 
     fn add_file(&mut self, file: &Path, session: &mut CliSession) -> Result<(), CliError> {
@@ -152,8 +179,9 @@ impl Definition {
         let place = |line| format!("{}:{line}", file.display());
         let own = place(name.place.line);
         let first = self.places.entry(section.to_owned()).or_insert(own.clone()).clone();
+        let is_word = ["cluster", "name"].contains(&section);
         let (empty, entries) = match node.content {
-            Content::Map(entries) if section != "permits" => {
+            Content::Map(entries) if section != "permits" && !is_word => {
                 let named = entries.into_iter().map(|(it, node)| (it.text, it.place.line, node));
                 (json!({}), Vec::from_iter(named))
             }
@@ -162,17 +190,20 @@ impl Definition {
                 let numbered = items.into_iter().zip(before + 1..);
                 (json!([]), numbered.map(|(it, n)| (n.to_string(), it.place.line, it)).collect())
             }
-            Content::Scalar { .. } if section == "cluster" => {
+            Content::Scalar { .. } if is_word => {
                 node.stringify_scalars_at(&[""]);
                 (node.to_value().unwrap_or_default(), Vec::new())
+            }
+            _ if is_word => {
+                return Err(unusable(own, format!("{section}: give the name as a string")));
             }
             _ if section == "permits" => return Err(unusable(own, "permits: give a list, or []")),
             _ => return Err(unusable(own, format!("{section}: give a map of entries, or {{}}"))),
         };
         match self.content.get(section) {
             None => self.content[section] = empty,
-            Some(other) if section == "cluster" && *other != empty => {
-                return Err(unusable(own, format!("cluster: {first} names another one")));
+            Some(other) if is_word && *other != empty => {
+                return Err(unusable(own, format!("{section}: {first} names another one")));
             }
             Some(_) => {}
         }
@@ -200,7 +231,10 @@ impl Definition {
         let mut fields = node.to_value().map_err(|error| unusable(file.display(), error))?;
         if section == "templates" {
             let place = format!("{place}: {label}");
-            template::read_sources(&mut fields, &refuse, |it| source_path(file, it, &place))?;
+            let note = |path: &PathBuf| self.used.borrow_mut().extend([path.clone()]);
+            template::read_sources(&mut fields, &refuse, |it| {
+                source_path(file, it, &place).inspect(note)
+            })?;
         }
         if section == "devices" {
             let names = hostlist::split_outside_brackets(name).flat_map(hostlist::expand).flatten();

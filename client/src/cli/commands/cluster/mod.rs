@@ -1,6 +1,7 @@
 //! `tiebeam cluster`: exports a cluster's definition, compares it with files, and applies those.
 
 mod files;
+mod unread;
 
 use super::config::{ConfigWriteCliArgs, print_new_revision};
 use super::subcommand_trait::RunnableSubcommand;
@@ -18,7 +19,7 @@ use tiebeam_proto::ResultObject;
 
 /// Keep the cluster's definition in files
 ///
-///   tiebeam cluster export > prod/cluster.yaml
+///   tiebeam cluster export --name prod > prod/cluster.yaml
 ///   tiebeam cluster diff prod/
 ///   tiebeam cluster apply prod/ --secrets secrets.yaml --reason 'git 4f2a'
 ///
@@ -33,9 +34,19 @@ pub struct ClusterCommand {
 #[derive(clap::Subcommand, Clone, Debug)]
 enum Below {
     /// Print the definition, without secrets
-    Export,
+    Export {
+        /// Give the definition a name, so that --prune removes exactly what has left it
+        #[arg(long)]
+        name: Option<String>,
+    },
     /// Print what an apply would change; the exit status is 7 if there is a difference
-    Diff(Sources),
+    Diff {
+        #[command(flatten)]
+        sources: Sources,
+        /// Exit with 1 if the rollout of a template would fail
+        #[arg(long)]
+        check_templates: bool,
+    },
     /// Show the changes, ask, and make them in one revision
     Apply {
         #[command(flatten)]
@@ -59,7 +70,8 @@ struct Sources {
     /// A YAML map with the secret for each `{$secret: NAME}`; `-` is standard input
     #[arg(long, value_name = "FILE")]
     secrets: Option<PathBuf>,
-    /// Also remove unlisted entries of the listed sections, except values
+    /// Also remove what has left the definition. Without a `name`, that is each unlisted entry of
+    /// the listed sections, except values
     #[arg(long)]
     prune: bool,
 }
@@ -85,6 +97,14 @@ impl Call {
             ));
         }
         Ok(Call { definition, params })
+    }
+
+    fn check_unread_files(&self, changes: &Value) -> Result<(), CliError> {
+        if self.params["prune"] == true {
+            self.definition.check_unread_files(changes)
+        } else {
+            Ok(())
+        }
     }
 
     fn run(
@@ -124,8 +144,17 @@ fn is_empty(changes: &Value) -> bool {
     changes.as_array().is_none_or(Vec::is_empty)
 }
 
-fn export(session: &mut CliSession) -> Result<CliExitStatus, CliError> {
-    let result = session.client()?.run("cluster_export", json!({}), &StartOptions::default())?;
+/// Leaves out the cluster's notes on what a named definition has applied.
+fn without_ownership(changes: &Value) -> Value {
+    let is_note = |change: &&Value| {
+        change["path"].as_str().and_then(|it| it.split('/').next()) == Some("definitions")
+    };
+    changes.as_array().into_iter().flatten().filter(|it| !is_note(it)).cloned().collect()
+}
+
+fn export(session: &mut CliSession, name: Option<String>) -> Result<CliExitStatus, CliError> {
+    let params = Value::from_iter(name.map(|name| ("name", name)));
+    let result = session.client()?.run("cluster_export", params, &StartOptions::default())?;
     let definition = result.result_output.unwrap_or_default();
     match session.screen.json {
         true => session.print_value(&definition)?,
@@ -134,11 +163,20 @@ fn export(session: &mut CliSession) -> Result<CliExitStatus, CliError> {
     Ok(CliExitStatus::Ok)
 }
 
-fn diff(session: &mut CliSession, call: &Call) -> Result<CliExitStatus, CliError> {
+fn diff(
+    session: &mut CliSession,
+    call: &Call,
+    checks_templates: bool,
+) -> Result<CliExitStatus, CliError> {
     let result = call.run(session, "cluster_diff", &StartOptions::default())?;
-    let changes = &result.result_output.unwrap_or_default()["changes"];
+    let output = result.result_output.unwrap_or_default();
+    let changes = &output["changes"];
+    call.check_unread_files(changes)?;
     session.print_warnings(result.result_warnings);
     session.print_result(&render_changes(changes, &session.screen))?;
+    if checks_templates && !is_empty(&output["failing_templates"]) {
+        return Ok(CliExitStatus::JobFailed);
+    }
     Ok(if is_empty(changes) { CliExitStatus::Ok } else { CliExitStatus::Differs })
 }
 
@@ -149,11 +187,18 @@ fn apply(
     (yes, dry_run): (bool, bool),
 ) -> Result<CliExitStatus, CliError> {
     let planned = call.run(session, "cluster_apply", &options.start_options(true))?;
-    let changes = &planned.result_plan.as_ref().unwrap_or(&Value::Null)["diff"];
+    let all = &planned.result_plan.as_ref().unwrap_or(&Value::Null)["diff"];
+    let changes = &without_ownership(all);
+    call.check_unread_files(changes)?;
     session.print_warnings(planned.result_warnings.clone());
-    if dry_run || is_empty(changes) {
+    if is_empty(changes) && !is_empty(all) {
+        session.print_note_to_stderr(
+            "no entry changes; the cluster only notes which ones the definition has",
+        );
+    }
+    if dry_run || is_empty(all) {
         session.print_result(&render_changes(changes, &session.screen))?;
-        if is_empty(changes) {
+        if is_empty(all) {
             session.print_note_to_stderr("nothing to change");
         }
         return options.wait_for_rollouts(session, &planned);
@@ -184,10 +229,10 @@ fn apply(
 impl RunnableSubcommand for ClusterCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         match self.below {
-            Below::Export => export(session),
-            Below::Diff(sources) => {
+            Below::Export { name } => export(session, name),
+            Below::Diff { sources, check_templates } => {
                 let call = Call::read(&sources, session)?;
-                diff(session, &call)
+                diff(session, &call, check_templates)
             }
             Below::Apply { sources, options, yes, dry_run } => {
                 let call = Call::read(&sources, session)?;

@@ -18,6 +18,8 @@ pub fn template_on_node(state: &State, name: &str, node: u32) -> Option<Template
 pub(crate) fn dialect(state: &State, template: &Template) -> Dialect {
     match template.strict {
         _ if state.feature_level < feature_level::SITE_SAFETY => Dialect::Plain,
+        true if template.edition.is_some() => Dialect::Strict2,
+        false if template.edition.is_some() => Dialect::Lenient2,
         true => Dialect::Strict,
         false => Dialect::Lenient,
     }
@@ -67,6 +69,7 @@ impl NodeWork {
                     || is_same(&template.reload, &other.reload))
         });
         NodeWork {
+            ignores_files: false,
             siblings: siblings.map(|(name, _)| name).collect(),
             name: name.to_owned(),
             dialect: dialect(state, &template),

@@ -6,15 +6,41 @@ use crate::framework::environment::NodeWork;
 use crate::shared::node_selector::{is_suspended_in_state, nodes_matching_any};
 use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
+use tiebeam_core::config::tree::sealed_ciphertext;
 use tiebeam_core::templates::{SECTION, Template, find_template};
 use tiebeam_core::{State, feature_level};
 
+/// Takes a secret's place. It passes as a number, as JSON, and as text in Base64.
+const STAND_IN: &str = "1400";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sight {
+    All,
+    /// For a caller who chooses the text, "would fail" could answer any question about a secret or
+    /// about a file's present content. So neither has a say in the result.
+    NoSecrets,
+}
+
+/// A secret that nobody has given has no ciphertext, and gets the stand-in for every caller.
+fn mask(value: &mut Value, sight: Sight) {
+    if sealed_ciphertext(value).is_some_and(|text| text.is_empty() || sight == Sight::NoSecrets) {
+        *value = STAND_IN.into();
+    } else if let Some(members) = value.as_object_mut() {
+        members.values_mut().for_each(|member| mask(member, sight));
+    } else if let Some(items) = value.as_array_mut() {
+        items.iter_mut().for_each(|item| mask(item, sight));
+    }
+}
+
 /// Warns of faults, and returns each node's result in the form of `template_apply`.
-async fn preview(run: &Run, state: &State, name: &str, template: &Template) -> Value {
+async fn preview(run: &Run, state: &State, name: &str, template: &Template, sight: Sight) -> Value {
     let ask = async |node: u32| match is_suspended_in_state(state, node) {
         true => (node, None),
         false => {
-            (node, run.cluster().preview_rollout(node, NodeWork::new(state, name, node)).await)
+            let mut work = NodeWork::new(state, name, node);
+            mask(&mut work.sealed_values, sight);
+            work.ignores_files = sight == Sight::NoSecrets;
+            (node, run.cluster().preview_rollout(node, work).await)
         }
     };
     // A permit's holder may not read the template or its files.
@@ -34,7 +60,9 @@ async fn preview(run: &Run, state: &State, name: &str, template: &Template) -> V
             warnings.push((node, format!("the template {name} would fail{details}")));
             result = json!({"result": "failed", "error": error, "diff": report.diff});
         }
-        warnings.extend(report.warnings.into_iter().filter(|_| shows_details).map(|it| (node, it)));
+        if shows_details && sight == Sight::All {
+            warnings.extend(report.warnings.into_iter().map(|it| (node, it)));
+        }
         results.insert(node.to_string(), result);
     }
     warn_by_text(run, warnings);
@@ -52,9 +80,31 @@ pub(crate) async fn preview_rollouts(run: &Run, job: &str) -> Option<Value> {
     let after = with_config(&before, config);
     if job == "template_set" {
         let name = run.params().get("name")?.as_str()?;
-        return Some(preview(run, &after, name, &find_template(&after.config, name)?).await);
+        return Some(
+            preview(run, &after, name, &find_template(&after.config, name)?, Sight::All).await,
+        );
     }
-    let changed = changed_templates(&before, &after);
-    join_all(changed.iter().map(|(name, template)| preview(run, &after, name, template))).await;
+    failing_templates(run, Sight::All).await;
     None
+}
+
+/// Tries each template that the job's changes concern, and warns of those that it returns.
+pub(crate) async fn failing_templates(run: &Run, sight: Sight) -> Vec<String> {
+    let before = run.state();
+    let after = with_config(&before, run.config());
+    let changed = changed_templates(&before, &after);
+    if sight == Sight::NoSecrets
+        && before.feature_level < feature_level::LIFECYCLE
+        && !changed.is_empty()
+    {
+        run.warn("the templates were not tried, which needs this version on all nodes");
+        return Vec::new();
+    }
+    let previews =
+        changed.iter().map(|(name, template)| preview(run, &after, name, template, sight));
+    let has_failed = |nodes: &Value| {
+        nodes.as_object().into_iter().flatten().any(|(_, it)| it["result"] == "failed")
+    };
+    let results = join_all(previews).await.into_iter().zip(changed);
+    results.filter(|(nodes, _)| has_failed(nodes)).map(|(_, (name, _))| name).collect()
 }

@@ -1,0 +1,17 @@
+- name: Read the labels
+  ansible.builtin.command:
+    argv: [tiebeam, --socket, /var/lib/tiebeam/tiebeam.sock, --json, exec, node_list, --volatile]
+  register: tiebeam_listed
+  changed_when: false
+  check_mode: false
+
+- name: Write the labels
+  vars:
+    present: "{{ (tiebeam_listed.stdout | from_json)[tiebeam_node_id | string].labels
+      | default({}, true) }}"
+    wanted: "{{ dict(tiebeam_labels | zip(tiebeam_labels.values() | map('string'))) }}"
+  ansible.builtin.command:
+    argv: [tiebeam, --socket, /var/lib/tiebeam/tiebeam.sock, exec, node_label, --json-args,
+      "{{ {'nid': tiebeam_node_id | int, 'set': wanted} | to_json }}"]
+  when: present | combine(wanted) != present
+  changed_when: true
