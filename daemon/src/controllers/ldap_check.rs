@@ -108,7 +108,9 @@ async fn check(engine: &Arc<Engine>, state: &State, only_reports: bool) -> Resul
         if all_left || !identity.differs_from(user, state) {
             continue;
         }
-        if only_reports && identity.takes_rights_from(user, state) {
+        // Settings that have found this user once are not the reason why they find them no more.
+        let was_found = state.user_entry_revision(&user.name) > GracePeriod::lookup_revision(state);
+        if only_reports && !was_found && identity.takes_rights_from(user, state) {
             tracing::warn!(user = user.name, reason, "the new LDAP settings will take rights away");
             spared.push(user.name.clone());
             continue;

@@ -65,7 +65,8 @@ BOUNDED = {
         db_configure="owner", db_create="owner", st_volume_create="owner"
     ),
     "it has 64 checks at most": parameters(
-        device_status="checks",
+        device_reboot="require",
+device_status="checks",
         firmware_flash="require",
         firmware_full_update="require",
         firmware_update="require",
@@ -80,7 +81,8 @@ BOUNDED = {
     "it has 16 files at most": parameters(template_set="files"),
     "it has 8 servers at most": parameters(user_ldap_set="urls"),
     "it has 64 names at most": parameters(user_ldap_set="groups", user_oidc_set="groups scopes"),
-    "it has 4 KiB at most": parameters(schedule_add="params"),
+    "it has 1,000 names at most": parameters(user_ldap_set="release", user_oidc_set="release"),
+"it has 4 KiB at most": parameters(schedule_add="params"),
 }
 
 

@@ -14,6 +14,7 @@ use tiebeam_core::{State, feature_level};
 use tiebeam_proto::RpcError;
 
 const NAMED_MAX: usize = 100;
+const WORDS_MAX: usize = 1000;
 
 params! { struct SharedArgs<'a> {
     /// the external users whom the next login of their name takes over: names, or source:ldap or
@@ -23,7 +24,12 @@ params! { struct SharedArgs<'a> {
 
 pub(super) fn selected_users(state: &State, params: &Params) -> Result<BTreeSet<String>, RpcError> {
     let mut names = BTreeSet::new();
-    for word in SharedArgs::read(params).release.iter() {
+    let words = BTreeSet::from_iter(SharedArgs::read(params).release.iter());
+    if words.len() > WORDS_MAX {
+        return Err(RpcError::invalid("release", format!("it has more than {WORDS_MAX} names"))
+            .hint("use source:ldap or source:oidc, or several jobs"));
+    }
+    for word in words {
         if state.feature_level < feature_level::LIFECYCLE {
             return Err(RpcError::not_in_this_version("release"));
         }
