@@ -5,6 +5,7 @@
 //! submission of the job that applies the plan.
 
 use crate::config::path::ConfigPath;
+use crate::config::sections::DEFINITIONS;
 use crate::job::live::{Job, parse_job_id};
 use crate::raft_proposal::JobSubmission;
 use crate::replicated_state::State;
@@ -59,7 +60,9 @@ impl DryRunPlanFingerprint {
             let digest = canonical::digest(&json!([change.op, change.old, value]));
             (change.path.clone(), canonical::hex(&digest[..16]))
         };
-        DryRunPlanFingerprint(changes.iter().map(entry).collect())
+        // A definition's list follows from its other changes, and has the salted hashes of secrets.
+        let is_compared = |it: &&Change| it.path.split('/').next() != Some(DEFINITIONS);
+        DryRunPlanFingerprint(changes.iter().filter(is_compared).map(entry).collect())
     }
 
     pub fn from_job_targets(targets: &JobTargets) -> DryRunPlanFingerprint {

@@ -55,7 +55,8 @@ impl<'a> Source<'a> {
     pub fn new(text: &'a str, dialect: Dialect) -> Result<Source<'a>, String> {
         let mut source = Source::split_header(text, dialect)?;
         if dialect.is_edition_2() {
-            // Jinja drops the text's last newline, and Ansible adds those that the result then lacks.
+            // Jinja drops the text's last newline, and Ansible adds those that the result then
+            // lacks.
             if source.body.ends_with('\n')
                 && source.body.len() > 1
                 && !source.body.ends_with("\r\n")

@@ -55,6 +55,9 @@ pub(super) fn is_stored(run: &Run, sealed: &Value, plain: &Value) -> bool {
 
 /// Says why a given secret looks like the mistake of a pipeline.
 pub(super) fn doubt(secret: &Value) -> Option<&'static str> {
+    if let Some(members) = secret.as_object() {
+        return members.values().filter(|it| !it.is_null()).find_map(doubt);
+    }
     match secret.as_str().map(str::trim) {
         None if secret.is_null() => Some("has no value, so it counts as not given"),
         Some("") => Some("is empty; is a variable not set?"),

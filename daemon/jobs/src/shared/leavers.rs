@@ -107,7 +107,10 @@ fn is_issued_anew(run: &Run, old: &Permit) -> bool {
         let lists = [&it.may, &it.paths, &it.devices].map(|list| BTreeSet::from_iter(list.clone()));
         (it.to.clone(), lists, it.reveal)
     };
-    run.has_write(|write| matches!(write, PlannedStateWrite::Permit { permit, .. } if rights(permit) == rights(old)))
+    run.has_write(|write| match write {
+        PlannedStateWrite::Permit { permit, .. } => rights(permit) == rights(old),
+        _ => false,
+    })
 }
 
 /// The user's schedules and deferred jobs that cannot run after the job's changes, and the permits

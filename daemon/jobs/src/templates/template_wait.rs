@@ -53,9 +53,14 @@ enum End {
 /// The templates that a job sets, or whose values it locks, even if it has changed none of them.
 fn locked_templates(state: &State, change: &JobRecord) -> Vec<(String, bool)> {
     let locks = change.scheduling.locks.iter().filter_map(|lock| lock.strip_prefix("write "));
-    let locks = Vec::from_iter(locks.map(ConfigPath::from_unchecked));
-    // All templates share one lock, so the parameters say which ones are meant.
+    let mut locks = Vec::from_iter(locks.map(ConfigPath::from_unchecked));
     let param = |key| change.parameters.get(key).unwrap_or(&Value::Null);
+    // A definition with many paths locks all of `app`, which has the values of other teams too.
+    if let Some(values) = param("definition")["values"].as_object() {
+        locks.retain(|at| at.section() != "app");
+        locks.extend(values.keys().map(|it| ConfigPath::from_unchecked(it)));
+    }
+    // All templates share one lock, so the parameters say which ones are meant.
     let is_named =
         |name: &str| param("name") == name || param("definition")[SECTION].get(name).is_some();
     let mut templates = all_templates(&state.config);

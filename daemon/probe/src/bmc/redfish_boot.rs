@@ -125,7 +125,8 @@ async fn revert(
 /// Writes an override, and returns what the BMC then shows. Without `mode`, the present one stays.
 ///
 /// The first request never has the mode: iLO refuses it, and iDRAC starts a BIOS job. A second one
-/// has all three values, for AMI's BMCs that demand them, and Supermicro's that fall back to Legacy.
+/// has all three values, for AMI's BMCs that demand them, and Supermicro's that fall back to
+/// Legacy.
 async fn write(
     client: &mut RedfishClient<'_>,
     (path, system): (&str, &Value),

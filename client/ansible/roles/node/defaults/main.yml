@@ -8,7 +8,7 @@ tiebeam_listen: 0.0.0.0:20003
 # host's repositories.
 tiebeam_debs: []
 # Labels to set, such as {role: web}. Other labels stay.
-tiebeam_labels: {}
+tiebeam_node_labels: {}
 # Settings to merge into tiebeamd.yaml, such as {files: {allow: [/etc/nginx]}}. After a change the
 # file has lost its comments, and the nodes restart one at a time.
 tiebeam_settings: {}

@@ -9,7 +9,9 @@
   vars:
     present: "{{ (tiebeam_listed.stdout | from_json)[tiebeam_node_id | string].labels
       | default({}, true) }}"
-    wanted: "{{ dict(tiebeam_labels | zip(tiebeam_labels.values() | map('string'))) }}"
+    # Python writes booleans with a capital, and node_label does not.
+    wanted: "{{ dict(tiebeam_node_labels | zip(tiebeam_node_labels.values() | map('string')
+      | map('regex_replace', '^True$', 'true') | map('regex_replace', '^False$', 'false'))) }}"
   ansible.builtin.command:
     argv: [tiebeam, --socket, /var/lib/tiebeam/tiebeam.sock, exec, node_label, --json-args,
       "{{ {'nid': tiebeam_node_id | int, 'set': wanted} | to_json }}"]

@@ -100,4 +100,4 @@
 
 - name: Set the labels
   ansible.builtin.include_tasks: labels.yml
-  when: tiebeam_labels | length > 0 and (tiebeam_has_data or not ansible_check_mode)
+  when: tiebeam_node_labels | length > 0 and (tiebeam_has_data or not ansible_check_mode)

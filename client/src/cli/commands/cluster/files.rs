@@ -111,7 +111,8 @@ fn source_path(file: &Path, source: &str, place: &str) -> Result<PathBuf, CliErr
         false => Err(unusable(
             place,
             format!(
-                "{source}: a `source` must lie below the directory of its file, and so must what it includes"
+                "{source}: a `source` must lie below the directory of its file, and so must what \
+                 it includes"
             ),
         )),
     }

@@ -114,6 +114,10 @@ impl Call {
         options: &StartOptions,
     ) -> Result<ResultObject, CliError> {
         let result = session.client()?.run(job, self.params.clone(), options);
+        // A warning may explain the failure, such as of an entry that stays and needs a pruned one.
+        if let Err(crate::Error::Job(failed)) = &result {
+            session.print_warnings(failed.result_warnings.clone());
+        }
         let mut result = result.map_err(|error| self.definition.locate_error(error))?;
         result.result_warnings.iter_mut().for_each(|it| self.definition.locate(it));
         Ok(result)

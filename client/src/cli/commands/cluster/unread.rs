@@ -16,20 +16,25 @@ pub(super) struct UnreadFile {
     path: PathBuf,
     /// The paths that its entries have in a diff.
     entries: Vec<String>,
+    has_name: bool,
 }
 
 /// The YAML and JSON files below a directory. Hidden ones are left out.
 pub(super) fn candidates(directory: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
     let mut pending = vec![directory.to_owned()];
+    let mut visited = BTreeSet::new();
     while let Some(directory) = pending.pop() {
+        if !directory.canonicalize().is_ok_and(|real| visited.insert(real)) {
+            continue;
+        }
         for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
             let path = entry.path();
             let suffix = path.extension().unwrap_or_default().to_string_lossy().to_lowercase();
             if entry.file_name().as_encoded_bytes().starts_with(b".") {
                 continue;
             }
-            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            if path.is_dir() {
                 pending.push(path);
             } else if ["yaml", "yml", "json"].contains(&&*suffix) && path.is_file() {
                 files.push(path);
@@ -86,7 +91,8 @@ impl UnreadFile {
             let section = KEYS.split(' ').find(|key| *key == name.text)?;
             entries.extend(entry_paths(section, &node.content)?);
         }
-        (!sections.is_empty()).then_some(UnreadFile { path, entries })
+        let has_name = sections.iter().any(|(key, _)| key.text == "name");
+        (!sections.is_empty()).then_some(UnreadFile { path, entries, has_name })
     }
 
     pub fn warning(&self) -> String {
@@ -104,6 +110,12 @@ impl UnreadFile {
     ) -> Result<(), CliError> {
         let removals = changes.as_array().into_iter().flatten().filter(|it| is_removal(it));
         let removed = Vec::from_iter(removals.filter_map(|change| change["path"].as_str()));
+        if let Some(first) = removed.first().filter(|_| self.has_name && !is_listed("name")) {
+            let file = self.path.display();
+            let why =
+                format!("{file}: it is not read, and without its `name` {first} would be pruned");
+            return Err(CliError::usage_with_hint(why, REMEDY));
+        }
         let is_pruned = |entry: &&String| {
             !is_listed(entry) && removed.iter().any(|at| covers(at, entry) || covers(entry, at))
         };

@@ -105,6 +105,11 @@ pub(crate) async fn failing_templates(run: &Run, sight: Sight) -> Vec<String> {
     let has_failed = |nodes: &Value| {
         nodes.as_object().into_iter().flatten().any(|(_, it)| it["result"] == "failed")
     };
+    for (name, _) in
+        changed.iter().filter(|(_, it)| nodes_matching_any(&after, &it.nodes).is_empty())
+    {
+        run.warn(format!("the template {name} was not tried, because it selects no node"));
+    }
     let results = join_all(previews).await.into_iter().zip(changed);
     results.filter(|(nodes, _)| has_failed(nodes)).map(|(_, (name, _))| name).collect()
 }
