@@ -1,10 +1,15 @@
 """`device_event_log`: the newest entries, however a BMC names, orders and pages its logs."""
 
+import asyncio
+import json
+import time
+from pathlib import Path
+
 import pytest
 import tiebeam
-from bmc_simulator.tree import CHASSIS, LOGS, MANAGER, ROOT, collection, link, members
+from bmc_simulator.tree import CHASSIS, LOGS, MANAGER, ROOT, collection, generate, link, members
 
-from lab.bmcs import Idrac
+from lab.bmcs import Bmc, Idrac
 from lab.devices import register
 from lab.ipmi import open_ipmi
 from lab.site import open_site
@@ -17,6 +22,16 @@ MEMORY_FAILED = (0x0C, 0x6F, 1)
 NO_LONGER_WARM = (0x01, 0x81, 7)
 # 2023-11-14 22:13:20 UTC, which is the next day in the nodes' time zone.
 LATE_EVENING = 1_700_000_000
+
+
+class ListsSlowly(Bmc):
+    def __init__(self, farm, name):
+        super().__init__(farm, name, generate(f"SN-{name}"))
+
+    async def _get(self, path):
+        if path.endswith("/Entries"):
+            await asyncio.sleep(12)
+        return await super()._get(path)
 
 
 @pytest.fixture(scope="module")
@@ -164,6 +179,53 @@ def test_the_hardware_log_is_the_default(cluster, bmc, name):
     hardware = add_log(bmc, SYSTEM, name)
     assert messages(cluster, bmc) == [hardware]
     assert messages(cluster, bmc, log="AuditLog") == [audit]
+
+
+def test_an_empty_hardware_log_is_passed_over(cluster, bmc):
+    add_log(bmc, SYSTEM, "AuditLog")
+    assert messages(cluster, bmc) == []
+    filled = add_log(bmc, SYSTEM, "EventLog")
+    assert messages(cluster, bmc) == [filled]
+    assert read(cluster, bmc)["log"] == "EventLog"
+    assert messages(cluster, bmc, log="Sel") == []
+
+
+def test_fujitsus_hardware_log_is_preferred_to_that_of_its_bmc(cluster, bmc):
+    bmc.tree[LOGS] = collection([])
+    add_log(bmc, MANAGER, "InternalEventLog")
+    hardware = add_log(bmc, MANAGER, "SystemEventLog")
+    assert messages(cluster, bmc) == [hardware]
+
+
+def probe_peak_mb(node):
+    """The peak resident memory of the node's probe process, which stays after its work."""
+    listings = Path(f"/proc/{node.process.pid}/task").glob("*/children")
+    children = [Path("/proc", pid) for each in listings for pid in each.read_text().split()]
+    (probe,) = (child for child in children if "survey" in (child / "cmdline").read_text())
+    return int((probe / "status").read_text().split("VmHWM:")[1].split()[0]) * 1024 / 1e6
+
+
+@ORDERS
+def test_ten_thousand_large_entries_in_one_page(cluster, bmc, step):
+    details = {f"Property{at}": at for at in range(12)}
+    details |= {"Categories": ["Hardware", "Memory"], "Parts": [{"Slot": {"Id": 4}}] * 3}
+    details["RecommendedAction"] = "Replace the module. " * 28
+    for entry in fill(bmc, 10_000, step):
+        entry["Oem"] = {"Hpe": details}
+    bmc.log_page_size = 10_000
+    size_mb = len(json.dumps(bmc.event_log)) / 1e6
+    began = time.monotonic()
+    assert messages(cluster, bmc, limit=200) == newest(200, of=10_000)
+    took_s, peak_mb = time.monotonic() - began, probe_peak_mb(cluster.nodes[0])
+    print(f"\na log of {size_mb:.1f} MB: {took_s:.2f} s, peak of the probe {peak_mb:.0f} MB")
+    assert size_mb > 11 and peak_mb < 100
+
+
+@pytest.mark.long
+def test_a_list_may_take_longer_than_a_poll(site, cluster):
+    bmc = site.machine(kind=ListsSlowly)
+    fill(bmc, 5)
+    assert messages(cluster, bmc, limit=3) == newest(3, of=5)
 
 
 def test_an_unreadable_list_of_logs_hides_no_other(cluster, bmc):

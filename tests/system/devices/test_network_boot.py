@@ -1,5 +1,6 @@
 """`device_reboot boot: network`. A leftover override would wipe a disk at a later boot."""
 
+import asyncio
 import getpass
 import os
 import re
@@ -13,10 +14,9 @@ from bmc_simulator.wire import Response, error_response
 
 from lab.bmcs import PASSWORD as BMC_PASSWORD
 from lab.bmcs import USER, Bmc, wait_polls
-from lab.cluster import PASSWORD, PATIENCE, need
+from lab.cluster import PASSWORD, PATIENCE, need, wait_for
 from lab.devices import new_name, register, status
 from lab.ipmi import open_ipmi
-from lab.neighbour import printed_by
 from lab.site import open_site
 from lab.sshd import write_script
 from lab.sushy import open_sushy
@@ -27,6 +27,16 @@ MODE = "BootSourceOverrideMode"
 ONCE = {ENABLED: "Once", TARGET: "Pxe"}
 BMC_LOGIN = USER, BMC_PASSWORD
 SYSTEM = f"{tree.ROOT}/Systems/1"
+# `ipmi_sim` keeps only the boot device. If the file `flags` exists, it keeps the byte before that.
+IPMITOOL = """\
+cd {folder}
+echo "$*" >>calls
+[ -e flags ] && case "$*" in
+*"raw 0x00 0x08 0x05 "*) echo "$*" | sed 's/.*0x08 0x05 0x//; s/ .*//' >flags ;;
+*"raw 0x00 0x09 0x05 "*) {program} "$@" | sed "s/ ../ $(cat flags)/3"; exit ;;
+esac
+exec {program} "$@"
+"""
 
 
 class Plain(Bmc):
@@ -114,11 +124,68 @@ class MakesItContinuous(Plain):
         return await super()._patch(request)
 
 
+class FallsBackToLegacy(Plain):
+    async def _patch(self, request):
+        self.boot[MODE] = "Legacy"
+        return await super()._patch(request)
+
+
+class DemandsEveryValue(Plain):
+    async def _patch(self, request):
+        if request.body["Boot"].keys() != {ENABLED, TARGET, MODE}:
+            return error_response(400, "A required property is missing.")
+        return await super()._patch(request)
+
+
+class StaysLegacy(Plain):
+    async def _patch(self, request):
+        response = await super()._patch(request)
+        self.boot[MODE] = "Legacy"
+        return response
+
+
+class StoresLater(Plain):
+    """Responds with a task. The tasks run in order, once they have passed the gate `store`."""
+
+    def __init__(self, farm, name):
+        super().__init__(farm, name)
+        self.delays["store"] = 0.5
+        self.stored = 0
+        self._turn = asyncio.Lock()
+
+    async def _patch(self, request):
+        task = self.add_task(name="Settings")
+        self.farm.spawn(self._store(request.body["Boot"], task))
+        return Response(202, task, {"Location": task["@odata.id"]})
+
+    async def _store(self, changes, task):
+        async with self._turn:
+            await self.passes("store")
+            self.boot |= changes
+            task["TaskState"] = "Completed"
+            self.stored += 1
+
+    def wait_stored(self):
+        wait_for("the end of all tasks", lambda: self.stored == len(self.patches))
+
+
+class LockedInSelfTest(Plain):
+    """Like iLO, which gives the reason only as a message id."""
+
+    async def _patch(self, request):
+        if self.host.power == "Off" or self.host.up:
+            return await super()._patch(request)
+        detail = {"MessageId": "iLO.2.14.UnableToModifyDuringSystemPOST"}
+        error = {"message": "See ExtendedInfo.", "@Message.ExtendedInfo": [detail]}
+        return Response(400, {"error": error})
+
+
 @pytest.fixture(scope="module")
 def ipmi_calls(tmp_path_factory):
     """A file with the arguments of each `ipmitool`, because `ipmi_sim` drops the boot flags."""
     file = tmp_path_factory.mktemp("bin") / "calls"
-    write_script(file.with_name("ipmitool"), f'echo "$*" >>{file}; exec {need("ipmitool")} "$@"')
+    script = IPMITOOL.format(folder=file.parent, program=need("ipmitool"))
+    write_script(file.with_name("ipmitool"), script)
     return file
 
 
@@ -174,7 +241,7 @@ def test_each_of_several_machines_gets_the_mode(site, cluster):
     bmcs = [machine(site), machine(site)]
     reimage(cluster, [bmc.name for bmc in bmcs], boot_mode="legacy").check()
     for bmc in bmcs:
-        assert bmc.patches == [{"Boot": ONCE | {MODE: "Legacy"}}]
+        assert bmc.patches == [{"Boot": ONCE}, {"Boot": ONCE | {MODE: "Legacy"}}]
         assert bmc.host.boot_sources == ["Pxe"]
 
 
@@ -217,6 +284,98 @@ def test_an_unusual_bmc_boots_from_the_network_once(site, cluster, kind):
     bmc = machine(site, kind)
     reimage(cluster, bmc.name).check()
     assert bmc.host.boot_sources == ["Pxe"] and not bmc.is_armed
+
+
+@pytest.mark.parametrize(
+    ("kind", "more"),
+    [(FallsBackToLegacy, {}), (FallsBackToLegacy, {"boot_mode": "uefi"}), (DemandsEveryValue, {})],
+)
+def test_a_second_request_keeps_the_mode(site, cluster, kind, more):
+    bmc = machine(site, kind)
+    assert not reimage(cluster, bmc.name, **more).check().warnings
+    assert bmc.patches == [{"Boot": ONCE}, {"Boot": ONCE | {MODE: "UEFI"}}]
+    assert (bmc.host.boot_sources, bmc.boot[MODE]) == (["Pxe"], "UEFI")
+
+
+def test_a_mode_that_cannot_be_set_restarts_nothing(site, cluster):
+    bmc = machine(site, StaysLegacy)
+    result = reimage(cluster, bmc.name)
+    assert not result.ok and "Legacy" in result.description, result
+    assert not bmc.host.resets and not bmc.is_armed
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", [FallsBackToLegacy, DemandsEveryValue, StoresLater])
+def test_an_unusual_bmc_keeps_its_mode_when_the_override_is_taken_back(site, cluster, kind):
+    bmc = machine(site, kind, down_s=1)
+    bmc.refuses["reset"] = 400
+    result = reimage(cluster, bmc.name)
+    assert not result.ok and "lockdown" in result.description, result
+    assert not bmc.is_armed and bmc.boot[MODE] == "UEFI"
+
+
+def test_the_task_of_an_override_is_awaited(site, cluster):
+    bmc = machine(site, StoresLater)
+    reimage(cluster, bmc.name).check()
+    bmc.wait_stored()
+    assert bmc.host.boot_sources == ["Pxe"] and not bmc.is_armed
+
+
+@pytest.mark.long
+def test_an_override_that_is_stored_after_the_job_is_taken_back(site, cluster):
+    bmc = machine(site, StoresLater)
+    storing = bmc.gate("store")
+    assert not reimage(cluster, bmc.name).ok
+    storing.open()
+    bmc.wait_stored()
+    assert not bmc.host.resets and not bmc.is_armed
+
+
+def hung_in_self_test(site):
+    bmc = machine(site, LockedInSelfTest, ladder=["ssh", "reset", "cycle"], down_s=1, up_s=2)
+    self_test = bmc.gate("post")
+    bmc.host.reboot()
+    self_test.wait()
+    bmc.host.boot_sources.clear()
+    # The next boot meets a new gate, which is open.
+    bmc.gate("post").open()
+    return bmc
+
+
+@pytest.mark.long
+def test_a_machine_that_hangs_in_its_self_test_gets_the_override_while_off(site, cluster):
+    bmc = hung_in_self_test(site)
+    reimage(cluster, bmc.name).check()
+    assert (bmc.host.resets, bmc.host.boot_sources) == (["ForceOff", "On"], ["Pxe"])
+
+
+@pytest.mark.long
+def test_the_power_returns_after_a_cancel_while_off(site, cluster):
+    bmc = hung_in_self_test(site)
+    gate = bmc.gate("override")
+    job = cluster.start("device_reboot", devices=bmc.name, boot="network")
+    gate.wait()
+    cluster.client.cancel(job)
+    gate.open()
+    assert cluster.result(job).name == "CANCELLED"
+    assert (bmc.host.resets, bmc.host.boot_sources) == (["ForceOff", "On"], ["Hdd"])
+
+
+@pytest.mark.long
+def test_a_self_test_is_not_cut_without_the_step_cycle(site, cluster):
+    bmc = hung_in_self_test(site)
+    result = reimage(cluster, bmc.name, ladder=["ssh", "reset"])
+    assert not result.ok and "UnableToModifyDuringSystemPOST" in result.description, result
+    assert not bmc.host.resets
+
+
+@pytest.mark.long
+def test_the_power_returns_if_the_override_is_refused_while_off(site, cluster):
+    bmc = hung_in_self_test(site)
+    bmc.refuses["boot"] = 400
+    result = reimage(cluster, bmc.name)
+    assert not result.ok and "lockdown" in result.description, result
+    assert (bmc.host.resets, bmc.host.power) == (["ForceOff", "On"], "On")
 
 
 def test_a_refused_override_restarts_nothing(site, cluster):
@@ -322,15 +481,13 @@ def test_a_step_without_effect_is_followed_by_the_next(site, cluster):
     assert (bmc.host.resets, bmc.host.boot_sources) == (["ssh", "ForceRestart"], ["Pxe"])
 
 
-def test_the_new_host_key_is_pinned(site, cluster, tmp_path):
+def test_the_new_host_key_is_pinned(site, cluster):
     bmc = machine(site)
     pins = cluster.client.config_get(f"devices/{bmc.name}/pins")
     gate = bmc.gate("post")
     job = cluster.start("device_reboot", devices=bmc.name, boot="network")
     gate.wait()
-    printed_by(need("ssh-keygen"), "-qted25519", "-N", "", "-f", tmp_path / "host-key")
-    for name in ("host-key", "host-key.pub"):
-        (tmp_path / name).replace(site.farm.folder / name)
+    bmc.host.install()
     gate.open()
     cluster.result(job).check()
     assert cluster.client.config_get(f"devices/{bmc.name}/pins") != pins
@@ -382,7 +539,7 @@ def test_sushy_tools_boots_from_the_network(cluster, tmp_path):
         system = httpx.get(f"https://{bmc.address}{tree.ROOT}/Systems/{bmc.uuid}", **options).json()
     assert (system["Boot"][TARGET], system["Boot"][MODE]) == ("Pxe", "Legacy")
     writes = re.findall(r"(PATCH|POST) /redfish", (tmp_path / "sushy.log").read_text())
-    assert (writes, system["PowerState"]) == (["PATCH", "POST", "POST"], "On")
+    assert (writes, system["PowerState"]) == (["PATCH", "PATCH", "POST", "POST"], "On")
     # This emulator makes every override continuous.
     assert "Continuous" in " ".join(result.warnings), result
 
@@ -411,6 +568,26 @@ def test_a_refusal_by_ipmi_leaves_no_override(cluster, tmp_path, ipmi_calls, ref
         assert not reimage(cluster, device, boot_mode="legacy").ok
         assert bmc.changes == changes
     assert "0x05 0x80 0x04" in ipmi_calls.read_text()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("obeys", [False, True])
+def test_ipmi_restores_a_permanent_override(site, cluster, tmp_path, ipmi_calls, request, obeys):
+    flags = ipmi_calls.with_name("flags")
+    # Valid, for all boots, by UEFI.
+    flags.write_text("e0\n")
+    request.addfinalizer(flags.unlink)
+    with open_ipmi(tmp_path) as bmc:
+        (tmp_path / "boot").write_text("pxe")
+        device = register(cluster, bmc, ladder=["cycle"], bmc={"answer_s": 30})
+        if obeys:
+            # Only a login or a port shows that the firmware has read the override.
+            door = {"address": site.farm.host, "checks": [f"port:{site.farm.add(device).port}"]}
+            cluster.output("device_set", door, devices=device, down_s=60, up_s=60)
+        else:
+            bmc.refuse("power")
+        assert reimage(cluster, device).ok == obeys
+        assert (bmc.changes[-1], flags.read_text()) == ("boot pxe", "e0\n")
 
 
 def test_one_network_boot_when_the_master_is_killed(site, cluster):

@@ -89,6 +89,7 @@ def night(site, size):
 
 
 @pytest.mark.timed
+@pytest.mark.long
 def test_a_few_machines_get_each_image_once_and_come_back(tmp_path_factory):
     with open_site(tmp_path_factory.mktemp("s"), 3, SMALL["look_s"], QUICK_ELECTIONS) as site:
         night(site, SMALL)

@@ -204,3 +204,9 @@ def test_repin_takes_no_key_after_the_update_of_another_target(site):
     flash = Flash(site, device=REPIN, new_key=True, restart="bmc", restarts_itself=True)
     flash.start().ends("unknown", writes=1, saying="device_trust")
     assert flash.bmc.count["passwords"] == 0
+
+
+def test_a_restart_may_have_a_limit_of_its_own(site):
+    flash = Flash(site, "BIOS")
+    flash.bmc.gate("boot")
+    flash.start(restart_limit_s=2).ends("unknown", writes=1, saying="restart_limit_s")

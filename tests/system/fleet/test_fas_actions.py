@@ -4,6 +4,7 @@ import datetime
 import re
 
 import pytest
+import tiebeam
 
 from lab.bmcs import Script
 from lab.cluster import wait_for
@@ -180,6 +181,78 @@ def test_a_batch_writes_together_and_blocks_the_next_action(fleet, fas):
     for gate in gates:
         gate.open()
     assert fas.wait(second) == {(later.name, "PSU"): "succeeded"}
+
+
+@pytest.fixture
+def set_batch(cluster):
+    def change(batch):
+        cluster.output("general_settings", changes={"firmware": {"fas_batch": batch}})
+
+    yield change
+    change(1)
+
+
+@pytest.mark.long
+def test_a_setting_gives_the_default_batch(fleet, cluster, set_batch):
+    for wrong in (0, 201, "many"):
+        with pytest.raises(tiebeam.InvalidParameter, match="fas_batch"):
+            set_batch(wrong)
+    set_batch(2)
+    fas, bmcs = Fas(cluster, node=cluster.master()), fleet.machines(3)
+    gates = [bmc.gate("write") for bmc in bmcs[:2]]
+    action = fas.start(update(named(*bmcs)))
+    for gate in gates:
+        gate.wait()
+    assert not bmcs[2].posts
+    for gate in gates:
+        gate.open()
+    assert list(fas.wait(action).values()) == ["succeeded"] * 3
+    fas.wait(fas.start(update(named(*bmcs)), batch=3))
+    job = wait_for_record(cluster, fleet.history(name="firmware_update")[-1]["job"])
+    assert int(fleet.client.info(job)["parameters"]["batch"]) == 3
+
+
+def test_a_plan_of_more_than_a_week_warns(fleet, site, cluster, fas, set_batch):
+    targets = {f"PSU{number}": "1.0" for number in range(30)}
+    bmcs = [site.farm.add(f"week{at}", model=fleet.model, targets=targets) for at in range(20)]
+    site.register(bmcs)
+    fleet.image("PSU*", "2.0")
+    plan = cluster.exec("firmware_update", fleet.selection()).check()
+    assert "7 days" in " ".join(plan.warnings), plan.output["summary"]
+    slow = fas.start(dry_run(named(*bmcs)))
+    fas.wait(slow)
+    set_batch(2)
+    quick = fas.start(dry_run(named(*bmcs)))
+    fas.wait(quick)
+    assert "7 days" in " ".join(fas.get(f"/actions/{slow}")["warnings"])
+    assert "warnings" not in fas.get(f"/actions/{quick}")
+
+
+def test_a_dry_run_tells_which_target_restarts_the_machine(fleet, fas):
+    bmc, words = fleet.machine(["BIOS", "BMC", "PSU"]), "the machine will be restarted"
+    rows = fleet.plan()["rows"]
+    assert [row["target"] for row in rows if words in (row.get("why") or "")] == ["BIOS"]
+    action = fas.start(dry_run(named(bmc)))
+    assert set(fas.wait(action).values()) == {"succeeded"}
+    operations = fas.operations(action).values()
+    assert [each["target"] for each in operations if words in each["stateHelper"]] == ["BIOS"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("slow", "state"), [("boot", "succeeded"), ("write", "failed")])
+def test_the_time_limit_counts_the_write_and_not_the_restart(fleet, fas, slow, state):
+    bmc = fleet.machine(["BIOS"])
+    bmc.delays[slow] = 13
+    assert fas.run(update(named(bmc), timeLimit=10)) == {(bmc.name, "BIOS"): state}
+
+
+def test_an_image_is_listed_for_each_of_its_targets(fleet, cluster):
+    fas, targets = Fas(cluster, node=cluster.master()), ["Node0.BIOS", "Node1.BIOS"]
+    fleet.image("BIOS", "2.0", fits={"models": [fleet.model], "targets": targets})
+    listed = [one for one in fas.get("/images")["images"] if fleet.model in one.get("models", [])]
+    assert [image["target"] for image in listed] == targets
+    [image_id] = {image["imageID"] for image in listed}
+    assert fas.get(f"/images/{image_id}") in listed
 
 
 def test_after_an_abort_the_machine_finishes_and_no_other_begins(fleet, fas):

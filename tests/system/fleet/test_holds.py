@@ -92,6 +92,7 @@ def test_a_drain_by_a_person_during_the_update_stays_and_stops_the_update(fleet,
     assert (slurm.state(compute.name), slurm.reason(compute.name)) == ("drained", "bad DIMM")
 
 
+@pytest.mark.long
 def test_a_machine_that_does_not_start_stays_out_and_is_named(fleet, slurm, compute):
     fleet.cluster.output("device_set", devices=compute.name, up_s=1)
     starting = compute.gate("boot")

@@ -124,6 +124,24 @@ def test_a_description_for_the_firmware_action_service_is_read(site):
     assert wanted.items() <= stored(site, "fas").items()
 
 
+@pytest.mark.parametrize(
+    ("target", "manual", "warns"),
+    [
+        ("BIOS", False, True),
+        ("System ROM", False, True),
+        ("BIOS", True, False),
+        ("BMC", False, False),
+    ],
+)
+def test_a_load_warns_of_a_restart_that_the_description_denies(site, name, target, manual, warns):
+    foreign = {"deviceType": "nodeBMC", "manufacturer": "hpe", "models": [name]}
+    foreign |= {"targets": [target], "fileName": f"{name}.bin", "needManualReboot": manual}
+    foreign |= {"firmwareVersion": "2.0", "semanticFirmwareVersion": "2.0.0"}
+    write_files(site.depot, described(name) | {f"{name}.json": json.dumps(foreign).encode()})
+    result = site.cluster.exec("firmware_image_load", {"from": f"{name}.json"}).check()
+    assert ("needManualReboot" in " ".join(result.warnings)) == warns, result
+
+
 def test_an_image_is_known_by_its_bytes_or_by_its_release(site):
     first = described("first")
     copy = described("copy") | {"copy.bin": first["first.bin"]}

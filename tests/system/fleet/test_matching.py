@@ -21,8 +21,8 @@ VERSIONS = [
     ("94.02.4B.00.01", "94.02.5C.00.03", "no order"),
     ("9.1.0 Build 27", "9.1.0 Build 36", "no order"),
     ("C27", "C27", "same"),
-    *((text, "99.0", "no order") for text in ("C27", "0x0D", "4.0a", "ff")),
-    *((text, "1.0", None) for text in ("undefined", "N/A", "na")),
+    *((text, "99.0", "no order") for text in ("C27", "0x0D", "4.0a", "ff", "undefined")),
+    *((text, "1.0", None) for text in ("N/A", "na")),
 ]
 
 
@@ -59,6 +59,18 @@ def test_a_running_version_has_the_order_of_its_image(fleet):
     assert status(fleet, "compared") == {"BIOS": "no order"}
     fleet.image("BIOS", "C27", order="21.3")
     assert status(fleet, "compared") == {"BIOS": "newer"}
+
+
+@pytest.mark.parametrize("override", ["to", "older"])
+def test_the_version_undefined_is_written_only_on_request(fleet, override):
+    bmc = having(fleet, {"ManagementEthernet": {"Version": "undefined", "Updateable": True}})
+    image = fleet.image("ManagementEthernet", "2.0")
+    params = {"to": image} if override == "to" else {"older": True}
+    for lacking, word in [({}, "order"), (params | {"no_way_back": False}, "no_way_back")]:
+        [row] = fleet.cluster.exec("firmware_update", fleet.selection(**lacking)).output["rows"]
+        assert row["result"] == "declined" and word in row["why"], row
+    fleet.update(**params).check()
+    assert bmc.writes == [("ManagementEthernet", "2.0")]
 
 
 def test_a_target_is_called_by_what_stays(fleet):

@@ -42,7 +42,8 @@ def without_image(*targets):
 
 def blade(node):
     fitted = {"BMC": "nc same", "Recovery": "rescue older", "FPGA1": "mezz newer"}
-    others = ("Bootloader", "FPGA0", f"{node}.HPCNet0", f"{node}.ManagementEthernet")
+    fitted[f"{node}.ManagementEthernet"] = "i210 no order"
+    others = ("Bootloader", "FPGA0", f"{node}.HPCNet0")
     return fitted | {f"{node}.BIOS": "ex-bios newer"} | without_image(*others)
 
 

@@ -50,7 +50,7 @@ class Site:
                 name, way = bmc.name, {"address": bmc.address} | fields.get("bmc", {})
                 if len(bmc.hosts) > 1:
                     name, way["system"] = f"{name}-{host.id}", host.id
-                entries[name] = fields | {"bmc": way} | self._login(host)
+                entries[name] = fields | {"bmc": way} | self.login(host)
         names = list(entries)
         for at in range(0, len(names), 200):
             some = {name: entries[name] for name in names[at : at + 200]}
@@ -59,7 +59,8 @@ class Site:
             assert not trust.get("why"), trust
         return names
 
-    def _login(self, host):
+    def login(self, host):
+        """The device's fields for ssh, if the machine has a login."""
         if not (host and host.ssh):
             return {}
         key = self.farm.login_key.read_text()

@@ -1,6 +1,7 @@
 """Where the makers' BMCs report the end of a write, and when the host may restart."""
 
 import pytest
+from bmc_simulator.tree import ROOT, collection, link
 
 from lab.bmcs import Ami, Idrac, Ilo, OpenBmc, Script, Xcc, dell, hpe, openbmc
 from lab.cluster import wait_for
@@ -17,6 +18,35 @@ def test_a_task_that_hands_over_is_followed_into_its_job(rack):
     writing.open()
     flash.ends("updated", writes=1)
     assert flash.host.resets == RESTART and not flash.bmc.count["torn"]
+
+
+def add_job(bmc, name, state):
+    """Adds an entry of the job service that has no task."""
+    service = f"{ROOT}/JobService"
+    jobs, path = f"{service}/Jobs", f"{service}/Jobs/{name}"
+    bmc.tree[ROOT]["JobService"] = link(service)
+    bmc.tree |= {service: {"Jobs": link(jobs)}, jobs: collection([path])}
+    bmc.tree[path] = link(path) | {"Id": name, "Name": name, "JobState": state}
+
+
+@pytest.mark.parametrize("kind", [Xcc, None], ids=["lenovo", "any"])
+def test_an_update_job_without_a_task_keeps_the_power_on(rack, kind):
+    bmc = rack.machine(kind)
+    add_job(bmc, "JobR000007-Update", "Running")
+    job = rack.cluster.start("device_power", devices=bmc.name, to="cycle")
+    wait_for("the wait", lambda: bmc.host.resets or "JobR000007" in str(rack.client.info(job)))
+    rack.client.cancel(job)
+    assert (rack.cluster.result(job).name, bmc.host.resets) == ("CANCELLED", [])
+    rack.flash(bmc, "UEFI" if kind else "BIOS").start().ends("declined", writes=0)
+
+
+@pytest.mark.parametrize(
+    ("name", "state"), [("JobR000007-Update", "Completed"), ("PowerOff", "Suspended")]
+)
+def test_an_ended_or_unrelated_job_declines_nothing(rack, name, state):
+    bmc = rack.machine(Xcc)
+    add_job(bmc, name, state)
+    rack.cluster.output("device_power", devices=bmc.name, to="off")
 
 
 def test_a_job_that_fails_after_the_hand_over_gets_no_restart(rack):

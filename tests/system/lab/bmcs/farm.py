@@ -103,7 +103,7 @@ class Farm(farm.Farm):
 
     @functools.cached_property
     def _sshd(self):
-        """The command that serves one login on its standard input."""
+        """The command that serves one login on its standard input. A host adds its key."""
         sshd, host_key, stubs = need("sshd"), self.folder / "host-key", self.folder / "stubs"
         for key in (host_key, self.login_key):
             subprocess.run([need("ssh-keygen"), "-qted25519", "-N", "", "-f", key], check=True)
@@ -123,5 +123,5 @@ class Farm(farm.Farm):
             "PermitUserRC no",
             f"SetEnv HOME={self.folder} PATH={stubs}:/usr/bin:/bin",
         ]
-        files = ["-f", os.devnull, "-h", host_key, "-E", self.folder / "sshd.log"]
+        files = ["-f", os.devnull, "-E", self.folder / "sshd.log"]
         return [sshd, "-i", *files, *(f"-o{option}" for option in options)]

@@ -9,6 +9,8 @@ import uuid
 
 from bmc_simulator.host import Host
 
+from lab.cluster import need
+
 
 class SshHost(Host):
     def __init__(self, bmc, path):
@@ -16,8 +18,21 @@ class SshHost(Host):
         # The device's field `ssh`, if the machine has a login.
         self.ssh = None
         self.boot_file = bmc.farm.folder / f"{bmc.name}-{self.id}.boot"
+        # The next boot calls these functions, before it takes logins.
+        self.at_boot = []
+        # Counts those that have reached sshd.
+        self.connections = 0
+        self._sshd_options = ["-h", bmc.farm.folder / "host-key"]
+
+    def install(self, accepts_login=True):
+        """Replaces the system by one with a new host key."""
+        key = self.bmc.farm.folder / f"{uuid.uuid4()}.key"
+        subprocess.run([need("ssh-keygen"), "-qted25519", "-N", "", "-f", key], check=True)
+        self._sshd_options = ["-h", key, *([] if accepts_login else ["-oDenyUsers *"])]
 
     async def on_up(self):
+        while self.at_boot:
+            self.at_boot.pop(0)()
         if self.ssh:
             self.boot_file.write_text(str(uuid.uuid4()))
 
@@ -53,7 +68,9 @@ class SshHost(Host):
                 with line:
                     if self.up:
                         line.setblocking(True)
-                        logins.append(subprocess.Popen(sshd, stdin=line, stdout=line))
+                        self.connections += 1
+                        argv = [*sshd, *self._sshd_options]
+                        logins.append(subprocess.Popen(argv, stdin=line, stdout=line))
         finally:
             for login in logins:
                 login.kill()
