@@ -22,6 +22,10 @@ def secret(name):
     return {"$secret": name}
 
 
+def warnings(printed):
+    return "\n".join(line for line in printed.splitlines() if line.startswith("warning: "))
+
+
 def every_section():
     command = {"argv": ["/bin/true"], "env": secret("env")}
     return {
@@ -83,6 +87,8 @@ class Pipeline:
         self._admin = self.export()["users"]
 
     def reset(self):
+        for name in self.get("definitions") or {}:
+            self.cluster.output("cluster_apply", definition={"name": name}, prune=True)
         empty = dict.fromkeys(SECTIONS.split(), {}) | {"users": self._admin, "permits": []}
         self.cluster.output("cluster_apply", definition=empty, prune=True)
         for name in self.cluster.client.config_get("app", default={}):

@@ -71,6 +71,13 @@ def play(controller, *arguments):
     return printed
 
 
+def test_a_second_run_changes_nothing_and_adds_no_permit(controller, pipeline):
+    printed = play(controller, "site.yml", "site.yml")
+    assert re.findall(r"^(ok|changed): \[", printed, re.M) == ["changed", "changed", "ok", "ok"]
+    assert [permit["to"] for permit in pipeline.read("permit_list")] == ["deploy"]
+
+
+@pytest.mark.long
 def test_the_play_of_the_readme_changes_things_only_once(controller, pipeline):
     # The lookup of a check needs the value, which the check itself does not write.
     pipeline.apply({"values": {"app/shop/port": 80}})

@@ -5,7 +5,7 @@ import re
 
 import yaml
 
-from as_code.pipeline import DIFFERS, MARKER, RARELY, secret
+from as_code.pipeline import DIFFERS, MARKER, RARELY, Pipeline, secret
 from lab.cluster import program
 from lab.demo import open_demo
 from lab.folders import CHECKOUT
@@ -112,7 +112,8 @@ def test_a_random_definition_gives_one_result_from_any_state(pipeline, cluster, 
         assert without_values() == exported
 
 
-def test_the_first_section_of_the_manual(pipeline, tmp_path):
+def test_the_first_section_of_the_manual(make_cluster, tmp_path):
+    pipeline = Pipeline(make_cluster())
     page = (CHECKOUT / "daemon/docs/as-code.md").read_text().split("\n## ")[1]
     blocks = re.findall(r"```(\w+)\n(.*?)```", page, re.S)
     path = {"PATH": f"{program('tiebeam').parent}:/usr/bin:/bin", "NO_COLOR": "1"}

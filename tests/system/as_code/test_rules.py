@@ -48,7 +48,8 @@ def test_all_sections_change_in_one_revision_and_only_once(pipeline, secrets):
 def test_a_new_secret_changes_only_its_entry(pipeline, secrets, name):
     pipeline.apply(every_section(), secrets=secrets)
     new = json.loads(json.dumps(secrets[name]).replace(MARKER, MARKER + "2222"))
-    changes = json.loads(pipeline.diff(None, "--json", secrets={name: new}, status=DIFFERS))
+    printed = pipeline.diff(None, "--json", secrets={name: new}, status=DIFFERS)
+    changes = json.loads(re.sub(r"^warning: .* motd would fail: .*", "", printed))
     assert len({tuple(change["path"].split("/")[:2]) for change in changes}) == 1
     pipeline.apply(secrets={name: new})
     assert pipeline.diff(secrets=secrets | {name: new}) == ""

@@ -18,6 +18,7 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(2400)]
 
 PLAY = [{"hosts": "tiebeam", "gather_facts": False, "roles": ["tiebeam.cluster.node"]}]
 DROP_IN = "/etc/systemd/system/tiebeamd.service.d"
+SETTINGS_FILE = "/var/lib/tiebeam/tiebeamd.yaml"
 
 
 def download_python(machine, folder):
@@ -45,8 +46,9 @@ def machines(shared):
         yield machines
 
 
-def test_the_role_forms_one_cluster_and_then_changes_nothing(machines, shared, tmp_path):
-    def play(leaders, *arguments, status=0):
+@pytest.fixture
+def play(shared, tmp_path):
+    def run(leaders, *arguments, status=0):
         hosts = {}
         for node, leader in leaders.items():
             hosts[f"n{node}"] = {"leader": leader, "tiebeam_node_id": node}
@@ -58,9 +60,6 @@ def test_the_role_forms_one_cluster_and_then_changes_nothing(machines, shared, t
         assert PASSWORD not in printed
         return printed
 
-    def members():
-        return json.loads(machines[12].run("tiebeam --json exec cluster_info"))["members"]
-
     controller = Controller(tmp_path, {})
     controller.copy_collection()
     (tmp_path / "connection_plugins").mkdir()
@@ -70,6 +69,13 @@ def test_the_role_forms_one_cluster_and_then_changes_nothing(machines, shared, t
     variables = {"tiebeam_debs": debs, "tiebeam_admin_password": PASSWORD}
     variables["tiebeam_listen"] = "{{ tiebeam_address }}"
     variables["ansible_python_interpreter"] = "/usr/bin/python3"
+    return run
+
+
+def test_the_role_forms_one_cluster_and_then_changes_nothing(machines, play):
+    def members():
+        return json.loads(machines[12].run("tiebeam --json exec cluster_info"))["members"]
+
     leaders = {node: machine.leader for node, machine in machines.items()}
 
     assert all(changed(play(leaders, "--check")).values())
@@ -91,3 +97,37 @@ def test_the_role_forms_one_cluster_and_then_changes_nothing(machines, shared, t
     assert "--name must" in play(leaders, "--limit", "n11", "-e", "tiebeam_node_name=_", status=2)
     play(leaders, "--limit", "n11")
     assert set(members()) == {"11", "12"}
+
+
+def test_the_role_sets_labels_and_settings(machines, play):
+    def play_with(*arguments, status=0, **more):
+        given = {"tiebeam_node_labels": {"role": "web", "slot": 7, "gpu": True}}
+        given["tiebeam_settings"] = {"exec": {"enabled": True, "allow": ["/usr/bin/true"]}} | more
+        return play(leaders, "-e", json.dumps(given), *arguments, status=status)
+
+    def moments(event):
+        show = f"systemctl show tiebeamd --value -p {event}TimestampMonotonic"
+        return [int(machine.run(show)) for machine in machines.values()]
+
+    def settings():
+        return yaml.safe_load(machines[11].run(f"cat {SETTINGS_FILE}"))
+
+    leaders = {node: machine.leader for node, machine in machines.items()}
+    play_with()
+    nodes = json.loads(machines[11].run("tiebeam --json exec node_list")).values()
+    assert [node["labels"] for node in nodes] == [{"role": "web", "slot": "7", "gpu": "true"}] * 2
+    machines[11].run("tiebeam exec command_run nodes: role=web argv: '[/usr/bin/true]'")
+    started = moments("ActiveEnter")
+    first, second = sorted(zip(moments("ActiveExit"), started, strict=True))
+    assert 0 < first[0] < first[1] < second[0]
+
+    machines[11].run(f"echo 'console: {{idle_s: 600}}' >> {SETTINGS_FILE}")
+    machines[11].run("systemctl reload tiebeamd; tiebeam node label nid: 11 set: '{rack: a}'")
+    before = settings()
+    assert changed(play_with()) == {"n11": 0, "n12": 0}
+    play_with("--limit", "n11", files={"alow": []}, status=2)
+    assert (settings(), moments("ActiveEnter")) == (before, started)
+
+    play_with("--limit", "n11", console={"enabled": False})
+    assert settings() == before | {"console": {"idle_s": 600, "enabled": False}}
+    assert [moment in started for moment in moments("ActiveEnter")] == [False, True]
