@@ -6,11 +6,11 @@
 //! permission is caught.
 
 use super::principals::{AccessLevel, PrincipalFixture, TestPrincipal, job_exec_params};
-use super::protocols::{FORMS, Outcome, ProtocolForm};
+use super::protocols::{FORMS, Outcome, ProtocolForm, RpcTestSession};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fmt::Write;
-use tiebeam_tests::{Options, TestNode};
+use tiebeam_tests::{Login, Options, TestNode};
 
 /// The access rule of a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -291,6 +291,15 @@ const JOBS: [(&str, JobAccess); 173] = [
     ("what_happened", JobAccess::Everybody),
 ];
 
+/// The jobs with the parameter `release`, each with a value for it. Only an administrator without
+/// an API token may give it.
+const RELEASES: [(&str, &str); 4] = [
+    ("user_ldap_set", "source:ldap"),
+    ("user_ldap_set", "source:oidc"),
+    ("user_oidc_set", "source:ldap"),
+    ("user_oidc_set", "source:oidc"),
+];
+
 fn expected_access(rule: MethodAccess, rank: AccessLevel, form: ProtocolForm) -> AccessResult {
     let needs_login = rule != MethodAccess::Everybody
         || matches!(form, ProtocolForm::Batch | ProtocolForm::Multicall | ProtocolForm::WebSocket);
@@ -513,11 +522,32 @@ fn assert_job_access(crowd: &PrincipalFixture) {
     }
     let wrong: Vec<AccessMismatch> = columns.into_iter().flat_map(|(_, wrong)| wrong).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    for person in &people {
+        assert_release_access(person.title, person.session(), person.rank.is_admin());
+    }
+    let created = crowd.node.output("token_create", json!({"name": "release"}));
+    let token = Login::Bearer(created["token"].as_str().expect("a token").to_owned());
+    let anybody = crowd.people.iter().find(|person| person.title == "none").expect("a principal");
+    assert_release_access("API token", RpcTestSession::new(&token, || anybody.connect()), false);
     // No caller may start the daemon's internal jobs.
     for method in ["job_start", "job_exec"] {
         for job in ["user_init", "user_sync"] {
             let error = crowd.node.call(&crowd.node.admin(), method, json!([job]));
             assert_eq!(error.expect_err("no job")["code"], -32001);
         }
+    }
+}
+
+fn assert_release_access(title: &str, mut session: RpcTestSession<'_>, is_allowed: bool) {
+    let must = if is_allowed { AccessResult::Ran } else { AccessResult::Forbidden };
+    for (name, users) in RELEASES {
+        let job = tiebeam_jobs::find_job(name).expect("it is registered");
+        assert!(job.declaration.find_param("release").is_some(), "{name}");
+        let mut params = example_params(name, JobAccess::Administrators, "");
+        params["release"] = json!([users]);
+        let call = job_exec_params(name, kwargs(name, &params));
+        let outcome = session.call(ProtocolForm::Single, "job_exec", &call);
+        let met = AccessResult::from_outcome(&outcome);
+        assert_eq!(met, must, "{title} {name} of {users}: {outcome:?}");
     }
 }

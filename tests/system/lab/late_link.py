@@ -11,13 +11,13 @@ HIDDEN_PORT = PORT + 100
 
 
 class Relay:
-    """Forwards a node's usual port to `HIDDEN_PORT`. Bytes towards the node wait `delay_s`.
+    """Forwards `port` to `hidden_port`. Bytes towards the server wait `delay_s`.
 
     A new delay also counts for the bytes that wait already.
     """
 
-    def __init__(self, host):
-        self.host = host
+    def __init__(self, host, port=PORT, hidden_port=HIDDEN_PORT):
+        self.host, self.port, self.hidden_port = host, port, hidden_port
         self.delay_s = 0
         self._listens = threading.Event()
         self._stop = threading.Event()
@@ -33,14 +33,14 @@ class Relay:
         self._thread.join(PATIENCE)
 
     async def _serve(self):
-        server = await asyncio.start_server(self._connect, self.host, PORT)
+        server = await asyncio.start_server(self._connect, self.host, self.port)
         self._listens.set()
         await asyncio.to_thread(self._stop.wait)
         server.close()
 
     async def _connect(self, from_peer, to_peer):
         with contextlib.closing(to_peer), contextlib.suppress(OSError, asyncio.CancelledError):
-            from_node, to_node = await asyncio.open_connection(self.host, HIDDEN_PORT)
+            from_node, to_node = await asyncio.open_connection(self.host, self.hidden_port)
             inward, outward = asyncio.Queue(), asyncio.Queue()
             await asyncio.gather(
                 self._receive(from_peer, inward),

@@ -31,6 +31,7 @@ suffix "{base}"
 rootdn "cn=manager,{base}"
 rootpw manager
 directory {folder}
+{more}
 access to attrs=userPassword by anonymous auth
 access to * by users read
 """
@@ -87,6 +88,18 @@ class Slapd:
     def rename(self, name, new):
         self._send(self.dn(name), f"changetype: modrdn\nnewrdn: uid={new}\ndeleteoldrdn: 1\n")
 
+    def rename_group(self, name, new):
+        self._send(group_dn(name), f"changetype: modrdn\nnewrdn: cn={new}\ndeleteoldrdn: 1\n")
+
+    def group(self, name, *people):
+        members = [MANAGER, *map(self.dn, people)]
+        return self.add(group_dn(name), objectClass="groupOfNames", cn=name, member=members)
+
+    def add_reader_and_groups(self):
+        self.add(READER, objectClass="person", cn="reader", sn="reader", userPassword=self.password)
+        self.group("ops")
+        self.group("staff")
+
     def dn(self, name):
         return f"uid={name},{BASE}"
 
@@ -108,6 +121,9 @@ class Slapd:
     def binds(self, name):
         return len(re.findall(f'BIND dn="{self.dn(name)}" method=', self.log.read_text()))
 
+    def refused_binds(self):
+        return self.log.read_text().count("tag=97 err=49")
+
     @contextlib.contextmanager
     def hanging(self):
         self.process.send_signal(signal.SIGSTOP)
@@ -118,16 +134,15 @@ class Slapd:
 
 
 @contextlib.contextmanager
-def open_slapd(parent, password="password-in-the-directory"):
+def open_slapd(parent, password="password-in-the-directory", certify=certificate, more=""):
+    """`more` has further lines for the database in slapd.conf."""
     folder = Path(tempfile.mkdtemp(prefix="slapd", dir=parent))
     slapd = Slapd(folder, password)
-    certificate(folder, slapd.host)
-    (folder / "slapd.conf").write_text(SETTINGS.format(folder=folder, base=BASE))
+    certify(folder, slapd.host)
+    (folder / "slapd.conf").write_text(SETTINGS.format(folder=folder, base=BASE, more=more))
     argv = [need("slapd"), "-d", "stats", "-f", folder / "slapd.conf"]
     argv += ["-h", " ".join(map(slapd.url, PORTS))]
     with serving(argv, slapd.log, (slapd.host, PORTS["ldaps"])) as slapd.process:
         slapd.add(BASE, objectClass=["dcObject", "organization"], dc="example", o="example")
-        slapd.add(READER, objectClass="person", cn="reader", sn="reader", userPassword=password)
-        for group in ("ops", "staff"):
-            slapd.add(group_dn(group), objectClass="groupOfNames", cn=group, member=MANAGER)
+        slapd.add_reader_and_groups()
         yield slapd

@@ -68,3 +68,18 @@ def test_nested_groups_count_and_disabled_or_expired_accounts_leave(make_cluster
     for name in names[1:]:
         wait_for(f"{name} has left", lambda name=name: entry(cluster, name).get("left"))
     assert [token_status(cluster, token) for token in tokens] == [200, 401, 401]
+
+
+def test_a_refusal_has_the_domains_words_and_an_old_password_locks_nothing(make_cluster, domain):
+    (settings, tool), cluster = domain, make_cluster()
+    tool("domain passwordsettings set --account-lockout-threshold=3")
+    tool(f"user create ann {PASSWORD}")
+    tool(f"user create newcomer {PASSWORD} --must-change-at-next-login")
+    tool("group add ops")
+    tool("group addmembers ops ann,newcomer")
+    cluster.output("user_ldap_set", settings | {"password": "stale"})
+    assert {status(cluster, f"person{number}", PASSWORD) for number in range(10)} == {503}
+    cluster.output("user_ldap_set", settings)
+    assert [status(cluster, name, PASSWORD) for name in ("ann", "newcomer")] == [200, 401]
+    [line] = [line for line in cluster.master().log().splitlines() if "data 773" in line]
+    assert "newcomer" in line and "password is wrong" not in line

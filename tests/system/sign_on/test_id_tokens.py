@@ -184,6 +184,23 @@ def test_a_valid_token_without_groups_is_explained(provider, changes, info, reas
     assert answer.status_code == 401 and reason in answer.text
 
 
+@pytest.mark.parametrize(
+    ("changes", "info"),
+    [
+        ({"_claim_names": {"groups": "src1"}}, {}),
+        pytest.param({}, {"sub": "other"}, marks=pytest.mark.long),
+        pytest.param({}, {"_claim_names": {"groups": "src1"}}, marks=pytest.mark.long),
+        ({}, {"padding": " " * (1 << 20)}),
+    ],
+)
+def test_groups_that_cannot_be_read_change_nobody(cluster, provider, changes, info):
+    name = provider.log_in().json()["result"]["user"]
+    before = entry(cluster, name)
+    claims = {"sub": name, "preferred_username": name, "groups": None} | changes
+    assert not provider.log_in(claims, {"sub": name} | info).is_success
+    assert entry(cluster, name) == before
+
+
 def test_claims_may_be_pointers_and_a_mail_address_must_not_be_unverified(cluster, provider):
     provider.set_up(name_claim="email", groups_claim="/realm_access/roles")
     claims = {"email": "Jane@Example.org", "realm_access": {"roles": ["/ops"]}}

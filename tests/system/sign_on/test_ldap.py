@@ -159,6 +159,17 @@ def test_each_kind_of_group_counts_and_a_missing_one_is_named(cluster, slapd):
     assert (state["user"], state["groups"]) == ("kim", ["auditor", "monitor"])
 
 
+def test_member_uid_has_the_uid_although_people_log_in_by_mail(cluster, slapd):
+    member, outsider = slapd.person(), slapd.person()
+    group = slapd.add(group_dn("unix"), objectClass="posixGroup", gidNumber="8", memberUid=member)
+    cluster.output(
+        "user_ldap_set", slapd.settings(user_attribute="mail", groups={"monitor": group})
+    )
+    for name, expected in [(member, 200), (outsider, 401)]:
+        slapd.change(slapd.dn(name), "add", "mail", f"{name}@example.org")
+        assert status(cluster, f"{name}@example.org", slapd.password) == expected
+
+
 @pytest.mark.parametrize("name", ["004711", f"{'long.' * 9}name@example.org"])
 def test_a_name_may_be_a_number_or_a_long_mail_address(cluster, slapd, name):
     assert status(cluster, slapd.person("staff", name=name), slapd.password) == 200
@@ -242,6 +253,38 @@ def test_the_last_local_administrator_and_a_mapped_group_stay(cluster, slapd):
     cluster.output("group_create", groupname="mapped", groupid=7001)
     cluster.output("user_ldap_set", slapd.settings(groups={"mapped": group_dn("none")}))
     assert "user_ldap_set" in cluster.exec("group_delete", groupname="mapped").description
+
+
+@pytest.mark.parametrize("job", ["cluster_apply", "config_undo", "config_rollback"])
+def test_no_job_removes_a_mapped_group(cluster, slapd, job):
+    others = cluster.output("cluster_export").get("groups", {})
+    made = cluster.exec("group_create", groupname=job, groupid=7100 + len(others)).check().revision
+    params = {
+        "cluster_apply": {"definition": {"groups": others}, "prune": True},
+        "config_undo": {"revision": made},
+        "config_rollback": {"revision": made - 1},
+    }[job]
+    cluster.output("user_ldap_set", slapd.settings(groups={job: group_dn("none")}))
+    deletion = cluster.exec("group_delete", groupname=job)
+    for dry_run in (True, False):
+        result = cluster.client.exec(job, params, dry_run=dry_run, check=False)
+        assert result.code == deletion.code and deletion.description in result.description
+    cluster.output("user_ldap_set", slapd.settings())
+    cluster.output(job, params)
+    assert job not in cluster.output("group_list")
+
+
+@pytest.mark.parametrize(
+    "mistake",
+    [{"filter": "(nonsense)"}, {"filter": "(uid=%s)"}, {"user_attribute": "iud"}],
+    ids=str,
+)
+def test_settings_that_admit_nobody_do_not_pass_the_test_silently(cluster, slapd, mistake):
+    slapd.person("staff")
+    assert "nobody" not in str(cluster.exec("user_ldap_test").check().warnings)
+    cluster.output("user_ldap_set", slapd.settings(**mistake))
+    tested = cluster.exec("user_ldap_test")
+    assert f"`{next(iter(mistake))}`" in f"{tested.description} {tested.warnings}"
 
 
 def test_an_api_token_cannot_bring_its_own_directory(cluster, slapd):

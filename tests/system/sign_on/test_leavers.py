@@ -42,6 +42,7 @@ def wait_until_disabled(cluster, name):
     wait_for(f"{name} is disabled", lambda: not entry(cluster, name)["login_enabled"])
 
 
+@pytest.mark.long
 def test_a_leaver_loses_sessions_and_tokens_until_a_good_login(cluster, slapd):
     _, *tokens_of_other = logged_in(cluster, slapd, "staff")
     gone, *tokens_of_gone = logged_in(cluster, slapd, "staff")
@@ -61,7 +62,7 @@ def test_a_leaver_loses_sessions_and_tokens_until_a_good_login(cluster, slapd):
     assert [token_status(cluster, token) for token in tokens_of_moved] == [401, 401]
 
 
-@pytest.mark.parametrize("new_group", [None, "staff"])
+@pytest.mark.parametrize("new_group", [None, pytest.param("staff", marks=pytest.mark.long)])
 def test_problems_name_the_schedules_and_permits_that_stopped(cluster, slapd, new_group):
     name, token, _ = logged_in(cluster, slapd, "ops")
     service, schedule = f"service-{name}", f"nightly-{name}"
@@ -87,7 +88,7 @@ def test_problems_name_the_schedules_and_permits_that_stopped(cluster, slapd, ne
     [
         ({"base": f"ou=typo,{BASE}"}, "directory fails"),
         ({"filter": "(uid=nobody)"}, "admits none"),
-        ({"groups": {"exausers": group_dn("typo")}}, "admits none"),
+        ({"groups": {"exausers": group_dn("ops")}}, "admits none"),
     ],
 )
 def test_a_failed_search_or_the_loss_of_all_disables_nobody(cluster, slapd, mistake, problem):

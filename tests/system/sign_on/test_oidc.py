@@ -8,10 +8,10 @@ import pytest
 import tiebeam
 
 from lab.buckets import problems
-from lab.cluster import PATIENCE, own_address, program
+from lab.cluster import PATIENCE, own_address, program, wait_for
 from lab.oidc import CLIENT_SECRET, new_verifier, open_provider
 from lab.restore import back_up
-from sign_on.logins import entry, files_with, rpc, status, token_status, with_token
+from sign_on.logins import entry, files_with, finish, proof, rpc, status, token_status, with_token
 
 
 @pytest.fixture(scope="module")
@@ -30,17 +30,6 @@ def provider(cluster, tmp_path_factory):
 @pytest.fixture(autouse=True)
 def _usual_settings(cluster, provider):
     cluster.output("user_oidc_set", provider.settings())
-
-
-def proof(cluster, provider, subject):
-    """The arguments of `oidc_finish`."""
-    verifier, challenge = new_verifier()
-    begun = rpc(cluster, "oidc_begin", challenge).json()["result"]
-    return provider.code(begun["url"], subject), verifier, begun["redirect_uri"]
-
-
-def finish(cluster, provider, subject):
-    return rpc(cluster, "oidc_finish", *proof(cluster, provider, subject))
 
 
 def log_in(cluster, provider, subject):
@@ -76,6 +65,30 @@ def test_groups_change_at_a_login_and_the_subject_keeps_the_user(cluster, provid
     refused = finish(cluster, provider, provider.person("ann", "/others"))
     assert refused.status_code == 401 and "none of the mapped groups" in refused.text
     assert token_status(cluster, new) == 401
+
+
+def test_a_claim_that_was_there_and_is_absent_counts_as_no_groups(cluster, provider):
+    token = log_in(cluster, provider, provider.person("dora", "/ops"))
+    cluster.output("user_oidc_set", provider.settings(groups_claim="gruops"))
+    assert "`gruops`" in finish(cluster, provider, "dora").text
+    assert token_status(cluster, token) == 200
+    cluster.output("user_oidc_set", provider.settings())
+    refused = finish(cluster, provider, provider.person("dora"))
+    assert refused.status_code == 401 and "`groups`" in refused.text
+    assert token_status(cluster, token) == 401 and entry(cluster, "dora")["left"]
+    assert finish(cluster, provider, provider.person("dora", "/ops")).is_success
+
+
+def test_a_refusal_names_the_person_and_the_first_groups_that_came(cluster, provider):
+    groups = ["ops", "choir\nsecond line", *(f"team-{number}" for number in range(500))]
+    assert finish(cluster, provider, provider.person("erik", *groups)).status_code == 401
+    [line] = [line for line in cluster.master().log().splitlines() if "choir" in line]
+    assert 'user="erik"' in line and "team-0" in line and "team-499" not in line
+
+    def kinds():
+        return {record.get("audit") for record in cluster.client.history(user="erik")}
+
+    wait_for("the record", lambda: "login_failed" in kinds())
 
 
 @pytest.mark.parametrize(
@@ -160,6 +173,7 @@ def test_the_command_line_reads_the_code_from_standard_input(cluster, provider, 
     assert "carol" in subprocess.check_output(whoami, env=variables, text=True, timeout=PATIENCE)
 
 
+@pytest.mark.long
 def test_people_log_in_again_after_a_restore(make_cluster, tiebeamd, tmp_path):
     cluster = make_cluster()
     [node] = cluster.nodes

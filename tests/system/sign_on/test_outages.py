@@ -17,7 +17,9 @@ import tiebeam
 
 from lab.buckets import problems, session
 from lab.cluster import PASSWORD, PATIENCE, need, own_address, wait_for
+from lab.late_link import Relay
 from lab.neighbour import certificate, printed_by
+from lab.slapd import PORTS, open_slapd
 from lab.time_limits import time_limit
 from lab.watchers import metrics
 from sign_on.logins import log_in, rpc, status, token_status
@@ -86,6 +88,7 @@ def server_tls(folder):
     return tls
 
 
+@pytest.mark.long
 def test_a_silent_server_is_skipped_and_then_goes_last(cluster, slapd):
     with stranger(slapd.host, b"") as (port, seen):
         urls = [f"ldaps://{slapd.host}:{port}", slapd.url()]
@@ -127,6 +130,47 @@ def test_a_certificate_without_alternative_names_is_explained(cluster, slapd, tm
     with stranger(slapd.host, b"", server_tls(tmp_path)) as (port, _):
         cluster.output("user_ldap_set", slapd.settings(urls=[f"ldaps://{slapd.host}:{port}"]))
         assert "alternative names" in cluster.exec("user_ldap_test").description
+
+
+def self_signed(folder, host):
+    new = "req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -keyout key.pem"
+    new += f" -out cert.pem -subj /CN=directory -addext subjectAltName=IP:{host}"
+    printed_by(need("openssl"), *new.split(), cwd=folder)
+    (folder / "authority.pem").write_text((folder / "cert.pem").read_text())
+
+
+def test_a_self_signed_certificate_counts_if_it_is_the_authority(cluster, tmp_path):
+    with open_slapd(tmp_path, certify=self_signed) as slapd:
+        cluster.output("user_ldap_set", slapd.settings(urls=[slapd.url(), slapd.url("ldap")]))
+        cluster.output("user_ldap_test")
+        assert status(cluster, slapd.person("staff", name="sam"), slapd.password) == 200
+        self_signed(tmp_path, slapd.host)
+        lookalike = (tmp_path / "authority.pem").read_text()
+        cluster.output("user_ldap_set", slapd.settings(authority=lookalike))
+        assert "`authority`" in cluster.exec("user_ldap_test").description
+
+
+def test_a_self_signed_certificate_needs_the_servers_name(cluster, tmp_path):
+    with open_slapd(tmp_path, certify=lambda at, _: self_signed(at, own_address())) as slapd:
+        cluster.output("user_ldap_set", slapd.settings())
+        assert "not valid for name" in cluster.exec("user_ldap_test").description
+        assert 'BIND dn="cn=reader' not in slapd.log.read_text()
+
+
+def test_a_distant_directory_serves_64_mapped_groups(cluster, slapd):
+    name = slapd.person()
+    groups = {"exaadm": [slapd.group(f"team{number}") for number in range(63)]}
+    groups["monitor"] = [slapd.group("team30b", name)]
+    with Relay(slapd.host, hidden_port=PORTS["ldaps"]) as relay:
+        relay.delay_s = 0.15
+        urls = [f"ldaps://{relay.host}:{relay.port}"]
+        cluster.output("user_ldap_set", slapd.settings(urls=urls, groups=groups))
+        assert cluster.output("user_ldap_test", username=name)[0]["groups"] == ["monitor"]
+        began = time.monotonic()
+        assert status(cluster, name, slapd.password) == 200
+        print(
+            f"a login with 64 groups, at 150 ms for each answer: {time.monotonic() - began:.1f} s"
+        )
 
 
 @pytest.mark.timed

@@ -48,7 +48,9 @@ class Provider:
         return settings(self.issuer, self.folder, **more)
 
     def person(self, name, *groups, subject=None):
-        self._people[subject or name] = {"preferred_username": name, "groups": groups}
+        """Without groups, the claim is left out, as by Keycloak and Okta."""
+        claims = {"groups": groups} if groups else {}
+        self._people[subject or name] = {"preferred_username": name} | claims
         (self.folder / "people.json").write_text(json.dumps(self._people))
         return subject or name
 
