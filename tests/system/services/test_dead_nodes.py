@@ -21,7 +21,7 @@ STEPS = {
     "after_its_turn": ("check", 14, "OK"),
     "before_its_restore": ("verify", 14, "FAILED"),
 }
-QUICK = [("rendering_a_bad_value", 11), ("before_its_turn", 13), ("reload", 11)]
+QUICK = [("rendering_a_bad_value", 11), ("reload", 11)]
 CASES = [
     pytest.param(step, master, marks=[] if (step, master) in QUICK else pytest.mark.long)
     for step in STEPS
