@@ -99,7 +99,8 @@ impl Directory {
     pub async fn log_in(&self, name: &str, password: &str) -> Result<Found, String> {
         let exchange = |url| async move {
             let mut connection = self.connect(url).await?;
-            let person = match connection.find(&self.name_filter(name)).await? {
+            let found = connection.find_all(&[self.name_filter(name)]).await?.people.pop();
+            let person = match found.unwrap_or(Err(Refusal::Unknown)) {
                 Ok(person) if person.groups.is_empty() => return Ok(Err(Refusal::NoGroup)),
                 Ok(person) => person,
                 refused => return Ok(refused),

@@ -2,14 +2,14 @@
 //! who have left. Another node only asks a directory that has failed there, to clear its problem.
 
 use super::user_sync;
-use crate::auth::ldap::{Directory, Found, Report};
 use crate::engine::Engine;
-use crate::engine::sign_on::{Fault, ldap_identity};
+use crate::engine::ldap_lookup::{Lookup, look_up};
+use crate::engine::sign_on::Fault;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tiebeam_core::State;
 use tiebeam_core::config::path::path;
-use tiebeam_jobs::shared::sign_on::{ExternalUser, Identity, LdapSettings, SECTION, Source};
+use tiebeam_core::{ConfigPath, State};
+use tiebeam_jobs::shared::sign_on::{ExternalUser, LdapSettings, SECTION, Source};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest pause after a fault.
@@ -25,10 +25,14 @@ struct GracePeriod {
 }
 
 impl GracePeriod {
-    /// The last revision that may have changed who is found. A new password does not.
+    /// The settings that decide who is found. A new password does not.
+    fn lookup_paths() -> [ConfigPath; 6] {
+        ["urls", "base", "bind_dn", "user_attribute", "filter", "groups"]
+            .map(|key| path(&[SECTION, "ldap", key]))
+    }
+
     fn lookup_revision(state: &State) -> Option<u64> {
-        let keys = ["urls", "base", "bind_dn", "user_attribute", "filter", "groups"];
-        keys.iter().filter_map(|key| state.config.revision_at(&path(&[SECTION, "ldap", key]))).max()
+        GracePeriod::lookup_paths().iter().filter_map(|at| state.config.revision_at(at)).max()
     }
 
     fn observe(&mut self, state: &State) {
@@ -41,7 +45,9 @@ impl GracePeriod {
     fn holds(&self, state: &State, recheck_s: u64) -> bool {
         let mut unconfirmed = state.unconfirmed.values().flat_map(|change| &change.paths);
         self.changed.is_some_and(|at| at.elapsed().as_secs() < recheck_s)
-            || unconfirmed.any(|it| it.path.starts_with("sign_on/ldap/"))
+            || unconfirmed.any(|it| {
+                GracePeriod::lookup_paths().iter().any(|at| it.path.starts_with(at.as_str()))
+            })
     }
 }
 
@@ -86,17 +92,10 @@ async fn check(engine: &Arc<Engine>, state: &State, only_reports: bool) -> Resul
     }
     let is_master = engine.is_master();
     let users = if is_master { ExternalUser::present(state, Source::Ldap) } else { Vec::new() };
-    let filters = users.iter().map(|user| match user.is_released(state) {
-        true => directory.name_filter(&user.name),
-        false => format!("({})", user.subject),
-    });
-    let Report { mut missing_groups, people } =
-        directory.find_all(&Vec::from_iter(filters)).await?;
+    let Lookup { mut missing_groups, identities } = look_up(state, &directory, &users).await?;
     missing_groups.retain(|_| is_master);
     engine.set_sign_on_fault_names(Fault::MissingGroup, directory.revision, missing_groups);
-    let identities =
-        users.iter().zip(&people).map(|(user, it)| identity(state, &directory, user, it));
-    let identities = Vec::from_iter(identities);
+
     let all_left = users.len() >= SUSPECT_LEAVERS
         && users.iter().zip(&identities).all(|(user, (it, _))| {
             it.groups.is_empty() && it.suspended_groups(user, state).is_empty()
@@ -127,37 +126,4 @@ async fn check(engine: &Arc<Engine>, state: &State, only_reports: bool) -> Resul
     engine.set_sign_on_fault_names(Fault::PendingLoss, directory.revision, spared);
     engine.set_sign_on_fault(Fault::Sync, directory.revision, has_failed);
     Ok(())
-}
-
-/// What the directory now says about a user, and the reason for a job that writes it.
-fn identity(
-    state: &State,
-    directory: &Directory,
-    user: &ExternalUser,
-    found: &Found,
-) -> (Identity, String) {
-    match found {
-        Ok(person) => {
-            let identity = ldap_identity(state, directory, &user.name, person);
-            let reason = match identity.suspended_groups(user, state).first() {
-                Some(group) => {
-                    format!("the LDAP directory does not show a group that gives {group}")
-                }
-                None => "the groups in the LDAP directory have changed".to_owned(),
-            };
-            (Identity { subject: user.subject.clone(), ..identity }, reason)
-        }
-        Err(refusal) => {
-            let identity = Identity {
-                source: Source::Ldap,
-                subject: user.subject.clone(),
-                username: user.name.clone(),
-                groups: Vec::new(),
-                revision: directory.revision,
-                missing: Vec::new(),
-                groups_claim: None,
-            };
-            (identity, format!("the person has left the LDAP directory: {refusal}"))
-        }
-    }
 }

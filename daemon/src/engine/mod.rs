@@ -17,6 +17,7 @@ pub mod event_subscriptions;
 pub mod events;
 pub(crate) mod gauges;
 pub mod history_scan_permits;
+pub mod ldap_lookup;
 pub mod login_validity;
 pub mod one_time_browser_codes;
 pub mod paged_history_search;

@@ -159,13 +159,12 @@ impl Engine {
         let tests = Vec::from_iter(urls.iter().map(|url| directory.test(url, name)));
         let reports = join_all(tests).await;
         let state = self.applied.state();
+        let mut loss = None;
         if reports.iter().any(Result::is_ok) {
             let tell = |node: &u32| self.request_if_online(*node, EndBindPause {}, PEER_TIMEOUT);
             join_all(Vec::from_iter(state.members.keys().map(tell))).await;
+            loss = super::ldap_lookup::describe_losses(&state, &directory).await;
         }
-        let losers = self.sign_on_fault_names(Fault::PendingLoss).join(", ");
-        let loss = (!losers.is_empty())
-            .then(|| format!("these settings will disable or demote: {losers:.2000}"));
         let mut rows = Vec::new();
         for (url, report) in urls.iter().zip(reports) {
             let mut row = json!({"url": url, "error": report.as_ref().err()});

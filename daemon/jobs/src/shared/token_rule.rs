@@ -10,6 +10,8 @@ use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::saved_plans::is_redacted_secret;
 use tiebeam_core::{ConfigTree, schedules};
 
+const RESUMES_MAX: usize = 8;
+
 /// Whether the call alone shows that the job would create a token, set a password or set up
 /// sign-on. A token's call of this kind is refused before it becomes a job.
 pub fn job_creates_credentials(job: &str, params: &Params) -> bool {
@@ -39,19 +41,33 @@ pub(crate) fn schedule_creates_credentials(fields: &Params) -> bool {
     }
 }
 
+/// Whether a stored schedule creates credentials, or resumes one that does. A long chain of resumes
+/// counts as if it did.
+fn leads_to_credentials(config: &ConfigTree, name: &str) -> Option<bool> {
+    let mut name = name.to_owned();
+    for _ in 0..RESUMES_MAX {
+        let mut fields = config.redacted_value(&path(&[schedules::SECTION, &name]))?;
+        fields["params"] = serde_json::from_str(fields["params"].as_str()?).ok()?;
+        let creates = schedule_creates_credentials(fields.as_object()?);
+        if creates || fields["job"] != "schedule_resume" {
+            return Some(creates);
+        }
+        name = fields["params"]["name"].as_str()?.to_owned();
+    }
+    Some(true)
+}
+
 /// The first schedule for credentials that is new, or has changed by more than a pause.
 fn changed_schedule(before: &ConfigTree, after: &ConfigTree) -> Option<String> {
     let at = path(&[schedules::SECTION]);
     let section = after.get(&at).filter(|new| before.revision_at(&at) != Some(new.revision()))?;
     section.as_map()?.iter().find_map(|(name, entry)| {
-        let mut new = entry.to_redacted_value();
+        let new = entry.to_redacted_value();
         let mut old = before.redacted_value(&at.child(name)).unwrap_or_default();
         if new["paused"] == true {
             old["paused"] = true.into();
         }
-        let is_changed = old != new;
-        new["params"] = serde_json::from_str(new["params"].as_str()?).ok()?;
-        (is_changed && schedule_creates_credentials(new.as_object()?)).then(|| name.to_string())
+        (old != new && leads_to_credentials(after, name)?).then(|| name.to_string())
     })
 }
 
