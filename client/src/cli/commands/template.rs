@@ -63,13 +63,14 @@ fn read_template(path: &Path) -> Result<Value, CliError> {
         return Err(unusable(&"it must be a map with `name` and `files`"));
     }
     let locate = |source: &str| Ok(path.with_file_name(source));
-    read_sources(&mut params, &|why| unusable(&why), locate)?;
+    read_sources(&mut params, path.parent().unwrap_or(path), &|why| unusable(&why), locate)?;
     Ok(params)
 }
 
 /// Replaces each `source` in a template's `files` by `text`. `locate` gives the source's path.
 pub(super) fn read_sources(
     params: &mut Value,
+    directory: &Path,
     unusable: &dyn Fn(String) -> CliError,
     locate: impl Fn(&str) -> Result<PathBuf, CliError>,
 ) -> Result<(), CliError> {
@@ -84,8 +85,9 @@ pub(super) fn read_sources(
                 .map_err(|_| unusable(format!("{name} is not UTF-8")))
         };
         let read_included = |name: &str| {
-            let beside = locate(&Path::new(source).with_file_name(name).to_string_lossy());
-            read(beside.ok().filter(|path| path.exists()).map_or_else(|| locate(name), Ok)?, name)
+            let beside = Path::new(source).with_file_name(name);
+            let is_beside = directory.join(&beside).symlink_metadata().is_ok();
+            read(locate(beside.to_str().filter(|_| is_beside).unwrap_or(name))?, name)
         };
         let text =
             Includes { read: &read_included, unusable }.paste(&read(locate(source)?, source)?)?;

@@ -27,7 +27,7 @@
   ansible.builtin.command:
     argv: [tiebeam, --socket, /var/lib/tiebeam/tiebeam.sock, exec, node_restart, "nodes:",
       "{{ tiebeam_node_id }}"]
-  removes: /run/tiebeam-restart-due
+    removes: /run/tiebeam-restart-due
   throttle: 1
 
 - name: Note that the restart is done

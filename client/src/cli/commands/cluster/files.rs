@@ -233,7 +233,7 @@ impl Definition {
         if section == "templates" {
             let place = format!("{place}: {label}");
             let note = |path: &PathBuf| self.used.borrow_mut().extend([path.clone()]);
-            template::read_sources(&mut fields, &refuse, |it| {
+            template::read_sources(&mut fields, file.parent().unwrap_or(file), &refuse, |it| {
                 source_path(file, it, &place).inspect(note)
             })?;
         }
