@@ -102,7 +102,9 @@ async fn set_network(
         Ok(now) => report.is_permanent = now[ENABLED] == "Continuous",
         Err(error) => {
             report.needs_power_off = matches!(error, WriteError::InSelfTest(_));
-            report.is_unconfirmed = !report.needs_power_off;
+            let has_no_override =
+                matches!(error, WriteError::Refused(_)) && boot[ENABLED].is_null();
+            report.is_unconfirmed = !report.needs_power_off && !has_no_override;
             report.failure = Some(error.into_text());
         }
     }

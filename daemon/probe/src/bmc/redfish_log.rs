@@ -71,7 +71,9 @@ fn candidates(logs: &[String], query: &Query) -> Result<Vec<usize>, Failure> {
     }
     let with_id =
         |id| (0..logs.len()).filter(move |at| resource_id(&logs[*at]).eq_ignore_ascii_case(id));
-    let known = Vec::from_iter(HARDWARE_LOGS.into_iter().flat_map(with_id));
+    let mut known = Vec::from_iter(HARDWARE_LOGS.into_iter().flat_map(with_id));
+    // Beside a system's `Log1`, the manager's is Supermicro's log of the BMC's own maintenance.
+    known.retain(|at| logs[*at] != "manager/Log1");
     Ok(if known.is_empty() { vec![0] } else { known })
 }
 

@@ -128,7 +128,10 @@ async fn verify_checks(
         let stays = if args.resume { ". It is not resumed" } else { "" };
         return Err(JobError::Failed(format!("it has restarted, but after up_s {why}{stays}")));
     }
-    if only_warns && let Some(why) = boot_wait::failing_check(machine, before, &[]).await? {
+    // A check that failed before stops nothing, but a repeated reboot must not look like a cure.
+    let mut others = tiebeam_devices::own_checks::of(&machine.device.entry);
+    others.retain(|check| !awaited.contains(check));
+    if let Some(why) = boot_wait::failing_check(machine, &others, &[]).await? {
         machine.warn(format!("it is up, but {why}"));
     }
     Ok(())
