@@ -18,6 +18,8 @@ pub mod nearest;
 pub mod outcome;
 pub mod params;
 pub mod pem;
+#[doc(hidden)]
+pub mod phrases;
 pub mod placeholders;
 pub mod plugin;
 pub mod proof;

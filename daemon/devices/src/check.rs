@@ -68,6 +68,12 @@ pub const TRIED_AGAIN: &str = "it has worked, and is tried again";
 pub const CLOSED: &str = "closed";
 pub const SSH_PORT_CLOSED: &str = "the port of ssh is closed";
 pub const SSH_CONNECTION_CLOSED: &str = "sshd closed the connection";
+/// In the refusal of a power request that the BMC has no reset type for.
+pub const OFFERS_ONLY: &str = "offers only";
+/// In the output of a power cycle, before a power state that was awaited in vain.
+pub const NEVER_READ: &str = "never read";
+/// A refusal that begins so is the BMC's own, and a second request would get it too.
+pub const THE_BMC: &str = "the BMC";
 const UNAVAILABLE: &str = "503 Service Unavailable";
 
 impl Failure {

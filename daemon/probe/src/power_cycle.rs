@@ -9,7 +9,7 @@ use crate::bmc::{self, BmcOperation};
 use crate::{action_deadline, snmp_outlet};
 use futures_util::future::{join_all, try_join_all};
 use std::time::Duration;
-use tiebeam_devices::check::{Failure, FailureKind};
+use tiebeam_devices::check::{Failure, FailureKind, NEVER_READ};
 use tiebeam_devices::pdu::ResolvedPduOutlet;
 use tiebeam_devices::probe_action_request::{
     BmcPowerAction, POWER_ON_RESERVE_S, PreparedDeviceRequest,
@@ -123,7 +123,7 @@ impl MachinePowerController<'_> {
         let is_read = timeout(Duration::from_secs(within_s), wait).await.is_ok();
         print_progress(format!(
             "{} {}",
-            if is_read { "read" } else { "never read" },
+            if is_read { "read" } else { NEVER_READ },
             power.resulting_power_state()
         ));
         is_read

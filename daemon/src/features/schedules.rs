@@ -5,6 +5,7 @@ use crate::engine::Engine;
 use crate::engine::gauges::Gauges;
 use tiebeam_core::State;
 use tiebeam_jobs::framework::environment::TaskKind;
+use tiebeam_proto::phrases::RESTORE;
 
 pub struct Schedules;
 
@@ -32,7 +33,7 @@ impl Feature for Schedules {
             let remedy = "See schedule_list, and run schedule_resume or schedule_pause for each";
             add(
                 "schedule_paused",
-                format!("schedules that a restore has paused: {count}. {remedy}"),
+                format!("schedules that a {RESTORE} has paused: {count}. {remedy}"),
             );
         }
     }

@@ -19,6 +19,7 @@ use tiebeam_core::raft_proposal::{Body, CancelJobProposal};
 use tiebeam_executor::node_command_next_step;
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::framework::environment::ChildJobRequest;
+use tiebeam_proto::phrases::PART_OF;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, RpcError};
 
@@ -124,7 +125,7 @@ async fn submit_child_job(
     let parent = parent.record.clone();
     let found = tiebeam_jobs::find_public_or_internal_job(child_job.job);
     let job = found.ok_or_else(|| JobError::failed("this version has no such job any more"))?;
-    let origin = format!("part of {}", parent.job);
+    let origin = format!("{PART_OF}{}", parent.job);
     let kwargs = CallOptions {
         params: child_job.params,
         request_id: Some(format!("{}/{}", parent.job, child_job.key)),

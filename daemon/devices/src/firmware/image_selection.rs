@@ -9,6 +9,7 @@ use super::version_ordering::{
 use crate::probe_protocol::BmcComputerSystem;
 use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
+use tiebeam_proto::phrases::{NEEDS_NO_WAY_BACK, NEEDS_OLDER};
 
 /// The job parameters that affect image selection.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -260,16 +261,18 @@ impl<'a> FirmwareImageSelector<'a> {
                 &format!("the power is {power}; the image needs {}", image.needs.power.join(" or "))
             }
             FirmwareVersionComparison::Older if !request.older => {
-                "the image is older; `older: true` allows that"
+                &format!("the image is older; {NEEDS_OLDER} allows that")
             }
             FirmwareVersionComparison::NoOrder if !request.older && !sorts_later => {
-                "the versions have no order; see `older: true`"
+                &format!("the versions have no order; see {NEEDS_OLDER}")
             }
             _ if !request.no_way_back
                 && !image.bmc_keeps_previous
                 && self.image_of_running_version().is_none() =>
             {
-                "no image of the running version is stored; `no_way_back: true` allows that"
+                &format!(
+                    "no image of the running version is stored; {NEEDS_NO_WAY_BACK} allows that"
+                )
             }
             _ => return None,
         };

@@ -4,6 +4,7 @@ use super::format::{self, NIL, items, text, without_nulls};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_inventory::xname;
+use tiebeam_proto::phrases::{NEEDS_NO_WAY_BACK, NEEDS_OLDER, NO_REDFISH, NO_SUCH_TARGET};
 
 const STATES: [&str; 12] = [
     "initial",
@@ -20,8 +21,7 @@ const STATES: [&str; 12] = [
     "unknown",
 ];
 /// A declined row with one of these words lacks an image or a target. Any other is a fault.
-const NO_SOLUTION: [&str; 4] =
-    ["`older:", "`no_way_back:", "no such target", "no BMC with Redfish"];
+const NO_SOLUTION: [&str; 4] = [NEEDS_OLDER, NEEDS_NO_WAY_BACK, NO_SUCH_TARGET, NO_REDFISH];
 /// The service always has these keys, and a row has no value for them.
 const EMPTY_KEYS: [&str; 9] = [
     "softwareId",

@@ -13,6 +13,7 @@ use std::{
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
 };
+use tiebeam_proto::phrases::BYTES_NOT_SHOWN;
 use zeroize::Zeroizing;
 
 /// An excerpt shows this many bytes from the start of the output, and as many from its end.
@@ -326,7 +327,7 @@ pub(crate) fn read_excerpt(
     let (first, _) =
         truncate_text(&String::from_utf8_lossy(&first), EXCERPT_BYTES, KeepSide::First);
     let (last, _) = truncate_text(&String::from_utf8_lossy(&last), EXCERPT_BYTES, KeepSide::Last);
-    Ok((format!("{first}\n[{between} bytes not shown]\n{last}"), true))
+    Ok((format!("{first}\n[{between}{BYTES_NOT_SHOWN}\n{last}"), true))
 }
 
 /// Selects whether truncation keeps the beginning or the end of a string.

@@ -19,6 +19,7 @@ use tiebeam_devices::probe_protocol::{
     BmcComputerSystem, DeviceCheckReport, DevicePollRequest, DeviceProbeOperation,
 };
 use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_proto::phrases::{NO_REDFISH, NO_SUCH_TARGET};
 
 /// Number of devices that are polled between two progress reports.
 const BATCH_SIZE: usize = 200;
@@ -37,7 +38,7 @@ impl BmcFirmwarePollResult {
         report.cells.remove(&CheckKind::Bmc).transpose()?;
         let both = report.systems.pop().zip(report.firmware);
         let (system, firmware) =
-            both.ok_or_else(|| FailureKind::Skipped.into_failure("it has no BMC with Redfish"))?;
+            both.ok_or_else(|| FailureKind::Skipped.into_failure(format!("it has {NO_REDFISH}")))?;
         Ok(BmcFirmwarePollResult { system, firmware })
     }
 
@@ -83,7 +84,7 @@ impl BmcFirmwarePollResult {
     /// The error message for an unknown target.
     pub fn unknown_target_message(&self) -> String {
         let known = Vec::from_iter(self.firmware.items.iter().map(|item| item.target.as_str()));
-        format!("it has no such target, only {:.400}", known.join(", "))
+        format!("it has {NO_SUCH_TARGET}, only {:.400}", known.join(", "))
     }
 }
 

@@ -22,6 +22,7 @@ use tiebeam_devices::firmware::image_selection::{FirmwareImageSelector, Firmware
 use tiebeam_devices::hostlist::compress_names;
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_proto::phrases::NEEDS_NO_WAY_BACK;
 
 /// Rough estimate of the seconds that one image takes, including the restart.
 const FLASH_ESTIMATE_S: u64 = 1080;
@@ -405,9 +406,9 @@ fn build_plan_report(run: &Run, all: &FirmwarePlanRowsByDevice) -> FirmwareUpdat
     };
     let mut summary = vec![output.summary];
     if let lacking @ 1.. =
-        count(|row| row.why.as_ref().is_some_and(|why| why.contains("`no_way_back")))
+        count(|row| row.why.as_ref().is_some_and(|why| why.contains(NEEDS_NO_WAY_BACK)))
     {
-        summary.push(format!("{lacking} need `no_way_back: true`"));
+        summary.push(format!("{lacking} need {NEEDS_NO_WAY_BACK}"));
     }
     let seconds = count(FirmwarePlanRow::is_ready) * FLASH_ESTIMATE_S;
     summary.extend(

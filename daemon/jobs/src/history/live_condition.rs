@@ -7,6 +7,7 @@ use crate::shared::template_changes::input_digests;
 use tiebeam_core::templates::{Template, all_templates, find_template};
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_history::timeline::{Subject, kinds};
+use tiebeam_proto::phrases::PROBLEM_NOW;
 
 pub(super) fn problems(run: &Run) -> Vec<String> {
     serde_json::from_value(run.cluster().health()["problems"].take()).unwrap_or_default()
@@ -49,7 +50,7 @@ pub(super) fn describe(run: &Run, subject: &Subject) -> Vec<String> {
     }
     let path = subject.entry().or((*subject.kind == kinds::PATH).then(|| name.to_owned()));
     sentences.extend(path.iter().flat_map(|path| unconfirmed(&state, path)));
-    problems.iter().map(|text| format!("Problem now: {text}.")).chain(sentences).collect()
+    problems.iter().map(|text| format!("{PROBLEM_NOW}: {text}.")).chain(sentences).collect()
 }
 
 fn pending_rollout(state: &State, name: &str, template: &Template) -> Option<String> {

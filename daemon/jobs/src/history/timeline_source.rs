@@ -16,6 +16,7 @@ use tiebeam_history::timeline::source::{
 };
 use tiebeam_history::timeline::{HistoryTimelineSubject, Subject};
 use tiebeam_proto::canonical;
+use tiebeam_proto::phrases::NO_MASTER;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::{Seen, rows};
 
@@ -176,7 +177,7 @@ impl TimelineLiveStateSource for JobHistoryTimelineSource<'_> {
     }
 
     fn has_master(&self) -> bool {
-        !live_condition::problems(self.run).iter().any(|text| text.starts_with("no master"))
+        !live_condition::problems(self.run).iter().any(|text| text.starts_with(NO_MASTER))
     }
 
     fn describe_last_device_action(&self, device: &str) -> String {

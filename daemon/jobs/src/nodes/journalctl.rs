@@ -8,6 +8,7 @@ use super::log_collect;
 use crate::Run;
 use crate::framework::error::invalid_param;
 use crate::nodes::systemctl;
+use tiebeam_proto::phrases::BYTES_NOT_SHOWN;
 use tiebeam_proto::{RpcError, time::Time};
 
 /// Maximum number of lines collected from one node. The history record stores only the first and
@@ -137,7 +138,7 @@ pub(crate) fn parse_journal_output(output: &str) -> Option<Vec<&str>> {
 
 /// Whether this is the marker `[4711 bytes not shown]`, which replaces the middle of a long output.
 fn is_truncation_marker(line: &str) -> bool {
-    let number = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(" bytes not shown]"));
+    let number = line.strip_prefix('[').and_then(|rest| rest.strip_suffix(BYTES_NOT_SHOWN));
     number.is_some_and(|number| number.parse::<u64>().is_ok())
 }
 

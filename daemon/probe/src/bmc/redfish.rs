@@ -9,7 +9,7 @@ use super::{
 };
 use crate::action_deadline;
 use serde_json::{Value, json};
-use tiebeam_devices::check::{self, Failure, FailureKind, sanitized_string};
+use tiebeam_devices::check::{self, Failure, FailureKind, OFFERS_ONLY, THE_BMC, sanitized_string};
 use tiebeam_devices::config::{HardwareIdentity, Pins};
 use tiebeam_devices::firmware::bmc_inventory::resource_id;
 use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
@@ -302,11 +302,11 @@ async fn send_power_request(
 ) -> Result<String, Failure> {
     let Some(target_url) = system_reset_action(system)["target"].as_str() else {
         let reason = match system["Actions"].get("#Chassis.Reset") {
-            Some(_) => {
-                "the BMC offers only Chassis.Reset, which is not used: it switches every machine \
-                 in the enclosure"
-            }
-            None => "the BMC offers no power action",
+            Some(_) => &format!(
+                "{THE_BMC} {OFFERS_ONLY} Chassis.Reset, which is not used: it switches every \
+                 machine in the enclosure"
+            ),
+            None => &format!("{THE_BMC} offers no power action"),
         };
         return Err(FailureKind::Refused.into_failure(reason));
     };
@@ -321,9 +321,8 @@ async fn send_power_request(
     };
     let is_listed = |kind: &&&str| listed.is_empty() || listed.iter().any(|one| one == **kind);
     let Some(kind) = fitting.iter().find(is_listed) else {
-        return Err(
-            FailureKind::Refused.into_failure(format!("the BMC offers only {}", listed.join(", ")))
-        );
+        return Err(FailureKind::Refused
+            .into_failure(format!("{THE_BMC} {OFFERS_ONLY} {}", listed.join(", "))));
     };
     action_deadline::ensure_time_left(needed_s)?;
     let answer = match client

@@ -24,6 +24,7 @@ use tiebeam_jobs::JobError;
 use tiebeam_jobs::shared::node_facts::{NodeFacts, late_problem};
 use tiebeam_proto::chain::to_text as text_of;
 use tiebeam_proto::limits::CONFIG_LIMITS;
+use tiebeam_proto::phrases::NO_MASTER;
 use tiebeam_proto::record::Archived;
 use tiebeam_proto::time::Time;
 use tiebeamd_store::history::HistoryDigestChainBounds;
@@ -122,7 +123,7 @@ pub fn health_report(engine: &Engine) -> Value {
     let no_master = engine.cluster.online_leader().is_none();
     let mut texts: Vec<String> = Vec::new();
     if no_master {
-        texts.push("no master is known here".to_owned());
+        texts.push(format!("{NO_MASTER} is known here"));
         let state = engine.applied.state();
         let broken = || links::problem(&state, &links::one_way_links(engine, &state));
         let silent = || silent_voters_problem(engine, &state);

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use tiebeam_core::State;
 use tiebeam_core::templates::rollout_lock;
 use tiebeam_jobs::templates::due_rollouts::templates_without_nodes;
+use tiebeam_proto::phrases::RESTORE;
 
 /// The problems of templates, each as a key and a text.
 pub(super) fn rollout_problems(state: &State) -> Vec<(&'static str, String)> {
@@ -30,7 +31,7 @@ pub(super) fn rollout_problems(state: &State) -> Vec<(&'static str, String)> {
     }
     for name in &state.recovery.held_templates {
         let text = format!(
-            "the template {name} is held after a restore or recovery. Run \
+            "the template {name} is held after a {RESTORE} or recovery. Run \
              `template_apply name: {name}` when all its nodes have joined"
         );
         problems.push(("rollout_held", text));

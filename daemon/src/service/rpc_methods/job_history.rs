@@ -19,6 +19,7 @@ use tiebeam_history::index_fields::add_unindexed_fields;
 use tiebeam_history::job_counts::GroupedJobCounts;
 use tiebeam_history::search_request::JobListingOptions;
 use tiebeam_jobs::shared::affected_resources;
+use tiebeam_proto::phrases::PART_OF;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{Outcome, RpcError, Stage, canonical};
@@ -159,7 +160,7 @@ fn list_page(
     // might be either.
     for summary in page.iter_mut().filter(|summary| !summary["stage"].is_null()) {
         let may_be_child = filter.parent.is_some()
-            || summary["reason"].as_str().is_some_and(|why| why.contains("part of "));
+            || summary["reason"].as_str().is_some_and(|why| why.contains(PART_OF));
         let may_be_dry = summary["revision"].is_null() && summary["kind"] != "read";
         let needs_record = may_be_child || may_be_dry || *listing != JobListingOptions::default();
         let id = summary["job"].as_str().filter(|_| needs_record);

@@ -10,6 +10,7 @@ use super::source::{HistoryScanCoverage, JobWaitReason, TimelineError};
 use super::subject::{Subject, dependencies, subjects_of};
 use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
 use std::collections::BTreeSet;
+use tiebeam_proto::phrases::PART_OF;
 use tiebeam_proto::record::{Change, ChangeOp};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::answers::{self, Compared, touches};
@@ -68,7 +69,7 @@ pub(super) fn compare(
         [&job.seen]
             .into_iter()
             .chain(&worked)
-            .filter_map(|it| Some(format!("part of {}", it.job.as_ref()?))),
+            .filter_map(|it| Some(format!("{PART_OF}{}", it.job.as_ref()?))),
     );
     let mut changed = Vec::new();
     let listing = |record: &Seen, canonical: &[u8]| {

@@ -29,6 +29,7 @@ pub use timeline_subject::HistoryTimelineSubject;
 use query::HistoryTimelineReport;
 use serde_json::{Value, json};
 use source::TimelineError;
+use tiebeam_proto::phrases::{PART_OF, PROBLEM_NOW, RESTORE};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::rows::RowKind;
 use tiebeam_proto::timeline::{Row, answers};
@@ -73,8 +74,7 @@ pub fn explain(
     let mut sentences = std::mem::take(&mut report.sentences);
     let since = report.rests_on.map_or(report.from, |time| time.min(report.from));
     let mut restores = faults::restores(question, since)?;
-    let is_held =
-        sentences.iter().any(|it| it.starts_with("Problem now") && it.contains("restore"));
+    let is_held = sentences.iter().any(|it| it.starts_with(PROBLEM_NOW) && it.contains(RESTORE));
     if restores.first().is_some_and(|(at, _)| about.is_none() || is_held || predates(&report, *at))
     {
         sentences.insert(sentences.len().min(about.is_some().into()), restores.remove(0).1);
@@ -138,7 +138,7 @@ fn cluster_report(question: &TimelineQuery<'_>) -> Result<HistoryTimelineReport,
         question.start_time(),
         question.until,
         |seen, canonical| {
-            let is_child = seen.reason.as_ref().is_some_and(|reason| reason.contains("part of "))
+            let is_child = seen.reason.as_ref().is_some_and(|reason| reason.contains(PART_OF))
                 && record::Record::read(canonical).parent.is_some();
             if is_child { TimelineRowInclusion::Shown } else { TimelineRowInclusion::Counted }
         },

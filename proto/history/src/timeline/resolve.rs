@@ -43,7 +43,9 @@ impl Subject {
         let mut namesakes = present(question, text)?;
         let subject = match released {
             Ok(subject) if *subject.kind != kinds::PATH || !text.contains('/') => subject,
-            Err(error) if error.0.contains("is several things") => return Err(error),
+            Err(error) if error.0.contains(super::timeline_subject::IS_AMBIGUOUS) => {
+                return Err(error);
+            }
             released => match namesakes.first() {
                 Some(first) => first.clone(),
                 None => former(question, text)?.map_or(released, Ok)?,

@@ -22,6 +22,9 @@ pub enum HistoryTimelineSubject {
     Job(String),
 }
 
+/// Marks the error for a name with several meanings. The released `TimelineError` has only a text.
+pub(super) const IS_AMBIGUOUS: &str = "is several things";
+
 impl HistoryTimelineSubject {
     /// Reads the parameter `about`.
     ///
@@ -88,7 +91,7 @@ impl HistoryTimelineSubject {
                  user:{text}, template:{text} or path:{text}"
             ))),
             _ => Err(TimelineError(format!(
-                "{text} is several things: write user:{text}, node:{text} or path:{text}"
+                "{text} {IS_AMBIGUOUS}: write user:{text}, node:{text} or path:{text}"
             ))),
         }
     }

@@ -5,6 +5,7 @@ use super::{BmcVendorProfile, FirmwareTransferInputs, VendorDetectionResources};
 use crate::check::sanitized_string;
 use crate::firmware::bmc_inventory::{FirmwareInventoryItem, resource_id};
 use serde_json::{Value, json};
+use tiebeam_proto::phrases::NO_SUCH_TARGET;
 
 /// The id prefixes of firmware copies that the BMC lists but maintains by itself.
 const COPY_PREFIXES: [&str; 3] = ["Backup_", "Golden_", "Staging_"];
@@ -42,7 +43,8 @@ impl BmcVendorProfile for SupermicroVendorProfile {
             "BIOS" if !is_listed => system,
             _ => Some(item_path.to_owned()),
         };
-        let mut parameters = json!({"Targets": [target.ok_or("the BMC names no such target")?]});
+        let target = target.ok_or_else(|| format!("the BMC names {NO_SUCH_TARGET}"))?;
+        let mut parameters = json!({"Targets": [target]});
         if is_upload && resource_id(item_path) == "BMC" {
             // Preserve the BMC's settings and TLS key, or the BMC would be unreachable after the
             // update.

@@ -10,10 +10,12 @@ use std::sync::Arc;
 use tiebeam_core::Job;
 use tiebeam_core::device_action_state::{DeviceCommandExecutionFlags, EXPIRED};
 use tiebeam_devices::check::kind::CheckKind;
-use tiebeam_devices::check::{self, Failure};
+use tiebeam_devices::check::{self, Failure, FailureKind};
 use tiebeam_devices::config::Device;
 use tiebeam_devices::polled_machine_status::{self, MachinePowerAndBootStatus};
-use tiebeam_devices::probe_action_request::{DeviceActionRequest, NOT_SENT, PreparedDeviceRequest};
+use tiebeam_devices::probe_action_request::{
+    BmcPowerAction, DeviceActionRequest, NOT_SENT, PreparedDeviceRequest,
+};
 use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
@@ -67,6 +69,21 @@ pub(crate) struct DeviceRequestResult {
 }
 
 impl DeviceRequestResult {
+    pub fn lacks_reset_type(&self) -> bool {
+        self.sent == DeviceRequestDeliveryStatus::NotSent
+            && self.message.contains(check::OFFERS_ONLY)
+    }
+
+    /// Whether a power cycle has never seen the power off.
+    pub fn has_stayed_on(&self) -> bool {
+        let off = BmcPowerAction::Off.resulting_power_state();
+        self.output.contains(&format!("{} {off}", check::NEVER_READ))
+    }
+
+    pub fn is_refused_by_bmc(&self) -> bool {
+        self.output.starts_with(&FailureKind::Refused.into_failure(check::THE_BMC).to_string())
+    }
+
     fn from_record(record: CommandRecord) -> DeviceRequestResult {
         let sent = match record.status {
             _ if !record.is_definite() => DeviceRequestDeliveryStatus::InDoubt,

@@ -253,7 +253,7 @@ pub async fn send_with_retry(
             .send_at_most_once(&format!("{key}-{nth}"), (step.clone(), DEVICE_POLICY), sender)
             .await?;
         if answer.sent != DeviceRequestDeliveryStatus::NotSent
-            || answer.output.starts_with("refused: the BMC")
+            || answer.is_refused_by_bmc()
             || nth == TRIES
         {
             return Ok(answer);
@@ -278,15 +278,12 @@ async fn shut_down_or_reboot(
         _ => DeviceActionRequest::Power(BmcPowerAction::SoftOff),
     };
     let mut answer = send_with_retry(operation, "restart", step.clone()).await?;
-    if answer.sent == DeviceRequestDeliveryStatus::NotSent && answer.message.contains("offers only")
-    {
+    if answer.lacks_reset_type() {
         step = request_for(RebootEscalationStep::Cycle)?;
         answer = send_with_retry(operation, "cycle", step.clone()).await?;
     }
     match &step {
-        _ if answer.sent == DeviceRequestDeliveryStatus::NotSent
-            || answer.output.contains("never read off") =>
-        {
+        _ if answer.sent == DeviceRequestDeliveryStatus::NotSent || answer.has_stayed_on() => {
             Err(restart_refused_error("the restart is refused", &answer.message))
         }
         DeviceActionRequest::Cycle { feeds, .. }
