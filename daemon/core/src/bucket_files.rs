@@ -150,8 +150,7 @@ pub fn changed_paths(old: &BucketFiles, new: &BucketFiles) -> Vec<Arc<str>> {
 /// The name and entry of each bucket in the configuration. The built-in bucket for plug-ins is not
 /// included.
 pub fn configured_buckets(config: &ConfigTree) -> Vec<(Arc<str>, Arc<TreeNode>)> {
-    let section = config.get_by_segments(&[SECTION]).and_then(|section| section.as_map());
-    let entries = section.into_iter().flat_map(|section| section.iter());
+    let entries = config.children(&[SECTION]);
     entries.map(|(name, entry)| (name.clone(), entry.clone())).collect()
 }
 

@@ -145,9 +145,7 @@ pub(crate) fn check_test_only_next_level_rule(
     if level < NEXT || supported() < NEXT {
         return Ok(());
     }
-    let app = tree.get(&path(&["app"]));
-    let names = app.and_then(|node| node.as_map());
-    match names.into_iter().flat_map(|names| names.iter()).find(|(name, _)| name.starts_with('_')) {
+    match tree.children(&["app"]).find(|(name, _)| name.starts_with('_')) {
         None => Ok(()),
         Some((name, _)) => Err(Violation {
             at: path(&["app", name]).as_str().to_owned(),

@@ -173,8 +173,7 @@ impl State {
 
     /// The names of the members, by node id.
     pub fn node_names(&self) -> tiebeam_proto::timeline::Names {
-        let nodes = self.config.get_by_segments(&["nodes"]).and_then(|nodes| nodes.as_map());
-        let nodes = nodes.into_iter().flat_map(|nodes| nodes.iter());
+        let nodes = self.config.children(&["nodes"]);
         nodes
             .filter_map(|(id, node)| Some((id.parse().ok()?, node.string_field("name")?.into())))
             .collect()

@@ -48,16 +48,11 @@ pub struct InstalledPluginJob {
 }
 
 pub fn plugin_entry(config: &ConfigTree, name: &str) -> Option<InstalledPlugin> {
-    InstalledPlugin::deserialize(config.get_by_segments(&[SECTION, name])?.to_redacted_value()).ok()
+    config.parse(&[SECTION, name])
 }
 
 pub fn plugin_names(config: &ConfigTree) -> Vec<String> {
-    let section = config.get_by_segments(&[SECTION]).and_then(|section| section.as_map());
-    section
-        .into_iter()
-        .flat_map(|section| section.iter())
-        .map(|(name, _)| name.to_string())
-        .collect()
+    config.children(&[SECTION]).map(|(name, _)| name.to_string()).collect()
 }
 
 /// Reads only the digest and size of a plug-in's archive, which is cheaper than parsing the

@@ -78,13 +78,11 @@ pub fn rollout_lock(template: &str) -> PathLock {
 }
 
 pub fn find_template(config: &ConfigTree, name: &str) -> Option<Template> {
-    Template::deserialize(config.get_by_segments(&[SECTION, name])?.to_redacted_value()).ok()
+    config.parse(&[SECTION, name])
 }
 
 pub fn all_templates(config: &ConfigTree) -> Vec<(String, Template)> {
-    let section = config.get_by_segments(&[SECTION]).and_then(|section| section.as_map());
-    let names = section.into_iter().flat_map(|section| section.iter()).map(|(name, _)| name);
-    names.filter_map(|name| Some((name.to_string(), find_template(config, name)?))).collect()
+    config.parse_children(&[SECTION]).collect()
 }
 
 /// The names of the templates whose input paths overlap these configuration changes.

@@ -172,13 +172,11 @@ pub struct ResolvedDatabase {
 }
 
 fn section_entry_names(state: &State, section: &str) -> Vec<String> {
-    let entries = state.config.get_by_segments(&[section]).and_then(|node| node.as_map());
-    entries.into_iter().flat_map(|map| map.iter()).map(|(name, _)| name.to_string()).collect()
+    state.config.children(&[section]).map(|(name, _)| name.to_string()).collect()
 }
 
 fn section_entry<T: DeserializeOwned>(state: &State, section: &str, name: &str) -> Option<T> {
-    let entry = state.config.get_by_segments(&[section, name])?;
-    serde_json::from_value(entry.to_redacted_value()).ok()
+    state.config.parse(&[section, name])
 }
 
 /// All volumes, by name.

@@ -20,8 +20,7 @@ fn identity(entry: &TreeNode) -> Option<[Option<&str>; 4]> {
 }
 
 fn entries(config: &ConfigTree) -> impl Iterator<Item = (&str, &TreeNode)> {
-    let devices = config.get_by_segments(&["devices"]).and_then(|node| node.as_map());
-    devices.into_iter().flat_map(|map| map.iter()).map(|(name, entry)| (&name[..], &**entry))
+    config.children(&["devices"]).map(|(name, entry)| (&name[..], &**entry))
 }
 
 /// The other devices that are the same machine. This scans all devices.

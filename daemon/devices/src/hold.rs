@@ -70,7 +70,7 @@ impl Hold {
     /// Reads a device's hold from the configuration.
     pub fn for_device(config: &ConfigTree, device: &str) -> Option<Hold> {
         let node = config.get_by_segments(&["devices", device, "held"])?;
-        let mut hold: Hold = serde_json::from_value(node.to_redacted_value()).ok()?;
+        let mut hold: Hold = node.parse()?;
         // The user who placed the hold (reservation) may have been deleted since. A new account
         // with the same name must not inherit the hold.
         let personal = if hold.job.is_some() { hold.over.as_deref_mut() } else { Some(&mut hold) };

@@ -10,7 +10,6 @@ use crate::firmware::image_store_protocol::RemoteVolumeConfig;
 use crate::probe_protocol::{DeviceCredential, DeviceCredentials};
 use crate::site_program::SiteDefinedDeviceProgram;
 use crate::vcenter::VcenterSettings;
-use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -60,23 +59,6 @@ pub fn find_entry<'a, T>(
     entries.get(name).ok_or_else(|| RpcError::no_such(field, kind, name, known))
 }
 
-/// Deserializes the children of a configuration path, keyed by name. Invalid children are skipped.
-pub fn parse_config_entries<T: DeserializeOwned>(
-    config: &ConfigTree,
-    path: &[&str],
-) -> BTreeMap<String, T> {
-    let nodes = config
-        .get_by_segments(path)
-        .and_then(|node| node.as_map())
-        .into_iter()
-        .flat_map(|map| map.iter());
-    nodes
-        .filter_map(|(name, node)| {
-            Some((name.to_string(), T::deserialize(node.to_redacted_value()).ok()?))
-        })
-        .collect()
-}
-
 impl DeviceRegistry {
     /// Reads the device-related sections of the configuration.
     pub fn from_config(config: &ConfigTree) -> DeviceRegistry {
@@ -97,8 +79,7 @@ impl DeviceRegistry {
         only: Option<DeviceRegistrySection>,
     ) -> DeviceRegistry {
         let nodes = |section: &str| {
-            let map = config.get_by_segments(&[section]).and_then(|node| node.as_map());
-            map.into_iter().flat_map(|map| map.iter()).map(|(name, node)| (name.to_string(), node))
+            config.children(&[section]).map(|(name, node)| (name.to_string(), node))
         };
         let values =
             |section| nodes(section).map(|(name, node)| (name, node.to_redacted_value())).collect();
@@ -116,8 +97,8 @@ impl DeviceRegistry {
         });
         DeviceRegistry {
             devices: only.unwrap_or_else(|| values("devices")),
-            vcenters: parse_config_entries(config, &["vcenters"]),
-            volumes: parse_config_entries(config, &["remote_volumes"]),
+            vcenters: config.parse_children(&["vcenters"]).collect(),
+            volumes: config.parse_children(&["remote_volumes"]).collect(),
             profiles: values("profiles"),
             programs: values("programs"),
             advice: values("advice"),

@@ -7,7 +7,6 @@ use crate::local::cert_parsing::is_user_name;
 use crate::state::applied_state_publisher::AppliedStatePublisher;
 use std::sync::Arc;
 use tiebeam_core::access::credential_expiry::Now;
-use tiebeam_core::config::path::path;
 use tiebeam_core::{State, feature_level};
 use tiebeamd_front::service_trait::ClientCertificate;
 
@@ -62,8 +61,7 @@ fn load_account(state: &State, name: &str) -> Option<LoginAccount> {
 }
 
 fn local_account_by_uid(state: &State, userid: u32) -> Option<LoginAccount> {
-    let users = state.config.get(&path(&["users"]))?;
-    let local = users.as_map()?.iter().filter(|(name, _)| !is_external(state, name));
+    let local = state.config.children(&["users"]).filter(|(name, _)| !is_external(state, name));
     let mut accounts = local.filter_map(|(name, _)| load_account(state, name));
     accounts.find(|account| account.userid == Some(userid))
 }

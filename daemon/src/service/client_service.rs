@@ -234,8 +234,7 @@ impl CallerAuthenticator for ClientRpcService {
         // Search the `nodes` section of the configuration for the host name without copying the
         // section, because the host check runs for every HTTP request.
         let state = self.engine().applied.state();
-        let nodes = state.config.get_by_segments(&["nodes"]).and_then(|nodes| nodes.as_map());
-        let mut nodes = nodes.into_iter().flat_map(|nodes| nodes.iter());
+        let mut nodes = state.config.children(&["nodes"]);
         let is_member = nodes.any(|(_, node)| {
             let address =
                 node.string_field("address").and_then(crate::local::settings::split_host_port);

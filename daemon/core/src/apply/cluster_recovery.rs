@@ -210,8 +210,7 @@ impl State {
     }
 
     fn config_section_keys(&self, section: &str) -> Vec<String> {
-        let entries = self.config.get_by_segments(&[section]).and_then(|entries| entries.as_map());
-        entries.into_iter().flat_map(|map| map.iter()).map(|(name, _)| name.to_string()).collect()
+        self.config.children(&[section]).map(|(name, _)| name.to_string()).collect()
     }
 
     /// Marks the commands that jobs ran on the dropped members as lost, which means that their

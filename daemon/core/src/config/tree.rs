@@ -25,6 +25,7 @@ use imbl::ordmap::DiffItem;
 pub use json_merge_patch::merge_patch;
 pub(crate) use redacted::Redacted;
 use redacted::redact;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -182,6 +183,16 @@ impl TreeNode {
     /// The value of the child `name`, if it is a string.
     pub fn string_field(&self, name: &str) -> Option<&str> {
         self.leaf_child_value(name)?.as_str()
+    }
+
+    /// A leaf has none.
+    pub fn children(&self) -> impl Iterator<Item = (&MapKey, &Arc<TreeNode>)> {
+        self.as_map().into_iter().flat_map(MapNode::iter)
+    }
+
+    /// Decodes the value, in which each secret is its hash.
+    pub fn parse<T: DeserializeOwned>(&self) -> Option<T> {
+        T::deserialize(self.to_redacted_value()).ok()
     }
 
     pub fn as_map(&self) -> Option<&MapNode> {
@@ -461,6 +472,27 @@ impl ConfigTree {
     /// The node at the path that consists of these unescaped segments.
     pub fn get_by_segments(&self, names: &[&str]) -> Option<&Arc<TreeNode>> {
         names.iter().try_fold(&self.root, |node, name| node.as_map()?.get(name))
+    }
+
+    /// The entries of the map at a path. An absent map has none.
+    pub fn children<'a>(
+        &'a self,
+        names: &[&str],
+    ) -> impl Iterator<Item = (&'a MapKey, &'a Arc<TreeNode>)> + use<'a> {
+        self.get_by_segments(names).into_iter().flat_map(|node| node.children())
+    }
+
+    /// Returns `None` if the value is absent, or does not decode.
+    pub fn parse<T: DeserializeOwned>(&self, names: &[&str]) -> Option<T> {
+        self.get_by_segments(names)?.parse()
+    }
+
+    /// Leaves out an entry that does not decode.
+    pub fn parse_children<'a, T: DeserializeOwned>(
+        &'a self,
+        names: &[&str],
+    ) -> impl Iterator<Item = (String, T)> + use<'a, T> {
+        self.children(names).filter_map(|(name, node)| Some((name.to_string(), node.parse()?)))
     }
 
     /// The value at `path`, with each encrypted secret replaced by its digest.

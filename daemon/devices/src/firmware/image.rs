@@ -5,7 +5,6 @@ use super::bmc_inventory::FirmwareInventoryItem;
 use super::compatibility::FirmwareMatchPatterns;
 use super::version_ordering::{FirmwareVersionSortKey, is_at_least};
 use crate::config::deserialize_fields;
-use crate::registry::parse_config_entries;
 use crate::selector;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -145,7 +144,7 @@ impl FirmwareUpdatePreconditions {
 
 /// Reads all firmware images from the configuration.
 pub fn images_from_config(config: &ConfigTree) -> FirmwareImagesByName {
-    parse_config_entries(config, &["firmware", "images"])
+    config.parse_children(&["firmware", "images"]).collect()
 }
 
 /// Whether any pattern matches `text`, ignoring case and surrounding whitespace.

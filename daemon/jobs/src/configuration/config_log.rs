@@ -182,13 +182,10 @@ fn initial_revision_entry(state: &State, path: &ConfigPath) -> Option<(Option<Ti
     if !(path.is_root() || old || (made && path.depth() == 1)) {
         return None;
     }
-    let nodes = state.config.get(&tiebeam_core::config::path::path(&["nodes"]));
-    let time = nodes.and_then(|nodes| nodes.as_map()).and_then(|nodes| {
-        let added = nodes.iter().filter_map(|(_, node)| node.as_map()?.get("added"));
-        let mut first =
-            added.filter(|leaf| leaf.revision() == 1).map(|leaf| leaf.to_redacted_value());
-        first.find_map(|value| value.as_str().and_then(Time::parse))
-    });
+    let added =
+        state.config.children(&["nodes"]).filter_map(|(_, node)| node.as_map()?.get("added"));
+    let mut first = added.filter(|leaf| leaf.revision() == 1).map(|leaf| leaf.to_redacted_value());
+    let time = first.find_map(|value| value.as_str().and_then(Time::parse));
     let line = json!({
         "revision": 1,
         "time": time,

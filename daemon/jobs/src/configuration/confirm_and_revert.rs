@@ -101,7 +101,7 @@ async fn config_revert(run: Run) -> Result<Value, JobError> {
 
 /// A revert can bring a clear value back to a marked path, or a mark back to a clear value.
 fn seal_newly_marked_values(run: &Run) -> Result<(), JobError> {
-    run.last_change_revision(&ConfigPath::root().child("schemas"));
+    run.depend_on(&ConfigPath::root().child("schemas"));
     let before = BTreeMap::from_iter(overlapping_schemas(&run.state().config, &ConfigPath::root()));
     for (covered, schema) in run.schemas(&ConfigPath::root()) {
         // A value that the revert does not touch may be somebody else's.
@@ -125,7 +125,7 @@ fn is_unmodified_since_change(
     at: &ConfigPath,
     changed: &UnconfirmedChangeUndoEntry,
 ) -> bool {
-    run.last_change_revision(at);
+    run.depend_on(at);
     let config = &run.state().config;
     let ancestors = at.segments().take(at.depth().saturating_sub(1));
     let parent = ancestors.fold(ConfigPath::root(), |parent, name| parent.child(&name));

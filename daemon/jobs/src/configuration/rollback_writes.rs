@@ -38,7 +38,7 @@ pub(crate) fn finish_rollback(run: &Run, left_out: Vec<String>) -> Result<Value,
 /// A final safety check. Fails if any schema in the resulting configuration marks a plaintext value
 /// as secret.
 fn refuse_plaintext_secrets(run: &Run) -> Result<(), JobError> {
-    run.last_change_revision(&path(&["schemas"]));
+    run.depend_on(&path(&["schemas"]));
     let config = run.config();
     let before = config::validation::overlapping_schemas(&run.state().config, &ConfigPath::root());
     for (covered, schema) in config::validation::overlapping_schemas(&config, &ConfigPath::root()) {
@@ -46,7 +46,7 @@ fn refuse_plaintext_secrets(run: &Run) -> Result<(), JobError> {
             // Add the config path that this restored schema covers to the job's read set, so that a
             // concurrent write there causes a conflict. Otherwise another job could store a
             // plaintext value there that the schema marks as secret.
-            run.last_change_revision(&covered);
+            run.depend_on(&covered);
         }
         if let Some(place) = plaintext_secret_paths(&config, &covered, &schema).first() {
             let text = format!("{place} is in clear and would be marked as secret by a schema");

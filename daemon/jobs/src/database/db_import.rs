@@ -24,7 +24,7 @@ use tiebeam_databases::node_requests::{InitOptions, NodeOperation};
 use tiebeam_databases::server_parameters::extra_libraries;
 use tiebeam_databases::size_units::format_size;
 use tiebeam_devices::network_address::ValidatedNetworkAddress;
-use tiebeam_devices::registry::{find_entry, parse_config_entries};
+use tiebeam_devices::registry::find_entry;
 use tiebeam_proto::RpcError;
 
 const POSTGRES_PORT: u16 = 5432;
@@ -80,7 +80,7 @@ fn check_params(params: &Params) -> Result<ValidatedNetworkAddress, RpcError> {
 
 fn check_names(state: &State, params: &Params) -> Result<(), RpcError> {
     database_lookup::find_database(state, params)?;
-    let credentials = parse_config_entries::<Value>(&state.config, &["credentials"]);
+    let credentials = state.config.parse_children::<Value>(&["credentials"]).collect();
     find_entry(&credentials, ("credential", "credential"), Args::read(params).credential).map(drop)
 }
 

@@ -97,8 +97,8 @@ fn config_fields(config: &DatabaseConfig) -> Map<String, Value> {
 /// and that strict replication, if enabled, still has enough nodes. Another job may have changed
 /// the configuration since the parent job checked it.
 fn check_concurrent_changes(run: &Run, expected: &Map<String, Value>) -> Result<(), JobError> {
-    run.last_change_revision(&path(&[SECTION]));
-    run.last_change_revision(&path(&[VOLUMES_SECTION]));
+    run.depend_on(&path(&[SECTION]));
+    run.depend_on(&path(&[VOLUMES_SECTION]));
     let database = database_lookup::find_database(&run.state(), run.params())?;
     let mut fields = config_fields(&database.config);
     if let Some((field, _)) = expected.iter().find(|(field, old)| fields.get(*field) != Some(old)) {
@@ -149,7 +149,7 @@ async fn db_set(run: Run) -> Result<Value, JobError> {
     }
     if args.remove {
         run.remove_config(&at)?;
-        run.last_change_revision(&path(&[tiebeam_core::schedules::SECTION]));
+        run.depend_on(&path(&[tiebeam_core::schedules::SECTION]));
         for backup_name in backup_schedules(&run.state(), name).keys() {
             run.remove_config(&schedule_path(name, backup_name))?;
         }
@@ -161,7 +161,7 @@ async fn db_set(run: Run) -> Result<Value, JobError> {
 /// volume again, because another job may have changed the configuration since `db_create` checked
 /// it.
 fn recheck_and_assign_port(run: &Run, config: DatabaseConfig) -> Result<DatabaseConfig, JobError> {
-    run.last_change_revision(&path(&[SECTION]));
+    run.depend_on(&path(&[SECTION]));
     let state = run.state();
     super::db_create_checks::check_database_name(&state, run.params())?;
     if !run.has_config_path(&path(&[VOLUMES_SECTION, &config.volume])) {

@@ -39,7 +39,7 @@ impl<'a> Apply<'a> {
         // The nested jobs read a staged State, whose revisions no other job can know.
         let sections = self.definition.sections.keys().map(|it| it.name());
         for section in sections.chain(["groups", "schemas", DEFINITIONS]) {
-            self.run.last_change_revision(&path(&[section]));
+            self.run.depend_on(&path(&[section]));
         }
         prune::remove_entries(self)?;
         self.set_settings()?;

@@ -63,7 +63,7 @@ pub(super) fn set_all(apply: &Apply<'_>) -> Result<BTreeSet<String>, JobError> {
     }
     let run = apply.run;
     for section in device_sections().chain(["vcenters", "remote_volumes"]) {
-        run.last_change_revision(&path(&[section]));
+        run.depend_on(&path(&[section]));
     }
     let mut registry = DeviceRegistry::from_config(&run.config());
     let listed = |section| apply.definition.entries(section).iter().map(|entry| &entry.name);

@@ -37,13 +37,12 @@ pub(super) fn entries(config: &ConfigTree, section: Section) -> Params {
         return settings(config);
     }
     let top = path(&[if section == Section::Values { "app" } else { section.name() }]);
-    let stored = config.get(&top).and_then(|node| node.as_map()).into_iter();
     let export = |(name, node): (&MapKey, &Arc<TreeNode>)| {
         let at = top.child(name);
         let fields = entry(section, name, &at, node.to_sealed_value())?;
         Some((if section == Section::Values { at.to_string() } else { name.to_string() }, fields))
     };
-    stored.flat_map(|map| map.iter()).filter_map(export).collect()
+    config.children(&[top.as_str()]).filter_map(export).collect()
 }
 
 /// One of [`entries`]. Values are left out, because a definition may list them at any depth.

@@ -52,12 +52,11 @@ pub(super) struct Owners<'a> {
 impl<'a> Owners<'a> {
     pub fn read(config: &'a ConfigTree, definition: Option<&str>, section: Section) -> Owners<'a> {
         let mut owners = Owners { config, section, own: BTreeMap::new(), others: BTreeMap::new() };
-        let all = config.get_by_segments(&[DEFINITIONS]).and_then(|it| it.as_map());
-        for (owner, sections) in all.into_iter().flat_map(|it| it.iter()) {
+        for (owner, sections) in config.children(&[DEFINITIONS]) {
             let Some(entries) = sections.as_map().and_then(|it| it.get(section.name())) else {
                 continue;
             };
-            for (name, _) in entries.as_map().into_iter().flat_map(|it| it.iter()) {
+            for (name, _) in entries.children() {
                 match definition == Some(owner) {
                     true => owners.own.insert(name, entries.string_field(name).unwrap_or_default()),
                     false => owners.others.insert(section.stored_path(name), owner),

@@ -111,7 +111,7 @@ pub(super) async fn set_all(apply: &Apply<'_>) -> Result<Applied, JobError> {
     let mut present = entries(&state);
     let mut listed = BTreeSet::new();
     if apply.definition.sections.contains_key(&Section::Permits) {
-        run.last_change_revision(&path(&[Section::Users.name()]));
+        run.depend_on(&path(&[Section::Users.name()]));
     }
     for wanted in apply.definition.entries(Section::Permits) {
         let as_given = format!("{} {}", wanted.fields["to"].as_str().unwrap_or(""), wanted.fields);

@@ -111,7 +111,7 @@ fn remove_values(apply: &Apply<'_>) -> Result<(), JobError> {
             {
                 at = parent;
             }
-            run.last_change_revision(&at);
+            run.depend_on(&at);
             run.remove_config(&at)?;
         }
     }

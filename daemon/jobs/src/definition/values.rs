@@ -29,8 +29,7 @@ pub(super) fn preview(state: &State, definition: &Definition<'_>) -> State {
     let mut config = state.config.clone();
     if definition.prunes(Section::Schemas) {
         let owners = Owners::read(&state.config, definition.name, Section::Schemas);
-        let stored = state.config.get_by_segments(&["schemas"]).and_then(|it| it.as_map());
-        for (name, _) in stored.into_iter().flat_map(|it| it.iter()) {
+        for (name, _) in state.config.children(&["schemas"]) {
             let is_own = definition.name.is_none() || owners.own.contains_key(&**name);
             if is_own && owners.obstacle(name).is_none() {
                 config =
@@ -97,7 +96,7 @@ pub(super) async fn set_all(apply: &Apply<'_>) -> Result<(), JobError> {
     }
     for entry in changed {
         let covered = ConfigPath::from_unchecked(&entry.name);
-        apply.run.last_change_revision(&covered);
+        apply.run.depend_on(&covered);
         if let Some(at) = plaintext_secret_paths(&apply.run.config(), &covered, entry.fields).pop()
         {
             return Err(entry.failure(clear_value_error(&at)));

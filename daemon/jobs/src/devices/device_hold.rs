@@ -53,7 +53,7 @@ pub(crate) static JOB: Job = Job {
 
 async fn device_hold(run: Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
-    run.last_change_revision(&path(&["devices"]));
+    run.depend_on(&path(&["devices"]));
     let why = args.why.trim().to_owned();
     let hold = Hold { by: run.caller().to_owned(), why, ..Hold::default() };
     let mut tally = MultiDeviceResultSummary::default();

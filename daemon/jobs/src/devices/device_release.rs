@@ -33,7 +33,7 @@ pub(crate) static JOB: Job = Job {
 };
 
 async fn device_release(run: Run) -> Result<Value, JobError> {
-    run.last_change_revision(&path(&["devices"]));
+    run.depend_on(&path(&["devices"]));
     let mut tally = MultiDeviceResultSummary::default();
     for device in shared_params::selected_devices(
         &DeviceRegistry::from_config(&run.state().config),

@@ -67,7 +67,7 @@ async fn device_trust(run: Run) -> Result<Value, JobError> {
     };
     let checks = |_: &Device| vec![CheckKind::Bmc];
     let findings = probe_requests::probe_devices(&run, &registry, &devices, &base, &checks).await;
-    run.last_change_revision(&path(&["profiles"]));
+    run.depend_on(&path(&["profiles"]));
     let mut tally = MultiDeviceResultSummary::default();
     let mut has_worked = findings.is_empty();
     for (name, finding) in &findings {
@@ -119,7 +119,7 @@ fn store_keys_and_identity(
         return Ok(false);
     }
     let at = path(&["devices", name]);
-    run.last_change_revision(&at);
+    run.depend_on(&at);
     run.set_config(&at, entry)?;
     Ok(true)
 }

@@ -45,7 +45,7 @@ pub(super) fn register_discovered_systems(
     output: &mut DeviceDiscoveryOutput,
 ) -> Result<(), JobError> {
     let args = device_discover::Args::read(run.params());
-    run.last_change_revision(&path(&["devices"]));
+    run.depend_on(&path(&["devices"]));
     let mut registry = DeviceRegistry::from_config(&run.state().config);
     let rows = output.systems.clone();
     let mut added = Vec::new();

@@ -150,7 +150,7 @@ pub(crate) fn edit_copy_and_track_reads(
     edit: DeviceRegistryEditFn,
 ) -> Result<(DeviceRegistry, DeviceRegistryEditSummary), JobError> {
     for section in config::sections::device_sections() {
-        run.last_change_revision(&path(&[section]));
+        run.depend_on(&path(&[section]));
     }
     Ok(edit_registry_copy(&run.state(), run.params(), edit)?)
 }

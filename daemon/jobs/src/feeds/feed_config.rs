@@ -8,7 +8,7 @@ use tiebeam_core::feed_cursor::SECTION;
 use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{State, feature_level};
-use tiebeam_devices::registry::{find_entry, parse_config_entries};
+use tiebeam_devices::registry::find_entry;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::JobRecord;
 
@@ -172,7 +172,7 @@ pub fn parse_headers(text: &str) -> Result<Vec<(&str, &str)>, String> {
 
 /// Parses all notification feeds from the configuration, by name.
 pub fn configured_feeds(state: &State) -> BTreeMap<String, NotificationFeedConfig> {
-    parse_config_entries(&state.config, &[SECTION])
+    state.config.parse_children(&[SECTION]).collect()
 }
 
 pub(crate) fn feed_name_param(params: &Params) -> &str {

@@ -280,7 +280,7 @@ fn updated_feed_filter(
 
 async fn feed_set(run: Run) -> Result<Value, JobError> {
     let at = path(&[SECTION, feed_config::feed_name_param(run.params())]);
-    run.last_change_revision(&at);
+    run.depend_on(&at);
     for (key, value) in validated_fields(&run.state(), run.params())? {
         run.set_config(&at.child(&key), value)?;
     }

@@ -114,7 +114,7 @@ fn check_bucket_name_params(params: &Params) -> Result<(), RpcError> {
 
 fn existing_bucket_path(run: &Run) -> Result<ConfigPath, JobError> {
     let entry = bucket_config_path(run.params());
-    run.last_change_revision(&entry);
+    run.depend_on(&entry);
     check_bucket_exists(&run.state(), NAME.name, DeleteArgs::read(run.params()).bucket_name)?;
     Ok(entry)
 }

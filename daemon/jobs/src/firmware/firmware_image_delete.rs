@@ -32,7 +32,7 @@ pub(crate) static JOB: Job = Job {
 
 async fn firmware_image_delete(run: Run) -> Result<Value, JobError> {
     let name = Args::read(run.params()).image;
-    run.last_change_revision(&path(&["firmware"]));
+    run.depend_on(&path(&["firmware"]));
     image_and_plan_lookup::find_image(&run.state(), run.params())?;
     image_and_plan_lookup::check_image_unused_by_jobs(&run, name)?;
     image_and_plan_lookup::check_unused_by_snapshots(&run, name)?;

@@ -286,7 +286,7 @@ async fn firmware_image_load(run: Run) -> Result<Value, JobError> {
     let FirmwareImportResult { images: found, mut refused, skipped, .. } = loaded;
     run.acquire_lock(PathLock::write("firmware/images")).await?;
     let at = path(&["firmware", "images"]);
-    run.last_change_revision(&at);
+    run.depend_on(&at);
     let stored = images_from_config(&run.state().config);
     let mut added = FirmwareImagesByName::new();
     let mut known = Vec::new();

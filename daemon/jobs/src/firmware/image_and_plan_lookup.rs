@@ -11,7 +11,7 @@ use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::job::declaration::{Param, Params};
 use tiebeam_devices::firmware::image::{CATALOG_FIELDS, FirmwareImageMetadata, images_from_config};
-use tiebeam_devices::registry::{find_entry, parse_config_entries};
+use tiebeam_devices::registry::find_entry;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::record::JobRecord;
 
@@ -43,7 +43,7 @@ pub fn check_image_fields_supported(state: &State, fields: &Value) -> Result<(),
 
 /// All firmware snapshots, by name.
 pub fn firmware_snapshots(state: &State) -> BTreeMap<String, Value> {
-    parse_config_entries(&state.config, &["firmware", "snapshots"])
+    state.config.parse_children(&["firmware", "snapshots"]).collect()
 }
 
 /// Looks up the firmware snapshot that `param` names.

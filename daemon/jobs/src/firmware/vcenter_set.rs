@@ -57,7 +57,7 @@ async fn vcenter_set(run: Run) -> Result<Value, JobError> {
     let name = Args::read(run.params()).name;
     let (registry, _) = registry_edit::edit_copy_and_track_reads(&run, set_vcenter_entry)?;
     let at = path(&["vcenters", name]);
-    run.last_change_revision(&at);
+    run.depend_on(&at);
     run.set_config(&at, json!(registry.vcenters.get(name)))?;
     Ok(Value::Null)
 }

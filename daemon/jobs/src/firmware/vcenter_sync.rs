@@ -57,7 +57,7 @@ async fn vcenter_sync(run: Run) -> Result<Value, JobError> {
     let found = found.remove(name).unwrap_or_default();
     found.failures().next().map_or(Ok(()), |failure| Err(JobError::Failed(failure.to_string())))?;
     let at = path(&["vcenters", name]);
-    run.last_change_revision(&at);
+    run.depend_on(&at);
     run.set_config(&at.child("pin"), json!(found.pins.bmc))?;
     let devices = shared_params::selected_devices(&registry, &Params::new())?;
     let mut tally = MultiDeviceResultSummary::default();
@@ -82,7 +82,7 @@ async fn vcenter_sync(run: Run) -> Result<Value, JobError> {
                     ));
                     tally.add_device("kept", device);
                 } else {
-                    run.last_change_revision(&at);
+                    run.depend_on(&at);
                     run.set_config(&at.child("host"), link)?;
                     tally.add_device("linked", device);
                 }

@@ -238,8 +238,14 @@ impl Run {
     }
 
     /// Returns the revision of the last change at or below a path. Adds the path to the read set.
+    #[must_use = "to guard against a concurrent change, call `depend_on`"]
     pub fn last_change_revision(&self, path: &ConfigPath) -> Option<u64> {
         self.shared.draft.lock().revision_at(path)
+    }
+
+    /// Makes the job run again if anything at or below the path changes before it is committed.
+    pub fn depend_on(&self, path: &ConfigPath) {
+        self.shared.draft.lock().revision_at(path);
     }
 
     /// The configuration including this job's uncommitted changes, with secrets encrypted. Does not
@@ -269,7 +275,7 @@ impl Run {
             })
         };
         if let Some(stored) = stored.filter(is_same) {
-            self.last_change_revision(path);
+            self.depend_on(path);
             return self.set_config(path, stored);
         }
         self.set_secret_even_if_unchanged(path, value)

@@ -129,7 +129,7 @@ pub(crate) fn write_schedule(
 ) -> Result<Option<Time>, JobError> {
     let zones = |zone: &str| run.clock().time_zone(zone);
     let pattern = CronPattern::parse(&schedule.cron, &schedule.zone, &zones)?;
-    run.last_change_revision(&path(&[SECTION]));
+    run.depend_on(&path(&[SECTION]));
     let state = run.state();
     if cron_pattern::has_open_step(&schedule.cron) && state.feature_level < SITE_SAFETY {
         let why = "a step such as 0/15 needs this version on all nodes; write 0-59/15";

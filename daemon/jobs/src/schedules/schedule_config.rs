@@ -88,7 +88,7 @@ impl ScheduleConfig {
     }
 
     pub(super) fn from_entry(entry: &TreeNode) -> Option<ScheduleConfig> {
-        serde_json::from_value(entry.to_redacted_value()).ok()
+        entry.parse()
     }
 
     pub(crate) fn params_without_secrets(&self) -> Params {
@@ -111,11 +111,7 @@ impl ScheduleConfig {
 
 /// All schedules with their names, sorted by name.
 pub(crate) fn all_schedules(state: &State) -> Vec<(String, ScheduleConfig)> {
-    let section = state.config.get_by_segments(&[SECTION]).and_then(|node| node.as_map());
-    let entries = section.into_iter().flat_map(|section| section.iter());
-    entries
-        .filter_map(|(name, entry)| Some((name.to_string(), ScheduleConfig::from_entry(entry)?)))
-        .collect()
+    state.config.parse_children(&[SECTION]).collect()
 }
 
 /// Makes the caller the owner of the schedule at this path.
@@ -141,6 +137,6 @@ pub(super) fn accessible_schedule_path(run: &Run) -> Result<ConfigPath, JobError
         return Err(RpcError::no_such(NAME.name, "schedule", name, names).into());
     }
     let at = path(&[SECTION, name]);
-    run.last_change_revision(&at);
+    run.depend_on(&at);
     Ok(at)
 }

@@ -143,7 +143,7 @@ pub(crate) fn write_value_sealing_secrets(
     check_path_lengths(path.as_str().len(), &value)?;
     // Add `schemas` to the job's read set, so that a concurrent schema change causes a conflict.
     // Otherwise a field that has just been marked as secret could be stored in plaintext.
-    run.last_change_revision(&ConfigPath::root().child("schemas"));
+    run.depend_on(&ConfigPath::root().child("schemas"));
     let config = run.config();
     let marked = secret_paths(run, path, &value);
     check_secrets_can_fit(marked.len())?;
@@ -177,7 +177,7 @@ pub(crate) fn write_value_sealing_secrets(
     for (at, existing, given) in sealed {
         match existing {
             Some(leaf) => {
-                run.last_change_revision(&at);
+                run.depend_on(&at);
                 run.set_config(&at, leaf)?;
             }
             None if at.is_within(revealable) => run.set_secret(&at, &given)?,

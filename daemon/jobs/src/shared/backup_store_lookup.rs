@@ -12,13 +12,13 @@ use tiebeam_databases::backup_upgrade_node_requests::DatabaseBackupStoreOperatio
 use tiebeam_databases::config;
 use tiebeam_databases::node_requests::NodeOperation;
 use tiebeam_devices::firmware::image_store_protocol::RemoteVolumeConfig;
-use tiebeam_devices::registry::{find_entry, parse_config_entries};
+use tiebeam_devices::registry::find_entry;
 use tiebeam_proto::RpcError;
 
 pub(crate) const SECTION: &str = "remote_volumes";
 
 pub(crate) fn remote_volumes(state: &State) -> BTreeMap<String, RemoteVolumeConfig> {
-    parse_config_entries(&state.config, &[SECTION])
+    state.config.parse_children(&[SECTION]).collect()
 }
 
 /// Finds the remote volume that a job selects, by name in the parameter `name_field` or by id in

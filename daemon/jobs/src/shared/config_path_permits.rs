@@ -102,7 +102,7 @@ fn check_size_limit(run: &Run, id: u64, permit: &Permit) -> Result<(), JobError>
     let paths = without_descendants(&paths_of_permit(permit).collect());
     for at in &paths {
         // Two jobs that each fit must not exceed the limit together.
-        run.last_change_revision(at);
+        run.depend_on(at);
     }
     let size_in = |config: &ConfigTree| -> usize {
         paths.iter().filter_map(|at| config.get(at)).map(|node| node.size_bytes()).sum()

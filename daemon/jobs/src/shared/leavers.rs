@@ -66,7 +66,7 @@ pub(crate) fn take_over(run: &Run, user: &str) -> Result<(), JobError> {
         let by = run.caller().to_owned();
         run.add_state_write(PlannedStateWrite::PermitTakeOver { id: *id, by });
     }
-    run.last_change_revision(&path(&[schedules::SECTION]));
+    run.depend_on(&path(&[schedules::SECTION]));
     let mut owned = all_schedules(&state);
     owned.retain(|(_, schedule)| schedule.is_owned_by(&state, user));
     // A job that was refused to an ordinary user would succeed with an administrator's rights.
@@ -129,8 +129,7 @@ pub(crate) fn what_stops(run: &Run, user: &str) -> Stopped {
 }
 
 fn devices_held_by(state: &State, user: &str) -> Vec<String> {
-    let devices = state.config.get_by_segments(&["devices"]).and_then(|it| it.as_map());
-    let names = devices.into_iter().flat_map(|it| it.iter()).map(|(name, _)| name.to_string());
+    let names = state.config.children(&["devices"]).map(|(name, _)| name.to_string());
     let is_held = |name: &String| {
         let hold = Hold::for_device(&state.config, name);
         hold.is_some_and(|hold| hold.user_hold().is_some_and(|own| own.by == user))

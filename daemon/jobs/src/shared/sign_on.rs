@@ -44,8 +44,7 @@ impl Source {
     }
 
     pub fn settings<T: DeserializeOwned>(self, state: &State) -> Option<T> {
-        let stored = state.config.get_by_segments(&[SECTION, self.name()])?;
-        serde_json::from_value(stored.to_redacted_value()).ok()
+        state.config.parse(&[SECTION, self.name()])
     }
 }
 
@@ -66,8 +65,7 @@ impl GroupMap {
 /// Fails if the job removes a group that external groups are mapped to.
 pub(crate) fn check_mapped_groups_stay(run: &Run) -> Result<(), JobError> {
     let [before, after] = [run.state().config.clone(), run.config()];
-    let groups = before.get_by_segments(&["groups"]).and_then(|it| it.as_map());
-    for (name, _) in groups.into_iter().flat_map(|it| it.iter()) {
+    for (name, _) in before.children(&["groups"]) {
         let is_mapped =
             |source: &&str| run.has_config_path(&path(&[SECTION, source, "groups", name]));
         if after.get_by_segments(&["groups", name]).is_none()
@@ -157,7 +155,7 @@ pub struct ExternalUser {
 impl ExternalUser {
     fn from_entry(name: &str, entry: &TreeNode) -> Option<ExternalUser> {
         entry.string_field("source")?;
-        let user = serde_json::from_value(entry.to_redacted_value()).ok()?;
+        let user = entry.parse()?;
         Some(ExternalUser { name: name.to_owned(), ..user })
     }
 
@@ -167,8 +165,7 @@ impl ExternalUser {
 
     /// The external users whose entry passes `is_wanted`, which spares parsing the others.
     pub fn all(state: &State, is_wanted: impl Fn(&TreeNode) -> bool) -> Vec<ExternalUser> {
-        let users = state.config.get_by_segments(&["users"]).and_then(|users| users.as_map());
-        let wanted = users.into_iter().flat_map(|it| it.iter()).filter(|(_, it)| is_wanted(it));
+        let wanted = state.config.children(&["users"]).filter(|(_, it)| is_wanted(it));
         wanted.filter_map(|(name, entry)| ExternalUser::from_entry(name, entry)).collect()
     }
 

@@ -61,7 +61,7 @@ fn leads_to_credentials(config: &ConfigTree, name: &str) -> Option<bool> {
 fn changed_schedule(before: &ConfigTree, after: &ConfigTree) -> Option<String> {
     let at = path(&[schedules::SECTION]);
     let section = after.get(&at).filter(|new| before.revision_at(&at) != Some(new.revision()))?;
-    section.as_map()?.iter().find_map(|(name, entry)| {
+    section.children().find_map(|(name, entry)| {
         let new = entry.to_redacted_value();
         let mut old = before.redacted_value(&at.child(name)).unwrap_or_default();
         if new["paused"] == true {

@@ -315,7 +315,7 @@ async fn st_volume_set(run: Run) -> Result<Value, JobError> {
     let args = SetArgs::read(run.params());
     let name = args.vname;
     let at = path(&[VOLUMES_SECTION, name]);
-    run.last_change_revision(&path(&["databases"]));
+    run.depend_on(&path(&["databases"]));
     match args.entry {
         Some(entry) => run.set_config(&at, entry.clone())?,
         None => {

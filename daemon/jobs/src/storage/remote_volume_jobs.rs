@@ -177,7 +177,7 @@ async fn remote_volume_state(run: Run) -> Result<Value, JobError> {
 
 async fn remote_volume_remove(run: Run) -> Result<Value, JobError> {
     let (name, _) = find_volume(&run.state(), run.params())?;
-    run.last_change_revision(&path(&["databases"]));
+    run.depend_on(&path(&["databases"]));
     for (database, resolved) in config::databases(&run.state()) {
         if resolved.config.archive.is_some_and(|archive| archive.volume == name) {
             run.remove_config(&path(&["databases", &database, "archive"]))?;
@@ -257,7 +257,7 @@ fn volume_from_params(
 }
 
 async fn remote_volume_add(run: Run) -> Result<Value, JobError> {
-    run.last_change_revision(&path(&[SECTION]));
+    run.depend_on(&path(&[SECTION]));
     let (name, volume) = volume_from_params(&run.state(), run.params())?;
     data_volume_access::warn_about_ignored_params(&run, ADD.declaration.params);
     let bucket = volume.url.strip_prefix("https://").and_then(|address| address.split_once('/'));

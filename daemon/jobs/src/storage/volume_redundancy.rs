@@ -54,8 +54,8 @@ pub(crate) static DECREASE: Job = Job {
 
 async fn change_redundancy(run: Run, sign: i64) -> Result<Value, JobError> {
     let args = Args::read(run.params());
-    run.last_change_revision(&path(&[SECTION]));
-    run.last_change_revision(&path(&[VOLUMES_SECTION]));
+    run.depend_on(&path(&[SECTION]));
+    run.depend_on(&path(&[VOLUMES_SECTION]));
     let state = run.state();
     let (name, volume) = data_volume_access::find_volume(&state, run.params(), FIELDS)?;
     let wanted = i64::from(volume.redundancy) + sign * args.delta;

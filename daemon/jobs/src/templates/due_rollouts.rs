@@ -27,8 +27,7 @@ pub struct DueTemplateRollout {
 
 /// The templates that select no node. Health checks call this, so it parses no texts.
 pub fn templates_without_nodes(state: &State) -> Vec<String> {
-    let section = state.config.get_by_segments(&[SECTION]).and_then(|it| it.as_map());
-    let lonely = section.into_iter().flat_map(|it| it.iter()).filter(|(_, entry)| {
+    let lonely = state.config.children(&[SECTION]).filter(|(_, entry)| {
         let selectors = entry.leaf_child_value("nodes").and_then(|it| Vec::deserialize(it).ok());
         selectors.is_some_and(|selectors| nodes_matching_any(state, &selectors).is_empty())
     });

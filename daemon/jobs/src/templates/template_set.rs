@@ -189,7 +189,7 @@ fn check_template(state: &State, params: &Params) -> Result<(Template, Vec<Strin
 fn template_set(run: &Run) -> Result<Value, JobError> {
     let state = run.state();
     let name = name_param(run.params());
-    run.last_change_revision(&path(&[SECTION]));
+    run.depend_on(&path(&[SECTION]));
     let (template, warnings) = check_template(&state, run.params())?;
     warnings.into_iter().for_each(|warning| run.warn(warning));
     for plugin in tiebeam_core::plugins::plugin_names(&state.config) {

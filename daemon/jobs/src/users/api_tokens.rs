@@ -177,7 +177,7 @@ fn token_create(run: &Run) -> Result<Value, JobError> {
     users::forbid_others_changing_root(run, user)?;
     // Add the user's entry to the read set, so that the job function runs again if the account is
     // disabled or replaced before the token is committed.
-    run.last_change_revision(&users::user_path(user));
+    run.depend_on(&users::user_path(user));
     let id: String =
         run.secrets().derive("api token id", "").hash.chars().take(ID_DIGITS).collect();
     let created = run.clock().now();
@@ -239,8 +239,7 @@ fn find_token_to_revoke<'a>(
 fn token_revoke(run: &Run) -> Result<Value, JobError> {
     let state = run.state();
     let (id, token) = find_token_to_revoke(&state, run.caller_and_time(), run.params())?;
-    let schedules = state.config.get_by_segments(&[tiebeam_core::schedules::SECTION]);
-    let mut schedules = schedules.and_then(|it| it.as_map()).into_iter().flat_map(|it| it.iter());
+    let mut schedules = state.config.children(&[tiebeam_core::schedules::SECTION]);
     if schedules.any(|(_, schedule)| schedule.string_field("user") == Some(&token.user)) {
         run.warn(format!("the schedules of {} go on; see schedule_list", token.user));
     }

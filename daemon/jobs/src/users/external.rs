@@ -61,7 +61,7 @@ fn user_sync(run: &Run) -> Result<(), JobError> {
     if run.last_change_revision(&settings) != Some(identity.revision) {
         return Err(JobError::Conflict(format!("{settings} has changed since the lookup")));
     }
-    run.last_change_revision(&path(&["users"]));
+    run.depend_on(&path(&["users"]));
     let state = run.state();
     if !identity.differs(&state) {
         return Ok(());
@@ -144,7 +144,7 @@ fn set_groups(
 
 /// Disables all users of a source whose settings are removed.
 pub(super) fn disable_all(run: &Run, source: Source) -> Result<(), JobError> {
-    run.last_change_revision(&path(&["users"]));
+    run.depend_on(&path(&["users"]));
     ExternalUser::present(&run.state(), source)
         .iter()
         .try_for_each(|it| set_groups(run, it, &[], &[]))

@@ -60,7 +60,7 @@ pub(super) fn release(run: &Run, to: Source) -> Result<(), JobError> {
         }
         return Ok(());
     }
-    run.last_change_revision(&path(&["users"]));
+    run.depend_on(&path(&["users"]));
     for name in &names {
         let at = super::user_path(name);
         run.set_config(&at.child("source"), json!(to))?;

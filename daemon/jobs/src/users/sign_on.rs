@@ -300,8 +300,8 @@ fn store(
     (key, secret): (&str, &str),
 ) -> Result<(), JobError> {
     let at = path(&[SECTION, source.name()]);
-    run.last_change_revision(&at);
-    run.last_change_revision(&path(&["groups"]));
+    run.depend_on(&at);
+    run.depend_on(&path(&["groups"]));
     run.set_config(&at, settings)?;
     run.set_secret(&at.child(key), &secret.into())?;
     release::release(run, source)
@@ -348,7 +348,7 @@ async fn oidc_set(run: Run) -> Result<Value, JobError> {
 async fn remove(run: Run, source: Source) -> Result<Value, JobError> {
     require_settings(&run.state(), source)?;
     let at = path(&[SECTION, source.name()]);
-    run.last_change_revision(&at);
+    run.depend_on(&at);
     run.remove_config(&at)?;
     external::disable_all(&run, source).and(Ok(Value::Null))
 }

@@ -97,7 +97,7 @@ async fn user_create(run: Run) -> Result<Value, JobError> {
 
 fn find_user_by_id(run: &Run, id: i64) -> Option<String> {
     let state = run.state();
-    let mut users = state.config.get_by_segments(&["users"])?.as_map()?.iter();
+    let mut users = state.config.children(&["users"]);
     let has_id = |user: &TreeNode| user.leaf_child_value("id").and_then(Value::as_i64) == Some(id);
     users.find(|(_, user)| has_id(user)).map(|(name, _)| name.to_string())
 }

@@ -15,8 +15,7 @@ const DOWN_STATES: [&str; 3] = ["off", "hung", "unknown"];
 /// The number of devices on which a user or a job has placed a hold, which is the field `held` in
 /// the device's configuration.
 pub(super) fn held_device_count(state: &State) -> usize {
-    let devices = state.config.get_by_segments(&["devices"]).and_then(|node| node.as_map());
-    let entries = devices.into_iter().flat_map(|devices| devices.iter());
+    let entries = state.config.children(&["devices"]);
     entries.filter_map(|(_, entry)| entry.as_map()?.get("held")).count()
 }
 

@@ -14,8 +14,7 @@ pub(super) struct JobHold {
 
 /// The devices on which a job has a hold (reservation).
 pub(super) fn devices_reserved_by_jobs(state: &State) -> impl Iterator<Item = JobHold> {
-    let devices = state.config.get_by_segments(&["devices"]).and_then(|node| node.as_map());
-    devices.into_iter().flat_map(|map| map.iter()).filter_map(|(device, entry)| {
+    state.config.children(&["devices"]).filter_map(|(device, entry)| {
         let job = entry.as_map()?.get("held")?.string_field("job")?;
         Some(JobHold { device: device.to_string(), job: job.to_owned() })
     })

@@ -12,9 +12,7 @@ pub(super) struct Expiry {
 }
 
 pub(super) fn snapshots_with_expiry(state: &State) -> impl Iterator<Item = Expiry> {
-    let snapshots =
-        state.config.get_by_segments(&["firmware", "snapshots"]).and_then(|node| node.as_map());
-    snapshots.into_iter().flat_map(|map| map.iter()).filter_map(|(name, entry)| {
+    state.config.children(&["firmware", "snapshots"]).filter_map(|(name, entry)| {
         let expires = Time::parse(entry.string_field("expires")?)?;
         Some(Expiry { name: name.to_string(), expires })
     })

@@ -51,15 +51,11 @@ pub async fn run_feeds(engine: Arc<Engine>) {
     let mut cursor_saved_at = Instant::now();
     while engine.wait_for_next_poll(POLL_INTERVAL).await {
         let state = engine.applied.state();
-        let section = state
-            .config
-            .get_by_segments(&[SECTION])
-            .and_then(|node| node.as_map())
-            .filter(|_| engine.runs_controllers());
+        let is_sender = engine.runs_controllers();
         running.retain(|name, _| {
-            section.is_some() && state.config.get_by_segments(&[SECTION, name]).is_some()
+            is_sender && state.config.get_by_segments(&[SECTION, name]).is_some()
         });
-        let feeds = section.into_iter().flat_map(|all| all.iter());
+        let feeds = state.config.children(&[SECTION]).filter(|_| is_sender);
         let feeds = Vec::from_iter(feeds.map(|(name, entry)| (name.to_string(), entry.revision())));
         for (name, current) in feeds {
             let Worker { sent, task } = running.entry(name.clone()).or_default();

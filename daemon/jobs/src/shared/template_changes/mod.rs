@@ -129,7 +129,7 @@ pub(crate) fn warn_that_files_stay(run: &Run, name: &str, dropped: &BTreeMap<u32
 /// Makes the nodes take back the files that came with the revision `since`. Call this after the job
 /// has written the values from before that revision.
 pub(crate) fn retract_files(run: &Run, since: u64) {
-    run.last_change_revision(&path(&[SECTION]));
+    run.depend_on(&path(&[SECTION]));
     let before = run.state();
     let after = with_config(&before, run.config());
     for (name, template) in all_templates(&before.config) {
