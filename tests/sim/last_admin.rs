@@ -4,9 +4,9 @@
 //! Real jobs are planned against real States, with a stubbed environment. `e2e/last_admin.rs` tests
 //! the same race over the network. This test enumerates all orders.
 
+use async_trait::async_trait;
 use serde_json::{Value, json};
 use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use tiebeam_core::job::call_validation;
 use tiebeam_core::job::declaration::Params;
@@ -18,8 +18,6 @@ use tiebeam_jobs::framework::environment::{Cluster, DerivedSecret, History, Secr
 use tiebeam_jobs::{JobError, Run};
 use tiebeam_proto::record::{Mode, Stages};
 use tiebeam_proto::time::Time;
-
-type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// A world that hashes passwords and has nothing else.
 struct PasswordOnlyWorld;
@@ -42,9 +40,10 @@ impl stub::StubJobEnvironment for PasswordOnlyWorld {
     }
 }
 
+#[async_trait]
 impl stub::StubSecrets for PasswordOnlyWorld {
-    fn hash_password(&self, _: String) -> Later<Result<String, JobError>> {
-        Box::pin(std::future::ready(Ok("$argon2id$of-a-test".to_owned())))
+    async fn hash_password(&self, _: String) -> Result<String, JobError> {
+        Ok("$argon2id$of-a-test".to_owned())
     }
 
     fn derive(&self, _: &str, _: &str) -> DerivedSecret {

@@ -4,7 +4,7 @@
 use super::job_runtime_services::DaemonJobEnvironment;
 use crate::engine::Engine;
 use crate::features::databases::volume_requests::send_volume_query_to_node;
-use futures_util::future::BoxFuture;
+use async_trait::async_trait;
 use serde_json::Value;
 use std::time::{Duration, Instant};
 use tiebeam_core::database_failover::DatabaseFailoverStepProposal;
@@ -20,41 +20,28 @@ use tiebeam_jobs::framework::environment::Databases;
 const STATUS_WAIT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
+#[async_trait]
 impl Databases for DaemonJobEnvironment {
-    fn health(&self, name: String) -> BoxFuture<'static, Option<Health>> {
-        let engine = self.engine.clone();
-        Box::pin(async move { database_health(&engine, &name).await })
+    async fn health(&self, name: String) -> Option<Health> {
+        database_health(&self.engine, &name).await
     }
 
-    fn query_volume_on_node(
-        &self,
-        node: u32,
-        request: NodeRequest,
-    ) -> BoxFuture<'static, Result<Value, String>> {
-        let engine = self.engine.clone();
-        Box::pin(async move { send_volume_query_to_node(&engine, node, request).await })
+    async fn query_volume_on_node(&self, node: u32, request: NodeRequest) -> Result<Value, String> {
+        send_volume_query_to_node(&self.engine, node, request).await
     }
 
-    fn propose_failover_step(
+    async fn propose_failover_step(
         &self,
         step: DatabaseFailoverStepProposal,
-    ) -> BoxFuture<'static, Result<(), JobError>> {
-        let engine = self.engine.clone();
-        let live = self.require_side_effects_allowed();
-        Box::pin(async move {
-            live?;
-            propose_step(&engine, step).await
-        })
+    ) -> Result<(), JobError> {
+        self.require_side_effects_allowed()?;
+        propose_step(&self.engine, step).await
     }
 
-    fn cancel_backup(&self, job: u64, user: String) -> BoxFuture<'static, Result<(), JobError>> {
-        let engine = self.engine.clone();
-        let live = self.require_side_effects_allowed();
-        Box::pin(async move {
-            live?;
-            super::child_job::cancel_job(&engine, job, user).await;
-            Ok(())
-        })
+    async fn cancel_backup(&self, job: u64, user: String) -> Result<(), JobError> {
+        self.require_side_effects_allowed()?;
+        super::child_job::cancel_job(&self.engine, job, user).await;
+        Ok(())
     }
 }
 

@@ -5,7 +5,7 @@ use super::job_runtime_services::DaemonJobEnvironment;
 use super::node_command_dispatch::log_internal_error;
 use crate::background::certificates::served_certificate;
 use crate::local::secret_wrapper::Secret;
-use futures_util::future::BoxFuture;
+use async_trait::async_trait;
 use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_core::ConfigPath;
@@ -15,14 +15,12 @@ use tiebeam_jobs::framework::environment::{
 };
 use tiebeam_proto::canonical;
 
+#[async_trait]
 impl Secrets for DaemonJobEnvironment {
-    fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>> {
-        let engine = self.engine.clone();
-        Box::pin(async move {
-            let password = Arc::new(Secret::new(password));
-            let hashed = engine.auth.password_service().hash(password).await;
-            hashed.map_err(|error| JobError::Failed(error.to_string()))
-        })
+    async fn hash_password(&self, password: String) -> Result<String, JobError> {
+        let password = Arc::new(Secret::new(password));
+        let hashed = self.engine.auth.password_service().hash(password).await;
+        hashed.map_err(|error| JobError::Failed(error.to_string()))
     }
 
     fn check_precomputed_hash(&self, hash: &str) -> Result<(), JobError> {

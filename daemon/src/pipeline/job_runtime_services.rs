@@ -14,7 +14,7 @@ use crate::engine::history_scan_permits::{FULL_SCAN, SCANS, run_blocking_with_pe
 use crate::engine::{Engine, record_lookup, timeline_history_scan};
 use crate::features::devices::{image_requests, probe_dispatch};
 use crate::state::job_progress::JobProgressUpdate;
-use futures_util::future::BoxFuture;
+use async_trait::async_trait;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -115,28 +115,24 @@ impl DaemonJobEnvironment {
     /// Awaits `wait`, but returns `None` as soon as the job is being stopped. A cancelled job that
     /// is only waiting therefore ends at once, instead of after the grace period that running
     /// commands get.
-    fn await_unless_stopped<T: Send + 'static>(
-        &self,
-        wait: impl Future<Output = T> + Send + 'static,
-    ) -> BoxFuture<'static, Option<T>> {
-        let engine = self.engine.clone();
-        let live = self.facts.live.clone();
-        Box::pin(async move {
-            let Some(RunningJobHandle { sequence, .. }) = live else { return Some(wait.await) };
-            tokio::select! {
-                done = wait => Some(done),
-                () = wait_for_job_stop(&engine, sequence) => {
-                    // Once the job is being stopped, every sleep returns immediately. Yield here,
-                    // so that a job function that sleeps in a loop does not block the runtime's
-                    // thread.
-                    tokio::task::yield_now().await;
-                    None
-                }
+    async fn await_unless_stopped<T>(&self, wait: impl Future<Output = T>) -> Option<T> {
+        let Some(RunningJobHandle { sequence, .. }) = self.facts.live else {
+            return Some(wait.await);
+        };
+        tokio::select! {
+            done = wait => Some(done),
+            () = wait_for_job_stop(&self.engine, sequence) => {
+                // Once the job is being stopped, every sleep returns immediately. Yield here,
+                // so that a job function that sleeps in a loop does not block the runtime's
+                // thread.
+                tokio::task::yield_now().await;
+                None
             }
-        })
+        }
     }
 }
 
+#[async_trait]
 impl JobEnvironment for DaemonJobEnvironment {
     fn commands(&self) -> &dyn Commands {
         self
@@ -174,14 +170,10 @@ impl JobEnvironment for DaemonJobEnvironment {
         self.engine.applied.state().jobs.get(&self.facts.live.as_ref()?.sequence).cloned()
     }
 
-    fn try_acquire_lock(&self, lock: PathLock) -> BoxFuture<'static, Result<(), JobError>> {
-        let engine = self.engine.clone();
-        let live = self.require_side_effects_allowed();
-        Box::pin(async move {
-            let job = live?.sequence;
-            propose_job_entry(&engine, job, Body::Acquire(AcquireJobLockProposal { job, lock }))
-                .await
-        })
+    async fn try_acquire_lock(&self, lock: PathLock) -> Result<(), JobError> {
+        let job = self.require_side_effects_allowed()?.sequence;
+        propose_job_entry(&self.engine, job, Body::Acquire(AcquireJobLockProposal { job, lock }))
+            .await
     }
 
     fn recorded_value(&self, key: &str) -> Option<Value> {
@@ -189,25 +181,16 @@ impl JobEnvironment for DaemonJobEnvironment {
         recorded_value(&self.engine.applied.state(), live.sequence, key)
     }
 
-    fn record_value(&self, key: &str, value: Value) -> BoxFuture<'static, Result<Value, JobError>> {
-        let engine = self.engine.clone();
-        let live = self.facts.live.clone();
-        let key = key.to_owned();
-        Box::pin(async move {
-            let live = live.ok_or_else(|| {
-                JobError::failed("a job that is done in one entry is never run again")
-            })?;
-            memoize_job_value(&engine, live.sequence, key, value).await
-        })
+    async fn record_value(&self, key: &str, value: Value) -> Result<Value, JobError> {
+        let live = self.facts.live.as_ref().ok_or_else(|| {
+            JobError::failed("a job that is done in one entry is never run again")
+        })?;
+        memoize_job_value(&self.engine, live.sequence, key.to_owned(), value).await
     }
 
-    fn run_child(
-        &self,
-        child: ChildJobRequest,
-    ) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>> {
-        let engine = self.engine.clone();
+    async fn run_child(&self, child: ChildJobRequest) -> Result<Arc<JobRecord>, JobError> {
         let live = self.require_side_effects_allowed();
-        Box::pin(async move { child_job::run_child_job(&engine, live?.sequence, child).await })
+        child_job::run_child_job(&self.engine, live?.sequence, child).await
     }
 
     fn latest_state(&self) -> Arc<State> {
@@ -228,12 +211,9 @@ impl JobEnvironment for DaemonJobEnvironment {
     }
 }
 
+#[async_trait]
 impl Commands for DaemonJobEnvironment {
-    fn run_command(
-        &self,
-        request: CommandRequest,
-    ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
-        let engine = self.engine.clone();
+    async fn run_command(&self, request: CommandRequest) -> Result<CommandRecord, JobError> {
         // Two kinds of command are allowed even in a dry run, because they change nothing: a
         // plug-in whose sandbox has no writable folder, and the diff step of a template rollout.
         let is_confined = request.plugin.as_ref().is_some_and(|run| run.writes.is_empty());
@@ -241,17 +221,12 @@ impl Commands for DaemonJobEnvironment {
             request.template.as_ref().is_some_and(|it| it.step == TemplateRolloutStep::Diff);
         let live = self.facts.live.clone().filter(|_| is_confined || is_diff);
         let live = live.map_or_else(|| self.require_side_effects_allowed(), Ok);
-        Box::pin(
-            async move { node_command_dispatch::run_node_command(&engine, live?, request).await },
-        )
+        node_command_dispatch::run_node_command(&self.engine, live?, request).await
     }
 
-    fn command_program_result(
-        &self,
-        key: &str,
-    ) -> BoxFuture<'static, Result<PluginResultFile, JobError>> {
+    async fn command_program_result(&self, key: &str) -> Result<PluginResultFile, JobError> {
         let sealed = self.own_job().and_then(|job| job.command_by_key(key)?.sealed_result.clone());
-        Box::pin(node_command_dispatch::decrypt_program_result(self.engine.clone(), sealed))
+        node_command_dispatch::decrypt_program_result(self.engine.clone(), sealed).await
     }
 
     fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String> {
@@ -260,6 +235,7 @@ impl Commands for DaemonJobEnvironment {
     }
 }
 
+#[async_trait]
 impl Clock for DaemonJobEnvironment {
     fn now(&self) -> Time {
         self.engine.proposer.wall_now()
@@ -285,19 +261,16 @@ impl Clock for DaemonJobEnvironment {
         crate::local::wall_clock::time_zone(name)
     }
 
-    fn sleep(&self, milliseconds: u64) -> BoxFuture<'static, ()> {
-        let wait =
-            self.await_unless_stopped(tokio::time::sleep(Duration::from_millis(milliseconds)));
-        Box::pin(async move {
-            wait.await;
-        })
+    async fn sleep(&self, milliseconds: u64) {
+        self.await_unless_stopped(tokio::time::sleep(Duration::from_millis(milliseconds))).await;
     }
 
-    fn sleep_despite_stop(&self, milliseconds: u64) -> BoxFuture<'static, ()> {
-        Box::pin(tokio::time::sleep(Duration::from_millis(milliseconds)))
+    async fn sleep_despite_stop(&self, milliseconds: u64) {
+        tokio::time::sleep(Duration::from_millis(milliseconds)).await
     }
 }
 
+#[async_trait]
 impl History for DaemonJobEnvironment {
     fn account_first_job_sequence(&self, user: &str) -> u64 {
         self.engine.first_job_sequence_of_account(user)
@@ -308,16 +281,14 @@ impl History for DaemonJobEnvironment {
             .map_err(|error| log_internal_error("read the history", &error))
     }
 
-    fn read_history(&self, reading: HistoryReadFn) -> BoxFuture<'static, Result<Value, JobError>> {
+    async fn read_history(&self, reading: HistoryReadFn) -> Result<Value, JobError> {
         let engine = self.engine.clone();
         let off_us = self.clock_error_us();
-        Box::pin(async move {
-            let read = run_blocking_with_permit(&SCANS, move || {
-                reading(&timeline_history_scan::HistoryScanner::new(&engine, off_us))
-            })
-            .await;
-            read.unwrap_or_else(|_| Err(JobError::failed("the search was stopped")))
+        let read = run_blocking_with_permit(&SCANS, move || {
+            reading(&timeline_history_scan::HistoryScanner::new(&engine, off_us))
         })
+        .await;
+        read.unwrap_or_else(|_| Err(JobError::failed("the search was stopped")))
     }
 
     fn find_job_by_id(&self, id: &str) -> Result<Option<Seen>, JobError> {
@@ -370,21 +341,16 @@ impl History for DaemonJobEnvironment {
         if at == revision { Ok(tree) } else { Err(unknown()) }
     }
 
-    fn verify_history(&self) -> BoxFuture<'static, Result<Value, JobError>> {
+    async fn verify_history(&self) -> Result<Value, JobError> {
         let engine = self.engine.clone();
-        Box::pin(async move {
-            let verified =
-                run_blocking_with_permit(&FULL_SCAN, move || health::verify_history(&engine)).await;
-            verified.unwrap_or_else(|_| Err(JobError::failed("the verification was stopped")))
-        })
+        let verified =
+            run_blocking_with_permit(&FULL_SCAN, move || health::verify_history(&engine)).await;
+        verified.unwrap_or_else(|_| Err(JobError::failed("the verification was stopped")))
     }
 
-    fn make_checkpoint(&self) -> BoxFuture<'static, Result<SignedCheckpoint, JobError>> {
-        let engine = self.engine.clone();
-        Box::pin(async move {
-            let made = crate::background::history_checkpoints::make_checkpoint(&engine).await;
-            made.map_err(|error| JobError::failed(error.to_string()))
-        })
+    async fn make_checkpoint(&self) -> Result<SignedCheckpoint, JobError> {
+        let made = crate::background::history_checkpoints::make_checkpoint(&self.engine).await;
+        made.map_err(|error| JobError::failed(error.to_string()))
     }
 
     fn job_record(&self, job: &str) -> Option<Arc<JobRecord>> {
@@ -396,6 +362,7 @@ impl History for DaemonJobEnvironment {
     }
 }
 
+#[async_trait]
 impl Cluster for DaemonJobEnvironment {
     fn master_and_term(&self) -> (u32, u64) {
         (self.engine.identity.node_id, self.engine.role.borrow().term)
@@ -438,23 +405,17 @@ impl Cluster for DaemonJobEnvironment {
         health::health_report(&self.engine)
     }
 
-    fn wait_for_config_published(
-        &self,
-        node: u32,
-        revision: u64,
-        timeout_s: u64,
-    ) -> BoxFuture<'static, bool> {
-        let engine = self.engine.clone();
+    async fn wait_for_config_published(&self, node: u32, revision: u64, timeout_s: u64) -> bool {
         let wait = async move {
             let limit = std::time::Duration::from_secs(timeout_s);
-            if node == engine.identity.node_id {
-                let wait = engine.published.wait_for(revision);
+            if node == self.engine.identity.node_id {
+                let wait = self.engine.published.wait_for(revision);
                 return tokio::time::timeout(limit, wait).await.is_ok();
             }
             let published = || {
-                let state = engine.applied.state();
+                let state = self.engine.applied.state();
                 let member = state.members.get(&node)?.raft_id;
-                engine.cluster.last_member_report(member).map(|report| report.published)
+                self.engine.cluster.last_member_report(member).map(|report| report.published)
             };
             let wait = async {
                 while published() < Some(revision) {
@@ -463,46 +424,32 @@ impl Cluster for DaemonJobEnvironment {
             };
             tokio::time::timeout(limit, wait).await.is_ok()
         };
-        let wait = self.await_unless_stopped(wait);
-        Box::pin(async move { wait.await.unwrap_or(false) })
+        self.await_unless_stopped(wait).await.unwrap_or(false)
     }
 
-    fn query_or_restart_daemon(
+    async fn query_or_restart_daemon(
         &self,
         node: u32,
         ending: String,
-    ) -> BoxFuture<'static, Option<DaemonProcessInfo>> {
-        let engine = self.engine.clone();
-        Box::pin(async move {
-            engine.request(node, RestartRequest { ending }, RESPONSE_TIMEOUT).await.ok()
-        })
+    ) -> Option<DaemonProcessInfo> {
+        self.engine.request(node, RestartRequest { ending }, RESPONSE_TIMEOUT).await.ok()
     }
 
-    fn preview_rollout(
+    async fn preview_rollout(
         &self,
         node: u32,
         work: tiebeam_jobs::framework::environment::NodeWork,
-    ) -> BoxFuture<'static, Option<TemplateRolloutStepResult>> {
-        let engine = self.engine.clone();
-        Box::pin(async move {
-            crate::features::templates::preview::preview_on(&engine, node, work).await
-        })
+    ) -> Option<TemplateRolloutStepResult> {
+        crate::features::templates::preview::preview_on(&self.engine, node, work).await
     }
 
-    fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>> {
-        let engine = self.engine.clone();
+    async fn test_feed(&self, name: String) -> Result<(), String> {
         let job = self.require_side_effects_allowed().map(|live| live.id).unwrap_or_default();
-        Box::pin(async move {
-            crate::features::feeds::send_test_notification(&engine, &name, &job).await
-        })
+        crate::features::feeds::send_test_notification(&self.engine, &name, &job).await
     }
 
-    fn test_directory(
-        &self,
-        name: Option<String>,
-    ) -> BoxFuture<'static, Result<Vec<Value>, String>> {
-        let engine = self.engine.clone();
-        Box::pin(async move { engine.test_directory(name.as_deref()).await })
+    async fn test_directory(&self, name: Option<String>) -> Result<Vec<Value>, String> {
+        self.engine.test_directory(name.as_deref()).await
     }
 
     fn last_background_task_error(&self, kind: TaskKind, subject: &str) -> Option<String> {
@@ -517,61 +464,46 @@ impl Cluster for DaemonJobEnvironment {
         )
     }
 
-    fn transfer_leadership(&self, to: &[u32]) -> BoxFuture<'static, Result<(), JobError>> {
-        let engine = self.engine.clone();
-        let to = to.to_vec();
-        Box::pin(async move { transfer_leadership(&engine, &to).await })
+    async fn transfer_leadership(&self, to: &[u32]) -> Result<(), JobError> {
+        transfer_leadership(&self.engine, to).await
     }
 
-    fn write_support_archive(
+    async fn write_support_archive(
         &self,
         request: SupportArchiveRequest,
-    ) -> BoxFuture<'static, Result<WrittenSupportArchive, JobError>> {
-        let engine = self.engine.clone();
+    ) -> Result<WrittenSupportArchive, JobError> {
         let job = self.facts.live.as_ref().map_or_else(String::new, |live| live.id.clone());
-        Box::pin(async move {
-            crate::background::health::support_archive::create_support_archive(
-                &engine, &job, request,
-            )
-            .await
-        })
+        health::support_archive::create_support_archive(&self.engine, &job, request).await
     }
 }
 
+#[async_trait]
 impl Devices for DaemonJobEnvironment {
-    fn send_probe_request(
-        &self,
-        node: u32,
-        survey: DevicePollRequest,
-    ) -> BoxFuture<'static, DevicePollResult> {
-        let engine = self.engine.clone();
+    async fn send_probe_request(&self, node: u32, survey: DevicePollRequest) -> DevicePollResult {
         let is_live = self.facts.live.is_some();
         let pending = self.await_unless_stopped(async move {
             tokio::select! {
-                found = probe_dispatch::probe_from_node(&engine, node, survey) => {
+                found = probe_dispatch::probe_from_node(&self.engine, node, survey) => {
                     Some(found)
                 }
                 // On shutdown, abort the device query only if the job exists just in this node's
                 // memory. Such a job cannot continue elsewhere, and its caller is waiting for a
                 // response. A job in the replicated state must not fail here, because the next
                 // master continues it.
-                () = engine.stop.cancelled(), if !is_live => None,
+                () = self.engine.stop.cancelled(), if !is_live => None,
             }
         });
         let stopped = || Err(FailureKind::Late.into_failure("the probe was stopped"));
-        Box::pin(async move { pending.await.flatten().unwrap_or_else(stopped) })
+        pending.await.flatten().unwrap_or_else(stopped)
     }
 
-    fn call_image_store(
+    async fn call_image_store(
         &self,
         node: u32,
         request: FirmwareImageStoreRequest,
-    ) -> BoxFuture<'static, Result<Value, String>> {
-        let engine = self.engine.clone();
-        let done = self.await_unless_stopped(async move {
-            image_requests::send_image_request(&engine, node, request).await
-        });
-        Box::pin(async move { done.await.ok_or("the job was stopped")? })
+    ) -> Result<Value, String> {
+        let sent = image_requests::send_image_request(&self.engine, node, request);
+        self.await_unless_stopped(sent).await.ok_or("the job was stopped")?
     }
 }
 

@@ -1,7 +1,8 @@
 //! The environment of a job function, driven as in `daemon/src/pipeline`.
 
-use super::clock::{Later, SECOND, TICK};
+use super::clock::{SECOND, TICK};
 use super::site::{Sim, SimulatedSite};
+use async_trait::async_trait;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -173,6 +174,7 @@ impl SimulatedJobEnvironment {
     }
 }
 
+#[async_trait]
 impl stub::StubJobEnvironment for SimulatedJobEnvironment {
     fn commands(&self) -> &dyn Commands {
         self
@@ -202,36 +204,32 @@ impl stub::StubJobEnvironment for SimulatedJobEnvironment {
         self.sim.site().state.jobs.get(&self.job).cloned()
     }
 
-    fn run_child(&self, part: ChildJobRequest) -> Later<Result<Arc<JobRecord>, JobError>> {
-        Box::pin(self.clone().run_child_job(part))
+    async fn run_child(&self, part: ChildJobRequest) -> Result<Arc<JobRecord>, JobError> {
+        self.clone().run_child_job(part).await
     }
 
-    fn try_acquire_lock(&self, lock: PathLock) -> Later<Result<(), JobError>> {
-        Box::pin(
-            self.clone().propose(Body::Acquire(AcquireJobLockProposal { job: self.job, lock })),
-        )
+    async fn try_acquire_lock(&self, lock: PathLock) -> Result<(), JobError> {
+        self.clone().propose(Body::Acquire(AcquireJobLockProposal { job: self.job, lock })).await
     }
 
     fn recorded_value(&self, key: &str) -> Option<Value> {
         node_command_next_step::recorded_value(&JobEnvironment::latest_state(self), self.job, key)
     }
 
-    fn record_value(&self, key: &str, value: Value) -> Later<Result<Value, JobError>> {
-        let world = self.clone();
+    async fn record_value(&self, key: &str, value: Value) -> Result<Value, JobError> {
         let key = key.to_owned();
-        Box::pin(async move {
-            if JobEnvironment::recorded_value(&world, &key).is_none() {
-                let recorded = MemoizedJobValueProposal { job: world.job, key: key.clone(), value };
-                world.clone().propose(Body::Recorded(recorded)).await?;
-            }
-            Ok(JobEnvironment::recorded_value(&world, &key).unwrap())
-        })
+        if JobEnvironment::recorded_value(self, &key).is_none() {
+            let recorded = MemoizedJobValueProposal { job: self.job, key: key.clone(), value };
+            self.clone().propose(Body::Recorded(recorded)).await?;
+        }
+        Ok(JobEnvironment::recorded_value(self, &key).unwrap())
     }
 }
 
+#[async_trait]
 impl stub::StubCommands for SimulatedJobEnvironment {
-    fn run_command(&self, request: CommandRequest) -> Later<Result<CommandRecord, JobError>> {
-        Box::pin(self.clone().run_command(request))
+    async fn run_command(&self, request: CommandRequest) -> Result<CommandRecord, JobError> {
+        self.clone().run_command(request).await
     }
 
     fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String> {
@@ -243,6 +241,7 @@ impl stub::StubCommands for SimulatedJobEnvironment {
     }
 }
 
+#[async_trait]
 impl stub::StubClock for SimulatedJobEnvironment {
     fn now(&self) -> Time {
         Time(0)
@@ -252,22 +251,19 @@ impl stub::StubClock for SimulatedJobEnvironment {
         self.sim.clock.now_us()
     }
 
-    fn sleep(&self, milliseconds: u64) -> Later<()> {
-        let world = self.clone();
-        Box::pin(async move {
-            world.is_stopped_within(milliseconds * 1000).await;
-        })
+    async fn sleep(&self, milliseconds: u64) {
+        self.is_stopped_within(milliseconds * 1000).await;
     }
 
-    fn sleep_despite_stop(&self, milliseconds: u64) -> Later<()> {
-        let sim = self.sim.clone();
-        Box::pin(async move { sim.clock.sleep(milliseconds * 1000).await })
+    async fn sleep_despite_stop(&self, milliseconds: u64) {
+        self.sim.clock.sleep(milliseconds * 1000).await
     }
 }
 
+#[async_trait]
 impl stub::StubSecrets for SimulatedJobEnvironment {
-    fn hash_password(&self, _: String) -> Later<Result<String, JobError>> {
-        Box::pin(async { Ok("$argon2id$of-a-test".to_owned()) })
+    async fn hash_password(&self, _: String) -> Result<String, JobError> {
+        Ok("$argon2id$of-a-test".to_owned())
     }
 
     fn seal(&self, _: &ConfigPath, _: &Value) -> Result<SealedSecret, JobError> {
@@ -275,6 +271,7 @@ impl stub::StubSecrets for SimulatedJobEnvironment {
     }
 }
 
+#[async_trait]
 impl stub::StubCluster for SimulatedJobEnvironment {
     fn master_and_term(&self) -> (u32, u64) {
         let site = self.sim.site();
@@ -297,26 +294,20 @@ impl stub::StubCluster for SimulatedJobEnvironment {
         true
     }
 
-    fn transfer_leadership(&self, _: &[u32]) -> Later<Result<(), JobError>> {
+    async fn transfer_leadership(&self, _: &[u32]) -> Result<(), JobError> {
         self.sim.site().count("handed over");
         self.sim.site().elect();
-        Box::pin(async { Ok(()) })
+        Ok(())
     }
 }
 
+#[async_trait]
 impl stub::StubDevices for SimulatedJobEnvironment {
-    fn send_probe_request(&self, node: u32, survey: DevicePollRequest) -> Later<DevicePollResult> {
-        let world = self.clone();
-        Box::pin(async move {
-            // A poll's result is already old when the job gets it.
-            let found = world.sim.site().survey(node, &survey);
-            let takes_us = world.sim.site().dice.below(2 * SECOND);
-            let is_stopped = world.is_stopped_within(takes_us).await;
-            if is_stopped {
-                Err(FailureKind::Late.into_failure("the look was stopped"))
-            } else {
-                found
-            }
-        })
+    async fn send_probe_request(&self, node: u32, survey: DevicePollRequest) -> DevicePollResult {
+        // A poll's result is already old when the job gets it.
+        let found = self.sim.site().survey(node, &survey);
+        let takes_us = self.sim.site().dice.below(2 * SECOND);
+        let is_stopped = self.is_stopped_within(takes_us).await;
+        if is_stopped { Err(FailureKind::Late.into_failure("the look was stopped")) } else { found }
     }
 }

@@ -3,11 +3,12 @@
 //! Nothing waits here and nothing is random: hashes, seals and nonces are functions of what they
 //! are made from. The seal hides its content from a search of the disk; it is no cipher.
 
+use async_trait::async_trait;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use tiebeam_core::job::declaration::Params;
@@ -26,8 +27,6 @@ use tiebeam_proto::canonical;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
-
-type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// The result of running a job function once.
 pub(super) enum PlanOutcome {
@@ -187,19 +186,17 @@ impl stub::StubJobEnvironment for SimWorld {
     }
 }
 
+#[async_trait]
 impl stub::StubCommands for SimWorld {
-    fn run_command(
-        &self,
-        mut request: CommandRequest,
-    ) -> BoxFuture<Result<CommandRecord, JobError>> {
+    async fn run_command(&self, mut request: CommandRequest) -> Result<CommandRecord, JobError> {
         request.timeout_s += u64::from(self.upgraded);
         let Some(live) = &self.live else {
             let error = JobError::failed("a job that is done in one entry cannot run commands");
-            return Box::pin(async { Err(error) });
+            return Err(error);
         };
         if let Some(refusal) = live.refused.get(&request.key) {
             let error = refusal.clone().into();
-            return Box::pin(async { Err(error) });
+            return Err(error);
         }
         let sequence = live.job.sequence;
         let digest = digest_of(&request);
@@ -215,18 +212,18 @@ impl stub::StubCommands for SimWorld {
             live.given_up,
             node,
         ) {
-            NodeCommandDispatchStep::Ended(record) => Box::pin(async { Ok(*record) }),
-            NodeCommandDispatchStep::Refused(refusal) => Box::pin(async { Err(refusal.into()) }),
+            NodeCommandDispatchStep::Ended(record) => Ok(*record),
+            NodeCommandDispatchStep::Refused(refusal) => Err(refusal.into()),
             NodeCommandDispatchStep::Await | NodeCommandDispatchStep::AwaitNode => {
-                Box::pin(std::future::pending())
+                std::future::pending().await
             }
             NodeCommandDispatchStep::GiveUpNode(key) => {
                 wants(RequiredEntry::Absence(request.key.clone(), key));
-                Box::pin(std::future::pending())
+                std::future::pending().await
             }
             NodeCommandDispatchStep::ProposeIntent => {
                 wants(RequiredEntry::Intent(request));
-                Box::pin(std::future::pending())
+                std::future::pending().await
             }
         }
     }
@@ -240,14 +237,15 @@ impl stub::StubCommands for SimWorld {
     }
 }
 
+#[async_trait]
 impl stub::StubClock for SimWorld {
     fn now(&self) -> Time {
         self.now
     }
 
     /// Suspends the run. The scheduler later reruns it from the start.
-    fn sleep(&self, _milliseconds: u64) -> BoxFuture<()> {
-        Box::pin(std::future::pending())
+    async fn sleep(&self, _milliseconds: u64) {
+        std::future::pending().await
     }
 
     fn cluster_time_us(&self) -> u64 {
@@ -255,10 +253,11 @@ impl stub::StubClock for SimWorld {
     }
 }
 
+#[async_trait]
 impl stub::StubSecrets for SimWorld {
-    fn hash_password(&self, password: String) -> BoxFuture<Result<String, JobError>> {
+    async fn hash_password(&self, password: String) -> Result<String, JobError> {
         let hash = format!("$argon2id$v=19$m=8,t=1,p=1$c2ltdWxhdGlvbg${}", digest(&password));
-        Box::pin(async move { Ok(hash) })
+        Ok(hash)
     }
 
     fn check_precomputed_hash(&self, _hash: &str) -> Result<(), JobError> {
@@ -309,6 +308,7 @@ impl stub::StubHistory for SimWorld {
     }
 }
 
+#[async_trait]
 impl stub::StubCluster for SimWorld {
     fn master_and_term(&self) -> (u32, u64) {
         self.master
@@ -326,13 +326,8 @@ impl stub::StubCluster for SimWorld {
         json!({"ok": true})
     }
 
-    fn wait_for_config_published(
-        &self,
-        _node: u32,
-        _revision: u64,
-        _timeout_s: u64,
-    ) -> BoxFuture<bool> {
-        Box::pin(async { true })
+    async fn wait_for_config_published(&self, _node: u32, _revision: u64, _timeout_s: u64) -> bool {
+        true
     }
 
     fn is_caught_up(&self, node: u32) -> bool {

@@ -112,7 +112,9 @@ impl Run {
         function: fn(&Run, &dyn JobHistoryReader) -> Result<Value, JobError>,
     ) -> BoxFuture<'static, Result<Value, JobError>> {
         let environment = self.shared.environment.clone();
-        environment.history().read_history(Box::new(move |history| function(&self, history)))
+        Box::pin(async move {
+            environment.history().read_history(Box::new(move |it| function(&self, it))).await
+        })
     }
 
     /// Whether this is a dry run of an act, which is a job that acts on nodes or devices.
@@ -370,13 +372,15 @@ impl Run {
         derived.hash
     }
 
-    /// Runs a command on a node and waits until it finishes.
+    /// Runs a command on a node and waits until it finishes. The call itself notes the key, because
+    /// a caller may drop the future without polling it.
     pub fn run_command(
         &self,
         request: CommandRequest,
     ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
         self.shared.requested.lock().insert(request.key.clone());
-        self.shared.environment.commands().run_command(request)
+        let environment = self.shared.environment.clone();
+        Box::pin(async move { environment.commands().run_command(request).await })
     }
 
     /// Returns the value that an earlier execution of this job stored under `key`. If there is

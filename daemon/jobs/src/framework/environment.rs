@@ -10,7 +10,7 @@ pub mod stub;
 use super::error::JobError;
 use crate::reader::HistoryReadFn;
 use crate::shared::node_facts::NodeFacts;
-use futures_util::future::BoxFuture;
+use async_trait::async_trait;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -304,6 +304,7 @@ pub struct WrittenSupportArchive {
 
 /// A running job's interface to the outside: its own commands, recorded values and child jobs, and
 /// the other services.
+#[async_trait]
 pub trait JobEnvironment: Send + Sync {
     /// Wall clock and cluster time.
     fn clock(&self) -> &dyn Clock;
@@ -325,7 +326,7 @@ pub trait JobEnvironment: Send + Sync {
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>>;
     /// Tries once to take another lock. Check [`JobEnvironment::own_job`] to see whether it
     /// succeeded.
-    fn try_acquire_lock(&self, lock: PathLock) -> BoxFuture<'static, Result<(), JobError>>;
+    async fn try_acquire_lock(&self, lock: PathLock) -> Result<(), JobError>;
     /// The value that an earlier execution of this job stored under `key`, on this or a previous
     /// master.
     fn recorded_value(&self, key: &str) -> Option<Value>;
@@ -334,17 +335,14 @@ pub trait JobEnvironment: Send + Sync {
     ///
     /// # Errors
     /// The value cannot be stored any more, and the result of this execution will be discarded.
-    fn record_value(&self, key: &str, value: Value) -> BoxFuture<'static, Result<Value, JobError>>;
+    async fn record_value(&self, key: &str, value: Value) -> Result<Value, JobError>;
     /// Runs a child job for the same caller, waits until it finishes, and returns its record. Each
     /// key starts only one child, however often this job is rerun. If this job is cancelled or
     /// passes its deadline, the child is cancelled and no further child starts.
     ///
     /// # Errors
     /// The child job could not be created.
-    fn run_child(
-        &self,
-        part: ChildJobRequest,
-    ) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>>;
+    async fn run_child(&self, part: ChildJobRequest) -> Result<Arc<JobRecord>, JobError>;
     /// The latest replicated state, for jobs that poll until a condition holds. For other
     /// decisions, a job must use the snapshot of the state that it started with.
     fn latest_state(&self) -> Arc<State>;
@@ -353,26 +351,22 @@ pub trait JobEnvironment: Send + Sync {
 }
 
 /// Runs a job's operating system commands on nodes, and reads their results.
+#[async_trait]
 pub trait Commands: Send + Sync {
     /// Runs a command on a node. The command's intent, start and result are each stored durably. If
     /// a result is already stored, returns that result immediately. Jobs call `Run::run_command`
     /// instead, which tracks the requested keys.
-    fn run_command(
-        &self,
-        request: CommandRequest,
-    ) -> BoxFuture<'static, Result<CommandRecord, JobError>>;
+    async fn run_command(&self, request: CommandRequest) -> Result<CommandRecord, JobError>;
     /// Returns the structured result that the program of the finished command `key` wrote, such as
     /// a plug-in's output and config patch. The result is empty if the program wrote none.
-    fn command_program_result(
-        &self,
-        key: &str,
-    ) -> BoxFuture<'static, Result<PluginResultFile, JobError>>;
+    async fn command_program_result(&self, key: &str) -> Result<PluginResultFile, JobError>;
     /// Returns the key of a command that an earlier execution of the job function started, but that
     /// the current execution has not requested. `asked` holds the requested keys.
     fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String>;
 }
 
 /// Wall clock and cluster time.
+#[async_trait]
 pub trait Clock: Send + Sync {
     /// The wall-clock time. A long-running job always gets its start time, so that a rerun sees the
     /// same value.
@@ -391,15 +385,16 @@ pub trait Clock: Send + Sync {
     fn time_zone(&self, name: &str) -> Option<jiff::tz::TimeZone>;
 
     /// Sleeps, but returns early once the job is cancelled or past its deadline.
-    fn sleep(&self, milliseconds: u64) -> BoxFuture<'static, ()>;
+    async fn sleep(&self, milliseconds: u64);
     /// Sleeps the whole time, for a job that has stopped and still undoes a step.
-    fn sleep_despite_stop(&self, milliseconds: u64) -> BoxFuture<'static, ()>;
+    async fn sleep_despite_stop(&self, milliseconds: u64);
 }
 
 /// Hashing, encryption and certificates. A job never sees a key.
+#[async_trait]
 pub trait Secrets: Send + Sync {
     /// Hashes a password (argon2id), off the async threads.
-    fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>>;
+    async fn hash_password(&self, password: String) -> Result<String, JobError>;
     /// Validates a precomputed password hash, such as one from a migration. The error lists the
     /// accepted formats.
     fn check_precomputed_hash(&self, hash: &str) -> Result<(), JobError>;
@@ -424,13 +419,14 @@ pub trait Secrets: Send + Sync {
 }
 
 /// Access to archived jobs and old config revisions.
+#[async_trait]
 pub trait History: Send + Sync {
     /// The record of the job that created this config revision. `None` for a cluster's first
     /// revision.
     fn record_of_revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError>;
     /// Runs the closure `reading` with a history reader, on a thread where it may block. The number
     /// of concurrent readers is limited.
-    fn read_history(&self, reading: HistoryReadFn) -> BoxFuture<'static, Result<Value, JobError>>;
+    async fn read_history(&self, reading: HistoryReadFn) -> Result<Value, JobError>;
     /// The lowest job sequence number that can belong to the current account with this user name.
     /// Earlier jobs belong to a previous account of the same name.
     fn account_first_job_sequence(&self, user: &str) -> u64;
@@ -441,10 +437,10 @@ pub trait History: Send + Sync {
     /// The configuration at a revision that is still retained.
     fn config_at_revision(&self, revision: u64) -> Result<ConfigTree, JobError>;
     /// Verifies the entire stored history against the hash chain.
-    fn verify_history(&self) -> BoxFuture<'static, Result<Value, JobError>>;
+    async fn verify_history(&self) -> Result<Value, JobError>;
     /// Makes a majority of the raft voters sign the newest hash of the job history's hash chain,
     /// and records the signatures as a checkpoint.
-    fn make_checkpoint(&self) -> BoxFuture<'static, Result<SignedCheckpoint, JobError>>;
+    async fn make_checkpoint(&self) -> Result<SignedCheckpoint, JobError>;
     /// The record of a job, live or archived.
     fn job_record(&self, job: &str) -> Option<Arc<JobRecord>>;
     /// The last progress text of a running job.
@@ -452,6 +448,7 @@ pub trait History: Send + Sync {
 }
 
 /// Access to the cluster's nodes and their status, as seen from the master.
+#[async_trait]
 pub trait Cluster: Send + Sync {
     /// The id of the master, which runs this job, and its raft term.
     fn master_and_term(&self) -> (u32, u64);
@@ -477,33 +474,19 @@ pub trait Cluster: Send + Sync {
     fn health(&self) -> Value;
     /// Waits until `node` has written config revision `revision` or a later one to its
     /// `cluster.yaml`. Returns false after `timeout_s`.
-    fn wait_for_config_published(
-        &self,
-        node: u32,
-        revision: u64,
-        timeout_s: u64,
-    ) -> BoxFuture<'static, bool>;
+    async fn wait_for_config_published(&self, node: u32, revision: u64, timeout_s: u64) -> bool;
     /// Returns a description of the daemon process on `node`. Also tells that process to restart if
     /// `ending` equals its id (`DaemonProcessInfo::run`).
-    fn query_or_restart_daemon(
-        &self,
-        node: u32,
-        ending: String,
-    ) -> BoxFuture<'static, Option<DaemonProcessInfo>>;
+    async fn query_or_restart_daemon(&self, node: u32, ending: String)
+    -> Option<DaemonProcessInfo>;
     /// Asks a node what a rollout would change there. Nothing is written to the raft log. Returns
     /// `None` if the node does not answer.
-    fn preview_rollout(
-        &self,
-        node: u32,
-        work: NodeWork,
-    ) -> BoxFuture<'static, Option<TemplateRolloutStepResult>>;
+    async fn preview_rollout(&self, node: u32, work: NodeWork)
+    -> Option<TemplateRolloutStepResult>;
     /// Sends a test message through a feed.
-    fn test_feed(&self, name: String) -> BoxFuture<'static, Result<(), String>>;
+    async fn test_feed(&self, name: String) -> Result<(), String>;
     /// Asks each LDAP server for its groups and for this login name. Returns a row for each server.
-    fn test_directory(
-        &self,
-        name: Option<String>,
-    ) -> BoxFuture<'static, Result<Vec<Value>, String>>;
+    async fn test_directory(&self, name: Option<String>) -> Result<Vec<Value>, String>;
     /// The error from the master's last attempt at a background task.
     fn last_background_task_error(&self, kind: TaskKind, subject: &str) -> Option<String>;
     /// Whether a node has applied nearly the entire log, so that promoting it to voter will not
@@ -512,77 +495,65 @@ pub trait Cluster: Send + Sync {
     /// Transfers leadership to the first of these members that accepts, or to the most advanced
     /// voter if none is named. After a success the job starts again on the new master, and this
     /// run's result is discarded.
-    fn transfer_leadership(&self, to: &[u32]) -> BoxFuture<'static, Result<(), JobError>>;
+    async fn transfer_leadership(&self, to: &[u32]) -> Result<(), JobError>;
     /// Collects diagnostic data into one archive, without secrets.
-    fn write_support_archive(
+    async fn write_support_archive(
         &self,
         request: SupportArchiveRequest,
-    ) -> BoxFuture<'static, Result<WrittenSupportArchive, JobError>>;
+    ) -> Result<WrittenSupportArchive, JobError>;
 }
 
 /// Requests to the nodes' device probe processes and firmware image stores. These requests write
 /// nothing to the raft log.
+#[async_trait]
 pub trait Devices: Send + Sync {
     /// Asks a node to probe devices.
-    fn send_probe_request(
-        &self,
-        node: u32,
-        survey: DevicePollRequest,
-    ) -> BoxFuture<'static, DevicePollResult>;
+    async fn send_probe_request(&self, node: u32, survey: DevicePollRequest) -> DevicePollResult;
     /// Sends a request to a member's image store.
-    fn call_image_store(
+    async fn call_image_store(
         &self,
         node: u32,
         request: FirmwareImageStoreRequest,
-    ) -> BoxFuture<'static, Result<Value, String>>;
+    ) -> Result<Value, String>;
 }
 
 /// Access to the databases' statuses and failover state.
+#[async_trait]
 pub trait Databases: Send + Sync {
     /// The newest configuration of a database, with the statuses of its instances.
-    fn health(&self, name: String) -> BoxFuture<'static, Option<Health>>;
+    async fn health(&self, name: String) -> Option<Health>;
     /// Sends a read-only request about a data volume to a node. Nothing is written to the raft log.
-    fn query_volume_on_node(
-        &self,
-        node: u32,
-        request: NodeRequest,
-    ) -> BoxFuture<'static, Result<Value, String>>;
+    async fn query_volume_on_node(&self, node: u32, request: NodeRequest) -> Result<Value, String>;
     /// Proposes one step of a database's failover as a raft log entry, and waits until the entry is
     /// applied or refused.
-    fn propose_failover_step(
+    async fn propose_failover_step(
         &self,
         step: DatabaseFailoverStepProposal,
-    ) -> BoxFuture<'static, Result<(), JobError>>;
+    ) -> Result<(), JobError>;
 
     /// Cancels the backup job with this sequence number, in the name of `user`.
-    fn cancel_backup(&self, job: u64, user: String) -> BoxFuture<'static, Result<(), JobError>>;
+    async fn cancel_backup(&self, job: u64, user: String) -> Result<(), JobError>;
 }
 
 /// Access to the contents of bucket files and plug-in archives. The replicated state holds only
 /// their metadata.
+#[async_trait]
 pub trait Files: Send + Sync {
     /// Stores the bytes durably on a majority of the voters. A dry run stores nothing.
-    fn store_on_majority(
-        &self,
-        bytes: Vec<u8>,
-    ) -> BoxFuture<'static, Result<FileDigestAndSize, JobError>>;
+    async fn store_on_majority(&self, bytes: Vec<u8>) -> Result<FileDigestAndSize, JobError>;
     /// Whether the master lacks the file's content, and could not fetch it from any reachable node.
     fn is_file_unavailable(&self, path: &str) -> bool;
     /// Asks a node whether it stores the content of every bucket file in the replicated state.
     /// Returns false if the node does not respond.
-    fn has_all_files(&self, node: u32) -> BoxFuture<'static, bool>;
+    async fn has_all_files(&self, node: u32) -> bool;
     /// Checks a plug-in's archive, and returns its declaration.
-    fn read_plugin_manifest(
+    async fn read_plugin_manifest(
         &self,
         archive: FileDigestAndSize,
-    ) -> BoxFuture<'static, Result<PluginManifest, JobError>>;
+    ) -> Result<PluginManifest, JobError>;
     /// Asks a node whether it can run a plug-in. Returns the OS user that would run the plug-in, or
     /// the reason why the node refuses.
-    fn query_plugin_system_user(
-        &self,
-        node: u32,
-        plugin: String,
-    ) -> BoxFuture<'static, Result<String, String>>;
+    async fn query_plugin_system_user(&self, node: u32, plugin: String) -> Result<String, String>;
     /// The port on which the master serves bucket files, from its setting `files.listen`.
     fn bucketfs_port(&self) -> Option<u16>;
 }

@@ -11,7 +11,7 @@ use crate::reader::{
     ScannedHistoryRecord, TimelineScanFilter,
 };
 use crate::shared::node_facts::NodeFacts;
-use futures_util::future::{BoxFuture, ready};
+use async_trait::async_trait;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -137,6 +137,7 @@ impl JobHistoryReader for FakeJobEnvironment {
     }
 }
 
+#[async_trait]
 impl stub::StubJobEnvironment for FakeJobEnvironment {
     fn commands(&self) -> &dyn Commands {
         self
@@ -170,16 +171,13 @@ impl stub::StubJobEnvironment for FakeJobEnvironment {
         self.recorded.lock().unwrap().get(key).cloned()
     }
 
-    fn record_value(&self, key: &str, value: Value) -> BoxFuture<'static, Result<Value, JobError>> {
+    async fn record_value(&self, key: &str, value: Value) -> Result<Value, JobError> {
         let mut recorded = self.recorded.lock().unwrap();
         let first = recorded.entry(key.to_owned()).or_insert(value).clone();
-        Box::pin(ready(Ok(first)))
+        Ok(first)
     }
 
-    fn run_child(
-        &self,
-        child: ChildJobRequest,
-    ) -> BoxFuture<'static, Result<Arc<JobRecord>, JobError>> {
+    async fn run_child(&self, child: ChildJobRequest) -> Result<Arc<JobRecord>, JobError> {
         let scripted = self.child_outcomes.lock().unwrap().get(&child.key).cloned();
         let mut children = self.children.lock().unwrap();
         let at = children.iter().position(|known| known.key == child.key).unwrap_or(children.len());
@@ -188,7 +186,7 @@ impl stub::StubJobEnvironment for FakeJobEnvironment {
         }
         let id = format!("11.{}", 101 + at);
         let ended = scripted.unwrap_or(Ok(Outcome::Ok));
-        Box::pin(ready(ended.map(|outcome| Arc::new(super::cluster::child_record(&id, outcome)))))
+        ended.map(|outcome| Arc::new(super::cluster::child_record(&id, outcome)))
     }
 
     fn latest_state(&self) -> Arc<State> {
@@ -200,15 +198,13 @@ impl stub::StubJobEnvironment for FakeJobEnvironment {
     }
 }
 
+#[async_trait]
 impl stub::StubCommands for FakeJobEnvironment {
-    fn run_command(
-        &self,
-        request: CommandRequest,
-    ) -> BoxFuture<'static, Result<CommandRecord, JobError>> {
+    async fn run_command(&self, request: CommandRequest) -> Result<CommandRecord, JobError> {
         let scripted = self.script.lock().unwrap().get(&request.key).cloned();
         let end = scripted.unwrap_or_else(|| Ok(success_record(&request)));
         self.requests.lock().unwrap().push(request);
-        Box::pin(ready(end))
+        end
     }
 
     fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String> {
@@ -217,6 +213,7 @@ impl stub::StubCommands for FakeJobEnvironment {
     }
 }
 
+#[async_trait]
 impl stub::StubClock for FakeJobEnvironment {
     fn now(&self) -> Time {
         Time(1_800_000_000_000_000)
@@ -235,16 +232,16 @@ impl stub::StubClock for FakeJobEnvironment {
         *self.clock_off_us.lock().unwrap()
     }
 
-    fn sleep(&self, _: u64) -> BoxFuture<'static, ()> {
+    async fn sleep(&self, _: u64) {
         let late = std::mem::take(&mut *self.late.lock().unwrap());
         self.offline.lock().unwrap().retain(|node| !late.contains(node));
-        Box::pin(ready(()))
     }
 }
 
+#[async_trait]
 impl stub::StubSecrets for FakeJobEnvironment {
-    fn hash_password(&self, password: String) -> BoxFuture<'static, Result<String, JobError>> {
-        Box::pin(ready(Ok(format!("$argon2id${}", sha256_hex(&password)))))
+    async fn hash_password(&self, password: String) -> Result<String, JobError> {
+        Ok(format!("$argon2id${}", sha256_hex(&password)))
     }
 
     fn check_precomputed_hash(&self, hash: &str) -> Result<(), JobError> {
@@ -280,6 +277,7 @@ impl stub::StubSecrets for FakeJobEnvironment {
     }
 }
 
+#[async_trait]
 impl stub::StubHistory for FakeJobEnvironment {
     fn record_of_revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
         let history = self.history.lock().unwrap();
@@ -292,8 +290,8 @@ impl stub::StubHistory for FakeJobEnvironment {
         stored.ok_or_else(|| JobError::failed("the revision is not kept"))
     }
 
-    fn read_history(&self, reading: HistoryReadFn) -> BoxFuture<'static, Result<Value, JobError>> {
-        Box::pin(ready(reading(self)))
+    async fn read_history(&self, reading: HistoryReadFn) -> Result<Value, JobError> {
+        reading(self)
     }
 
     fn find_job_by_id(&self, _: &str) -> Result<Option<Seen>, JobError> {
@@ -304,11 +302,12 @@ impl stub::StubHistory for FakeJobEnvironment {
         Ok(None)
     }
 
-    fn verify_history(&self) -> BoxFuture<'static, Result<Value, JobError>> {
-        Box::pin(ready(Ok(json!({"records": 3}))))
+    async fn verify_history(&self) -> Result<Value, JobError> {
+        Ok(json!({"records": 3}))
     }
 }
 
+#[async_trait]
 impl stub::StubCluster for FakeJobEnvironment {
     fn master_and_term(&self) -> (u32, u64) {
         (self.master.load(Relaxed).max(11), 7)
@@ -336,45 +335,40 @@ impl stub::StubCluster for FakeJobEnvironment {
         json!({"ok": true})
     }
 
-    fn wait_for_config_published(&self, node: u32, _: u64, _: u64) -> BoxFuture<'static, bool> {
-        Box::pin(ready(!self.silent.lock().unwrap().contains(&node)))
+    async fn wait_for_config_published(&self, node: u32, _: u64, _: u64) -> bool {
+        !self.silent.lock().unwrap().contains(&node)
     }
 
     fn is_caught_up(&self, node: u32) -> bool {
         !self.silent.lock().unwrap().contains(&node)
     }
 
-    fn transfer_leadership(&self, to: &[u32]) -> BoxFuture<'static, Result<(), JobError>> {
+    async fn transfer_leadership(&self, to: &[u32]) -> Result<(), JobError> {
         self.transfers.lock().unwrap().push(to.to_vec());
-        Box::pin(ready(Ok(())))
+        Ok(())
     }
 
-    fn write_support_archive(
+    async fn write_support_archive(
         &self,
         request: SupportArchiveRequest,
-    ) -> BoxFuture<'static, Result<WrittenSupportArchive, JobError>> {
+    ) -> Result<WrittenSupportArchive, JobError> {
         let silent = self.silent.lock().unwrap();
         let failed = request.nodes.iter().filter(|node| silent.contains(*node));
         let failed = failed.map(|node| (*node, "no answer".to_owned())).collect();
         let file = format!("/debug/{:?}-{:?}", request.from.map(|t| t.0), request.to.map(|t| t.0));
-        Box::pin(ready(Ok(WrittenSupportArchive { file, bytes: 7, failed })))
+        Ok(WrittenSupportArchive { file, bytes: 7, failed })
     }
 }
 
+#[async_trait]
 impl stub::StubDevices for FakeJobEnvironment {
-    fn send_probe_request(
-        &self,
-        _: u32,
-        survey: DevicePollRequest,
-    ) -> BoxFuture<'static, DevicePollResult> {
+    async fn send_probe_request(&self, _: u32, survey: DevicePollRequest) -> DevicePollResult {
         self.clock_s.fetch_add(1, Relaxed);
         if survey.question == DeviceProbeOperation::Machine {
-            return Box::pin(ready(Ok(BTreeMap::new())));
+            return Ok(BTreeMap::new());
         }
         let next = self.findings.lock().unwrap().pop_front();
         let found = next.map(|finding| [(survey.targets[0].0.name.clone(), finding)].into());
-        Box::pin(ready(
-            found.ok_or_else(|| FailureKind::Failed.into_failure("nothing is scripted")),
-        ))
+        found.ok_or_else(|| FailureKind::Failed.into_failure("nothing is scripted"))
     }
 }

@@ -9,8 +9,6 @@ use super::*;
 use crate::shared::node_facts::NodeFacts;
 use tiebeam_devices::check::FailureKind;
 
-type StubFuture<T> = BoxFuture<'static, T>;
-
 /// A stub that uses the default of every method.
 pub struct DefaultJobEnvironmentStub;
 
@@ -33,21 +31,32 @@ fn panic_not_provided<T>(method: &str) -> T {
 }
 
 /// Declares a stub trait with default methods, and implements the real trait for every type that
-/// implements the stub.
+/// implements the stub. The async methods come last.
 macro_rules! stub {
     ($stub:ident for $real:ident; $(
         fn $name:ident(&$this:ident $(, $param:ident: $kind:ty)*) -> $result:ty $default:block
+    )* $(
+        async fn $async_name:ident(&$async_this:ident $(, $async_param:ident: $async_kind:ty)*)
+            -> $async_result:ty { $($async_default:tt)* }
     )*) => {
         #[doc = concat!("[`", stringify!($real), "`] with a default for every method.")]
         #[allow(unused_variables, clippy::unused_unit)]
+        #[async_trait]
         pub trait $stub: Send + Sync {
             $(fn $name(&$this $(, $param: $kind)*) -> $result $default)*
+            $(async fn $async_name(&$async_this $(, $async_param: $async_kind)*) -> $async_result {
+                $($async_default)*
+            })*
         }
 
         #[allow(clippy::unused_unit)]
-        impl<T: $stub> $real for T {
+        #[async_trait]
+impl<T: $stub> $real for T {
             $(fn $name(&$this $(, $param: $kind)*) -> $result {
                 $stub::$name($this $(, $param)*)
+            })*
+            $(async fn $async_name(&$async_this $(, $async_param: $async_kind)*) -> $async_result {
+                $stub::$async_name($async_this $(, $async_param)*).await
             })*
         }
     };
@@ -64,30 +73,30 @@ stub! {
     fn files(&self) -> &dyn Files { &DefaultJobEnvironmentStub }
     fn commands(&self) -> &dyn Commands { &DefaultJobEnvironmentStub }
     fn own_job(&self) -> Option<Arc<tiebeam_core::Job>> { None }
-    fn try_acquire_lock(&self, lock: PathLock) -> StubFuture<Result<(), JobError>> {
-        Box::pin(async { Err(not_provided_error("try_acquire_lock")) })
-    }
     fn recorded_value(&self, key: &str) -> Option<Value> { None }
-    fn record_value(&self, key: &str, value: Value) -> StubFuture<Result<Value, JobError>> {
-        Box::pin(async { Err(not_provided_error("record_value")) })
-    }
-    fn run_child(&self, part: ChildJobRequest) -> StubFuture<Result<Arc<JobRecord>, JobError>> {
-        Box::pin(async { Err(not_provided_error("run_child")) })
-    }
     fn latest_state(&self) -> Arc<State> { panic_not_provided("latest_state") }
     fn report_progress(&self, percent: u8, text: &str) -> () {}
+    async fn try_acquire_lock(&self, lock: PathLock) -> Result<(), JobError> {
+        Err(not_provided_error("try_acquire_lock"))
+    }
+    async fn record_value(&self, key: &str, value: Value) -> Result<Value, JobError> {
+        Err(not_provided_error("record_value"))
+    }
+    async fn run_child(&self, part: ChildJobRequest) -> Result<Arc<JobRecord>, JobError> {
+        Err(not_provided_error("run_child"))
+    }
 }
 
 stub! {
     StubCommands for Commands;
-    fn run_command(&self, request: CommandRequest)
-        -> StubFuture<Result<CommandRecord, JobError>> {
-        Box::pin(async { Err(not_provided_error("run_command")) })
-    }
-    fn command_program_result(&self, key: &str) -> StubFuture<Result<PluginResultFile, JobError>> {
-        Box::pin(async { Ok(PluginResultFile::default()) })
-    }
     fn find_command_missed_by_replay(&self, asked: &BTreeSet<String>) -> Option<String> { None }
+    async fn run_command(&self, request: CommandRequest)
+        -> Result<CommandRecord, JobError> {
+        Err(not_provided_error("run_command"))
+    }
+    async fn command_program_result(&self, key: &str) -> Result<PluginResultFile, JobError> {
+        Ok(PluginResultFile::default())
+    }
 }
 
 stub! {
@@ -101,17 +110,14 @@ stub! {
         Now { clock_us, wall: StubClock::now(self) }
     }
     fn time_zone(&self, name: &str) -> Option<jiff::tz::TimeZone> { None }
-    fn sleep(&self, milliseconds: u64) -> StubFuture<()> { panic_not_provided("sleep") }
-    fn sleep_despite_stop(&self, milliseconds: u64) -> StubFuture<()> {
-        StubClock::sleep(self, milliseconds)
+    async fn sleep(&self, milliseconds: u64) -> () { panic_not_provided("sleep") }
+    async fn sleep_despite_stop(&self, milliseconds: u64) -> () {
+        StubClock::sleep(self, milliseconds).await
     }
 }
 
 stub! {
     StubSecrets for Secrets;
-    fn hash_password(&self, password: String) -> StubFuture<Result<String, JobError>> {
-        Box::pin(async { Err(not_provided_error("hash_password")) })
-    }
     fn check_precomputed_hash(&self, hash: &str) -> Result<(), JobError> {
         Err(not_provided_error("check_precomputed_hash"))
     }
@@ -134,15 +140,15 @@ stub! {
     fn ca_fingerprint(&self) -> Result<String, JobError> {
         Err(not_provided_error("ca_fingerprint"))
     }
+    async fn hash_password(&self, password: String) -> Result<String, JobError> {
+        Err(not_provided_error("hash_password"))
+    }
 }
 
 stub! {
     StubHistory for History;
     fn record_of_revision(&self, revision: u64) -> Result<Option<Arc<JobRecord>>, JobError> {
         Err(not_provided_error("record_of_revision"))
-    }
-    fn read_history(&self, reading: HistoryReadFn) -> StubFuture<Result<Value, JobError>> {
-        Box::pin(async { Err(not_provided_error("read_history")) })
     }
     fn account_first_job_sequence(&self, user: &str) -> u64 { 0 }
     fn find_job_by_id(&self, id: &str) -> Result<Option<Seen>, JobError> {
@@ -154,14 +160,17 @@ stub! {
     fn config_at_revision(&self, revision: u64) -> Result<ConfigTree, JobError> {
         Err(not_provided_error("config_at_revision"))
     }
-    fn make_checkpoint(&self) -> StubFuture<Result<SignedCheckpoint, JobError>> {
-        Box::pin(async { Err(not_provided_error("make_checkpoint")) })
-    }
-    fn verify_history(&self) -> StubFuture<Result<Value, JobError>> {
-        Box::pin(async { Err(not_provided_error("verify_history")) })
-    }
     fn job_record(&self, job: &str) -> Option<Arc<JobRecord>> { None }
     fn job_progress_text(&self, job: &str) -> Option<String> { None }
+    async fn read_history(&self, reading: HistoryReadFn) -> Result<Value, JobError> {
+        Err(not_provided_error("read_history"))
+    }
+    async fn make_checkpoint(&self) -> Result<SignedCheckpoint, JobError> {
+        Err(not_provided_error("make_checkpoint"))
+    }
+    async fn verify_history(&self) -> Result<Value, JobError> {
+        Err(not_provided_error("verify_history"))
+    }
 }
 
 stub! {
@@ -175,89 +184,89 @@ stub! {
     fn survivable_losses(&self) -> usize { 0 }
     fn node_boot_time(&self, node: u32) -> Option<String> { None }
     fn health(&self) -> Value { panic_not_provided("health") }
-    fn wait_for_config_published(&self, node: u32, revision: u64, timeout_s: u64)
-        -> StubFuture<bool>
+    fn last_background_task_error(&self, kind: TaskKind, subject: &str) -> Option<String> { None }
+    fn is_caught_up(&self, node: u32) -> bool { panic_not_provided("is_caught_up") }
+    async fn wait_for_config_published(&self, node: u32, revision: u64, timeout_s: u64)
+        -> bool
     {
         panic_not_provided("wait_for_config_published")
     }
-    fn query_or_restart_daemon(&self, node: u32, ending: String)
-        -> StubFuture<Option<DaemonProcessInfo>>
+    async fn query_or_restart_daemon(&self, node: u32, ending: String)
+        -> Option<DaemonProcessInfo>
     {
-        Box::pin(async { None })
+        None
     }
-    fn preview_rollout(&self, node: u32, work: super::NodeWork)
-        -> StubFuture<Option<super::TemplateRolloutStepResult>>
+    async fn preview_rollout(&self, node: u32, work: super::NodeWork)
+        -> Option<super::TemplateRolloutStepResult>
     {
-        Box::pin(async { None })
+        None
     }
-    fn test_feed(&self, name: String) -> StubFuture<Result<(), String>> {
-        Box::pin(async { Err(not_provided_error("test_feed").to_string()) })
+    async fn test_feed(&self, name: String) -> Result<(), String> {
+        Err(not_provided_error("test_feed").to_string())
     }
-    fn test_directory(&self, name: Option<String>) -> StubFuture<Result<Vec<Value>, String>> {
-        Box::pin(async { Err(not_provided_error("test_directory").to_string()) })
+    async fn test_directory(&self, name: Option<String>) -> Result<Vec<Value>, String> {
+        Err(not_provided_error("test_directory").to_string())
     }
-    fn last_background_task_error(&self, kind: TaskKind, subject: &str) -> Option<String> { None }
-    fn is_caught_up(&self, node: u32) -> bool { panic_not_provided("is_caught_up") }
-    fn transfer_leadership(&self, to: &[u32]) -> StubFuture<Result<(), JobError>> {
-        Box::pin(async { Err(not_provided_error("transfer_leadership")) })
+    async fn transfer_leadership(&self, to: &[u32]) -> Result<(), JobError> {
+        Err(not_provided_error("transfer_leadership"))
     }
-    fn write_support_archive(&self, request: SupportArchiveRequest)
-        -> StubFuture<Result<WrittenSupportArchive, JobError>>
+    async fn write_support_archive(&self, request: SupportArchiveRequest)
+        -> Result<WrittenSupportArchive, JobError>
     {
-        Box::pin(async { Err(not_provided_error("write_support_archive")) })
+        Err(not_provided_error("write_support_archive"))
     }
 }
 
 stub! {
     StubDevices for Devices;
-    fn send_probe_request(&self, node: u32, survey: DevicePollRequest)
-        -> StubFuture<DevicePollResult> {
+    async fn send_probe_request(&self, node: u32, survey: DevicePollRequest)
+        -> DevicePollResult {
         let failure = FailureKind::Failed.into_failure("the test has no devices");
-        Box::pin(async { Err(failure) })
+        Err(failure)
     }
-    fn call_image_store(&self, node: u32, request: FirmwareImageStoreRequest)
-        -> StubFuture<Result<Value, String>>
+    async fn call_image_store(&self, node: u32, request: FirmwareImageStoreRequest)
+        -> Result<Value, String>
     {
-        Box::pin(async { Err(not_provided_error("call_image_store").to_string()) })
+        Err(not_provided_error("call_image_store").to_string())
     }
 }
 
 stub! {
     StubDatabases for Databases;
-    fn health(&self, name: String) -> StubFuture<Option<Health>> {
-        Box::pin(async { None })
+    async fn health(&self, name: String) -> Option<Health> {
+        None
     }
-    fn query_volume_on_node(&self, node: u32, request: NodeRequest)
-        -> StubFuture<Result<Value, String>>
+    async fn query_volume_on_node(&self, node: u32, request: NodeRequest)
+        -> Result<Value, String>
     {
-        Box::pin(async { Err(not_provided_error("query_volume_on_node").to_string()) })
+        Err(not_provided_error("query_volume_on_node").to_string())
     }
-    fn cancel_backup(&self, job: u64, user: String) -> StubFuture<Result<(), JobError>> {
-        Box::pin(async { Err(not_provided_error("cancel_backup")) })
+    async fn cancel_backup(&self, job: u64, user: String) -> Result<(), JobError> {
+        Err(not_provided_error("cancel_backup"))
     }
-    fn propose_failover_step(&self, step: DatabaseFailoverStepProposal)
-        -> StubFuture<Result<(), JobError>>
+    async fn propose_failover_step(&self, step: DatabaseFailoverStepProposal)
+        -> Result<(), JobError>
     {
-        Box::pin(async { Err(not_provided_error("propose_failover_step")) })
+        Err(not_provided_error("propose_failover_step"))
     }
 }
 
 stub! {
     StubFiles for Files;
-    fn store_on_majority(&self, bytes: Vec<u8>) -> StubFuture<Result<FileDigestAndSize, JobError>> {
-        Box::pin(async { Err(not_provided_error("store_on_majority")) })
-    }
     fn is_file_unavailable(&self, path: &str) -> bool { false }
-    fn has_all_files(&self, node: u32) -> StubFuture<bool> { Box::pin(async { true }) }
-    fn read_plugin_manifest(&self, archive: FileDigestAndSize)
-        -> StubFuture<Result<PluginManifest, JobError>>
-    {
-        Box::pin(async { Err(not_provided_error("read_plugin_manifest")) })
-    }
-    fn query_plugin_system_user(&self, node: u32, plugin: String)
-        -> StubFuture<Result<String, String>>
-    {
-        Box::pin(async { Err(not_provided_error("query_plugin_system_user").to_string()) })
-    }
     fn bucketfs_port(&self) -> Option<u16> { None }
+    async fn store_on_majority(&self, bytes: Vec<u8>) -> Result<FileDigestAndSize, JobError> {
+        Err(not_provided_error("store_on_majority"))
+    }
+    async fn has_all_files(&self, node: u32) -> bool { true }
+    async fn read_plugin_manifest(&self, archive: FileDigestAndSize)
+        -> Result<PluginManifest, JobError>
+    {
+        Err(not_provided_error("read_plugin_manifest"))
+    }
+    async fn query_plugin_system_user(&self, node: u32, plugin: String)
+        -> Result<String, String>
+    {
+        Err(not_provided_error("query_plugin_system_user").to_string())
+    }
 }
