@@ -7,8 +7,8 @@ use crate::engine::Engine;
 use crate::engine::probed_device_states::{
     ProbedDeviceState, ProbedDeviceStates, is_in_maintenance,
 };
+use crate::pipeline::environment::JobExecutionIdentity;
 use crate::pipeline::job_function_runner::run_job_function;
-use crate::pipeline::job_runtime_services::JobExecutionIdentity;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::{Duration, Instant};

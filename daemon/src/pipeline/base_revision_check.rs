@@ -2,7 +2,7 @@
 //! a change. The call is refused if the affected part of the configuration has changed since that
 //! revision.
 
-use super::job_runtime_services::{DaemonJobEnvironment, JobExecutionIdentity};
+use super::environment::{DaemonJobEnvironment, JobExecutionIdentity};
 use crate::engine::Engine;
 use std::sync::Arc;
 use tiebeam_core::{ConfigPath, State};

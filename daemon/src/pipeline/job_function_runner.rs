@@ -1,9 +1,9 @@
 //! Runs a job function once to produce a plan: the job's outcome and the changes that it would
 //! make.
 
-use super::job_runtime_services::DaemonJobEnvironment;
+use super::environment::DaemonJobEnvironment;
 use crate::engine::Engine;
-use crate::pipeline::job_runtime_services::JobExecutionIdentity;
+use crate::pipeline::environment::JobExecutionIdentity;
 use futures_util::FutureExt;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;

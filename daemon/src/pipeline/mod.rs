@@ -1,19 +1,16 @@
 //! The job pipeline. `submit` admits a call, `scheduler` runs the job on the master, and
-//! `job_runtime_services` gives the job access to commands, child jobs and devices. `command_agent`
+//! `environment` gives the job access to commands, child jobs and devices. `command_agent`
 //! runs the commands on every node.
 
 pub mod admission_limits;
 mod base_revision_check;
-mod bucket_file_access;
 pub(crate) mod child_job;
 pub mod command_agent;
 pub mod crash_guard;
 pub mod daemon_restart_request;
-pub mod database_job_services;
-mod job_crypto_operations;
+pub mod environment;
 pub mod job_function_runner;
 pub mod job_result_visibility;
-pub mod job_runtime_services;
 mod job_stop;
 pub mod leadership_transfer;
 pub mod live_command_output;

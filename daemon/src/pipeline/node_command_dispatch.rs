@@ -5,7 +5,7 @@
 //! [`tiebeam_executor::node_command_steps`] makes the decisions. This module provides the clock,
 //! the log and the waiting.
 
-use super::job_runtime_services::RunningJobHandle;
+use super::environment::RunningJobHandle;
 use super::offline_timer::OfflineTimer;
 use super::propose_job_entries::{memoize_job_value, propose_job_entry};
 use crate::engine::Engine;

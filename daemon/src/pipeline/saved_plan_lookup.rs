@@ -1,7 +1,7 @@
 //! Handles a job call that applies a saved plan, which is the record of an earlier dry run. Looks
 //! up the plan that the call's `plan` option names, and fills in the call from that plan.
 
-use super::job_runtime_services::{DaemonJobEnvironment, JobExecutionIdentity};
+use super::environment::{DaemonJobEnvironment, JobExecutionIdentity};
 use crate::engine::Engine;
 use serde_json::json;
 use std::sync::Arc;

@@ -7,7 +7,7 @@ use crate::background::history_checkpoints;
 use crate::engine::Engine;
 use crate::engine::config_secrets::wait_for_cluster_key;
 use crate::local::keys::ClusterKeyRingHandle;
-use crate::pipeline::job_runtime_services::{JobExecutionIdentity, RunningJobHandle};
+use crate::pipeline::environment::{JobExecutionIdentity, RunningJobHandle};
 use crate::pipeline::proposal_outcome::to_proposal_outcome;
 use crate::state::proposer::ProposeError;
 use crate::state::task_supervisor;

@@ -10,7 +10,7 @@ use super::{admission_limits, job_function_runner, saved_plan_lookup};
 use crate::auth::AccessDetails;
 use crate::engine::Engine;
 use crate::features::DueJob;
-use crate::pipeline::job_runtime_services::JobExecutionIdentity;
+use crate::pipeline::environment::JobExecutionIdentity;
 use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_core::State;

@@ -1,7 +1,7 @@
 //! Runs a read with a read index, and without a log entry.
 
+use super::environment::JobExecutionIdentity;
 use super::job_function_runner;
-use super::job_runtime_services::JobExecutionIdentity;
 use super::submit::{JobCallOrigin, admit_job_call, calling_user_and_time, find_job_definition};
 use crate::engine::Engine;
 use crate::state::proposer::ProposeError;

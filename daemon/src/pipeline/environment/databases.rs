@@ -1,7 +1,7 @@
 //! Gives database jobs access to the cluster: reads a database's health, proposes failover steps,
 //! and runs read-only queries on a node's database volumes.
 
-use super::job_runtime_services::DaemonJobEnvironment;
+use super::DaemonJobEnvironment;
 use crate::engine::Engine;
 use crate::features::databases::volume_requests::send_volume_query_to_node;
 use async_trait::async_trait;
@@ -40,7 +40,7 @@ impl Databases for DaemonJobEnvironment {
 
     async fn cancel_backup(&self, job: u64, user: String) -> Result<(), JobError> {
         self.require_side_effects_allowed()?;
-        super::child_job::cancel_job(&self.engine, job, user).await;
+        crate::pipeline::child_job::cancel_job(&self.engine, job, user).await;
         Ok(())
     }
 }

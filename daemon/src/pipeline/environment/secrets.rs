@@ -1,10 +1,10 @@
 //! Gives jobs the operations that need secret keys: hashing passwords, encrypting and deriving
 //! secrets, and checking certificates. Job code never sees a key itself.
 
-use super::job_runtime_services::DaemonJobEnvironment;
-use super::node_command_dispatch::log_internal_error;
+use super::DaemonJobEnvironment;
 use crate::background::certificates::served_certificate;
 use crate::local::secret_wrapper::Secret;
+use crate::pipeline::node_command_dispatch::log_internal_error;
 use async_trait::async_trait;
 use serde_json::Value;
 use std::sync::Arc;

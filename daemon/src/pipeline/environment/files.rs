@@ -1,6 +1,6 @@
 //! Gives jobs access to the bytes of the buckets' files and plug-ins.
 
-use super::job_runtime_services::DaemonJobEnvironment;
+use super::DaemonJobEnvironment;
 use crate::engine::bucket_sync_queue::BucketFileSyncFailure;
 use crate::features::files::fetch::{self, FILE_ROUTE};
 use crate::features::files::{upload_replication, with_file_store};
