@@ -14,6 +14,7 @@ mod cost;
 mod disk;
 mod load;
 mod node;
+mod setup;
 mod window;
 
 use clap::Parser;
@@ -64,8 +65,9 @@ async fn main() {
     let listen = &arguments.listen;
     let data = arguments.data.clone();
     let subject = node::BenchNode::start(listen, data, arguments.tiebeamd.clone());
-    let connector = client::Connector::new(subject.address, &subject.data, &subject.password);
-    node::fill_config(&connector, arguments.lines).await;
+    let connector =
+        client::Connector::new(subject.node.address, &subject.node.data, &subject.node.password);
+    setup::fill_config(&mut connector.connect().await, arguments.lines).await;
     let rss = subject.rss_kib();
     println!("idle RSS with {} lines: {:.1} MB", arguments.lines, rss as f64 / 1024.0);
     println!(
@@ -76,8 +78,8 @@ async fn main() {
         for clients in &arguments.clients {
             let mut rounds = Vec::new();
             for _ in 0..arguments.rounds {
-                backlog::wait(std::slice::from_ref(&connector), &subject.data).await;
-                let raw = disk::fdatasync(&subject.data, Duration::from_millis(700));
+                backlog::wait(std::slice::from_ref(&connector), &subject.node.data).await;
+                let raw = disk::fdatasync(&subject.node.data, Duration::from_millis(700));
                 let duration = Duration::from_secs(arguments.seconds);
                 let outcome = load::run(&connector, load, *clients, WARM_UP, duration).await;
                 rounds.push((outcome, raw, subject.lag(&connector).await));
@@ -117,9 +119,12 @@ async fn compare(arguments: &Arguments) {
         let mut pair = [0.0; 2];
         for which in [round % 2, 1 - round % 2] {
             let subject = node::BenchNode::start(&arguments.listen, None, programs[which].clone());
-            let connector =
-                client::Connector::new(subject.address, &subject.data, &subject.password);
-            node::fill_config(&connector, arguments.lines).await;
+            let connector = client::Connector::new(
+                subject.node.address,
+                &subject.node.data,
+                &subject.node.password,
+            );
+            setup::fill_config(&mut connector.connect().await, arguments.lines).await;
             let each = Duration::from_secs(arguments.seconds);
             pair[which] = cost::measure_cpu_per_job(
                 &subject,

@@ -5,10 +5,10 @@
 //! and the job files stay, and their path and the end of the log are printed.
 
 use crate::crash::{block_on, processes};
-use crate::disk_use::clean_folder;
+use crate::disk_use::{DISK_SETTINGS, clean_folder};
 use crate::final_record::wait_for_final_record;
 use crate::os_user::command_user;
-use crate::program::{ProgramOutput, daemon_command_for, run, tiebeamd_command};
+use crate::program::{ProgramOutput, daemon_command_for, run, tiebeamd_command, tiebeamd_program};
 use crate::wire::{Login, Reply, Wire};
 use nix::mount::{MntFlags, umount2};
 use nix::sys::signal::{Signal, kill};
@@ -47,6 +47,12 @@ pub struct Options {
     pub program: Option<PathBuf>,
     /// Listen address to use instead of an allocated loopback address.
     pub listen: Option<SocketAddr>,
+    /// The node's folder, instead of a new one in `TMPDIR`. It is removed with the node.
+    pub folder: Option<PathBuf>,
+    /// The `cgroup.procs` of a cgroup that the daemon joins before it starts.
+    pub cgroup_procs: Option<PathBuf>,
+    /// Leaves out the settings that make tests independent of a busy machine and a full disk.
+    pub has_product_defaults: bool,
 }
 
 impl Options {
@@ -68,8 +74,17 @@ impl Options {
     }
 
     fn address_and_dir(&self) -> (SocketAddr, PathBuf) {
-        let (address, folder) = allocate_address_and_dir();
+        let (address, mut folder) = allocate_address_and_dir();
+        if let Some(own) = &self.folder {
+            std::fs::remove_dir(&folder).expect("an empty folder");
+            std::fs::create_dir_all(own).expect("the node's folder can be made");
+            folder.clone_from(own);
+        }
         (self.listen.unwrap_or(address), folder)
+    }
+
+    fn program(&self) -> PathBuf {
+        self.program.clone().unwrap_or_else(tiebeamd_program)
     }
 }
 
@@ -130,19 +145,39 @@ impl TestNode {
     /// `tiebeamd init` fails.
     #[track_caller]
     pub fn init(options: Options) -> TestNode {
+        let node = TestNode::without_data(options);
+        node.init_data();
+        node
+    }
+
+    /// Runs `tiebeamd init` on the node's data folder.
+    ///
+    /// # Panics
+    /// It fails.
+    #[track_caller]
+    pub fn init_data(&self) {
+        let mut init = self.creating_command("init", 11);
+        init.args(["--cluster", "test", "--admin-password-file"]).arg(&self.password_file);
+        run(&mut init, "").ok();
+    }
+
+    fn creating_command(&self, subcommand: &str, id: u32) -> Command {
+        let mut command = daemon_command_for(&self.options.program());
+        command.arg(subcommand).arg("--data").arg(&self.data);
+        command.args(["--node-id", &id.to_string(), "--name", &format!("n{id}")]);
+        command.args(["--listen", &self.address.to_string()]);
+        command
+    }
+
+    /// A node that has only its address, folder and password yet.
+    ///
+    /// # Panics
+    /// The folder cannot be written.
+    pub fn without_data(options: Options) -> TestNode {
         let (address, folder) = options.address_and_dir();
         let password_file = folder.join("password");
         std::fs::write(&password_file, format!("{PASSWORD}\n")).expect("a file in a new folder");
         let data = folder.join("data");
-        let mut init = tiebeamd_command();
-        init.args(["init", "--node-id", "11", "--name", "n11", "--cluster", "test"])
-            .arg("--data")
-            .arg(&data)
-            .arg("--listen")
-            .arg(address.to_string())
-            .arg("--admin-password-file")
-            .arg(&password_file);
-        run(&mut init, "").ok();
         TestNode {
             url: format!("https://{address}"),
             address,
@@ -174,26 +209,14 @@ impl TestNode {
     /// `tiebeamd join` fails.
     #[track_caller]
     pub fn join_with(master: &TestNode, id: u32, token: &str, options: Options) -> TestNode {
-        let (address, folder) = options.address_and_dir();
-        let data = folder.join("data");
-        let mut join = tiebeamd_command();
-        join.arg("join").arg("--data").arg(&data);
-        join.args(["--node-id", &id.to_string(), "--name", &format!("n{id}")]);
-        join.args(["--listen", &address.to_string(), "--master", &master.address.to_string()]);
-        join.args(["--token", "-"]);
+        let mut node = TestNode::without_data(options);
+        std::fs::remove_file(&node.password_file).expect("a new file");
+        node.password.clone_from(&master.password);
+        node.password_file.clone_from(&master.password_file);
+        let mut join = node.creating_command("join", id);
+        join.args(["--master", &master.address.to_string(), "--token", "-"]);
         run(&mut join, token).ok();
-        TestNode {
-            url: format!("https://{address}"),
-            address,
-            ca_file: data.join("keys/ca.crt"),
-            data,
-            folder,
-            password: master.password.clone(),
-            password_file: master.password_file.clone(),
-            options,
-            child: None,
-            keep: false,
-        }
+        node
     }
 
     /// Restores a one-node cluster from a backup, without starting it. Copies the password and
@@ -227,6 +250,22 @@ impl TestNode {
     /// Sets the executable for the node's next start.
     pub fn set_program(&mut self, program: &Path) {
         self.options.program = Some(program.to_owned());
+    }
+
+    /// Moves the node to another data folder, for its next start.
+    pub fn set_data(&mut self, data: PathBuf) {
+        self.ca_file = data.join("keys/ca.crt");
+        self.data = data;
+    }
+
+    /// Hands the running daemon to a caller that kills or measures it in its own way. That caller
+    /// must end it before the node is dropped.
+    ///
+    /// # Panics
+    /// It does not run.
+    #[track_caller]
+    pub fn take_process(&mut self) -> Child {
+        self.child.take().expect("the node runs")
     }
 
     /// Whether it was started and not stopped.
@@ -285,15 +324,27 @@ impl TestNode {
 
     /// `tiebeamd run` on this node's folder, with its options.
     pub fn run_command(&self) -> Command {
-        let mut command = match &self.options.program {
-            Some(program) => daemon_command_for(program),
-            None => tiebeamd_command(),
+        let mut command = match &self.options.cgroup_procs {
+            // The shell joins the cgroup first, so that no child of the daemon escapes it.
+            Some(procs) => {
+                let mut shell = daemon_command_for(Path::new("sh"));
+                shell.args(["-c", "echo $$ > \"$0\"; exec \"$@\""]).arg(procs);
+                shell.arg(self.options.program());
+                shell
+            }
+            None => daemon_command_for(&self.options.program()),
         };
         command.arg("run").arg("--data").arg(&self.data);
         for (key, value) in &self.options.settings {
             command.arg("--set").arg(format!("{key}={value}"));
         }
-        command.env("TIEBEAMD_RAFT_ELECTION_TICKS", ELECTION_TICKS);
+        if self.options.has_product_defaults {
+            for (name, _) in DISK_SETTINGS {
+                command.env_remove(name);
+            }
+        } else {
+            command.env("TIEBEAMD_RAFT_ELECTION_TICKS", ELECTION_TICKS);
+        }
         command.envs(self.options.environment.iter().map(|(key, value)| (key, value)));
         command
     }

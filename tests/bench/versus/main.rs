@@ -26,6 +26,8 @@ mod late;
 mod nodes;
 mod other_builds;
 mod process;
+#[path = "../setup.rs"]
+mod setup;
 mod system;
 mod watchers;
 #[path = "../window.rs"]
@@ -140,8 +142,8 @@ async fn start_builds(arguments: &Arguments, folder: &Path) -> Vec<nodes::BenchC
     let mut builds = Vec::new();
     for (program, subnet) in std::iter::once((own, arguments.subnet)).chain(others) {
         let folder = folder.join(subnet.to_string());
-        let cluster = nodes::BenchCluster::start(program, &folder, subnet).await;
-        cluster.fill_config(arguments.lines).await;
+        let cluster = nodes::BenchCluster::start(program, &folder, subnet);
+        cluster.prepare(arguments.lines).await;
         builds.push(cluster);
     }
     builds

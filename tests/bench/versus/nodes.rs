@@ -4,13 +4,15 @@ use crate::backlog;
 use crate::client::{Connection, Connector};
 use crate::process::Process;
 use crate::window::{self, Client, Measurement};
-use serde_json::json;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-const PASSWORD: &str = "bench-password";
+use crate::setup::{fill_config, node_options};
+use tiebeam_tests::cluster::TestCluster;
+use tiebeam_tests::{Options, TestNode};
+
 /// Timeout for the cluster to start and elect a master.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -18,91 +20,27 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct BenchCluster {
     program: PathBuf,
     folder: PathBuf,
-    /// The third byte of the nodes' addresses.
-    subnet: u8,
+    /// These are dropped before `nodes`, which remove their folders.
     processes: Vec<Process>,
+    nodes: Vec<TestNode>,
     connectors: Vec<Connector>,
 }
 
 impl BenchCluster {
-    /// Initializes and starts three nodes of `program`.
-    pub async fn start(program: PathBuf, folder: &Path, subnet: u8) -> BenchCluster {
-        std::fs::create_dir_all(folder).expect("the folder can be made");
-        let password = folder.join("password");
-        std::fs::write(&password, PASSWORD).expect("the folder is writable");
-        let mut nodes = BenchCluster {
-            program,
-            folder: folder.to_owned(),
-            subnet,
-            processes: Vec::new(),
-            connectors: Vec::new(),
+    /// Starts three nodes of `program`. `subnet` is the third byte of their addresses.
+    pub fn start(program: PathBuf, folder: &Path, subnet: u8) -> BenchCluster {
+        let options = |id: u8| Options {
+            folder: Some(folder.join(format!("n{id}"))),
+            ..node_options(Some(program.clone()), SocketAddr::from(([127, 0, subnet, id], 20003)))
         };
-        nodes.init_node(0, &["init", "--cluster", "bench", "--admin-password-file"], &password);
-        nodes.start_node(0).await;
-        for nth in 1..3 {
-            let mut connection = nodes.connectors[0].connect().await;
-            let made = connection.call("job_exec", json!(["node_token", {}])).await;
-            let token = made["result_output"]["token"].as_str().expect("a token").to_owned();
-            let file = folder.join("token");
-            std::fs::write(&file, token).expect("the folder is writable");
-            let master = nodes.address(0).to_string();
-            nodes.init_node(nth, &["join", "--master", &master, "--token-file"], &file);
-            nodes.start_node(nth).await;
-        }
-        nodes.wait_for_voters().await;
-        nodes
-    }
-
-    fn address(&self, nth: usize) -> SocketAddr {
-        SocketAddr::from(([127, 0, self.subnet, 11 + nth as u8], 20003))
-    }
-
-    fn data(&self, nth: usize) -> PathBuf {
-        self.folder.join(format!("n{}", 11 + nth))
-    }
-
-    fn init_node(&self, nth: usize, first: &[&str], last: &Path) {
-        let id = (11 + nth).to_string();
-        let made = Command::new(&self.program)
-            .args(first)
-            .arg(last)
-            .args(["--node-id", &id, "--name", &format!("n{id}")])
-            .args(["--listen", &self.address(nth).to_string(), "--data"])
-            .arg(self.data(nth))
-            .output()
-            .expect("tiebeamd is beside this program");
-        assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
-    }
-
-    async fn start_node(&mut self, nth: usize) {
-        self.processes.push(self.spawn(nth));
-        self.connectors.push(Connector::new(self.address(nth), &self.data(nth), PASSWORD));
-        let begin = Instant::now();
-        while self.connectors[nth].try_connect().await.is_err() {
-            assert!(begin.elapsed() < STARTUP_TIMEOUT, "node {nth} does not listen");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    }
-
-    fn spawn(&self, nth: usize) -> Process {
-        let mut command = Command::new(&self.program);
-        command.arg("run").arg("--data").arg(self.data(nth)).env("RUST_LOG", "warn");
-        Process::start(&mut command, &self.folder.join(format!("n{}.log", 11 + nth)))
-    }
-
-    async fn wait_for_voters(&self) {
-        let begin = Instant::now();
-        loop {
-            let mut connection = self.leader().await.1;
-            let kwargs = json!({"volatile": true});
-            let info = connection.call("job_exec", json!(["cluster_info", kwargs])).await;
-            let members = info["result_output"]["members"].as_object().cloned();
-            if members.is_some_and(|all| all.values().filter(|m| *m == "voter").count() == 3) {
-                return;
-            }
-            assert!(begin.elapsed() < STARTUP_TIMEOUT, "the nodes do not all vote: {info}");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        let mut cluster = TestCluster::start(1, &options(11));
+        cluster.add_node(&options(12));
+        cluster.add_node(&options(13));
+        let mut nodes = cluster.nodes;
+        let processes = nodes.iter_mut().map(|node| Process(node.take_process())).collect();
+        let connectors =
+            nodes.iter().map(|it| Connector::new(it.address, &it.data, &it.password)).collect();
+        BenchCluster { program, folder: folder.to_owned(), processes, nodes, connectors }
     }
 
     /// Returns the master's index and a connection to it.
@@ -146,32 +84,24 @@ impl BenchCluster {
         // The caller's own login and cache must play no part.
         command.env_clear().env("HOME", &self.folder);
         for nth in first..first + 3 {
-            command.arg("--url").arg(self.address(nth % 3).to_string());
+            command.arg("--url").arg(self.nodes[nth % 3].address.to_string());
         }
-        command.arg("--ca").arg(self.data(0).join("keys/ca.crt"));
-        command.args(["--user", "admin", "--password-file"]).arg(self.folder.join("password"));
+        command.arg("--ca").arg(&self.nodes[0].ca_file);
+        command.args(["--user", "admin", "--password-file"]).arg(&self.nodes[0].password_file);
         command.args(["config", "set", "app/bench/command", &number.to_string()]);
         command
     }
 
     /// Restarts a killed node.
     pub fn restart(&mut self, nth: usize) {
-        self.processes[nth] = self.spawn(nth);
+        self.nodes[nth].start_without_wait();
+        self.processes[nth] = Process(self.nodes[nth].take_process());
     }
 
     /// Fills the configuration with this many lines, and sets the key that reads ask for.
-    pub async fn fill_config(&self, lines: usize) {
+    pub async fn prepare(&self, lines: usize) {
         let mut connection = self.leader().await.1;
-        let mut services = serde_json::Map::new();
-        for line in 0..lines {
-            let service =
-                services.entry(format!("service{}", line / 20)).or_insert_with(|| json!({}));
-            service[format!("key{}", line % 20)] =
-                json!(format!("value {line} of the configuration"));
-        }
-        let params = json!({"path": "app/services", "value": services});
-        let result = connection.call("job_exec", json!(["config_set", {"params": params}])).await;
-        assert_eq!(result["result_code"], 0, "{result}");
+        fill_config(&mut connection, lines).await;
         connection.send(body("exec", 0, 0)).await.expect("the master accepts a change");
     }
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 /// A running process.
-pub struct Process(Child);
+pub struct Process(pub Child);
 
 impl Process {
     /// Starts a program whose output goes to a file.

@@ -4,39 +4,33 @@
 //! process and removes the directory.
 
 use super::processes::{self, Cgroup};
-use super::rpc::{Login, Rpc};
+use super::rpc::Rpc;
 use super::{Failure, Options};
-use crate::disk_use::{DISK_SETTINGS, clean_folder, disk_temp_dir};
+use crate::disk_use::disk_temp_dir;
+use crate::{Login, TestNode};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus};
 use std::time::{Duration, Instant};
 
 /// Longest wait for the first answer of a daemon that was started.
 const START_WAIT: Duration = tiebeam_testkit::PATIENCE;
 /// Interval between checks for the first response.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// The password of `admin`.
-const PASSWORD: &str = "a-password-for-rounds";
 
 /// A node under test.
 pub struct CrashTestNode {
-    /// Its data folder.
-    pub data: PathBuf,
+    pub node: TestNode,
     /// The file to which each command appends its key.
     pub marks: PathBuf,
-    /// The whole run's folder.
-    pub folder: PathBuf,
-    /// The listen address.
-    pub address: SocketAddr,
+
     program: PathBuf,
     child: Option<Child>,
     cgroup: Option<Cgroup>,
     token: String,
-    keep: bool,
 }
 
 /// The result of starting a daemon.
@@ -102,46 +96,18 @@ impl CrashTestNode {
         let from = program(options)?;
         let program = folder.join("tiebeamd");
         fs::hard_link(&from, &program).or_else(|_| fs::copy(&from, &program).map(drop))?;
-        Ok(CrashTestNode {
-            data: folder.join("node"),
-            marks: folder.join("marks"),
-            address: own_address(options.number),
-            cgroup: Cgroup::make(&name),
-            folder,
-            program,
-            child: None,
-            token: String::new(),
-            keep: false,
-        })
-    }
-
-    /// Makes the node's data folder.
-    ///
-    /// # Errors
-    /// `tiebeamd init` failed.
-    pub fn init(&self) -> Result<(), Failure> {
-        let password = self.folder.join("password");
-        fs::write(&password, format!("{PASSWORD}\n"))?;
-        let mut init = Command::new(&self.program);
-        init.arg("init").arg("--data").arg(&self.data);
-        init.args(["--node-id", "11", "--name", "n11", "--cluster", "rounds"]);
-        init.arg("--listen").arg(self.address.to_string());
-        init.arg("--admin-password-file").arg(&password);
-        let output = init.output()?;
-        if !output.status.success() {
-            return Err(String::from_utf8_lossy(&output.stderr).into_owned().into());
-        }
-        Ok(())
-    }
-
-    /// Switches the node to another data directory.
-    pub fn set_data_dir(&mut self, data: PathBuf) {
-        self.data = data;
-    }
-
-    /// Preserves the log and the job files on drop, for debugging.
-    pub fn preserve_files(&mut self) {
-        self.keep = true;
+        let cgroup = Cgroup::make(&name);
+        let settings = crate::Options {
+            program: Some(program.clone()),
+            folder: Some(folder.clone()),
+            cgroup_procs: cgroup.as_ref().map(Cgroup::procs),
+            ..crate::Options::default().fast_elections().at(own_address(options.number))
+        };
+        let settings = settings.set("exec.enabled", "true").set("exec.allow", "/bin/sh");
+        let mut node = TestNode::without_data(settings.set("exec.users", &current_user_name()?));
+        node.set_env("RUST_LOG", "info");
+        let marks = folder.join("marks");
+        Ok(CrashTestNode { node, marks, program, child: None, cgroup, token: String::new() })
     }
 
     /// The daemon's process id, while there is one.
@@ -150,7 +116,7 @@ impl CrashTestNode {
     }
 
     fn crash_mark(&self) -> PathBuf {
-        self.folder.join("crash-point-hit")
+        self.node.folder.join("crash-point-hit")
     }
 
     /// Whether the daemon or one of its shims has hit the crash point that was named last.
@@ -158,34 +124,16 @@ impl CrashTestNode {
         self.crash_mark().exists()
     }
 
-    /// Starts the daemon and does not wait. `arm_crash_point` names a crash point.
-    ///
-    /// # Errors
-    /// It cannot be started.
-    pub fn launch(&mut self, crash_at: Option<&str>) -> Result<(), Failure> {
-        let words = File::options().create(true).append(true).open(self.log_path())?;
-        // The shell joins the cgroup before it executes the daemon, so that no process escapes the
-        // cgroup.
-        let join = "[ -z \"$1\" ] || echo $$ > \"$1\"; shift; exec \"$@\"";
-        let procs = self.cgroup.as_ref().map(Cgroup::procs).unwrap_or_default();
-        let mut command = Command::new("sh");
-        command.args(["-c", join, "sh"]).arg(procs).arg(&self.program);
-        command.arg("run").arg("--data").arg(&self.data);
-        // Remove inherited `TIEBEAMD_*` variables, because the daemon would read them as settings.
-        let settings = std::env::vars_os().map(|(name, _)| name);
-        for name in settings.filter(|name| name.to_string_lossy().starts_with("TIEBEAMD_")) {
-            command.env_remove(name);
+    /// Starts the daemon and does not wait. `crash_at` names a crash point.
+    pub fn launch(&mut self, crash_at: Option<&str>) {
+        let mark = self.crash_mark();
+        if crash_at.is_some() {
+            let _ = fs::remove_file(&mark);
         }
-        command.env("TIEBEAMD_EXEC_ENABLED", "true").env("TIEBEAMD_EXEC_ALLOW", "/bin/sh");
-        command.env("TIEBEAMD_EXEC_USERS", current_user_name()?).env("RUST_LOG", "info");
-        command.envs(DISK_SETTINGS);
-        if let Some(point) = crash_at {
-            let _ = fs::remove_file(self.crash_mark());
-            command.env("TIEBEAM_CRASH_AT", point).env("TIEBEAM_CRASH_MARK", self.crash_mark());
-        }
-        command.stdin(Stdio::null()).stdout(words.try_clone()?).stderr(words);
-        self.child = Some(command.spawn()?);
-        Ok(())
+        self.node.set_env("TIEBEAM_CRASH_AT", crash_at.unwrap_or_default());
+        self.node.set_env("TIEBEAM_CRASH_MARK", &mark.to_string_lossy());
+        self.node.start_without_wait();
+        self.child = Some(self.node.take_process());
     }
 
     /// Starts the daemon and waits for the first answer.
@@ -194,7 +142,7 @@ impl CrashTestNode {
     /// It cannot be started, or neither answers nor ends.
     pub async fn start(&mut self) -> Result<StartOutcome, Failure> {
         let begun = Instant::now();
-        self.launch(None)?;
+        self.launch(None);
         self.wait_for_answer(begun).await
     }
 
@@ -208,7 +156,7 @@ impl CrashTestNode {
             if let Some(status) = self.ended()? {
                 return Ok(StartOutcome::Ended(status));
             }
-            if tokio::net::TcpStream::connect(self.address).await.is_ok() {
+            if tokio::net::TcpStream::connect(self.node.address).await.is_ok() {
                 if self.token.is_empty() {
                     self.log_in().await?;
                 }
@@ -229,9 +177,8 @@ impl CrashTestNode {
     }
 
     async fn log_in(&mut self) -> Result<(), Failure> {
-        let login = Login::Basic("admin".to_owned(), PASSWORD.to_owned());
-        let rpc = Rpc::new(&self.ca(), self.address, login)?;
-        let mut login = rpc.call("user_login", json!(["admin", PASSWORD])).await?;
+        let rpc = Rpc::new(&self.node.ca_file, self.node.address, self.node.admin())?;
+        let mut login = rpc.call("user_login", json!(["admin", self.node.password])).await?;
         let Value::String(token) = login["token"].take() else {
             return Err("user_login gave no token".into());
         };
@@ -239,16 +186,12 @@ impl CrashTestNode {
         Ok(())
     }
 
-    fn ca(&self) -> PathBuf {
-        self.data.join("keys/ca.crt")
-    }
-
     /// A client with a connection of its own.
     ///
     /// # Errors
     /// The CA file cannot be read.
     pub fn rpc(&self) -> Result<Rpc, Failure> {
-        Rpc::new(&self.ca(), self.address, Login::Bearer(self.token.clone()))
+        Rpc::new(&self.node.ca_file, self.node.address, Login::Bearer(self.token.clone()))
     }
 
     /// Returns the exit status if the daemon has exited. Returns it only once.
@@ -292,7 +235,7 @@ impl CrashTestNode {
     pub fn kill_with_shims(&mut self) -> Result<(), Failure> {
         // Suspend the daemon first, so that it cannot start another shim.
         self.signal_daemon("STOP");
-        processes::signal("KILL", &processes::shims(&self.data));
+        processes::signal("KILL", &processes::shims(&self.node.data));
         self.kill()
     }
 
@@ -305,7 +248,7 @@ impl CrashTestNode {
             Some(cgroup) => cgroup.kill()?,
             None => {
                 self.signal_daemon("STOP");
-                let mut family = processes::process_tree(self.pid(), &self.data);
+                let mut family = processes::process_tree(self.pid(), &self.node.data);
                 let begun = Instant::now();
                 while !family.is_empty() {
                     if begun.elapsed() > START_WAIT {
@@ -313,7 +256,7 @@ impl CrashTestNode {
                     }
                     processes::signal("KILL", &family);
                     self.kill()?;
-                    family = processes::process_tree(None, &self.data);
+                    family = processes::process_tree(None, &self.node.data);
                 }
             }
         }
@@ -340,13 +283,9 @@ impl CrashTestNode {
     /// It cannot be run.
     pub fn check(&self) -> Result<(bool, String), Failure> {
         let mut check = Command::new(&self.program);
-        let output = check.arg("check").arg("--data").arg(&self.data).output()?;
+        let output = check.arg("check").arg("--data").arg(&self.node.data).output()?;
         let text = [output.stdout, output.stderr].concat();
         Ok((output.status.success(), String::from_utf8_lossy(&text).into_owned()))
-    }
-
-    fn log_path(&self) -> PathBuf {
-        self.folder.join("tiebeamd.log")
     }
 
     /// Truncates the daemon's log.
@@ -354,12 +293,12 @@ impl CrashTestNode {
     /// # Errors
     /// The file cannot be emptied.
     pub fn clear_log(&self) -> Result<(), Failure> {
-        Ok(fs::write(self.log_path(), "")?)
+        Ok(fs::write(self.node.log_file(), "")?)
     }
 
     /// Returns the last lines of the daemon's log.
     pub fn log_tail(&self, lines: usize) -> String {
-        let text = fs::read_to_string(self.log_path()).unwrap_or_default();
+        let text = fs::read_to_string(self.node.log_file()).unwrap_or_default();
         let all: Vec<&str> = text.lines().collect();
         all[all.len().saturating_sub(lines)..].join("\n")
     }
@@ -369,6 +308,5 @@ impl Drop for CrashTestNode {
     fn drop(&mut self) {
         let _ = self.kill_all();
         self.cgroup = None;
-        clean_folder(&self.folder, self.keep || std::thread::panicking());
     }
 }

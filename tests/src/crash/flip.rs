@@ -89,21 +89,21 @@ pub fn bit_flips(options: &Options) -> Result<CorruptionReport, Failure> {
 async fn run_cases(options: &Options) -> Result<CorruptionReport, Failure> {
     let begun = Instant::now();
     let mut subject = CrashTestNode::new("flip", options)?;
-    subject.init()?;
+    subject.node.init_data();
     start_until_serving(&mut subject).await?;
     let mut dice = SplitMixRng::new(options.seed);
     let filled = fill(&mut subject, &mut dice).await;
-    let mut ledger = filled.inspect_err(|_| subject.preserve_files())?;
-    let sound = subject.data.clone();
+    let mut ledger = filled.inspect_err(|_| subject.node.preserve_files())?;
+    let sound = subject.node.data.clone();
     let mut report = CorruptionReport { jobs: ledger.ends().len(), ..CorruptionReport::default() };
     if !ledger.findings.is_empty() {
         return Err(ledger.findings.join("\n").into());
     }
     for case in CASES {
-        let data = subject.folder.join("damaged");
+        let data = subject.node.folder.join("damaged");
         let _ = fs::remove_dir_all(&data);
         copy(&sound, &data)?;
-        subject.set_data_dir(data);
+        subject.node.set_data(data);
         let row = run_case(case, &mut subject, &mut ledger).await;
         let row = row.map_err(|error| format!("{}, seed {}: {error}", case.what, options.seed))?;
         if options.loud {
@@ -134,18 +134,18 @@ async fn fill(subject: &mut CrashTestNode, dice: &mut SplitMixRng) -> Result<Led
             write(&rpc, &mut ledger, written, || dice.text(VALUE_BYTES)).await?;
             written += CONCURRENT_CALLS;
         }
-        if damage::is_complete(&subject.data)? {
-            wait_for_compaction(&subject.data).await?;
+        if damage::is_complete(&subject.node.data)? {
+            wait_for_compaction(&subject.node.data).await?;
             for _ in 0..TAIL / CONCURRENT_CALLS {
                 write(&rpc, &mut ledger, written, || "small".to_owned()).await?;
                 written += CONCURRENT_CALLS;
             }
             subject.kill_all()?;
             // Compaction goes on until the node is dead, and may have left too few segments.
-            if damage::is_complete(&subject.data)? {
+            if damage::is_complete(&subject.node.data)? {
                 return Ok(ledger);
             }
-        } else if !again && damage::snapshot_count(&subject.data)? == 1 {
+        } else if !again && damage::snapshot_count(&subject.node.data)? == 1 {
             subject.kill()?;
         } else {
             continue;
@@ -195,7 +195,7 @@ async fn run_case(
     subject: &mut CrashTestNode,
     ledger: &mut Ledger,
 ) -> Result<CorruptionResult, Failure> {
-    (case.damage)(&subject.data)?;
+    (case.damage)(&subject.node.data)?;
     let (sound, text) = subject.check()?;
     let named = text.lines().find(|line| line.contains("WRONG"));
     let check = match (sound, named) {
@@ -235,7 +235,7 @@ async fn run_case(
         row.wrong = Some("check does not name it".to_owned());
     }
     subject.kill_all()?;
-    let place = format!("{}/", subject.data.display());
+    let place = format!("{}/", subject.node.data.display());
     (row.check, row.node) = (row.check.replace(&place, ""), row.node.replace(&place, ""));
     Ok(row)
 }

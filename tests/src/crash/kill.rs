@@ -153,7 +153,7 @@ async fn kill(options: &Options) -> Result<KillReport, Failure> {
         return Err("tiebeamd has no crash points: build it with `tests/run build`".into());
     }
     let mut subject = CrashTestNode::new("kill", options)?;
-    subject.init()?;
+    subject.node.init_data();
     start_until_serving(&mut subject).await?;
     let ledger = Ledger::open(&subject.rpc()?, subject.marks.clone()).await?;
     let report =
@@ -176,7 +176,7 @@ impl Rounds for KillRun<'_> {
         let before = std::mem::take(&mut self.ground.ledger.tally);
         let calls = self.load_and_kill(round, victim).await?;
         if self.ground.dice.below(TWICE_EVERY) == 0 {
-            self.ground.subject.launch(None)?;
+            self.ground.subject.launch(None);
             tokio::time::sleep(self.ground.dice.millis(1, 120)).await;
             self.ground.subject.kill()?;
             self.report.twice += 1;
@@ -242,7 +242,7 @@ impl KillRun<'_> {
         let pass = 1 + self.ground.dice.below(passes);
         self.ground.subject.kill()?;
         let begun = Instant::now();
-        self.ground.subject.launch(Some(&format!("{point}@{pass}")))?;
+        self.ground.subject.launch(Some(&format!("{point}@{pass}")));
         // The daemon may hit the crash point before it responds. The writers then fail to connect.
         self.ground.subject.wait_for_answer(begun).await?;
         Ok(Some(point))
@@ -271,7 +271,7 @@ impl KillRun<'_> {
         let (sound, text) = self.ground.subject.check()?;
         if !sound {
             self.ground.ledger.findings.push(format!("tiebeamd check: {text}"));
-            self.ground.subject.preserve_files();
+            self.ground.subject.node.preserve_files();
         }
         self.report.findings = std::mem::take(&mut self.ground.ledger.findings);
         Ok(())

@@ -156,18 +156,18 @@ impl Drop for PowerLossRun {
 async fn power(options: &Options) -> Result<PowerLossReport, Failure> {
     let begun = Instant::now();
     let mut subject = CrashTestNode::new("power", options)?;
-    let image = subject.folder.join("image-0");
+    let image = subject.node.folder.join("image-0");
     fs::File::create(&image)?.set_len(IMAGE_BYTES)?;
     run("mkfs.ext4", &["-q", "-F", &image.to_string_lossy()])?;
-    let at = subject.folder.join("disk");
+    let at = subject.node.folder.join("disk");
     let mount = Mount::new(&image, &at)?;
-    subject.set_data_dir(at.join("node"));
+    subject.node.set_data(at.join("node"));
     let report = PowerLossReport { seed: options.seed, ..PowerLossReport::default() };
     let ground =
         CrashFixture { subject, ledger: Ledger::default(), dice: SplitMixRng::new(options.seed) };
     let mut cuts = PowerLossRun { mount: Some(mount), ground, image, loud: options.loud, report };
     let CrashFixture { subject, ledger, .. } = &mut cuts.ground;
-    subject.init()?;
+    subject.node.init_data();
     start_until_serving(subject).await?;
     *ledger = Ledger::open(&subject.rpc()?, PathBuf::new()).await?;
     cuts.report.rounds = rounds::run(&mut cuts, options).await?;
@@ -200,11 +200,11 @@ impl Rounds for PowerLossRun {
     async fn round(&mut self, round: u32) -> Result<(), Failure> {
         let load = self.ground.load(&format!("p{round}"), None)?;
         tokio::time::sleep(self.ground.dice.millis(50, 1_500)).await;
-        let control = self.ground.subject.folder.join("disk").join(format!("control-{round}"));
+        let control = self.ground.subject.node.folder.join("disk").join(format!("control-{round}"));
         fs::write(&control, "not synced")?;
         self.ground.subject.signal_daemon("STOP");
         tokio::time::sleep(ARRIVAL).await;
-        let copy = self.ground.subject.folder.join(format!("image-{}", round + 1));
+        let copy = self.ground.subject.node.folder.join(format!("image-{}", round + 1));
         copy_image(&self.image, &copy)?;
         self.ground.subject.kill_all()?;
         let mut calls = load.end().await?;
@@ -229,7 +229,7 @@ impl Rounds for PowerLossRun {
 impl PowerLossRun {
     /// Mounts the copy in place of the current image.
     fn change_disk(&mut self, copy: PathBuf) -> Result<(), Failure> {
-        let at = self.ground.subject.folder.join("disk");
+        let at = self.ground.subject.node.folder.join("disk");
         self.mount = None;
         fs::remove_file(&self.image)?;
         self.mount = Some(Mount::new(&copy, &at)?);

@@ -41,7 +41,7 @@ pub(super) async fn run(kind: &mut impl Rounds, options: &Options) -> Result<u32
         let CrashFixture { subject, ledger, .. } = kind.fixture();
         let found = !ledger.findings.is_empty();
         if found || ended.is_err() {
-            subject.preserve_files();
+            subject.node.preserve_files();
         }
         ended.map_err(|error| {
             let words = subject.log_tail(LOG_TAIL_LINES);
@@ -103,11 +103,11 @@ pub(super) async fn start_until_serving(subject: &mut CrashTestNode) -> Result<D
     match subject.start().await? {
         StartOutcome::Serving(after) => Ok(after),
         StartOutcome::Damaged => {
-            subject.preserve_files();
+            subject.node.preserve_files();
             Err(format!("the daemon found damage: {}", subject.log_tail(3)).into())
         }
         StartOutcome::Ended(status) => {
-            subject.preserve_files();
+            subject.node.preserve_files();
             Err(format!("the daemon did not start ({status}): {}", subject.log_tail(1)).into())
         }
     }

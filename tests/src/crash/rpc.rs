@@ -6,6 +6,7 @@
 //! be idempotent.
 
 use super::Failure;
+use crate::wire::Login;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use rustls::{ClientConfig, RootCertStore};
@@ -81,15 +82,6 @@ pub struct RpcTimeouts {
     pub answer: Duration,
     /// Total time for retries, on any node.
     pub retry: Duration,
-}
-
-/// A client's credentials.
-#[derive(Clone)]
-pub enum Login {
-    /// User and password.
-    Basic(String, String),
-    /// A token of `user_login`.
-    Bearer(String),
 }
 
 impl Rpc {
@@ -174,6 +166,7 @@ impl Rpc {
         let url = self.urls.get(at).map(String::as_str).unwrap_or_default();
         let call = self.http.post(url).body(body.to_string());
         let call = match &self.login {
+            Login::None => call,
             Login::Basic(user, password) => call.basic_auth(user, Some(password)),
             Login::Bearer(token) => call.bearer_auth(token),
         };
