@@ -6,8 +6,7 @@ mod checks;
 mod e2e;
 mod full;
 mod parsers;
-mod sim;
 
-/// The simulations spend much of their time in the allocator.
+/// The parsers use as much memory here as in the daemon, which has this allocator too.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -19,7 +19,7 @@ const FILE_LINES_MAX: usize = 500;
 const COLUMNS_MAX: usize = 100;
 
 /// The workspace crates that each crate may import. A crate without a row fails the check.
-const IMPORTS: [(&str, &[&str]); 20] = [
+const IMPORTS: [(&str, &[&str]); 21] = [
     ("tiebeam-proto", &[]),
     ("tiebeam-history", &["tiebeam-proto"]),
     ("tiebeam-inventory", &["tiebeam-proto"]),
@@ -69,6 +69,18 @@ const IMPORTS: [(&str, &[&str]); 20] = [
     ),
     ("tiebeam", &["tiebeam-proto", "tiebeam-history", "tiebeam-inventory"]),
     (TEST_KIT, &[]),
+    (
+        "tiebeam-sim",
+        &[
+            "tiebeam-proto",
+            "tiebeam-core",
+            "tiebeam-replica",
+            "tiebeam-executor",
+            "tiebeam-devices",
+            "tiebeam-databases",
+            "tiebeam-jobs",
+        ],
+    ),
     (
         "tiebeam-tests",
         &[

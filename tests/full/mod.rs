@@ -7,5 +7,4 @@ mod failover;
 mod faults;
 pub(crate) mod incidents;
 mod manual;
-mod planted_faults;
 mod systemd;

@@ -9,7 +9,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
-use tiebeam_tests::crash::SplitMixRng;
+use tiebeam_testkit::SplitMixRng;
 use tiebeamd_store::durable_file::scratch::ScratchFolder;
 
 /// Makes a test act as the child for the parser with this name.

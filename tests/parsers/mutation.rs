@@ -1,7 +1,7 @@
 //! Makes damaged input from valid samples.
 
 use std::ops::Range;
-use tiebeam_tests::crash::SplitMixRng;
+use tiebeam_testkit::SplitMixRng;
 
 const MUTANT_BYTES_MAX: usize = 32 << 10;
 const SYNTAX: &[u8] = b"\0\t\n\r \"'\\/[]{}<>,:;=|&*!#%~.-+e0";

@@ -17,7 +17,6 @@ pub mod prerequisites;
 pub mod program;
 pub mod raw_connection;
 pub mod scaling;
-pub mod sim;
 pub mod tls;
 pub mod transcript;
 pub mod wire;

@@ -2,7 +2,7 @@
 
 use clap::{Parser, Subcommand};
 use std::process::ExitCode;
-use tiebeam_tests::{Options, TestNode, crash, failover, scaling, sim};
+use tiebeam_tests::{Options, TestNode, crash, failover, scaling};
 
 /// The daemon's allocator. It also makes the simulation about 10% faster.
 #[global_allocator]
@@ -19,7 +19,7 @@ struct Arguments {
 #[derive(Subcommand)]
 enum Suite {
     /// A cluster in simulation: from one seed, with faults
-    Sim(sim::command::Command),
+    Sim(tiebeam_sim::command::Command),
     /// A real node: killed under load, started, and everything compared
     Kill(crash::Options),
     /// A real node on an image that loses its power under load (needs root)

@@ -4,9 +4,9 @@ use super::load::Load;
 use super::{ELECTION, NamespacedCluster, call_node, health};
 use serde_json::json;
 use std::time::{Duration, Instant};
+use tiebeam_testkit::SplitMixRng;
 use tiebeam_testkit::{assert_time_limit, eventually, seed};
 use tiebeam_tests::cluster::is_confirmed_master;
-use tiebeam_tests::crash::SplitMixRng;
 use tiebeam_tests::{Login, Options};
 
 /// Margin on every time limit, for a busy machine.

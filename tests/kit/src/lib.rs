@@ -2,8 +2,10 @@
 //!
 //! A wait that times out panics and names what it awaited, so a broken test fails and never hangs.
 
+mod random;
 mod seeds;
 
+pub use random::SplitMixRng;
 pub use seeds::{proptest_config, seed};
 
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -6,13 +6,13 @@
 //! as many clients do, and retry on another node. The others wait up to a minute.
 
 use super::downtime::DowntimeMeter;
-use crate::crash::SplitMixRng;
 use crate::crash::load::{Call, CallResponse, FinishedJob, Writer};
 use crate::crash::rpc::{CallError, Rpc, RpcTimeouts};
 use serde_json::json;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use tiebeam_testkit::SplitMixRng;
 
 /// One call in this many is a compare-and-set.
 const COUNT_EVERY: u64 = 3;

@@ -1,7 +1,7 @@
 //! Simulated clusters: invariants hold for fixed seeds, and a seed reproduces its run.
 
-use tiebeam_tests::sim::coverage::Counts;
-use tiebeam_tests::sim::{Pace, Settings, run, script};
+use tiebeam_sim::coverage::Counts;
+use tiebeam_sim::{Pace, Settings, run, script};
 
 /// Number of seeds in this test. `tiebeam-tests sim` runs many more.
 const SEEDS: u64 = 300;
@@ -65,7 +65,7 @@ fn invariants_hold_for_full_length_cluster_seeds() {
 
 #[test]
 fn every_script_reproduces_its_recorded_output() {
-    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("sim/scripts");
+    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts");
     let write = std::env::var_os("TIEBEAM_STORIES").is_some_and(|value| value == "write");
     let mut files: Vec<_> =
         std::fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()).collect();

@@ -5,4 +5,9 @@ mod change_control;
 mod clusters;
 mod databases;
 mod last_admin;
+mod planted_faults;
 mod voter_losses;
+
+/// The simulations spend much of their time in the allocator.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -12,7 +12,7 @@ use tiebeam_core::{ApplyResult, State};
 use tiebeam_executor::LocalLeadershipStatus;
 use tiebeam_executor::job_function_driver::should_stop_commands;
 use tiebeam_proto::time::Time;
-use tiebeam_tests::crash::SplitMixRng;
+use tiebeam_testkit::SplitMixRng;
 
 /// A fault in the simulated world that an invariant has to find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

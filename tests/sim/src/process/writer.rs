@@ -1,7 +1,7 @@
 //! The log writer: makes write groups and leaders' snapshots durable, in order.
 
 use super::{Batch, Halt, Process, WriterTask, chain_head};
-use crate::sim::injected_bugs::InjectedBug;
+use crate::injected_bugs::InjectedBug;
 use tiebeam_core::state_snapshot as state_bytes;
 use tiebeam_replica::compaction::SnapshotCompactionPoint;
 use tiebeam_replica::recovery::SNAPSHOT_FOLDER;

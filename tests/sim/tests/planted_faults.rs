@@ -1,6 +1,6 @@
 //! The simulation notices faults: each planted fault is caught by the expected invariants.
 
-use tiebeam_tests::sim::{InjectedBug, Settings, run};
+use tiebeam_sim::{InjectedBug, Settings, run};
 
 /// Seeds within which a planted fault must be caught.
 const SEEDS_OF_A_PLANT: u64 = 400;

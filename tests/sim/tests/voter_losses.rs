@@ -1,6 +1,6 @@
 //! A cluster with one-way links survives the loss of as many voters as it claims.
 
-use tiebeam_tests::sim::voter_losses::{Rule, Trial, run_trial};
+use tiebeam_sim::voter_losses::{Rule, Trial, run_trial};
 
 /// With this many, other first seeds also reach each case that the tests ask for.
 const SEEDS: usize = 150;

@@ -232,7 +232,7 @@ impl Command {
 
     /// Saves a failing seed with the command that reproduces it.
     fn save_failure(&self, seed: u64, violation: &str) -> io::Result<()> {
-        let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("sim/found");
+        let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("found");
         fs::create_dir_all(&folder)?;
         let command =
             format!("cargo run -p tiebeam-tests --release -- {}", self.replay_arguments(seed));
