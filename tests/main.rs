@@ -4,7 +4,6 @@
 
 mod checks;
 mod e2e;
-mod full;
 mod parsers;
 
 /// The parsers use as much memory here as in the daemon, which has this allocator too.

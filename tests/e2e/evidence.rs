@@ -4,7 +4,7 @@
 
 mod changes;
 
-use crate::full::incidents::{IncidentRng, KillOnDropCluster, job_id, options};
+use crate::e2e::incidents::{IncidentRng, KillOnDropCluster, job_id, options};
 use changes::{CHANGES, JobsDirCopy};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};

@@ -1,6 +1,7 @@
 //! End-to-end tests with real processes. Each test starts its own node and uses it as a black box,
 //! through ordinary clients. Each module covers one area of the public contract.
 
+mod aged_fixtures;
 pub(crate) mod certificates;
 mod change_lifecycle;
 mod client_quirks;
@@ -9,16 +10,22 @@ mod cluster;
 pub(crate) mod command_line;
 pub(crate) mod commands;
 mod completion;
+mod crash;
 mod daemon_cli;
 mod damaged;
+mod devices;
 mod draining;
 mod endpoints;
 mod events;
 mod evidence;
+mod failover;
+mod faults;
+pub(crate) mod incidents;
 mod jobs;
 mod joining;
 mod kwargs;
 mod last_admin;
+mod manual;
 mod offline;
 mod passwords;
 mod readme;
@@ -35,6 +42,7 @@ pub(crate) mod security;
 mod settings;
 mod smoke;
 mod supervision;
+mod systemd;
 pub(crate) mod terminal;
 mod transcripts;
 mod unix_socket;

@@ -2,7 +2,7 @@
 //! loss, and restoring a backup taken under load into three new nodes.
 
 use super::evidence::verify;
-use crate::full::incidents::{job_id, what_happened};
+use crate::e2e::incidents::{job_id, what_happened};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};

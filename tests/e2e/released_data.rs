@@ -12,7 +12,7 @@
 //! and never changes an old one. The keys in the fixtures are for tests only.
 
 use super::evidence::verify;
-use crate::full::incidents::{
+use crate::e2e::incidents::{
     IncidentRng, KillOnDropCluster, job_id, node_name, options, wait_for_facts, what_happened,
 };
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
 //! Harmless and malicious modifications to a copy of a `jobs` directory.
 
-use crate::full::incidents::IncidentRng;
+use crate::e2e::incidents::IncidentRng;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
 //! Tests a skewed wall clock and manual edits of the published configuration.
 
 use super::{GROUP, NamespacedCluster, health, metric, reports_problem};
-use crate::full::incidents::what_happened;
+use crate::e2e::incidents::what_happened;
 use serde_json::json;
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -42,7 +42,7 @@ fn v1_works_with_expired_certificates() {
 
 #[test]
 fn power_works_with_an_expired_certificate() {
-    assert_passes_later(&["power/n11"], "full::devices::upgrade::a_recorded_power_job");
+    assert_passes_later(&["power/n11"], "e2e::devices::upgrade::a_recorded_power_job");
 }
 
 #[test]

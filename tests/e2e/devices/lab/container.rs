@@ -5,7 +5,7 @@
 
 use super::ipmi::IpmiSim;
 use super::{GROUP, Lab, Reach, host, slurm, sshd};
-use crate::full::systemd::machine::{MachineRootFs, find_init_pid, prepare_host, signal};
+use crate::e2e::systemd::machine::{MachineRootFs, find_init_pid, prepare_host, signal};
 use nix::sys::signal::Signal;
 use std::fs::{self, File};
 use std::net::TcpStream;

@@ -2,8 +2,8 @@
 //! the folder `/backup` stays.
 
 use super::{FIRST_NODE_ID, ManualRunner, check_out, read_page};
-use crate::full::systemd::lock_machines;
-use crate::full::systemd::machine::Machine;
+use crate::e2e::systemd::lock_machines;
+use crate::e2e::systemd::machine::Machine;
 use std::path::Path;
 use std::process::Command;
 use tiebeam_testkit::eventually;

@@ -2,8 +2,8 @@
 
 use super::load::Load;
 use super::{GROUP, NamespacedCluster, health, metric, reports_problem};
+use crate::e2e::incidents::{make_master, node_name, wait_for_facts};
 use crate::e2e::reserve::{can_mount, fill_disk, mount_small_disk};
-use crate::full::incidents::{make_master, node_name, wait_for_facts};
 use serde_json::{Value, json};
 use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};

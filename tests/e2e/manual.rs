@@ -10,8 +10,8 @@
 
 mod disaster;
 
-use crate::full::systemd::lock_machines;
-use crate::full::systemd::machine::{DATA, Machine};
+use crate::e2e::systemd::lock_machines;
+use crate::e2e::systemd::machine::{DATA, Machine};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
