@@ -99,6 +99,7 @@ const IMPORTS: [(&str, &[&str]); 21] = [
             "tiebeamd-probe",
             "tiebeamd",
             "tiebeam",
+            "tiebeam-sim",
             TEST_KIT,
         ],
     ),

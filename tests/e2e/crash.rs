@@ -24,9 +24,13 @@ fn acknowledged_jobs_survive_power_loss() {
     assert_eq!(report.control_lost, 2, "a round that loses nothing proves nothing");
 }
 
-#[test]
-fn bit_flips_are_reported_and_never_yield_wrong_data() {
-    let report = bit_flips(&Options { number: 13, ..Options::default() });
-    let report = report.unwrap_or_else(|error| panic!("{error}"));
-    assert_eq!(report.findings(), Vec::<String>::new());
+mod long {
+    use super::*;
+
+    #[test]
+    fn bit_flips_are_reported_and_never_yield_wrong_data() {
+        let report = bit_flips(&Options { number: 13, ..Options::default() });
+        let report = report.unwrap_or_else(|error| panic!("{error}"));
+        assert_eq!(report.findings(), Vec::<String>::new());
+    }
 }

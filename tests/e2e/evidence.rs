@@ -81,44 +81,50 @@ fn generate_history(cluster: &mut TestCluster) {
     cluster.nodes[1].run();
 }
 
-#[test]
-fn two_verifiers_agree_on_200_random_changes() {
-    if !need("evidence", &["ruby", "-rpsych", "-rjson", "-e1"]) {
-        return;
-    }
-    run(&mut command("ruby", &[VERIFIER, "--vectors", PAGE]), "").ok();
-    let mut seed = IncidentRng::new(200);
-    let mut cluster = KillOnDropCluster(TestCluster::start(2, &options()));
-    generate_history(&mut cluster);
-    let intact = stop_when_written(&mut cluster.nodes[0], &["no room", "\naddenda:"]);
-    // The second verifier checks chains only. Signatures have their own, in `tests/system`.
-    let intact = intact.without_checkpoints();
-    let node = &cluster.nodes[0];
-    let head = verify(&node.data.join("jobs"))["computed_head"].clone();
-    let cases: Vec<_> = CHANGES.iter().cycle().take(200).collect();
-    let mut copies = Vec::new();
-    for (what, _, change) in &cases {
-        let mut folder = intact.clone();
-        change(&mut folder, &mut seed);
-        assert!(folder != intact, "{what}: nothing is changed");
-        copies.push(folder.write(&node.folder.join(format!("copy-{}", copies.len()))));
-    }
-    let theirs = run(command("ruby", &[VERIFIER]).args(&copies), "");
-    assert_eq!(theirs.out.lines().count(), 200, "{}", theirs.err);
-    let mut wrong = Vec::new();
-    for (((what, is_harmless, _), copy), theirs) in
-        cases.iter().zip(&copies).zip(theirs.out.lines())
-    {
-        let ours = verify(copy);
-        let link = ours["computed_head"].as_str().filter(|_| ours["verified"] == true);
-        // Tampering shows either as a problem or as a different last link.
-        if link != theirs.strip_prefix("ok ") || (link == head.as_str()) != *is_harmless {
-            let copy = copy.display();
-            let problem = &ours["first_problems"][0]["what"];
-            wrong.push(format!("{what}, {copy}\n  tiebeam: {link:?} {problem}\n  ruby: {theirs}"));
+mod long {
+    use super::*;
+
+    #[test]
+    fn two_verifiers_agree_on_200_random_changes() {
+        if !need("evidence", &["ruby", "-rpsych", "-rjson", "-e1"]) {
+            return;
         }
+        run(&mut command("ruby", &[VERIFIER, "--vectors", PAGE]), "").ok();
+        let mut seed = IncidentRng::new(200);
+        let mut cluster = KillOnDropCluster(TestCluster::start(2, &options()));
+        generate_history(&mut cluster);
+        let intact = stop_when_written(&mut cluster.nodes[0], &["no room", "\naddenda:"]);
+        // The second verifier checks chains only. Signatures have their own, in `tests/system`.
+        let intact = intact.without_checkpoints();
+        let node = &cluster.nodes[0];
+        let head = verify(&node.data.join("jobs"))["computed_head"].clone();
+        let cases: Vec<_> = CHANGES.iter().cycle().take(200).collect();
+        let mut copies = Vec::new();
+        for (what, _, change) in &cases {
+            let mut folder = intact.clone();
+            change(&mut folder, &mut seed);
+            assert!(folder != intact, "{what}: nothing is changed");
+            copies.push(folder.write(&node.folder.join(format!("copy-{}", copies.len()))));
+        }
+        let theirs = run(command("ruby", &[VERIFIER]).args(&copies), "");
+        assert_eq!(theirs.out.lines().count(), 200, "{}", theirs.err);
+        let mut wrong = Vec::new();
+        for (((what, is_harmless, _), copy), theirs) in
+            cases.iter().zip(&copies).zip(theirs.out.lines())
+        {
+            let ours = verify(copy);
+            let link = ours["computed_head"].as_str().filter(|_| ours["verified"] == true);
+            // Tampering shows either as a problem or as a different last link.
+            if link != theirs.strip_prefix("ok ") || (link == head.as_str()) != *is_harmless {
+                let copy = copy.display();
+                let problem = &ours["first_problems"][0]["what"];
+                wrong.push(format!(
+                    "{what}, {copy}\n  tiebeam: {link:?} {problem}\n  ruby: {theirs}"
+                ));
+            }
+        }
+        assert!(wrong.is_empty(), "{} of 200:\n{}", wrong.len(), wrong.join("\n"));
+        let harmless = cases.iter().filter(|(_, is_harmless, _)| *is_harmless).count();
+        println!("both accept {harmless} harmless changes and show the {} others", 200 - harmless);
     }
-    assert!(wrong.is_empty(), "{} of 200:\n{}", wrong.len(), wrong.join("\n"));
-    let harmless = cases.iter().filter(|(_, is_harmless, _)| *is_harmless).count();
-    println!("both accept {harmless} harmless changes and show the {} others", 200 - harmless);
 }

@@ -106,14 +106,6 @@ fn go_net_http_logs_in_with_special_characters() {
 }
 
 #[test]
-fn java_http_client_logs_in_with_special_characters() {
-    // Check for `javac`, because running a source file needs the compiler, which a JRE lacks.
-    if need("java", &["javac", "-version"]) {
-        assert_logins(&["java"], "HttpClientLogin.java");
-    }
-}
-
-#[test]
 fn nodejs_https_logs_in_with_special_characters() {
     if need("node", &["node", "--version"]) {
         assert_logins(&["node"], "https_request.js");
@@ -124,5 +116,17 @@ fn nodejs_https_logs_in_with_special_characters() {
 fn curl_logs_in_with_special_characters() {
     if need("curl", &["curl", "--version"]) {
         assert_logins(&["bash"], "curl.sh");
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn java_http_client_logs_in_with_special_characters() {
+        // Check for `javac`, because running a source file needs the compiler, which a JRE lacks.
+        if need("java", &["javac", "-version"]) {
+            assert_logins(&["java"], "HttpClientLogin.java");
+        }
     }
 }

@@ -85,64 +85,6 @@ fn job_file(data: &Path, id: &str) -> Option<PathBuf> {
     None
 }
 
-#[test]
-fn old_read_records_are_pruned_and_the_chain_stays_intact() {
-    let mut node = TestNode::start(Options::default());
-    let change = node.exec("config_set", json!({"path": "app/first", "value": 1}));
-    let change = change["result_jobid"].as_str().expect("an id").to_owned();
-    let changes = json!({"history": {"reads_keep_count": 100}});
-    node.output("general_settings", json!({"changes": changes}));
-    let (ids, in_segment) = fill_a_segment(&node);
-    let first = &ids[0];
-    let last = &ids[ids.len() - 1];
-    let last_index = gauge(&node, "tiebeam_chain_index");
-    let full = gauge(&node, "tiebeam_history_bytes");
-
-    // Reads are hidden once they are five seconds old, except for the newest hundred.
-    // The short deadline is set only now, because the large jobs above could miss it under load.
-    node.output("general_settings", json!({"changes": {"jobs": {"deadline_s": 1}}}));
-    eventually("the first read is pruned", || is_unknown(&node, "job_result", first).then_some(()));
-    assert!(!is_unknown(&node, "job_result", last), "it is one of the newest hundred");
-    for method in ["job_info", "job_result", "job_file"] {
-        assert!(is_unknown(&node, method, first), "{method}");
-        assert!(!is_unknown(&node, method, &change), "{method}");
-    }
-    eventually("its file is gone", || job_file(&node.data, first).is_none().then_some(()));
-    eventually("the other is there", || job_file(&node.data, &change));
-    let page = node.call(&node.admin(), "job_history", json!([{"job": first}]));
-    assert_eq!(page.expect("a page")["records"], json!([]));
-
-    // Disk space is freed once a snapshot records a retention floor above the entire segment.
-    run_many_reads(&node);
-    eventually("all reads of the segment are pruned", || {
-        (gauge(&node, "tiebeam_history_reads_from") > last_index).then_some(())
-    });
-    // Pruning waits for the thread that writes job files.
-    eventually_within(Duration::from_secs(240), "the bytes are gone", || {
-        // A slow snapshot delays the next one. Also, the job files' lines are written first, and
-        // that work yields to jobs. So pause between bursts, long enough for a busy machine.
-        run_many_reads(&node);
-        (0..250).find_map(|_| {
-            std::thread::sleep(Duration::from_millis(100));
-            (gauge(&node, "tiebeam_history_bytes") < full / 4).then_some(())
-        })
-    });
-    println!("{full} bytes, then {}", gauge(&node, "tiebeam_history_bytes"));
-    // All records of the segment are reads, except for the changes and a few non-job records.
-    let reads = in_segment - 2 * VALUES;
-    assert_pruned_history(&node, &ids, &change, reads);
-    node.kill9();
-    node.run();
-    assert_pruned_history(&node, &ids, &change, reads);
-    assert_eq!(node.terminate(), 0);
-    let checked = node.check().ok();
-    assert!(checked.contains("records of reads are pruned"), "{checked}");
-    assert!(checked.contains("everything is sound"), "{checked}");
-    let mut verify = std::process::Command::new(client_program());
-    let verified = run(verify.args(["history", "verify"]).arg(node.data.join("jobs")), "").ok();
-    println!("{verified}");
-}
-
 fn assert_pruned_history(node: &TestNode, ids: &[String], change: &str, reads: u64) {
     let verified = node.output("history_verify", json!({}));
     assert_eq!(verified["ok"], true, "{verified}");
@@ -153,4 +95,70 @@ fn assert_pruned_history(node: &TestNode, ids: &[String], change: &str, reads: u
     assert_eq!(node.output("config_get", json!({"path": "app/first", "revision": 2})), 1);
     let log = node.output("config_log", json!({}));
     assert!(log.to_string().contains(change), "{log}");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn old_read_records_are_pruned_and_the_chain_stays_intact() {
+        let mut node = TestNode::start(Options::default());
+        let change = node.exec("config_set", json!({"path": "app/first", "value": 1}));
+        let change = change["result_jobid"].as_str().expect("an id").to_owned();
+        let changes = json!({"history": {"reads_keep_count": 100}});
+        node.output("general_settings", json!({"changes": changes}));
+        let (ids, in_segment) = fill_a_segment(&node);
+        let first = &ids[0];
+        let last = &ids[ids.len() - 1];
+        let last_index = gauge(&node, "tiebeam_chain_index");
+        let full = gauge(&node, "tiebeam_history_bytes");
+
+        // Reads are hidden once they are five seconds old, except for the newest hundred.
+        // The short deadline is set only now, because the large jobs above could miss it under
+        // load.
+        node.output("general_settings", json!({"changes": {"jobs": {"deadline_s": 1}}}));
+        eventually("the first read is pruned", || {
+            is_unknown(&node, "job_result", first).then_some(())
+        });
+        assert!(!is_unknown(&node, "job_result", last), "it is one of the newest hundred");
+        for method in ["job_info", "job_result", "job_file"] {
+            assert!(is_unknown(&node, method, first), "{method}");
+            assert!(!is_unknown(&node, method, &change), "{method}");
+        }
+        eventually("its file is gone", || job_file(&node.data, first).is_none().then_some(()));
+        eventually("the other is there", || job_file(&node.data, &change));
+        let page = node.call(&node.admin(), "job_history", json!([{"job": first}]));
+        assert_eq!(page.expect("a page")["records"], json!([]));
+
+        // Disk space is freed once a snapshot records a retention floor above the entire segment.
+        run_many_reads(&node);
+        eventually("all reads of the segment are pruned", || {
+            (gauge(&node, "tiebeam_history_reads_from") > last_index).then_some(())
+        });
+        // Pruning waits for the thread that writes job files.
+        eventually_within(Duration::from_secs(240), "the bytes are gone", || {
+            // A slow snapshot delays the next one. Also, the job files' lines are written first,
+            // and that work yields to jobs. So pause between bursts, long enough for a busy
+            // machine.
+            run_many_reads(&node);
+            (0..250).find_map(|_| {
+                std::thread::sleep(Duration::from_millis(100));
+                (gauge(&node, "tiebeam_history_bytes") < full / 4).then_some(())
+            })
+        });
+        println!("{full} bytes, then {}", gauge(&node, "tiebeam_history_bytes"));
+        // All records of the segment are reads, except for the changes and a few non-job records.
+        let reads = in_segment - 2 * VALUES;
+        assert_pruned_history(&node, &ids, &change, reads);
+        node.kill9();
+        node.run();
+        assert_pruned_history(&node, &ids, &change, reads);
+        assert_eq!(node.terminate(), 0);
+        let checked = node.check().ok();
+        assert!(checked.contains("records of reads are pruned"), "{checked}");
+        assert!(checked.contains("everything is sound"), "{checked}");
+        let mut verify = std::process::Command::new(client_program());
+        let verified = run(verify.args(["history", "verify"]).arg(node.data.join("jobs")), "").ok();
+        println!("{verified}");
+    }
 }

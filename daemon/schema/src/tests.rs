@@ -65,34 +65,6 @@ fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().expect(name))
 }
 
-/// Nodes of earlier releases take the library's first error, and replicas must agree.
-#[test]
-fn a_violation_is_the_first_error_of_the_library() {
-    let (seed, cases) = (setting("TIEBEAM_SEED", 1), setting("TIEBEAM_SCHEMA_CASES", 2_000));
-    let mut dice = Dice(seed);
-    let (mut compared, mut valid, mut rewritten) = (0, 0, 0);
-    while compared < cases {
-        let mut schema = dice.schema(2);
-        schema["definitions"] = json!({"a": dice.schema(2), "b": dice.schema(1)});
-        schema["$schema"] = json!(dice.pick(&DRAFTS));
-        let Ok(library) = jsonschema::validator_for(&schema) else { continue };
-        for _ in 0..5 {
-            let value = dice.value(2);
-            let expected = library.iter_errors(&value).next().map(|error| JsonSchemaViolation {
-                value_path: error.instance_path().to_string(),
-                rule: error.schema_path().to_string(),
-            });
-            compared += 1;
-            valid += u64::from(expected.is_none());
-            rewritten +=
-                u64::from(expected.is_some() && opaque_branches::rewrite(&schema).is_some());
-            assert_eq!(first_schema_violation(&schema, &value), Ok(expected), "{schema} {value}");
-        }
-    }
-    println!("seed {seed}: {compared} cases, {valid} valid, {rewritten} failed with wrappers");
-    assert!(valid > cases / 10 && rewritten > cases / 10);
-}
-
 /// To collect the errors of all branches would take terabytes here.
 #[test]
 fn a_wrong_leaf_deep_in_a_recursive_choice_is_found() {
@@ -215,4 +187,41 @@ fn large_errors_use_the_budget_up_sooner() {
     assert_eq!(check("k".to_owned(), 3), Ok(false));
     assert_eq!(check("k".repeat(20_000), 3), Err(Exceeded::Steps));
     assert_eq!(check("k".to_owned(), 1_000), Err(Exceeded::Steps));
+}
+
+mod seeded {
+    use super::*;
+
+    /// Nodes of earlier releases take the library's first error, and replicas must agree.
+    #[test]
+    fn a_violation_is_the_first_error_of_the_library() {
+        let (seed, cases) = (setting("TIEBEAM_SEED", 1), setting("TIEBEAM_SCHEMA_CASES", 2_000));
+        let mut dice = Dice(seed);
+        let (mut compared, mut valid, mut rewritten) = (0, 0, 0);
+        while compared < cases {
+            let mut schema = dice.schema(2);
+            schema["definitions"] = json!({"a": dice.schema(2), "b": dice.schema(1)});
+            schema["$schema"] = json!(dice.pick(&DRAFTS));
+            let Ok(library) = jsonschema::validator_for(&schema) else { continue };
+            for _ in 0..5 {
+                let value = dice.value(2);
+                let expected =
+                    library.iter_errors(&value).next().map(|error| JsonSchemaViolation {
+                        value_path: error.instance_path().to_string(),
+                        rule: error.schema_path().to_string(),
+                    });
+                compared += 1;
+                valid += u64::from(expected.is_none());
+                rewritten +=
+                    u64::from(expected.is_some() && opaque_branches::rewrite(&schema).is_some());
+                assert_eq!(
+                    first_schema_violation(&schema, &value),
+                    Ok(expected),
+                    "{schema} {value}"
+                );
+            }
+        }
+        println!("seed {seed}: {compared} cases, {valid} valid, {rewritten} failed with wrappers");
+        assert!(valid > cases / 10 && rewritten > cases / 10);
+    }
 }

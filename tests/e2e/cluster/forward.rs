@@ -34,59 +34,6 @@ fn a_stock_client_works_on_a_follower_that_forwards() {
 }
 
 #[test]
-fn every_forwarded_call_is_answered_while_the_master_is_killed() {
-    const CALLS: usize = 40;
-    let mut cluster = TestCluster::start(3, &forwarding().fast_elections());
-    let master = cluster.master();
-    let (address, ca) = {
-        let node = &cluster.nodes[follower(&cluster)];
-        (node.address, node.ca_file.clone())
-    };
-    let admin = cluster.admin();
-    let login = admin.clone();
-    // The channel has no buffer, so the client is at most one call ahead of this thread.
-    let (answered, answers) = mpsc::sync_channel(0);
-    let client = std::thread::spawn(move || {
-        let mut longest = Duration::ZERO;
-        let mut wire = Wire::tls(address, &ca, None).expect("a connection");
-        for number in 0..CALLS {
-            let params = json!({"path": format!("app/n{number}"), "value": number});
-            let kwargs = json!({"params": params, "request_id": format!("forwarded-{number}")});
-            let call = request("job_exec", json!(["config_set", kwargs])).to_string();
-            let begun = Instant::now();
-            eventually("the call is done", || {
-                let reply = wire.request("POST", "/", &login, &[], call.as_bytes());
-                let reply = reply.expect("a request that was read is answered");
-                // An election may take longer than the node waits for a master.
-                assert!(matches!(reply.status, 200 | 503), "{}", reply.text());
-                (reply.status == 200 && reply.json()["result"].is_object()).then_some(())
-            });
-            longest = longest.max(begun.elapsed());
-            std::thread::sleep(Duration::from_millis(50));
-            answered.send(()).expect("the test waits");
-        }
-        longest
-    });
-    let await_answers = |count| {
-        (0..count).for_each(|_| answers.recv_timeout(PATIENCE).expect("a call is answered"));
-    };
-    await_answers(CALLS / 4);
-    cluster.nodes[master].kill9();
-    await_answers(CALLS / 4);
-    cluster.nodes[master].start_without_wait();
-    await_answers(CALLS / 2);
-    cluster.nodes[master].wait_ready();
-    let longest = client.join().expect("every call was answered");
-    assert_time_limit("the longest call", longest, Duration::from_secs(15));
-    let filter = json!([{"name": "config_set", "limit": 200}]);
-    let records = eventually("all are recorded", || {
-        let page = cluster.call(&admin, "job_history", filter.clone()).expect("a page");
-        page["records"].as_array().map(Vec::len).filter(|records| *records >= CALLS)
-    });
-    assert_eq!(records, CALLS, "each ran once");
-}
-
-#[test]
 fn a_draining_node_answers_forwarded_calls_like_local_ones() {
     let mut cluster =
         TestCluster::start(3, &options_allowing_sleep().set("rpc.on_follower", "forward"));
@@ -159,4 +106,61 @@ fn root_on_a_follower_is_forbidden_when_remote_root_is_off() {
     assert_eq!(refused["data"]["name"], "forbidden", "{refused}");
     let own = eventually("root of the master's machine", || call(master).ok());
     assert_eq!(own["result_code"], 0, "{own}");
+}
+
+mod timed {
+    use super::*;
+
+    #[test]
+    fn every_forwarded_call_is_answered_while_the_master_is_killed() {
+        const CALLS: usize = 40;
+        let mut cluster = TestCluster::start(3, &forwarding().fast_elections());
+        let master = cluster.master();
+        let (address, ca) = {
+            let node = &cluster.nodes[follower(&cluster)];
+            (node.address, node.ca_file.clone())
+        };
+        let admin = cluster.admin();
+        let login = admin.clone();
+        // The channel has no buffer, so the client is at most one call ahead of this thread.
+        let (answered, answers) = mpsc::sync_channel(0);
+        let client = std::thread::spawn(move || {
+            let mut longest = Duration::ZERO;
+            let mut wire = Wire::tls(address, &ca, None).expect("a connection");
+            for number in 0..CALLS {
+                let params = json!({"path": format!("app/n{number}"), "value": number});
+                let kwargs = json!({"params": params, "request_id": format!("forwarded-{number}")});
+                let call = request("job_exec", json!(["config_set", kwargs])).to_string();
+                let begun = Instant::now();
+                eventually("the call is done", || {
+                    let reply = wire.request("POST", "/", &login, &[], call.as_bytes());
+                    let reply = reply.expect("a request that was read is answered");
+                    // An election may take longer than the node waits for a master.
+                    assert!(matches!(reply.status, 200 | 503), "{}", reply.text());
+                    (reply.status == 200 && reply.json()["result"].is_object()).then_some(())
+                });
+                longest = longest.max(begun.elapsed());
+                std::thread::sleep(Duration::from_millis(50));
+                answered.send(()).expect("the test waits");
+            }
+            longest
+        });
+        let await_answers = |count| {
+            (0..count).for_each(|_| answers.recv_timeout(PATIENCE).expect("a call is answered"));
+        };
+        await_answers(CALLS / 4);
+        cluster.nodes[master].kill9();
+        await_answers(CALLS / 4);
+        cluster.nodes[master].start_without_wait();
+        await_answers(CALLS / 2);
+        cluster.nodes[master].wait_ready();
+        let longest = client.join().expect("every call was answered");
+        assert_time_limit("the longest call", longest, Duration::from_secs(15));
+        let filter = json!([{"name": "config_set", "limit": 200}]);
+        let records = eventually("all are recorded", || {
+            let page = cluster.call(&admin, "job_history", filter.clone()).expect("a page");
+            page["records"].as_array().map(Vec::len).filter(|records| *records >= CALLS)
+        });
+        assert_eq!(records, CALLS, "each ran once");
+    }
 }

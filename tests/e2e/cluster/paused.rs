@@ -82,59 +82,6 @@ fn wait_for_answers(counts: &[AtomicUsize; WRITERS]) {
     }
 }
 
-#[test]
-fn changes_do_not_wait_for_a_paused_node_and_records_list_it() {
-    let mut cluster = TestCluster::start(3, &Options::default());
-    let master = &cluster.nodes[cluster.master()];
-    let still = follower(&cluster);
-    let node_id = 11 + still as u64;
-    let stop = Arc::new(AtomicBool::new(false));
-    let counts = Arc::default();
-    let writing: Vec<_> =
-        (0..WRITERS).map(|number| spawn_writer(master, number, &stop, &counts)).collect();
-    let begun = Instant::now();
-    std::thread::sleep(BASELINE_TIME);
-    wait_for_answers(&counts);
-    let paused = Instant::now();
-    cluster.nodes[still].signal(Signal::SIGSTOP);
-    assert_result_is_stable(master);
-    eventually("the node is offline", || {
-        master.output("node_state", json!({}))[node_id.to_string()] == "offline"
-    });
-    assert_time_limit("noticing the pause", paused.elapsed(), OFFLINE_AFTER);
-    let offline = Instant::now().max(paused + OFFLINE_AFTER);
-    std::thread::sleep(PAUSE.saturating_sub(paused.elapsed()));
-    wait_for_answers(&counts);
-    let recorded = Instant::now();
-    // Records become final in log order, so this one follows those of all answered calls.
-    let last = master.exec("config_set", json!({"path": "app/last", "value": "two"}));
-    master.final_record(&last["result_jobid"]);
-    cluster.nodes[still].signal(Signal::SIGCONT);
-    std::thread::sleep(Duration::from_millis(500));
-    stop.store(true, Ordering::Relaxed);
-    let answered: Vec<TimedCall> =
-        writing.into_iter().flat_map(|one| one.join().expect("a writer")).collect();
-    let longest = answered.iter().map(|one| one.took).max().expect("calls");
-    assert_time_limit("the longest call", longest, COMMIT_WAIT + SLACK);
-    assert!(answered.iter().all(|one| one.result["result_code"] == 0));
-    let (_, before) = median(&answered, begun, paused);
-    let (count, during) = median(&answered, offline, recorded);
-    println!("median {before:?}, {during:?} of {count} without the node; at most {longest:?}");
-    // A call that waits for the node takes all of `COMMIT_WAIT`.
-    assert_time_limit("the median call without the node", during, COMMIT_WAIT / 2);
-    for one in answered.iter().filter(|one| one.is_within(offline, recorded)) {
-        assert!(contains_node(&one.result["result_nodes_pending"], node_id), "{}", one.result);
-    }
-    assert_records_list_node(master, &answered, node_id, paused..recorded, offline);
-    eventually("a call that awaits all three", || {
-        let result = cluster.exec("config_set", json!({"path": "app/last", "value": "all"}));
-        result["result_nodes_pending"].as_array().is_none_or(Vec::is_empty).then_some(())
-    });
-    let compared =
-        consistency::stop_and_compare(&mut cluster).expect("they come to the same index");
-    assert_eq!(compared.findings, Vec::<String>::new());
-}
-
 /// Whether `nodes` contains `node`. On a busy machine, other nodes may lag too.
 fn contains_node(nodes: &Value, node: u64) -> bool {
     nodes.as_array().is_some_and(|nodes| nodes.contains(&json!(node)))
@@ -191,4 +138,61 @@ fn assert_records_list_node(
     }
     println!("{} records while it fell silent, {} without it", early.len(), late.len());
     assert!(!late.is_empty());
+}
+
+mod timed {
+    use super::*;
+
+    #[test]
+    fn changes_do_not_wait_for_a_paused_node_and_records_list_it() {
+        let mut cluster = TestCluster::start(3, &Options::default());
+        let master = &cluster.nodes[cluster.master()];
+        let still = follower(&cluster);
+        let node_id = 11 + still as u64;
+        let stop = Arc::new(AtomicBool::new(false));
+        let counts = Arc::default();
+        let writing: Vec<_> =
+            (0..WRITERS).map(|number| spawn_writer(master, number, &stop, &counts)).collect();
+        let begun = Instant::now();
+        std::thread::sleep(BASELINE_TIME);
+        wait_for_answers(&counts);
+        let paused = Instant::now();
+        cluster.nodes[still].signal(Signal::SIGSTOP);
+        assert_result_is_stable(master);
+        eventually("the node is offline", || {
+            master.output("node_state", json!({}))[node_id.to_string()] == "offline"
+        });
+        assert_time_limit("noticing the pause", paused.elapsed(), OFFLINE_AFTER);
+        let offline = Instant::now().max(paused + OFFLINE_AFTER);
+        std::thread::sleep(PAUSE.saturating_sub(paused.elapsed()));
+        wait_for_answers(&counts);
+        let recorded = Instant::now();
+        // Records become final in log order, so this one follows those of all answered calls.
+        let last = master.exec("config_set", json!({"path": "app/last", "value": "two"}));
+        master.final_record(&last["result_jobid"]);
+        cluster.nodes[still].signal(Signal::SIGCONT);
+        std::thread::sleep(Duration::from_millis(500));
+        stop.store(true, Ordering::Relaxed);
+        let answered: Vec<TimedCall> =
+            writing.into_iter().flat_map(|one| one.join().expect("a writer")).collect();
+        let longest = answered.iter().map(|one| one.took).max().expect("calls");
+        assert_time_limit("the longest call", longest, COMMIT_WAIT + SLACK);
+        assert!(answered.iter().all(|one| one.result["result_code"] == 0));
+        let (_, before) = median(&answered, begun, paused);
+        let (count, during) = median(&answered, offline, recorded);
+        println!("median {before:?}, {during:?} of {count} without the node; at most {longest:?}");
+        // A call that waits for the node takes all of `COMMIT_WAIT`.
+        assert_time_limit("the median call without the node", during, COMMIT_WAIT / 2);
+        for one in answered.iter().filter(|one| one.is_within(offline, recorded)) {
+            assert!(contains_node(&one.result["result_nodes_pending"], node_id), "{}", one.result);
+        }
+        assert_records_list_node(master, &answered, node_id, paused..recorded, offline);
+        eventually("a call that awaits all three", || {
+            let result = cluster.exec("config_set", json!({"path": "app/last", "value": "all"}));
+            result["result_nodes_pending"].as_array().is_none_or(Vec::is_empty).then_some(())
+        });
+        let compared =
+            consistency::stop_and_compare(&mut cluster).expect("they come to the same index");
+        assert_eq!(compared.findings, Vec::<String>::new());
+    }
 }

@@ -110,34 +110,38 @@ fn older_member(lab: &Lab, build: &OlderBuild) -> (TestNode, MockRedfishBmc) {
     (node, bmc)
 }
 
-#[test]
-#[ignore = "needs an older program; see the head of this file"]
-fn a_power_job_survives_an_upgrade_during_its_bmc_request() {
-    let Some(lab) = Lab::open(&[]) else { return };
-    let (mut node, bmc) = older_member(&lab, &DD872D7);
-    node.kill9();
-    assert_job_resumes(node, &bmc);
-}
+mod from_release {
+    use super::*;
 
-#[test]
-#[ignore = "needs an older program; see the head of this file"]
-fn a_power_job_survives_an_upgrade_from_the_last_release() {
-    let Some(lab) = Lab::open(&[]) else { return };
-    let (mut node, bmc) = older_member(&lab, &LAST_RELEASE);
-    node.kill9();
-    assert_job_resumes(node, &bmc);
-}
-
-#[test]
-#[ignore = "needs an older program; see the head of this file"]
-fn a_power_job_survives_an_upgrade_while_it_polls_the_power() {
-    let Some(lab) = Lab::open(&[]) else { return };
-    let (mut node, bmc) = older_member(&lab, &DD872D7);
-    bmc.state().holds_resets = false;
-    wait_for_two_polls(&bmc);
-    node.kill9();
-    if let Ok(file) = std::env::var("TIEBEAM_RECORD") {
-        std::fs::write(file, pack(&node.data)).expect("TIEBEAM_RECORD names a new file");
+    #[test]
+    #[ignore = "needs an older program; see the head of this file"]
+    fn a_power_job_survives_an_upgrade_during_its_bmc_request() {
+        let Some(lab) = Lab::open(&[]) else { return };
+        let (mut node, bmc) = older_member(&lab, &DD872D7);
+        node.kill9();
+        assert_job_resumes(node, &bmc);
     }
-    assert_job_resumes(node, &bmc);
+
+    #[test]
+    #[ignore = "needs an older program; see the head of this file"]
+    fn a_power_job_survives_an_upgrade_from_the_last_release() {
+        let Some(lab) = Lab::open(&[]) else { return };
+        let (mut node, bmc) = older_member(&lab, &LAST_RELEASE);
+        node.kill9();
+        assert_job_resumes(node, &bmc);
+    }
+
+    #[test]
+    #[ignore = "needs an older program; see the head of this file"]
+    fn a_power_job_survives_an_upgrade_while_it_polls_the_power() {
+        let Some(lab) = Lab::open(&[]) else { return };
+        let (mut node, bmc) = older_member(&lab, &DD872D7);
+        bmc.state().holds_resets = false;
+        wait_for_two_polls(&bmc);
+        node.kill9();
+        if let Ok(file) = std::env::var("TIEBEAM_RECORD") {
+            std::fs::write(file, pack(&node.data)).expect("TIEBEAM_RECORD names a new file");
+        }
+        assert_job_resumes(node, &bmc);
+    }
 }

@@ -154,29 +154,6 @@ fn median_latency(node: &TestNode, method: &str, calls: u32) -> Duration {
     times[times.len() / 2]
 }
 
-#[test]
-fn a_follower_with_a_slow_disk_does_not_slow_clients() {
-    if !can_trace() {
-        return;
-    }
-    let Some(mut site) = NamespacedCluster::start(&Options::default()) else { return };
-    let master = site.cluster.master();
-    let follower = site.follower();
-    let before = median_latency(site.node(master), "job_start", 60);
-    let injected = SyncFaultInjector::attach(
-        site.node(follower),
-        &format!("delay_enter={}", SLOW_SYNC.as_micros()),
-    );
-    let during = median_latency(site.node(master), "job_start", 60);
-    let committed = median_latency(site.node(master), "job_exec", 12);
-    drop(injected);
-    println!("job_start p50 {before:?}, beside the slow disk {during:?}; job_exec {committed:?}");
-    // `hangs` shows without a clock that clients are served while such a sync has not returned.
-    assert_time_limit("the median call beside the slow disk", during, SLOW_SYNC);
-    assert!(is_confirmed_master(site.node(master)));
-    site.stop_and_compare();
-}
-
 fn set_value(site: &NamespacedCluster, value: u64) -> Result<Value, Value> {
     let kwargs = json!({"params": {"path": "app/a", "value": value}});
     site.cluster.call(&site.cluster.admin(), "job_exec", json!(["config_set", kwargs]))
@@ -312,35 +289,69 @@ fn a_follower_reports_its_full_disk_and_the_others_continue() {
     site.stop_and_compare();
 }
 
-#[test]
-fn a_follower_that_applies_nothing_is_not_ready_and_does_not_count() {
-    if !can_mount(GROUP) {
-        return;
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_follower_that_applies_nothing_is_not_ready_and_does_not_count() {
+        if !can_mount(GROUP) {
+            return;
+        }
+        let Some(mut site) = start_on_small_disks() else { return };
+        let follower = site.follower();
+        let info = |site: &NamespacedCluster| site.cluster.output("cluster_info", json!({}));
+        eventually("it survives a loss", || (info(&site)["survives"] == 1).then_some(()));
+        fill_disk(site.node(follower), 2 * MIB);
+        eventually("it gives its reserve back", || {
+            reports_problem(site.node(follower), "reserve is given back").then_some(())
+        });
+        fill_disk(site.node(follower), 0);
+        // These records fill the history's queue, and still fit into the log's preallocated
+        // segments.
+        for number in 0..200 {
+            let value = format!("{number} {}", "x".repeat(60_000));
+            let set = json!(["config_set", {"params": {"path": "app/large", "value": value}}]);
+            site.cluster.call(&site.cluster.admin(), "job_start", set).expect("the others go on");
+        }
+        let stalled = eventually("the master tells", || {
+            Some(info(&site)).filter(|it| it["health"].to_string().contains("has stopped applying"))
+        });
+        assert_eq!(stalled["survives"], 0, "{stalled}");
+        let wait = json!({"nids": [11 + follower], "timeout": 1});
+        assert_eq!(site.cluster.exec("node_wait_ready", wait)["result_name"], "TIMEOUT");
+        assert_eq!(health(site.node(follower)).expect("it answers")["ready"], false);
+        std::fs::remove_file(site.node(follower).data.join("filler")).expect("it is removed");
+        eventually("it counts again", || (info(&site)["survives"] == 1).then_some(()));
+        site.wait_ready();
+        site.stop_and_compare();
     }
-    let Some(mut site) = start_on_small_disks() else { return };
-    let follower = site.follower();
-    let info = |site: &NamespacedCluster| site.cluster.output("cluster_info", json!({}));
-    eventually("it survives a loss", || (info(&site)["survives"] == 1).then_some(()));
-    fill_disk(site.node(follower), 2 * MIB);
-    eventually("it gives its reserve back", || {
-        reports_problem(site.node(follower), "reserve is given back").then_some(())
-    });
-    fill_disk(site.node(follower), 0);
-    // These records fill the history's queue, and still fit into the log's preallocated segments.
-    for number in 0..200 {
-        let value = format!("{number} {}", "x".repeat(60_000));
-        let set = json!(["config_set", {"params": {"path": "app/large", "value": value}}]);
-        site.cluster.call(&site.cluster.admin(), "job_start", set).expect("the others go on");
+}
+
+mod timed {
+    use super::*;
+
+    #[test]
+    fn a_follower_with_a_slow_disk_does_not_slow_clients() {
+        if !can_trace() {
+            return;
+        }
+        let Some(mut site) = NamespacedCluster::start(&Options::default()) else { return };
+        let master = site.cluster.master();
+        let follower = site.follower();
+        let before = median_latency(site.node(master), "job_start", 60);
+        let injected = SyncFaultInjector::attach(
+            site.node(follower),
+            &format!("delay_enter={}", SLOW_SYNC.as_micros()),
+        );
+        let during = median_latency(site.node(master), "job_start", 60);
+        let committed = median_latency(site.node(master), "job_exec", 12);
+        drop(injected);
+        println!(
+            "job_start p50 {before:?}, beside the slow disk {during:?}; job_exec {committed:?}"
+        );
+        // `hangs` shows without a clock that clients are served while such a sync has not returned.
+        assert_time_limit("the median call beside the slow disk", during, SLOW_SYNC);
+        assert!(is_confirmed_master(site.node(master)));
+        site.stop_and_compare();
     }
-    let stalled = eventually("the master tells", || {
-        Some(info(&site)).filter(|it| it["health"].to_string().contains("has stopped applying"))
-    });
-    assert_eq!(stalled["survives"], 0, "{stalled}");
-    let wait = json!({"nids": [11 + follower], "timeout": 1});
-    assert_eq!(site.cluster.exec("node_wait_ready", wait)["result_name"], "TIMEOUT");
-    assert_eq!(health(site.node(follower)).expect("it answers")["ready"], false);
-    std::fs::remove_file(site.node(follower).data.join("filler")).expect("it is removed");
-    eventually("it counts again", || (info(&site)["survives"] == 1).then_some(()));
-    site.wait_ready();
-    site.stop_and_compare();
 }

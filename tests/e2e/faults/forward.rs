@@ -84,41 +84,6 @@ fn jobs_by_path(site: &NamespacedCluster) -> BTreeMap<String, Vec<String>> {
     }
 }
 
-#[test]
-fn every_call_of_a_stock_client_returns_or_raises_in_time() {
-    if !need(GROUP, &["python3", "-c", "import ssl, xmlrpc.client"]) {
-        return;
-    }
-    let options = Options::default().fast_elections().set("rpc.on_follower", "forward");
-    let Some(mut site) = NamespacedCluster::start(&options) else { return };
-    let stays = site.follower();
-    let node = site.node(stays);
-    let path = format!("{}/e2e/stock_faults.py", env!("CARGO_MANIFEST_DIR"));
-    let mut script = command("python3", &[&path, &node.address.to_string()]);
-    script.arg(&node.ca_file).arg(&node.password);
-    script.args([CLIENT_RUN_TIME.as_secs().to_string(), THREADS.to_string()]);
-    let until = Instant::now() + CLIENT_RUN_TIME - QUORUM_OUTAGE - Duration::from_secs(6);
-    // The script's thread inherits this thread's network namespace, the clients' one.
-    let calling = std::thread::spawn(move || run(&mut script, ""));
-    let disturbed = inject_faults(&mut site, stays, until);
-    let ended = calling.join().expect("the script ends");
-    assert_eq!(ended.code, 0, "{}", ended.err);
-    site.wait_ready();
-    let calls: Vec<Value> =
-        ended.out.lines().map(|line| serde_json::from_str(line).expect("a line of JSON")).collect();
-    let longest = calls.iter().filter_map(|call| call["longest"].as_f64()).fold(0.0, f64::max);
-    println!("{disturbed}: {} calls, the longest try took {longest:.1} s", calls.len());
-    // The client prints its calls in the order of their answers.
-    for call in calls.iter().rev().filter(|call| call["job"].is_string()).take(THREADS as usize) {
-        site.cluster.final_record(&call["job"]);
-    }
-    let history = jobs_by_path(&site);
-    let wrong = find_violations(&calls, &history);
-    assert_eq!(wrong, Vec::<String>::new());
-    assert_time_limit("the longest attempt", Duration::from_secs_f64(longest), ATTEMPT_LIMIT);
-    site.stop_and_compare();
-}
-
 /// Prints the outcome of every call that raised, and returns the violations.
 fn find_violations(calls: &[Value], history: &BTreeMap<String, Vec<String>>) -> Vec<String> {
     let none = Vec::new();
@@ -159,4 +124,47 @@ fn find_violations(calls: &[Value], history: &BTreeMap<String, Vec<String>>) -> 
         }
     }
     wrong
+}
+
+mod timed {
+    use super::*;
+
+    #[test]
+    fn every_call_of_a_stock_client_returns_or_raises_in_time() {
+        if !need(GROUP, &["python3", "-c", "import ssl, xmlrpc.client"]) {
+            return;
+        }
+        let options = Options::default().fast_elections().set("rpc.on_follower", "forward");
+        let Some(mut site) = NamespacedCluster::start(&options) else { return };
+        let stays = site.follower();
+        let node = site.node(stays);
+        let path = format!("{}/e2e/stock_faults.py", env!("CARGO_MANIFEST_DIR"));
+        let mut script = command("python3", &[&path, &node.address.to_string()]);
+        script.arg(&node.ca_file).arg(&node.password);
+        script.args([CLIENT_RUN_TIME.as_secs().to_string(), THREADS.to_string()]);
+        let until = Instant::now() + CLIENT_RUN_TIME - QUORUM_OUTAGE - Duration::from_secs(6);
+        // The script's thread inherits this thread's network namespace, the clients' one.
+        let calling = std::thread::spawn(move || run(&mut script, ""));
+        let disturbed = inject_faults(&mut site, stays, until);
+        let ended = calling.join().expect("the script ends");
+        assert_eq!(ended.code, 0, "{}", ended.err);
+        site.wait_ready();
+        let calls: Vec<Value> = ended
+            .out
+            .lines()
+            .map(|line| serde_json::from_str(line).expect("a line of JSON"))
+            .collect();
+        let longest = calls.iter().filter_map(|call| call["longest"].as_f64()).fold(0.0, f64::max);
+        println!("{disturbed}: {} calls, the longest try took {longest:.1} s", calls.len());
+        // The client prints its calls in the order of their answers.
+        for call in calls.iter().rev().filter(|call| call["job"].is_string()).take(THREADS as usize)
+        {
+            site.cluster.final_record(&call["job"]);
+        }
+        let history = jobs_by_path(&site);
+        let wrong = find_violations(&calls, &history);
+        assert_eq!(wrong, Vec::<String>::new());
+        assert_time_limit("the longest attempt", Duration::from_secs_f64(longest), ATTEMPT_LIMIT);
+        site.stop_and_compare();
+    }
 }

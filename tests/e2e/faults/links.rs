@@ -64,68 +64,6 @@ fn heal_and_verify(site: &mut NamespacedCluster, load: Load, what: &str) {
 }
 
 #[test]
-fn a_master_without_a_quorum_steps_down() {
-    let Some(mut site) = NamespacedCluster::start(&Options::default().fast_elections()) else {
-        return;
-    };
-    let load = Load::start(&site.cluster, WRITERS);
-    let_load_run();
-    let old = site.cluster.master();
-    load.pulse.reset();
-    site.net.isolate(old);
-    let gave_up = wait_for_step_down(&site, old);
-    let new = site.master_among(&site.others(old));
-    let silence = load.pulse.longest();
-    println!("gave up after {gave_up:?}; node {} leads; silence so far {silence:?}", 11 + new);
-    // The test must not create jobs while the ledger is open. This call is rejected without a
-    // proposal.
-    assert_rejects_calls(&site, old);
-    let about = eventually("it reports that there is no master", || {
-        health(site.node(old)).filter(|about| about["problems"].to_string().contains("no master"))
-    });
-    assert_eq!(about["ready"], false, "{about}");
-    eventually("it names the missing voters", || {
-        super::reports_problem(site.node(old), "do not answer").then_some(())
-    });
-    let_load_run();
-    heal_and_verify(&mut site, load, "symmetric partition of the master");
-}
-
-#[test]
-fn a_master_that_cannot_receive_is_replaced() {
-    let Some(mut site) = NamespacedCluster::start(&Options::default().fast_elections()) else {
-        return;
-    };
-    let load = Load::start(&site.cluster, WRITERS);
-    let_load_run();
-    let old = site.cluster.master();
-    site.others(old).iter().for_each(|other| site.net.cut(*other, old));
-    let gave_up = wait_for_step_down(&site, old);
-    let new = site.master_among(&site.others(old));
-    println!("gave up after {gave_up:?}; node {} leads", 11 + new);
-    assert_rejects_calls(&site, old);
-    let_load_run();
-    heal_and_verify(&mut site, load, "the master hears nobody");
-}
-
-#[test]
-fn a_master_that_cannot_send_is_replaced() {
-    let Some(mut site) = NamespacedCluster::start(&Options::default().fast_elections()) else {
-        return;
-    };
-    let load = Load::start(&site.cluster, WRITERS);
-    let_load_run();
-    let old = site.cluster.master();
-    site.others(old).iter().for_each(|other| site.net.cut(old, *other));
-    let gave_up = wait_for_step_down(&site, old);
-    let new = site.master_among(&site.others(old));
-    println!("gave up after {gave_up:?}; node {} leads", 11 + new);
-    assert_rejects_calls(&site, old);
-    let_load_run();
-    heal_and_verify(&mut site, load, "nobody hears the master");
-}
-
-#[test]
 fn a_partitioned_follower_causes_no_election_when_it_returns() {
     let Some(mut site) = NamespacedCluster::start(&Options::default()) else { return };
     let load = Load::start(&site.cluster, WRITERS);
@@ -187,4 +125,71 @@ fn flapping_links_lose_no_acknowledged_write() {
         times += 1;
     }
     heal_and_verify(&mut site, load, &format!("links that flapped {times} times"));
+}
+
+mod timed {
+    use super::*;
+
+    #[test]
+    fn a_master_without_a_quorum_steps_down() {
+        let Some(mut site) = NamespacedCluster::start(&Options::default().fast_elections()) else {
+            return;
+        };
+        let load = Load::start(&site.cluster, WRITERS);
+        let_load_run();
+        let old = site.cluster.master();
+        load.pulse.reset();
+        site.net.isolate(old);
+        let gave_up = wait_for_step_down(&site, old);
+        let new = site.master_among(&site.others(old));
+        let silence = load.pulse.longest();
+        println!("gave up after {gave_up:?}; node {} leads; silence so far {silence:?}", 11 + new);
+        // The test must not create jobs while the ledger is open. This call is rejected without a
+        // proposal.
+        assert_rejects_calls(&site, old);
+        let about = eventually("it reports that there is no master", || {
+            health(site.node(old))
+                .filter(|about| about["problems"].to_string().contains("no master"))
+        });
+        assert_eq!(about["ready"], false, "{about}");
+        eventually("it names the missing voters", || {
+            super::super::reports_problem(site.node(old), "do not answer").then_some(())
+        });
+        let_load_run();
+        heal_and_verify(&mut site, load, "symmetric partition of the master");
+    }
+
+    #[test]
+    fn a_master_that_cannot_receive_is_replaced() {
+        let Some(mut site) = NamespacedCluster::start(&Options::default().fast_elections()) else {
+            return;
+        };
+        let load = Load::start(&site.cluster, WRITERS);
+        let_load_run();
+        let old = site.cluster.master();
+        site.others(old).iter().for_each(|other| site.net.cut(*other, old));
+        let gave_up = wait_for_step_down(&site, old);
+        let new = site.master_among(&site.others(old));
+        println!("gave up after {gave_up:?}; node {} leads", 11 + new);
+        assert_rejects_calls(&site, old);
+        let_load_run();
+        heal_and_verify(&mut site, load, "the master hears nobody");
+    }
+
+    #[test]
+    fn a_master_that_cannot_send_is_replaced() {
+        let Some(mut site) = NamespacedCluster::start(&Options::default().fast_elections()) else {
+            return;
+        };
+        let load = Load::start(&site.cluster, WRITERS);
+        let_load_run();
+        let old = site.cluster.master();
+        site.others(old).iter().for_each(|other| site.net.cut(old, *other));
+        let gave_up = wait_for_step_down(&site, old);
+        let new = site.master_among(&site.others(old));
+        println!("gave up after {gave_up:?}; node {} leads", 11 + new);
+        assert_rejects_calls(&site, old);
+        let_load_run();
+        heal_and_verify(&mut site, load, "nobody hears the master");
+    }
 }

@@ -50,27 +50,6 @@ fn ten_thousand_failures(node: &TestNode, user: &str) {
 }
 
 #[test]
-fn failures_as_root_are_found_among_ten_thousand_others() {
-    let mut seed = IncidentRng::new(10);
-    let mut cluster = TestCluster::start(1, &options());
-    let node = &cluster.nodes[0];
-    ten_thousand_failures(node, seed.user_names()[0]);
-    std::thread::scope(|scope| {
-        for _ in 0..37 {
-            scope.spawn(|| fail_to_log_in(node, "root"));
-        }
-    });
-    let period = json!({"until": wall_now(), "limit": 1000});
-    // A stopping node reports its failure counts immediately.
-    cluster.nodes[0].restart();
-    wait_for_facts(&cluster, json!({}), &[&["n11", "started", "it had been stopped"]]);
-    let answer = what_happened(&cluster, period);
-    assert_eq!(answer.count(&["", "login_failed"]) + answer.count(&["", "suppressed"]), 10_037);
-    assert_eq!(answer.count(&["root", "login_failed"]), 37, "{:?}", answer.answers);
-    answer.assert_first_line(&["37 failed logins as root"]);
-}
-
-#[test]
 fn repeated_login_failures_are_listed_before_a_later_change() {
     let mut seed = IncidentRng::new(11);
     let mut cluster = TestCluster::start(1, &options());
@@ -83,4 +62,29 @@ fn repeated_login_failures_are_listed_before_a_later_change() {
     let answer = what_happened(&cluster, json!({"until": until}));
     answer.assert_first_line(&[&format!("{count} failed logins as {who} from 127.")]);
     assert_eq!(answer.rows.last().expect("rows")["job"], id, "{answer}");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn failures_as_root_are_found_among_ten_thousand_others() {
+        let mut seed = IncidentRng::new(10);
+        let mut cluster = TestCluster::start(1, &options());
+        let node = &cluster.nodes[0];
+        ten_thousand_failures(node, seed.user_names()[0]);
+        std::thread::scope(|scope| {
+            for _ in 0..37 {
+                scope.spawn(|| fail_to_log_in(node, "root"));
+            }
+        });
+        let period = json!({"until": wall_now(), "limit": 1000});
+        // A stopping node reports its failure counts immediately.
+        cluster.nodes[0].restart();
+        wait_for_facts(&cluster, json!({}), &[&["n11", "started", "it had been stopped"]]);
+        let answer = what_happened(&cluster, period);
+        assert_eq!(answer.count(&["", "login_failed"]) + answer.count(&["", "suppressed"]), 10_037);
+        assert_eq!(answer.count(&["root", "login_failed"]), 37, "{:?}", answer.answers);
+        answer.assert_first_line(&["37 failed logins as root"]);
+    }
 }

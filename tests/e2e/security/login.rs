@@ -90,50 +90,6 @@ fn assert_failures_aggregated(node: &TestNode, user: &str, source: Ipv4Addr, fai
 }
 
 #[test]
-fn wrong_passwords_are_slowed_per_user_and_source_and_lock_nobody_out() {
-    let mut node = TestNode::start(Options::default());
-    let endpoint = endpoint(&node);
-    let wrong = Login::basic("admin", "a-guess-that-is-wrong");
-    let guesser = new_network();
-    let slow: Vec<Duration> = (0..4)
-        .map(|_| {
-            let (status, took) = try_login(&endpoint, guesser, &wrong);
-            assert_eq!(status, 401);
-            assert_time_limit("refusing a login", took, REFUSED_WITHIN);
-            took
-        })
-        .collect();
-    assert!(slow[3] >= THROTTLE_DELAY_MIN, "each failure in a row is slower: {slow:?}");
-    let mut failures = slow.len() as u64;
-    std::thread::scope(|scope| {
-        let burst: Vec<_> = (0..64)
-            .map(|number| {
-                let endpoint = &endpoint;
-                let guess = format!("guess-number-{number}");
-                scope.spawn(move || try_login(endpoint, guesser, &Login::basic("admin", &guess)))
-            })
-            .collect();
-        std::thread::sleep(Duration::from_millis(100));
-        // The correct password from another network keeps working during the burst.
-        for _ in 0..3 {
-            let (status, took) = try_login_with_retry(&endpoint, &node.admin());
-            assert_eq!(status, 200);
-            assert_time_limit("a login during the burst", took, REFUSED_WITHIN);
-        }
-        for one in burst {
-            let (status, _) = one.join().expect("an answer");
-            assert!([401, 503].contains(&status), "{status}");
-            // A request rejected with 503 was never verified, so it does not count as a failure.
-            failures += u64::from(status == 401);
-        }
-    });
-    // After the burst, the correct password also works from the attacker's network.
-    assert_eq!(try_login(&endpoint, guesser, &node.admin()).0, 200);
-    assert_eq!(node.terminate(), 0);
-    assert_failures_aggregated(&node, "admin", guesser, failures);
-}
-
-#[test]
 fn unknown_user_is_indistinguishable_from_wrong_password() {
     let node = TestNode::start(Options::default());
     let alice = node.create_user("alice", 3001, "exausers");
@@ -270,37 +226,88 @@ fn revoking_a_permit_ends_its_subscriptions_with_forbidden() {
     assert_eq!(error["code"], -32003);
 }
 
-#[test]
-fn revoking_a_login_ends_its_websocket_and_long_poll() {
-    let node = TestNode::start(Options::default());
-    node.create_user("gina", 3001, "exausers");
-    let login = Login::Bearer(token(&node, "gina", 600));
-    let mut wire = node.connect();
-    assert_eq!(wire.upgrade(&login).expect("an answer").status, 101);
-    let subscription = node.call(&login, "subscribe", json!([{}])).expect("a subscription");
-    std::thread::scope(|scope| {
-        let poll = scope.spawn(|| {
-            // The poll outlasts the connection's read timeout, so it cannot pass by expiring.
-            let call = json!({"jsonrpc": "2.0", "id": 1, "method": "events",
-                              "params": [subscription, 300]});
-            // If the poll arrives after the user is disabled, it gets 401, which is acceptable too.
-            node.connect().request("POST", "/", &login, &[], call.to_string().as_bytes())
+mod timed {
+    use super::*;
+
+    #[test]
+    fn revoking_a_login_ends_its_websocket_and_long_poll() {
+        let node = TestNode::start(Options::default());
+        node.create_user("gina", 3001, "exausers");
+        let login = Login::Bearer(token(&node, "gina", 600));
+        let mut wire = node.connect();
+        assert_eq!(wire.upgrade(&login).expect("an answer").status, 101);
+        let subscription = node.call(&login, "subscribe", json!([{}])).expect("a subscription");
+        std::thread::scope(|scope| {
+            let poll = scope.spawn(|| {
+                // The poll outlasts the connection's read timeout, so it cannot pass by expiring.
+                let call = json!({"jsonrpc": "2.0", "id": 1, "method": "events",
+                                  "params": [subscription, 300]});
+                // If the poll arrives after the user is disabled, it gets 401, which is acceptable
+                // too.
+                node.connect().request("POST", "/", &login, &[], call.to_string().as_bytes())
+            });
+            std::thread::sleep(Duration::from_millis(300));
+            let began = Instant::now();
+            node.output("user_modify", json!({"username": "gina", "login_enabled": false}));
+            assert!(wire.wait_for_close(), "the WebSocket is closed");
+            let answer = poll.join().expect("no panic").expect("an answer");
+            println!("the long poll: {answer:?} after {:?}", began.elapsed());
+            assert!([200, 401].contains(&answer.status), "{}", answer.status);
+            assert_time_limit("ending the poll", began.elapsed(), Duration::from_secs(30));
         });
-        std::thread::sleep(Duration::from_millis(300));
-        let began = Instant::now();
-        node.output("user_modify", json!({"username": "gina", "login_enabled": false}));
+        // Logging out closes the token's WebSockets, even if the node is otherwise idle.
+        node.output("user_modify", json!({"username": "gina", "login_enabled": true}));
+        let text = token(&node, "gina", 600);
+        let login = Login::Bearer(text.clone());
+        let mut wire = node.connect();
+        assert_eq!(wire.upgrade(&login).expect("an answer").status, 101);
+        assert_eq!(node.call(&login, "user_logout", json!([text])), Ok(json!(true)));
         assert!(wire.wait_for_close(), "the WebSocket is closed");
-        let answer = poll.join().expect("no panic").expect("an answer");
-        println!("the long poll: {answer:?} after {:?}", began.elapsed());
-        assert!([200, 401].contains(&answer.status), "{}", answer.status);
-        assert_time_limit("ending the poll", began.elapsed(), Duration::from_secs(30));
-    });
-    // Logging out closes the token's WebSockets, even if the node is otherwise idle.
-    node.output("user_modify", json!({"username": "gina", "login_enabled": true}));
-    let text = token(&node, "gina", 600);
-    let login = Login::Bearer(text.clone());
-    let mut wire = node.connect();
-    assert_eq!(wire.upgrade(&login).expect("an answer").status, 101);
-    assert_eq!(node.call(&login, "user_logout", json!([text])), Ok(json!(true)));
-    assert!(wire.wait_for_close(), "the WebSocket is closed");
+    }
+
+    #[test]
+    fn wrong_passwords_are_slowed_per_user_and_source_and_lock_nobody_out() {
+        let mut node = TestNode::start(Options::default());
+        let endpoint = endpoint(&node);
+        let wrong = Login::basic("admin", "a-guess-that-is-wrong");
+        let guesser = new_network();
+        let slow: Vec<Duration> = (0..4)
+            .map(|_| {
+                let (status, took) = try_login(&endpoint, guesser, &wrong);
+                assert_eq!(status, 401);
+                assert_time_limit("refusing a login", took, REFUSED_WITHIN);
+                took
+            })
+            .collect();
+        assert!(slow[3] >= THROTTLE_DELAY_MIN, "each failure in a row is slower: {slow:?}");
+        let mut failures = slow.len() as u64;
+        std::thread::scope(|scope| {
+            let burst: Vec<_> = (0..64)
+                .map(|number| {
+                    let endpoint = &endpoint;
+                    let guess = format!("guess-number-{number}");
+                    scope
+                        .spawn(move || try_login(endpoint, guesser, &Login::basic("admin", &guess)))
+                })
+                .collect();
+            std::thread::sleep(Duration::from_millis(100));
+            // The correct password from another network keeps working during the burst.
+            for _ in 0..3 {
+                let (status, took) = try_login_with_retry(&endpoint, &node.admin());
+                assert_eq!(status, 200);
+                assert_time_limit("a login during the burst", took, REFUSED_WITHIN);
+            }
+            for one in burst {
+                let (status, _) = one.join().expect("an answer");
+                assert!([401, 503].contains(&status), "{status}");
+                // A request rejected with 503 was never verified, so it does not count as a
+                // failure.
+                failures += u64::from(status == 401);
+            }
+        });
+        // After the burst, the correct password also works from the attacker's network.
+        assert_eq!(try_login(&endpoint, guesser, &node.admin()).0, 200);
+        assert_eq!(node.terminate(), 0);
+        assert_failures_aggregated(&node, "admin", guesser, failures);
+    }
 }

@@ -75,27 +75,9 @@ fn run_seeds_until(is_enough: impl Fn(u64) -> bool) {
 }
 
 #[test]
-fn random_acts_keep_the_majority() {
-    run_seeds_until(|acts| acts >= ACTS_MIN);
-}
-
-#[test]
 #[ignore = "takes minutes without --release"]
 fn a_hundred_thousand_acts_keep_the_majority() {
     run_seeds_until(|acts| acts >= 100_000);
-}
-
-#[test]
-fn planted_faults_are_found() {
-    for (plant, found) in [
-        (ActFault::AllOnline, "two voters are down"),
-        (ActFault::NewBootIds, "ok without a restart"),
-        (ActFault::NoJournal, "arrives twice"),
-        (ActFault::NoUndrain, "leaves its drain"),
-    ] {
-        let mut traces = (0..1000).filter_map(|seed| run_seed(seed, Some(plant)).err());
-        assert!(traces.any(|trace| trace.contains(found)), "{plant:?} is not found");
-    }
 }
 
 /// The job ends at a new master, which has not yet heard from the nodes that reach the machine.
@@ -108,4 +90,30 @@ fn a_cancelled_cycle_switches_the_power_on_after_a_failover() {
 #[test]
 fn a_seed_repeats_its_run() {
     assert_eq!(run_seed(7, None), run_seed(7, None));
+}
+
+mod seeded {
+    use super::*;
+
+    #[test]
+    fn random_acts_keep_the_majority() {
+        run_seeds_until(|acts| acts >= ACTS_MIN);
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn planted_faults_are_found() {
+        for (plant, found) in [
+            (ActFault::AllOnline, "two voters are down"),
+            (ActFault::NewBootIds, "ok without a restart"),
+            (ActFault::NoJournal, "arrives twice"),
+            (ActFault::NoUndrain, "leaves its drain"),
+        ] {
+            let mut traces = (0..1000).filter_map(|seed| run_seed(seed, Some(plant)).err());
+            assert!(traces.any(|trace| trace.contains(found)), "{plant:?} is not found");
+        }
+    }
 }

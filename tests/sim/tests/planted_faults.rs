@@ -23,19 +23,6 @@ const CAUGHT_BY: [(InjectedBug, &[u32]); 14] = [
     (InjectedBug::BringLoginsBack, &[22]),
 ];
 
-#[test]
-fn every_planted_fault_is_caught_by_its_invariants() {
-    for (plant, numbers) in CAUGHT_BY {
-        let caught = (0..SEEDS_OF_A_PLANT).find_map(|seed| {
-            let settings = Settings { plant: Some(plant), ..Settings::single_node(seed) };
-            run(&settings).result.err()
-        });
-        let name = plant.name();
-        let caught = caught.unwrap_or_else(|| panic!("{name} is not caught"));
-        assert!(numbers.contains(&caught.number), "{name}: {caught}");
-    }
-}
-
 /// Faults that occur only, or differently, in a cluster, with the invariants that may catch them
 /// and the first seed to try. That seed is known to catch the fault, because most seeds miss the
 /// rare ones. If this test becomes slow, find a new seed with `tiebeam-tests sim --plant NAME
@@ -56,15 +43,32 @@ const CAUGHT_IN_A_CLUSTER: [(InjectedBug, &[u32], u64); 13] = [
     (InjectedBug::ForgetLastMember, &[26], 0),
 ];
 
-#[test]
-fn every_fault_that_is_planted_in_a_cluster_is_caught_by_its_invariants() {
-    for (plant, numbers, from) in CAUGHT_IN_A_CLUSTER {
-        let caught = (from..from + SEEDS_OF_A_PLANT).find_map(|seed| {
-            let settings = Settings { plant: Some(plant), ..Settings::standard(seed) };
-            run(&settings).result.err()
-        });
-        let name = plant.name();
-        let caught = caught.unwrap_or_else(|| panic!("{name} is not caught"));
-        assert!(numbers.contains(&caught.number), "{name}: {caught}");
+mod long {
+    use super::*;
+
+    #[test]
+    fn every_fault_that_is_planted_in_a_cluster_is_caught_by_its_invariants() {
+        for (plant, numbers, from) in CAUGHT_IN_A_CLUSTER {
+            let caught = (from..from + SEEDS_OF_A_PLANT).find_map(|seed| {
+                let settings = Settings { plant: Some(plant), ..Settings::standard(seed) };
+                run(&settings).result.err()
+            });
+            let name = plant.name();
+            let caught = caught.unwrap_or_else(|| panic!("{name} is not caught"));
+            assert!(numbers.contains(&caught.number), "{name}: {caught}");
+        }
+    }
+
+    #[test]
+    fn every_planted_fault_is_caught_by_its_invariants() {
+        for (plant, numbers) in CAUGHT_BY {
+            let caught = (0..SEEDS_OF_A_PLANT).find_map(|seed| {
+                let settings = Settings { plant: Some(plant), ..Settings::single_node(seed) };
+                run(&settings).result.err()
+            });
+            let name = plant.name();
+            let caught = caught.unwrap_or_else(|| panic!("{name} is not caught"));
+            assert!(numbers.contains(&caught.number), "{name}: {caught}");
+        }
     }
 }

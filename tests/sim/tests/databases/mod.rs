@@ -51,13 +51,17 @@ fn invariants_hold_and_the_database_recovers() {
     }
 }
 
-#[test]
-fn each_weakened_rule_loses_a_commit() {
-    for rule in WeakenedRule::ALL {
-        let failed = |seed| Some((seed, run_seed(seed, Some(rule)).err()?));
-        let found = (0..seed_count(3000)).find_map(failed);
-        let (seed, error) = found.unwrap_or_else(|| panic!("{rule:?} loses nothing"));
-        assert!(error.contains(world::LOST), "{rule:?}: {error}");
-        println!("{rule:?} loses a commit with seed {seed}");
+mod long {
+    use super::*;
+
+    #[test]
+    fn each_weakened_rule_loses_a_commit() {
+        for rule in WeakenedRule::ALL {
+            let failed = |seed| Some((seed, run_seed(seed, Some(rule)).err()?));
+            let found = (0..seed_count(3000)).find_map(failed);
+            let (seed, error) = found.unwrap_or_else(|| panic!("{rule:?} loses nothing"));
+            assert!(error.contains(world::LOST), "{rule:?}: {error}");
+            println!("{rule:?} loses a commit with seed {seed}");
+        }
     }
 }
