@@ -121,6 +121,9 @@ pub struct CatalogFindings {
     /// The oldest open transactions that have written something.
     pub old_transactions: Vec<String>,
     pub lacks_checksums: bool,
+    /// PostgreSQL's error, while the agent cannot read or repair the catalogs.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

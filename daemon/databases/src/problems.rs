@@ -302,7 +302,11 @@ fn own_catalog_problems(findings: &CatalogFindings) -> Vec<String> {
              REINDEX DATABASE {name} and ALTER DATABASE {name} REFRESH COLLATION VERSION"
         )
     });
-    slots.chain(collations).collect()
+    let error = findings
+        .error
+        .iter()
+        .map(|why| format!("the catalogs cannot be checked or repaired: {why}"));
+    slots.chain(collations).chain(error).collect()
 }
 
 fn hand_edit_problems(status: &PostgresInstanceStatus) -> Vec<String> {

@@ -194,6 +194,19 @@ impl PgBackRestRunner {
         })
     }
 
+    /// Copies a WAL segment of the server in `data` from the archive to the file `to`.
+    pub(crate) fn fetch_command(
+        &self,
+        archive: &str,
+        data: &Path,
+        segment: &str,
+        to: &Path,
+    ) -> Command {
+        let mut command = self.stanza_command("archive-get", archive);
+        command.arg(format!("--pg1-path={}", data.display())).arg(segment).arg(to);
+        command
+    }
+
     pub(crate) fn stanza_command(&self, verb: &str, archive: &str) -> Command {
         let mut command = self.command(verb);
         command.arg(format!("--stanza={archive}"));

@@ -123,6 +123,9 @@ pub(crate) struct PsqlSession {
     child: Child,
     responses: Receiver<String>,
     is_poll_pending: bool,
+    pub is_catalog_query_prepared: bool,
+    /// The server's options are read once, because a session does not outlive its server.
+    pub has_reserved_options: Option<bool>,
     /// The process id of the WAL receiver in the last poll.
     pub wal_receiver: Option<u32>,
     pub replay_lag_bytes: Option<u64>,
@@ -231,6 +234,8 @@ impl PsqlSession {
             child,
             responses,
             is_poll_pending: false,
+            is_catalog_query_prepared: false,
+            has_reserved_options: None,
             wal_receiver: None,
             replay_lag_bytes: None,
             loaded: None,

@@ -230,6 +230,17 @@ def test_the_sql_database_postgres_is_repaired(database, statement, state):
 
 
 @pytest.mark.long
+def test_a_repair_that_keeps_failing_is_a_problem(database):
+    primary, *_ = database.wait_complete()
+    database.superuser("alter database template0 rename to aside", primary)
+    database.superuser("drop database postgres with (force)", primary)
+    database.wait_for_problem('cannot be checked or repaired: template database "template0"')
+    database.superuser("alter database aside rename to template0", primary)
+    database.wait_for_repair("repaired the SQL database postgres, which was missing")
+    database.wait_complete()
+
+
+@pytest.mark.long
 def test_an_unused_replication_slot_is_a_problem_with_its_remedy(database):
     database.superuser("select pg_create_physical_replication_slot('forgotten', true)")
     database.superuser("select pg_logical_emit_message(true, '', ''), pg_switch_wal();" * 4)

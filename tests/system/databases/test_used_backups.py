@@ -173,7 +173,11 @@ def test_a_standby_that_was_away_for_long_fetches_its_wal_from_the_archive(creat
     wait_until_archived(database, primary)
     database.superuser("checkpoint")
     assert not (database.folder(primary) / "data/pg_wal" / needed).exists()
+    (archived,) = store.glob(f"**/behind*/**/{needed}-*")
+    aside = archived.rename(archived.with_name("aside"))
     site.start_nodes()
+    wait_for("the reason", lambda: f"cannot fetch {needed} from" in database.agent_log(standby))
+    aside.rename(archived)
     database.wait_complete()
     assert len(database.numbers(standby)) == 100
     assert database.agent_log(standby).count("Rebuild") == copies

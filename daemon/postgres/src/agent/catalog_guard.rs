@@ -12,6 +12,8 @@ use tiebeam_databases::agent_rules::observations_and_actions::PostgresAgentObser
 use tiebeam_databases::config::{OWNER_ROLE, SUPERUSER_ROLE};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A client's lock may make a few checks fail.
+const FAILED_CHECKS_MAX: u32 = 5;
 const INSTANCE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The state of the SQL database `postgres`. An interrupted `DROP DATABASE` leaves the limit -2.
@@ -65,6 +67,9 @@ pub(super) struct CatalogGuard {
     /// The last verifier that matched the superuser's password. A comparison takes milliseconds.
     right_verifier: Option<String>,
     pub findings: CatalogFindings,
+    /// The last error of the check that is under way.
+    error: Option<String>,
+    failed_checks: u32,
 }
 
 fn catalog_query() -> String {
@@ -106,6 +111,10 @@ impl PostgresAgent {
         if !poll.in_recovery || poll.is_streaming {
             self.read_instance_findings();
         }
+        let guard = &mut self.catalogs;
+        guard.failed_checks = guard.error.as_ref().map_or(0, |_| guard.failed_checks + 1);
+        guard.findings.error =
+            guard.error.take().filter(|_| guard.failed_checks > FAILED_CHECKS_MAX);
         let is_elsewhere = self.session.as_ref().is_some_and(|own| own.database != SQL_DATABASE);
         let state_query = format!("SELECT {DATABASE_STATE}");
         if is_elsewhere && self.execute_sql(&state_query).as_deref() == Ok("open") {
@@ -113,22 +122,35 @@ impl PostgresAgent {
         }
     }
 
+    fn execute_in_check(&mut self, statement: &str) -> Result<String, String> {
+        self.execute_sql(statement).inspect_err(|why| self.catalogs.error = Some(why.clone()))
+    }
+
+    fn read_catalogs(&mut self) -> Option<Catalogs> {
+        if !self.session.as_ref()?.is_catalog_query_prepared {
+            self.execute_in_check(&format!("PREPARE catalogs AS {}", catalog_query())).ok()?;
+            self.session.as_mut()?.is_catalog_query_prepared = true;
+        }
+        serde_json::from_str(&self.execute_in_check("EXECUTE catalogs").ok()?).ok()
+    }
+
     fn read_instance_findings(&mut self) {
         if self.catalogs.instance_checked.is_some_and(|at| at.elapsed() < INSTANCE_CHECK_INTERVAL) {
             return;
         }
-        self.catalogs.instance_checked = Some(Instant::now());
+
         let query =
             format!("SELECT jsonb_build_array(ARRAY({IDLE_SLOTS}), ARRAY({CHANGED_COLLATIONS}))");
-        if let Ok(found) = serde_json::from_str(&self.execute_sql(&query).unwrap_or_default()) {
+        if let Ok(found) = serde_json::from_str(&self.execute_in_check(&query).unwrap_or_default())
+        {
+            self.catalogs.instance_checked = Some(Instant::now());
             let findings = &mut self.catalogs.findings;
             (findings.idle_slots, findings.changed_collations) = found;
         }
     }
 
     pub(super) fn repair_catalogs(&mut self, input: &DesiredState) {
-        let row = self.execute_sql(&catalog_query()).unwrap_or_default();
-        let Ok(catalogs) = serde_json::from_str::<Catalogs>(&row) else { return };
+        let Some(catalogs) = self.read_catalogs() else { return };
         let CatalogFindings { idle_slots, changed_collations, .. } =
             std::mem::take(&mut self.catalogs.findings);
         self.catalogs.findings =
@@ -164,7 +186,7 @@ impl PostgresAgent {
             (false, Ok("1" | "2")) => format!("REVOKE {roles} FROM {OWNER_ROLE} CASCADE"),
             _ => return,
         };
-        let _ = self.execute_sql(&statement);
+        let _ = self.execute_in_check(&statement);
     }
 
     fn repair_password(&mut self, verifier: String, password: &str) {
@@ -180,7 +202,7 @@ impl PostgresAgent {
     }
 
     fn repair(&mut self, statement: &str, text: String) {
-        match self.execute_sql(statement) {
+        match self.execute_in_check(statement) {
             Ok(_) => self.repairs.record(text),
             // The role is no superuser any more, which the refusal of a new login tells the rules.
             Err(error) if superuser_role::is_lockout(&error) => self.log_in_anew(),

@@ -83,7 +83,9 @@ impl PostgresAgent {
                 self.unanswered_since = None;
                 self.login.error = None;
                 self.login.receiver = None;
-                poll.is_overridden |= self.server.has_reserved_options();
+                poll.is_overridden |= *session
+                    .has_reserved_options
+                    .get_or_insert_with(|| self.server.has_reserved_options());
                 poll.has_loaded_settings &= !poll.is_overridden;
                 if poll.in_recovery && self.settings.upstream.is_none() {
                     let timeline = poll.position.timeline;

@@ -4,7 +4,8 @@
 //! hangs would then hold up an election.
 
 use crate::instance_directory::PostgresInstanceDirectory;
-use crate::pgbackrest::PgBackRestRunner;
+use crate::pgbackrest::{PgBackRestRunner, parse_last_error};
+use crate::server_log::append_agent_log;
 use std::fs;
 use std::io::Read;
 use std::path::Path;
@@ -13,16 +14,26 @@ use std::time::{Duration, Instant};
 use tiebeam_core::database_failover::WalPosition;
 use tiebeam_databases::agent_protocol::DesiredState;
 use tiebeam_databases::wal_archive_state::{SEGMENT_BYTES, WalSegment};
+use tiebeamd_store::durable_file::sync_folder_io;
 
 /// The number of segments that may wait for their replay.
 const SEGMENTS_AHEAD_MAX: u64 = 8;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 const DOWNLOAD: &str = "fetched-segment";
+const MESSAGES: &str = "messages";
 
 struct Download {
     segment: WalSegment,
     process: Child,
-    _options: PgBackRestRunner,
+    runner: PgBackRestRunner,
+}
+
+impl Download {
+    fn error(&self) -> String {
+        let messages = fs::read_to_string(self.runner.private.path().join(MESSAGES));
+        let error = parse_last_error(&messages.unwrap_or_default());
+        error.unwrap_or_else(|| "pgBackRest did not find it".to_owned())
+    }
 }
 
 impl Drop for Download {
@@ -37,6 +48,7 @@ pub(super) struct WalFetch {
     download: Option<Download>,
     next_number: u64,
     failed: Option<Instant>,
+    logged_error: String,
 }
 
 impl WalFetch {
@@ -50,10 +62,14 @@ impl WalFetch {
         let Some(replayed) = replayed else { return *self = WalFetch::default() };
         if let Some(download) = &mut self.download {
             let Ok(Some(status)) = download.process.try_wait() else { return };
-            if status.success() && install(directory, download.segment, replayed).is_ok() {
-                self.next_number = download.segment.number + 1;
-            } else {
-                self.failed = Some(Instant::now());
+            let segment = download.segment;
+            let installed = match status.success() {
+                true => install(directory, segment, replayed).map_err(|error| error.to_string()),
+                false => Err(download.error()),
+            };
+            match installed {
+                Ok(()) => self.next_number = segment.number + 1,
+                Err(why) => self.note_failure(directory, segment, &why),
             }
             self.download = None;
         }
@@ -62,7 +78,24 @@ impl WalFetch {
         let may_retry = self.failed.is_none_or(|at| at.elapsed() >= RETRY_DELAY);
         if may_retry && number < current + SEGMENTS_AHEAD_MAX {
             let segment = WalSegment { timeline: replayed.timeline, number };
-            self.download = start_download(segment, directory, input);
+            match start_download(segment, directory, input) {
+                Ok(download) => self.download = download,
+                Err(why) => self.note_failure(directory, segment, &why),
+            }
+        }
+    }
+
+    fn note_failure(
+        &mut self,
+        directory: &PostgresInstanceDirectory,
+        segment: WalSegment,
+        why: &str,
+    ) {
+        self.failed = Some(Instant::now());
+        let text = format!("cannot fetch {} from the archive: {why}", segment.name());
+        if text != self.logged_error {
+            append_agent_log(&directory.logs, &text);
+            self.logged_error = text;
         }
     }
 }
@@ -71,13 +104,14 @@ fn start_download(
     segment: WalSegment,
     directory: &PostgresInstanceDirectory,
     input: &DesiredState,
-) -> Option<Download> {
-    let (archive, store) = input.archive.as_ref()?;
-    let pgbackrest = PgBackRestRunner::new_in(&directory.root, &input.settings, store).ok()?;
-    let mut fetch = pgbackrest.stanza_command("archive-get", archive);
-    fetch.arg(format!("--pg1-path={}", directory.data.display()));
-    let process = fetch.arg(segment.name()).arg(directory.root.join(DOWNLOAD)).spawn().ok()?;
-    Some(Download { segment, process, _options: pgbackrest })
+) -> Result<Option<Download>, String> {
+    let Some((archive, store)) = &input.archive else { return Ok(None) };
+    let runner = PgBackRestRunner::new_in(&directory.root, &input.settings, store)?;
+    let to = directory.root.join(DOWNLOAD);
+    let mut fetch = runner.fetch_command(archive, &directory.data, &segment.name(), &to);
+    let messages = fs::File::create(runner.private.path().join(MESSAGES));
+    let process = messages.and_then(|file| fetch.stderr(file).spawn());
+    Ok(Some(Download { segment, process: process.map_err(|error| error.to_string())?, runner }))
 }
 
 fn read_start(path: &Path, length: u64) -> std::io::Result<Vec<u8>> {
@@ -96,10 +130,12 @@ fn install(
     let target = wal.join(segment.name());
     let known = replayed.lsn.saturating_sub(segment.number * SEGMENT_BYTES);
     if known > 0 && read_start(&download, known)? != read_start(&target, known)? {
-        return Err(std::io::ErrorKind::InvalidData.into());
+        return Err(std::io::Error::other(
+            "it differs from the WAL that this standby has replayed",
+        ));
     }
     fs::File::open(&download)?.sync_all()?;
     fs::File::create(wal.join(format!("archive_status/{}.done", segment.name())))?;
     fs::rename(&download, &target)?;
-    fs::File::open(&wal)?.sync_all()
+    sync_folder_io(&wal)
 }

@@ -97,11 +97,14 @@ impl Restore<'_> {
     }
 
     /// The command for a server in single-user mode, with limits that suffice for the data.
-    fn server_command(&self, prepared_transactions: usize) -> Result<Command, String> {
+    /// Without a number of prepared transactions, it has room for all that the WAL may have.
+    fn server_command(&self, prepared_transactions: Option<usize>) -> Result<Command, String> {
         let seed = &self.options.seed;
         let mut server = single_user_command(self.programs, self.data, seed)?;
         let limits = PostgresControlFile::read(self.data, self.programs)?;
         server.args(limits.limit_override_options(&seed.parameters));
+        let prepared_transactions = prepared_transactions
+            .unwrap_or_else(|| limits.max_prepared_transactions().max(PREPARED_TRANSACTIONS_MIN));
         let configured = seed.parameters.get("max_prepared_transactions");
         let limit = configured.and_then(|text| text.parse().ok()).unwrap_or(0);
         server.arg(format!("--max_prepared_transactions={}", prepared_transactions.max(limit)));
@@ -113,13 +116,6 @@ impl Restore<'_> {
             "--client_min_messages=log",
         ]);
         Ok(server)
-    }
-
-    /// The command for a server with room for all prepared transactions that the WAL may have.
-    fn roomy_server_command(&self) -> Result<Command, String> {
-        let stored =
-            PostgresControlFile::read(self.data, self.programs)?.max_prepared_transactions();
-        self.server_command(stored.max(PREPARED_TRANSACTIONS_MIN))
     }
 
     fn run_confined(

@@ -78,7 +78,7 @@ impl Restore<'_> {
             "{} archive-get %f \"%p\" || exit $(($? == 1 ? 1 : 255))",
             fetch.replace('%', "%%")
         );
-        let mut server = self.roomy_server_command()?;
+        let mut server = self.server_command(None)?;
         self.pgbackrest.set_option_env_vars(&mut server);
         server.arg(format!("--restore_command={fetch}"));
         server.args(["--hot_standby=off", "--recovery_target_action=promote"]).args(target);
@@ -148,10 +148,7 @@ fn verify_segment(
 ) -> Result<(), String> {
     let copy =
         tempfile::NamedTempFile::new_in(data).map_err(format_path_error("write to", data))?;
-    let mut fetch = pgbackrest.stanza_command("archive-get", archive);
-    run_pgbackrest(
-        fetch.arg(format!("--pg1-path={}", data.display())).arg(segment).arg(copy.path()),
-    )?;
+    run_pgbackrest(&mut pgbackrest.fetch_command(archive, data, segment, copy.path()))?;
     let content = std::fs::read(copy.path()).map_err(format_path_error("read", copy.path()))?;
     let checksum = digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, &content);
     let name = format!("{segment}-{}", tiebeam_proto::canonical::hex(checksum.as_ref()));
