@@ -52,6 +52,7 @@ const IMPORTS: [(&str, &[&str]); 21] = [
     (
         "tiebeamd",
         &[
+            "tiebeam-jinja",
             "tiebeam-proto",
             "tiebeam-history",
             "tiebeam-core",

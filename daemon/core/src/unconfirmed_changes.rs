@@ -5,6 +5,7 @@
 //! stores only the hashes of secrets.
 
 use crate::access::credential_expiry::Now;
+use crate::config::diff::paths_by_entry;
 use crate::config::path::ConfigPath;
 use crate::config::transaction::contains_secret_marker;
 use crate::config::tree::{ConfigTree, Hash};
@@ -203,15 +204,7 @@ impl State {
         // The first cron schedule appears in the diff as the addition of the whole section
         // `schedules`. Track only the paths of the added schedules. Otherwise a later change to any
         // other schedule would conflict with this unconfirmed change.
-        let own_paths = |change: &Change| {
-            let at = ConfigPath::from_unchecked(&change.path);
-            match change.value.as_ref().and_then(Value::as_object) {
-                Some(entries) if change.path == schedules::SECTION => {
-                    entries.keys().map(|name| at.child(name)).collect()
-                }
-                _ => vec![at],
-            }
-        };
+        let own_paths = |it: &Change| paths_by_entry(it, schedules::SECTION, it.value.as_ref());
         let path = |at: ConfigPath| {
             let old = self.config.get(&at).map(|node| node.to_sealed_value());
             UnconfirmedChangeUndoEntry {

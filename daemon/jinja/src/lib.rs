@@ -96,3 +96,12 @@ pub fn render(
         rendered => Ok(Rendered { text: rendered?, warning: None }),
     }
 }
+
+/// Escapes non-ASCII characters as `\uXXXX`, as Python's `json.dumps` does.
+pub fn escape_non_ascii(text: &str) -> String {
+    let escape = |unit: u16| match u8::try_from(unit) {
+        Ok(ascii @ ..0x7f) => char::from(ascii).to_string(),
+        _ => format!("\\u{unit:04x}"),
+    };
+    text.encode_utf16().map(escape).collect()
+}

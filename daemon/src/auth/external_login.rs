@@ -94,8 +94,9 @@ impl Authenticator {
                 Ok(new_login(account, AuthMethod::Basic))
             }
             LoginVerificationResult::Wrong => {
-                self.record_audit_event(AccessAuditEventKind::LoginFailed, shown, source, None);
-                self.reject_external_login(shown, source, began).await;
+                let network = LoginThrottleSubnet::from_source(source);
+                self.audit_and_delay_rejection(shown, &network, source, began).await;
+                self.wait_for_audit_sync().await;
                 Err(LoginError::Wrong)
             }
             LoginVerificationResult::Busy => Err(LoginError::NoMaster),
@@ -188,18 +189,13 @@ impl Authenticator {
         };
         self.record_audit_event(AccessAuditEventKind::LoginFailed, &user, source, Some("oidc"));
         // The provider's name may be that of a local user, whose logins must not be slowed down.
-        self.reject_external_login("", source, began).await;
+        self.delay_rejection("", &network, began).await;
+        self.wait_for_audit_sync().await;
         Err(error)
     }
 
     async fn audit_external_login(&self, name: &str, user: &str, source: &str, via: &str) {
-        self.throttle.lock().clear_failures(name, &LoginThrottleSubnet::from_source(source));
-        self.record_audit_event(AccessAuditEventKind::Login, user, source, Some(via));
-        self.wait_for_audit_sync().await;
-    }
-
-    async fn reject_external_login(&self, name: &str, source: &str, began: Instant) {
-        self.delay_rejection(name, &LoginThrottleSubnet::from_source(source), began).await;
+        self.audit_login(name, user, source, via);
         self.wait_for_audit_sync().await;
     }
 }

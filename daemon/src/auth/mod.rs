@@ -303,13 +303,7 @@ impl Authenticator {
         };
         let follows_failures = self.flush_preceding_login_failures(user, source);
         if verification != CredentialCacheOutcome::Cached || follows_failures {
-            self.throttle.lock().clear_failures(user, &network);
-            self.record_audit_event(
-                AccessAuditEventKind::Login,
-                user,
-                source,
-                Some(AuthMethod::Basic.name()),
-            );
+            self.audit_login(user, user, source, AuthMethod::Basic.name());
         }
         let rehash = if rehash_wanted { self.passwords.hash(password).await.ok() } else { None };
         Ok(AuthenticatedLogin {
@@ -330,6 +324,12 @@ impl Authenticator {
             self.logins.lock().close_window(AccessAuditEventKind::Login, user, source);
         self.spool_audit_records(earlier_logins);
         true
+    }
+
+    /// `typed` is the name under which this source's failures were counted.
+    fn audit_login(&self, typed: &str, user: &str, source: &str, via: &str) {
+        self.throttle.lock().clear_failures(typed, &LoginThrottleSubnet::from_source(source));
+        self.record_audit_event(AccessAuditEventKind::Login, user, source, Some(via));
     }
 
     /// Audits a failed login and waits for the throttle's delay.

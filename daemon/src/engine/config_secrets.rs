@@ -6,6 +6,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::time::Duration;
 use tiebeam_core::{State, config};
+use tiebeam_jinja::escape_non_ascii;
 use zeroize::Zeroizing;
 
 /// Decrypts the secret at these path segments, and parses it. Returns `None` if there is none, or
@@ -18,15 +19,6 @@ pub fn decrypt_secret<T: DeserializeOwned>(
     let sealed = state.config.get_by_segments(segments)?.to_sealed_value();
     let plain = engine.keys.cluster.open(config::tree::sealed_ciphertext(&sealed)?).ok()?;
     serde_json::from_slice(plain.expose()).ok()
-}
-
-/// Escapes non-ASCII characters as `\uXXXX`, as Python's `json.dumps` does.
-fn escape_non_ascii(text: &str) -> String {
-    let spell = |unit: u16| match u8::try_from(unit) {
-        Ok(ascii @ ..0x7f) => char::from(ascii).to_string(),
-        _ => format!("\\u{unit:04x}"),
-    };
-    text.encode_utf16().map(spell).collect()
 }
 
 /// Adds each string and number in a secret value to `texts`, the list of strings to redact from a

@@ -103,6 +103,19 @@ pub fn changes_within(changes: &[Change], at: &ConfigPath) -> Vec<Change> {
     changes.iter().filter_map(narrow).collect()
 }
 
+/// The change's path. If that is the whole `section`, the path of each entry in `content` instead.
+pub fn paths_by_entry(
+    change: &Change,
+    section: &str,
+    content: Option<&serde_json::Value>,
+) -> Vec<ConfigPath> {
+    let at = ConfigPath::from_unchecked(&change.path);
+    match content.and_then(|it| it.as_object()).filter(|_| change.path == section) {
+        Some(entries) => entries.keys().map(|name| at.child(name)).collect(),
+        None => vec![at],
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

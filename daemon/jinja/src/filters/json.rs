@@ -33,11 +33,7 @@ fn dump_with_options(value: &Value, indent: Option<u8>, named: &Kwargs) -> Resul
     // The keys of a map are always sorted.
     named.get::<Option<bool>>("sort_keys")?;
     named.assert_all_used()?;
-    let escape = |unit: u16| match u8::try_from(unit) {
-        Ok(ascii @ ..0x7f) => char::from(ascii).to_string(),
-        _ => format!("\\u{unit:04x}"),
-    };
-    Ok(if is_ascii { text.encode_utf16().map(escape).collect() } else { text })
+    Ok(if is_ascii { crate::escape_non_ascii(&text) } else { text })
 }
 
 pub(super) fn to_json(value: &Value, named: Kwargs) -> Result<String, Error> {

@@ -118,13 +118,8 @@ fn jobs_needed_to_undo(run: &Run, section: &str) -> Option<&'static [&'static st
 fn paths_to_revert(changes: &[Change]) -> Vec<ConfigPath> {
     // The first template appears in the diff as the addition of its whole section.
     let changed = changes.iter().flat_map(|change| {
-        let at = ConfigPath::from_unchecked(&change.path);
-        match change.value.as_ref().or(change.old.as_ref()).and_then(Value::as_object) {
-            Some(entries) if change.path == templates::SECTION => {
-                entries.keys().map(|name| at.child(name)).collect()
-            }
-            _ => vec![at],
-        }
+        let content = change.value.as_ref().or(change.old.as_ref());
+        config::diff::paths_by_entry(change, templates::SECTION, content)
     });
     let revert_unit = |at: ConfigPath| -> ConfigPath {
         let names: Vec<_> = at.segments().collect();

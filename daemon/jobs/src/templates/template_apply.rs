@@ -155,7 +155,8 @@ async fn choose_rollout_nodes(
         let concerned = concerned_nodes(&state, name, template);
         let (nodes, left_out): (Vec<_>, _) = concerned.iter().copied().partition(is_ready);
         let digests = input_digests(&state, name, template);
-        let staying = nodes.iter().copied().filter(|node| digests.by_node.contains_key(node));
+        let node_digests = digests.by_node();
+        let staying = nodes.iter().copied().filter(|node| node_digests.contains_key(node));
         let (newcomers, others): (_, Vec<_>) = staying.partition(|it| state.is_newcomer(name, *it));
         let is_automatic = run.environment().own_job().is_some_and(|it| it.is_automatic_rollout());
         Ok(TemplateRolloutScope {
@@ -164,9 +165,9 @@ async fn choose_rollout_nodes(
             newcomers: if is_automatic && !others.is_empty() { newcomers } else { Vec::new() },
             nodes,
             left_out,
-            leaving: concerned.into_iter().filter(|it| !digests.by_node.contains_key(it)).collect(),
+            leaving: concerned.into_iter().filter(|it| !node_digests.contains_key(it)).collect(),
             digest: digests.whole,
-            node_digests: digests.by_node,
+            node_digests,
         })
     };
     // Memoize a dry run's nodes under "preview" instead of `SCOPE_KEY`. The state machine records

@@ -30,6 +30,7 @@ pub(crate) static JOB: Job = Job {
 
 pub(super) fn stale_nodes(state: &State, name: &str, template: &Template) -> Vec<u32> {
     let digests = input_digests(state, name, template);
+    let node_digests = digests.by_node();
     let is_current = |node: &u32, digest: &String| {
         state.rollouts.get(name).is_some_and(|last| match &last.progress {
             Some(progress) => progress.installed.get(node) == Some(digest),
@@ -38,7 +39,7 @@ pub(super) fn stale_nodes(state: &State, name: &str, template: &Template) -> Vec
             }
         })
     };
-    let stale = digests.by_node.iter().filter(|(node, digest)| !is_current(node, digest));
+    let stale = node_digests.iter().filter(|(node, digest)| !is_current(node, digest));
     let retracting = state.retractions_of(name).map(|retraction| retraction.node);
     Vec::from_iter(BTreeSet::from_iter(stale.map(|(node, _)| *node).chain(retracting)))
 }

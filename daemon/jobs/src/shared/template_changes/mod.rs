@@ -19,8 +19,19 @@ use tiebeam_proto::rollout::TemplateRolloutStepResult;
 /// The hashes of everything that a template's files depend on.
 pub(crate) struct InputDigests {
     pub whole: String,
+    hashes: serde_json::Value,
+    nodes: BTreeMap<u32, serde_json::Value>,
+}
+
+impl InputDigests {
     /// A node's hash does not depend on which other nodes the template selects.
-    pub by_node: BTreeMap<u32, String>,
+    pub fn by_node(&self) -> BTreeMap<u32, String> {
+        self.nodes.iter().map(|(id, node)| (*id, digest(&json!([self.hashes, node])))).collect()
+    }
+}
+
+fn digest(inputs: &serde_json::Value) -> String {
+    FileDigest::of(inputs.to_string().as_bytes()).to_string()
 }
 
 pub(crate) fn input_digests(state: &State, name: &str, template: &Template) -> InputDigests {
@@ -31,11 +42,8 @@ pub(crate) fn input_digests(state: &State, name: &str, template: &Template) -> I
         (id, json!([raft_id, entry["name"], entry["address"], entry["labels"]]))
     });
     let nodes = BTreeMap::from_iter(nodes);
-    let digest = |nodes| FileDigest::of(json!([hashes, nodes]).to_string().as_bytes()).to_string();
-    InputDigests {
-        whole: digest(json!(Vec::from_iter(nodes.values()))),
-        by_node: nodes.into_iter().map(|(id, node)| (id, digest(node))).collect(),
-    }
+    let whole = digest(&json!([hashes, Vec::from_iter(nodes.values())]));
+    InputDigests { whole, hashes: json!(hashes), nodes }
 }
 
 pub(crate) fn with_config(state: &State, config: ConfigTree) -> State {
