@@ -13,8 +13,15 @@ use tiebeam_tests::{Options, TestNode};
 const BUILT_IN_JOBS: &str = "daemon/docs/built-in-jobs.md";
 const LIMITS: &str = "daemon/docs/limits.md";
 const MONITORING: &str = "daemon/docs/monitoring.md";
-const OUTSIDE_DOCS: [&str; 5] =
-    ["README.md", "CHANGELOG.md", "client/README.md", "client/python/README.md", "tests/README.md"];
+const OUTSIDE_DOCS: [&str; 7] = [
+    "README.md",
+    "CHANGELOG.md",
+    "CONTRIBUTING.md",
+    "SECURITY.md",
+    "client/README.md",
+    "client/python/README.md",
+    "tests/README.md",
+];
 /// The top-level directories. A code span that starts with one of them is treated as a path.
 const FOLDERS: [&str; 5] = ["client", "daemon", "etc", "proto", "tests"];
 
