@@ -41,21 +41,6 @@ fn v1_works_with_expired_certificates() {
 }
 
 #[test]
-fn power_works_with_an_expired_certificate() {
-    assert_passes_later(&["power/n11"], "e2e::devices::upgrade::a_recorded_power_job");
-}
-
-#[test]
-fn c5c898c_works_with_an_expired_certificate() {
-    assert_passes_later(&["c5c898c/n11"], "e2e::released_c5c898c::");
-}
-
-#[test]
-fn dd872d7_works_with_an_expired_certificate() {
-    assert_passes_later(&["dd872d7/n11"], "e2e::released_dd872d7::");
-}
-
-#[test]
 fn release_9cf14916_works_with_an_expired_certificate() {
     assert_passes_later(&["9cf14916/n11"], "e2e::released_9cf14916::");
 }
@@ -63,4 +48,23 @@ fn release_9cf14916_works_with_an_expired_certificate() {
 #[test]
 fn all_fixtures_replay_with_expired_certificates() {
     assert_passes_later(&[], "e2e::released_data::every_recorded_folder_replays");
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn dd872d7_works_with_an_expired_certificate() {
+        assert_passes_later(&["dd872d7/n11"], "e2e::released_dd872d7::");
+    }
+
+    #[test]
+    fn c5c898c_works_with_an_expired_certificate() {
+        assert_passes_later(&["c5c898c/n11"], "e2e::released_c5c898c::");
+    }
+
+    #[test]
+    fn power_works_with_an_expired_certificate() {
+        assert_passes_later(&["power/n11"], "e2e::devices::upgrade::a_recorded_power_job");
+    }
 }

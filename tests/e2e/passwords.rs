@@ -73,42 +73,9 @@ fn python_requests_logs_in_with_special_characters() {
 }
 
 #[test]
-fn python_httpx_logs_in_with_special_characters() {
-    assert_pypi_logins("python httpx", "httpx_auth.py");
-}
-
-#[test]
-fn ruby_net_http_logs_in_with_special_characters() {
-    if need("ruby Net::HTTP", &["ruby", "-rjson", "-rnet/https", "-e", "1"]) {
-        assert_logins(&["ruby"], "net_http.rb");
-    }
-}
-
-#[test]
 fn perl_lwp_logs_in_with_special_characters() {
     if need("perl LWP", &["perl", "-MJSON::PP", "-MLWP::Protocol::https", "-e1"]) {
         assert_logins(&["perl"], "lwp.pl");
-    }
-}
-
-#[test]
-fn php_streams_log_in_with_special_characters() {
-    if need("php openssl", &["php", "-r", "exit(extension_loaded('openssl') ? 0 : 1);"]) {
-        assert_logins(&["php"], "streams.php");
-    }
-}
-
-#[test]
-fn go_net_http_logs_in_with_special_characters() {
-    if need("go", &["go", "version"]) {
-        assert_logins(&["go", "run"], "net_http.go");
-    }
-}
-
-#[test]
-fn nodejs_https_logs_in_with_special_characters() {
-    if need("node", &["node", "--version"]) {
-        assert_logins(&["node"], "https_request.js");
     }
 }
 
@@ -121,6 +88,39 @@ fn curl_logs_in_with_special_characters() {
 
 mod long {
     use super::*;
+
+    #[test]
+    fn php_streams_log_in_with_special_characters() {
+        if need("php openssl", &["php", "-r", "exit(extension_loaded('openssl') ? 0 : 1);"]) {
+            assert_logins(&["php"], "streams.php");
+        }
+    }
+
+    #[test]
+    fn python_httpx_logs_in_with_special_characters() {
+        assert_pypi_logins("python httpx", "httpx_auth.py");
+    }
+
+    #[test]
+    fn nodejs_https_logs_in_with_special_characters() {
+        if need("node", &["node", "--version"]) {
+            assert_logins(&["node"], "https_request.js");
+        }
+    }
+
+    #[test]
+    fn ruby_net_http_logs_in_with_special_characters() {
+        if need("ruby Net::HTTP", &["ruby", "-rjson", "-rnet/https", "-e", "1"]) {
+            assert_logins(&["ruby"], "net_http.rb");
+        }
+    }
+
+    #[test]
+    fn go_net_http_logs_in_with_special_characters() {
+        if need("go", &["go", "version"]) {
+            assert_logins(&["go", "run"], "net_http.go");
+        }
+    }
 
     #[test]
     fn java_http_client_logs_in_with_special_characters() {

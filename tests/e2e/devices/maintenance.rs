@@ -200,30 +200,39 @@ fn blades_of_sushy_are_rebooted_and_switched_off() {
     assert_history_line(&node, "m2", &["device_power", "ok"]);
 }
 
-#[test]
-fn blades_of_sushy_are_drained_for_a_reboot_and_cycled_by_permit() {
-    let Some(lab) = Lab::open(&[slurm::PROBE]) else { return };
-    let Some(bmc) = Sushy::start(&lab, &[(1, "On"), (2, "On")]) else { return };
-    let slurm = Slurm::start(&lab, 1, &["n0001"]);
-    let node = lab.start_node();
-    for (machine, group) in [(1, "compute"), (2, "teaching")] {
-        let mut fields = device_fields(1, "redfish");
-        (fields["address"], fields["groups"]) = (json!(host(10 + machine)), json!([group]));
-        fields["bmc"]["system"] = json!(sushy::system(machine));
-        set_device(&node, &format!("n{machine:04}"), fields);
+mod long {
+    use super::*;
+
+    #[test]
+    fn blades_of_sushy_are_drained_for_a_reboot_and_cycled_by_permit() {
+        let Some(lab) = Lab::open(&[slurm::PROBE]) else { return };
+        let Some(bmc) = Sushy::start(&lab, &[(1, "On"), (2, "On")]) else { return };
+        let slurm = Slurm::start(&lab, 1, &["n0001"]);
+        let node = lab.start_node();
+        for (machine, group) in [(1, "compute"), (2, "teaching")] {
+            let mut fields = device_fields(1, "redfish");
+            (fields["address"], fields["groups"]) = (json!(host(10 + machine)), json!([group]));
+            fields["bmc"]["system"] = json!(sushy::system(machine));
+            set_device(&node, &format!("n{machine:04}"), fields);
+        }
+        set_device(&node, "n0001", json!({"scheduler": "slurm"}));
+        trust(&node, "all");
+        lab.silence(&[11, 12].map(host));
+        node.create_user("bob", 1301, "exausers");
+        run_cli(
+            &node,
+            "exec permit_issue to: bob may: [device_power/cycle] devices: group:teaching",
+        );
+        slurm.wait_for("n0001", "idle");
+        let line = "exec device_reboot devices: group:compute drain: true resume: true batch: 5%";
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                run_cli_as("bob", &node, "exec device_power devices: n0002 to: cycle").ok()
+            });
+            scope.spawn(|| assert_mentions(&run_cli(&node, line), "by: reset"));
+            slurm.wait_for("n0001", "drained");
+        });
+        assert_eq!(slurm.reason("n0001"), "none");
+        assert_eq!([1, 2].map(|machine| bmc.resets(machine)), [2, 2]);
     }
-    set_device(&node, "n0001", json!({"scheduler": "slurm"}));
-    trust(&node, "all");
-    lab.silence(&[11, 12].map(host));
-    node.create_user("bob", 1301, "exausers");
-    run_cli(&node, "exec permit_issue to: bob may: [device_power/cycle] devices: group:teaching");
-    slurm.wait_for("n0001", "idle");
-    let line = "exec device_reboot devices: group:compute drain: true resume: true batch: 5%";
-    std::thread::scope(|scope| {
-        scope.spawn(|| run_cli_as("bob", &node, "exec device_power devices: n0002 to: cycle").ok());
-        scope.spawn(|| assert_mentions(&run_cli(&node, line), "by: reset"));
-        slurm.wait_for("n0001", "drained");
-    });
-    assert_eq!(slurm.reason("n0001"), "none");
-    assert_eq!([1, 2].map(|machine| bmc.resets(machine)), [2, 2]);
 }

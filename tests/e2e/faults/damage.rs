@@ -89,11 +89,6 @@ fn damage_and_replace_node(what: &str) {
 }
 
 #[test]
-fn a_node_with_a_corrupt_log_does_not_vote_and_can_be_replaced() {
-    damage_and_replace_node("log: bit in a middle record");
-}
-
-#[test]
 fn a_node_with_corrupt_snapshots_does_not_vote_and_can_be_replaced() {
     damage_and_replace_node("snapshot: bit in both");
 }
@@ -121,4 +116,13 @@ fn a_history_that_is_gone_on_one_node_is_fetched_from_the_others() {
         (about["ready"] == true && about["history_whole"] == true).then_some(())
     });
     site.stop_and_compare();
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_node_with_a_corrupt_log_does_not_vote_and_can_be_replaced() {
+        damage_and_replace_node("log: bit in a middle record");
+    }
 }

@@ -103,30 +103,6 @@ fn writes_survive_packet_loss_and_delay() {
     heal_and_verify(&mut site, load, "loss on narrow links");
 }
 
-#[test]
-fn flapping_links_lose_no_acknowledged_write() {
-    let Some(mut site) = NamespacedCluster::start(&Options::default().fast_elections()) else {
-        return;
-    };
-    let load = Load::start(&site.cluster, WRITERS);
-    let mut dice = SplitMixRng::new(seed(7));
-    let until = Instant::now() + Duration::from_secs(15);
-    let mut times = 0;
-    while Instant::now() < until {
-        let one = dice.below(3) as usize;
-        match dice.below(3) {
-            0 => site.net.isolate(one),
-            1 => site.net.cut(one, (one + 1) % 3),
-            _ => site.net.cut((one + 1) % 3, one),
-        }
-        std::thread::sleep(dice.millis(100, 1_800));
-        site.net.heal();
-        std::thread::sleep(dice.millis(50, 900));
-        times += 1;
-    }
-    heal_and_verify(&mut site, load, &format!("links that flapped {times} times"));
-}
-
 mod timed {
     use super::*;
 
@@ -191,5 +167,33 @@ mod timed {
         assert_rejects_calls(&site, old);
         let_load_run();
         heal_and_verify(&mut site, load, "nobody hears the master");
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn flapping_links_lose_no_acknowledged_write() {
+        let Some(mut site) = NamespacedCluster::start(&Options::default().fast_elections()) else {
+            return;
+        };
+        let load = Load::start(&site.cluster, WRITERS);
+        let mut dice = SplitMixRng::new(seed(7));
+        let until = Instant::now() + Duration::from_secs(15);
+        let mut times = 0;
+        while Instant::now() < until {
+            let one = dice.below(3) as usize;
+            match dice.below(3) {
+                0 => site.net.isolate(one),
+                1 => site.net.cut(one, (one + 1) % 3),
+                _ => site.net.cut((one + 1) % 3, one),
+            }
+            std::thread::sleep(dice.millis(100, 1_800));
+            site.net.heal();
+            std::thread::sleep(dice.millis(50, 900));
+            times += 1;
+        }
+        heal_and_verify(&mut site, load, &format!("links that flapped {times} times"));
     }
 }
