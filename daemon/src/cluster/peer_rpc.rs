@@ -142,7 +142,7 @@ impl ClusterHandle {
         let state = self.applied.state();
         let mut others: Vec<u64> = state.members.values().map(|member| member.raft_id).collect();
         others.retain(|raft_id| *raft_id != self.raft_id);
-        others.sort_by_key(|raft_id| (Some(*raft_id) != leader, !self.is_online(*raft_id)));
+        sort_by_preference(&mut others, leader, |raft_id| self.is_online(raft_id));
         others
     }
 
@@ -168,6 +168,15 @@ impl ClusterHandle {
     }
 }
 
+/// Each member's state is read only once, because a sort panics if a key changes meanwhile.
+fn sort_by_preference(
+    members: &mut [u64],
+    leader: Option<u64>,
+    mut is_online: impl FnMut(u64) -> bool,
+) {
+    members.sort_by_cached_key(|raft_id| (Some(*raft_id) != leader, !is_online(*raft_id)));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -177,5 +186,15 @@ mod tests {
         let body = || Full::new(Bytes::from_static(b"12345"));
         assert_eq!(read_limited_body(body(), 5).await.unwrap(), "12345");
         assert!(read_limited_body(body(), 4).await.is_err());
+    }
+
+    #[test]
+    fn members_may_come_and_go_during_the_sort() {
+        let mut random = tiebeam_testkit::SplitMixRng::new(1);
+        for _ in 0..100 {
+            let mut members = Vec::from_iter(0..70);
+            sort_by_preference(&mut members, Some(40), |_| random.below(2) == 0);
+            assert_eq!(members[0], 40);
+        }
     }
 }

@@ -159,7 +159,7 @@ async fn memoized_removal_order(run: &Run, force: bool) -> Result<Vec<u32>, JobE
 fn removal_order(run: &Run, mut nodes: Vec<u32>) -> Vec<u32> {
     let state = run.state();
     let (master, _) = run.cluster().master_and_term();
-    nodes.sort_by_key(|node| {
+    nodes.sort_by_cached_key(|node| {
         let votes = state.members.get(node).is_some_and(|member| member.voter);
         (*node == master, votes, run.cluster().node_state(*node) == MemberLiveness::Online, *node)
     });
