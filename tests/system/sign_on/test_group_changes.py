@@ -205,6 +205,16 @@ def test_repeating_the_same_settings_keeps_no_leaver(cluster, directory):
     wait_for("the leaver is disabled", has_left, pause=2)
 
 
+@pytest.mark.long
+def test_an_unconfirmed_change_that_leaves_the_search_alone_keeps_no_leaver(cluster, directory):
+    name, _, _ = administrator(cluster, directory)
+    cluster.output("user_ldap_set", directory.settings(recheck_s=5, filter="(uid=*)"))
+    slower = directory.settings(recheck_s=6, filter="(uid=*)")
+    cluster.client.exec("user_ldap_set", slower, confirm_within_s=600)
+    directory.delete(directory.dn(name))
+    wait_for_mark(cluster, name, "left")
+
+
 def defer(cluster, directory, name, seconds):
     client = cluster.connect(name, directory.password)
     return client.start("user_list", not_before=in_seconds(seconds))
