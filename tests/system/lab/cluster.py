@@ -136,12 +136,12 @@ class Node:
         if wait:
             self.wait_ready()
 
-    def wait_ready(self):
+    def wait_ready(self, limit=PATIENCE):
         def ready():
             assert self.running, f"{self.name} has ended:\n{self.log_tail()}"
             return self.status("/health/ready") == 200
 
-        wait_for(f"{self.name} is ready", ready)
+        wait_for(f"{self.name} is ready", ready, limit)
 
     def status(self, path):
         """The status of a GET without a login, or None without an answer."""
@@ -274,18 +274,19 @@ class Cluster:
             self.join(node)
         wait_for("all voters", lambda: len(self.voters()) >= min(3, len(self.nodes)))
 
-    def add_learner(self):
+    def add_learner(self, limit=PATIENCE):
         """Joins a new node with the settings of the first, and returns it."""
         node = Node(self.folder, self.nodes[-1].id + 1)
         node.settings |= self.nodes[0].settings
         self.nodes.append(node)
-        self.join(node, role="learner")
+        self.join(node, limit, role="learner")
         return node
 
-    def join(self, node, **token_params):
+    def join(self, node, limit=PATIENCE, /, **token_params):
         token = self.output("node_token", token_params)["token"]
         node.create("join", "--master", self.master().address, "--token", "-", stdin=token)
-        node.start()
+        node.start(wait=False)
+        node.wait_ready(limit)
 
     def voters(self):
         members = self.output("cluster_info")["members"]

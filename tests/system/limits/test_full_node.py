@@ -78,4 +78,4 @@ def test_a_node_at_its_limits(cluster):
     print(f"tiebeam_job_files_bytes: {metrics(cluster, node).get('job_files_bytes')}")
     measure("a restart", node.restart)
     assert metrics(cluster, node)["request_ids"] >= min(CHANGES, 250_000)
-    measure("a join", cluster.add_learner)
+    measure("a join", lambda: cluster.add_learner(limit=900))
