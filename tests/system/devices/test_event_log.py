@@ -190,6 +190,14 @@ def test_an_empty_hardware_log_is_passed_over(cluster, bmc):
     assert messages(cluster, bmc, log="Sel") == []
 
 
+def test_the_bmcs_own_log_does_not_replace_an_empty_one_of_the_same_name(cluster, bmc):
+    bmc.tree[LOGS] = collection([])
+    add_log(bmc, MANAGER, "Log1")
+    hardware = add_log(bmc, SYSTEM, "Log1")
+    bmc.tree[f"{hardware}/Entries"]["Members"] = []
+    assert messages(cluster, bmc) == []
+
+
 def test_fujitsus_hardware_log_is_preferred_to_that_of_its_bmc(cluster, bmc):
     bmc.tree[LOGS] = collection([])
     add_log(bmc, MANAGER, "InternalEventLog")

@@ -395,7 +395,8 @@ def test_an_ignored_override_restarts_nothing(site, cluster):
 def test_a_system_without_overrides_is_not_restarted(site, cluster):
     bmc = machine(site)
     bmc.boot.clear()
-    assert not reimage(cluster, bmc.name).ok
+    result = reimage(cluster, bmc.name)
+    assert not result.ok and not result.warnings, result
     assert not bmc.host.resets
 
 

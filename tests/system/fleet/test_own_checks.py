@@ -130,7 +130,7 @@ def test_neither_an_earlier_failure_nor_a_new_user_stops_a_reboot(fleet, scratch
     scratch.rmdir()
     host = machine(fleet, checks=[check, "users"], want={"users": "<1"}).host
     host.at_boot = [lambda: host.set_users("alice")]
-    reboot(fleet).check()
+    assert check in " ".join(reboot(fleet).check().warnings)
 
 
 @pytest.mark.long
