@@ -168,8 +168,10 @@ def test_only_an_operator_returns_a_machine_that_was_held_in_older_data(tmp_path
 
         bmc = fleet.machine()
         writing = bmc.gate("write")
-        fleet.begin()
+        job = fleet.begin()
         writing.wait()
+        # Data from before the upload's answer would hold the machine in doubt.
+        wait_for("the progress", lambda: "40 %" in str(fleet.client.info(job).get("parts")))
         if way == "restore":
             tiebeamd("backup", "--to", *archive)
             node.kill9()
