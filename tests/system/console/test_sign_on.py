@@ -63,6 +63,7 @@ def test_the_password_form_serves_ldap(profile, cluster, follower, tmp_path):
     cluster.output("user_ldap_remove")
 
 
+@pytest.mark.long
 def test_a_login_goes_on_across_a_change_of_master(profile, cluster, follower, provider):
     old = cluster.master()
     page = profile.open(follower, "jobs?name=user_sync", user=None)

@@ -46,7 +46,9 @@ def test_a_promoted_standby_is_set_aside_and_copied_anew(create, site):
         wait_for("all rows", lambda n=node: database.numbers(n) == ROWS)
 
 
-@pytest.mark.parametrize("is_noted", [True, False], ids=["noted", "older_agent"])
+@pytest.mark.parametrize(
+    "is_noted", [pytest.param(True, marks=pytest.mark.long), False], ids=["noted", "older_agent"]
+)
 def test_a_promotion_without_an_agent_is_found_later(create, site, is_noted):
     database = create(f"unseen{is_noted:d}", nodes=site.nodes[:2])
     primary, standby = database.wait_complete()

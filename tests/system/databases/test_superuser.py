@@ -146,7 +146,10 @@ def test_the_superusers_role_is_repaired(database, change, repaired):
 
 @pytest.mark.parametrize(
     ("name", "conflict"),
-    [("by_lock", "truncate held"), ("by_snapshot", "delete from held; vacuum held")],
+    [
+        ("by_lock", "truncate held"),
+        pytest.param("by_snapshot", "delete from held; vacuum held", marks=pytest.mark.long),
+    ],
 )
 def test_no_query_keeps_the_roles_repair_from_a_locked_out_standby(create, site, name, conflict):
     database = create(name, nodes=site.nodes[:2], params=UNLIMITED_DELAY)

@@ -15,7 +15,9 @@ def bmc(tmp_path):
 
 
 # After 3.5 s, the response meets a repeated request, and `ipmitool` also calls its HMAC invalid.
-@pytest.mark.parametrize("delay_s", [3.5, 600], ids=["late", "never"])
+@pytest.mark.parametrize(
+    "delay_s", [3.5, pytest.param(600, marks=pytest.mark.long)], ids=["late", "never"]
+)
 def test_a_late_login_is_silent_and_starts_no_pause(cluster, bmc, delay_s):
     device = register(cluster, bmc)
     bmc.delay_s = lambda packet: delay_s if is_rakp_1(packet) else 0

@@ -150,6 +150,7 @@ def test_a_new_certificate_for_the_old_key_passes(site):
     Flash(site, "BMC", new_certificate=True).start().ends("updated", writes=1)
 
 
+@pytest.mark.long
 def test_a_password_that_is_gone_is_tried_every_second_look_for_20_looks(site):
     flash = Flash(site, "BMC", new_password="from-the-factory")
     flash.start().ends("unknown", writes=1, saying="credential_set")

@@ -37,7 +37,11 @@ def find_no_boot_disk(bmc):
     bmc.host.resource["BootProgress"] = {"LastState": "SystemHardwareInitializationComplete"}
 
 
-@pytest.mark.parametrize("params", [{}, {"require": ["health"]}, {"unhealthy": True}], ids=str)
+@pytest.mark.parametrize(
+    "params",
+    [{}, pytest.param({"require": ["health"]}, marks=pytest.mark.long), {"unhealthy": True}],
+    ids=str,
+)
 def test_an_image_that_ruins_the_health_stops_at_the_first_machine(fleet, cluster, params):
     bad, following = fleet.machines(2, ["BIOS"], device=IMPATIENT)
     with in_self_test(fleet, bad, **params) as job:

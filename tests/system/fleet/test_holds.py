@@ -26,7 +26,10 @@ def compute(fleet):
     return fleet.machine(["BIOS"], f"c{taken}", device={"scheduler": "slurm"})
 
 
-@pytest.mark.parametrize("end", ENDS)
+@pytest.mark.parametrize(
+    "end",
+    [pytest.param(end, marks=[] if end in ("ok", "kill -9") else pytest.mark.long) for end in ENDS],
+)
 def test_a_machine_is_back_in_slurm_after_every_end(fleet, slurm, compute, end):
     def is_out():
         assert slurm.state(compute.name) == "drained"

@@ -106,6 +106,7 @@ def test_a_service_job_is_declined_if_its_label_has_got_another_node(make_cluste
     assert not cluster.client.info(job).get("commands")
 
 
+@pytest.mark.long
 def test_a_user_may_defer_a_thousand_jobs(make_cluster):
     cluster, tomorrow = make_cluster(), in_seconds(86_400)
     with ThreadPoolExecutor(4) as pool:

@@ -53,7 +53,10 @@ def test_a_wrong_password_or_another_key_is_told(cluster, vcenter, wrong, words)
     assert result.name == "FAILED" and words in result.description
 
 
-@pytest.mark.parametrize("end", ENDS)
+@pytest.mark.parametrize(
+    "end",
+    [pytest.param(end, marks=[] if end in ("ok", "kill -9") else pytest.mark.long) for end in ENDS],
+)
 def test_a_host_leaves_maintenance_after_every_end(fleet, vcenter, esx, end):
     def is_out():
         assert vcenter.state(esx.name) == "maintenance"
@@ -69,6 +72,7 @@ def test_a_host_that_was_in_maintenance_stays_there(fleet, vcenter, esx):
     assert vcenter.host(esx.name) == {"state": "maintenance", "calls": []}
 
 
+@pytest.mark.long
 def test_a_held_machine_cannot_become_another_host(fleet, cluster, esx):
     def is_refused():
         with pytest.raises(tiebeam.InvalidParameter, match="a job holds"):

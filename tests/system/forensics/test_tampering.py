@@ -200,7 +200,10 @@ def test_a_forgery_is_good_enough_for_all_but_a_known_checkpoint(history, form, 
 
 
 @forms
-@pytest.mark.parametrize("treatment", TREATMENTS)
+@pytest.mark.parametrize(
+    "treatment",
+    [pytest.param(one, marks=[] if one == "own keys" else pytest.mark.long) for one in TREATMENTS],
+)
 def test_each_recomputed_chain_is_found(history, form, treatment, tmp_path):
     for index in range(1, history.signed_to + 1):
         for change in (edit, remove, swap):

@@ -27,7 +27,10 @@ def in_home(home, **more):
 
 @pytest.mark.parametrize(
     "source",
-    [CHECKOUT / "client/python", f"git+{CHECKOUT.as_uri()}#subdirectory=client/python"],
+    [
+        CHECKOUT / "client/python",
+        pytest.param(f"git+{CHECKOUT.as_uri()}#subdirectory=client/python", marks=pytest.mark.long),
+    ],
     ids=["folder", "git"],
 )
 def test_the_wheel_has_its_licence_and_runs_a_job(make_cluster, tmp_path, source):

@@ -96,6 +96,7 @@ def test_a_lost_shutdown_is_repeated(rack):
     assert flash.host.resets == ["GracefulShutdown", *RESTART]
 
 
+@pytest.mark.long
 def test_a_shutdown_is_repeated_only_once(rack):
     flash = rack.flash(rack.machine(Idrac, device={"up_s": 1}), dell.BIOS)
     flash.host.ignores = {"GracefulShutdown"}

@@ -92,6 +92,7 @@ def test_a_node_that_was_left_out_catches_up(site, cluster):
     site.wait_until_loaded("two")
 
 
+@pytest.mark.long
 def test_a_revert_passes_a_node_that_dies_in_its_step(site, cluster):
     site.install(**gated_commands(site))
     site.wait(site.change("two")).check()
