@@ -13,7 +13,7 @@ import tiebeam
 from playwright.sync_api import expect
 
 from forensics.commands import offline, run, save_bundle, save_checkpoint, search, verify
-from history.things import KINDS, make_things, name_of, upload_plugin
+from forensics.things import KINDS, make_things, name_of, upload_plugin
 from lab import buckets
 from lab.answers import FIRST_LINES, ask, assert_names, missing, times_in, wait_for_answer
 from lab.browser import Profile, launcher
