@@ -113,6 +113,7 @@ impl UserAccountLookup for ReplicatedUserDirectory {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tiebeam_core::config::path::path;
 
     #[test]
     fn an_external_user_has_no_login_on_the_socket() {

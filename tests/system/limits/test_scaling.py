@@ -66,7 +66,7 @@ BOUNDED = {
     ),
     "it has 64 checks at most": parameters(
         device_reboot="require",
-device_status="checks",
+        device_status="checks",
         firmware_flash="require",
         firmware_full_update="require",
         firmware_update="require",
@@ -82,7 +82,7 @@ device_status="checks",
     "it has 8 servers at most": parameters(user_ldap_set="urls"),
     "it has 64 names at most": parameters(user_ldap_set="groups", user_oidc_set="groups scopes"),
     "it has 1,000 names at most": parameters(user_ldap_set="release", user_oidc_set="release"),
-"it has 4 KiB at most": parameters(schedule_add="params"),
+    "it has 4 KiB at most": parameters(schedule_add="params"),
 }
 
 

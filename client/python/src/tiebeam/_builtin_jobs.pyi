@@ -148,8 +148,8 @@ class BuiltInJobs(Generic[R]):
             definition: a map of sections, as cluster_export returns it
             secrets: the secret for each `{$secret: NAME}`, by name; a stored secret stays if its
                 name is absent
-            prune: also remove unlisted entries of the listed sections, except `values` (default:
-                false)
+            prune: also remove what has left the definition. Without a `name`, that is each unlisted
+                entry of the listed sections, except `values` (default: false)
         """
     def cluster_diff(
         self, *,
@@ -159,23 +159,28 @@ class BuiltInJobs(Generic[R]):
     ) -> R:
         """
         Compare a definition with the cluster. Returns `{changes}`: the diff that `cluster_apply`
-        would make. It fails where that job would fail, but shows a missing secret as a change. A
-        permit allows it only without `secrets`.
+        would make. It fails where that job would fail, but shows a missing secret as a change. If a
+        rollout would fail, it warns and adds `failing_templates`. A permit allows it only without
+        `secrets`.
 
         Args:
             definition: a map of sections, as cluster_export returns it
             secrets: the secret for each `{$secret: NAME}`, by name; a stored secret stays if its
                 name is absent
-            prune: also remove unlisted entries of the listed sections, except `values` (default:
-                false)
+            prune: also remove what has left the definition. Without a `name`, that is each unlisted
+                entry of the listed sections, except `values` (default: false)
         """
     def cluster_export(
-        self,
+        self, *,
+        name: str | None = ...,
     ) -> R:
         """
         Describe the cluster as a definition. Returns the settings, groups, users, schemas, values,
         credentials, programs, profiles, advice, devices, templates, feeds, schedules and permits,
         without defaults and operating state. Each secret is `{$secret: PATH}`.
+
+        Args:
+            name: the definition's `name`, by which the cluster knows what it has applied
         """
     def cluster_info(
         self,
@@ -1261,13 +1266,15 @@ class BuiltInJobs(Generic[R]):
         force: bool | None = ...,
         boot: str | None = ...,
         boot_mode: str | None = ...,
+        require: Sequence[Any] | None = ...,
     ) -> R:
         """
         Restart devices by ssh, escalating to reset, cycle or outlets. Succeeds once probes have
-        seen the machine go down and come back. A device is declined if it is held, is in use or was
-        restarted too often. With several devices, each gets its own child job. Cluster nodes are
-        restarted last, and never so that the cluster loses its majority. A dry run reports what
-        would be tried. Returns `{device: {result, by, down_after_s, up_after_s, attempts}}`.
+        seen the machine go down and come back, and each of its own checks that passed before passes
+        again. A device is declined if it is held, is in use or was restarted too often. With
+        several devices, each gets its own child job. Cluster nodes are restarted last, and never so
+        that the cluster loses its majority. A dry run reports what would be tried. Returns
+        `{device: {result, by, down_after_s, up_after_s, attempts}}`.
 
         Args:
             devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,
@@ -1286,6 +1293,7 @@ class BuiltInJobs(Generic[R]):
             boot: `network` boots once by PXE, which may reinstall the machine ["network"]
             boot_mode: with `boot`: uefi or legacy (default: unchanged by Redfish, uefi by IPMI)
                 ["uefi", "legacy"]
+            require: checks of device_status that must pass after the restart
         """
     def device_release(
         self, *,
@@ -1638,6 +1646,7 @@ class BuiltInJobs(Generic[R]):
         limit_s: int | str | None = ...,
         when: str | None = ...,
         text_order: bool | None = ...,
+        restart_limit_s: int | str | None = ...,
     ) -> R:
         """
         Write one image to one target of a device that you hold. Succeeds once the machine runs the
@@ -1664,6 +1673,8 @@ class BuiltInJobs(Generic[R]):
             when: when the BMC applies the image: restart or now (default: restart) ["restart",
                 "now"]
             text_order: order versions of one form, such as C27 and C38, as text (default: false)
+            restart_limit_s: a separate time limit in seconds for the restart; `limit_s` then covers
+                only the write
         """
     def firmware_full_update(
         self, *,
@@ -1680,6 +1691,7 @@ class BuiltInJobs(Generic[R]):
         limit_s: int | str | None = ...,
         when: str | None = ...,
         text_order: bool | None = ...,
+        restart_limit_s: int | str | None = ...,
     ) -> R:
         """
         Update one machine's targets, as a child job of firmware_update. Holds the machine, takes it
@@ -1704,6 +1716,8 @@ class BuiltInJobs(Generic[R]):
             when: when the BMC applies the image: restart or now (default: restart) ["restart",
                 "now"]
             text_order: order versions of one form, such as C27 and C38, as text (default: false)
+            restart_limit_s: a separate time limit in seconds for the restart; `limit_s` then covers
+                only the write
         """
     def firmware_image_delete(
         self, *,
@@ -1855,6 +1869,7 @@ class BuiltInJobs(Generic[R]):
         limit_s: int | str | None = ...,
         when: str | None = ...,
         text_order: bool | None = ...,
+        restart_limit_s: int | str | None = ...,
     ) -> R:
         """
         Plan a firmware update, or apply a plan. With `devices` or `snapshot`, the job only creates
@@ -1891,6 +1906,8 @@ class BuiltInJobs(Generic[R]):
             when: when the BMC applies the image: restart or now (default: restart) ["restart",
                 "now"]
             text_order: order versions of one form, such as C27 and C38, as text (default: false)
+            restart_limit_s: a separate time limit in seconds for the restart; `limit_s` then covers
+                only the write
         """
     def general_settings(
         self, *,
@@ -2968,9 +2985,10 @@ class BuiltInJobs(Generic[R]):
     ) -> R:
         """
         Wait for the rollouts of a change, and fail with them. You can wait for each job that you
-        may see. If that job changed nothing, the last rollouts of the templates that read its path
-        count. Offline nodes and templates with `auto: false` are not awaited, and get a warning.
-        Returns `{template: {job, result}}`, where `result` is ok, failed or not_run.
+        may see. If that job changed nothing, the last rollouts of the templates that it names, or
+        that read its paths, count. Offline nodes and templates with `auto: false` are not awaited,
+        and get a warning. Returns `{template: {job, result}}`, where `result` is ok, failed or
+        not_run.
 
         Args:
             job_id: the job that made the change
@@ -3179,6 +3197,7 @@ class BuiltInJobs(Generic[R]):
         filter: str | None = ...,
         authority: str | None = ...,
         recheck_s: int | str | None = ...,
+        release: Sequence[Any] | None = ...,
     ) -> R:
         """
         Let people log in with the password of an LDAP directory. Replaces all settings, and
@@ -3197,6 +3216,8 @@ class BuiltInJobs(Generic[R]):
             authority: the server's CA certificate, in PEM format (default: the system's CA
                 certificates)
             recheck_s: seconds between two checks for people who have left (default: 300)
+            release: the external users whom the next login of their name takes over: names, or
+                source:ldap or source:oidc for all users from there
         """
     def user_ldap_test(
         self, *,
@@ -3277,6 +3298,7 @@ class BuiltInJobs(Generic[R]):
         name_claim: str | None = ...,
         groups_claim: str | None = ...,
         authority: str | None = ...,
+        release: Sequence[Any] | None = ...,
     ) -> R:
         """
         Let people log in through an OpenID Connect provider. Replaces all settings, and contacts no
@@ -3294,6 +3316,8 @@ class BuiltInJobs(Generic[R]):
                 /realm_access/roles (default: groups)
             authority: the server's CA certificate, in PEM format (default: the system's CA
                 certificates)
+            release: the external users whom the next login of their name takes over: names, or
+                source:ldap or source:oidc for all users from there
         """
     def user_passwd(
         self, *,
