@@ -101,7 +101,7 @@ def random_part(roll, name, number):
     ]
     if name in SETTINGS:
         group, key = SETTINGS[name]
-        choices.append({"settings": {group: {key: 3000 + size}}})
+        choices.append({"settings": {group: {key: 300 + size}}})
     return union(roll.sample(choices, roll.randint(4, len(choices))))
 
 
