@@ -4,9 +4,11 @@ use super::probe_requests;
 use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
+use tiebeam_devices::check::kind::CheckKind;
 use tiebeam_devices::config::Device;
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeOperation};
 use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::selector::split_selectors;
 use tiebeam_devices::status_report::StatusQuery;
 use tiebeam_proto::RpcError;
 
@@ -16,6 +18,19 @@ pub fn parse_checks(
 ) -> Result<Option<StatusQuery>, RpcError> {
     let query = (!checks.is_empty()).then(|| StatusQuery::parse(registry, checks, &Value::Null));
     query.transpose().map_err(|error| error.field("require"))
+}
+
+/// Describes the first required check that this device cannot run. Such a check never fails.
+pub fn impossible_check(Device { entry, target }: &Device, require: &[String]) -> Option<String> {
+    split_selectors(require).map(CheckKind::from_name).find_map(|check| {
+        let field = match check {
+            CheckKind::Power | CheckKind::Health if target.bmc.is_none() => "bmc",
+            _ if check.uses_ssh() && target.ssh.is_none() => "ssh",
+            _ if check.uses_slurm() && entry.scheduler.is_none() => "scheduler",
+            _ => return None,
+        };
+        Some(format!("{} has no `{field}`, so the required check {check} cannot run", target.name))
+    })
 }
 
 /// Runs the checks that the parameter `require` lists, and returns a reason for each device that
@@ -29,6 +44,9 @@ pub async fn unmet_requirements(
     let Some(query) = parse_checks(registry, require)? else {
         return Ok(BTreeMap::new());
     };
+    if let Some(why) = devices.iter().find_map(|device| impossible_check(device, require)) {
+        run.warn_once(why);
+    }
     let base = DevicePollRequest {
         timeout_s: DeviceProbeOperation::Checks.timeout_s(),
         ..DevicePollRequest::default()

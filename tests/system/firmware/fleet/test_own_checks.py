@@ -158,6 +158,13 @@ def test_an_unknown_required_check_restarts_nothing(fleet):
     assert not host.resets
 
 
+def test_a_required_check_that_cannot_run_does_not_pass_in_silence(fleet):
+    fleet.machine()
+    with pytest.raises(tiebeam.InvalidParameter, match="has no `ssh`"):
+        reboot(fleet, require=["mount:/scratch"])
+    assert "cannot run" in str(fleet.update(require=["mount:/scratch"]).check().warnings)
+
+
 def test_a_fresh_system_without_its_services_is_a_warning(fleet, scratch, check):
     host = machine(fleet, checks=[check]).host
     host.at_boot = [host.install, scratch.rmdir]

@@ -353,6 +353,9 @@ fn check_devices_support_action(
                 "a network boot needs a step other than outlet",
             ));
         }
+        if let Some(why) = required_checks::impossible_check(device, &require) {
+            return Err(RpcError::invalid("require", why).hint("set that field by device_set"));
+        }
         let can_drain = entry.scheduler.is_some() || entry.host.is_some() && is_upgraded;
         let missing = match () {
             () if call.needs_bmc() && target.bmc.is_none() => "bmc",
