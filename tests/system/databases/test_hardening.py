@@ -147,6 +147,6 @@ def test_a_root_certificate_of_the_system_user_stops_no_standby(make_site, tmp_p
     shop.wait_complete()
     shop.exec("db_switchover").check()
     shop.wait_complete()
-    with open_source("foreign") as source:
+    with open_source("outside") as source:
         refusal = Import(site, source, site.nodes[:1]).dry_run().description
     assert "certificate verify failed" in refusal
