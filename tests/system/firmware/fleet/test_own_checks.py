@@ -159,10 +159,10 @@ def test_an_unknown_required_check_restarts_nothing(fleet):
 
 
 def test_a_required_check_that_cannot_run_does_not_pass_in_silence(fleet):
-    fleet.machine()
-    with pytest.raises(tiebeam.InvalidParameter, match="has no `ssh`"):
-        reboot(fleet, require=["mount:/scratch"])
-    assert "cannot run" in str(fleet.update(require=["mount:/scratch"]).check().warnings)
+    fleet.machine(ssh=True)
+    with pytest.raises(tiebeam.InvalidParameter, match="has no `scheduler`"):
+        reboot(fleet, require=["slurm"])
+    assert "cannot run" in str(fleet.update(require=["slurm"]).check().warnings)
 
 
 def test_a_fresh_system_without_its_services_is_a_warning(fleet, scratch, check):
