@@ -301,7 +301,9 @@ impl NodeHealthReporter for ClientRpcService {
         let is_stuck =
             engine.history_thread.metrics().waits_for_room.load(Relaxed) && !engine.is_master();
         let is_current = led && (is_complete || alone) && caught_up && !is_stuck;
-        let ready = is_current && !engine.stop.is_cancelled();
+        // Jobs leave a node out until the master has noted the end of its join.
+        let is_joining = state.members.get(&engine.identity.node_id).is_some_and(|it| it.joining);
+        let ready = is_current && !is_joining && !engine.stop.is_cancelled();
         let health = crate::background::health::health_report(engine);
         let about = json!({
             "ready": ready,

@@ -108,6 +108,18 @@ def test_a_recovery_holds_rollouts_and_keeps_labels(tiebeamd):
         assert both.texts() == ["three"] * 2 and "is held" not in problems(cluster, first)
 
 
+def test_a_new_node_is_not_ready_before_its_join_has_ended(make_cluster):
+    cluster = make_cluster()
+    for node_id in (12, 13, 14):
+        node = Node(cluster.folder, node_id)
+        cluster.nodes.append(node)
+        token = cluster.output("node_token", role="learner")["token"]
+        node.create("join", "--master", cluster.master().address, "--token", "-", stdin=token)
+        node.start(wait=False)
+        wait_for("it is ready", lambda node=node: node.status("/health/ready") == 200, pause=0)
+        assert cluster.client.exec("node_state", volatile=True).output[str(node_id)] == "online"
+
+
 def test_a_new_node_that_cannot_take_the_files_stops_no_other():
     with open_cluster(2) as cluster:
         first, second = cluster.nodes
@@ -146,6 +158,7 @@ def test_init_takes_a_new_volume_and_can_be_repeated(tmp_path, tiebeamd):
     assert "destroys nothing" in tiebeamd(*init[1:], check=False).stderr
 
 
+@pytest.mark.long
 def test_a_plugin_whose_archive_is_lost_is_a_problem(make_cluster):
     cluster = make_cluster()
     [node] = cluster.nodes
