@@ -9,6 +9,7 @@ pub mod account_job_ownership;
 pub mod background_task_errors;
 pub mod bucket_sync_queue;
 pub mod checkpoint_signer;
+mod clock_spans;
 pub mod cluster_yaml_revision;
 pub mod config_read_permission;
 pub mod config_secrets;

@@ -2,11 +2,10 @@
 //! `config_log` (a list of config changes).
 //!
 //! The history's indexes select the records that belong to a period or created a config revision,
-//! and only those records are read. If the master's wall clock was corrected by a jump, the records
-//! before the jump have wrong times. The history is therefore split at the jumps, and each part is
-//! searched with the period shifted by the clock's error in that part.
+//! and only those records are read.
 
 use super::Engine;
+use super::clock_spans::{self, MARGIN_US};
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow::{self, Break, Continue};
@@ -28,12 +27,6 @@ use tiebeamd_store::history::{
     PAGE_RECORDS_MAX, record_touches_config_path,
 };
 
-/// The maximum difference between a record's time in the search index and the time in the record
-/// itself. The two differ because the index lists a config change under its commit time, and an
-/// event under the times of the neighbouring records.
-const MARGIN_US: i64 = 60_000_000;
-/// Clock offsets up to this size are not corrected.
-const TOLERANCE_US: i64 = 1_000_000;
 /// The maximum number of `clock_step` events (jumps of the master's wall clock) that are used to
 /// correct the times of records.
 const STEPS_MAX: usize = 1000;
@@ -51,58 +44,6 @@ pub struct HistoryScanner<'a> {
     /// is ahead.
     off_us: i64,
     steps: OnceCell<Vec<(u64, Seen)>>,
-}
-
-/// A range of history records between two jumps of the master's wall clock.
-struct HistoryClockOffsetSpan {
-    first: u64,
-    last: u64,
-    off_us: i64,
-    /// The time of the clock jump that follows these records, and the clock's offset after that
-    /// jump.
-    next: Option<(Time, i64)>,
-}
-
-impl HistoryClockOffsetSpan {
-    /// Tests whether a record lies in the queried period after its time is corrected for the
-    /// clock's error, and returns the correction that was used. A record close to the next clock
-    /// jump is also tested with the correction after that jump. A jump is logged slightly after it
-    /// happens, so such a record may already have the new time.
-    fn clock_offset_if_in_period(
-        &self,
-        query: &TimelineScanFilter,
-        facts: &HistoryRecordIndexFields,
-    ) -> Option<i64> {
-        let ended = facts.end_time_by_master_clock();
-        let is_after_step = |(step, _): &(Time, i64)| {
-            (-TOLERANCE_US..MARGIN_US).contains(&ended.saturating_sub(step.0))
-        };
-        let next = self.next.filter(is_after_step).map(|(_, off_us)| off_us);
-        [self.off_us].into_iter().chain(next).find(|off_us| {
-            let (begun, slack) =
-                if facts.job_id().is_some() { (facts.begun, 0) } else { (ended, MARGIN_US) };
-            let off_us = if off_us.saturating_abs() > TOLERANCE_US { *off_us } else { 0 };
-            query.since.is_none_or(|since| ended.saturating_sub(off_us) + slack >= since.0)
-                && query.until.is_none_or(|until| begun.saturating_sub(off_us) - slack <= until.0)
-        })
-    }
-
-    fn history_filter(&self, query: &TimelineScanFilter) -> HistoryFilter {
-        let next_us = self.next.map_or(self.off_us, |(_, off_us)| off_us);
-        let shifted = |time: Time, by_us: i64| Time(time.0.saturating_add(by_us));
-        HistoryFilter {
-            since: query.since.map(|since| shifted(since, self.off_us.min(next_us) - MARGIN_US)),
-            until: query.until.map(|until| shifted(until, self.off_us.max(next_us) + MARGIN_US)),
-            subjects: match query.events {
-                [] => HistoryRecordTypeFilter::Notable,
-                words => HistoryRecordTypeFilter::Events(words),
-            },
-            name: query.name.map(str::to_owned),
-            node: query.node,
-            first_record: self.first,
-            ..HistoryFilter::default()
-        }
-    }
 }
 
 fn log_history_read_error(error: HistoryError) -> JobError {
@@ -230,30 +171,6 @@ impl<'a> HistoryScanner<'a> {
         Ok(late)
     }
 
-    /// Splits the history into spans at the points where the master's wall clock jumped. The newest
-    /// span comes first.
-    fn split_at_clock_steps(&self) -> Result<Vec<HistoryClockOffsetSpan>, JobError> {
-        let mut spans = Vec::new();
-        let mut span = HistoryClockOffsetSpan {
-            first: 0,
-            last: self.state.chain.index,
-            off_us: self.off_us,
-            next: None,
-        };
-        for (index, step) in self.clock_step_events()? {
-            let earlier = HistoryClockOffsetSpan {
-                first: 0,
-                last: index.saturating_sub(1),
-                off_us: span.off_us.saturating_sub(step.clock_step_us().unwrap_or(0)),
-                next: Some((step.time, span.off_us)),
-            };
-            spans.push(HistoryClockOffsetSpan { first: *index, ..span });
-            span = earlier;
-        }
-        spans.push(span);
-        Ok(spans)
-    }
-
     /// Determines whether a scan that reached the oldest record has covered everything since
     /// `since`, or was cut short by a gap or by deleted records.
     fn scan_coverage_since(&self, since: Option<Time>) -> Result<HistoryScanCoverage, JobError> {
@@ -283,24 +200,29 @@ impl JobHistoryReader for HistoryScanner<'_> {
         owner: Option<&Visibility>,
         visit: RecordVisitor<'_>,
     ) -> Result<HistoryScanCoverage, JobError> {
+        let steps = self.clock_step_events()?;
+        let spans = clock_spans::split(steps, self.state.chain.index, self.off_us);
         for (index, record) in self.unarchived_config_changes(owner) {
-            let fits =
-                query.events.is_empty() && query.name.is_none_or(|name| *name == *record.name);
+            if !query.events.is_empty() || query.name.is_some_and(|name| *name != *record.name) {
+                continue;
+            }
             let canonical = &canonical::of_sorted(&*record);
-            if fits
-                && visit(ScannedHistoryRecord { index, canonical, off_us: self.off_us }).is_break()
-            {
+            let off_us = spans[0].offset_at_end(&Seen::read(canonical));
+            if visit(ScannedHistoryRecord { index, canonical, off_us }).is_break() {
                 return Ok(HistoryScanCoverage::Complete);
             }
         }
         let mut count = 0;
-        for span in self.split_at_clock_steps()? {
+        for span in spans {
             let filter = span.history_filter(query);
             let end = self.visit_period_backwards(filter, owner, span.last, |index, facts| {
-                let Some(off_us) = span.clock_offset_if_in_period(query, &facts) else {
-                    return Ok(Continue(()));
+                let off_us = if span.is_job_near_step(&facts) {
+                    let job = self.record_bytes(index)?.map(|canonical| Seen::read(&canonical));
+                    job.and_then(|job| span.job_offset_if_in_period(query, &job))
+                } else {
+                    span.offset_if_in_period(query, &facts)
                 };
-                let off_us = if off_us.saturating_abs() > TOLERANCE_US { off_us } else { 0 };
+                let Some(off_us) = off_us else { return Ok(Continue(())) };
                 count += 1;
                 if count > RECORDS_READ_MAX {
                     let time = Time(facts.end_time_by_master_clock().saturating_sub(off_us));

@@ -166,8 +166,11 @@ impl HistoryTimelineCollector<'_> {
     ) -> Result<HistoryTimelineScanResult, TimelineError> {
         let question = self.question;
         let oldest = self.retained.iter().map(|(index, _)| *index).min().unwrap_or(u64::MAX);
-        let later_steps =
-            question.source.clock_step_events()?.iter().filter(|step| step.0 > oldest);
+        // A change that has ended before a step may be archived after it.
+        let first_entry = self.retained.iter().filter_map(|(_, seen)| seen.log.last()).min();
+        let later_steps = question.source.clock_step_events()?.iter().filter(|(index, step)| {
+            *index > oldest || first_entry.is_some() && step.after >= first_entry
+        });
         self.retained.extend(later_steps.cloned());
         self.retained.sort_by_key(|(index, _)| *index);
         self.retained.dedup_by_key(|(index, _)| *index);
