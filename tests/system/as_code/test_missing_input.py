@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from as_code.pipeline import DIFFERS, MARKER, every_section, warnings
+from as_code.pipeline import DIFFERS, MARKER, every_section, token_environment, warnings
 
 HEADS = {"unnamed": "devices: {n1: {}}", "named": "name: site\ndevices: {n1: {}}"}
 MAIL = json.dumps({"devices": {"mx[1-2]": {}}})
@@ -42,6 +42,18 @@ def test_a_moved_name_does_not_widen_the_prune(pipeline, cluster):
     pipeline.write({"a.yaml": HEADS["unnamed"], "teams/name.yaml": "name: site"})
     with pipeline.changes_nothing():
         pipeline.apply(None, "--prune", status=2)
+
+
+def test_the_name_in_a_file_of_another_tool_stops_no_prune(pipeline, cluster):
+    permit = {"to": "ci", "may": ["cluster_diff"], "paths": ["app"]}
+    pipeline.apply({"users": {"ci": {"userid": 3200, "group": "exausers"}}, "permits": [permit]})
+    cluster.output("device_set", devices="gone", up_s=60)
+    pipeline.write({"a.yaml": HEADS["unnamed"], "chart/meta.yaml": "name: other-tool"})
+    for caller in (None, token_environment(cluster, "ci")):
+        pipeline.diff(None, "--prune", status=DIFFERS, environment=caller)
+    cluster.output("cluster_apply", definition={"name": "site", "values": {"app/a": 1}})
+    pipeline.apply(None, "--prune")
+    assert pipeline.export()["devices"] == {"n1": {}}
 
 
 def test_an_unread_file_is_found_behind_a_link(pipeline):

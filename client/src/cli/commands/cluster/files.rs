@@ -147,9 +147,13 @@ impl Definition {
     }
 
     /// Fails if a prune with these changes would remove what an unread file lists.
-    pub fn check_unread_files(&self, changes: &Value) -> Result<(), CliError> {
+    pub fn check_unread_files(
+        &self,
+        session: &mut CliSession,
+        changes: &Value,
+    ) -> Result<(), CliError> {
         let is_listed = |label: &str| self.places.contains_key(label);
-        self.unread.iter().try_for_each(|file| file.check_not_pruned(changes, is_listed))
+        self.unread.iter().try_for_each(|file| file.check_not_pruned(session, changes, is_listed))
     }
 
     fn add_file(&mut self, file: &Path, session: &mut CliSession) -> Result<(), CliError> {

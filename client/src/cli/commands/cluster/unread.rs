@@ -1,11 +1,14 @@
 //! Finds the files below a definition's directory that look like a part of it, but are not read.
 //! A prune must not take their entries for removed.
 
+use crate::Error;
 use crate::cli::output::cli_error::CliError;
+use crate::cli::session::CliSession;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use tiebeam_inventory::hostlist;
+use tiebeam_proto::ErrorCode;
 use tiebeam_proto::yaml::{Content, Node};
 
 const KEYS: &str = "cluster name settings groups users schemas values credentials programs \
@@ -16,7 +19,7 @@ pub(super) struct UnreadFile {
     path: PathBuf,
     /// The paths that its entries have in a diff.
     entries: Vec<String>,
-    has_name: bool,
+    name: Option<String>,
 }
 
 /// The YAML and JSON files below a directory. Hidden ones are left out.
@@ -82,6 +85,15 @@ fn is_removal(change: &Value) -> bool {
             && !permits("old").is_subset(&permits("value"))
 }
 
+/// Whether a definition of this name was applied. Other tools' files have a `name` too.
+fn has_definition(session: &mut CliSession, name: &str) -> Result<bool, CliError> {
+    match session.client()?.config_get::<Value>("definitions") {
+        // A user who may not read this may not apply a definition either.
+        Err(Error::Rpc(error)) if error.code == ErrorCode::Forbidden => Ok(false),
+        definitions => Ok(definitions?.get(name).is_some()),
+    }
+}
+
 impl UnreadFile {
     /// Returns `None` unless the file has only a definition's sections.
     pub fn new(path: PathBuf, node: &Node) -> Option<UnreadFile> {
@@ -91,13 +103,14 @@ impl UnreadFile {
             let section = KEYS.split(' ').find(|key| *key == name.text)?;
             entries.extend(entry_paths(section, &node.content)?);
         }
-        let has_name = sections.iter().any(|(key, _)| key.text == "name");
-        (!sections.is_empty()).then_some(UnreadFile { path, entries, has_name })
+        let name = sections.iter().find(|(key, _)| key.text == "name");
+        let name = name.and_then(|(_, node)| Some(node.to_value().ok()?.as_str()?.to_owned()));
+        (!sections.is_empty()).then_some(UnreadFile { path, entries, name })
     }
 
     pub fn warning(&self) -> String {
         format!(
-            "{}: it looks like a part of the definition, but is not read; {REMEDY}",
+            "{}: it is not read; if it is a part of the definition, {REMEDY}",
             self.path.display()
         )
     }
@@ -105,12 +118,16 @@ impl UnreadFile {
     /// `is_listed` tells whether a file that was read has an entry too.
     pub fn check_not_pruned(
         &self,
+        session: &mut CliSession,
         changes: &Value,
         is_listed: impl Fn(&str) -> bool,
     ) -> Result<(), CliError> {
         let removals = changes.as_array().into_iter().flatten().filter(|it| is_removal(it));
         let removed = Vec::from_iter(removals.filter_map(|change| change["path"].as_str()));
-        if let Some(first) = removed.first().filter(|_| self.has_name && !is_listed("name")) {
+        if let Some((first, name)) = removed.first().zip(self.name.as_ref())
+            && !is_listed("name")
+            && has_definition(session, name)?
+        {
             let file = self.path.display();
             let why =
                 format!("{file}: it is not read, and without its `name` {first} would be pruned");
