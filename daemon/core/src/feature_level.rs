@@ -73,7 +73,8 @@ pub const CHECKPOINTS: u32 = 19;
 pub const SITE_SAFETY: u32 = 20;
 /// From this feature level on, a feed can have headers, a definition a name, and a template the
 /// second edition of Jinja. External users can be released, and suspended without losing their
-/// tokens and permits. Deferred jobs outlast a change that only adds groups to their user.
+/// tokens and permits. Deferred jobs outlast a change that only adds groups to their user. A
+/// schedule remembers that an API token has written it.
 pub const LIFECYCLE: u32 = 21;
 
 /// A simulated future feature level, one above the newest real level.

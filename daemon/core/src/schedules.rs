@@ -6,7 +6,10 @@
 //! the run only if the cursor is unchanged. This compare-and-swap prevents a duplicate run after a
 //! failover.
 
-use crate::config::tree::ConfigTree;
+use crate::access::api_tokens;
+use crate::config::tree::{ConfigTree, TreeNode};
+use crate::feature_level::LIFECYCLE;
+use crate::job::live::parse_job_id;
 use crate::replicated_state::State;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
@@ -36,6 +39,9 @@ pub struct CronScheduleCursor {
     pub last_started: Option<Arc<str>>,
     /// Whether the newest run that has ended did not end ok.
     pub is_failing: bool,
+    /// Whether an API token has changed the schedule, and no other login has done so since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_by_token: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -147,8 +153,31 @@ impl State {
                 last: previous.last.filter(|_| same_owner),
                 last_started: previous.last_started,
                 is_failing: false,
+                is_by_token: previous.is_by_token,
             };
             self.schedule_cursors.insert(name, cursor);
+        }
+    }
+
+    /// Whether an API token is behind a job, or behind the unconfirmed change that the job reverts.
+    pub(crate) fn is_by_token(&self, job: &JobRecord, reverted: Option<&str>) -> bool {
+        let reverted = reverted.and_then(parse_job_id).and_then(|id| self.unconfirmed.get(&id.1));
+        self.feature_level >= LIFECYCLE
+            && (api_tokens::is_behind(&job.request) || reverted.is_some_and(|it| it.is_by_token))
+    }
+
+    /// Notes who has changed the schedules of the newest revision. The daemon's own jobs clear no
+    /// mark, because a token can cause them.
+    pub(crate) fn mark_changed_schedules(&mut self, job: &JobRecord, is_by_token: bool) {
+        let is_new = |node: &TreeNode| node.revision() == self.revision;
+        let section = self.config.get_by_segments(&[SECTION]).filter(|it| is_new(it));
+        for (name, entry) in section.into_iter().flat_map(|it| it.children()) {
+            if is_new(entry)
+                && (is_by_token || job.request.protocol != "internal")
+                && let Some(cursor) = self.schedule_cursors.get_mut(name)
+            {
+                cursor.is_by_token = is_by_token;
+            }
         }
     }
 

@@ -48,6 +48,9 @@ pub struct UnconfirmedChange {
     /// Whether a wall clock was suspected to be wrong when the change was made. If so, `confirm_by`
     /// is only for display, and `deadline_us` alone triggers the revert.
     pub is_clock_suspect: bool,
+    /// A schedule that the revert brings back then counts as written by an API token.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_by_token: bool,
     pub paths: Vec<UnconfirmedChangeUndoEntry>,
 }
 
@@ -221,6 +224,7 @@ impl State {
             deadline_us: self.clock_us.saturating_add(within_us),
             confirm_by: Time(self.wall.0.saturating_add_unsigned(within_us)),
             is_clock_suspect: self.wall_clock_expiry(within_us).is_none(),
+            is_by_token: self.is_by_token(&job.record, None),
             paths: changes.iter().flat_map(own_paths).map(path).collect(),
         };
         job.set_result_plan_field("confirm_by", json!(change.confirm_by));

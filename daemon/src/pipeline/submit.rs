@@ -151,8 +151,7 @@ pub(super) async fn start_scheduled_run(
     kwargs: CallOptions,
 ) -> Result<AcceptedJob, RpcError> {
     let job = find_job_definition(engine, &run.schedule.job)?;
-    let mut admitted =
-        admit_job_call(engine, &JobCallOrigin::internal(run.user(), &run.cause()), job, kwargs)?;
+    let mut admitted = admit_job_call(engine, &JobCallOrigin::scheduled(run), job, kwargs)?;
     admitted.call.controls.scheduled = Some(run.claim.clone());
     admitted.call.withheld =
         run.undeclared_secrets(&engine.applied.state(), &job.declaration, &admitted.call.params)?;
@@ -163,7 +162,7 @@ pub(super) fn scheduled_call_context(
     engine: &Engine,
     run: &DueScheduledRun,
 ) -> Result<JobCallContext, RpcError> {
-    JobCallOrigin::internal(run.user(), &run.cause()).call_context(engine)
+    JobCallOrigin::scheduled(run).call_context(engine)
 }
 
 async fn start_admitted_job(
@@ -208,6 +207,15 @@ impl JobCallOrigin {
             facts: Arc::new(facts),
             child_options: ChildJobOptions::default(),
         }
+    }
+
+    fn scheduled(run: &DueScheduledRun) -> JobCallOrigin {
+        let mut origin = JobCallOrigin::internal(run.user(), &run.cause());
+        if run.is_by_token {
+            let name = tiebeam_core::access::api_tokens::SCHEDULED_HEADER.to_owned();
+            Arc::make_mut(&mut origin.facts).headers.insert(name, "true".to_owned());
+        }
+        origin
     }
 
     fn audit_denial(&self, engine: &Engine, job: &str, path: Option<&str>) {

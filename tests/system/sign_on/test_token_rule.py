@@ -1,10 +1,12 @@
 """An API token makes no login that would outlive it, by whichever job."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 import tiebeam
 
 from lab import plugins
-from lab.cluster import PASSWORD, own_address
+from lab.cluster import PASSWORD, PATIENCE, own_address, wait_for
 from lab.neighbour import certificate
 from sign_on.logins import api_token, entry, in_seconds, rpc, status, with_token
 
@@ -66,7 +68,6 @@ def assert_refused(client, job, params, **options):
         schedule("user_create", username="new", userid=3000, group="exaadm", password=SECRET),
         schedule("user_oidc_set", client_secret=SECRET, **OIDC),
         schedule("user_ldap_set", password=SECRET, **LDAP),
-        schedule("cluster_apply", definition={"schedules": {"inner": NEW_TOKEN}}),
     ],
     ids=lambda scheduled: scheduled["job"],
 )
@@ -75,22 +76,82 @@ def test_a_definition_adds_no_such_schedule(cluster, pipeline, scheduled):
     cluster.output("cluster_apply", definition(scheduled))
 
 
-@pytest.mark.parametrize(
-    "scheduled",
-    [
-        schedule("cluster_apply", **definition(RESET)),
-        schedule(
-            "cluster_apply",
-            **definition(schedule("cluster_apply", definition={"schedules": {"inner": NEW_TOKEN}})),
-        ),
-        schedule("schedule_resume", name="reset", take_over=True),
-        schedule("schedule_resume", name="reset"),
-    ],
-    ids=["apply", "apply of an apply", "take_over", "resume"],
-)
-def test_a_schedule_is_no_first_step(cluster, pipeline, scheduled):
+def often(job, **params):
+    return schedule(job, **params) | {"cron": "* * * * * *"}
+
+
+def next_run(cluster, name):
+    """Waits for a new run, and passes over those that have overlapped with an earlier one."""
+
+    def last():
+        rows = {row["name"]: row["last"] for row in cluster.output("schedule_list")}
+        return (rows.get(name) or {}).get("job")
+
+    def result():
+        job = last()
+        if job in (None, before) or not cluster.client.wait(job, PATIENCE):
+            return None
+        ended = cluster.client.result(job)
+        return None if "has not ended yet" in ended.description else [ended]
+
+    before = last()
+    return wait_for(f"a run of {name}", result)[0]
+
+
+RESUME = often("schedule_resume", name="reset")
+
+
+def test_a_schedule_is_no_first_step(cluster, pipeline):
+    cluster.user("away", "exaadm").exec("cluster_apply", definition(RESET | {"paused": True}))
+    before = cluster.client.config_get("schedules/reset")
+    steps = {
+        "apply": often("cluster_apply", **definition(RESET | {"paused": False})),
+        "mint": often("cluster_apply", definition={"schedules": {"minted": NEW_TOKEN}}),
+        "resume": RESUME,
+        "take": often("schedule_resume", name="reset", take_over=True),
+        "delete": often("user_delete", username="away", take_over=True),
+    }
+    outer = often("cluster_apply", definition={"schedules": {"inner": RESUME}})
+    for name, step in (steps | {"outer": outer}).items():
+        pipeline.exec("schedule_add", step | {"name": name})
+    names = [*steps, "inner"]
+    with ThreadPoolExecutor(len(names)) as pool:
+        results = pool.map(lambda name: next_run(cluster, name), names)
+        for name, result in zip(names, results, strict=True):
+            assert result.name == "DECLINED" and f"pause and resume {name}" in result.description
+    assert cluster.client.config_get("schedules/reset") == before
+    cluster.output("schedule_remove", name="outer")
+
+
+def test_a_token_may_schedule_a_harmless_take_over(cluster, pipeline):
+    cluster.output("schedule_add", schedule("node_list"), name="list")
+    take = often("schedule_resume", name="list", take_over=True)
+    pipeline.exec("schedule_add", take | {"name": "take"})
+    next_run(cluster, "take").check()
+    assert cluster.client.config_get("schedules/list/user") == "deploy"
+
+
+@pytest.mark.long
+def test_only_another_login_lifts_the_limits_of_a_schedule(cluster, pipeline):
     cluster.output("cluster_apply", definition(RESET | {"paused": True}))
-    assert_refused(pipeline, "schedule_add", scheduled | {"name": "first"})
+    pipeline.exec("schedule_add", RESUME | {"name": "first"})
+    for job in ("schedule_pause", "schedule_remove"):
+        pipeline.exec(job, {"name": "first"}, confirm_within_s=1)
+        assert "API token" in next_run(cluster, "first").description
+    for node in cluster.nodes:
+        node.restart()
+    assert "API token" in next_run(cluster, "first").description
+    for job in ("schedule_pause", "schedule_resume"):
+        cluster.output(job, name="first")
+    next_run(cluster, "first").check()
+
+
+@pytest.mark.long
+def test_a_schedule_for_passwords_works_after_a_tokens_revert(cluster, pipeline):
+    cluster.user("eve", "exausers")
+    cluster.output("schedule_add", often("user_passwd", username="eve", password=NEW), name="set")
+    pipeline.exec("schedule_remove", {"name": "set"}, confirm_within_s=1)
+    next_run(cluster, "set").check()
 
 
 @pytest.mark.parametrize(

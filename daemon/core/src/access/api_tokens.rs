@@ -12,8 +12,11 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use tiebeam_proto::record::RequestFacts;
 use tiebeam_proto::time::Time;
 
+/// The master adds this header to each run of a schedule that a token has written.
+pub const SCHEDULED_HEADER: &str = "tiebeam-scheduled-by-token";
 /// A token is `tba_ID_SECRET`.
 pub const PREFIX: &str = "tba_";
 pub const ID_DIGITS: usize = 12;
@@ -92,6 +95,12 @@ impl ApiToken {
 pub(crate) fn expires_soon(created: Time, until: Time, now: Time) -> bool {
     until.0.saturating_sub(created.0) > EXPIRY_WARNING_US
         && (0..EXPIRY_WARNING_US).contains(&until.0.saturating_sub(now.0))
+}
+
+/// Whether a token has made this request, or has written the schedule that made it.
+pub fn is_behind(request: &RequestFacts) -> bool {
+    request.headers.contains_key(SCHEDULED_HEADER)
+        || request.headers.get("authorization").is_some_and(|login| login.contains(" (token "))
 }
 
 impl State {

@@ -178,7 +178,12 @@ impl State {
         if plan.outcome == Outcome::Ok {
             self.save_plan_or_start_revert_timer(&mut job, pending.as_ref());
         }
-        let revision = pending.as_ref().and_then(|tried| self.commit_writes(tried));
+        let revision = pending.as_ref().and_then(|tried| {
+            let is_by_token = self.is_by_token(&job.record, tried.resolved.as_deref());
+            let revision = self.commit_writes(tried)?;
+            self.mark_changed_schedules(&job.record, is_by_token);
+            Some(revision)
+        });
         if let Some(change) = pending.as_ref().and_then(|tried| tried.file_change.as_ref()) {
             self.apply_bucket_file_change(change, &job.record.job);
         }

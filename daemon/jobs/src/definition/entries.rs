@@ -6,7 +6,7 @@ use super::document::{Entry, Section};
 use super::{export, secrets};
 use crate::feeds::feed_config::NotificationFeedFilter;
 use crate::schedules::schedule_config::{all_schedules, give_to_caller};
-use crate::shared::{leavers, token_rule};
+use crate::shared::leavers;
 use crate::templates::template_set::parse_template;
 use crate::{JobError, Run};
 use serde::Deserialize;
@@ -113,9 +113,7 @@ pub(super) fn take_over_stopped_schedules(
             continue;
         }
         let why = format!("{}: {} can no longer run it", entry.label(), schedule.user);
-        if run.has_api_token
-            && entry.fields.as_object().is_some_and(token_rule::schedule_creates_credentials)
-        {
+        if run.has_api_token && schedule.creates_credentials() {
             run.warn(format!(
                 "{why}, and an API token cannot take it over; log in with a password"
             ));

@@ -27,6 +27,8 @@ pub struct DueScheduledRun {
     pub schedule: ScheduleConfig,
     /// The secret parameters, encrypted.
     pub sealed_secrets: Option<String>,
+    /// Whether the run may do only what an API token may do.
+    pub is_by_token: bool,
     has_owner: bool,
     missed: Option<Missed>,
 }
@@ -172,7 +174,7 @@ impl ScheduleDueTimeCache {
         let run = |(name, cached): (&Arc<str>, &CachedScheduleDueTime)| {
             let next = cached.next.filter(|next| *next <= now)?;
             let entry = state.config.get_by_segments(&[SECTION, name])?;
-            let schedule = ScheduleConfig::from_entry(entry)?;
+            let schedule = entry.parse::<ScheduleConfig>()?;
             let pattern = CronPattern::parse(&schedule.cron, &schedule.zone, zones);
             let newest = pattern.as_ref().ok().and_then(|pattern| pattern.latest_at_or_before(now));
             let claim = CronRunTrigger {
@@ -185,7 +187,11 @@ impl ScheduleDueTimeCache {
             let secrets = entry.leaf_child_value(SECRETS_KEY).and_then(sealed_ciphertext);
             let has_owner = schedule.owner_account_exists(state);
             let times = pattern.iter().flat_map(|pattern| pattern.times_after(cached.after));
+            // A token cannot write a schedule for credentials. It may have reverted its removal.
+            let is_by_token =
+                state.schedule_cursors.get(name)?.is_by_token && !schedule.creates_credentials();
             Some(DueScheduledRun {
+                is_by_token,
                 missed: Missed::of(times.take_while(|time| *time < claim.due)),
                 claim,
                 schedule,
@@ -208,7 +214,7 @@ pub fn next_due_time(
 }
 
 fn compute_due_time(entry: &TreeNode, after: Time, zones: ZoneLookup<'_>) -> CachedScheduleDueTime {
-    let active = ScheduleConfig::from_entry(entry).filter(|schedule| !schedule.paused);
+    let active = entry.parse::<ScheduleConfig>().filter(|schedule| !schedule.paused);
     let pattern = active.map(|schedule| CronPattern::parse(&schedule.cron, &schedule.zone, zones));
     CachedScheduleDueTime {
         revision: entry.revision(),

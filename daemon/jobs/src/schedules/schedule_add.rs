@@ -156,7 +156,7 @@ async fn schedule_add(run: Run) -> Result<Value, JobError> {
     let state = run.state();
     let name = name_param(run.params());
     let old = state.config.get_by_segments(&[SECTION, name]);
-    let old = old.and_then(|entry| ScheduleConfig::from_entry(entry));
+    let old = old.and_then(|entry| entry.parse::<ScheduleConfig>());
     if old.is_some_and(|old| !old.is_accessible_to(&state, run.caller())) {
         let why = format!("another user has a schedule {name}; choose another name");
         return Err(JobError::Declined(why));

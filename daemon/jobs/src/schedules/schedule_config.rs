@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tiebeam_core::access::user_name_reuse::account_creation_revision;
 use tiebeam_core::config::path::path;
-use tiebeam_core::config::tree::TreeNode;
+
 use tiebeam_core::job::declaration::{Declaration, Param, ParamType, Params};
 use tiebeam_core::job::deferred::START_WINDOW_S;
 use tiebeam_core::job::path_lock::PathLock;
@@ -87,8 +87,8 @@ impl ScheduleConfig {
         }
     }
 
-    pub(super) fn from_entry(entry: &TreeNode) -> Option<ScheduleConfig> {
-        entry.parse()
+    pub(crate) fn creates_credentials(&self) -> bool {
+        crate::job_creates_credentials(&self.job, &self.params_without_secrets())
     }
 
     pub(crate) fn params_without_secrets(&self) -> Params {

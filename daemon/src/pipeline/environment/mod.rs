@@ -49,7 +49,7 @@ impl JobExecutionIdentity {
         nonce: String,
         request: &tiebeam_proto::record::RequestFacts,
     ) -> JobExecutionIdentity {
-        let has_api_token = tiebeam_history::cause::Cause::read(&request.headers).token.is_some();
+        let has_api_token = tiebeam_core::access::api_tokens::is_behind(request);
         JobExecutionIdentity { has_api_token, nonce, live: None }
     }
 }
