@@ -64,6 +64,7 @@ class Seen:
     headers: Mapping[str, str]
     method: str
     params: Any
+    client_port: int
 
     @property
     def kwargs(self) -> Any:
@@ -431,7 +432,8 @@ class _Handler(BaseHTTPRequestHandler):
         node = self.server.node
         body = json.loads(self.rfile.read(int(self.headers["content-length"])))
         headers = {name.lower(): value for name, value in self.headers.items()}
-        node.seen.append(Seen(self.path, headers, body["method"], body["params"]))
+        port = self.client_address[1]
+        node.seen.append(Seen(self.path, headers, body["method"], body["params"], port))
         entry = node.script.popleft() if node.script else node.always
         if isinstance(entry, Drop):
             if entry.after:

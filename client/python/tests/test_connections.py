@@ -2,8 +2,9 @@
 
 import contextlib
 import os
-import signal
 import socket
+import subprocess
+import sys
 import threading
 import time
 from collections import Counter
@@ -12,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+import forking
 import tiebeam
 from stub import Http
 from test_names import DOWN, OK, exchange, send
@@ -93,29 +95,14 @@ def test_only_small_calls_have_a_user_timeout(connect, nodes, arguments, size, l
     assert Counter(keepalive_options()) - before == {(2, limit_ms): 1}
 
 
-def in_child(work):
-    """Runs `work` in a forked child, and returns the child's process id."""
-    pid = os.fork()
-    if pid == 0:
-        signal.alarm(60)
-        try:
-            os._exit(0 if work() else 1)
-        finally:
-            os._exit(2)
-    return pid
-
-
-@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
-def test_each_forked_process_gets_its_own_answers(nodes, arguments):
-    def echoes(number):
-        return all(client.exec("echo", {"n": number}).output == {"n": number} for _ in range(10))
-
-    with tiebeam.Client(nodes[0].url, **{**arguments, "timeout": 20}) as client:
-        assert echoes(0)
-        children = [in_child(lambda n=n: echoes(n) and not client.close()) for n in range(1, 5)]
-        assert [os.waitpid(pid, 0)[1] for pid in children] == [0] * 4
-        # A call that is not idempotent would fail on a connection that a child has spoilt.
-        assert client.call("job_list")
+@pytest.mark.usefixtures("environment")
+def test_each_forked_process_gets_its_own_answers(nodes):
+    program = [sys.executable, forking.__file__]
+    subprocess.run(program, timeout=120, check=True)  # noqa: S603
+    # The answers alone prove little, because the client repeats a job on a broken connection.
+    first, *others = nodes[0].seen
+    shared = [it for it in others if it.client_port == first.client_port]
+    assert {it.kwargs["params"]["n"] for it in shared if it.method == first.method} == {0}
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
@@ -130,5 +117,5 @@ def test_a_child_does_not_inherit_a_held_lock():
     with ThreadPoolExecutor(1) as pool:
         pool.submit(hold)
         assert held.wait(60)
-        child = in_child(lambda: LOCK.acquire(blocking=False))
+        child = forking.in_child(lambda: LOCK.acquire(blocking=False))
     assert os.waitpid(child, 0)[1] == 0

@@ -172,7 +172,10 @@ class _BaseClient:
 
 
 class Client(_BaseClient):
-    """A blocking cluster client. Safe to share between threads, and to use after a fork."""
+    """A blocking cluster client. Safe to share between threads.
+
+    A forked child may use it too, unless another thread was using TLS at the fork.
+    """
 
     asynchronous = False
 
