@@ -61,8 +61,8 @@ def test_a_renamed_group_suspends_its_rights_until_it_is_back(cluster, directory
     # Another `recheck_s` starts a check at once.
     cluster.output("user_ldap_set", directory.settings(recheck_s=6))
     for name, token, work in members:
-        wait_for("the loss of rights", lambda work=work: not work.permit_works())
-        assert entry(cluster, name)["suspended"] == ["exaadm"] and not administers(cluster, token)
+        assert wait_for_mark(cluster, name, "suspended") == ["exaadm"]
+        assert not work.permit_works() and not administers(cluster, token)
         work.wait_for_run("declined")
     wait_for("the problem", lambda: group_dn("ops") in named_problems(cluster))
     wait_for_mark(cluster, leaver, "left")
