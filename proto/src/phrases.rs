@@ -6,7 +6,7 @@ pub const PART_OF: &str = "part of ";
 /// Begins the problem of a node that knows no master.
 pub const NO_MASTER: &str = "no master";
 /// Begins a sentence of `what_happened` that quotes a present problem.
-pub const PROBLEM_NOW: &str = "Problem now";
+pub const PROBLEM_NOW: &str = "There is a problem now";
 /// In each problem of something that a restore has put on hold.
 pub const RESTORE: &str = "restore";
 /// Ends the line that stands for the middle of a long output. `[` and a number come before it.

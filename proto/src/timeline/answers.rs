@@ -28,7 +28,7 @@ pub fn incidents(placed: &[Placed], names: &Names) -> Vec<String> {
     let all = outages(placed);
     let notable = all.iter().filter(|outage| !outage.is_meant || outage.heir.is_some());
     let mut answers: Vec<String> = describe_full_outage(&all, names).into_iter().collect();
-    answers.extend(notable.map(|outage| outage.text(names)));
+    answers.extend(notable.map(|outage| format!("{}.", outage.text(names))));
     answers.extend(describe_open_problems(placed, names));
     answers.extend(hand_edits(placed, names));
     answers
@@ -74,7 +74,8 @@ fn describe_open_problems(placed: &[Placed], names: &Names) -> Vec<String> {
     }
     let text = |one: &&Placed| {
         let node = one.seen.node.map(|node| super::name_of(names, node)).unwrap_or_default();
-        format!("{node}, since {}: {}", one.time, one.seen.text.as_deref().unwrap_or_default())
+        let problem = one.seen.text.as_deref().unwrap_or_default();
+        format!("{node} has had a problem since {}: {problem}.", one.time)
     };
     open.values().map(text).collect()
 }
@@ -146,7 +147,7 @@ pub fn describe_node_incidents(node: u32, placed: &[Placed], names: &Names) -> V
             outage.from.into_iter().flat_map(|from| describe_jobs_running_at(placed, node, from));
         let ran: Vec<String> = ran.collect();
         let cause = match (ran.is_empty(), &outage.why, outage.is_meant) {
-            (false, ..) => format!(". Then ran there: {}", ran.join("; ")),
+            (false, ..) => format!(". At that time it was running {}", ran.join(" and ")),
             (true, None, false) if outage.has_started => ". No cause is on record".to_owned(),
             _ => String::new(),
         };
@@ -173,7 +174,11 @@ fn describe_jobs_running_at(
                 begun && !ended
             })
     };
-    placed.iter().filter(was_running).map(|one| format!("{} {}", one.seen.name, author(&one.seen)))
+    placed.iter().filter(was_running).map(|Placed { seen, .. }| {
+        let [user, job] = [&seen.user, &seen.job].map(|it| it.as_deref().unwrap_or_default());
+        let reason = seen.reason.as_ref().map(|why| format!(", \"{why}\"")).unwrap_or_default();
+        format!("{} for {user} (job {job}{reason})", seen.name)
+    })
 }
 
 /// Summarises a user's jobs and denials.

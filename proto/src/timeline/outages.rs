@@ -132,7 +132,7 @@ impl Outage {
             (Some(from), None) => match (&self.why, self.is_meant) {
                 (_, true) => format!("{name} was stopped at {from}"),
                 (Some(_), _) => format!("{name} stopped at {from}{why}"),
-                (None, _) => format!("{name} is silent since {from}"),
+                (None, _) => format!("{name} has been silent since {from}"),
             },
             (Some(from), Some(to)) if self.is_removed => {
                 format!("{name} was offline from {from} until its removal at {to}{why}")
@@ -154,7 +154,7 @@ impl Outage {
             }
         };
         let successor = self.heir.map(|(node, since)| {
-            format!(". It was the master; {} is, since {since}", name_of(names, node))
+            format!(". It was the master, and {} took over at {since}", name_of(names, node))
         });
         format!("{was}{}", successor.unwrap_or_default())
     }

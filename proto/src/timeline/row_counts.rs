@@ -69,7 +69,7 @@ impl TimelineRowCounts {
     /// The counts in a sentence; `None` if no job changed anything and nothing failed.
     pub fn sentence(&self) -> Option<String> {
         let counts = [
-            (self.failed, "job failed", "jobs failed"),
+            (self.failed, "failed job", "failed jobs"),
             (self.changes, "change", "changes"),
             (self.acts, "action", "actions"),
         ];
@@ -86,10 +86,10 @@ impl TimelineRowCounts {
     /// The counts of one user's rows in a sentence.
     pub fn summary_sentence_for_user(&self, user: &str) -> String {
         format!(
-            "{user}: {}, {}, {} refused, {}, {}.",
+            "{user} had {}, {}, {}, {} and {}.",
             pluralize(self.changes, "change", "changes"),
             pluralize(self.acts, "action", "actions"),
-            self.refused,
+            pluralize(self.refused, "refused call", "refused calls"),
             pluralize(self.logins, "login", "logins"),
             pluralize(self.failed_logins, "failed login", "failed logins"),
         )

@@ -139,6 +139,38 @@ pub(super) fn backup_schedules(state: &State, database: &str) -> BTreeMap<String
     all_schedules(state).into_iter().filter_map(own).collect()
 }
 
+/// Says which backups are paused. Since when and by whom is only for those who may see that job.
+pub(super) async fn describe_pause(run: &Run, database: &str) -> Option<String> {
+    let state = run.state();
+    let all = backup_schedules(&state, database);
+    let paused = Vec::from_iter(all.iter().filter(|it| it.1.paused).map(|it| it.0.as_str()));
+    let flag = |name: &&str| path(&[SECTION, &schedule_name(database, name), "paused"]);
+    let revision = paused.iter().filter_map(|it| state.config.revision_at(&flag(it))).max()?;
+    let query = crate::reader::ConfigChangeQuery {
+        first_revision: revision,
+        last_revision: Some(revision),
+        owner: Some(run.caller_job_visibility()).filter(|viewer| !viewer.sees_all),
+        ..Default::default()
+    };
+    let author = run.clone().run_history_scan(move |_, history| {
+        let mut author = None;
+        history.scan_config_changes(&query, &mut |found| {
+            let job = tiebeam_proto::timeline::Seen::read(found.canonical);
+            author = job.user.as_ref().map(|user| format!(" since {}, by {user}", job.at()));
+            std::ops::ControlFlow::Break(())
+        })?;
+        Ok(json!(author))
+    });
+    let author = author.await.unwrap_or_default();
+    let some =
+        (paused.len() < all.len()).then(|| format!(" of the schedule {}", paused.join(", ")));
+    Some(format!(
+        "backups{} are paused{}",
+        some.unwrap_or_default(),
+        author.as_str().unwrap_or_default()
+    ))
+}
+
 /// Converts a schedule to the parameters of `db_backup_add_schedule`, for display.
 pub(super) fn describe_schedule(schedule: &ScheduleConfig) -> Value {
     let mut fields = schedule.params_without_secrets();

@@ -1,6 +1,6 @@
 //! `db_info`: describes a database and its instances.
 
-use super::backup_schedule_jobs::{backup_schedules, describe_schedule};
+use super::backup_schedule_jobs::{backup_schedules, describe_pause, describe_schedule};
 use super::database_lookup;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ pub(crate) static JOB: Job = Job {
             `unreplayed_bytes` (WAL that it has not replayed), `pid`, `folder` and the \
             `version` that runs. A role is \
             `primary`, `standby`, `starting`, `rebuilding`, `stopped`, `failed` or `offline`. \
-            `config.backups` has the backup schedules.",
+            `config.backups` has the backup schedules. If some are paused, `warning` says so.",
         ..database_lookup::READ
     },
     run: |run| Box::pin(db_info(run)),
@@ -51,7 +51,7 @@ async fn db_info(run: Run) -> Result<Value, JobError> {
     let mut shown_config = json!(config);
     shown_config["backups"] =
         schedules.iter().map(|(name, schedule)| (name, describe_schedule(schedule))).collect();
-    Ok(json!({
+    let mut info = json!({
         "name": health.database.name,
         "state": health.run_state(),
         "connectible": if is_running { "Yes" } else { "No" },
@@ -73,7 +73,11 @@ async fn db_info(run: Run) -> Result<Value, JobError> {
         "problems": problems,
         "pending_restart": health.parameter_names_pending_restart(),
         "instances": Vec::from_iter(instances),
-    }))
+    });
+    if let Some(pause) = describe_pause(&run, &health.database.name).await {
+        info["warning"] = pause.into();
+    }
+    Ok(info)
 }
 
 fn describe_instance(state: &State, health: &Health, node: u32) -> Value {

@@ -109,7 +109,7 @@ impl Run {
     /// Runs a job function that scans the history, on a thread where it may block.
     pub fn run_history_scan(
         self,
-        function: fn(&Run, &dyn JobHistoryReader) -> Result<Value, JobError>,
+        function: impl FnOnce(&Run, &dyn JobHistoryReader) -> Result<Value, JobError> + Send + 'static,
     ) -> BoxFuture<'static, Result<Value, JobError>> {
         let environment = self.shared.environment.clone();
         Box::pin(async move {

@@ -13,7 +13,8 @@ pub(super) fn problems(run: &Run) -> Vec<String> {
     serde_json::from_value(run.cluster().health()["problems"].take()).unwrap_or_default()
 }
 
-pub(super) fn describe(run: &Run, subject: &Subject) -> Vec<String> {
+/// Leaves out the problems that the sentences on the subject's state have `told`.
+pub(super) fn describe(run: &Run, subject: &Subject, told: &[String]) -> Vec<String> {
     let state = run.state();
     let name = subject.name.as_str();
     let mut problems = problems(run);
@@ -21,6 +22,10 @@ pub(super) fn describe(run: &Run, subject: &Subject) -> Vec<String> {
     problems.retain(|text| match *subject.kind == kinds::NODE {
         true => name.parse().is_ok_and(|node| *text == node_facts::late_problem(node)),
         false => subject.is_named_in(text),
+    });
+    problems.retain(|text| {
+        let detail = text.split_once(": ").map_or(&**text, |(_, detail)| detail);
+        !told.iter().any(|sentence| sentence.contains(detail))
     });
     let mut sentences = Vec::new();
     match subject.kind.name {
@@ -30,6 +35,12 @@ pub(super) fn describe(run: &Run, subject: &Subject) -> Vec<String> {
         "template" if problems.is_empty() => {
             let template = find_template(&state.config, name);
             sentences.extend(template.and_then(|it| pending_rollout(&state, name, &it)));
+        }
+        // The answer goes on with the failed rollout itself.
+        "template" => {
+            let failed =
+                state.rollouts.get(name).filter(|last| last.has_failed() && !told.is_empty());
+            problems.retain(|text| failed.is_none_or(|last| !text.ends_with(&*last.job)));
         }
         "path" => {
             let path = ConfigPath::from_unchecked(name);
@@ -43,7 +54,11 @@ pub(super) fn describe(run: &Run, subject: &Subject) -> Vec<String> {
             let record = last.and_then(|last| run.history().job_record(&last.job));
             let read = record.filter(|it| it.kind == tiebeam_proto::Kind::Read);
             sentences.extend(last.zip(read.and_then(|it| it.outcome)).map(|(last, outcome)| {
-                format!("Its last run, {}, was due at {}: {}.", last.job, last.due, outcome.name())
+                let (job, due) = (&last.job, last.due);
+                format!(
+                    "Its last run was due at {due}, and ended as {} (job {job}).",
+                    outcome.name()
+                )
             }));
         }
         _ => {}

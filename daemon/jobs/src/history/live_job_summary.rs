@@ -30,14 +30,15 @@ pub(super) fn describe_live_jobs(
             && is_about(job)
     };
     let queues = [
-        ("Still running", &state.running),
-        ("Waiting for locks", &state.waiting),
-        ("Deferred", &state.deferred),
+        ("has been running since", &state.running),
+        ("has been waiting for locks since", &state.waiting),
+        ("is deferred until", &state.deferred),
     ];
-    let sentence = |(label, queue): (&str, Vec<&Job>)| {
-        let named = queue.iter().take(NAMED_MAX).map(|job| describe_job(&job.record));
-        let more = (queue.len() > NAMED_MAX).then(|| format!("{} more", queue.len() - NAMED_MAX));
-        format!("{label}: {}.", Vec::from_iter(named.chain(more)).join("; "))
+    let sentence = |(verb, queue): (&str, Vec<&Job>)| {
+        let named = queue.iter().take(NAMED_MAX).map(|job| describe_job(&job.record, verb));
+        let more = queue.len().saturating_sub(NAMED_MAX);
+        let more = (more > 0).then(|| format!("The same holds for {more} more."));
+        Vec::from_iter(named.chain(more)).join(" ")
     };
     let fitting = queues.into_iter().map(|(label, queue)| {
         (label, Vec::from_iter(queue.iter().map(|job| &*state.jobs[job]).filter(is_relevant)))
@@ -71,13 +72,10 @@ pub(super) fn is_about(job: &Job, subject: &HistoryTimelineSubject) -> bool {
     }
 }
 
-fn describe_job(record: &JobRecord) -> String {
-    let submitted = record.stages.submitted.unwrap_or_default();
-    let when = match (record.stages.scheduled, record.scheduling.not_before) {
-        (Some(scheduled), _) => format!("since {scheduled}"),
-        (None, Some(time)) => format!("for {time}, submitted at {submitted}"),
-        (None, None) => format!("since {submitted}"),
-    };
-    let reason = record.reason.as_ref().map(|why| format!(", {why}")).unwrap_or_default();
-    format!("{} {} {when} ({}{reason})", record.name, record.job, record.user)
+fn describe_job(record: &JobRecord, verb: &str) -> String {
+    let JobRecord { name, job, user, stages, .. } = record;
+    let time = stages.scheduled.or(record.scheduling.not_before).or(stages.submitted);
+    let reason = record.reason.as_ref().filter(|_| record.request.protocol != "internal");
+    let reason = reason.map(|why| format!(", \"{why}\"")).unwrap_or_default();
+    format!("{user}'s {name} {verb} {} (job {job}{reason}).", time.unwrap_or_default())
 }

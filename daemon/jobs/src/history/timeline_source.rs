@@ -2,7 +2,7 @@
 //! history and the replicated state.
 
 use super::reader::{ConfigChangeQuery, JobHistoryReader};
-use super::{live_condition, live_job_summary};
+use super::{live_condition, live_job_summary, live_state};
 use crate::{JobError, Run};
 use serde_json::Value;
 use std::sync::Arc;
@@ -25,6 +25,7 @@ pub(super) struct JobHistoryTimelineSource<'a> {
     history: &'a dyn JobHistoryReader,
     state: Arc<State>,
     viewer: Visibility,
+    observed: live_state::States,
 }
 
 impl From<TimelineError> for JobError {
@@ -40,9 +41,13 @@ impl From<JobError> for TimelineError {
 }
 
 impl<'a> JobHistoryTimelineSource<'a> {
-    pub fn new(run: &'a Run, history: &'a dyn JobHistoryReader) -> JobHistoryTimelineSource<'a> {
+    pub fn new(
+        run: &'a Run,
+        history: &'a dyn JobHistoryReader,
+        observed: live_state::States,
+    ) -> JobHistoryTimelineSource<'a> {
         let viewer = run.caller_job_visibility();
-        JobHistoryTimelineSource { run, history, state: run.state(), viewer }
+        JobHistoryTimelineSource { run, history, state: run.state(), viewer, observed }
     }
 }
 
@@ -169,7 +174,14 @@ impl TimelineLiveStateSource for JobHistoryTimelineSource<'_> {
     }
 
     fn describe_condition(&self, subject: &Subject) -> Vec<String> {
-        live_condition::describe(self.run, subject)
+        live_condition::describe(self.run, subject, &self.describe_state(subject))
+    }
+
+    fn describe_state(&self, subject: &Subject) -> Vec<String> {
+        match subject.kind.name {
+            "template" => Vec::from_iter(live_state::template(self.run, &subject.name)),
+            _ => self.observed.get(&subject.to_string()).cloned().unwrap_or_default(),
+        }
     }
 
     fn has_lapsed(&self, subject: &Subject) -> bool {
@@ -184,10 +196,10 @@ impl TimelineLiveStateSource for JobHistoryTimelineSource<'_> {
         let Some(PastDeviceAction { job, user, aim, outcome, time, .. }) =
             self.state.past_device_actions(device).last()
         else {
-            return format!("No action on {device} is known.");
+            return format!("The cluster remembers no action on {device}.");
         };
         format!(
-            "The last action on {device} was {} by {user} at {time} ({job}): {}.",
+            "The last action on {device} was {} by {user} at {time} (job {job}). It ended as {}.",
             aim.verb,
             outcome.name()
         )

@@ -1,8 +1,8 @@
 //! `what_happened`: returns a summary of a period, and its timeline.
 
 use super::reader::JobHistoryReader;
-use super::timeline_job_details;
 use super::timeline_source::JobHistoryTimelineSource;
+use super::{live_state, timeline_job_details};
 use crate::framework::error::invalid_param;
 use crate::framework::params::params;
 use crate::{Job, JobError, Run};
@@ -51,7 +51,7 @@ pub(crate) static JOB: Job = Job {
         since_level: feature_level::RECORDED,
         ..Declaration::READ
     },
-    run: |run| run.run_history_scan(what_happened),
+    run: |run| Box::pin(what_happened(run)),
 };
 
 fn check_params(params: &Params) -> Result<(), RpcError> {
@@ -77,9 +77,22 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
     Ok(())
 }
 
-fn what_happened(run: &Run, history: &dyn JobHistoryReader) -> Result<Value, JobError> {
+async fn what_happened(run: Run) -> Result<Value, JobError> {
+    let Args { about, until, .. } = Args::read(run.params());
+    let observed = match about.filter(|_| until.is_none() && run.caller_job_visibility().sees_all) {
+        Some(about) => live_state::observe(&run, about).await,
+        None => live_state::States::new(),
+    };
+    run.run_history_scan(|run, history| explain(run, history, observed)).await
+}
+
+fn explain(
+    run: &Run,
+    history: &dyn JobHistoryReader,
+    observed: live_state::States,
+) -> Result<Value, JobError> {
     let args = Args::read(run.params());
-    let source = JobHistoryTimelineSource::new(run, history);
+    let source = JobHistoryTimelineSource::new(run, history, observed);
     let clock_error_us = run.clock().clock_error_us();
     let to = args.until.and_then(Time::parse).unwrap_or(Time(run.clock().now().0 - clock_error_us));
     let limit = args.limit;

@@ -56,6 +56,8 @@ impl AffectedResources {
     /// One short line, such as `web-[01-04]` or `app/web/port`.
     pub fn describe(&self) -> Option<String> {
         let text = self.device_text.clone().or_else(|| self.database.clone());
+        let is_template = self.paths.iter().any(|path| path.starts_with("templates/"));
+        let text = text.or_else(|| self.name_param.clone().filter(|_| is_template));
         let text = text.or_else(|| self.describe_paths()).or_else(|| self.name_param.clone());
         text.or_else(|| self.describe_nodes()).map(|text| ellipsize(&text, TEXT_CHARS_MAX))
     }

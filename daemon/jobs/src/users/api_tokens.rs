@@ -233,7 +233,15 @@ fn find_token_to_revoke<'a>(
     let named = own().filter(|(_, token)| token.name == name);
     let found =
         named.max_by_key(|(_, token)| token.is_valid(caller.now)).map(|(id, it)| (&**id, it));
-    found.ok_or_else(|| RpcError::no_such(NAME.name, "token", name, names))
+    found.ok_or_else(|| {
+        let error = RpcError::no_such(NAME.name, "token", name, names);
+        let namesakes = state.api_tokens.values().filter(|token| token.name == name);
+        let users = Vec::from_iter(namesakes.take(5).map(|it| format!("`username: {}`", it.user)));
+        if users.is_empty() || !state.may_issue_permits(caller.user) {
+            return error;
+        }
+        error.hint(format!("that is another user's token; add {}", users.join(" or ")))
+    })
 }
 
 fn token_revoke(run: &Run) -> Result<Value, JobError> {

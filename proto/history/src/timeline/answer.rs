@@ -4,11 +4,12 @@
 use super::faults;
 use super::query::TimelineQuery;
 use super::record::{Record, has_word};
+use super::sentence::capitalise;
 use super::source::{TimelineError, TimelineScanFilter};
 use super::subject::{dependencies, subjects_of};
 use crate::cause::Trigger;
 use std::collections::BTreeSet;
-use tiebeam_proto::timeline::{Placed, name_of, rows};
+use tiebeam_proto::timeline::name_of;
 
 /// The jobs that the daemon starts because of another job.
 const FOLLOWERS: [&str; 3] = ["template_apply", "config_revert", "device_return"];
@@ -46,28 +47,17 @@ impl<'a> Answer<'a> {
         self.sentences.iter().any(|sentence| has_word(sentence, word))
     }
 
-    /// The text of a record's row.
-    pub fn effect(&self, record: &Record) -> String {
-        let mut seen = record.seen.clone();
-        // The author has the deferral already.
-        seen.scheduling.not_before = None;
-        let placed = Placed { index: 0, seen, time: record.at(), off_s: 0, log: 0 };
-        let text = rows::row(&placed, &self.question.names).map(|row| row.text).unwrap_or_default();
-        match record.outcome {
-            None if record.job.is_some() => "it has not ended".to_owned(),
-            _ if !record.is_ok() || !record.change.is_empty() => text,
-            _ if text.is_empty() => "ok".to_owned(),
-            _ => format!("ok, with {text}"),
-        }
-    }
-
-    /// Says what a job did, after the words `lead`, and then why it ran.
+    /// Says what a job did, after the words `lead` if there are any, and then why it ran.
     pub fn job(&mut self, lead: &str, job: &Record) -> Result<(), TimelineError> {
         if self.has_told(job) {
             return Ok(());
         }
-        let effect = self.effect(job);
-        self.say(format!("{lead} {} at {} ({}): {effect}.", job.name, job.at(), job.author()));
+        let sentence = job.sentence(&self.question.names, "");
+        self.say(if lead.is_empty() {
+            capitalise(&sentence)
+        } else {
+            format!("{lead} {sentence}")
+        });
         self.causes(job)
     }
 
@@ -78,34 +68,34 @@ impl<'a> Answer<'a> {
             return Ok(());
         }
         if let Some(parent) = &job.parent {
-            return self.linked_job(&format!("{id} was part of"), parent);
+            return self.linked_job(&format!("Job {id} was a step of a larger one:"), parent);
         }
         if job.is_automatic && job.cause.triggers.is_empty() {
-            self.say(format!("The daemon started {id}. Its record does not name the trigger."));
+            self.say(format!("The record of job {id} does not name its trigger."));
         }
         if let Some(first) = self.first_of_failures(job)? {
+            let [then, now] = [&first, job].map(|it| it.row_text(&self.question.names));
             let cause = first.cause.triggers.iter().find_map(|trigger| match trigger {
-                Trigger::Job(cause) if self.effect(&first) == self.effect(job) => Some(cause),
+                Trigger::Job(cause) if then == now => Some(cause),
                 _ => None,
             });
+            let lead = format!("It has failed so since job {}, which ran because", first.id());
             match cause {
-                Some(cause) => {
-                    self.linked_job(
-                        &format!("It has failed so since {}, after", first.id()),
-                        cause,
-                    )?;
-                }
-                None => self.job(&format!("Before {id}, it had failed already since"), &first)?,
+                Some(cause) => self.linked_job(&lead, cause)?,
+                None => self.job("It has failed ever since", &first)?,
             }
         }
         for trigger in &job.cause.triggers {
             match trigger {
-                Trigger::Job(cause) => self.linked_job(&format!("{id} was triggered by"), cause)?,
+                Trigger::Job(cause) => self.linked_job(&format!("Job {id} ran because"), cause)?,
                 Trigger::Event(event, Some(node)) => {
                     let name = name_of(&self.question.names, *node);
-                    self.say(format!("{id} was triggered by the event `{event}` of {name}."));
+                    self.say(format!("The event `{event}` of {name} triggered job {id}."));
                     let begun = job.stages.submitted.unwrap_or_default();
                     self.say_all(faults::during(self.question, begun..=begun, Some(&[*node]))?);
+                }
+                Trigger::Event(event, None) if job.is_rollout() => {
+                    self.say(format!("The event `{event}` triggered job {id}."));
                 }
                 // The job's reason has these in words.
                 Trigger::Event(..) | Trigger::Due(_) => {}
@@ -116,11 +106,10 @@ impl<'a> Answer<'a> {
     }
 
     pub fn schedule_of(&mut self, job: &Record) -> Result<(), TimelineError> {
-        let id = job.id();
         for schedule in job.cause.uses.keys().filter(|path| path.starts_with("schedules/")) {
             let then = TimelineQuery { until: job.stages.submitted, ..self.question.clone() };
             if let Some(change) = then.last_change(schedule, None)? {
-                self.job(&format!("The schedule of {id} was last set by"), &change)?;
+                self.job("Earlier,", &change)?;
             }
         }
         Ok(())
@@ -139,9 +128,9 @@ impl<'a> Answer<'a> {
         match self.question.job(id)? {
             Some(job) => self.job(lead, &job)?,
             None if self.question.sees_all => {
-                self.say(format!("{lead} {id}, which has no record here."))
+                self.say(format!("{lead} somebody ran job {id}, which has no record here."))
             }
-            None => self.say(format!("{lead} a job that you cannot see.")),
+            None => self.say(format!("{lead} somebody ran a job that you cannot see.")),
         }
         Ok(())
     }
@@ -182,14 +171,15 @@ impl<'a> Answer<'a> {
         found.sort_by_key(|later| (later.is_ok(), later.at()));
         let mut count = 0;
         for later in &found {
-            let is_related = is_direct(later) || {
-                let uses = dependencies(question, subjects_of(later))?;
-                uses.iter().any(|path| path != "nodes" && job.changes(path))
-            };
+            let is_related = is_direct(later)
+                || (later.has_failed() || later.had_effect()) && {
+                    let uses = dependencies(question, subjects_of(later))?;
+                    uses.iter().any(|path| path != "nodes" && job.changes(path))
+                };
             count += usize::from(is_related);
             if is_related && count <= FOLLOWERS_MAX {
-                let verb = if is_direct(later) { "led to" } else { "was followed by" };
-                self.job(&format!("{} {verb}", job.id()), later)?;
+                let lead = if is_direct(later) { "Because of" } else { "After" };
+                self.job(&format!("{lead} job {},", job.id()), later)?;
             }
         }
         if count > FOLLOWERS_MAX {

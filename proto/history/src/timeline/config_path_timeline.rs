@@ -2,12 +2,17 @@
 //! previous value.
 
 use super::answer::Answer;
+use super::blame::{Blame, covers};
 use super::query::{HistoryTimelineReport, TimelineQuery};
 use super::record::Record;
+use super::sentence::capitalise;
 use super::source::{HistoryScanCoverage, ScannedHistoryRecord, TimelineError, TimelineScanFilter};
 use super::subject::Subject;
-use std::collections::BTreeMap;
+use super::{resolve, wording};
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
+use tiebeam_proto::record::is_hidden_secret;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::{
     Seen, answers, in_order, narrow_change_to_path, narrow_changes_to_path, rows,
@@ -21,16 +26,19 @@ const DIFFERS_AT: &str = "; it differs at ";
 
 /// The number of newest records in which a failed or denied change is looked for.
 const ATTEMPTS_LOOK_BACK: usize = 2_000;
+/// The number of newest records in which the readers of a secret are looked for.
+const READS_LOOK_BACK: usize = 20_000;
+const READERS_MAX: usize = 10;
 
 /// Collects the changes to one config path during a scan of the history, newest first.
 struct ConfigPathChangeCollector<'a> {
     question: &'a TimelineQuery<'a>,
     path: &'a str,
-    /// The record of the last job that changed the path. Its list of changes is cut down to the
-    /// first change at or below the path.
-    last: Option<Seen>,
+    /// The last job that changed the path, with only its changes at or below the path.
+    last: Option<Record>,
     /// The job that wrote the path's previous value, before the job in `last` replaced that value.
-    previous: Option<Seen>,
+    previous: Option<Record>,
+    blame: Blame,
     listed: Vec<(u64, Seen)>,
     /// Number of changes in the period that exceed the row limit.
     omitted: u64,
@@ -56,18 +64,16 @@ pub(super) fn build(
         (changes, coverage) = ConfigPathChangeCollector::scan_history(question, path, &query)?;
     }
     let mut answer = Answer::new(question);
-    let rests_on = changes.last.as_ref().map(Seen::at);
+    let rests_on = changes.last.as_ref().map(|last| last.at());
     if question.sees_all {
-        answer.say_all(changes.summary_sentences(path, coverage)?);
-        let last = changes.last.as_ref().and_then(|last| last.job.as_deref());
-        if let Some(mut last) = last.map(|id| question.job(id)).transpose()?.flatten() {
-            last.seen.change = narrow_changes_to_path(&last.change, path);
-            let token = last.cause.token.as_ref();
-            answer.say_all(token.map(|name| format!("{} used the token {name}.", last.id())));
-            answer.causes(&last)?;
-            answer.consequences(&last)?;
+        answer.say(changes.first_answer(coverage)?);
+        if let Some(last) = &changes.last {
+            answer.causes(last)?;
+            changes.blame.jobs.iter().try_for_each(|job| answer.job("Earlier,", job))?;
+            answer.consequences(last)?;
         }
         answer.conditions(subject)?;
+        answer.say_all(describe_readers(question, path)?);
         answer.say_all(describe_manual_edits(question, path)?);
     }
     describe_later_attempt(&mut answer, path, rests_on)?;
@@ -97,6 +103,7 @@ impl<'a> ConfigPathChangeCollector<'a> {
             path,
             last: None,
             previous: None,
+            blame: Blame::default(),
             listed: Vec::new(),
             omitted: 0,
             tokens: BTreeMap::new(),
@@ -121,7 +128,7 @@ impl<'a> ConfigPathChangeCollector<'a> {
         if record.change.is_empty() || is_later {
             return ControlFlow::Continue(());
         }
-        self.track_last_writers(&record);
+        self.track_last_writers(&record, found.canonical);
         if Some(record.at()) < self.question.since {
             if self.has_found_last_writers() {
                 return ControlFlow::Break(());
@@ -137,33 +144,79 @@ impl<'a> ConfigPathChangeCollector<'a> {
         ControlFlow::Continue(())
     }
 
-    fn track_last_writers(&mut self, record: &Seen) {
+    fn track_last_writers(&mut self, record: &Seen, canonical: &[u8]) {
+        let read = || Record::complete(record.clone(), canonical);
+        let _ = self.blame.add(self.path, read);
         let Some(last) = &self.last else {
-            self.last = Some(Seen { change: record.change[..1].to_vec(), ..record.clone() });
+            self.last = Some(read());
             return;
         };
         let quoted = &last.change[0].path;
         if self.previous.is_none()
             && record.change.iter().any(|one| narrow_change_to_path(one, quoted).is_some())
         {
-            self.previous = Some(record.clone());
+            self.previous = Some(read());
         }
     }
 
-    fn summary_sentences(
-        &self,
-        path: &str,
-        coverage: HistoryScanCoverage,
-    ) -> Result<Vec<String>, TimelineError> {
-        let question = self.question;
+    fn first_answer(&self, coverage: HistoryScanCoverage) -> Result<String, TimelineError> {
+        let ConfigPathChangeCollector { question, path, .. } = *self;
         let Some(last) = &self.last else {
-            return Ok(vec![describe_unchanged_path(question, path, coverage)?]);
+            return describe_unchanged_path(question, path, coverage);
         };
-        let revision = last.result.result_revision.filter(|_| question.until.is_some());
-        let value = question.source.describe_value(path, revision)?;
-        let made = Vec::from_iter([last].into_iter().chain(&self.previous));
-        Ok(answers::of_path(path, value.as_deref(), &made))
+        let deed = capitalise(&last.sentence(&question.names, path));
+        let Some(change) = last.change.iter().find(|it| it.path == path) else { return Ok(deed) };
+        let [is, does] = if question.until.is_some() { ["was", "did"] } else { ["is", "does"] };
+        let mut text = match [&change.old, &change.value].map(|it| it.as_ref().map(wording::value))
+        {
+            [None, Some(new)] => {
+                format!("{path} {is} {new}. {}.", capitalise(&last.clause("set it")))
+            }
+            [_, Some(new)] => format!("{path} {is} {new}. {deed}"),
+            [old, None] => {
+                format!("{path} {does} not exist. {deed} It was {}.", old.unwrap_or_default())
+            }
+        };
+        let previous = self.previous.as_ref().map(|job| job.sentence(&question.names, path));
+        text.extend(previous.map(|deed| format!(" Before that, {deed}")));
+        Ok(text)
     }
+}
+
+fn has_secret(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(has_secret),
+        Value::Object(map) => is_hidden_secret(value) || map.values().any(has_secret),
+        _ => false,
+    }
+}
+
+/// The last time at which each user and token has revealed the secrets at a path.
+fn describe_readers(
+    question: &TimelineQuery<'_>,
+    path: &str,
+) -> Result<Vec<String>, TimelineError> {
+    if !covers("app", path) || !question.value(path)?.as_ref().is_some_and(has_secret) {
+        return Ok(Vec::new());
+    }
+    let mut readers = BTreeSet::new();
+    let is_wanted = |it: &Record| {
+        let object = it.object.as_deref().unwrap_or_default();
+        let token = it.cause.token.as_ref().map(|name| format!(" (token {name})"));
+        let read = object.strip_suffix(&token.unwrap_or_default()).unwrap_or(object);
+        it.audit.as_deref() == Some("secret_read")
+            && (covers(read, path) || covers(path, read))
+            && readers.insert((it.user.clone(), it.cause.token.clone()))
+    };
+    let filter = TimelineScanFilter { since: question.since, ..question.until_then() };
+    let reads =
+        question.search_among(READS_LOOK_BACK, filter, "secret_read", READERS_MAX, is_wanted)?;
+    let sentence = |read: &Record| {
+        let user = read.user.as_deref().unwrap_or_default();
+        let how = read.row_text(&question.names);
+        format!("{user} last read the secret at {}, by revealing {how}.", read.at())
+    };
+    Ok(reads.iter().map(sentence).collect())
 }
 
 fn describe_later_attempt(
@@ -185,11 +238,11 @@ fn describe_later_attempt(
                 answer.say(format!(
                     "{user} was denied at {}: {}.",
                     attempt.at(),
-                    answer.effect(&attempt)
+                    attempt.row_text(&question.names)
                 ));
                 answer.rights(user)?;
             }
-            _ => answer.run("A later change did not succeed:", &attempt)?,
+            _ => answer.run("Later,", &attempt)?,
         }
     }
     Ok(())
@@ -200,18 +253,25 @@ fn describe_unchanged_path(
     path: &str,
     coverage: HistoryScanCoverage,
 ) -> Result<String, TimelineError> {
-    let value = question.source.describe_value(path, None)?;
-    if coverage == HistoryScanCoverage::Complete
-        && path.starts_with("app/")
-        && !question.source.has_path(path)?
-    {
-        return Ok(format!("No record has a value for {path}: no change of it was found."));
-    }
-    if coverage == HistoryScanCoverage::Complete {
-        return Ok(answers::of_path(path, value.as_deref(), &[]).concat());
-    }
-    let value = value.as_deref().unwrap_or("nothing");
-    Ok(format!("{path} is {value} now. The records that were read do not show since when."))
+    let is_complete = coverage == HistoryScanCoverage::Complete;
+    let until = question.until.map(|until| format!(" up to {until}")).unwrap_or_default();
+    Ok(match question.value(path)?.as_ref().map(wording::value) {
+        None if !resolve::is_in_section(path) => {
+            format!("No template writes /{path}, and the configuration has no such path.")
+        }
+        None if is_complete => {
+            format!(
+                "No record has a value for {path}: the whole history{until} has no change of it."
+            )
+        }
+        None => format!("The records that were read have no value for {path}."),
+        Some(value) if is_complete => {
+            format!("{path} is {value} now. The whole history{until} has no change of it.")
+        }
+        Some(value) => {
+            format!("{path} is {value} now. The records that were read do not show since when.")
+        }
+    })
 }
 
 fn describe_manual_edits(
@@ -235,10 +295,4 @@ fn describe_manual_edits(
     };
     let edits = in_order(question.newest_records(query, 1, is_about_path)?, 0);
     Ok(answers::hand_edits(&edits, &question.names))
-}
-
-/// Whether `inner` is `outer` or lies below it.
-fn covers(outer: &str, inner: &str) -> bool {
-    let rest = inner.strip_prefix(outer);
-    rest.is_some_and(|rest| outer.is_empty() || rest.is_empty() || rest.starts_with('/'))
 }

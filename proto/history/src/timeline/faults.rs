@@ -6,7 +6,7 @@ use super::source::{TimelineError, TimelineScanFilter};
 use std::ops::RangeInclusive;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::outages::{Outage, outages};
-use tiebeam_proto::timeline::{Placed, in_order, name_of};
+use tiebeam_proto::timeline::{Placed, Seen, in_order, name_of};
 
 const EVENTS: &[&str] = &[
     "stopped",
@@ -75,10 +75,27 @@ pub(super) fn during(
         let others = placed.iter().filter(|it| it.seen.is("stalled") || it.seen.is("clock_step"));
         texts.extend(others.rev().take(NAMED_MAX).map(|one| {
             let node = name_of(&question.names, one.seen.node.unwrap_or_default());
-            format!("{node}, at {}: {}.", one.time, one.seen.text.as_deref().unwrap_or_default())
+            format!(
+                "{node} reported at {}: {}.",
+                one.time,
+                one.seen.text.as_deref().unwrap_or_default()
+            )
         }));
     }
     Ok(texts)
+}
+
+/// A node's last outage before the period, however old it is.
+pub(super) fn earlier_outage(
+    question: &TimelineQuery<'_>,
+    node: u32,
+) -> Result<Option<Outage>, TimelineError> {
+    let start = question.start_time();
+    let filter = TimelineScanFilter { events: EVENTS, ..question.until_then() };
+    let is_own = |it: &Seen| [it.node, it.other].contains(&Some(node)) && it.at() < start;
+    let mut events = question.newest_records(filter, EVENTS_MAX, is_own)?;
+    events.reverse();
+    Ok(outages(&in_order(events, question.clock_error_us)).into_iter().rfind(|it| it.node == node))
 }
 
 /// Describes the restores and recoveries whose lost time overlaps the period. Every user gets
@@ -97,7 +114,7 @@ pub(super) fn restores(
             continue;
         }
         let by = job.param("by").filter(|_| question.sees_all);
-        let by = by.map(|by| format!(" ({by}, {})", job.id())).unwrap_or_default();
+        let by = by.map(|by| format!(" by {by} (job {})", job.id())).unwrap_or_default();
         let text = match made {
             Some(made) => format!(
                 "The cluster was restored at {at}{by} from the backup of {made}. \

@@ -6,6 +6,7 @@ use super::faults;
 use super::node_timeline::offline_event_before;
 use super::query::{DEFAULT_PERIOD_US, HistoryTimelineReport, TimelineQuery};
 use super::record::{Record, has_word};
+use super::sentence::capitalise;
 use super::source::{HistoryScanCoverage, JobWaitReason, TimelineError};
 use super::subject::{Subject, dependencies, subjects_of};
 use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
@@ -13,7 +14,7 @@ use std::collections::BTreeSet;
 use tiebeam_proto::phrases::PART_OF;
 use tiebeam_proto::record::{Change, ChangeOp};
 use tiebeam_proto::time::Time;
-use tiebeam_proto::timeline::answers::{self, Compared, touches};
+use tiebeam_proto::timeline::answers::touches;
 use tiebeam_proto::timeline::{Placed, Seen, name_of, narrow_changes_to_path, rows};
 
 /// Maximum number of changes that are named since a job's last success, and without a success.
@@ -28,10 +29,16 @@ pub(super) fn build(
     let job = question.job(id)?.ok_or_else(|| TimelineError(format!("there is no job {id}")))?;
     let worked = last_success(question, &job)?;
     let mut answer = Answer::new(question);
-    let compared = Compared { worked: worked.as_ref(), ..Compared::default() };
-    answer.say_all(answers::of_job(&job, &compared, &question.names).into_iter().take(1));
-    answer.say_all(job.cause.token.as_ref().map(|name| format!("It used the token {name}.")));
-    answer.say_all(job.permit.as_ref().map(|id| format!("The permit {id} allowed it.")));
+    let deed = capitalise(&job.sentence(&question.names, ""));
+    answer.say(match &worked {
+        Some(it) => {
+            let id = it.job.as_deref().unwrap_or_default();
+            format!("{deed} It worked last at {} (job {id}).", it.at())
+        }
+        None if job.has_failed() => format!("{deed} It never worked before, as far as is known."),
+        None if job.is_ok() => format!("{} {id} succeeded. {deed}", job.name),
+        None => deed,
+    });
     answer.causes(&job)?;
     answer.missed_runs(&job)?;
     let mut report = compare(&mut answer, &job, worked)?;
@@ -98,10 +105,10 @@ pub(super) fn compare(
     let before = answer.sentences.len();
     answer.say_all(faults::during(question, begun..=job.at(), Some(&nodes_of(question, job)))?);
     let is_unchanged = changed.is_empty();
-    tell_changes(answer, changed, worked.is_some())?;
+    tell_changes(answer, changed, worked.is_some(), &job.row_text(&question.names))?;
     if worked.is_some() {
         let starts = describe_daemon_starts(question, job, &placed);
-        answer.say_all(starts.iter().map(|text| format!("Different since: {text}.")));
+        answer.say_all(starts.iter().map(|text| format!("Since it last worked, {text}.")));
         let has_read_all = report.coverage == HistoryScanCoverage::Complete && question.sees_all;
         if has_read_all && is_unchanged && answer.sentences.len() == before {
             let paths = rows::ellipsize(&Vec::from_iter(uses).join(", "), 200);
@@ -119,22 +126,22 @@ fn tell_changes(
     answer: &mut Answer<'_>,
     mut changed: Vec<Record>,
     has_worked: bool,
+    error: &str,
 ) -> Result<(), TimelineError> {
     let is_set_up = |job: &Record| job.change.iter().all(|it| it.op == ChangeOp::Add);
     if !has_worked && changed.first().is_some_and(|newest| !is_set_up(newest)) {
         changed.retain(|job| !is_set_up(job));
     }
-    let lead = if has_worked { "Changed since it last worked" } else { "Changed before that" };
-    for made in changed.iter().take(if has_worked { CHANGED_MAX } else { EARLIER_MAX }) {
-        if !answer.has_told(made) {
-            let what = if made.change.is_empty() {
-                format!("{} {}", made.name, answer.effect(made))
-            } else {
-                rows::changes(&made.change)
-            };
-            answer.say(format!("{lead}, at {}: {what} ({}).", made.at(), made.author()));
-            answer.causes(made)?;
-        }
+    // The error often names what broke the job, and that change need not be the newest.
+    let is_named = |change: &Change| {
+        let name = change.path.rsplit('/').next().unwrap_or_default();
+        has_word(error, name)
+            || change.value.as_ref().is_some_and(|it| has_word(error, &rows::shown(it)))
+    };
+    changed.sort_by_key(|job| !job.change.iter().any(is_named));
+    let lead = if has_worked { "Since it last worked," } else { "Before that," };
+    for made in changed.into_iter().take(if has_worked { CHANGED_MAX } else { EARLIER_MAX }) {
+        answer.job(lead, &answer.question.credit_parent(made)?)?;
     }
     Ok(())
 }
@@ -150,7 +157,9 @@ fn as_dependency_change(
     for change in uses.iter().flat_map(|path| narrow_changes_to_path(&seen.change, path)) {
         let is_new_account =
             change.op == ChangeOp::Add && change.path.strip_prefix("users/") == job.user.as_deref();
-        if !is_new_account && !changes.iter().any(|known| touches(known, &change.path)) {
+        let is_note = seen.name == "db_set" && super::wording::is_internal(&change);
+        if !is_new_account && !is_note && !changes.iter().any(|known| touches(known, &change.path))
+        {
             changes.push(change);
         }
     }
@@ -244,7 +253,8 @@ fn describe_wait_reasons(
         let since = offline_event_before(question, node, None)?
             .map(|left| left.seen.reason.as_deref().and_then(Time::parse).unwrap_or(left.time));
         let since = since.map(|time| format!(" since {time}")).unwrap_or_default();
-        sentences.push(format!("It waits for its command on {name}, which is silent{since}."));
+        sentences
+            .push(format!("It waits for its command on {name}, which has been silent{since}."));
     }
     Ok(sentences)
 }

@@ -9,6 +9,7 @@ use serde_json::Value;
 use tiebeam_proto::timeline::Seen;
 
 /// A field of an entry, and the state that its value means, if that is worth a sentence.
+/// The state begins with a past tense, such as `paused`.
 type Condition = (&'static str, fn(&Value) -> Option<String>);
 
 pub struct Kind {
@@ -50,6 +51,9 @@ const fn kind(name: &'static str, section: &'static str) -> Kind {
 
 /// The job that issues and revokes many permits at once.
 pub(super) const APPLY: &str = "cluster_apply";
+
+/// A database's schedules are named `db:DATABASE:NAME`.
+pub(super) const BACKUP_PREFIX: &str = "db:";
 
 /// The sections that have no named entries. Their subjects are paths.
 pub const PLAIN_SECTIONS: [&str; 4] = ["app", "cluster", "sign_on", "ssl"];

@@ -122,6 +122,6 @@ impl TimelineQuery<'_> {
             last = Some(record);
             Break(())
         })?;
-        Ok(last.filter(|record| since <= Some(record.at())))
+        last.filter(|job| since <= Some(job.at())).map(|job| self.credit_parent(job)).transpose()
     }
 }

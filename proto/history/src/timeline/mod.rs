@@ -5,6 +5,7 @@
 //! `tiebeam_proto::timeline` orders the records and words the rows.
 
 mod answer;
+mod blame;
 mod config_path_timeline;
 mod faults;
 mod job_timeline;
@@ -15,12 +16,14 @@ mod node_timeline;
 mod query;
 mod record;
 mod resolve;
+mod sentence;
 pub mod source;
 mod state;
 mod subject;
 mod timeline_scan;
 mod timeline_subject;
 mod user_timeline;
+mod wording;
 
 pub use query::{DEFAULT_LIMIT, DEFAULT_PERIOD_US, TimelineQuery};
 pub use subject::Subject;
@@ -82,15 +85,17 @@ pub fn explain(
     sentences.extend(restores.into_iter().map(|(_, text)| text));
     // A job that still runs on a thing matters more than the last one that has ended.
     let live_comes_first = about.is_some() && report.needs_counts && question.sees_all;
-    let counts = report.summary_sentence(!live.is_empty());
+    // The rows of a path cover the whole history, unless the caller gives a period.
+    let is_whole = is(&kinds::PATH) && question.since.is_none();
+    let dated = |text: &str| if is_whole { text.to_owned() } else { question.with_period(text) };
+    let counts = dated(&report.summary_sentence(!live.is_empty()));
     if !question.sees_all && !is(&kinds::JOB) {
-        let none =
-            (about.is_some() && report.tally.is_empty()).then_some("None is in this period.");
-        sentences.insert(0, format!("You see only your own jobs. {}", none.unwrap_or(&counts)));
-    } else if report.needs_counts {
-        sentences.extend(if about.is_some() { report.tally.sentence() } else { Some(counts) });
+        let none = (about.is_some() && report.tally.is_empty()).then(|| dated("None concerns it."));
+        sentences.insert(0, format!("You see only your own jobs. {}", none.unwrap_or(counts)));
+    } else if report.needs_counts && (about.is_none() || report.tally.sentence().is_some()) {
+        sentences.push(counts);
     }
-    let at = if live_comes_first { 0 } else { sentences.len() };
+    let at = if live_comes_first { sentences.len().min(1) } else { sentences.len() };
     sentences.splice(at..at, live);
     if question.until.is_none() && cluster.is_some_and(|cluster| !cluster.has_master()) {
         sentences.push("This node knows no master now, so no job can start on it.".to_owned());

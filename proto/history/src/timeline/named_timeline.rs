@@ -1,5 +1,6 @@
-//! Builds the report for any named thing: its condition, its newest change, job and event with
-//! their causes, the changes of what it depends on, and what followed.
+//! Builds the report for any named thing. Its parts have a fixed order, so that a harmless later
+//! change hides no cause: the present state, failures that still stand, the jobs that had an
+//! effect, the last author of each field, and then the rest.
 
 use super::answer::Answer;
 use super::query::{HistoryTimelineReport, TimelineQuery};
@@ -8,15 +9,18 @@ use super::source::TimelineError;
 use super::state::LastChange;
 use super::subject::{Subject, dependencies};
 use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
-use super::{faults, job_timeline, kinds};
+use super::{faults, job_timeline, kinds, wording};
 use std::collections::BTreeSet;
+use tiebeam_proto::phrases::PROBLEM_NOW;
 use tiebeam_proto::record::ChangeOp;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
+use tiebeam_proto::{Kind, Outcome};
 
 /// The number of records before the period in which a subject's last job is looked for.
 const LOOK_BACK: usize = 20_000;
 const SORTS_MAX: usize = 100;
+const ROLLOUTS_MAX: usize = 1000;
 const NAMED_MAX: usize = 3;
 /// An outage that ended this long before an event may still have caused it.
 const CAUSE_DELAY_US: i64 = 10_000_000;
@@ -25,13 +29,14 @@ const CAUSE_DELAY_US: i64 = 10_000_000;
 #[derive(Default)]
 struct Recent {
     records: Vec<Record>,
-    sorts: BTreeSet<(String, [bool; 3])>,
+    sorts: BTreeSet<(String, [bool; 4])>,
 }
 
 impl Recent {
     fn add(&mut self, record: &Record) {
         let name = record.event.as_ref().or(record.audit.as_ref()).unwrap_or(&record.name);
-        let flags = [record.is_ok(), record.is_run(), record.cause.missed.is_some()];
+        let has_missed = record.cause.missed.is_some();
+        let flags = [record.is_ok(), record.is_run(), record.had_effect(), has_missed];
         if self.sorts.len() < SORTS_MAX && self.sorts.insert((name.clone(), flags)) {
             self.records.push(record.clone());
         }
@@ -43,6 +48,29 @@ impl Recent {
 
     fn last_run(&self) -> Option<&Record> {
         self.newest(|job| job.is_run() && !job.is_bookkeeping())
+    }
+
+    /// A person's refused call has changed nothing, and that person has seen why.
+    fn standing_failures(&self) -> impl Iterator<Item = &Record> {
+        self.records.iter().filter(|job| {
+            let has_acted = job.kind == Some(Kind::Act) && job.outcome != Some(Outcome::Declined);
+            let last = || self.newest(|other| other.is_run() && other.name == job.name);
+            job.is_run()
+                && job.has_failed()
+                && (has_acted || job.mode == "scheduled" || !job.cause.uses.is_empty())
+                && last().is_some_and(Record::has_failed)
+        })
+    }
+
+    /// Each reported problem, with the event that has ended it.
+    fn problems(&self) -> impl Iterator<Item = (&Record, Option<&Record>)> {
+        let pairs = [("problem", "solved"), ("database_unprotected", "database_protected")];
+        pairs.into_iter().filter_map(|(begin, end)| {
+            let problem = self.newest(|it| it.is(begin))?;
+            let is_end =
+                |it: &Record| it.is(end) && it.at() >= problem.at() && it.reason == problem.reason;
+            Some((problem, self.newest(is_end)))
+        })
     }
 }
 
@@ -65,11 +93,12 @@ pub(super) fn build(
     let start = question.start_time();
     let mut report =
         HistoryTimelineScanResult::scan_history(question, start, question.until, listing)?.answer;
-    if recent.last_run().is_none() {
+    let acts = [&kinds::DEVICE, &kinds::DATABASE].contains(&subject.kind);
+    if recent.last_run().is_none() || acts && recent.newest(Record::had_effect).is_none() {
         let before = TimelineQuery { until: Some(start), ..question.clone() };
         let is_wanted = |it: &Record| it.is_run() && subject.is_concerned(it);
         let older =
-            before.search_among(LOOK_BACK, before.until_then(), subject.needle(), 2, is_wanted)?;
+            before.search_among(LOOK_BACK, before.until_then(), subject.needle(), 10, is_wanted)?;
         older.iter().for_each(|record| recent.add(record));
     }
     if *subject.kind == kinds::DATABASE {
@@ -87,7 +116,7 @@ pub(super) fn build(
         recent.records.retain(|job| !job.name.starts_with("bucket_"));
     }
     report.rests_on = change.as_ref().map(|change| change.job.at());
-    answer.newest_facts(subject, change.as_ref(), &recent)?;
+    answer.main_facts(subject, change.as_ref(), &recent)?;
     answer.other_facts(subject, change.as_ref(), &recent)?;
     report.sentences = answer.sentences;
     report.needs_counts = change.is_some() || !report.rows.is_empty();
@@ -95,7 +124,7 @@ pub(super) fn build(
 }
 
 impl Answer<'_> {
-    fn newest_facts(
+    fn main_facts(
         &mut self,
         subject: &Subject,
         change: Option<&LastChange>,
@@ -104,59 +133,67 @@ impl Answer<'_> {
         if let Some(end) = change.filter(|change| change.has_ended) {
             self.tell_change(subject, end)?;
         }
-        self.conditions(subject)?;
+        let is_observed = self.conditions(subject)?;
+        let is_healthy =
+            is_observed && !self.sentences.iter().any(|it| it.starts_with(PROBLEM_NOW));
         if change.is_none() && self.question.sees_all {
             self.no_record(subject)?;
         }
-        let dependencies = self.changed_dependencies(subject, change, recent)?;
-        let is_noise = |job: &Record| {
-            job.is_bookkeeping()
-                && (job.name != "db_set" || job.change[0].path.ends_with("/backup_end_s"))
-        };
-        let changed = change.map(|change| &change.job);
-        let missed = recent.newest(|run| run.cause.missed.is_some());
-        let last_run = recent.newest(|job| {
-            job.is_run() && !job.is_bookkeeping() && changed.is_none_or(|it| it.job != job.job)
-        });
-        let lead = format!(
-            "{} last job on {subject} was",
-            if self.question.sees_all { "The" } else { "Your" }
-        );
-        let facts = [
-            changed.filter(|job| !is_noise(job) || last_run.is_none()),
-            missed,
-            last_run
-                .filter(|job| job.change.is_empty() || changed.is_none_or(|it| it.at() < job.at())),
-            recent.newest(|it| it.is("database_primary")),
-            recent.newest(|it| it.event.is_some() && !it.is("database_protected")),
-        ];
-        let mut facts = Vec::from_iter(facts.into_iter().flatten().chain(&dependencies));
-        // A good run changes the state only of a device or a database.
-        let acts = [&kinds::DEVICE, &kinds::DATABASE].contains(&subject.kind);
-        let is_routine = |fact: &Record| {
-            !acts
-                && fact.is_ok()
-                && fact.cause.missed.is_none()
-                && last_run.is_some_and(|run| std::ptr::eq(run, fact))
-        };
-        // A failed run explains the problems that it has caused.
-        let is_symptom = |fact: &Record| {
-            (fact.is("problem") || fact.is("solved")) && last_run.is_some_and(Record::has_failed)
-        };
-        facts.sort_by_key(|fact| {
-            (is_routine(fact) || is_symptom(fact), std::cmp::Reverse(fact.at()))
-        });
-        for fact in facts {
-            self.missed_runs(fact)?;
-            match change.filter(|change| change.job.job == fact.job) {
-                Some(change) => self.tell_change(subject, change)?,
-                None if fact.event.is_some() => self.event(fact, recent)?,
-                None if dependencies.iter().any(|it| std::ptr::eq(it, fact)) => {
-                    self.job(&format!("What {} depends on was changed by", subject.name), fact)?;
-                }
-                None if last_run.is_some_and(|run| run.job == fact.job) => self.run(&lead, fact)?,
-                None => {}
+        recent.standing_failures().take(NAMED_MAX).try_for_each(|job| self.run("", job))?;
+        let (open, over): (Vec<_>, Vec<_>) =
+            recent.problems().partition(|(_, end)| end.is_none() && !is_healthy);
+        // A database's first primary replaces no other, and explains nothing.
+        let failover =
+            recent.newest(|it| it.is("database_primary")).filter(|it| it.other.is_some());
+        let is_new = |event: &&Record| event.at() >= self.question.start_time();
+        let events = failover.filter(is_new).into_iter().chain(open.iter().map(|it| it.0));
+        Vec::from_iter(events).into_iter().try_for_each(|event| self.event(event))?;
+        if let Some(run) = recent.newest(|run| run.cause.missed.is_some()) {
+            self.missed_runs(run)?;
+        }
+        if *subject.kind == kinds::TEMPLATE {
+            self.last_effective_rollout(subject)?;
+        } else if *subject.kind == kinds::DEVICE {
+            let actions = recent.records.iter().filter(|job| job.had_effect());
+            actions.take(NAMED_MAX).try_for_each(|job| self.run("", job))?;
+        }
+        self.authors(subject)?;
+        if let Some(change) = change.filter(|_| subject.entry().is_none()) {
+            self.tell_change(subject, change)?;
+        }
+        for (problem, end) in over {
+            let text = wording::without_advice(problem.text.as_deref().unwrap_or_default());
+            let end = end.map_or_else(|| "is over".into(), |it| format!("ended at {}", it.at()));
+            self.say(format!("A problem began at {}, and {end}. It was: {text}.", problem.at()));
+        }
+        Ok(())
+    }
+
+    /// Tells the last rollout that changed a file or the set of nodes, and counts the later ones.
+    fn last_effective_rollout(&mut self, subject: &Subject) -> Result<(), TimelineError> {
+        let nodes = |job: &Record| Vec::from_iter(job.results().map(|row| row.0.to_owned()));
+        let mut newer: Option<Record> = None;
+        let mut moved = None;
+        let mut idle = 0;
+        let mut filter = self.question.until_then();
+        filter.name = Some("template_apply");
+        let changed = self.question.search(filter, subject.needle(), 1, |job| {
+            if !job.is_run() || !job.is_ok() || job.param("name") != Some(&subject.name) {
+                return false;
             }
+            if moved.is_none() && !job.parameters.contains_key("nodes") {
+                moved = newer.replace(job.clone()).filter(|newer| nodes(newer) != nodes(job));
+            }
+            idle += usize::from(!job.had_effect());
+            job.had_effect() || idle == ROLLOUTS_MAX
+        })?;
+        moved.iter().try_for_each(|job| self.run("Its set of nodes changed when", job))?;
+        if let Some(job) = changed.first().filter(|job| job.had_effect()) {
+            self.run("", job)?;
+        }
+        if idle > 0 {
+            let noun = if changed.is_empty() { "rollout" } else { "later rollout" };
+            self.say(format!("{} changed no file.", wording::count(idle, noun)));
         }
         Ok(())
     }
@@ -167,25 +204,38 @@ impl Answer<'_> {
         change: Option<&LastChange>,
         recent: &Recent,
     ) -> Result<(), TimelineError> {
-        let question = self.question;
-        if let Some(failure) = recent.newest(|job| job.is_run() && job.has_failed()) {
-            self.run("Its last failure was", failure)?;
+        let is_template = *subject.kind == kinds::TEMPLATE;
+        let runs = recent.records.iter().filter(|job| {
+            let is_overwritten = self.question.sees_all
+                && job.kind == Some(Kind::Modify)
+                && subject.entry().is_some_and(|entry| job.changes(&entry));
+            let is_counted = is_template && job.is_rollout() && job.is_ok();
+            job.is_run()
+                && !(job.is_bookkeeping() || is_overwritten || is_counted || self.has_told(job))
+        });
+        Vec::from_iter(runs.take(NAMED_MAX)).into_iter().try_for_each(|job| self.run("", job))?;
+        // A rollout names the values that had an effect, unless it has not run.
+        let auto = format!("{}/auto", subject.entry().unwrap_or_default());
+        if !is_template || self.question.value(&auto)? == Some(false.into()) {
+            for job in self.changed_dependencies(subject, change, recent)? {
+                self.job(&format!("Something that {} uses has changed:", subject.name), &job)?;
+            }
         }
-        let older = recent
+        let paired = ["problem", "solved", "database_unprotected", "database_protected"];
+        let events = recent
             .records
             .iter()
-            .filter(|job| job.is_run() && job.is_ok() && !job.is_bookkeeping());
-        for job in older.take(NAMED_MAX) {
-            self.job("Earlier:", job)?;
-        }
-        if let Some(change) = change {
+            .filter(|record| record.event.as_deref().is_some_and(|event| !paired.contains(&event)));
+        events.take(NAMED_MAX).try_for_each(|event| self.event(event))?;
+        if let Some(change) = change.filter(|change| !is_template || change.has_ended) {
             self.consequences(&change.job)?;
         }
         recent.records.iter().for_each(|record| self.refusal(record));
-        let is_quiet_device = *subject.kind == kinds::DEVICE && recent.last_run().is_none();
-        if is_quiet_device
+        if *subject.kind == kinds::DEVICE
+            && recent.newest(|job| job.is_run() && job.kind == Some(Kind::Act)).is_none()
             && change.is_some()
-            && let Some(cluster) = question.source.live_cluster()
+            && self.question.until.is_none()
+            && let Some(cluster) = self.question.source.live_cluster()
         {
             self.say(cluster.describe_last_device_action(&subject.name));
         }
@@ -197,30 +247,24 @@ impl Answer<'_> {
             return Ok(());
         }
         self.job(lead, job)?;
-        self.say_all(job.warnings.first().map(|text| format!("{} warned: {text}.", job.id())));
+        self.say_all(job.warnings.first().map(|text| format!("Job {} warned: {text}.", job.id())));
         if job.has_failed() {
             job_timeline::compare(self, job, job_timeline::last_success(self.question, job)?)?;
         }
         Ok(())
     }
 
-    fn event(&mut self, event: &Record, recent: &Recent) -> Result<(), TimelineError> {
+    fn event(&mut self, event: &Record) -> Result<(), TimelineError> {
         let at = event.at();
         let text = event.text.as_deref().unwrap_or_default();
         let (database, detail) = text.split_once(": ").unwrap_or_default();
-        let is_over = || recent.newest(|it| it.is("database_protected") && it.at() >= at).is_some();
-        let sentence = match event.event.as_deref().unwrap_or_default() {
-            "database_primary" => format!("{database} last got a primary at {at}: {detail}."),
-            "database_unprotected" if is_over() => return Ok(()),
-            "problem" if self.sentences.last().is_some_and(|last| last.contains(text)) => {
-                format!("That problem was reported at {at}.")
-            }
-            "problem" if self.mentions(text) => return Ok(()),
-            "problem" => format!("A problem was reported at {at}: {text}."),
-            "solved" => format!("A problem was solved at {at}: {text}."),
-            _ => format!("At {at}, {text}."),
-        };
-        self.say(sentence);
+        if event.is("database_primary") {
+            self.say(format!("{database} last got a primary at {at}: {detail}."));
+        } else if self.sentences.last().is_some_and(|last| last.contains(text)) {
+            self.say(format!("That problem was reported at {at}."));
+        } else if !self.mentions(text) {
+            self.say(format!("At {at}, the cluster reported: {text}."));
+        }
         let nodes = match event.other {
             None if event.is("database_unprotected") => {
                 Vec::from_iter(self.question.names.keys().copied())
@@ -240,7 +284,8 @@ impl Answer<'_> {
             Some("login_failed") => "failed login",
             _ => return,
         };
-        self.say(format!("The last {what} was at {}: {}.", access.at(), self.effect(access)));
+        let text = access.row_text(&self.question.names);
+        self.say(format!("The last {what} was at {}: {text}.", access.at()));
     }
 
     fn changed_dependencies(
@@ -251,20 +296,19 @@ impl Answer<'_> {
     ) -> Result<Vec<Record>, TimelineError> {
         let question = self.question;
         let Some(change) = change.filter(|change| !change.has_ended) else { return Ok(Vec::new()) };
-        let last_good = recent.newest(|job| job.is_run() && job.is_ok()).unwrap_or(&change.job);
-        let mut since = question.start_time().min(last_good.at());
-        if change.is_creation {
-            since = since.max(change.job.at());
-        }
+        let last_good = recent.newest(Record::had_effect).unwrap_or(&change.job);
+        let since = Some(question.start_time().min(last_good.at()));
         let mut jobs = Vec::new();
         for path in dependencies(question, vec![subject.clone()])? {
-            let is_set_up = |job: &Record| {
-                job.at() <= change.job.at() && job.change.iter().all(|it| it.op == ChangeOp::Add)
-            };
-            jobs.extend(question.last_change(&path, Some(since))?.filter(|job| !is_set_up(job)));
+            if Some(&path) != subject.entry().as_ref() {
+                jobs.extend(question.blame(&path, since)?);
+            }
         }
-        jobs.retain(|job| job.job != change.job.job);
-        jobs.sort_by_key(|job| std::cmp::Reverse(job.at()));
+        let is_set_up = |job: &Record| {
+            let only_adds = job.change.iter().all(|it| it.op == ChangeOp::Add);
+            job.at() <= change.job.at() && (change.is_creation || only_adds)
+        };
+        jobs.retain(|job| !is_set_up(job) && !self.has_told(job));
         jobs.truncate(NAMED_MAX);
         Ok(jobs)
     }

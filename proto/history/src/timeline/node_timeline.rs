@@ -7,8 +7,9 @@ use super::record::{Record, has_word};
 use super::source::{HistoryScanCoverage, TimelineError, TimelineScanFilter};
 use super::subject::Subject;
 use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
+use super::{faults, wording};
 use tiebeam_proto::time::Time;
-use tiebeam_proto::timeline::answers::{author, describe_node_incidents, touches};
+use tiebeam_proto::timeline::answers::{describe_node_incidents, touches};
 use tiebeam_proto::timeline::outages::outages;
 use tiebeam_proto::timeline::{Placed, Seen, in_order, name_of};
 
@@ -36,7 +37,7 @@ pub(super) fn build(
         let count = record.commands_on(node).filter(|command| command.has_failed()).count();
         if count > 0 {
             failed += count;
-            last_failed.get_or_insert_with(|| format!("{} {}", record.name, author(record)));
+            last_failed.get_or_insert_with(|| Record::read(canonical));
         }
         TimelineRowInclusion::counted_if(is_its_job || changes_it || involves_node(record, node))
     };
@@ -54,49 +55,37 @@ pub(super) fn build(
     placed.splice(0..0, departure.filter(|one| !one.seen.is("removed")));
     placed.extend(jobs_running_at_outage(question, node, &placed)?);
     answer.sentences = describe_node_incidents(node, &placed, &question.names);
-    if !outages(&placed).iter().any(|outage| outage.node == node) {
-        answer.sentences.insert(0, describe_no_outage(question, node, answer.coverage));
-    }
-    if let Some(last) = last_failed {
-        let commands = if failed == 1 { "command" } else { "commands" };
-        answer.sentences.push(format!("{failed} {commands} failed there, the last in {last}."));
-    }
-    answer.sentences = add_changes(question, subject, &placed, answer.sentences, last_job)?;
-    Ok(answer)
-}
-
-/// Puts the node's last change before its incidents if it is newer, and else after them.
-fn add_changes(
-    question: &TimelineQuery<'_>,
-    subject: &Subject,
-    placed: &[Placed],
-    incidents: Vec<String>,
-    last_job: Option<Record>,
-) -> Result<Vec<String>, TimelineError> {
     let mut whole = Answer::new(question);
     let change = whole.last_change(subject)?.filter(|change| !change.is_creation);
-    whole.conditions(subject)?;
-    let outage = outages(placed).into_iter().rfind(|it| it.node.to_string() == subject.name);
-    // The record of an outage comes some seconds after its begin.
-    let is_offline = question.until.is_none()
-        && subject.name.parse().is_ok_and(|node| question.is_offline(node));
-    let is_newest = |job: &Record| {
-        job.at() >= question.start_time()
-            && !is_offline
-            && outage.as_ref().is_none_or(|it| it.to.is_some_and(|end| end < job.at()))
-    };
-    if let Some(change) = change.as_ref().filter(|it| it.has_ended || is_newest(&it.job)) {
-        whole.tell_change(subject, change)?;
+    if let Some(end) = change.as_ref().filter(|change| change.has_ended) {
+        whole.tell_change(subject, end)?;
     }
-    whole.say_all(incidents);
+    whole.conditions(subject)?;
+    let outage = outages(&placed).into_iter().rfind(|outage| outage.node == node);
+    let is_offline = question.until.is_none() && question.is_offline(node);
+    // The record of an outage comes some seconds after its begin.
+    if outage.as_ref().is_none_or(|outage| is_offline && outage.to.is_some()) {
+        let mut text = describe_no_outage(question, node, answer.coverage);
+        if outage.is_none() {
+            let earlier = faults::earlier_outage(question, node)?;
+            text.extend(earlier.map(|it| format!(" Before that, {}.", it.text(&question.names))));
+        }
+        whole.say(text);
+    }
+    whole.say_all(answer.sentences);
     if let Some(change) = &change {
-        whole.tell_change(subject, change)?;
+        whole.authors(subject)?;
         if !is_offline {
             whole.consequences(&change.job)?;
         }
     }
-    last_job.iter().try_for_each(|job| whole.job("The last job that named it was", job))?;
-    Ok(whole.sentences)
+    if let Some(job) = &last_failed {
+        let count = wording::count(failed, "command");
+        whole.job(&format!("{count} failed there {}. Most recently,", question.period()), job)?;
+    }
+    last_job.iter().try_for_each(|job| whole.job("", job))?;
+    answer.sentences = whole.sentences;
+    Ok(answer)
 }
 
 /// Whether a job of the cluster's membership selects the node by one of these names.
@@ -179,8 +168,8 @@ fn describe_no_outage(
             format!("{name} does not answer now.")
         }
         Some(added) if added > question.start_time() => {
-            format!("{name} had no outage. It joined at {added}.")
+            format!("{name} had no outage {}. It joined at {added}.", question.period())
         }
-        _ => format!("{name} had no outage."),
+        _ => format!("{name} had no outage {}.", question.period()),
     }
 }

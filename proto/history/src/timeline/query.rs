@@ -62,6 +62,25 @@ impl TimelineQuery<'_> {
         self.since.unwrap_or(self.default_since)
     }
 
+    /// An all-clear without its period would be read as one for all time.
+    pub(super) fn period(&self) -> String {
+        let start = self.start_time();
+        match self.until {
+            None if self.source.live_cluster().is_none() && self.since.is_none() => {
+                "in the bundle's period".to_owned()
+            }
+            None if self.since.is_none() && self.to.0 - start.0 == DEFAULT_PERIOD_US => {
+                "in the last hour".to_owned()
+            }
+            None => format!("since {start}"),
+            Some(end) => format!("between {start} and {end}"),
+        }
+    }
+
+    pub(super) fn with_period(&self, sentence: &str) -> String {
+        format!("{} {}.", sentence.trim_end_matches('.'), self.period())
+    }
+
     /// Whether the caller may see nothing but their own jobs.
     pub(super) fn sees_own_jobs_only(&self) -> bool {
         !self.sees_all && self.visible_database.is_none()
@@ -121,6 +140,6 @@ impl HistoryTimelineReport {
             HistoryScanCoverage::Complete => NOTHING,
             _ => "The records that were read have no job that changed something or failed.",
         };
-        self.tally.sentence().unwrap_or_else(|| quiet.to_owned())
+        self.tally.sentence().map_or_else(|| quiet.to_owned(), |it| format!("The history has {it}"))
     }
 }

@@ -5,7 +5,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::ops::Deref;
 use tiebeam_proto::record::RequestFacts;
-use tiebeam_proto::timeline::{Seen, answers, narrow_change_to_path};
+use tiebeam_proto::timeline::{Seen, narrow_change_to_path};
 use tiebeam_proto::{Kind, Outcome};
 
 #[derive(Clone, Debug, Default)]
@@ -16,6 +16,7 @@ pub(super) struct Record {
     /// Whether the daemon has started the job.
     pub is_automatic: bool,
     pub permit: Option<String>,
+    pub approver: Option<String>,
     pub output: Value,
     pub warnings: Vec<String>,
 }
@@ -35,6 +36,12 @@ struct Members {
 struct ResultMembers {
     result_output: Value,
     result_warnings: Vec<String>,
+    result_plan: Option<PlanMembers>,
+}
+
+#[derive(Deserialize)]
+struct PlanMembers {
+    approved_by: Option<String>,
 }
 
 impl Deref for Record {
@@ -72,6 +79,7 @@ impl Record {
             parent: parent.filter(|_| is_internal).map(|(job, _)| job.to_owned()),
             is_automatic: is_internal && !request.peer.starts_with("offline:"),
             permit: right.strip_prefix("permit ").map(str::to_owned),
+            approver: result.result_plan.and_then(|plan| plan.approved_by),
             output: result.result_output,
             warnings: result.result_warnings,
         }
@@ -118,12 +126,31 @@ impl Record {
         self.change.iter().any(|change| narrow_change_to_path(change, path).is_some())
     }
 
-    /// The user, job id and reason, then the token and permit.
-    pub fn author(&self) -> String {
-        let mut text = answers::author(self);
-        text.extend(self.cause.token.as_ref().map(|name| format!(", token {name}")));
-        text.extend(self.permit.as_ref().map(|id| format!(", permit {id}")));
-        text
+    pub fn is_rollout(&self) -> bool {
+        self.name == "template_apply"
+    }
+
+    /// The nodes or devices in the job's output, each with its result.
+    pub fn results(&self) -> impl Iterator<Item = (&str, &str)> {
+        let rows = self.output.as_object().into_iter().flatten();
+        rows.filter_map(|(target, row)| Some((target.as_str(), row["result"].as_str()?)))
+    }
+
+    pub fn nodes_with(&self, result: &str) -> impl Iterator<Item = u32> {
+        self.results().filter(move |row| row.1 == result).filter_map(|row| row.0.parse().ok())
+    }
+
+    /// Whether this is an action that has found something to do.
+    pub fn had_effect(&self) -> bool {
+        let is_idle = |(target, result): (&str, &str)| {
+            ["unchanged", "not_run"].contains(&result) || self.output[target]["sent"] == 0
+        };
+        let has_results = self.is_rollout() || self.results().next().is_some();
+        self.is_run()
+            && self.is_ok()
+            && self.kind == Some(Kind::Act)
+            && !self.is_bookkeeping()
+            && !(has_results && self.results().all(is_idle))
     }
 }
 

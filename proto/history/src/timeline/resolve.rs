@@ -58,9 +58,12 @@ impl Subject {
 
 /// Any text with a slash reads as a path. Only one within a section can ever have had a value.
 fn is_inner_path(subject: &Subject) -> bool {
+    *subject.kind == kinds::PATH && subject.name.contains('/') && is_in_section(&subject.name)
+}
+
+pub(super) fn is_in_section(path: &str) -> bool {
     let mut sections = kinds::ALL.iter().map(|kind| kind.section).chain(kinds::PLAIN_SECTIONS);
-    let top = subject.name.split_once('/').map(|(top, _)| top);
-    *subject.kind == kinds::PATH && sections.any(|section| section.split('/').next() == top)
+    sections.any(|section| section.split('/').next() == path.split('/').next())
 }
 
 fn candidates(name: &str) -> impl Iterator<Item = Subject> {
@@ -83,7 +86,13 @@ fn present(question: &TimelineQuery<'_>, name: &str) -> Result<Vec<Subject>, Tim
         let section = question.value(kind.section)?.unwrap_or_default();
         for (owner, entry) in section.as_object().into_iter().flatten() {
             let short = name.strip_prefix(&format!("{owner}_")).unwrap_or(name);
-            if entry[field].get(name).or(entry[field].get(short)).is_some() {
+            let is_it = |alias: &String| {
+                let mut nodes = question.names.values().filter(|_| alias.contains("{node}"));
+                alias == name
+                    || alias == short
+                    || nodes.any(|it| alias.replace("{node}", it) == name)
+            };
+            if entry[field].as_object().is_some_and(|aliases| aliases.keys().any(is_it)) {
                 found.push(Subject::new(kind, owner));
             }
         }

@@ -190,6 +190,11 @@ pub trait TimelineLiveStateSource {
         about.map(|about| self.describe_live_jobs(&about, until)).unwrap_or_default()
     }
 
+    /// What the list of a subject's feature says of it now.
+    fn describe_state(&self, _: &Subject) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Sentences about a subject's present problems, for callers who may see everything.
     fn describe_condition(&self, _: &Subject) -> Vec<String> {
         Vec::new()

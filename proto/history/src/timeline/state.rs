@@ -3,11 +3,12 @@
 use super::answer::Answer;
 use super::kinds;
 use super::record::Record;
+use super::sentence::capitalise;
 use super::source::TimelineError;
 use super::subject::Subject;
 use tiebeam_proto::record::{Change, ChangeOp};
 use tiebeam_proto::time::Time;
-use tiebeam_proto::timeline::{narrow_changes_to_path, rows};
+use tiebeam_proto::timeline::narrow_changes_to_path;
 
 const LOSSES_MAX: usize = 100;
 
@@ -21,28 +22,14 @@ pub(super) struct LastChange {
 
 impl Answer<'_> {
     fn title(&self, subject: &Subject) -> String {
-        let node = subject.name.parse().ok().filter(|_| *subject.kind == kinds::NODE);
-        let name = node.and_then(|id| self.question.names.get(&id)).unwrap_or(&subject.name);
-        format!("The {} {name}", subject.kind.name.replace('_', " "))
+        capitalise(&subject.title(&self.question.names))
     }
 
     pub fn last_change(&self, subject: &Subject) -> Result<Option<LastChange>, TimelineError> {
         let Some(entry) = subject.entry() else { return self.last_lifecycle_step(subject) };
         let Some(job) = self.question.last_change(&entry, None)? else { return Ok(None) };
         let op = job.change.iter().find(|change| change.path == entry).map(|change| change.op);
-        let (verb, detail) = match op {
-            Some(ChangeOp::Add) if *subject.kind != kinds::SETTING => ("added", String::new()),
-            Some(ChangeOp::Remove) => ("deleted", String::new()),
-            _ => ("last changed", format!(": {}", rows::changes(&job.change))),
-        };
-        let former = job.change[0].old.as_ref().and_then(|old| old["name"].as_str());
-        let node = former.filter(|_| *subject.kind == kinds::NODE && verb == "deleted");
-        let sentence = format!(
-            "{} was {verb} at {} ({}){detail}.",
-            node.map_or_else(|| self.title(subject), |name| format!("The node {name}")),
-            job.at(),
-            job.author()
-        );
+        let sentence = capitalise(&job.sentence(&self.question.names, ""));
         let has_ended = op == Some(ChangeOp::Remove);
         Ok(Some(LastChange { job, has_ended, is_creation: op == Some(ChangeOp::Add), sentence }))
     }
@@ -70,7 +57,7 @@ impl Answer<'_> {
             let is_later = |it: &Record| it.is_ok() && it.at() > job.at() && exact.is_concerned(it);
             if let Some(deletion) = question.jobs_named(["bucket_delete"], "", 10, is_later)?.pop()
             {
-                (job, verb, has_ended) = (deletion, "deleted with its bucket", true);
+                (job, verb, has_ended) = (deletion, "deleted the bucket of", true);
             }
         }
         let expiry =
@@ -78,13 +65,16 @@ impl Answer<'_> {
         let cluster = question.source.live_cluster().filter(|_| question.until.is_none());
         let end = match expiry.filter(|expiry| *expiry <= question.to) {
             _ if has_ended => String::new(),
-            Some(expiry) => format!(" expired at {expiry}. It"),
+            Some(expiry) => format!("expired at {expiry}"),
             None if cluster.is_none_or(|cluster| !cluster.has_lapsed(&exact)) => String::new(),
-            None if job.output["uses"].is_u64() => " is used up, or no longer valid. It".to_owned(),
-            None => " is no longer valid. It".to_owned(),
+            None if job.output["uses"].is_u64() => "is used up, or no longer valid".to_owned(),
+            None => "is no longer valid".to_owned(),
         };
-        let sentence =
-            format!("{}{end} was {verb} at {} ({}).", self.title(&exact), job.at(), job.author());
+        let deed = |thing: &str| capitalise(&job.clause(&format!("{verb} {thing}")));
+        let sentence = match end.is_empty() {
+            true => format!("{}.", deed(&exact.title(&question.names))),
+            false => format!("{} {end}. {}.", self.title(&exact), deed("it")),
+        };
         let is_creation = !has_ended;
         Ok(Some(LastChange { job, has_ended: has_ended || !end.is_empty(), is_creation, sentence }))
     }
@@ -120,21 +110,44 @@ impl Answer<'_> {
             let is_wanted =
                 |job: &Record| narrow_changes_to_path(&job.change, &account).iter().any(is_loss);
             if let Some(job) = question.search(filter, &account, LOSSES_MAX, is_wanted)?.pop() {
-                self.job(
-                    &format!("{} depended on {account}, and then came", self.title(grant)),
-                    &job,
-                )?;
+                self.job(&format!("{} depended on {account}, and", self.title(grant)), &job)?;
             }
         }
         Ok(())
     }
 
-    /// Says what is unusual now: a flag in the subject's entry, or what only the cluster knows.
-    pub fn conditions(&mut self, subject: &Subject) -> Result<(), TimelineError> {
+    /// Says how a subject is now: by the flags in its entries, and by what only the cluster knows.
+    /// Returns whether the cluster has observed its state.
+    pub fn conditions(&mut self, subject: &Subject) -> Result<bool, TimelineError> {
         let question = self.question;
         if question.until.is_some() || !question.sees_all {
-            return Ok(());
+            return Ok(false);
         }
+        let cluster = question.source.live_cluster();
+        let state = cluster.map(|it| it.describe_state(subject)).unwrap_or_default();
+        let is_observed = !state.is_empty();
+        self.say_all(state);
+        self.flags(subject)?;
+        if *subject.kind == kinds::DATABASE {
+            let prefix = format!("{}{}:", kinds::BACKUP_PREFIX, subject.name);
+            let schedules = question.value(kinds::SCHEDULE.section)?.unwrap_or_default();
+            let names = schedules.as_object().into_iter().flat_map(|all| all.keys());
+            for name in names.filter(|name| name.starts_with(&prefix)) {
+                self.flags(&Subject::new(&kinds::SCHEDULE, name))?;
+            }
+        }
+        self.say_all(cluster.into_iter().flat_map(|it| it.describe_condition(subject)));
+        Ok(is_observed)
+    }
+
+    /// Names the last author of each field of a subject's entry.
+    pub fn authors(&mut self, subject: &Subject) -> Result<(), TimelineError> {
+        let Some(entry) = subject.entry() else { return Ok(()) };
+        self.question.blame(&entry, None)?.iter().try_for_each(|job| self.job("", job))
+    }
+
+    fn flags(&mut self, subject: &Subject) -> Result<(), TimelineError> {
+        let question = self.question;
         for (field, state) in subject.kind.conditions {
             let path = format!("{}/{field}", subject.entry().unwrap_or_default());
             let Some(state) = question.value(&path)?.as_ref().and_then(state) else { continue };
@@ -143,11 +156,10 @@ impl Answer<'_> {
                 self.say(format!("{title} is {state}. The records do not show since when."));
                 continue;
             };
-            self.say(format!("{title} is {state} since {} ({}).", job.at(), job.author()));
+            let verb = state.split(' ').next().unwrap_or_default();
+            let deed = capitalise(&job.clause(&format!("{verb} it")));
+            self.say(format!("{title} is {state}. {deed}."));
             self.causes(&job)?;
-        }
-        if let Some(cluster) = question.source.live_cluster() {
-            self.say_all(cluster.describe_condition(subject));
         }
         Ok(())
     }

@@ -6,6 +6,7 @@ use super::record::{Record, has_word, name_in};
 use super::source::TimelineError;
 use serde_json::{Map, Value};
 use std::fmt;
+use tiebeam_proto::timeline::Names;
 
 /// A job on thousands of devices must not make an answer look up each.
 const LOOKUPS_MAX: usize = 50;
@@ -45,6 +46,28 @@ impl Subject {
         };
         let section = Some(self.kind.section).filter(|it| !it.is_empty() && !key.is_empty())?;
         Some(format!("{section}/{key}"))
+    }
+
+    /// The thing whose entry has this path, and the fields within that entry.
+    pub(super) fn owner_of(path: &str) -> Option<(Subject, Vec<String>)> {
+        let (kind, rest) = kinds::ALL
+            .iter()
+            .find_map(|kind| Some((*kind, path.strip_prefix(kind.section)?.strip_prefix('/')?)))?;
+        if *kind == kinds::SETTING {
+            return Some((Subject::new(kind, rest.replace('/', ".")), Vec::new()));
+        }
+        let mut names = rest.split('/').map(|it| it.replace("~1", "/").replace("~0", "~"));
+        Some((Subject::new(kind, names.next()?), names.collect()))
+    }
+
+    pub(super) fn title(&self, names: &Names) -> String {
+        let backup = self.name.strip_prefix(kinds::BACKUP_PREFIX).and_then(|it| it.split_once(':'));
+        if let Some((database, name)) = backup.filter(|_| *self.kind == kinds::SCHEDULE) {
+            return format!("the backup schedule {name} of {database}");
+        }
+        let node = self.name.parse().ok().filter(|_| *self.kind == kinds::NODE);
+        let name = node.and_then(|id| names.get(&id)).unwrap_or(&self.name);
+        format!("the {} {name}", self.kind.name.replace('_', " "))
     }
 
     /// A text that the JSON of every record about it contains. Other records need no parsing.

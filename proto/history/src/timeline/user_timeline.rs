@@ -65,14 +65,14 @@ pub(super) fn build(
     let is_known = answer.rights(user)?;
     for job in changed.iter().filter(|job| job.is_run()) {
         let lead = match is_deletion(&job.change, user) {
-            true => "Earlier rows are about an account of this name that was deleted by",
-            false => "The account also had",
+            true => "Earlier rows are about another account of this name:",
+            false => "",
         };
         answer.job(lead, job)?;
     }
     accesses.values().for_each(|access| answer.refusal(access));
     if is_known || !report.rows.is_empty() {
-        answer.say(report.tally.summary_sentence_for_user(user));
+        answer.say(question.with_period(&report.tally.summary_sentence_for_user(user)));
     }
     answer.say_all(cancelled);
     report.sentences = answer.sentences;
@@ -94,9 +94,8 @@ impl Answer<'_> {
         self.conditions(&account)?;
         let change = self.last_change(&account)?;
         match &change {
-            // An ended right is newer than the account, and explains more.
-            Some(change) if change.is_creation => {}
-            Some(change) => self.tell_change(&account, change)?,
+            Some(change) if change.has_ended => self.tell_change(&account, change)?,
+            Some(_) => {}
             None => self.no_record(&account)?,
         }
         let paths = dependencies(question, vec![account.clone()])?;
@@ -121,12 +120,14 @@ impl Answer<'_> {
         }
         grants.sort_by_key(|(_, change)| !change.has_ended);
         grants.truncate(NAMED_MAX);
-        let created = change.as_ref().map(|change| change.job.at());
+        let authors = question.blame(&account.entry().unwrap_or_default(), None)?;
+        let is_creation = |job: &&Record| job.change[0].path.matches('/').count() == 1;
+        let created = authors.last().filter(is_creation).map(|job| job.at());
         let is_lost = |it: &LastChange| it.has_ended && created <= Some(it.job.at());
         for (grant, change) in grants.iter().filter(|(_, change)| is_lost(change)) {
             self.tell_change(grant, change)?;
         }
-        change.iter().try_for_each(|change| self.tell_change(&account, change))?;
+        authors.iter().try_for_each(|job| self.job("", job))?;
         for (grant, change) in &grants {
             self.tell_change(grant, change)?;
         }

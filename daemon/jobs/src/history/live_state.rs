@@ -1,0 +1,103 @@
+//! Asks a feature's own list how a thing is now, so that `what_happened` agrees with that list.
+
+use crate::Run;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use tiebeam_core::job::call_validation::check_params;
+use tiebeam_proto::Outcome;
+use tiebeam_proto::phrases::PROBLEM_NOW;
+use tiebeam_proto::time::Time;
+
+/// A machine that does not answer must not hold up the answer for long.
+const PROBE_TIMEOUT_S: u64 = 5;
+
+/// Sentences by `KIND:NAME`.
+pub(super) type States = BTreeMap<String, Vec<String>>;
+
+/// Runs a read job without a record, if the caller may run it.
+async fn read(run: &Run, job: &str, params: Value) -> Option<Value> {
+    let state = run.state();
+    let job = crate::find_job(job)?;
+    let params = check_params(&job.declaration, params.as_object()?).ok()?;
+    state.authorize(run.caller(), &crate::declared_rights(&job.declaration, &params)).ok()?;
+    (job.run)(run.fork(run.caller(), params, (*state).clone())).await.ok()
+}
+
+/// Observes the device and the database that `about` may mean. Only the scan of the history decides
+/// what it means, and that scan cannot wait for other machines.
+pub(super) async fn observe(run: &Run, about: &str) -> States {
+    let state = run.state();
+    let named = |prefix: &str, section: &str| {
+        let name = about.strip_prefix(prefix).unwrap_or(about);
+        state.config.get_by_segments(&[section, name]).map(|_| name)
+    };
+    let mut states = States::new();
+    if let Some(name) = named("device:", "devices") {
+        let params = json!({"devices": name, "checks": ["state"], "timeout_s": PROBE_TIMEOUT_S});
+        let table = read(run, "device_status", params).await;
+        let sentence = table.and_then(|table| device(run, name, &table["rows"][0]));
+        states.insert(format!("device:{name}"), Vec::from_iter(sentence));
+    }
+    if let Some(name) = named("database:", "databases") {
+        let info = read(run, "db_info", json!({"db_name": name})).await;
+        states.extend(info.map(|info| (format!("database:{name}"), database(name, &info))));
+    }
+    states
+}
+
+fn device(run: &Run, name: &str, row: &Value) -> Option<String> {
+    let word = row["state"].as_str()?;
+    let probed = Time(run.clock().now().0 - run.clock().clock_error_us());
+    let condition = match word {
+        "partly" => "degraded",
+        "up" | "off" | "hung" => word,
+        _ => "in an unknown state",
+    };
+    let mut text = format!("{name} is {condition}, as probed at {probed}");
+    let why = row["why"]["state"].as_str().filter(|_| word != "off");
+    text.extend(why.map(|why| format!(": {why}")));
+    let state = run.state();
+    let last = state.past_device_actions(name).last();
+    let was_left_on =
+        last.is_none_or(|it| it.outcome == Outcome::Ok && (it.aim.restarts || it.aim.verb == "on"));
+    if word == "off" && was_left_on && state.device_busy_reason(name).is_none() {
+        text.push_str(". No job has switched it off");
+    }
+    Some(text + ".")
+}
+
+fn database(name: &str, info: &Value) -> Vec<String> {
+    let primary = info["primary"].as_str().unwrap_or_default();
+    let state = match info["state"].as_str() {
+        Some("running") => format!("{name} is running, with its primary on {primary}."),
+        Some("startup") => format!("{name} should run, but takes no writes."),
+        // The flag in its entry says that it is stopped, and by whom.
+        _ => return Vec::new(),
+    };
+    let problems = info["problems"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let problems = Vec::from_iter(problems).join(". ");
+    let problems = (!problems.is_empty()).then(|| format!("{PROBLEM_NOW}: {problems}."));
+    [state].into_iter().chain(problems).collect()
+}
+
+/// The list of templates waits for nothing, so it is read once the subject is known.
+pub(super) fn template(run: &Run, name: &str) -> Option<String> {
+    let list = futures_util::FutureExt::now_or_never(read(run, "template_list", json!({})))??;
+    let row = list.as_array()?.iter().find(|row| row["name"] == name)?;
+    let state = run.state();
+    let names =
+        |ids: Vec<u32>| Vec::from_iter(ids.iter().map(|id| state.node_name(*id))).join(", ");
+    let ids = |key: &str| serde_json::from_value::<Vec<u32>>(row[key].clone()).unwrap_or_default();
+    let drifted = Vec::from_iter(row["drift"].as_object()?.keys().filter_map(|id| id.parse().ok()));
+    let is_online = |node: &u32| !run.cluster().node_state(*node).is_offline();
+    let online = Vec::from_iter(ids("nodes").into_iter().filter(is_online));
+    let files = format!("files of the template {name}");
+    Some(match (names(drifted), names(ids("stale")), names(online)) {
+        (nodes, ..) if !nodes.is_empty() => {
+            format!("{PROBLEM_NOW}: somebody has changed the {files} on {nodes}.")
+        }
+        (_, nodes, _) if !nodes.is_empty() => format!("The {files} are out of date on {nodes}."),
+        (.., nodes) if !nodes.is_empty() => format!("The {files} are up to date on {nodes}."),
+        _ => return None,
+    })
+}

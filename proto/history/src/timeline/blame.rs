@@ -1,0 +1,80 @@
+//! Finds the last author of each field below a path, so that a change of one field hides no other.
+
+use super::query::TimelineQuery;
+use super::record::Record;
+use super::source::{TimelineError, TimelineScanFilter};
+use super::wording;
+use std::ops::ControlFlow::{self, Break, Continue};
+use tiebeam_proto::Kind;
+use tiebeam_proto::time::Time;
+use tiebeam_proto::timeline::narrow_changes_to_path;
+
+const AUTHORS_MAX: usize = 5;
+/// A field that changes every second must not make an answer read the whole history.
+const CHANGES_MAX: usize = 1000;
+
+/// Whether `inner` is `outer` or lies below it.
+pub(super) fn covers(outer: &str, inner: &str) -> bool {
+    let rest = inner.strip_prefix(outer);
+    rest.is_some_and(|rest| outer.is_empty() || rest.is_empty() || rest.starts_with('/'))
+}
+
+#[derive(Default)]
+pub(super) struct Blame {
+    /// Newest first, each with only the changes that still hold.
+    pub jobs: Vec<Record>,
+    read: usize,
+    is_complete: bool,
+}
+
+impl Blame {
+    /// Takes the next older change of `path`.
+    pub fn add(&mut self, path: &str, read: impl FnOnce() -> Record) -> ControlFlow<()> {
+        if !self.is_complete {
+            let mut job = read();
+            let is_by_cluster = job.is_automatic || job.kind == Some(Kind::Act);
+            job.seen.change.retain(|change| {
+                let mut newer = self.jobs.iter().flat_map(|job| &job.change).take(CHANGES_MAX);
+                !(is_by_cluster && wording::is_internal(change)
+                    || newer.any(|it| covers(&it.path, &change.path)))
+            });
+            let is_whole = job.change.iter().any(|change| change.path == path);
+            self.jobs.extend(Some(job).filter(|job| !job.change.is_empty()));
+            self.read += 1;
+            self.is_complete =
+                is_whole || self.jobs.len() == AUTHORS_MAX || self.read == CHANGES_MAX;
+        }
+        if self.is_complete { Break(()) } else { Continue(()) }
+    }
+}
+
+impl TimelineQuery<'_> {
+    pub(super) fn blame(
+        &self,
+        path: &str,
+        since: Option<Time>,
+    ) -> Result<Vec<Record>, TimelineError> {
+        let mut blame = Blame::default();
+        if self.sees_all && self.source.parse_path(path).is_some() {
+            let filter = TimelineScanFilter { since, ..self.until_then() };
+            self.source.scan_config_changes(path, &filter, &mut |found| {
+                let mut job = Record::read(found.canonical);
+                job.seen.change = narrow_changes_to_path(&job.change, path);
+                if self.until.is_some_and(|until| job.at() > until) || Some(job.at()) < since {
+                    return Continue(());
+                }
+                blame.add(path, || job)
+            })?;
+        }
+        blame.jobs.into_iter().map(|job| self.credit_parent(job)).collect()
+    }
+
+    /// A step that only writes down a change is told as the job that a person has started.
+    pub(super) fn credit_parent(&self, job: Record) -> Result<Record, TimelineError> {
+        let parent = job.parent.as_deref().filter(|_| job.is_bookkeeping());
+        let parent = parent.map(|id| self.job(id)).transpose()?.flatten();
+        let Some(mut parent) = parent.filter(Record::is_ok) else { return Ok(job) };
+        parent.seen.change = job.seen.change;
+        Ok(parent)
+    }
+}

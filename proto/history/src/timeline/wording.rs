@@ -1,0 +1,186 @@
+//! Puts values and changes into words, without JSON and without internal fields.
+
+use super::subject::Subject;
+use serde_json::Value;
+use std::collections::BTreeSet;
+use tiebeam_proto::record::{Change, is_hidden_secret};
+use tiebeam_proto::timeline::{Names, narrow_change_to_path, rows};
+
+const NAMED_MAX: usize = 3;
+const ITEMS_MAX: usize = 6;
+/// The fields of an entry that the cluster writes for itself.
+const INTERNAL: [&str; 8] =
+    ["account", "after", "backup_end_s", "bytes", "edition", "file", "pins", "sha256"];
+
+/// `a, b and c`, or `a, b and 7 more`.
+pub fn list(items: impl IntoIterator<Item = String>, max: usize) -> String {
+    let mut items = Vec::from_iter(items);
+    if items.len() > max {
+        let more = items.split_off(max).len();
+        items.push(format!("{more} more"));
+    }
+    match items.split_last() {
+        Some((last, [])) => last.clone(),
+        Some((last, rest)) => format!("{} and {last}", rest.join(", ")),
+        None => String::new(),
+    }
+}
+
+pub fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+pub fn value(it: &Value) -> String {
+    match it {
+        _ if is_hidden_secret(it) => "a secret".to_owned(),
+        Value::String(text) if text.is_empty() => "an empty string".to_owned(),
+        Value::String(text) if is_text(it) => format!("a text of {} lines", text.lines().count()),
+        Value::Array(items) if items.is_empty() => "an empty list".to_owned(),
+        Value::Array(items) => list(items.iter().map(member), ITEMS_MAX),
+        Value::Object(map) if map.is_empty() => "an empty map".to_owned(),
+        Value::Object(map) => {
+            let pairs = map.iter().map(|(key, it)| match it {
+                Value::Array(_) | Value::Object(_) => key.clone(),
+                _ => format!("{key} {}", value(it)),
+            });
+            format!("a map with {}", list(pairs, NAMED_MAX))
+        }
+        _ => rows::shown(it).trim_end().to_owned(),
+    }
+}
+
+fn member(it: &Value) -> String {
+    it.as_array().map_or_else(|| value(it), |all| format!("a list of {}", count(all.len(), "item")))
+}
+
+fn is_text(it: &Value) -> bool {
+    it.as_str().is_some_and(|text| text.trim_end().contains('\n'))
+}
+
+pub fn is_internal(change: &Change) -> bool {
+    let field = Subject::owner_of(&change.path).and_then(|(_, fields)| fields.into_iter().next());
+    field.is_some_and(|field| INTERNAL.contains(&&*field))
+}
+
+/// A change that creates or removes a whole section stands for a change of each entry.
+fn by_entry(change: &Change) -> Vec<Change> {
+    let below = format!("{}/", change.path);
+    let is_section = super::kinds::ALL
+        .iter()
+        .any(|kind| kind.section == change.path || kind.section.starts_with(&below));
+    let map = change.value.as_ref().xor(change.old.as_ref()).filter(|it| !is_hidden_secret(it));
+    let map = map.and_then(Value::as_object).filter(|map| {
+        let is_way = map.len() == 1 && change.old.is_none() && below.starts_with("app/");
+        !map.is_empty() && (is_section || is_way || below.starts_with("settings/"))
+    });
+    let Some(map) = map else { return vec![change.clone()] };
+    let path = |key: &String| format!("{below}{}", key.replace('~', "~0").replace('/', "~1"));
+    let parts = map.keys().filter_map(|key| narrow_change_to_path(change, &path(key)));
+    parts.flat_map(|part| by_entry(&part)).collect()
+}
+
+fn only_in(one: &[String], other: &[String]) -> Vec<usize> {
+    let other = BTreeSet::from_iter(other);
+    (0..one.len()).filter(|at| !other.contains(&one[*at])).collect()
+}
+
+fn replacement(thing: &str, old: &Value, new: &Value) -> String {
+    let line = |line: &str| Value::from(format!("\"{}\"", rows::ellipsize(line.trim(), 56)));
+    let parts = |it: &Value| match it {
+        Value::Array(items) => Some(items.clone()),
+        Value::String(text) if is_text(old) || is_text(new) => {
+            Some(text.lines().map(line).collect())
+        }
+        _ => None,
+    };
+    if let Some((old, new)) = parts(old).zip(parts(new)) {
+        let keys = [&old, &new].map(|all| Vec::from_iter(all.iter().map(Value::to_string)));
+        let words = |all: &[Value], own, other| {
+            list(only_in(own, other).into_iter().map(|at| member(&all[at])), NAMED_MAX)
+        };
+        let [removed, added] = [words(&old, &keys[0], &keys[1]), words(&new, &keys[1], &keys[0])];
+        return match (&*removed, &*added) {
+            _ if removed == added => format!("changed {thing}"),
+            (_, "") => format!("removed {removed} from {thing}"),
+            ("", _) => format!("added {added} to {thing}"),
+            _ => format!("replaced {removed} by {added} in {thing}"),
+        };
+    }
+    match [old, new].map(value) {
+        [old, new] if old == new => format!("changed {thing}"),
+        [old, new] => format!("changed {thing} from {old} to {new}"),
+    }
+}
+
+fn change(change: &Change, names: &Names, topic: &str) -> String {
+    let owner = Subject::owner_of(&change.path);
+    let whole = change.value.as_ref().or(change.old.as_ref());
+    let thing = match &owner {
+        _ if change.path == topic => "it".to_owned(),
+        None => change.path.clone(),
+        Some((owner, fields)) => match (&fields[..], whole.and_then(|it| it["name"].as_str())) {
+            ([], Some(name)) if owner.kind.name == "node" => format!("the node {name}"),
+            ([], _) => owner.title(names),
+            _ if is_internal(change) => return format!("changed {}", owner.title(names)),
+            ([_, file, field], _) if file.starts_with('/') => {
+                format!("the {field} of {file} in {}", owner.title(names))
+            }
+            ([_, file], _) if file.starts_with('/') => format!("{file} in {}", owner.title(names)),
+            _ => format!("{} of {}", fields.join("."), owner.title(names)),
+        },
+    };
+    let is_entry = owner.is_some_and(|it| it.1.is_empty()) && whole.is_some_and(Value::is_object);
+    match (&change.old, &change.value) {
+        (Some(old), Some(new)) => replacement(&thing, old, new),
+        (None, Some(_)) if is_entry => format!("added {thing}"),
+        (None, Some(new)) => format!("set {thing} to {}", value(new)),
+        (_, None) => format!("deleted {thing}"),
+    }
+}
+
+/// The predicate of a sentence. The path `topic` is called "it".
+pub fn changes(all: &[Change], names: &Names, topic: &str) -> String {
+    let mut all = Vec::from_iter(all.iter().flat_map(by_entry));
+    if !all.iter().all(is_internal) {
+        all.retain(|it| !is_internal(it));
+    }
+    let mut words = Vec::from_iter(all.iter().take(NAMED_MAX).map(|it| change(it, names, topic)));
+    words.dedup();
+    let more = all.len().saturating_sub(NAMED_MAX);
+    words.extend((more > 0).then(|| format!("made {}", count(more, "more change"))));
+    list(words, usize::MAX)
+}
+
+/// A problem's text goes on with its remedy, which is wrong once the problem is over.
+pub fn without_advice(problem: &str) -> &str {
+    let ends = [". ", "; ", ": see "].iter().filter_map(|mark| problem.find(mark));
+    &problem[..ends.min().unwrap_or(problem.len())]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_change_has_a_verb_and_no_json() {
+        let file = "templates/t/files/~1etc~1x/text";
+        let line = "replaced \"b\" by \"c\" in the text of /etc/x in the template t";
+        let [none, ab] = [Value::Null, json!(["a", "b"])];
+        for (path, old, new, words) in [
+            ("app/ttl", json!(1), json!(2), "changed it from 1 to 2"),
+            ("app/a", none.clone(), json!({"b": 5}), "set app/a/b to 5"),
+            ("app/a", json!({"b": 5}), none.clone(), "deleted app/a"),
+            ("app/a", ab.clone(), json!([]), "removed a and b from app/a"),
+            ("app/a", ab, json!(["b", "a"]), "changed app/a"),
+            ("feeds", none, json!({"f": {"to": "x"}}), "added the feed f"),
+            ("schedules/s/account", json!(1), json!(2), "changed the schedule s"),
+            (file, json!("a\nb\n"), json!("a\nc\n"), line),
+        ] {
+            let [old, value] = [old, new].map(|it| Some(it).filter(|it| !it.is_null()));
+            let op = tiebeam_proto::record::ChangeOp::Replace;
+            let change = Change { op, path: path.into(), old, value };
+            assert_eq!(changes(&[change], &Names::new(), "app/ttl"), words);
+        }
+    }
+}
