@@ -14,7 +14,7 @@ pub mod commands;
 pub mod output;
 pub mod session;
 
-use args::{global_options, job_params, job_words, normalise_argv};
+use args::{global_options, job_flags, job_params, job_words, normalise_argv};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use output::cli_error::CliError;
 use output::exit_status::CliExitStatus;
@@ -30,7 +30,23 @@ pub fn main() -> ExitCode {
     // Install rustls's default crypto provider. The call fails only if one is installed already, so
     // the error is ignored.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    run(std::env::args_os().collect())
+    let status = run(std::env::args_os().collect());
+    // A script that works must get no new output.
+    if status != ExitCode::SUCCESS || progress_bar::is_stderr_interactive() {
+        print_clash_hints();
+    }
+    status
+}
+
+fn print_clash_hints() {
+    let words = Vec::from_iter(std::env::args_os().map(|it| it.to_string_lossy().into_owned()));
+    let is_json = |word: &String| word == "-j" || word.ends_with("json");
+    let at = normalise_argv::subcommand_index(&words, &commands::root_command());
+    let Some(at) = at.filter(|_| !words.iter().any(is_json)) else { return };
+    let is_command = ["exec", "start", "plan"].contains(&&*words[at]);
+    for hint in job_flags::clash_hints(&words[at + usize::from(is_command)..]) {
+        print_stderr(&format!("  {} {hint}\n", OutputSettings::for_stderr(false).dim("hint")));
+    }
 }
 
 fn run(arguments: Vec<OsString>) -> ExitCode {
@@ -100,8 +116,15 @@ fn as_job_or_noun(mut arguments: Vec<String>, jobs: &[String]) -> Option<Vec<Str
     let at = normalise_argv::subcommand_index(&arguments, &commands::root_command())?;
     let count = arguments[at..].iter().take_while(|word| job_params::is_bare_word(word)).count();
     let words = &arguments[at..at + count];
-    if job_words::find_job(words, jobs).is_some() {
+    let has_jobs = |words| !job_words::jobs_of_noun(words, jobs).is_empty();
+    let is_command = commands::root_command().find_subcommand(&arguments[at]).is_some();
+    let has_unknown_verb = count > 1 && !is_command && has_jobs(&words[..1]) && !has_jobs(words);
+    let alias = [("version", "--version"), ("logs", "follow"), ("log", "follow")];
+    let alias = alias.iter().find(|(word, _)| *word == arguments[at] && !has_jobs(words));
+    if job_words::find_job(words, jobs).is_some() || has_unknown_verb {
         arguments.insert(at, "exec".to_owned());
+    } else if let Some((_, command)) = alias {
+        arguments[at] = (*command).to_owned();
     } else {
         job_words::jobs_of_noun(words, jobs).first()?;
         arguments.insert(at, "help".to_owned());

@@ -9,6 +9,8 @@ use clap::ValueEnum;
 use serde_json::Value;
 
 const SYNONYMS: [[&str; 2]; 3] = [["add", "create"], ["remove", "delete"], ["ls", "list"]];
+/// The verbs that all mean: print this thing.
+pub const SHOW_VERBS: [&str; 3] = ["info", "get", "show"];
 /// The string parameters of built-in jobs that can have no space, beside those that end in `name`.
 const SINGLE_WORDS: [&str; 13] = [
     "address",
@@ -41,8 +43,24 @@ pub fn find_job(words: &[String], jobs: &[String]) -> Option<(String, usize)> {
     (1..=words.len()).rev().find_map(|count| {
         let name = join(&words[..count]);
         let other = Vec::from_iter(name.split('_').map(|it| synonym(it).unwrap_or(it))).join("_");
-        Some(([name, other].into_iter().find(|name| jobs.contains(name))?, count))
+        let shown = shown_noun(&name).map(|noun| SHOW_VERBS.map(|verb| format!("{noun}_{verb}")));
+        let mut names = [name, other].into_iter().chain(shown.into_iter().flatten());
+        Some((names.find(|name| jobs.contains(name))?, count))
     })
+}
+
+fn shown_noun(name: &str) -> Option<&str> {
+    name.rsplit_once('_').filter(|(_, verb)| SHOW_VERBS.contains(verb)).map(|(noun, _)| noun)
+}
+
+/// The path of the entry that words such as `template show motd` mean.
+pub fn shown_entry(words: &[String]) -> Option<String> {
+    let (name, job) = words.split_last()?;
+    let job = join(job);
+    let noun = shown_noun(&job)?.trim_start_matches("firmware_");
+    let kinds = tiebeam_history::timeline::kinds::ALL.iter();
+    let kind = kinds.filter(|kind| !kind.section.is_empty()).find(|kind| kind.name == noun)?;
+    Some(format!("{}/{}", kind.section, name.replace('~', "~0").replace('/', "~1")))
 }
 
 /// The jobs of a noun such as `user` or `remote volume`, also in the plural.
@@ -71,6 +89,7 @@ pub fn positional(job: &JobDescription) -> Vec<&str> {
 pub fn name_bare_words<'a>(
     words: &'a [String],
     job: &'a JobDescription,
+    flags: &super::job_params::CliJobParamsByName,
 ) -> (Vec<(&'a str, &'a String)>, &'a [String]) {
     // `username:alice` and `username alice` are slips, and must not become a value.
     let is_slip = |word: &str| match word.split_once(':') {
@@ -78,7 +97,8 @@ pub fn name_bare_words<'a>(
         None => words.len() > 1 && job.parameters.contains_key(word),
     };
     let bare = words.iter().take_while(|word| is_bare_word(word) && !is_slip(word));
-    let named = Vec::from_iter(positional(job).into_iter().zip(bare));
+    let open = positional(job).into_iter().filter(|name| !flags.contains_key(*name));
+    let named = Vec::from_iter(open.zip(bare));
     let rest = &words[named.len()..];
     (named, rest)
 }

@@ -3,6 +3,7 @@
 pub mod example_command_line;
 pub mod file_placeholders;
 pub mod global_options;
+pub mod job_flags;
 pub mod job_params;
 pub mod job_words;
 pub mod normalise_argv;

@@ -9,8 +9,9 @@
 //! If a value opens brackets or quotes, every word inside them belongs to that value: `argv:
 //! [/bin/sh, -c, date]`.
 
+use super::job_flags;
 use super::job_params::{ends_in_unclosed_value, is_bare_word, is_param_key};
-use super::job_words::synonym;
+use super::job_words::{SHOW_VERBS, synonym};
 use crate::cli::output::cli_error::CliError;
 use std::ffi::OsString;
 use std::path::Path;
@@ -48,6 +49,12 @@ pub fn normalise_arguments(
     {
         other.clone_into(verb);
     }
+    if let Some([noun, verb]) = words.get_mut(at..at + 2)
+        && noun == "config"
+        && SHOW_VERBS.iter().chain(&["list", "ls"]).any(|it| it == verb)
+    {
+        "get".clone_into(verb);
+    }
     join_noun_and_verb(&mut words, at, root);
     // Every job name contains an underscore, and no command name does.
     let is_job = |word: &String| word.contains('_') && root.find_subcommand(word).is_none();
@@ -58,7 +65,10 @@ pub fn normalise_arguments(
     let command = words.last().and_then(|name| root.find_subcommand(name));
     let Some(command) = command.filter(|command| INLINE_COMMANDS.contains(&command.get_name()))
     else {
-        words.extend(rest);
+        match command.filter(|command| ["plan", "apply"].contains(&command.get_name())) {
+            Some(command) => words.extend(wrap_unknown_flags(rest, &[root, command])),
+            None => words.extend(rest),
+        }
         return Ok(words);
     };
     let (options, inline) = split_options_from_params(rest, &[root, command]);
@@ -141,13 +151,30 @@ enum OptionArity {
     NextWord,
 }
 
+fn wrap_unknown_flags(words: Vec<String>, known: &[&clap::Command]) -> Vec<String> {
+    let mut wrapped = Vec::new();
+    let mut rest = words.into_iter().peekable();
+    while let Some(word) = rest.next_if(|word| word != "--") {
+        match option_arity(&word, known) {
+            Some(OptionArity::NextWord) => wrapped.extend([word].into_iter().chain(rest.next())),
+            None if word.starts_with("--") && !wrapped.is_empty() => {
+                wrapped.push(job_flags::wrap(&word, &mut rest, |it| {
+                    option_arity(it, known).is_some()
+                }));
+            }
+            _ => wrapped.push(word),
+        }
+    }
+    wrapped.into_iter().chain(rest).collect()
+}
+
 fn split_options_from_params(
     rest: Vec<String>,
     known: &[&clap::Command],
 ) -> (Vec<String>, Vec<String>) {
     let mut options = Vec::new();
     let mut inline = Vec::<String>::new();
-    let mut rest = rest.into_iter();
+    let mut rest = rest.into_iter().peekable();
     while let Some(word) = rest.next() {
         if word == "--" {
             inline.extend(rest);
@@ -167,8 +194,15 @@ fn split_options_from_params(
                 options.extend(rest.next());
             }
             Some(OptionArity::Nothing) => options.push(word),
-            // Leave an unknown long option for clap to reject. `-5` or `-x` is part of a value.
-            None if word.starts_with("--") || inline.is_empty() => options.push(word),
+            // Before the job's name, clap rejects an unknown option.
+            None if inline.is_empty() && !options.iter().any(|it| it == "-c") => options.push(word),
+            None if word.starts_with("--") => {
+                options.push(job_flags::wrap(&word, &mut rest, |it| {
+                    option_arity(it, known).is_some()
+                }));
+            }
+            None if inline.is_empty() => options.push(word),
+            // `-5` or `-x` is part of a value.
             None => inline.push(word),
         }
     }
@@ -240,6 +274,10 @@ mod tests {
             ("tiebeam|exec|--nonsense|x", "tiebeam|exec|--nonsense|--|x"),
             ("tiebeam|wait|11.2|-j", "tiebeam|wait|11.2|-j"),
             ("tiebeam", "tiebeam"),
+            ("tiebeam|a_b|--n|-5|--on|-j", "tiebeam|exec|--param=n=-5|--param=on|-j|--|a_b"),
+            ("tiebeam|a_b|--on|t:|--x", "tiebeam|exec|--param=on|--|a_b|t:|--x"),
+            ("tiebeam|plan|a_b|--n=1|--user|u", "tiebeam|plan|a_b|--param=n=1|--user|u"),
+            ("tiebeam|config|list", "tiebeam|config|get"),
             ("tiebeam|node_list|-j", "tiebeam|exec|-j|--|node_list"),
             ("tiebeam|-j|user_info|username:|a", "tiebeam|-j|exec|--|user_info|username:|a"),
             ("tiebeam|__complete|--|x", "tiebeam|__complete|--|x"),

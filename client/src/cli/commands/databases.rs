@@ -38,6 +38,7 @@ struct DatabaseInfoOutput {
     failover_ready: bool,
     problems: Vec<String>,
     last_backup: Option<String>,
+    warning: Option<String>,
     instances: Vec<DatabaseInstanceStatusOutput>,
     config: DatabaseNodePlacementOutput,
 }
@@ -71,6 +72,8 @@ struct DatabaseListRow {
     last_backup: Option<String>,
     /// The most WAL that an instance has yet to replay.
     unreplayed_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    warning: Option<String>,
 }
 
 impl From<DatabaseInfoOutput> for DatabaseListRow {
@@ -87,6 +90,7 @@ impl From<DatabaseInfoOutput> for DatabaseListRow {
             failover_ready: info.failover_ready,
             problems: info.problems,
             last_backup: info.last_backup,
+            warning: info.warning,
         }
     }
 }
@@ -109,6 +113,10 @@ impl DatabaseListRow {
         };
         // A terminal has no room for both lags, so it gets the larger one.
         let lag_bytes = self.lag_bytes.max(self.unreplayed_bytes.filter(|_| screen.terminal));
+        // A script takes any text in the column for a problem.
+        let warning = self.warning.as_ref().filter(|_| screen.terminal);
+        let notes = self.problems.first().cloned().into_iter();
+        let notes = notes.chain(warning.map(|text| screen.format_times(text)));
         let mut cells = vec![
             plain(Some(self.name.clone())),
             (
@@ -123,7 +131,7 @@ impl DatabaseListRow {
             plain(Some(
                 self.last_backup.as_ref().map_or("never".into(), |at| screen.format_time(at)),
             )),
-            plain(self.problems.first().cloned()),
+            plain(notes.reduce(|problem, warning| format!("{problem}; {warning}"))),
         ];
         if !screen.terminal {
             cells.push(plain(self.unreplayed_bytes.map(format_bytes)));

@@ -22,6 +22,7 @@ const INITIAL_WAIT: Duration = Duration::from_secs(1);
 /// Parameters are inline YAML, and are typed by the job's declaration:
 ///
 ///   tiebeam exec user_create username: alice userid: 1001 group: exausers
+///   tiebeam user create alice --userid 1001 --group exausers
 ///   tiebeam exec node_label nid: 11 set: '{rack: 7}'
 ///   tiebeam exec cert_update cert: '{< server.pem}' key: '{< server.key}'
 ///   tiebeam exec -c user_create -a '{username: alice, userid: 1001, group: exausers}'

@@ -3,7 +3,7 @@
 use crate::cli::args::file_placeholders::{self, CachingArgumentFileReader};
 use crate::cli::args::job_params::{self, CliJobParamsByName};
 use crate::cli::args::time_parsing::whole_seconds;
-use crate::cli::args::{job_words, param_coercion, time_parsing};
+use crate::cli::args::{job_flags, job_words, param_coercion, time_parsing};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::list_formats::CliOutputFormat;
 use crate::cli::session::CliSession;
@@ -11,6 +11,8 @@ use crate::{Error, ErrorCode, StartOptions, blocking};
 use clap::Args;
 use serde_json::Value;
 use std::time::Duration;
+use tiebeam_proto::RpcError;
+use tiebeam_proto::nearest::nearest;
 
 /// A job's name, parameters and start options, as given on the command line.
 #[derive(Args, Clone, Debug, Default)]
@@ -53,6 +55,9 @@ pub struct JobInvocationArgs {
     /// Apply exactly the plan that the dry run with this id made
     #[arg(long, value_name = "ID")]
     pub plan: Option<String>,
+    /// A parameter that was written as `--name value`
+    #[arg(long = "param", value_name = "NAME=VALUE", hide = true)]
+    pub flags: Vec<String>,
     /// The job and its parameters: `JOB name: value name: value …`
     #[arg(value_name = "JOB [NAME: VALUE …]")]
     pub words: Vec<String>,
@@ -135,23 +140,22 @@ impl JobInvocationArgs {
         if let Some((name, count)) = job_words::find_job(&typed, &jobs) {
             return attempt(session, &name, &words[count - 1..]);
         }
-        let family = job_words::jobs_of_noun(&typed, &jobs);
-        let error = match unknown {
-            Some(error) => error,
-            None => {
-                let is_noun =
-                    |count: &usize| !job_words::jobs_of_noun(&typed[..*count], &jobs).is_empty();
-                let count = 1 + (1..typed.len()).take_while(is_noun).count();
-                return attempt(session, &job_words::join(&typed[..count]), &words[count - 1..]);
-            }
+        if let Some(path) = job_words::shown_entry(&typed).filter(|_| typed.len() > words.len()) {
+            return attempt(session, "config_get", &["path:".to_owned(), path]);
+        }
+        let is_noun = |count: &usize| !job_words::jobs_of_noun(&typed[..*count], &jobs).is_empty();
+        let count = 1 + (1..typed.len()).take_while(is_noun).count();
+        let name = job_words::join(&typed[..count]);
+        let ended = match unknown {
+            Some(error) => Err(error.into()),
+            None => attempt(session, &name, &words[count - 1..]),
         };
-        Err(match error {
-            Error::Rpc(error) if !family.is_empty() => {
-                Error::Rpc(error.hint(format!("there are {}", family.join(", "))))
+        ended.map_err(|error| match error {
+            CliError::Call(Error::Rpc(error)) if error.code == ErrorCode::UnknownJob => {
+                Error::Rpc(with_jobs_of_noun(error, &name, &jobs)).into()
             }
             other => other,
-        }
-        .into())
+        })
     }
 
     /// The `params` to send, with files expanded and values converted to their declared types.
@@ -163,6 +167,7 @@ impl JobInvocationArgs {
         contents: &mut CachingArgumentFileReader,
     ) -> Result<Value, CliError> {
         let needs_declaration = words.first().is_some_and(|word| job_params::is_bare_word(word))
+            || !self.flags.is_empty()
             || job_words::split_output_option(words).is_some();
         if !needs_declaration {
             let mut parameters = self.parameters(words)?;
@@ -173,7 +178,10 @@ impl JobInvocationArgs {
             file_placeholders::expand_file_placeholders(&mut parameters, contents)?;
         }
         let job = session.client()?.job_desc(name)?;
-        let (bare, mut words) = job_words::name_bare_words(words, &job);
+        let (flags, spare) = job_flags::parse(&self.flags, &job, super::root_command)?;
+        let count = words.iter().take_while(|word| job_params::is_bare_word(word)).count();
+        let words = [&words[..count], &spare, &words[count..]].concat();
+        let (bare, mut words) = job_words::name_bare_words(&words, &job, &flags);
         if let Some((before, format)) = job_words::split_output_option(words) {
             match job_words::last_free_text(words, before, &job) {
                 Some(name) => session.print_warnings(vec![format!(
@@ -191,8 +199,34 @@ impl JobInvocationArgs {
             let value = job_params::parse_value(name, std::slice::from_ref(word))?;
             job_params::merge_params(&mut parameters, [(name.to_owned(), value)].into())?;
         }
+        job_params::merge_params(&mut parameters, flags)?;
+        if name.starts_with("token_") {
+            split_token_name(&mut parameters)?;
+        }
         session.print_warnings(param_coercion::preserve_declared_strings(&mut parameters, &job));
         file_placeholders::expand_file_placeholders(&mut parameters, contents)?;
         param_coercion::coerce_params(parameters, &job)
     }
+}
+
+/// Reads `USER/NAME`, as `what-happened` writes a token.
+fn split_token_name(parameters: &mut CliJobParamsByName) -> Result<(), CliError> {
+    let given = parameters.get("name").and_then(|it| it.value.as_str()?.split_once('/'));
+    let Some((user, name)) = given else { return Ok(()) };
+    let [user, name] = [user, name].map(|it| job_params::CliJobParamValue::from_json(it.into()));
+    parameters.insert("name".to_owned(), name);
+    job_params::merge_params(parameters, [("username".to_owned(), user)].into())
+}
+
+/// Lists the jobs of the longest noun that the name of an unknown job begins with.
+fn with_jobs_of_noun(error: RpcError, name: &str, jobs: &[String]) -> RpcError {
+    let words = Vec::from_iter(name.split('_').map(str::to_owned));
+    let mut families =
+        (1..=words.len()).rev().map(|n| (n, job_words::jobs_of_noun(&words[..n], jobs)));
+    let Some((count, family)) = families.find(|(_, family)| !family.is_empty()) else {
+        return error;
+    };
+    let guess = nearest(name, jobs.iter().map(String::as_str)).filter(|_| count < words.len());
+    let guess = guess.map(|job| format!("did you mean `{job}`? ")).unwrap_or_default();
+    error.hint(format!("{guess}there are {}", family.join(", ")))
 }

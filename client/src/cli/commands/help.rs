@@ -1,7 +1,7 @@
 //! `tiebeam help JOB`: prints a job's help from its declaration.
 
 use super::subcommand_trait::RunnableSubcommand;
-use crate::cli::args::{example_command_line, job_words};
+use crate::cli::args::{example_command_line, job_flags, job_words};
 use crate::cli::commands;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
@@ -65,7 +65,8 @@ impl RunnableSubcommand for HelpCommand {
 /// examples as command lines.
 fn print_extended_job_help(job: &str, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
     let client = session.client()?;
-    let details = Value::from(client.job_desc(job)?.details);
+    let description = client.job_desc(job)?;
+    let details = Value::from(description.details.clone());
     let screen = session.screen;
     let mut text = String::new();
     for line in client.job_help(job)?.lines() {
@@ -90,6 +91,11 @@ fn print_extended_job_help(job: &str, session: &mut CliSession) -> Result<CliExi
             "  {}\n",
             example_command_line::format_exec_command(&words, params)
         ));
+    }
+    if screen.terminal && !description.parameters.is_empty() {
+        let spellings = job_flags::spellings(&description, &super::root_command()).join(" ");
+        text.push_str("As flags:\n");
+        text.push_str(&wrap_indented(&spellings, usize::from(screen.width).min(WIDTH_MAX)));
     }
     session.print(&render_job_help(&text, &screen))?;
     Ok(CliExitStatus::Ok)

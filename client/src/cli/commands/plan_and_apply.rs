@@ -56,6 +56,9 @@ pub struct ApplyPlanCommand {
     /// The secret parameters, or the options of a firmware update
     #[arg(value_name = "NAME: VALUE")]
     words: Vec<String>,
+    /// A parameter that was written as `--name value`
+    #[arg(long = "param", value_name = "NAME=VALUE", hide = true)]
+    flags: Vec<String>,
     /// The reason, which is kept in the record (default: the plan's reason)
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
@@ -74,6 +77,7 @@ impl RunnableSubcommand for ApplyPlanCommand {
         let invocation = JobInvocationArgs {
             job: text("name"),
             words: self.words,
+            flags: self.flags,
             reason: self.reason.or_else(|| text("reason")),
             not_before: self.not_before,
             confirm_within: self.confirm_within,

@@ -6,7 +6,7 @@
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff;
 use crate::cli::output::exit_status::CliExitStatus;
-use crate::cli::output::list_formats::render_tabular_job_output;
+use crate::cli::output::list_formats::{CliOutputFormat, render_tabular_job_output};
 use crate::cli::output::output_settings::print_stderr;
 use crate::cli::output::output_settings::{
     OutputSettings, TextColour, colour_for_status, render_warning_line,
@@ -75,13 +75,21 @@ pub fn print_job_result(
     result: &ResultObject,
     session: &mut CliSession,
 ) -> Result<CliExitStatus, CliError> {
+    let is_table = session.options.output == Some(CliOutputFormat::Table);
+    let aligned =
+        OutputSettings { terminal: session.screen.terminal || is_table, ..session.screen };
     let shown = result.result_output.as_ref().and_then(|output| match session.options.output {
         None if session.screen.terminal && !session.screen.json => {
-            render_for_people(output, session)
+            config_diff::render_long_diffs(output, &aligned)
+                .or_else(|| render_for_people(output, session))
         }
-        format => render_tabular_job_output(output, format, &session.screen),
+        format => Some(output)
+            .filter(|it| is_table && it.is_array())
+            .and_then(|it| config_diff::render_long_diffs(it, &aligned))
+            .or_else(|| render_tabular_job_output(output, format, &session.screen)),
     });
-    let shown = shown.unwrap_or_else(|| render_job_output(result, &session.screen));
+    let screen = if result.result_output.is_none() { aligned } else { session.screen };
+    let shown = shown.unwrap_or_else(|| render_job_output(result, &screen));
     session.print_result(&shown)?;
     let screen = OutputSettings::for_stderr(false);
     print_stderr(&render_warnings_and_error(result, &screen));
@@ -152,12 +160,15 @@ fn render_for_people(output: &Value, session: &mut CliSession) -> Option<String>
     })
 }
 
-fn render_dry_run_plan(plan: &Value, screen: &OutputSettings) -> String {
+pub(super) fn render_dry_run_plan(plan: &Value, screen: &OutputSettings) -> String {
     if screen.json {
         return screen.render_value(plan);
     }
     let mut text = format!("against revision {}\n", screen.render_inline(&plan["base_revision"]));
     let _ = write!(text, "{}", config_diff::render_config_diff(&plan["diff"], screen));
+    if screen.terminal {
+        text.push_str(&config_diff::render_rollout_preview(&plan["rollout"], screen));
+    }
     let targets = &plan["targets"];
     let used_paths = targets["uses"].as_object().into_iter().flat_map(|uses| uses.keys());
     let lists = [

@@ -1,5 +1,6 @@
 //! `tiebeam show`: prints a job's record in readable form.
 
+use super::result_printer::render_dry_run_plan;
 use super::subcommand_trait::RunnableSubcommand;
 use super::what_happened::render_timeline_report;
 use crate::StartOptions;
@@ -133,7 +134,19 @@ pub fn render_job_record(info: &Value, screen: &OutputSettings) -> String {
         ("output", "result_output"),
         ("plan", "result_plan"),
     ] {
-        write_section(&mut text, label, &result[key], screen);
+        let value = &result[key];
+        let shown = match label {
+            "output" if *value == info["change"] => continue,
+            "plan" if value["diff"].is_array() => Some(render_dry_run_plan(value, screen)),
+            _ => config_diff::render_long_diffs(value, screen),
+        };
+        match shown {
+            Some(shown) => {
+                let _ = writeln!(text, "{}", screen.bold(label));
+                append_indented(&mut text, &shown);
+            }
+            None => write_section(&mut text, label, value, screen),
+        }
     }
     write_section(&mut text, "nodes", &info["nodes"], screen);
     write_section(&mut text, "addenda", &info["addenda"], screen);
@@ -165,6 +178,8 @@ fn render_header(info: &Value, screen: &OutputSettings) -> String {
         |text: String| screen.escape_to_single_line(&screen.format_times(&text)).into_owned();
     line("token", cause.token.map(shown).unwrap_or_default());
     line("permit", text("right").strip_prefix("permit ").unwrap_or_default().to_owned());
+    let approver = info["result"]["result_plan"]["approved_by"].as_str();
+    line("approved", approver.map(|user| shown(format!("by {user}"))).unwrap_or_default());
     for trigger in &cause.triggers {
         line("trigger", shown(trigger.to_string()));
     }

@@ -5,6 +5,7 @@ use super::config::{ConfigWriteCliArgs, run_job};
 use super::subcommand_trait::RunnableSubcommand;
 use super::template_includes::Includes;
 use crate::cli::output::cli_error::CliError;
+use crate::cli::output::config_diff::render_rollout_preview;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
 use serde_json::Value;
@@ -107,7 +108,10 @@ fn print_preview(
     };
     let screen = &session.screen;
     let mut text = render_change_diff(result, screen);
-    for (id, node) in nodes {
+    if screen.terminal {
+        text.push_str(&render_rollout_preview(&plan["rollout"], screen));
+    }
+    for (id, node) in nodes.iter().filter(|_| !screen.terminal) {
         let word = |key| node[key].as_str().unwrap_or_default();
         text.push_str(&screen.escape_text(&format!(
             "node {id}: {}\n{}",

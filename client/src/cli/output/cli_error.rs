@@ -161,9 +161,18 @@ impl CliError {
         // Print the error's name only for scripts. On a terminal the name would only repeat the
         // message.
         let name = Some(self.error_name()).filter(|_| !screen.terminal);
+        // A terminal gets the field only where the message does not lead to it.
+        let is_unknown_job =
+            matches!(self, CliError::Call(it) if it.code() == Some(ErrorCode::UnknownJob));
+        let field = self.invalid_field_name();
+        if let Some(field) =
+            field.filter(|it| screen.terminal && !is_unknown_job && !text.contains(it))
+        {
+            text.insert_str(text.len() - 1, &format!(" (in `{}`)", screen.escape_text(field)));
+        }
         for (label, value) in [
             ("name", name),
-            ("field", self.invalid_field_name()),
+            ("field", field.filter(|_| !screen.terminal)),
             ("hint", self.hint().map(rewrite_hint_for_cli).as_deref()),
             ("request_id", self.request_id()),
         ] {

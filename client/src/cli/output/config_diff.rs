@@ -1,8 +1,15 @@
-//! Configuration diffs: lists of `{op, path, old, value}`, one line each.
+//! Configuration diffs: lists of `{op, path, old, value}`. A pipe gets one line for each change.
+//! A terminal gets long texts by line, and long lists by item.
 
 use super::output_settings::{OutputSettings, TextColour};
 use serde_json::Value;
 use std::fmt::Write as _;
+use std::time::Duration;
+
+/// Values up to this length stay on one line.
+const INLINE_CHARS_MAX: usize = 60;
+/// After this time the comparison settles for a longer diff.
+const COMPARE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Renders a diff as lines: `+ path: value`, `- path: value`, `~ path: old → new`. Input that is
 /// not a list of changes is rendered as a plain value.
@@ -12,9 +19,125 @@ pub fn render_config_diff(diff: &Value, screen: &OutputSettings) -> String {
     };
     let mut text = String::new();
     for change in changes {
-        let _ = writeln!(text, "{}", render_change(change, screen));
+        if screen.terminal && is_long(change) {
+            text.push_str(&render_by_line(change, screen));
+        } else {
+            let _ = writeln!(text, "{}", render_change(change, screen));
+        }
     }
     text
+}
+
+/// Renders a job's output, if it is or has a diff that cannot be read in any other form.
+pub fn render_long_diffs(output: &Value, screen: &OutputSettings) -> Option<String> {
+    let is_long_diff = |it: &Value| {
+        it.as_array().is_some_and(|all| all.iter().all(is_diff_entry) && all.iter().any(is_long))
+    };
+    if is_long_diff(output) {
+        return Some(render_config_diff(output, screen));
+    }
+    let members = output.as_object()?;
+    if members.values().any(|node| node["result"].is_string() && node["diff"].is_string()) {
+        return Some(render_rollout_preview(output, screen));
+    }
+    let (key, diff) = members.iter().find(|(_, it)| is_long_diff(it))?;
+    let mut rest = members.clone();
+    rest.remove(key);
+    let rest = if rest.is_empty() { String::new() } else { screen.render_value(&rest.into()) };
+    Some(rest + &render_config_diff(diff, screen))
+}
+
+/// Renders `{node: {result, diff, error}}`. Nodes with the same diff share one.
+pub fn render_rollout_preview(nodes: &Value, screen: &OutputSettings) -> String {
+    let mut groups: Vec<(&Value, Vec<&str>)> = Vec::new();
+    for (id, node) in nodes.as_object().into_iter().flatten() {
+        match groups.iter_mut().find(|(known, _)| *known == node) {
+            Some((_, ids)) => ids.push(id),
+            None => groups.push((node, vec![id])),
+        }
+    }
+    let render = |(node, ids): &(&Value, Vec<&str>)| {
+        let word = |key| node[key].as_str().unwrap_or_default();
+        let noun = if ids.len() == 1 { "node" } else { "nodes" };
+        let error = node["error"].as_str().map(|why| format!(": {why}")).unwrap_or_default();
+        let title = format!("{noun} {}: {}{error}", ids.join(", "), word("result"));
+        format!("{}\n{}", screen.escape_text(&title), render_unified(word("diff"), "", screen))
+    };
+    groups.iter().map(render).collect()
+}
+
+/// Escapes and colours a unified diff.
+pub fn render_unified(diff: &str, indent: &str, screen: &OutputSettings) -> String {
+    let render = |line: &str| {
+        let line = screen.escape_text(line);
+        let line = match line.chars().next() {
+            Some('+') => screen.colourize(&line, TextColour::Good),
+            Some('-') => screen.colourize(&line, TextColour::Bad),
+            Some('@' | '\\') => screen.dim(&line),
+            _ => line.into_owned(),
+        };
+        format!("{indent}{line}\n")
+    };
+    diff.split_terminator('\n').map(render).collect()
+}
+
+fn has_lines(value: &Value) -> bool {
+    match value {
+        Value::String(text) => text.contains('\n'),
+        Value::Array(items) => items.iter().any(has_lines),
+        Value::Object(map) => map.values().any(has_lines),
+        _ => false,
+    }
+}
+
+fn is_long(change: &Value) -> bool {
+    let is_wide = |value: &Value| {
+        change["op"] == "replace"
+            && !tiebeam_proto::record::is_hidden_secret(value)
+            && value.to_string().chars().count() > INLINE_CHARS_MAX
+    };
+    [&change["old"], &change["value"]].into_iter().any(|it| has_lines(it) || is_wide(it))
+}
+
+/// A terminal gets a template's file by its real path.
+fn heading(change: &Value, screen: &OutputSettings) -> String {
+    let path = change["path"].as_str().unwrap_or_default();
+    let text = match Vec::from_iter(path.splitn(5, '/'))[..] {
+        ["templates", name, "files", file, ref field @ ..] if screen.terminal => {
+            let file = file.replace("~1", "/").replace("~0", "~");
+            let field = field.first().filter(|it| **it != "text").map(|it| format!("{it} of "));
+            format!("{}{file} (template {name})", field.unwrap_or_default())
+        }
+        _ => path.to_owned(),
+    };
+    screen.escape_to_single_line(&text).into_owned()
+}
+
+fn render_by_line(change: &Value, screen: &OutputSettings) -> String {
+    let as_text = |value: Option<&Value>| match value {
+        None => String::new(),
+        Some(Value::String(text)) => text.clone(),
+        Some(other) => tiebeam_proto::jobfile::yaml(other),
+    };
+    let (mark, tone, old, new) = match change["op"].as_str() {
+        Some("add") => ('+', TextColour::Good, None, Some(&change["value"])),
+        Some("remove") => ('-', TextColour::Bad, Some(&change["old"]), None),
+        _ => ('~', TextColour::Warning, Some(&change["old"]), Some(&change["value"])),
+    };
+    let [old, new] = [old, new].map(as_text);
+    let diff = similar::TextDiff::configure().timeout(COMPARE_TIMEOUT).diff_lines(&*old, &*new);
+    let mut lines = String::new();
+    for hunk in diff.unified_diff().context_radius(3).iter_hunks() {
+        lines.extend((mark == '~').then(|| format!("{}\n", hunk.header())));
+        for line in hunk.iter_changes() {
+            let _ = writeln!(lines, "{} {}", line.tag(), line.value().trim_end_matches('\n'));
+            if line.missing_newline() && mark == '~' && old.ends_with('\n') != new.ends_with('\n') {
+                lines.push_str("\\ no newline at the end\n");
+            }
+        }
+    }
+    let title = screen.colourize(&format!("{mark} {}:", heading(change, screen)), tone);
+    format!("{title}\n{}", render_unified(&lines, "  ", screen))
 }
 
 fn is_diff_entry(change: &Value) -> bool {
@@ -22,7 +145,7 @@ fn is_diff_entry(change: &Value) -> bool {
 }
 
 fn render_change(change: &Value, screen: &OutputSettings) -> String {
-    let path = screen.escape_to_single_line(change["path"].as_str().unwrap_or_default());
+    let path = heading(change, screen);
     let old = screen.render_inline(&change["old"]);
     let new = screen.render_inline(&change["value"]);
     match change["op"].as_str() {

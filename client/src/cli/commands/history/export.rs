@@ -57,7 +57,7 @@ impl HistoryExportCommand {
             self.format.map_or(session.options.output == Some(CliOutputFormat::Csv), |format| {
                 format == HistoryExportFormat::Csv
             });
-        let mut filter = self.to_rpc_params(is_csv)?;
+        let mut filter = self.to_rpc_params(is_csv, session)?;
         if self.bundle {
             filter.insert("last".to_owned(), json!(sign_end_of_bundle(session)?));
         }
@@ -93,11 +93,15 @@ impl HistoryExportCommand {
 
     /// Builds and validates the parameters of `history_export`. The client validates them itself,
     /// so that invalid options fail before the cluster is asked to sign a checkpoint for a bundle.
-    fn to_rpc_params(&self, is_csv: bool) -> Result<Map<String, Value>, CliError> {
+    fn to_rpc_params(
+        &self,
+        is_csv: bool,
+        session: &mut CliSession,
+    ) -> Result<Map<String, Value>, CliError> {
         if self.bundle && is_csv {
             return Err(CliError::usage_with_hint("a bundle is JSON Lines", "leave out --format"));
         }
-        let mut filter = self.filter.to_rpc_params()?;
+        let mut filter = self.filter.to_rpc_params(|| super::filter_args::node_names(session))?;
         let own = [
             ("after", self.after.map(Value::from)),
             ("bundle", self.bundle.then_some(json!(true))),

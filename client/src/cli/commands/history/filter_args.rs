@@ -4,6 +4,8 @@ use crate::Error;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::session::CliSession;
 use serde_json::{Map, Value, json};
+use tiebeam_proto::nearest::nearest;
+use tiebeam_proto::timeline::Names;
 use tiebeam_proto::{ErrorCode, RpcError};
 
 #[derive(clap::Args, Clone, Debug)]
@@ -15,8 +17,8 @@ pub(super) struct HistoryFilterArgs {
     #[arg(long, value_name = "USER")]
     by: Option<String>,
     /// Only jobs that this node ran as master, or for which it ran a command
-    #[arg(long, value_name = "ID")]
-    node: Option<u32>,
+    #[arg(long, value_name = "NODE")]
+    node: Option<String>,
     /// Only actions on this device, and changes to its entry
     #[arg(long, value_name = "NAME")]
     device: Option<String>,
@@ -52,7 +54,53 @@ fn parse_parameter(text: &str) -> Result<(String, String), String> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
+fn read(session: &mut CliSession, job: &str, params: Value) -> Result<Value, CliError> {
+    let result = session.client()?.run(job, params, &crate::StartOptions::volatile())?;
+    Ok(result.result_output.unwrap_or_default())
+}
+
+pub(super) fn node_names(session: &mut CliSession) -> Result<Names, CliError> {
+    let nodes = read(session, "node_list", json!({}))?;
+    let pair =
+        |(id, node): (&String, &Value)| Some((id.parse().ok()?, node["name"].as_str()?.into()));
+    Ok(nodes.as_object().into_iter().flatten().filter_map(pair).collect())
+}
+
 impl HistoryFilterArgs {
+    /// Explains an empty result. A deleted thing may still have records, so this is no error.
+    pub fn warn_of_unknown_names(&self, session: &mut CliSession) {
+        let filters = [
+            ("job", &self.name),
+            ("user", &self.by),
+            ("device", &self.device),
+            ("node", &self.node),
+        ];
+        for (noun, name) in filters.iter().filter_map(|(noun, it)| Some((*noun, it.as_ref()?))) {
+            let Some(known) = known_names(session, noun).filter(|all| !all.contains(name)) else {
+                continue;
+            };
+            let guess = nearest(name, known.iter().map(String::as_str));
+            let guess = guess.map(|other| format!("; did you mean {other}?")).unwrap_or_default();
+            session.print_warnings(vec![format!("there is no {noun} {name} now{guess}")]);
+        }
+    }
+
+    fn node_id(
+        &self,
+        names: impl FnOnce() -> Result<Names, CliError>,
+    ) -> Result<Option<u32>, CliError> {
+        let Some(node) = &self.node else { return Ok(None) };
+        if let Ok(id) = node.parse() {
+            return Ok(Some(id));
+        }
+        let names = names()?;
+        names.iter().find(|(_, name)| *name == node).map(|(id, _)| Some(*id)).ok_or_else(|| {
+            let all = Vec::from_iter(names.values().cloned()).join(", ");
+            let hint = format!("there are {all}; name a removed node by its id");
+            CliError::usage_with_hint(format!("there is no node {node}"), hint)
+        })
+    }
+
     /// Adds a hint to a login error if `--user` was probably meant as a filter. `--user` selects
     /// the user to log in as, while `--by` filters.
     pub fn add_login_hint(&self, error: Error, session: &CliSession) -> CliError {
@@ -74,7 +122,10 @@ impl HistoryFilterArgs {
         self.name.is_some() || self.text.is_some() || !self.parameters.is_empty()
     }
 
-    pub fn to_rpc_params(&self) -> Result<Map<String, Value>, CliError> {
+    pub fn to_rpc_params(
+        &self,
+        names: impl FnOnce() -> Result<Names, CliError>,
+    ) -> Result<Map<String, Value>, CliError> {
         let time = |text: &Option<String>| {
             text.as_deref().map(crate::cli::args::time_parsing::parse_time).transpose()
         };
@@ -86,7 +137,7 @@ impl HistoryFilterArgs {
         let members = [
             ("name", json!(self.name)),
             ("user", json!(self.by)),
-            ("node", json!(self.node)),
+            ("node", json!(self.node_id(names)?)),
             ("device", json!(self.device)),
             ("outcome", json!(self.outcome)),
             ("stage", json!(self.stage)),
@@ -99,5 +150,32 @@ impl HistoryFilterArgs {
         ];
         let given = members.into_iter().filter(|(_, value)| !value.is_null());
         Ok(given.map(|(key, value)| (key.to_owned(), value)).collect())
+    }
+}
+
+/// `None` if the caller may not list them. Asking all the same would leave a denial in the history.
+fn known_names(session: &mut CliSession, noun: &str) -> Option<Vec<String>> {
+    let client = session.client().ok()?;
+    match noun {
+        "job" => client.job_list().ok(),
+        "node" => {
+            let names = node_names(session).ok()?.into_iter();
+            Some(names.flat_map(|(id, name)| [id.to_string(), name]).collect())
+        }
+        _ => {
+            let login = client.state().ok()?;
+            let is_admin = login["groups"].as_array()?.iter().any(|group| group == "exaadm");
+            (is_admin || login["user"] == "root").then_some(())?;
+            let section = read(session, "config_get", json!({"path": format!("{noun}s")}));
+            Some(
+                section
+                    .unwrap_or_default()
+                    .as_object()
+                    .into_iter()
+                    .flat_map(Map::keys)
+                    .cloned()
+                    .collect(),
+            )
+        }
     }
 }

@@ -92,6 +92,18 @@ fn parse_request(filter: Map<String, Value>) -> Result<HistorySearchRequest, Cli
 }
 
 impl ListJobHistoryCommand {
+    fn open(
+        &self,
+        session: &mut CliSession,
+    ) -> Result<(Option<SupportBundleReader>, Map<String, Value>), CliError> {
+        let bundle = self.bundle.open(session)?;
+        let filter = self.filter.to_rpc_params(|| match &bundle {
+            Some(bundle) => Ok(bundle.report.header.nodes.clone()),
+            None => filter_args::node_names(session),
+        })?;
+        Ok((bundle, filter))
+    }
+
     fn list(&self, session: &mut CliSession) -> Result<(), CliError> {
         let wanted = if self.all { usize::MAX } else { self.limit as usize };
         // Most jobs that people run are read-only and would clutter the list. Hide them on a
@@ -103,8 +115,8 @@ impl ListJobHistoryCommand {
             records.extend(Some(record).filter(|record| !hides_reads || record["kind"] != "read"));
             if records.len() < wanted { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         };
-        let mut filter = self.filter.to_rpc_params()?;
-        if let Some(bundle) = self.bundle.open(session)? {
+        let (bundle, mut filter) = self.open(session)?;
+        if let Some(bundle) = bundle {
             list_bundle(&bundle, &parse_request(filter)?, take)?;
         } else {
             filter.insert("limit".to_owned(), json!(wanted.clamp(1, PAGE_SIZE)));
@@ -118,6 +130,9 @@ impl ListJobHistoryCommand {
                     progress.show(format!("searching at record {}", next.trim_start_matches('h')));
                 }
             }
+            if records.is_empty() {
+                self.filter.warn_of_unknown_names(session);
+            }
         }
         records.truncate(wanted);
         session.print(&render_history_table(&records, &session.screen))
@@ -125,8 +140,8 @@ impl ListJobHistoryCommand {
 
     fn count(&self, session: &mut CliSession) -> Result<(), CliError> {
         let keys = Vec::from_iter(self.count.iter().map(String::as_str));
-        let mut filter = self.filter.to_rpc_params()?;
-        let counts = if let Some(bundle) = self.bundle.open(session)? {
+        let (bundle, mut filter) = self.open(session)?;
+        let counts = if let Some(bundle) = bundle {
             filter.insert("count".to_owned(), json!(keys));
             let request = parse_request(filter)?;
             let mut counts = GroupedJobCounts::new(&request.count);
@@ -139,6 +154,9 @@ impl ListJobHistoryCommand {
             let counted = session.client()?.history_counts(&keys, &filter);
             let counted = counted.map_err(|error| self.filter.add_login_hint(error, session))?;
             session.print_warnings(Vec::from_iter(export::describe_missing(&counted.missing)));
+            if counted.counts.is_empty() {
+                self.filter.warn_of_unknown_names(session);
+            }
             counted.counts
         };
         session.print(&render_counts(&keys, &counts, &session.screen))
