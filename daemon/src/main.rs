@@ -130,8 +130,8 @@ fn parse_key_value(text: &str) -> Result<(String, String), String> {
 fn main() -> ExitCode {
     match std::env::args_os().nth(1).as_ref().and_then(|word| word.to_str()) {
         Some(tiebeamd_host::SHIM_ARGUMENT) => return tiebeamd_host::shim_main(),
-        Some(tiebeamd_host::templates::SUBCOMMAND) => {
-            return tiebeamd_host::templates::main();
+        Some(tiebeam_render::SUBCOMMAND) => {
+            return tiebeam_render::main();
         }
         Some(tiebeamd_probe::SUBCOMMAND) => {
             return tiebeamd_host::launch_probe(tiebeamd_probe::main);

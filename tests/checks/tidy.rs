@@ -19,7 +19,9 @@ const FILE_LINES_MAX: usize = 500;
 const COLUMNS_MAX: usize = 100;
 
 /// The workspace crates that each crate may import. A crate without a row fails the check.
-const IMPORTS: [(&str, &[&str]); 21] = [
+const IMPORTS: [(&str, &[&str]); 23] = [
+    ("tiebeam-os", &[]),
+    ("tiebeam-render", &["tiebeam-proto", "tiebeam-jinja", "tiebeam-os"]),
     ("tiebeam-proto", &[]),
     ("tiebeam-history", &["tiebeam-proto"]),
     ("tiebeam-inventory", &["tiebeam-proto"]),
@@ -47,12 +49,13 @@ const IMPORTS: [(&str, &[&str]); 21] = [
     ),
     ("tiebeamd-probe", &["tiebeam-proto", "tiebeam-devices"]),
     ("tiebeamd-front", &["tiebeam-proto", "tiebeam-inventory"]),
-    ("tiebeamd-store", &["tiebeam-proto", "tiebeam-history"]),
-    ("tiebeamd-host", &["tiebeam-proto", "tiebeam-jinja", "tiebeam-executor", "tiebeamd-store"]),
+    ("tiebeamd-store", &["tiebeam-proto", "tiebeam-history", "tiebeam-os"]),
+    ("tiebeamd-host", &["tiebeam-proto", "tiebeam-os", "tiebeam-executor", "tiebeamd-store"]),
     (
         "tiebeamd",
         &[
             "tiebeam-jinja",
+            "tiebeam-render",
             "tiebeam-proto",
             "tiebeam-history",
             "tiebeam-core",
@@ -68,7 +71,7 @@ const IMPORTS: [(&str, &[&str]); 21] = [
             "tiebeamd-postgres",
         ],
     ),
-    ("tiebeam", &["tiebeam-proto", "tiebeam-history", "tiebeam-inventory"]),
+    ("tiebeam", &["tiebeam-proto", "tiebeam-history", "tiebeam-inventory", "tiebeam-render"]),
     (TEST_KIT, &[]),
     (
         "tiebeam-sim",

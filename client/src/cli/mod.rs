@@ -27,6 +27,9 @@ use tiebeam_proto::nearest::nearest;
 
 /// Parses the arguments, runs the command and returns the exit status.
 pub fn main() -> ExitCode {
+    if tiebeam_render::standalone::is_child() {
+        return tiebeam_render::main();
+    }
     // Install rustls's default crypto provider. The call fails only if one is installed already, so
     // the error is ignored.
     let _ = rustls::crypto::ring::default_provider().install_default();

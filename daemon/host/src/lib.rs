@@ -25,7 +25,6 @@ mod error;
 pub mod open_file_limit;
 pub mod plugin;
 mod procfs;
-pub mod templates;
 #[cfg(test)]
 mod tests;
 

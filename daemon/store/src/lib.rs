@@ -7,11 +7,11 @@
 
 pub mod blobs;
 pub mod bucket_mirror_directory;
-pub mod crash_point;
-pub mod durable_file;
 pub mod file_store;
 pub mod history;
 pub mod incoming_file;
 pub mod job_yaml;
 pub mod keyed_concurrency_limiter;
 pub mod pacing;
+
+pub use tiebeam_os::{crash_point, durable_file};

@@ -15,7 +15,8 @@ from lab.neighbour import prepared, printed_by
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(3600)]
 
-CRATES = ["tiebeam-proto", "tiebeam-history", "tiebeam-inventory", "tiebeam"]
+CRATES = [f"tiebeam-{name}" for name in ("proto", "history", "inventory", "jinja", "os", "render")]
+CRATES += ["tiebeam"]
 MANIFEST = """\
 [package]
 name = "outside"
@@ -154,6 +155,7 @@ def test_rust_builds_the_library_without_the_command_line(projects, cargo):
     built = set(cargo(projects["git"], "tree --prefix none").split())
     assert "tiebeam" in built
     assert not built & {"clap", "comfy-table", "indicatif", "tiebeam-inventory"}
+    assert not built & {"minijinja", "nix", "similar", "tiebeam-os", "tiebeam-render"}
 
 
 @pytest.mark.parametrize("source", ["package", "git"])

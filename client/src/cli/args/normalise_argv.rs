@@ -19,7 +19,7 @@ use tiebeam_proto::nearest::nearest;
 
 /// The subcommands that take job parameters as `name: value` words.
 const INLINE_COMMANDS: [&str; 2] = ["exec", "start"];
-const COMMANDS_WITH_JOBS: [&str; 5] = ["bucket", "cluster", "file", "plugin", "template"];
+const COMMANDS_WITH_JOBS: [&str; 7] = ["approve", "bucket", "cluster", "file", "plugin", "render", "template"];
 /// The name under which the program behaves as `exec`.
 const CONFD_CLIENT: &str = "confd_client";
 
@@ -107,6 +107,8 @@ fn join_noun_and_verb(words: &mut Vec<String>, at: usize, root: &clap::Command) 
     // For the commands in `COMMANDS_WITH_JOBS`, a verb that is not a subcommand names a job. For
     // example, `bucket add` runs the job `bucket_add`.
     let group = root.find_subcommand(noun).filter(|_| COMMANDS_WITH_JOBS.contains(&noun.as_str()));
+    // A site may have had a plug-in `render` before there was such a command.
+    let group = group.filter(|_| noun != "render" || !Path::new(verb).is_file());
     let is_job_verb =
         group.is_some_and(|group| verb != "help" && group.find_subcommand(verb).is_none());
     if is_word(noun) && !noun.contains('_') && is_word(verb) && (!is_command || is_job_verb) {

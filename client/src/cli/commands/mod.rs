@@ -21,6 +21,8 @@ pub mod man_pages;
 pub mod plan_and_apply;
 pub mod plugin;
 pub mod print_job_file;
+pub mod render;
+pub mod approve;
 pub mod result;
 pub mod result_printer;
 pub mod show;
@@ -61,7 +63,7 @@ fn parse_and_run<C: RunnableSubcommand>(
 }
 
 /// Every command, in the order of the help text.
-pub static COMMANDS: [SubcommandEntry; 32] = [
+pub static COMMANDS: [SubcommandEntry; 34] = [
     subcommand_entry::<exec::ExecJobCommand>(),
     subcommand_entry::<start::StartJobCommand>(),
     subcommand_entry::<wait::WaitForJobCommand>(),
@@ -69,7 +71,8 @@ pub static COMMANDS: [SubcommandEntry; 32] = [
     subcommand_entry::<follow::FollowCommand>(),
     subcommand_entry::<cancel::CancelJobCommand>(),
     subcommand_entry::<plan_and_apply::PlanJobCommand>(),
-    subcommand_entry::<plan_and_apply::ApplyPlanCommand>(),
+    subcommand_entry::<approve::ApproveCommand>(),
+subcommand_entry::<plan_and_apply::ApplyPlanCommand>(),
     subcommand_entry::<confirm_and_revert::ConfirmPendingChangeCommand>(),
     subcommand_entry::<confirm_and_revert::RevertUnconfirmedChangeCommand>(),
     subcommand_entry::<history::ListJobHistoryCommand>(),
@@ -85,7 +88,8 @@ pub static COMMANDS: [SubcommandEntry; 32] = [
     subcommand_entry::<bucket::BucketCommand>(),
     subcommand_entry::<plugin::PluginCommand>(),
     subcommand_entry::<template::ConfigFileTemplateCommand>(),
-    subcommand_entry::<devices::DevicesCommand>(),
+    subcommand_entry::<render::RenderCommand>(),
+subcommand_entry::<devices::DevicesCommand>(),
     subcommand_entry::<web_console::OpenWebConsoleCommand>(),
     subcommand_entry::<login::LoginCommand>(),
     subcommand_entry::<login::LogoutCommand>(),

@@ -52,7 +52,7 @@ pub(super) fn read_bytes(path: &Path) -> Result<Vec<u8>, CliError> {
 
 /// Reads a template file as parameters for `template_set`. Each `source` path is resolved relative
 /// to the template file, and replaced by that file's content as `text`.
-fn read_template(path: &Path) -> Result<Value, CliError> {
+pub(super) fn read_template(path: &Path) -> Result<Value, CliError> {
     let unusable =
         |why: &dyn std::fmt::Display| CliError::usage(format!("{}: {why}", path.display()));
     let text = yaml::decode(&read_bytes(path)?).map_err(|error| unusable(&error))?;
@@ -120,6 +120,7 @@ fn print_preview(
         )));
     }
     session.print_result(&if screen.json { screen.render_value(plan) } else { text })?;
+    session.print_note_to_stderr(&format!("apply with: tiebeam apply {}", result.result_jobid));
     let has_failed = nodes.values().any(|node| node["result"] == "failed");
     Ok(if has_failed { CliExitStatus::JobFailed } else { CliExitStatus::Ok })
 }

@@ -57,6 +57,17 @@ impl CliSession {
         self.client.clone().ok_or(CliError::Call(Error::NoAddress))
     }
 
+    /// A new client for a command that runs for months. It learns the other nodes' addresses.
+    ///
+    /// # Errors
+    /// As [`client`](Self::client).
+    pub fn long_lived_client(&self) -> Result<crate::Client, CliError> {
+        let overrides = self.options.overrides();
+        let environment = connection_target::ClientConnectionSettingSources::from_process(&overrides)?;
+        let target = connection_target::resolve_target(&overrides, &environment)?;
+        Ok(target.into_client_builder().retry_for(self.options.retry_timeout()).build()?)
+    }
+
     /// Caches the addresses of the cluster's nodes, so that the next invocation can connect even if
     /// the configured node is down.
     pub fn refresh_node_address_cache(&self) {

@@ -16,10 +16,9 @@ use nix::{
         signal::{SigSet, Signal},
         stat::{Mode, umask},
     },
-    unistd::{Gid, Uid, getppid, initgroups, setresgid, setresuid, setsid},
+    unistd::{getppid, setsid},
 };
 use std::{
-    ffi::CString,
     fs::{self, File, OpenOptions},
     io::{self, Read, Write},
     os::{fd::AsFd, unix::fs::MetadataExt, unix::fs::fchown, unix::process::CommandExt},
@@ -199,17 +198,7 @@ fn change_user(launch: &LaunchSpec) -> Result<(), String> {
     for pipe in [io::stdin().as_fd(), io::stdout().as_fd()] {
         fchown(pipe, Some(account.uid), None).map_err(error_context("the owner of the pipes"))?;
     }
-    switch_user(&account.name, account.uid, account.gid)
-}
-
-/// Makes this process one of the user, with all of that user's groups.
-pub(crate) fn switch_user(name: &str, uid: u32, gid: u32) -> Result<(), String> {
-    let name = CString::new(name).map_err(error_context("the user's name"))?;
-    let uid = Uid::from_raw(uid);
-    let gid = Gid::from_raw(gid);
-    initgroups(&name, gid).map_err(error_context("the user's groups"))?;
-    setresgid(gid, gid, gid).map_err(error_context("the user's group"))?;
-    setresuid(uid, uid, uid).map_err(error_context("the user"))
+    tiebeam_os::switch_user(&account.name, account.uid, account.gid)
 }
 
 /// Returns a closure that prefixes an error with `what`.

@@ -4,7 +4,6 @@ pub(crate) mod exec_policy;
 pub(crate) mod journal;
 pub(crate) mod launcher;
 pub(crate) mod output_capture;
-pub(crate) mod output_drain;
 pub(crate) mod process_tree;
 pub(crate) mod shim_supervisor;
 pub(crate) mod spec;

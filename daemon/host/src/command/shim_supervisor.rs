@@ -452,7 +452,7 @@ impl<'a> Supervisor<'a> {
         crash_point("shim.ended");
         self.tree.delete_cgroup();
         if let Some(pipe) = self.output_pipe.filter(|_| self.leave_running) {
-            super::output_drain::discard_rest(pipe);
+            tiebeam_os::pipe::discard_rest(pipe);
         }
         ExitCode::SUCCESS
     }

@@ -5,7 +5,6 @@
 use crate::engine::Engine;
 use crate::engine::config_secrets::decrypt_secrets_in_place;
 use crate::features::SetupError;
-use nix::unistd::{Gid, Group, Uid, User};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use tiebeam_core::State;
@@ -13,7 +12,7 @@ use tiebeam_core::templates::NodeConfigFileTemplate;
 use tiebeam_executor::job_function_driver::state_visible_to_job;
 use tiebeam_jobs::framework::environment::{NodeWork, RolloutRequest};
 use tiebeam_proto::rollout::TemplateRolloutStep;
-use tiebeamd_host::templates::{self, FileSpec, Hook, QuorumCheck, RenderInput, install_record};
+use tiebeam_render::{FileSpec, Hook, QuorumCheck, RenderInput, install_record};
 use tiebeamd_host::{ProgramOrigin, StartRequest};
 use zeroize::Zeroizing;
 
@@ -45,30 +44,9 @@ fn build_managed_file_spec(
     file: &NodeConfigFileTemplate,
 ) -> Result<FileSpec, String> {
     check_target_file_allowed(engine, &path)?;
-    // To `chown`, the highest id means "no change".
-    let number = |name: &str| name.parse::<u32>().ok().filter(|id| *id != u32::MAX);
-    let find_user = |name: &str| {
-        let by_id = || User::from_uid(number(name)?.into()).ok().flatten();
-        let user = User::from_name(name).ok().flatten().or_else(by_id);
-        let uid = user.as_ref().map(|user| user.uid).or(number(name).map(Uid::from));
-        let uid = uid.ok_or(format!("this node has no user {name:?}"))?;
-        Ok::<_, String>((uid, user.map(|user| user.gid)))
-    };
-    let find_group = |name: &str| {
-        let gid = Group::from_name(name).ok().flatten().map(|group| group.gid);
-        gid.or(number(name).map(Gid::from)).ok_or(format!("this node has no group {name:?}"))
-    };
-    let (uid, primary_gid) = file.owner.as_deref().map(find_user).transpose()?.unzip();
-    let gid = file.group.as_deref().map(find_group).transpose()?;
-    Ok(FileSpec {
-        path,
-        text: file.text.clone(),
-        uid: uid.unwrap_or_else(Uid::effective).as_raw(),
-        gid: gid.or(primary_gid.flatten()).unwrap_or_else(Gid::effective).as_raw(),
-        mode: file.mode_bits(),
-        adopts_owner: uid.is_none(),
-        adopts_group: gid.is_none(),
-    })
+    let accounts = [&file.owner, &file.group].map(Option::as_deref);
+    FileSpec::new(path, file.text.clone(), accounts, file.mode_bits())
+        .map_err(|why| format!("this node has {why}"))
 }
 
 fn build_service_command(
@@ -166,6 +144,7 @@ pub(crate) fn preview_input(
         retracted,
         unreported_job: work.unreported_job,
         siblings: work.siblings,
+        is_standalone: false,
     })
 }
 
@@ -190,7 +169,7 @@ pub(crate) fn prepare(
     };
     let spec = &mut start.spec;
     let program = engine.host.daemon_binary_path().to_string_lossy();
-    spec.argv = [&program, templates::SUBCOMMAND].map(String::from).into();
+    spec.argv = [&program, tiebeam_render::SUBCOMMAND].map(String::from).into();
     spec.stdin = Zeroizing::new(serde_json::to_vec(&request).unwrap_or_default());
     spec.stdin_is_secret = false;
     // Leave child processes running when the command ends, because the template's `reload` command

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::templates::{SECTION, rollout_lock};
 use tiebeam_jobs::shared::template_changes::node_work::template_on_node;
-use tiebeamd_host::templates::install_record::{FOLDER, LockedRecords, owned_paths};
+use tiebeam_render::install_record::{FOLDER, LockedRecords, owned_paths};
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(10);
 const START_POLL: Duration = Duration::from_millis(500);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_jobs::framework::environment::NodeWork;
 use tiebeam_proto::rollout::TemplateRolloutStepResult;
-use tiebeamd_host::templates::{RenderInput, SUBCOMMAND};
+use tiebeam_render::{RenderInput, SUBCOMMAND};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Semaphore;
 use zeroize::Zeroizing;

@@ -13,7 +13,7 @@ use tiebeam_proto::rollout::{TemplateRolloutStep, TemplateRolloutStepResult};
 const DIFF_CHARS_MAX: usize = 12_000;
 
 /// The present and the wanted version of a file. `None` stands for an absent file.
-pub(super) struct FileChange {
+pub(crate) struct FileChange {
     pub path: PathBuf,
     pub old: Option<FileVersion>,
     pub new: Option<FileVersion>,
@@ -22,7 +22,7 @@ pub(super) struct FileChange {
 }
 
 #[derive(Default)]
-pub(super) struct Plan {
+pub(crate) struct Plan {
     pub files: Vec<FileChange>,
     /// The record's `own` and `originals` after the installation.
     pub own: OwnVersions,
@@ -33,7 +33,7 @@ pub(super) struct Plan {
     refusal: Option<String>,
 }
 
-pub(super) fn facts_of(version: &Option<FileVersion>) -> Option<Fingerprint> {
+pub(crate) fn facts_of(version: &Option<FileVersion>) -> Option<Fingerprint> {
     version.as_ref().map(|version| version.facts.clone())
 }
 
@@ -166,7 +166,9 @@ impl Plan {
         let foreign = old.as_ref().and_then(|old| foreign_reason(known, &old.facts, &new.facts));
         if let Some(why) = foreign.filter(|_| !request.force) {
             let shown = path.display();
-            let refusal = format!("{shown} {why}; template_apply with `force: true` overwrites it");
+            let remedy =
+                if request.is_standalone { "--force" } else { "template_apply with `force: true`" };
+            let refusal = format!("{shown} {why}; {remedy} overwrites it");
             if request.step != TemplateRolloutStep::Diff {
                 return Err(refusal);
             }

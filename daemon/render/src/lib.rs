@@ -1,4 +1,5 @@
-//! `tiebeamd render`: one step of a template's rollout on this node.
+//! One step of a template's rollout on this machine. A node runs it as `tiebeamd render`, and
+//! another server through [`standalone`].
 //!
 //! The daemon runs this subcommand as a supervised OS command, so the step survives a restart of
 //! the daemon. The process reads its request from standard input, and writes its report to a file.
@@ -8,12 +9,14 @@
 //! Between a package upgrade and its restart, an older daemon starts this program. The request
 //! therefore only gains fields, and each has a default.
 
+mod file_spec;
 mod hook_commands;
 mod install;
 pub mod install_record;
 mod plan;
 mod private_output;
 mod render;
+pub mod standalone;
 mod target_file_io;
 
 use install_record::LockedRecords;
@@ -25,27 +28,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use tiebeam_proto::rollout::{TemplateRolloutStep, TemplateRolloutStepResult};
 
+pub use file_spec::FileSpec;
 pub use hook_commands::{Hook, QuorumCheck};
-pub use tiebeam_jinja::Dialect;
+pub use tiebeam_jinja::{Dialect, check as check_syntax};
 
 /// The first argument of `tiebeamd` that selects [`main`].
 pub const SUBCOMMAND: &str = "render";
-
-#[derive(Clone, Serialize, Deserialize)]
-pub struct FileSpec {
-    /// The file's destination. The daemon has already checked this path against the node setting
-    /// `files.allow`.
-    pub path: PathBuf,
-    pub text: String,
-    pub uid: u32,
-    pub gid: u32,
-    pub mode: Option<u32>,
-    /// Whether `uid` is only the default for a new file, because the template names no owner.
-    #[serde(default)]
-    pub adopts_owner: bool,
-    #[serde(default)]
-    pub adopts_group: bool,
-}
 
 /// The input of `tiebeamd render` for one rollout step. It contains secrets in plaintext.
 #[derive(Serialize, Deserialize)]
@@ -82,10 +70,13 @@ pub struct RenderInput {
     /// The other templates of the same service. This template's commands may quote their files.
     #[serde(default)]
     pub siblings: Vec<String>,
+    /// Whether `tiebeam render` asks, whose errors name other remedies.
+    #[serde(default)]
+    pub is_standalone: bool,
 }
 
 fn run_step(request: &RenderInput) -> Result<TemplateRolloutStepResult, String> {
-    let unreadable = |error| format!("the node's record: {error}");
+    let unreadable = |error| format!("the record in {}: {error}", request.record_folder.display());
     if request.step == TemplateRolloutStep::Diff {
         // A dry run takes no lock, so that it does not wait for a rollout's commands.
         let record = install_record::read(&request.record_folder).map_err(unreadable)?;
@@ -118,12 +109,15 @@ pub fn main() -> ExitCode {
         report.error = Some(error);
         report
     });
+    if request.is_standalone {
+        return standalone::send_report(&report);
+    }
     let Some(result_path) = &request.result_path else {
         println!("{}", serde_json::json!(report));
         return ExitCode::SUCCESS;
     };
     let json = serde_json::json!({"output": report}).to_string();
-    match tiebeamd_store::durable_file::replace_atomically(result_path, json.as_bytes(), 0o600) {
+    match tiebeam_os::durable_file::replace_atomically(result_path, json.as_bytes(), 0o600) {
         Ok(()) if report.error.is_none() => ExitCode::SUCCESS,
         _ => ExitCode::FAILURE,
     }

@@ -15,15 +15,15 @@ use super::target_file_io::{
     rename_staged_file, stage_file, staged_path, staged_path_with_suffix,
 };
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use tiebeam_os::crash_point::crash_point;
+use tiebeam_os::durable_file::{ensure_dir, replace_atomically};
 use tiebeam_proto::rollout::TemplateRolloutStepResult;
-use tiebeamd_store::crash_point::crash_point;
-use tiebeamd_store::durable_file::{ensure_dir, replace_atomically};
 
 /// The folder beside `replaced-files` for the output of failed commands that may quote a secret.
 const OUTPUT_FOLDER: &str = "template-output";
 
-pub(super) struct Installer<'a> {
+pub(crate) struct Installer<'a> {
     request: &'a RenderInput,
     folder: LockedRecords,
     record: InstallRecord,
@@ -68,12 +68,14 @@ impl<'a> Installer<'a> {
         Ok(Plan::new(self.request, &self.record)?.report(&self.record))
     }
 
-    fn back_up_overwritten_file(&self, path: &Path, old: &FileVersion) -> io::Result<()> {
-        let folder = &self.request.replaced_folder;
+    fn backup_path(&self, path: &Path) -> PathBuf {
         let name = format!("{}{}", self.request.job, path.to_string_lossy().replace('/', "-"));
-        let name = &name[..name.floor_char_boundary(200)];
-        let kept = ensure_dir(folder, 0o700)
-            .and_then(|()| replace_atomically(&folder.join(name), &old.content, 0o600));
+        self.request.replaced_folder.join(&name[..name.floor_char_boundary(200)])
+    }
+
+    fn back_up_overwritten_file(&self, path: &Path, old: &FileVersion) -> io::Result<()> {
+        let kept = ensure_dir(&self.request.replaced_folder, 0o700)
+            .and_then(|()| replace_atomically(&self.backup_path(path), &old.content, 0o600));
         kept.map_err(|error| error.source)
     }
 
@@ -183,6 +185,14 @@ impl<'a> Installer<'a> {
         let plan = Plan::new(self.request, &self.record)?;
         let mut report = plan.report(&self.record);
         self.save_old_files(&plan)?;
+        let forced = plan.changes().filter(|it| it.needs_backup && plan.own.contains_key(&it.path));
+        report.warnings.extend(forced.map(|FileChange { path, .. }| {
+            format!(
+                "a copy of the overwritten {} is in {}",
+                path.display(),
+                self.backup_path(path).display()
+            )
+        }));
         if report.is_changed {
             self.record_undo_state(&plan)?;
             crash_point("render.recorded");

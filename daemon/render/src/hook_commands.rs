@@ -2,16 +2,17 @@
 //! reach the other nodes afterwards.
 
 use super::private_output::PrivateOutput;
-use crate::command::launcher::switch_user;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, Uid, User};
 use serde::{Deserialize, Serialize};
+use std::io::Write;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
+use tiebeam_os::switch_user;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 const REACH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -19,7 +20,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const STAGED: &str = "{staged}";
 /// The argument after `render` that selects [`exec_as_user`].
-pub(super) const AS_USER: &str = "--as-user";
+pub(crate) const AS_USER: &str = "--as-user";
 
 /// A template's `check`, `reload` or `verify` command, already authorized by the node's exec
 /// policy.
@@ -34,7 +35,7 @@ pub struct Hook {
 }
 
 impl Hook {
-    pub(super) fn has_staged_file_placeholder(&self) -> bool {
+    pub(crate) fn has_staged_file_placeholder(&self) -> bool {
         self.argv.iter().any(|word| word.contains(STAGED))
     }
 
@@ -56,13 +57,14 @@ impl Hook {
     /// Runs the command with a timeout, replacing `{staged}` in its arguments with the path
     /// `staged`. `name` is `check`, `reload` or `verify`, for use in messages. With `private_log`,
     /// the output is kept from the job, and is written to that file after a failure.
-    pub(super) fn run(
+    pub(crate) fn run(
         &self,
         name: &str,
         staged: &Path,
         private_log: Option<&Path>,
     ) -> Result<(), String> {
-        println!("{}{name}", tiebeam_proto::rollout::HEADING_PREFIX);
+        // A closed log must not end the step between its rename and its check.
+        let _ = writeln!(std::io::stdout(), "{}{name}", tiebeam_proto::rollout::HEADING_PREFIX);
         let argv = self.argv.iter().map(|word| word.replace(STAGED, &staged.to_string_lossy()));
         let hook = Hook { argv: argv.collect(), ..self.clone() };
         let mut command = hook.to_command();
@@ -101,7 +103,7 @@ fn run_with_timeout(name: &str, mut command: Command) -> Result<(), String> {
 }
 
 /// Replaces this process with the command in its last argument, as that command's user.
-pub(super) fn exec_as_user() -> ExitCode {
+pub(crate) fn exec_as_user() -> ExitCode {
     let exec = || -> Result<std::convert::Infallible, String> {
         let json = std::env::args().next_back().unwrap_or_default();
         let hook: Hook = serde_json::from_str(&json).map_err(|it| it.to_string())?;
@@ -133,7 +135,7 @@ fn accepts_connection(address: &str) -> bool {
 impl QuorumCheck {
     /// Fails unless enough voters accept a TCP connection in time. The check opens new connections,
     /// because a faulty firewall rule usually still lets established ones pass.
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), String> {
         let deadline = Instant::now() + REACH_TIMEOUT;
         let (sender, receiver) = mpsc::channel();
         for address in self.addresses.iter().filter(|_| self.needed > 0) {

@@ -10,7 +10,7 @@ use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
-use tiebeamd_store::durable_file::sync_folder_io;
+use tiebeam_os::durable_file::sync_folder_io;
 
 const READ_BYTES_MAX: u64 = 64 << 20;
 /// The kernel's limit for one extended attribute, and for the list of their names.
@@ -20,7 +20,7 @@ const ACL: &str = "system.posix_acl_access";
 const BOUND_TO_CONTENT: [&str; 3] = ["security.capability", "security.evm", "security.ima"];
 
 /// A file's extended attributes, which include its ACL and its SELinux label.
-pub(super) type Xattrs = BTreeMap<String, Vec<u8>>;
+pub(crate) type Xattrs = BTreeMap<String, Vec<u8>>;
 
 /// A file's content hash, owner and mode. Two versions of a file count as equal if all of these
 /// match.
@@ -44,7 +44,7 @@ impl Fingerprint {
 }
 
 /// One version of a file, on the disk or still to be written.
-pub(super) struct FileVersion {
+pub(crate) struct FileVersion {
     pub content: Vec<u8>,
     pub facts: Fingerprint,
     /// `None` for a new file, which gets what its directory gives it.
@@ -83,7 +83,7 @@ fn write_xattrs(file: &File, wanted: &Xattrs) -> io::Result<()> {
 }
 
 /// Returns `None` if there is no such file.
-pub(super) fn read_file(path: &Path) -> io::Result<Option<FileVersion>> {
+pub(crate) fn read_file(path: &Path) -> io::Result<Option<FileVersion>> {
     let flags = nix::fcntl::OFlag::O_NOFOLLOW | nix::fcntl::OFlag::O_NONBLOCK;
     let unusable = || io::Error::other("it is a link, no plain file, or larger than 64 MiB");
     let mut file = match File::options().read(true).custom_flags(flags.bits()).open(path) {
@@ -103,29 +103,29 @@ pub(super) fn read_file(path: &Path) -> io::Result<Option<FileVersion>> {
 
 /// The temporary path at which a file's new version is written. The name starts with a dot and has
 /// its own suffix, so that a service's `include *.conf` does not match it.
-pub(super) fn staged_path(path: &Path) -> PathBuf {
+pub(crate) fn staged_path(path: &Path) -> PathBuf {
     path.with_file_name(format!(".{}.tiebeam-new", path.file_name().unwrap_or_default().display()))
 }
 
 /// The temporary path of a file that `check` gets as `{staged}`. It keeps the suffix, because
 /// checkers such as `systemd-analyze` need it, and the directory, because of relative includes.
-pub(super) fn staged_path_with_suffix(path: &Path) -> PathBuf {
+pub(crate) fn staged_path_with_suffix(path: &Path) -> PathBuf {
     path.with_file_name(format!(".tiebeam-new.{}", path.file_name().unwrap_or_default().display()))
 }
 
-pub(super) fn remove_staged_files(path: &Path) -> io::Result<()> {
+pub(crate) fn remove_staged_files(path: &Path) -> io::Result<()> {
     remove_file(&staged_path(path))?;
     remove_file(&staged_path_with_suffix(path))
 }
 
 /// Writes and syncs a version at a temporary path.
-pub(super) fn stage_file(staged: &Path, version: &FileVersion) -> io::Result<()> {
+pub(crate) fn stage_file(staged: &Path, version: &FileVersion) -> io::Result<()> {
     let Fingerprint { uid, gid, mode, .. } = version.facts;
     remove_file(staged)?;
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(staged)?;
     file.write_all(&version.content)?;
     fchown(&file, Some(uid), Some(gid)).map_err(|why| {
-        let remedy = "name an `owner` and `group` that the daemon may set";
+        let remedy = "name an `owner` and `group` that this process may set";
         io::Error::other(format!("it cannot belong to {uid}:{gid}: {why}; {remedy}"))
     })?;
     if let Some(xattrs) = &version.xattrs {
@@ -135,19 +135,19 @@ pub(super) fn stage_file(staged: &Path, version: &FileVersion) -> io::Result<()>
     file.sync_all()
 }
 
-pub(super) fn rename_staged_file(staged: &Path, path: &Path) -> io::Result<()> {
+pub(crate) fn rename_staged_file(staged: &Path, path: &Path) -> io::Result<()> {
     fs::rename(staged, path)?;
     path.parent().map_or(Ok(()), sync_folder_io)
 }
 
 /// Removes a file durably, if there is one.
-pub(super) fn remove_file(path: &Path) -> io::Result<()> {
+pub(crate) fn remove_file(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed.and_then(|()| path.parent().map_or(Ok(()), sync_folder_io)),
     }
 }
 
-pub(super) fn prefix_error_with_path(path: &Path) -> impl Fn(io::Error) -> String + use<'_> {
+pub(crate) fn prefix_error_with_path(path: &Path) -> impl Fn(io::Error) -> String + use<'_> {
     move |error| format!("{}: {error}", path.display())
 }

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 /// Hands the pipe to a `cat`, which ends with the last writer. It is no `tiebeamd`, so that it
 /// survives `pkill tiebeamd`.
-pub(crate) fn discard_rest(pipe: PipeReader) {
+pub fn discard_rest(pipe: PipeReader) {
     let _ = rustix::io::ioctl_fionbio(&pipe, false);
     let mut cat = Command::new("cat");
     cat.stdin(pipe).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);

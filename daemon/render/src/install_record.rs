@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
-use tiebeamd_store::durable_file::{ensure_dir, replace_atomically};
+use tiebeam_os::durable_file::{ensure_dir, replace_atomically};
 
 /// The folder in the data directory that has one folder for each template.
 pub const FOLDER: &str = "templates";
@@ -15,11 +15,11 @@ const RECORD_FILE: &str = "record.json";
 
 /// For each managed file, the versions that this node expects on disk. Any other version counts as
 /// drift. `None` stands for an absent file.
-pub(super) type OwnVersions = BTreeMap<PathBuf, Vec<Option<Fingerprint>>>;
+pub(crate) type OwnVersions = BTreeMap<PathBuf, Vec<Option<Fingerprint>>>;
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct InstallRecord {
+pub(crate) struct InstallRecord {
     pub own: OwnVersions,
     /// Whether the service needs a reload, because it may have loaded other versions than those on
     /// disk. The flag is saved before the first file is replaced, so the reload happens even after
@@ -37,7 +37,7 @@ pub(super) struct InstallRecord {
 
 /// What was at a path when the template took it over.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct Original {
+pub(crate) struct Original {
     /// `None` if the template created the file.
     pub facts: Option<Fingerprint>,
     pub xattrs: Option<Xattrs>,
@@ -47,7 +47,7 @@ pub(super) struct Original {
 
 /// A failed installation. It is kept because a node that cuts itself off cannot report in time.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct Failure {
+pub(crate) struct Failure {
     pub job: String,
     pub error: String,
 }
@@ -65,7 +65,7 @@ impl InstallRecord {
     }
 }
 
-pub(super) fn read(folder: &Path) -> io::Result<InstallRecord> {
+pub(crate) fn read(folder: &Path) -> io::Result<InstallRecord> {
     match fs::read(folder.join(RECORD_FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(InstallRecord::default()),
         bytes => Ok(serde_json::from_slice(&bytes?)?),
@@ -77,7 +77,7 @@ pub fn owned_paths(folder: &Path) -> Vec<PathBuf> {
     read(folder).unwrap_or_default().own.into_keys().collect()
 }
 
-pub(super) fn read_saved_version(
+pub(crate) fn read_saved_version(
     folder: &Path,
     facts: &Fingerprint,
     xattrs: Option<&Xattrs>,
@@ -88,7 +88,7 @@ pub(super) fn read_saved_version(
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct UndoRecord {
+pub(crate) struct UndoRecord {
     /// The id of the job whose installation this record can undo.
     pub job: String,
     /// The version of each file before the installation, or `None` if it did not exist. The
@@ -108,7 +108,7 @@ pub struct LockedRecords {
 }
 
 impl LockedRecords {
-    pub(super) fn lock(path: &Path) -> io::Result<LockedRecords> {
+    pub(crate) fn lock(path: &Path) -> io::Result<LockedRecords> {
         for folder in path.parent().into_iter().chain([path]) {
             ensure_dir(folder, 0o700).map_err(|error| error.source)?;
         }
@@ -125,7 +125,7 @@ impl LockedRecords {
     }
 
     /// Writes the record, and deletes the saved file contents that it no longer refers to.
-    pub(super) fn write(&self, record: &InstallRecord) -> io::Result<()> {
+    pub(crate) fn write(&self, record: &InstallRecord) -> io::Result<()> {
         self.write_file(RECORD_FILE, &serde_json::to_vec(record)?)?;
         let previous = record.undo.iter().flat_map(|undo| undo.files.values().flatten());
         let originals = record.undo.iter().flat_map(|undo| undo.originals.values());
@@ -137,7 +137,7 @@ impl LockedRecords {
         unused.try_for_each(|entry| fs::remove_file(entry.path()))
     }
 
-    pub(super) fn write_file(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
+    pub(crate) fn write_file(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         replace_atomically(&self.path.join(name), bytes, 0o600).map_err(|error| error.source)
     }
 

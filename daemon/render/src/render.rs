@@ -5,9 +5,9 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 const FILE_BYTES_MAX: usize = 4 << 20;
 const MEMORY_BYTES_MAX: u64 = 256 << 20;
-pub(super) const READABLE_BY_OTHERS: u32 = 0o004;
+pub(crate) const READABLE_BY_OTHERS: u32 = 0o004;
 
-pub(super) struct RenderedFile {
+pub(crate) struct RenderedFile {
     pub content: String,
     pub has_secret: bool,
     pub warning: Option<String>,
@@ -37,7 +37,7 @@ fn data_segment_bytes() -> Option<u64> {
 
 /// Renders all files under a memory limit. The limit is lifted afterwards, because the template's
 /// `check`, `reload` and `verify` commands would inherit it.
-pub(super) fn render_files(request: &RenderInput) -> Result<Vec<RenderedFile>, String> {
+pub(crate) fn render_files(request: &RenderInput) -> Result<Vec<RenderedFile>, String> {
     let limits = getrlimit(Resource::RLIMIT_DATA).ok();
     if let Some(((soft, hard), used)) = limits.zip(data_segment_bytes()) {
         let _ = setrlimit(Resource::RLIMIT_DATA, soft.min(used + MEMORY_BYTES_MAX), hard);

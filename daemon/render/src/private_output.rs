@@ -1,18 +1,17 @@
 //! Keeps the output of a template's command on the node. A checker may quote any part of a secret
 //! in any spelling, so masking cannot make that output safe for the history.
 
-use crate::command::output_drain::discard_rest;
-use crate::command::stdin_writer::set_nonblocking;
 use rustix::event::{PollFd, PollFlags, poll};
 use std::io::{self, PipeReader, PipeWriter, Read};
 use std::path::Path;
 use std::process::Command;
 use std::thread::JoinHandle;
-use tiebeamd_store::durable_file::{ensure_dir, replace_atomically};
+use tiebeam_os::durable_file::{ensure_dir, replace_atomically};
+use tiebeam_os::pipe::discard_rest;
 
 const BYTES_MAX: usize = 1 << 20;
 
-pub(super) struct PrivateOutput {
+pub(crate) struct PrivateOutput {
     reader: JoinHandle<Vec<u8>>,
     /// Closing this pipe ends the reader. The output stays open if the command starts a service.
     stop: PipeWriter,
@@ -40,7 +39,7 @@ impl PrivateOutput {
     pub fn capture(command: &mut Command) -> io::Result<PrivateOutput> {
         let (pipe, writer) = io::pipe()?;
         let (stopped, stop) = io::pipe()?;
-        set_nonblocking(&pipe)?;
+        rustix::io::ioctl_fionbio(&pipe, true)?;
         command.stderr(writer.try_clone()?).stdout(writer);
         let reader = std::thread::spawn(move || read_until_stopped(pipe, &stopped));
         Ok(PrivateOutput { reader, stop })
@@ -52,7 +51,7 @@ impl PrivateOutput {
     }
 }
 
-pub(super) fn save(output: &[u8], path: &Path) -> io::Result<()> {
+pub(crate) fn save(output: &[u8], path: &Path) -> io::Result<()> {
     let folder = ensure_dir(path.parent().unwrap_or(path), 0o700);
     folder.and_then(|()| replace_atomically(path, output, 0o600)).map_err(|error| error.source)
 }

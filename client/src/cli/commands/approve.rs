@@ -1,0 +1,73 @@
+//! `tiebeam approve`: shows another user's plan, asks, and grants the approval.
+
+use super::result_printer::{print_job_result, render_dry_run_plan};
+use super::subcommand_trait::RunnableSubcommand;
+use crate::StartOptions;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::output_settings::{OutputSettings, print_stderr, render_warning_line};
+use crate::cli::output::prompt;
+use crate::cli::session::CliSession;
+use serde_json::{Value, json};
+use tiebeam_proto::record::is_hidden_secret;
+
+/// Review another user's plan, and allow that user to apply it
+///
+/// You must be in the group that the setting approvals.group names.
+#[derive(clap::Parser, Clone, Debug)]
+#[command(name = "approve", verbatim_doc_comment)]
+pub struct ApproveCommand {
+    /// The plan's id
+    #[arg(value_name = "ID")]
+    plan: String,
+    /// The reason, which is kept in the record
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+}
+
+fn render_request(record: &Value, screen: &OutputSettings) -> String {
+    let [user, name] = ["user", "name"].map(|key| screen.render_inline(&record[key]));
+    let reason = record["reason"].as_str().unwrap_or("no reason is given");
+    let mut text =
+        format!("{user} wants to run {name}: {}\n", screen.escape_to_single_line(reason));
+    let result = &record["result"];
+    for part in
+        [&record["parameters"], &result["result_output"]].into_iter().filter(|it| !it.is_null())
+    {
+        text.extend(screen.render_value(part).lines().map(|line| format!("  {line}\n")));
+    }
+    let plan = &result["result_plan"];
+    text.extend(plan["diff"].is_array().then(|| render_dry_run_plan(plan, screen)));
+    let window = plan["confirm_within_s"].as_u64();
+    text.extend(
+        window.map(|it| format!("it is reverted unless {user} confirms it within {it} s\n")),
+    );
+    let warnings = result["result_warnings"].as_array().into_iter().flatten();
+    let parameters = record["parameters"].as_object().into_iter().flatten();
+    let withheld =
+        parameters.filter(|(_, value)| is_hidden_secret(value) || value["secret"] == "withheld");
+    let withheld =
+        withheld.map(|(name, _)| format!("`{name}` is withheld, so you cannot review it"));
+    let warnings = warnings.map(|it| screen.render_inline(it)).chain(withheld);
+    text + &String::from_iter(warnings.map(|it| render_warning_line(&it, screen)))
+}
+
+impl RunnableSubcommand for ApproveCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+        let client = session.client()?;
+        // A log of a pipeline needs the readable diff too, and the same escapes.
+        let screen = OutputSettings { terminal: true, ..OutputSettings::for_stderr(false) };
+        print_stderr(&render_request(&client.info(&self.plan)?, &screen));
+        if !self.yes && !prompt::ask_confirmation("Approve this?")? {
+            return Ok(CliExitStatus::JobFailed);
+        }
+        let options = StartOptions { reason: self.reason, ..StartOptions::default() };
+        print_job_result(
+            &client.exec("approval_grant", json!({"plan": self.plan}), &options)?,
+            session,
+        )
+    }
+}

@@ -1,0 +1,119 @@
+//! Fetches and watches the values that a template reads.
+
+use crate::cli::output::cli_error::CliError;
+use crate::config_reveal_and_watch::MISSING_PATH;
+use crate::{Client, Error, ErrorCode, StartOptions};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use tiebeam_proto::record::is_hidden_secret;
+
+/// Values that change all the time must still be rendered.
+const PASSES_MAX: usize = 5;
+
+/// The value at each path, with hashes in place of secrets. `None` if there is nothing.
+pub(super) type Masked = BTreeMap<String, Option<Value>>;
+
+/// A JSON pointer below a path, and the hash that stands there.
+type Hashes = Vec<(String, Value)>;
+
+/// The last reveal of each path. Each reveal adds two records to the history, so it is repeated
+/// only if a secret has changed.
+#[derive(Default)]
+pub(super) struct Secrets(BTreeMap<String, (Hashes, Value)>);
+
+async fn get(client: &Client, path: &str) -> Result<Option<Value>, Error> {
+    match client.run("config_get", json!({"path": path}), &StartOptions::volatile()).await {
+        Err(Error::Job(result)) if result.result_desc.starts_with(MISSING_PATH) => Ok(None),
+        result => Ok(Some(result?.result_output.unwrap_or_default())),
+    }
+}
+
+fn explain_refusal(error: Error, hint: String) -> Error {
+    match error {
+        Error::Rpc(error) if error.code == ErrorCode::Forbidden => Error::Rpc(error.hint(hint)),
+        other => other,
+    }
+}
+
+/// Several paths are read until two passes agree, so that no file has half of a change.
+pub(super) async fn fetch(client: &Client, paths: &[String]) -> Result<Masked, Error> {
+    let mut values = Masked::new();
+    for _ in 0..if paths.len() > 1 { PASSES_MAX } else { 1 } {
+        let before = std::mem::take(&mut values);
+        for path in paths {
+            let hint = format!("the user needs a permit for config_get on {path}");
+            let value = get(client, path).await.map_err(|error| explain_refusal(error, hint))?;
+            values.insert(path.clone(), value);
+        }
+        if before == values {
+            break;
+        }
+    }
+    Ok(values)
+}
+
+/// Returns once a value differs from `known`, even if it has changed before this call.
+pub(super) async fn changed(client: &Client, known: &Masked) -> Result<(), Error> {
+    let mut watches = tokio::task::JoinSet::new();
+    for (path, value) in known.clone() {
+        let client = client.clone();
+        watches.spawn(async move { client.config_watch(&path, &value.unwrap_or_default()).await });
+    }
+    match watches.join_next().await {
+        Some(ended) => ended.map_or(Ok(()), |watched| watched.map(drop)),
+        None => std::future::pending().await,
+    }
+}
+
+fn hashes(value: &Value, pointer: &str) -> Hashes {
+    let below = |key: &str, child| {
+        hashes(child, &format!("{pointer}/{}", key.replace('~', "~0").replace('/', "~1")))
+    };
+    match value {
+        _ if is_hidden_secret(value) => vec![(pointer.to_owned(), value.clone())],
+        Value::Object(map) => map.iter().flat_map(|(key, child)| below(key, child)).collect(),
+        Value::Array(items) => {
+            items.iter().enumerate().flat_map(|(at, child)| below(&at.to_string(), child)).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+impl Secrets {
+    /// The same values, with the secrets below `app` in clear.
+    pub async fn reveal(&mut self, client: &Client, masked: &Masked) -> Result<Masked, CliError> {
+        let mut values = masked.clone();
+        for (path, value) in values.iter_mut().filter(|(path, _)| path.starts_with("app")) {
+            let Some(value) = value else { continue };
+            let wanted = hashes(value, "");
+            if !wanted.is_empty() && self.0.get(path).is_none_or(|(known, _)| *known != wanted) {
+                let hint = format!("{path} has a secret, so the permit needs `reveal: true`");
+                let plain =
+                    client.config_reveal(path).await.map_err(|it| explain_refusal(it, hint))?;
+                if hashes(&get(client, path).await?.unwrap_or_default(), "") != wanted {
+                    let message = format!("a secret in {path} has changed while it was read");
+                    return Err(CliError::Failed { message, hint: Some("try again".to_owned()) });
+                }
+                self.0.insert(path.clone(), (wanted.clone(), plain));
+            }
+            for (pointer, _) in &wanted {
+                if let Some((place, plain)) =
+                    value.pointer_mut(pointer).zip(self.0[path].1.pointer(pointer))
+                {
+                    place.clone_from(plain);
+                }
+            }
+        }
+        Ok(values)
+    }
+}
+
+/// The variables of a text.
+pub(super) fn variables(node: &Value, values: &Masked) -> Value {
+    let mut all = json!({"node": node});
+    for (path, value) in values.iter().filter_map(|(path, it)| Some((path, it.as_ref()?))) {
+        let names = path.split('/').map(|name| name.replace("~1", "/").replace("~0", "~"));
+        *names.fold(&mut all, |parent, name| &mut parent[name]) = value.clone();
+    }
+    all
+}
