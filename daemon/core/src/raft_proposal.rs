@@ -221,6 +221,8 @@ pub enum PlannedStateWrite {
     /// Writes nothing. It describes other writes outside the configuration as a line of the diff,
     /// so that a plan shows and binds them. From feature level 20 on.
     Shown { change: Box<tiebeam_proto::record::Change> },
+    /// Writes an approver's name on a saved plan. From feature level 21 on.
+    Approve { plan: String, by: String },
 }
 
 impl PlannedStateWrite {

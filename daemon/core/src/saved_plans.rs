@@ -38,6 +38,9 @@ pub struct SavedDryRunPlan {
     pub until: Option<Time>,
     /// The id of the job that applied the plan.
     pub used_by: Option<String>,
+    /// From feature level 21 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub approved_by: Option<String>,
 }
 
 /// The plan that a submission applies.
@@ -198,6 +201,20 @@ impl State {
         Ok(())
     }
 
+    /// The plan with this id, if it is neither used nor expired.
+    pub fn open_plan(&self, id: &str) -> Option<&SavedDryRunPlan> {
+        let plan = self.plans.get(&parse_job_id(id)?.1)?;
+        (plan.used_by.is_none() && self.is_saved_plan_unexpired(plan)).then_some(plan)
+    }
+
+    /// The first approver stays on the plan.
+    pub(crate) fn approve_plan(&mut self, id: &str, user: &str) {
+        if let Some(plan) = parse_job_id(id).and_then(|(_, sequence)| self.plans.get_mut(&sequence))
+        {
+            plan.approved_by.get_or_insert_with(|| user.to_owned());
+        }
+    }
+
     fn is_saved_plan_unexpired(&self, plan: &SavedDryRunPlan) -> bool {
         self.last_entry_time().is_before_expiry(plan.expires_us, plan.until)
     }
@@ -208,6 +225,9 @@ impl State {
         let saved = parse_job_id(&id).and_then(|(_, sequence)| self.plans.get_mut(&sequence));
         if let Some(saved) = saved {
             saved.used_by = Some(job.record.job.to_string());
+            if let Some(user) = &saved.approved_by {
+                job.set_result_plan_field("approved_by", json!(user));
+            }
         }
         job.set_result_plan_field("plan", json!(id));
     }
@@ -227,6 +247,7 @@ impl State {
             expires_us: self.clock_us.saturating_add(LIFETIME_US),
             until: self.wall_clock_expiry(LIFETIME_US),
             used_by: None,
+            approved_by: None,
         };
         self.plans.insert(job.sequence, plan);
         job.set_result_plan_field("plan", json!(job.record.job));

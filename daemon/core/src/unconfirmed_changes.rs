@@ -157,6 +157,7 @@ pub fn find_irreversible_effect(
         PlannedStateWrite::File { .. } => Some("a change of a bucket's files"),
         PlannedStateWrite::LockRelease { .. }
         | PlannedStateWrite::DropRetractions { .. }
+        | PlannedStateWrite::Approve { .. }
         | PlannedStateWrite::CancelTokenJobs { .. }
         | PlannedStateWrite::ClockAccept { .. }
         | PlannedStateWrite::ResolveUnconfirmed { .. } => Some("this job"),

@@ -25,6 +25,7 @@ mod pdu_outlet_lookup;
 pub mod polled_machine_status;
 pub mod probe_action_request;
 pub mod probe_protocol;
+mod program_params;
 mod reboot_escalation;
 pub mod reboot_escalation_step;
 pub mod registry;

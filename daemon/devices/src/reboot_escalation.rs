@@ -6,7 +6,6 @@ use crate::polled_machine_status::MachinePowerAndBootStatus;
 use crate::probe_action_request::{BmcPowerAction, DeviceActionRequest};
 use crate::reboot_escalation_step::{NOTIFY_PROGRAM, RebootEscalationStep};
 use crate::registry::DeviceRegistry;
-use std::collections::BTreeMap;
 
 impl RebootEscalationStep {
     /// Builds the device request for this restart method, given the machine's status.
@@ -22,7 +21,7 @@ impl RebootEscalationStep {
         let cycle =
             |feeds| DeviceActionRequest::Cycle { down_s: device.entry.shutdown_timeout_s(), feeds };
         let program = |name: &str| match registry.find_device_action_program("ladder", name) {
-            Ok(program) => Ok(DeviceActionRequest::Program { program, words: BTreeMap::new() }),
+            Ok(_) => registry.program_step("ladder", name).map_err(|error| error.message),
             Err(_) => Err(format!("there is no program {name} that runs as an action")),
         };
         match self {

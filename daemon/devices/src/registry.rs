@@ -7,6 +7,7 @@ use crate::check;
 use crate::check::kind::CheckKind;
 use crate::config::{Device, DeviceEntry, deserialize_fields};
 use crate::firmware::image_store_protocol::RemoteVolumeConfig;
+use crate::probe_action_request::DeviceActionRequest;
 use crate::probe_protocol::{DeviceCredential, DeviceCredentials};
 use crate::site_program::SiteDefinedDeviceProgram;
 use crate::vcenter::VcenterSettings;
@@ -156,6 +157,17 @@ impl DeviceRegistry {
     ) -> Result<SiteDefinedDeviceProgram, RpcError> {
         let none = || RpcError::no_such(field, "acting program", name, self.program_names(true));
         self.find_program(name).filter(|program| program.acts).ok_or_else(none)
+    }
+
+    /// The request for a program that is a step of another action, and so gets only its defaults.
+    ///
+    /// # Errors
+    /// There is no such program, or it needs a value.
+    pub fn program_step(&self, field: &str, name: &str) -> Result<DeviceActionRequest, RpcError> {
+        let program = self.find_device_action_program(field, name)?;
+        let why = format!("give each parameter of the program {name} a usable `default`");
+        let words = program.bind(None).map_err(|_| RpcError::invalid(field, why))?;
+        Ok(DeviceActionRequest::Program { program, words })
     }
 
     /// The check of this name.

@@ -147,9 +147,7 @@ impl DeviceRegistry {
                 _ if *rung == RebootEscalationStep::Tell || restarts[..at].contains(rung) => {
                     return Err(form());
                 }
-                RebootEscalationStep::Program(name) => {
-                    drop(self.find_device_action_program("ladder", name)?)
-                }
+                RebootEscalationStep::Program(name) => drop(self.program_step("ladder", name)?),
                 _ => {}
             }
         }

@@ -27,6 +27,9 @@ pub struct SiteDefinedDeviceProgram {
     /// Whether the machine has a new SSH host key after the program has run.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub rekeys: bool,
+    /// From feature level 21 on.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub params: Vec<tiebeam_proto::plugin::PluginParam>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,7 +84,7 @@ impl SiteDefinedDeviceProgram {
         } else if self.on == SiteProgramRunLocation::Device && self.credential.is_some() {
             ("credential", "only a program with `on: member` gets a credential")
         } else {
-            return Ok(());
+            return self.validate_params().map_err(|why| RpcError::invalid("params", why));
         };
         Err(RpcError::invalid(field, why))
     }

@@ -27,12 +27,12 @@ use tiebeam_history::cause::Cause;
 use tiebeam_jobs::Job;
 use tiebeam_jobs::framework::environment::ChildJobOptions;
 use tiebeam_jobs::schedules::due_runs::DueScheduledRun;
-use tiebeam_jobs::shared::future_job_names;
+use tiebeam_jobs::shared::{approvals, future_job_names};
 use tiebeam_proto::nearest::nearest;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
 use tiebeam_proto::{ErrorCode, RpcError, canonical, report};
 use tiebeamd_front::bucket_request_types::FILES_PROTOCOL;
-use tiebeamd_front::service_trait::{LoginSourceAddress, RpcCallContext};
+use tiebeamd_front::service_trait::{AuthMethod, LoginSourceAddress, RpcCallContext};
 
 /// A call that passed admission, with its job definition.
 pub(super) struct AdmittedJobSubmission {
@@ -69,18 +69,46 @@ pub async fn start_job_by_name(
     kwargs: CallOptions,
 ) -> Result<AcceptedJob, RpcError> {
     let key = kwargs.request_id.clone();
-    let started = match find_job_definition(engine, name) {
-        Ok(_) if name == "file_put" && call.facts.protocol == FILES_PROTOCOL => {
-            start_job(engine, call, &tiebeam_jobs::FILE_UPLOAD, kwargs).await
-        }
-        Ok(job) => start_job(engine, call, job, kwargs).await,
+    let admitted = find_job_definition(engine, name).and_then(|job| {
+        let is_upload = name == "file_put" && call.facts.protocol == FILES_PROTOCOL;
+        let job = if is_upload { &tiebeam_jobs::FILE_UPLOAD } else { job };
+        let admitted = admit_client_call(engine, call, job, kwargs)?;
+        check_approval(engine, call, &admitted.call).map(|()| admitted)
+    });
+    let started = match admitted {
+        Ok(admitted) => start_admitted_job(engine, admitted).await,
         Err(error) => Err(error),
     };
     started.map_err(|error| RpcError { request_id: error.request_id.clone().or(key), ..error })
 }
 
-/// Like `start_job_by_name`, but takes the job's definition. It can therefore also start internal
-/// jobs, which are not in the catalogue that clients see.
+fn check_approval(
+    engine: &Engine,
+    context: &RpcCallContext,
+    call: &job_call_admission::AdmittedJobCall,
+) -> Result<(), RpcError> {
+    let state = engine.applied.state();
+    let job = (call.declaration, &call.params);
+    let Err(refusal) = approvals::check_call(&state, job, &call.kwargs, &call.user, call.submitted)
+    else {
+        return Ok(());
+    };
+    let is_local =
+        context.caller.as_ref().is_some_and(|it| matches!(it.via, AuthMethod::Unix { .. }));
+    // The retry of a call that has become a job starts nothing.
+    if is_local && call.user == "root" || call.existing_job_id(&state).is_some() {
+        return Ok(());
+    }
+    let path = call.params.get("path").filter(|_| call.declaration.plugin.is_none());
+    JobCallOrigin::from_call(context)?.audit_denial(
+        engine,
+        call.declaration.name,
+        path.and_then(Value::as_str),
+    );
+    Err(refusal)
+}
+
+/// Starts a job that is not in the catalogue that clients see. It needs no approval.
 ///
 /// # Errors
 /// Any refusal or failure that prevents the job from being created.
@@ -90,15 +118,28 @@ pub async fn start_job(
     job: &'static Job,
     kwargs: CallOptions,
 ) -> Result<AcceptedJob, RpcError> {
+    start_admitted_job(engine, admit_client_call(engine, call, job, kwargs)?).await
+}
+
+fn admit_client_call(
+    engine: &Arc<Engine>,
+    call: &RpcCallContext,
+    job: &'static Job,
+    kwargs: CallOptions,
+) -> Result<AdmittedJobSubmission, RpcError> {
     let submitter = JobCallOrigin::from_call(call)?;
     let admitted = admit_job_call(engine, &submitter, job, kwargs)?;
     let name = job.declaration.name;
-    if call.has_api_token() && tiebeam_jobs::job_creates_credentials(name, &admitted.call.params) {
-        submitter.audit_denial(engine, name, None);
-        let text = "an API token cannot create tokens or set passwords";
-        return Err(RpcError::new(ErrorCode::Forbidden, text).hint("log in with a password"));
-    }
-    start_admitted_job(engine, admitted).await
+    let text = match name {
+        _ if !call.has_api_token() => return Ok(admitted),
+        approvals::GRANT => "an API token cannot approve",
+        _ if tiebeam_jobs::job_creates_credentials(name, &admitted.call.params) => {
+            "an API token cannot create tokens or set passwords"
+        }
+        _ => return Ok(admitted),
+    };
+    submitter.audit_denial(engine, name, None);
+    Err(RpcError::new(ErrorCode::Forbidden, text).hint("log in with a password"))
 }
 
 /// Starts a child job (see [`tiebeam_jobs::framework::environment::ChildJobRequest`]) as the parent

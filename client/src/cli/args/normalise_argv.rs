@@ -19,7 +19,8 @@ use tiebeam_proto::nearest::nearest;
 
 /// The subcommands that take job parameters as `name: value` words.
 const INLINE_COMMANDS: [&str; 2] = ["exec", "start"];
-const COMMANDS_WITH_JOBS: [&str; 7] = ["approve", "bucket", "cluster", "file", "plugin", "render", "template"];
+const COMMANDS_WITH_JOBS: [&str; 7] =
+    ["approve", "bucket", "cluster", "file", "plugin", "render", "template"];
 /// The name under which the program behaves as `exec`.
 const CONFD_CLIENT: &str = "confd_client";
 

@@ -1,5 +1,6 @@
 //! The table of subcommands, and the dispatch to them. Each subcommand has a file in this folder.
 
+pub mod approve;
 pub mod bucket;
 pub mod cancel;
 pub mod cluster;
@@ -22,7 +23,6 @@ pub mod plan_and_apply;
 pub mod plugin;
 pub mod print_job_file;
 pub mod render;
-pub mod approve;
 pub mod result;
 pub mod result_printer;
 pub mod show;
@@ -72,7 +72,7 @@ pub static COMMANDS: [SubcommandEntry; 34] = [
     subcommand_entry::<cancel::CancelJobCommand>(),
     subcommand_entry::<plan_and_apply::PlanJobCommand>(),
     subcommand_entry::<approve::ApproveCommand>(),
-subcommand_entry::<plan_and_apply::ApplyPlanCommand>(),
+    subcommand_entry::<plan_and_apply::ApplyPlanCommand>(),
     subcommand_entry::<confirm_and_revert::ConfirmPendingChangeCommand>(),
     subcommand_entry::<confirm_and_revert::RevertUnconfirmedChangeCommand>(),
     subcommand_entry::<history::ListJobHistoryCommand>(),
@@ -89,7 +89,7 @@ subcommand_entry::<plan_and_apply::ApplyPlanCommand>(),
     subcommand_entry::<plugin::PluginCommand>(),
     subcommand_entry::<template::ConfigFileTemplateCommand>(),
     subcommand_entry::<render::RenderCommand>(),
-subcommand_entry::<devices::DevicesCommand>(),
+    subcommand_entry::<devices::DevicesCommand>(),
     subcommand_entry::<web_console::OpenWebConsoleCommand>(),
     subcommand_entry::<login::LoginCommand>(),
     subcommand_entry::<login::LogoutCommand>(),

@@ -63,7 +63,8 @@ impl CliSession {
     /// As [`client`](Self::client).
     pub fn long_lived_client(&self) -> Result<crate::Client, CliError> {
         let overrides = self.options.overrides();
-        let environment = connection_target::ClientConnectionSettingSources::from_process(&overrides)?;
+        let environment =
+            connection_target::ClientConnectionSettingSources::from_process(&overrides)?;
         let target = connection_target::resolve_target(&overrides, &environment)?;
         Ok(target.into_client_builder().retry_for(self.options.retry_timeout()).build()?)
     }

@@ -34,6 +34,8 @@ pub(crate) struct StagedStateChanges {
     pub accounts: AccountDiff,
     /// The id of the job whose unconfirmed change is confirmed or reverted.
     pub resolved: Option<String>,
+    /// A plan's id, and its approver.
+    pub approval: Option<[String; 2]>,
     pub file_change: Option<BucketFileChange>,
     pub retractions: OrdMap<String, Vec<Retraction>>,
 }
@@ -94,6 +96,7 @@ impl State {
             api_tokens: self.api_tokens.clone(),
             accounts: AccountDiff::default(),
             resolved: None,
+            approval: None,
             file_change: None,
             retractions: self.retractions.clone(),
         }
@@ -193,6 +196,11 @@ impl State {
             PlannedStateWrite::ApiToken { id, token } => self.add_api_token(pending, id, token),
             PlannedStateWrite::ApiTokenRevoke { id } => drop(pending.api_tokens.remove(&**id)),
             PlannedStateWrite::ResolveUnconfirmed { job } => pending.resolved = Some(job.clone()),
+            PlannedStateWrite::Approve { plan, by } => {
+                self.open_plan(plan)
+                    .ok_or_else(|| refused(plan, "it is used or expired".into()))?;
+                pending.approval = Some([plan.clone(), by.clone()]);
+            }
             PlannedStateWrite::File { change } => self.stage_bucket_file_change(change, pending)?,
             PlannedStateWrite::Retract { template, retraction } => {
                 let retraction = Retraction { revision, ..*retraction.clone() };
@@ -270,6 +278,9 @@ impl State {
         }
         if let Some((_, sequence)) = pending.resolved.as_deref().and_then(parse_job_id) {
             self.unconfirmed.remove(&sequence);
+        }
+        if let Some([plan, user]) = &pending.approval {
+            self.approve_plan(plan, user);
         }
         self.credentials = pending.credentials.clone();
         self.join_tokens = pending.join_tokens.clone();

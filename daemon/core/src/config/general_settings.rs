@@ -13,6 +13,7 @@ pub const HISTORY_BYTES: (i64, i64) = (0, 1 << 50);
 pub const READS_KEEP_COUNT: (i64, i64) = (100, 1_000_000_000);
 /// The least and the greatest value of `history.reads_keep_days`.
 pub const READS_KEEP_DAYS: (i64, i64) = (1, 365);
+const NAMES_MAX: usize = 200;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SettingType {
@@ -22,6 +23,10 @@ pub enum SettingType {
     Word(&'static [&'static str]),
     /// A [`WebConsolePublicUrl`], or the empty string.
     Url,
+    /// A name, or the empty string.
+    Name,
+    /// A list of names or paths.
+    Names,
 }
 
 /// The definition of a cluster-wide setting.
@@ -37,7 +42,28 @@ pub struct Setting {
 }
 
 /// Every setting.
-pub const SETTINGS: [Setting; 12] = [
+pub const SETTINGS: [Setting; 15] = [
+    Setting {
+        section: "approvals",
+        key: "free_jobs",
+        kind: SettingType::Names,
+        default: r#"["file_put", "file_delete"]"#,
+        about: "The jobs that need no approval",
+    },
+    Setting {
+        section: "approvals",
+        key: "free_paths",
+        kind: SettingType::Names,
+        default: "[]",
+        about: "The paths below app whose values can be changed without an approval",
+    },
+    Setting {
+        section: "approvals",
+        key: "group",
+        kind: SettingType::Name,
+        default: "\"\"",
+        about: "The group whose members approve other users' changes; empty: none needs approval",
+    },
     Setting {
         section: "console",
         key: "public_url",
@@ -166,6 +192,8 @@ impl Setting {
             SettingType::Int(least, most) => format!("an integer from {least} to {most}"),
             SettingType::Word(words) => format!("one of {}", words.join(", ")),
             SettingType::Url => "https://HOST[:PORT][/PATH], or empty".to_owned(),
+            SettingType::Name => "a name, or empty".to_owned(),
+            SettingType::Names => format!("a list of at most {NAMES_MAX} strings"),
         }
     }
 
@@ -173,7 +201,8 @@ impl Setting {
     pub fn type_name(&self) -> &'static str {
         match self.kind {
             SettingType::Int(..) => "int",
-            SettingType::Word(_) | SettingType::Url => "str",
+            SettingType::Word(_) | SettingType::Url | SettingType::Name => "str",
+            SettingType::Names => "list",
         }
     }
 
@@ -184,6 +213,10 @@ impl Setting {
                 value.as_i64().is_some_and(|number| (least..=most).contains(&number))
             }
             SettingType::Word(words) => value.as_str().is_some_and(|word| words.contains(&word)),
+            SettingType::Name => value.is_string(),
+            SettingType::Names => value
+                .as_array()
+                .is_some_and(|all| all.len() <= NAMES_MAX && all.iter().all(Value::is_string)),
             SettingType::Url => value
                 .as_str()
                 .is_some_and(|url| url.is_empty() || WebConsolePublicUrl::parse(url).is_some()),

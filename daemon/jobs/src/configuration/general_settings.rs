@@ -2,6 +2,7 @@
 
 use crate::framework::error::invalid_param;
 use crate::framework::params::params;
+use crate::shared::approvals;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config::general_settings::{Setting, SettingError};
@@ -36,6 +37,14 @@ pub(crate) static JOB: Job = Job {
                 .collect()
         },
         precheck: |params| parse_setting_changes(params).map(drop),
+        state_check: |state, _, params| {
+            let changes = parse_setting_changes(params)?;
+            let mut of_rule = changes.iter().filter(|(it, _)| it.section == approvals::SECTION);
+            of_rule.try_for_each(|(Setting { section, key, .. }, value)| {
+                approvals::check_setting(state, key, value)
+                    .map_err(|why| invalid_param(format!("changes.{section}.{key}"), why))
+            })
+        },
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(general_settings(run)),

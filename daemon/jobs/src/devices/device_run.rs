@@ -5,12 +5,14 @@ use super::action::action_params::{self, BATCH, BUSY, FORCE, STOP_AFTER_FAILURES
 use super::shared_params::DEVICES;
 use crate::Job;
 use crate::framework::params::{Strings, params};
-use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::job::declaration::{Declaration, Params};
 
 params! { struct Args<'a> {
     devices: Strings<'a> = DEVICES;
     /// the name of the program
     program: &'a str = mandatory(Line);
+    /// the values for the program's `params`, such as {version: "2.4"}
+    with: Option<&'a Params> = optional(Dict).with_string_only_pointers(&[""]);
     batch: Option<&'a str> = BATCH;
     stop_after_failures: Option<i64> = STOP_AFTER_FAILURES;
     busy: Option<bool> = BUSY;

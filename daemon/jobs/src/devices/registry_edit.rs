@@ -117,6 +117,11 @@ pub(crate) fn validate_edit(registry: &DeviceRegistry, state: &State) -> Result<
             return Err(RpcError::invalid(field, format!("a job holds {name}; see device_return")));
         }
     }
+    if state.feature_level < feature_level::LIFECYCLE
+        && registry.programs.values().any(|program| program.get("params").is_some())
+    {
+        return Err(RpcError::not_in_this_version("params"));
+    }
     for (pointer, level) in NEWER_FIELDS {
         let mut entries = registry.devices.values().chain(registry.profiles.values());
         if state.feature_level < level && entries.any(|entry| entry.pointer(pointer).is_some()) {

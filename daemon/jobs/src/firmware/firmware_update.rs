@@ -119,7 +119,7 @@ fn check_params_against_state(
     args.snapshot
         .map(|_| image_and_plan_lookup::find_snapshot(state, params, Args::snapshot))
         .transpose()?;
-    args.tell.map(|program| registry.find_device_action_program("tell", program)).transpose()?;
+    args.tell.map(|program| registry.program_step("tell", program)).transpose()?;
     device_filter::check(state, &registry, params)?;
     preconditions::parse_required_checks(&registry, params).map(drop)
 }
@@ -173,11 +173,10 @@ async fn firmware_update(run: Run) -> Result<Value, JobError> {
             ("outcome", outcome.name().to_owned()),
             ("summary", text.clone()),
         ];
-        let words = words.map(|(key, word)| (key.to_owned(), word)).into();
-        let step = DeviceActionRequest::Program {
-            program: registry.find_device_action_program("tell", name)?,
-            words,
-        };
+        let program = registry.find_device_action_program("tell", name)?;
+        let words =
+            program.bind(None)?.into_iter().chain(words.map(|(key, word)| (key.to_owned(), word)));
+        let step = DeviceActionRequest::Program { program, words: words.collect() };
         let answer = master
             .send_at_most_once("tell", (step, RESTORE_POLICY), async { Ok(run.master_node_id()) })
             .await?;

@@ -3,7 +3,8 @@
 
 use crate::shared::template_changes::preview::preview_rollouts;
 use crate::shared::{
-    config_path_permits, leavers, plugin_job_execution, secret_warnings, sign_on, token_rule,
+    approvals, config_path_permits, leavers, plugin_job_execution, secret_warnings, sign_on,
+    token_rule,
 };
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -70,6 +71,9 @@ pub(crate) fn review_changes(job: &Job, run: &Run) -> Result<(), JobError> {
     }
     if has_changed("groups") && !is_revert() {
         sign_on::check_mapped_groups_stay(run)?;
+    }
+    if (has_changed("settings") || has_changed("users")) && !is_revert() {
+        approvals::review_writes(run)?;
     }
     if has_changed("app") {
         config_path_permits::check_size_limits(run, job.declaration.name)?;

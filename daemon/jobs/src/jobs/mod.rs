@@ -1,5 +1,6 @@
 //! Jobs about the job system: locks, retention and the clock.
 
+pub mod approval_grant;
 pub mod clock_accept;
 pub mod job_retention;
 pub mod lock_list;

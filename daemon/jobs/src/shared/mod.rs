@@ -2,6 +2,7 @@
 
 pub mod affected_resources;
 pub(crate) mod app_config_writes;
+pub mod approvals;
 pub(crate) mod authority;
 pub(crate) mod backup_store_lookup;
 pub(crate) mod config_path_permits;

@@ -9,7 +9,6 @@ use tiebeam_core::config::general_settings::string_setting;
 use tiebeam_core::config::path::path;
 use tiebeam_core::job::declaration::Params;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
-
 use tiebeam_core::{ConfigTree, schedules};
 use tiebeam_proto::record::Mode;
 

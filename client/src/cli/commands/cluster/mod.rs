@@ -59,6 +59,9 @@ enum Below {
         /// Only show the changes
         #[arg(long, conflicts_with = "wait")]
         dry_run: bool,
+        /// Apply the plan that --dry-run has made of the same files, without a question
+        #[arg(long, value_name = "ID", conflicts_with = "dry_run")]
+        plan: Option<String>,
     },
 }
 
@@ -208,6 +211,10 @@ fn apply(
         session.print_result(&render_changes(changes, &session.screen))?;
         if is_empty(all) {
             session.print_note_to_stderr("nothing to change");
+        } else {
+            let id = &planned.result_jobid;
+            session
+                .print_note_to_stderr(&format!("to apply this, replace --dry-run by --plan {id}"));
         }
         return options.wait_for_rollouts(session, &planned);
     }
@@ -217,13 +224,23 @@ fn apply(
             return Ok(CliExitStatus::JobFailed);
         }
     }
+    apply_plan(session, call, options, &planned, yes)
+}
+
+fn apply_plan(
+    session: &mut CliSession,
+    call: &Call,
+    options: &ConfigWriteCliArgs,
+    planned: &ResultObject,
+    prints_changes: bool,
+) -> Result<CliExitStatus, CliError> {
     let plan = Some(planned.result_jobid.clone());
     let start = StartOptions { plan, ..options.start_options(false) };
     let mut result = call.run(session, "cluster_apply", &start)?;
     result.result_warnings.retain(|warning| !planned.result_warnings.contains(warning));
     let notes = super::result_printer::render_warnings_and_error;
     print_stderr(&notes(&result, &OutputSettings::for_stderr(false)));
-    if yes {
+    if prints_changes {
         let changes = &result.result_output.as_ref().unwrap_or(&Value::Null)["changes"];
         session.print_result(&render_changes(changes, &session.screen))?;
     }
@@ -242,7 +259,14 @@ impl RunnableSubcommand for ClusterCommand {
                 let call = Call::read(&sources, session)?;
                 diff(session, &call, check_templates)
             }
-            Below::Apply { sources, options, yes, dry_run } => {
+            Below::Apply { sources, mut options, plan: Some(id), .. } => {
+                let call = Call::read(&sources, session)?;
+                let client = session.client()?;
+                let reason = client.info(&id)?["reason"].as_str().map(str::to_owned);
+                options.reason = options.reason.or(reason);
+                apply_plan(session, &call, &options, &client.result(&id)?, true)
+            }
+            Below::Apply { sources, options, yes, dry_run, plan: None } => {
                 let call = Call::read(&sources, session)?;
                 apply(session, &call, &options, (yes, dry_run))
             }

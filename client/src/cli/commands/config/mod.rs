@@ -57,7 +57,7 @@ enum ConfigSubcommand {
 pub(super) struct ConfigWriteCliArgs {
     /// The reason, which is kept in the record
     #[arg(long, value_name = "TEXT")]
-    reason: Option<String>,
+    pub(super) reason: Option<String>,
     /// Revert the change unless `tiebeam confirm` comes in this time: 90s, 5m
     #[arg(long, value_name = "TIME", value_parser = time_parsing::parse_seconds)]
     confirm_within: Option<Duration>,

@@ -70,6 +70,7 @@ params! { struct SharedArgs<'a> {
     drain: bool = device_reboot::Args::drain;
     to: Option<&'a str> = device_power::Args::to;
     program: Option<&'a str> = device_run::Args::program;
+    with: Option<&'a Params> = device_run::Args::with;
     ladder: Option<Strings<'a>> = device_reboot::Args::ladder;
     force: bool = FORCE;
     resume: bool = device_reboot::Args::resume;
@@ -368,7 +369,8 @@ fn check_devices_support_action(
     match &call.verb {
         ParsedDeviceAction::Restart(Some(rungs)) => registry.validate_escalation_steps(rungs),
         ParsedDeviceAction::Run(program) => {
-            registry.find_device_action_program("program", program).map(drop)
+            let program = registry.find_device_action_program("program", program)?;
+            program.bind(SharedArgs::read(params).with).map(drop)
         }
         ParsedDeviceAction::Restart(None) | ParsedDeviceAction::SetPower(_) => Ok(()),
     }

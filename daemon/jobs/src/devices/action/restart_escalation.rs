@@ -368,15 +368,13 @@ impl RebootEscalationRunner<'_> {
 
     async fn run_failure_notifier(&mut self, error: &str) -> Result<(), JobError> {
         let machine = self.machine;
-        let Ok(DeviceActionRequest::Program { program, .. }) = RebootEscalationStep::Tell
+        let Ok(DeviceActionRequest::Program { program, mut words }) = RebootEscalationStep::Tell
             .to_device_request(machine.registry, machine.device, &self.status)
         else {
             return Ok(());
         };
-        let step = DeviceActionRequest::Program {
-            program,
-            words: [("error".to_owned(), error.to_owned())].into(),
-        };
+        words.insert("error".to_owned(), error.to_owned());
+        let step = DeviceActionRequest::Program { program, words };
         let master = async { Ok(machine.run.master_node_id()) };
         let answer = machine.send_at_most_once("tell", (step, EXTERNAL_POLICY), master).await?;
         self.record_failure(

@@ -1,11 +1,11 @@
 //! Runs a site-defined program for a device, and pins the new host key after a reinstallation.
 
 use super::action_context::{DEVICE_POLICY, DeviceActionContext, DeviceRequestDeliveryStatus};
+use super::action_params::SharedArgs;
 use super::action_result::DeviceActionOutput;
 use super::{host_key, preconditions};
 use crate::JobError;
 use serde_json::json;
-use std::collections::BTreeMap;
 use tiebeam_core::device_action_state::DeviceCommandExecutionFlags;
 use tiebeam_devices::probe_action_request::DeviceActionRequest;
 
@@ -20,6 +20,7 @@ pub(super) async fn run_device_program(
     job_output: &mut DeviceActionOutput,
 ) -> Result<(), JobError> {
     let program = machine.registry.find_device_action_program("program", name)?;
+    let words = program.bind(SharedArgs::read(machine.run.params()).with)?;
     let rekeys = program.rekeys && machine.device.target.ssh.is_some();
     let mut boot = None;
     if rekeys {
@@ -28,7 +29,7 @@ pub(super) async fn run_device_program(
     // Send the request with `expires: false`. The program's effects are unknown, so the job must
     // not assume that the program has ended just because the request's deadline has passed.
     let request = (
-        DeviceActionRequest::Program { program, words: BTreeMap::new() },
+        DeviceActionRequest::Program { program, words },
         DeviceCommandExecutionFlags { expires: false, ..DEVICE_POLICY },
     );
     let answer = machine
