@@ -127,9 +127,9 @@ fn assert_restore_in_history(restored: &TestCluster) {
         &["admin", "config_set", &id, "app/n: 9 → 200"],
     ]);
     what_happened(restored, json!({"about": "app/n"})).assert_first_line(&[
-        "200 since",
+        "app/n is 200.",
         &id,
-        "Before that 9",
+        "Before that, admin changed it from 8 to 9",
     ]);
     eventually("all folders verify, with the same last link", || {
         let reports = [0, 1, 2].map(|at| verify(&restored.nodes[at].data.join("jobs")));

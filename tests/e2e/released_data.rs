@@ -210,7 +210,7 @@ fn upgraded_data_opens_and_reports_where_the_second_chain_starts() {
     let about = || what_happened(&cluster, json!({"about": job_id(&failed)}));
     about().assert_first_line(&["command_run", node_name(place), "It worked last", worked]);
     wait_for_facts(&cluster, ever, &[&[node_name(place), "started"]]);
-    about().assert_any_line(&["Different since", node_name(place), "version"]);
+    about().assert_any_line(&["Since it last worked", node_name(place), "version"]);
 }
 
 /// Runs the single-node workload: users, secrets, commands, rollbacks and failures.

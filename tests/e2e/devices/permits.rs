@@ -136,7 +136,7 @@ fn devices_outside_a_permit_appear_not_to_exist() {
         history_views(&school, &node.admin()).iter().all(is_reported).then_some(())
     });
     for past in history_views(&school, &school.bob) {
-        assert_omits(&past, &[&format!("\"{foreign}\""), &format!("({foreign})"), "mark"]);
+        assert_omits(&past, &[&format!("\"{foreign}\""), &format!("job {foreign})"), "mark"]);
     }
 
     assert_mentions(

@@ -31,9 +31,9 @@ fn repeated_undone_and_concurrent_changes_are_reported_in_order() {
     let ids = made.each_ref().map(job_id);
     let undo = cluster.exec("config_undo", json!({"revision": made[2]["result_revision"]}));
     let answer = what_happened(&cluster, json!({"about": PATH}));
-    let now = format!("{second} since");
-    let before = format!("Before that {third}");
-    answer.assert_first_line(&[&now, "admin", &job_id(&undo), &before, one, &ids[2], &why]);
+    let now = format!("{PATH} is {second}.");
+    let before = format!("Before that, {one} changed it from {second} to {third}");
+    answer.assert_first_line(&[&now, "admin", &job_id(&undo), &before, &ids[2], &why]);
     answer.assert_in_order(&[
         &[one, "config_set", &ids[0], &why],
         &[other, "config_set", &ids[1], &format!("{first} → {second}")],
@@ -61,7 +61,7 @@ fn a_query_about_the_past_returns_the_value_at_that_time() {
     let until = wall_now();
     change_value(&cluster, "third");
     let answer = what_happened(&cluster, json!({"about": "app/step", "until": until}));
-    answer.assert_first_line(&["second since", &id, "Before that first"]);
+    answer.assert_first_line(&["app/step was second.", &id, "Before that", "set it to first"]);
 }
 
 #[test]
@@ -79,13 +79,8 @@ fn a_failed_job_is_traced_to_the_change_of_its_input() {
     let failed = modify();
     let answer = what_happened(&cluster, json!({"about": failed}));
     answer.assert_first_line(&["user_modify", gone, "It worked last at", &worked]);
-    answer.assert_any_line(&[
-        "Changed since",
-        &format!("users/{gone} removed"),
-        who,
-        &cause,
-        "left us",
-    ]);
+    let deed = format!("Since it last worked, {who} deleted the user {gone}");
+    answer.assert_any_line(&[&deed, &cause, "left us"]);
     answer.assert_in_order(&[&[who, "user_delete", &cause], &["admin", "user_modify", &failed]]);
     assert_eq!(answer.answers.len(), 2, "no other change is blamed: {answer}");
 }
@@ -95,14 +90,11 @@ fn a_running_job_is_reported_only_to_authorized_users() {
     let mut cluster = TestCluster::start(1, &options());
     let login = cluster.nodes[0].create_user("alice", 2001, "exaadm");
     let stranger = cluster.nodes[0].create_user("bob", 2002, "exausers");
-    let names_it = |answer: IncidentReport| answer.to_string().contains("Still running");
+    let names_it = |answer: IncidentReport| answer.to_string().contains("has been running");
     during_a_job(&mut cluster, (&login, 0), |cluster| {
         for params in [json!({}), json!({"about": "n11"}), json!({"about": "alice"})] {
-            what_happened(cluster, params).assert_any_line(&[
-                "Still running: command_run",
-                "since",
-                "alice",
-            ]);
+            let answer = what_happened(cluster, params);
+            answer.assert_any_line(&["alice's command_run has been running since"]);
         }
         assert!(!names_it(what_happened(cluster, json!({"about": "bob"}))));
         let result = cluster.nodes[0].exec_as(&stranger, "what_happened", json!({}));
@@ -164,5 +156,7 @@ fn a_user_limited_to_own_jobs_gets_no_foreign_or_false_information() {
     assert_eq!(refusal(&foreign), refusal("11.99999"), "whether a job exists");
     assert_eq!(refusal(other), refusal(nobody), "whether a user exists");
     let answer = IncidentReport::from_result(&about(PATH));
-    assert!(!answer.answers[0].starts_with("nothing"), "the path has a value: {answer}");
+    for untrue in ["does not exist", "No record has a value", "no value"] {
+        assert!(!answer.to_string().contains(untrue), "the path has a value: {answer}");
+    }
 }

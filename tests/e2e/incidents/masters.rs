@@ -67,7 +67,7 @@ fn a_master_restarted_before_the_election_is_reported_as_killed() {
     let answer =
         wait_for_facts(&cluster, json!({"since": since}), &[&[old, "started"], &["", "master"]]);
     answer.assert_first_line(&[old, "killed"]);
-    for untrue in ["handed over", "is silent since", "no master before"] {
+    for untrue in ["handed over", "has been silent since", "no master before"] {
         assert!(!answer.to_string().contains(untrue), "{untrue}: {answer}");
     }
 }
@@ -85,7 +85,7 @@ fn long_and_short_outages_of_the_master_are_reported() {
         let new = ["", "master", &format!("{old} was silent")];
         let answer = wait_for_facts(&cluster, since.clone(), &[&new]);
         let successor = answer.matching_rows(&new)[0]["who"].as_str().expect("a name");
-        answer.assert_first_line(&[old, "is silent since", "It was the master", successor]);
+        answer.assert_first_line(&[old, "has been silent since", "It was the master", successor]);
         if is_long {
             wait_for_facts(&cluster, since.clone(), &[&[old, "silent"]]);
         }
