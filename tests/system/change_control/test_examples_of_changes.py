@@ -66,6 +66,17 @@ def test_confirmations(examples, cluster):
         examples.change(job)
 
 
+@covers("approval_grant")
+def test_an_approval(make_cluster):
+    cluster = make_cluster()
+    ann = cluster.user("ann", "exaadm")
+    cluster.output("general_settings", changes={"approvals": {"group": "exaadm"}})
+    plan = ann.exec("config_set", {"path": "app/port", "value": 443}, dry_run=True).job_id
+    examples = Examples(cluster, coverage)
+    examples.override("approval_grant", plan=plan)
+    examples.change("approval_grant", lambda _: ann.exec("config_set", plan=plan).revision)
+
+
 @covers("general_settings", "job_retention", "feed_set", "feed_remove")
 def test_settings_and_feeds(examples):
     change_each(examples, "general_settings job_retention feed_set feed_remove")

@@ -79,6 +79,7 @@ BOUNDED = {
     "it has 3 credentials at most": parameters(device_discover="credentials"),
     "it has 200 rules at most": parameters(db_configure="access", db_create="access"),
     "it has 16 files at most": parameters(template_set="files"),
+    "a program has 16 parameters at most": parameters(device_run="with"),
     "it has 8 servers at most": parameters(user_ldap_set="urls"),
     "it has 64 names at most": parameters(user_ldap_set="groups", user_oidc_set="groups scopes"),
     "it has 1,000 names at most": parameters(user_ldap_set="release", user_oidc_set="release"),
