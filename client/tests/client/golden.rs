@@ -59,6 +59,11 @@ const GOLDEN: &[(&str, Rendering)] = &[
         let plan = json!({"plan": "11.44", "confirm_by": "2026-11-20T04:10:06.000000Z"});
         render_both_streams(&with_result_plan(plan), s)
     }),
+    ("approve", |s| {
+        let change = json!({"op": "replace", "path": "templates/web/files/~1etc~1web.conf/text",
+                            "old": "port 80\nlimit 20m\n", "value": "port 80\nlimit 2m\n"});
+        config_diff::render_config_diff(&json!([change]), s)
+    }),
     ("confirm", |s| confirm_and_revert::render_confirmed_job_id("11.45", s)),
     ("revert", |s| config::set::render_change_diff(&replies::planned_result(), s)),
     ("result", |s| render_both_streams(&tiebeam::ResultObject::unfinished("11.44"), s)),
@@ -135,6 +140,7 @@ const GOLDEN: &[(&str, Rendering)] = &[
         config_diff::render_config_diff(&json!([change]), s)
     }),
     ("template", |s| config::set::render_change_diff(&replies::planned_result(), s)),
+    ("render", |s| config_diff::render_unified("@@ -1 +1 @@\n-80\n+81\u{1b}[2J\n", "", s)),
     ("devices", |s| devices::render_device_table(&replies::devices(), true, s)),
     ("what-happened", |s| what_happened::render_timeline_report(&replies::report(), s)),
     ("verify", |s| verify::render_verification_report(&replies::folder_report(), None, s)),
