@@ -16,8 +16,9 @@ export const storageKey = (name) => (ROOT === "/console/" ? name : ROOT + name);
 /**
  * `load` returns the delay in milliseconds until the next load. A cluster event triggers it
  * earlier, unless the page sets `ignoresEvents`.
+ * `loadCharts` runs once the page is drawn. With `isDirty`, leaving the page asks first.
  * @typedef {{title: string, load: () => Promise<number>, view: () => unknown, ignoresEvents?:
- *   boolean}} Page
+ *   boolean, loadCharts?: () => void, isDirty?: boolean}} Page
  */
 
 /** @param {string} path @param {Record<string, unknown>} [query] */

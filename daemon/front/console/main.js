@@ -15,7 +15,8 @@ import { jobs } from "./pages/jobs.js";
 import { catalogue } from "./pages/catalogue.js";
 import { overview } from "./pages/overview.js";
 import { access } from "./pages/access.js";
-import { files } from "./pages/files.js";
+import { nodes } from "./pages/nodes.js";
+import { files, plugins } from "./pages/files.js";
 import { node } from "./pages/node.js";
 import { schedule, schedules } from "./pages/schedules.js";
 import { template, templates } from "./pages/templates.js";
@@ -24,6 +25,8 @@ import { timeline } from "./pages/timeline.js";
 import { takeOidcAnswer } from "./oidc.js";
 import { initSession, session } from "./session.js";
 import { frame } from "./view/frame.js";
+import { refreshProblemCounts } from "./view/device-health.js";
+import { loadNodeNames } from "./view/words.js";
 import { refreshUnconfirmed, watchUnconfirmed } from "./view/unconfirmed.js";
 
 // Browsers resolve a relative icon again after each `pushState`, against the new page's path.
@@ -51,6 +54,8 @@ const PAGES = new Map(
     access,
     permits: access,
     files,
+    plugins,
+    nodes,
     "nodes/": node,
     "schedules/": schedule,
     "templates/": template,
@@ -61,6 +66,8 @@ const PAGES = new Map(
 /** Minimum time between loads. A busy cluster has thousands of events a second. */
 const LOAD_GAP_MS = 400;
 const RETRY_MS = 2000;
+/** Charts and the sidebar's counts must not delay the page's first paint. */
+const EXTRAS_DELAY_MS = 300;
 
 /** @returns {Page} */
 const notFoundPage = () => ({
@@ -72,7 +79,8 @@ const notFoundPage = () => ({
 /** The state of the open page, from one navigation to the next. */
 class Visit {
   /** Each visit has its own element, so that input does not carry over to another page. */
-  content = document.createElement("div");
+  content = Object.assign(document.createElement("div"), { className: "page" });
+  url = location.href;
   /** @type {Error | undefined} */
   error;
   loadedAt = 0;
@@ -81,9 +89,10 @@ class Visit {
   constructor() {
     const [section, ...rest] = location.pathname.slice(ROOT.length).split("/").filter(Boolean);
     this.section = section ?? "";
+    this.rest = decodePath(rest);
     const createPage = PAGES.get(this.section + (rest.length ? "/" : "")) ?? notFoundPage;
     this.page = createPage({
-      rest: decodePath(rest),
+      rest: this.rest,
       query: Object.fromEntries(new URLSearchParams(location.search)),
       draw: () => this.draw(),
       refresh: () => this.wake(),
@@ -99,6 +108,12 @@ class Visit {
     render(frame({ ...this, isDisconnected }), document.body);
   }
 
+  loadExtras() {
+    if (visit !== this) return;
+    this.page.loadCharts?.();
+    refreshProblemCounts(() => visit.draw());
+  }
+
   async refreshLoop() {
     this.draw();
     while (visit === this) {
@@ -106,6 +121,7 @@ class Visit {
       const woken = new Promise((wake) => (this.wake = wake));
       let delayMs = RETRY_MS;
       try {
+        await loadNodeNames();
         if (!document.hidden)
           [delayMs, this.loadedAt, this.error] = [await this.page.load(), Date.now(), undefined];
       } catch (error) {
@@ -113,6 +129,7 @@ class Visit {
         if (error instanceof Refusal) delayMs *= 5;
       }
       this.draw();
+      if (!this.error && !document.hidden) setTimeout(() => this.loadExtras(), EXTRAS_DELAY_MS);
       await Promise.race([Promise.all([woken, pause(LOAD_GAP_MS)]), pause(delayMs)]);
     }
   }
@@ -122,7 +139,14 @@ class Visit {
 const oidcAnswer = takeOidcAnswer();
 let visit = new Visit();
 
+addEventListener("beforeunload", (event) => {
+  if (visit.page.isDirty) event.preventDefault();
+});
+
 addEventListener("popstate", () => {
+  if (visit.page.isDirty && !confirm("Leave this form? Your input is lost."))
+    return history.pushState(null, "", visit.url);
+  document.querySelector("header [aria-controls]")?.setAttribute("aria-expanded", "false");
   visit = new Visit();
   visit.refreshLoop();
   document.querySelector("main")?.focus();
@@ -138,14 +162,16 @@ addEventListener("click", (event) => {
     event.altKey ||
     event.defaultPrevented
   );
-  if (isPlain && link?.href.startsWith(location.origin + ROOT) && !link.download) {
+  if (isPlain && !link?.target && link?.href.startsWith(location.origin + ROOT) && !link.download) {
     event.preventDefault();
     navigate(link.href);
   }
 });
 
 addEventListener("keydown", (event) => {
-  const filter = /** @type {HTMLElement | null} */ (document.querySelector("[role=search] input"));
+  const filter = /** @type {HTMLElement | null} */ (
+    document.querySelector("main [role=search] input") ?? document.querySelector("header input")
+  );
   if (
     event.key === "/" &&
     filter &&

@@ -3,7 +3,17 @@
 import { readIfAllowed, readOrThrow, denialReason } from "../api.js";
 import { html } from "../lib/lit-html.js";
 import { time, withZone } from "../view/time.js";
-import { ACTIONS, badge, card, jobButton, pageLink, plainPage, table } from "../view/widgets.js";
+import {
+  ACTIONS,
+  badge,
+  card,
+  jobButton,
+  pageActions,
+  pageLink,
+  plainPage,
+  rowActions,
+  table,
+} from "../view/widgets.js";
 
 /** @param {any[]} all @param {string} denial */
 const permitTable = (all, denial) =>
@@ -46,8 +56,16 @@ const userTable = (all, denial) =>
         cell: ({ name: username, group, login_enabled, source, locked }) =>
           denial || username === "root"
             ? null
-            : html`${jobButton("Edit", "user_modify", source ? { username, login_enabled: !locked } : { username, group, login_enabled })}
-              ${jobButton("Delete", "user_delete", { username })}`,
+            : rowActions([
+                [
+                  "Edit",
+                  "user_modify",
+                  source
+                    ? { username, login_enabled: !locked }
+                    : { username, group, login_enabled },
+                ],
+                ["Delete", "user_delete", { username }],
+              ]),
       },
     ],
     all,
@@ -79,12 +97,14 @@ export const access = () =>
       denialReason("permit_issue"),
       denialReason("permit_revoke"),
     ]);
-    return html`<div class="row">
-        ${create ? null : jobButton("Add a user", "user_create", {})}
-        ${jobButton("Create a token", "token_create", {})}
-        ${jobButton("Issue a permit", "permit_issue", {}, issue)}
-      </div>
-      ${users && card("Users", userTable(Object.values(users), create))}
-      ${tokens && card("Tokens", table(TOKEN_COLUMNS, tokens, "No tokens."))}
-      ${card("Permits", permitTable(permits, revoke))}`;
+    /** @type {import("../view/widgets.js").Action[]} */
+    const actions = [
+      ["Add a user", "user_create", {}],
+      ["Create a token", "token_create", {}],
+      ["Issue a permit", "permit_issue", {}, issue],
+    ];
+    return html`${pageActions(actions.slice(create ? 1 : 0))}
+    ${users && card("Users", userTable(Object.values(users), create))}
+    ${tokens && card("Tokens", table(TOKEN_COLUMNS, tokens, "No tokens."))}
+    ${card("Permits", permitTable(permits, revoke))}`;
   });

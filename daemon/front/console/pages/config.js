@@ -7,8 +7,19 @@ import { html } from "../lib/lit-html.js";
 import { toFormInputs } from "../view/field.js";
 import { isMap, isSecret, escapeInvisible } from "../view/json.js";
 import { time, withZone } from "../view/time.js";
-import { LOG_COLUMNS, code, diff } from "../view/value.js";
-import { ACTIONS, jobButton, card, filterForm, jobLink, table } from "../view/widgets.js";
+import { LOG_COLUMNS, code } from "../view/value.js";
+import {
+  ACTIONS,
+  jobButton,
+  card,
+  filterForm,
+  historyButton,
+  jobLink,
+  pageActions,
+  table,
+} from "../view/widgets.js";
+import { diff } from "../view/diff.js";
+import { readable } from "../view/words.js";
 
 /** A tree with more leaves than this shows only its top level. */
 const UNFOLDED_MAX = 60;
@@ -110,7 +121,7 @@ async function comparison(path, { from, to }) {
   /** @type {any[]} */
   const all = await read("config_diff", { from, to });
   const relevant = all.filter((change) => covers(path, change.path) || covers(change.path, path));
-  return card("Two revisions", diff(relevant, `Revision ${from}`, to ? `Revision ${to}` : "Now"));
+  return card(`From revision ${from} to ${to ?? "now"}`, diff(relevant));
 }
 
 /**
@@ -122,22 +133,13 @@ const ignoreMissing = (error) =>
 
 /** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */
 export function config({ rest: path, query }) {
-  const names = path.split("/").filter(Boolean);
-  const crumbs = ["Configuration", ...names].map((name, index) =>
-    index === names.length
-      ? escapeInvisible(name)
-      : html`<a href=${pageUrl(["config", ...names.slice(0, index)].join("/"))}
-            >${escapeInvisible(name)}</a
-          >
-          / `,
-  );
   /** @type {unknown} */
   let content;
   let revision = -1;
   return {
     title: path || "Configuration",
     view: () =>
-      html`<h1>${crumbs}</h1>
+      html`<h1>${escapeInvisible(readable(path)) || "Configuration"}</h1>
         ${content}`,
     async load() {
       const params = { path: path || undefined, limit: 20, details: true };
@@ -150,38 +152,26 @@ export function config({ rest: path, query }) {
         denialReason("config_rollback"),
       ]);
       const below = !path || isMap(value) ? `${path || "app"}/` : path;
-      content = html`<div class="row">
-          ${
-            !path || covers("app", path)
-              ? jobButton("Set a value", "config_set", { path: below }, setDenial)
-              : html`<small
-                  >This section is changed by <a href=${pageUrl("start")}>its own jobs</a>.</small
-                >`
-          }
-          ${
-            path
-              ? null
-              : html`<small
-                  >Your own values go below <code>app</code>. Jobs manage the rest.</small
-                >`
-          }
-          ${
-            path.startsWith("app/") && value !== undefined
-              ? jobButton("Delete", "config_delete", { path }, setDenial)
-              : null
-          }
-        </div>
-        ${query.from && (await comparison(path, query))}
-        ${card("Values", valueTable(path, value, blame ?? {}, setDenial))}
-        ${card("Changes", [
-          filterForm(
-            `config/${path}`,
-            query,
-            { from: "revision", to: "newest" },
-            "Show the difference",
-          ),
-          changeTable(path, log, rollbackDenial),
-        ])}`;
+      /** @type {import("../view/widgets.js").Action[]} */
+      const actions = [];
+      if (!path || covers("app", path))
+        actions.push(["Set a value", "config_set", { path: below }, setDenial]);
+      if (path.startsWith("app/") && value !== undefined)
+        actions.push(["Delete", "config_delete", { path }, setDenial]);
+      content = html`${pageActions(actions, path && historyButton(`path:${path}`))}
+      ${actions.length ? null : html`<p class="cause">This section is changed by <a href=${pageUrl("start")}>its own jobs</a>.</p>`}
+      ${path ? null : html`<p class="cause">Your own values go below <code>app</code>. Jobs manage the rest.</p>`}
+      ${query.from && (await comparison(path, query))}
+      ${card("Values", valueTable(path, value, blame ?? {}, setDenial))}
+      ${card("Changes", [
+        filterForm(
+          `config/${path}`,
+          query,
+          { from: "revision", to: "newest" },
+          "Show the difference",
+        ),
+        changeTable(path, log, rollbackDenial),
+      ])}`;
       revision = log[0]?.revision;
       return 20_000;
     },

@@ -5,7 +5,21 @@ import { denialReason, read, readOrThrow } from "../api.js";
 import { html } from "../lib/lit-html.js";
 import { escapeInvisible } from "../view/json.js";
 import { time, toTimestamp, withZone } from "../view/time.js";
-import { ACTIONS, badge, card, definitionList, jobButton, notice, table } from "../view/widgets.js";
+import { linked } from "../view/answers.js";
+import { band } from "../view/trends.js";
+import {
+  ACTIONS,
+  badge,
+  card,
+  copyable,
+  definitionList,
+  historyButton,
+  jobButton,
+  notice,
+  pageActions,
+  pageLink,
+  table,
+} from "../view/widgets.js";
 import { TIMELINE_COLUMNS, notableRows } from "./timeline.js";
 
 const RELOAD_MS = 2000;
@@ -73,7 +87,10 @@ const LIST_COLUMNS = [
   { head: "Failover", cell: failoverBadge, wide: true },
   { head: "Lag", cell: (info) => html`<span class="whole">${largestLag(info)}</span>`, wide: true },
   { head: withZone("Backup"), cell: lastBackup, wide: true },
-  { head: "Problem", cell: (info) => escapeInvisible(info.problems[0] ?? "") },
+  {
+    head: "Problem",
+    cell: (info) => linked([info.problems[0], info.warning].filter(Boolean).join("; ")),
+  },
 ];
 
 /** @returns {import("../address.js").Page} */
@@ -90,10 +107,8 @@ export function databases() {
       const names = await read("db_list");
       const infos = await Promise.all(names.map((db_name) => readOrThrow("db_info", { db_name })));
       infos.sort((one, other) => severity(other) - severity(one));
-      content = html`${card("", table(LIST_COLUMNS, infos, "No databases."))}
-        <div class="row">
-          ${jobButton("Create a database", "db_create", {}, await denialReason("db_create"))}
-        </div>`;
+      content = html`${pageActions([["Create a database", "db_create", {}, await denialReason("db_create")]])}
+      ${card("", table(LIST_COLUMNS, infos, "No databases."))}`;
       return RELOAD_MS;
     },
   };
@@ -183,12 +198,18 @@ async function loadBackups(db_name) {
 /** @param {any} info */
 const summary = (info) =>
   definitionList({
-    Connect: html`<code>${info.connect}</code>`,
+    Connect: copyable(info.connect),
     Failover: failoverBadge(info),
     Standbys: standbyCount(info),
     Reserves: info.nodes.reserve.join(", ") || "none",
     [withZone("Last backup")]: lastBackup(info),
-    "Backup schedules": Object.keys(info.config.backups).map(escapeInvisible).join(", ") || "none",
+    "Backup schedules": Object.keys(info.config.backups).length
+      ? Object.entries(info.config.backups).map(
+          ([name, { enabled }]) =>
+            html`${pageLink(`schedules/db:${info.name}:${name}`, name)}
+            ${enabled ? null : badge("paused")} `,
+        )
+      : "none",
     PostgreSQL: info.version,
     Memory: info.config.memory,
     Volume: info["persistent volume"],
@@ -204,12 +225,15 @@ function jobButtons({ name: db_name, config }) {
         Stop: "db_stop",
       }
     : { Start: "db_start", Configure: "db_configure" };
-  const buttons = Object.entries(jobs).map(([label, job]) => jobButton(label, job, { db_name }));
-  return html`<div class="row">${buttons}</div>`;
+  return pageActions(
+    Object.entries(jobs).map(([label, job]) => [label, job, { db_name }]),
+    historyButton(`database:${db_name}`),
+  );
 }
 
 /** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */
-export function database({ rest: name }) {
+export function database({ rest: name, draw }) {
+  const outages = band(draw, name);
   const about = `database:${name}`;
   /** @type {any} */
   let info;
@@ -220,7 +244,11 @@ export function database({ rest: name }) {
   const details = () => [
     info.problems.map((/** @type {string} */ text) => notice("bad", text)),
     jobButtons(info),
-    card("", summary(info)),
+    info.warning && html`<p class="notice doubtful">Its ${linked(info.warning)}.</p>`,
+    html`<div class="pair">
+      ${card("Details", summary(info))}
+      ${outages.view([...info.config.active, ...(info.config.suspended ?? [])])}
+    </div>`,
     card("Instances", instanceTable(info)),
     info.last_backup && card("Backups", backups ?? "Reading the store…"),
     card("Parameters", parameterTable(info)),
@@ -231,6 +259,7 @@ export function database({ rest: name }) {
   ];
   return {
     title: name,
+    loadCharts: outages.load,
     view: () =>
       html`<h1>${name} ${info && stateBadge(info)}</h1>
         ${info && details()}`,

@@ -8,7 +8,15 @@ import { bmcSection, firmwareTable, readFirmware } from "../view/firmware.js";
 import { HistoryPager, jobTable, withProgress } from "../view/job-list.js";
 import { escapeInvisible } from "../view/json.js";
 import { renderValue } from "../view/value.js";
-import { badge, card, definitionList, jobButton, notice } from "../view/widgets.js";
+import {
+  badge,
+  card,
+  definitionList,
+  historyButton,
+  notice,
+  pageActions,
+} from "../view/widgets.js";
+import { label } from "../view/words.js";
 
 /** The interval is long because a probe logs in to the machine. */
 const PROBE_INTERVAL_MS = 15_000;
@@ -35,16 +43,22 @@ async function buttons(entry, isHeld) {
   const denials = await Promise.all(
     all.map(async ({ job, params }) => (await denialReason(job)) && denialReason(job, params)),
   );
-  if (denials.every(Boolean)) return html`<small>${denials[0]}</small>`;
+  const history = historyButton(`device:${entry.device}`);
+  if (denials.every(Boolean)) return pageActions([], [html`<small>${denials[0]}</small>`, history]);
   const allowed = all.filter((_, index) => !denials[index]);
-  return allowed.map(({ label, job, params }) => jobButton(label, job, params));
+  return pageActions(
+    allowed.map(({ label, job, params }) => [label, job, params]),
+    history,
+  );
 }
 
 /** @param {any} status the output of `device_status` */
 function checkList({ columns, rows: [row] }) {
   /** @type {string[]} */
   const names = columns.filter((/** @type {string} */ name) => name !== "device");
-  return definitionList(Object.fromEntries(names.map((name) => [name, renderValue(row[name])])));
+  return definitionList(
+    Object.fromEntries(names.map((name) => [label(name), renderValue(row[name])])),
+  );
 }
 
 /** @param {Record<string, string | null>} entry a row of `device_list` */
@@ -52,7 +66,7 @@ function fieldList(entry) {
   const names = ["address", "bmc", "groups", "profile", "maker", "model", "serial"];
   const given = names.filter((name) => entry[name]);
   return definitionList(
-    Object.fromEntries(given.map((name) => [name, escapeInvisible(entry[name] ?? "")])),
+    Object.fromEntries(given.map((name) => [label(name), escapeInvisible(entry[name] ?? "")])),
   );
 }
 
@@ -72,9 +86,8 @@ export function device({ rest: name, draw, refresh }) {
     const { entry, controls, records, updateDenial } = loaded;
     const row = status.value?.rows[0];
     const firmwareRows = (/** @type {any[]} */ rows) => firmwareTable(rows, updateDenial, false);
-    return html`<div class="row">${controls}</div>
-      ${row?.held ? notice("doubtful", row.held) : null}
-      ${row?.why ? notice(row.state === "up" ? "doubtful" : "bad", row.why) : null}
+    return html`${controls} ${row?.held ? notice("doubtful", row.held) : null}
+      ${row?.why ? notice(row.state === "up" ? "doubtful" : "bad", row.state === "off" ? "It is off." : row.why) : null}
       ${status.error ? notice("bad", status.error.message) : null}
       <div class="pair">
         ${card("Checks", row ? checkList(status.value) : html`<p class="dim">Probing …</p>`)}
@@ -85,7 +98,7 @@ export function device({ rest: name, draw, refresh }) {
       ${card("Jobs", [
         jobTable(records, "No job has changed it or acted on it."),
         html`<p>
-          <a href=${pageUrl("history", { device: name, since: "30d" })}>What happened</a>
+          <a href=${pageUrl("history", { device: name, since: "30d" })}>The last 30 days</a>
         </p>`,
       ])}`;
   };

@@ -6,7 +6,17 @@ import { html } from "../lib/lit-html.js";
 import { toFormInputs } from "../view/field.js";
 import { escapeInvisible } from "../view/json.js";
 import { renderValue } from "../view/value.js";
-import { jobButton, card, deviceLink, filterForm, table, badge } from "../view/widgets.js";
+import {
+  jobButton,
+  card,
+  deviceLink,
+  filterForm,
+  pageActions,
+  table,
+  badge,
+} from "../view/widgets.js";
+import { note } from "../view/device-health.js";
+import { label } from "../view/words.js";
 
 /** The interval is long because a probe logs in to every machine. */
 const PROBE_INTERVAL_MS = 30_000;
@@ -41,7 +51,7 @@ function reason(row, denials) {
       job ? "" : denials.get(advisedJob(row)) || "no permit covers this device",
     );
   return html`${escapeInvisible(row.reason ?? "")}
-    <small>${escapeInvisible(row.why ?? "")}</small>
+    <small>${row.state === "off" ? "off" : escapeInvisible(row.why ?? "")}</small>
     ${row.advice ? html`<div>${button ?? escapeInvisible(row.advice)}</div>` : null}`;
 }
 
@@ -55,7 +65,9 @@ function heading({ query, draw }, key) {
     draw();
   };
   return {
-    head: html`<a href=${pageUrl("devices", { ...query, sort })} @click=${resort}>${key}</a>`,
+    head: html`<a href=${pageUrl("devices", { ...query, sort })} @click=${resort} title=${key}
+      >${label(key)}</a
+    >`,
     sort: { [key]: "ascending", [`-${key}`]: "descending" }[query.sort],
     wide: !["device", "state", "reason"].includes(key),
   };
@@ -97,16 +109,14 @@ export function devices(route) {
           "No devices.",
           (index) => renderedRows[index] === before[index],
         ),
-      )}
-      <div class="row">
-        ${jobButton("Register devices", "device_set", {}, denials.get("device_set"))}
-      </div>`;
+      )} `;
   };
   return {
     title: "Devices",
     ignoresEvents: true,
     view: () =>
       html`<h1>Devices</h1>
+        ${status && pageActions([["Register devices", "device_set", {}, denials.get("device_set")]])}
         ${filterForm("devices", query, {
           devices: "all",
           groups: "any",
@@ -114,6 +124,7 @@ export function devices(route) {
         })}${status && rows()}`,
     async load() {
       status = await readOrThrow("device_status", { devices: selector, checks: query.checks });
+      if (!selector && !query.checks) note("devices", status.rows);
       for (const job of new Set(["device_set", ...status.rows.map(advisedJob).filter(Boolean)]))
         denials.set(job, await denialReason(job));
       return PROBE_INTERVAL_MS;

@@ -3,18 +3,19 @@
 import { readOrThrow } from "../api.js";
 import { html } from "../lib/lit-html.js";
 import { escapeInvisible } from "../view/json.js";
-import { ACTIONS, badge, card, jobButton, table } from "../view/widgets.js";
+import { ACTIONS, badge, card, pageActions, pageLink, rowActions, table } from "../view/widgets.js";
 
 /** @param {any} feed */
 const buttons = ({ name }) =>
-  html`<div class="row">
-    ${jobButton("Test", "feed_test", { name })} ${jobButton("Change", "feed_set", { name })}
-    ${jobButton("Remove", "feed_remove", { name })}
-  </div>`;
+  rowActions([
+    ["Test", "feed_test", { name }],
+    ["Change", "feed_set", { name }],
+    ["Remove", "feed_remove", { name }],
+  ]);
 
 /** @type {import("../view/widgets.js").Column[]} */
 const COLUMNS = [
-  { head: "Name", cell: (feed) => feed.name },
+  { head: "Name", cell: ({ name }) => pageLink("history", name, { about: `feed:${name}` }) },
   { head: "Format", cell: (feed) => feed.as, wide: true },
   { head: "Receiver", cell: (feed) => escapeInvisible(feed.to), wide: true },
   {
@@ -39,8 +40,8 @@ export function feeds() {
     async load() {
       const all = await readOrThrow("feed_list");
       const empty = "No feeds. A feed sends jobs and events to a chat, a mailbox or a webhook.";
-      content = html`<div class="row">${jobButton("Add a feed", "feed_set", {})}</div>
-        ${card("", table(COLUMNS, all, empty))}`;
+      content = html`${pageActions([["Add a feed", "feed_set", {}]])}
+      ${card("", table(COLUMNS, all, empty))}`;
       return 5000;
     },
   };

@@ -1,4 +1,4 @@
-// The files page: the buckets, the files below one path, and the plug-ins.
+// The page of the buckets and their files, and that of the plug-ins, which come from a bucket.
 
 import { Refusal, denialReason, readIfAllowed, readOrThrow } from "../api.js";
 import { html } from "../lib/lit-html.js";
@@ -14,6 +14,7 @@ import {
   plainPage,
   table,
 } from "../view/widgets.js";
+import { nodeName } from "../view/words.js";
 
 /** The most files that `file_list` returns. */
 const PAGE_FILES = 1000;
@@ -28,7 +29,7 @@ const BUCKET_COLUMNS = [
 const readiness = ({ nodes }) => {
   const unable = Object.entries(nodes).filter(([, node]) => !node.can_run);
   return unable.length
-    ? unable.map(([id, { why }]) => html`<div>node ${id}: ${why}</div>`)
+    ? unable.map(([id, { why }]) => html`<div>${nodeName(id)}: ${why}</div>`)
     : badge("ready");
 };
 
@@ -75,7 +76,7 @@ async function pluginCard() {
   const jobLinks = ({ jobs }) =>
     Object.keys(jobs).map((job) => html`${pageLink(`start/${job}`, job)} `);
   return card(
-    "Plug-ins",
+    "",
     table(
       [
         {
@@ -107,9 +108,10 @@ export function files({ query }) {
         error instanceof Refusal ? notice("bad", error.message) : Promise.reject(error),
       ));
     return html`${filterForm("files", query, { path: "bucket/folder" })} ${found}
-    ${card("Buckets", table(BUCKET_COLUMNS, buckets, "No buckets that you may see."))}
-    ${await pluginCard()}`;
+    ${card("Buckets", table(BUCKET_COLUMNS, buckets, "No buckets that you may see."))} `;
   });
-  // Each load asks every node about every plug-in.
   return { ...page, ignoresEvents: true };
 }
+
+/** Each load asks every node about every plug-in, so events do not reload the page. */
+export const plugins = () => ({ ...plainPage("Plug-ins", pluginCard), ignoresEvents: true });

@@ -6,7 +6,7 @@ import { bmcSection, firmwareTable, readFirmware } from "../view/firmware.js";
 import { HistoryPager, OpenedJobs, jobTable, withProgress } from "../view/job-list.js";
 import { escapeInvisible } from "../view/json.js";
 import { toTimestamp, time, withZone } from "../view/time.js";
-import { ACTIONS, jobButton, card, jobLink, table } from "../view/widgets.js";
+import { ACTIONS, jobButton, card, jobLink, pageActions, table } from "../view/widgets.js";
 
 const UPDATES_SHOWN = 10;
 const IMAGES_SHOWN = 100;
@@ -83,14 +83,14 @@ export function firmware({ draw, refresh }) {
   const body = () => {
     const { plans, records, images, updateDenial, loadDenial } = loaded;
     const versionRows = (/** @type {any[]} */ rows) => firmwareTable(rows, updateDenial, true);
-    return html`<div class="row">
-        ${jobButton("Plan an update", "firmware_update", {}, updateDenial)}
-        ${jobButton("Load images", "firmware_image_load", {}, loadDenial)}
-      </div>
-      ${card("Versions", bmcSection(versions, versionRows, draw))}
-      ${card("Pending plans", planTable(plans, updateDenial))}
-      ${card("Updates", jobTable(records, "No updates.", opened))}
-      ${images && card("Images", imageTable(images))}`;
+    return html`${pageActions([
+      ["Plan an update", "firmware_update", {}, updateDenial],
+      ["Load images", "firmware_image_load", {}, loadDenial],
+    ])}
+    ${card("Versions", bmcSection(versions, versionRows, draw))}
+    ${card("Pending plans", planTable(plans, updateDenial))}
+    ${card("Updates", jobTable(records, "No updates.", opened))}
+    ${images && card("Images", imageTable(images))}`;
   };
   return {
     title: "Firmware",

@@ -1,12 +1,14 @@
-// The page of one job: its outcome, changes, command output and audit details.
+// The page of one job: its cause, stages, turns, changes and evidence.
 
 import { Refusal, call, denialReason, read } from "../api.js";
 import { html } from "../lib/lit-html.js";
+import { session } from "../session.js";
+import { linked, sentences } from "../view/answers.js";
+import { diff } from "../view/diff.js";
 import { toFormInputs } from "../view/field.js";
 import {
   HistoryPager,
   cancelButton,
-  jobTable,
   liveChildren,
   mayHaveChildren,
   progress,
@@ -14,103 +16,65 @@ import {
   target,
 } from "../view/job-list.js";
 import { escapeInvisible } from "../view/json.js";
-import { isByNode, nodeSteps } from "../view/node-steps.js";
-import { Output } from "../view/output.js";
+import { NodeSteps, isByNode } from "../view/node-steps.js";
+import { PlanButtons, planView } from "../view/plan.js";
 import { retryParams } from "../view/retry.js";
-import { formatDuration, time, withZone } from "../view/time.js";
-import { diff, renderValue } from "../view/value.js";
-import { jobButton, card, definitionList, jobLink, notice, badge } from "../view/widgets.js";
-import { localizeTimes } from "./timeline.js";
-
-const STAGES = ["submitted", "scheduled", "executed", "finished", "committed"];
+import { pathsOverlap, stepper, waitReason } from "../view/stages.js";
+import { exactTime, formatDuration } from "../view/time.js";
+import { childTurn, turnList } from "../view/turns.js";
+import { renderValue, withoutEmpty } from "../view/value.js";
+import {
+  jobButton,
+  card,
+  definitionList,
+  folded,
+  historyButton,
+  jobLink,
+  notice,
+} from "../view/widgets.js";
+import { jobTitle, nodeName, nodeNames } from "../view/words.js";
 
 /** @param {any} info */
 function evidence(info) {
-  const { stages, request, scheduling } = info;
-  const after = (/** @type {string} */ stage) =>
-    formatDuration(Date.parse(stages[stage]) - Date.parse(stages.submitted));
-  const times = STAGES.filter((stage) => stages[stage]).map((stage) => [
-    stage,
-    html`${time(stages[stage])} <small>+${after(stage)}</small>`,
-  ]);
-  return html`<div class="columns">
-    ${card("Parameters", renderValue(info.parameters))}
-    ${card(withZone("Stages"), definitionList(Object.fromEntries(times)))}
-    ${card(
-      "Evidence",
-      definitionList({
-        "allowed by": info.right,
-        from: `${request.peer} ${request.protocol}`,
-        "request id": request.request_id,
-        master: `node ${scheduling.master}, term ${scheduling.term}`,
-        locks: scheduling.locks.join(", ") || null,
-        "log indexes": info.log?.join(", "),
-        "applied on": info.nodes?.applied.join(", "),
-        "pending on": info.nodes?.pending.join(", ") || null,
-        "added later": renderValue(info.addenda),
-      }),
-    )}
-  </div>`;
+  const { request, scheduling } = info;
+  return definitionList({
+    "Allowed by": info.right,
+    From: `${request.peer} ${request.protocol}`,
+    "Request id": request.request_id,
+    Master: `${nodeName(scheduling.master)}, term ${scheduling.term}`,
+    Locks: scheduling.locks.join(", ") || null,
+    "Log indexes": info.log?.join(", "),
+    "Applied on": nodeNames(info.nodes?.applied) || null,
+    "Pending on": nodeNames(info.nodes?.pending) || null,
+    "Added later": info.addenda?.length ? renderValue(info.addenda) : null,
+  });
 }
-
-/** A rollout prints a heading for each of its commands. @param {any} command */
-const hasOutput = ({ output, output_bytes }) =>
-  output_bytes && !/^(-- (check|reload|verify)\n)+$/.test(output);
-
-/** @param {any} command @param {Output} output */
-const commandCard = (command, output) =>
-  card(
-    html`${command.name}
-      <small>on node ${command.node}</small>
-      ${badge(command.result === "open" ? "running" : command.result)}`,
-    html`${output.element}
-      <p>
-        ${
-          command.output_bytes
-            ? html`<button @click=${() => output.save().catch(alert)}>Save</button>`
-            : null
-        }
-        <small>
-          ${
-            command.result === "open" ? null : `${command.output_bytes.toLocaleString("en")} bytes.`
-          }
-          ${command.status === undefined ? null : `Exit status ${command.status}.`}
-          ${command.evidence}
-        </small>
-      </p>`,
-  );
 
 /** @param {any} info @param {any} result */
-function outcome(info, result) {
-  const changes = info.change?.length ? info.change : result.result_plan?.diff;
-  // Omit the result if it only repeats the change card or the table of nodes.
-  const isRepeated =
-    JSON.stringify(result.result_output) === JSON.stringify(changes) ||
-    isByNode(result.result_output);
+const messages = (info, result) => [
+  info.outcome && info.outcome !== "ok" ? notice("bad", result.result_desc ?? info.outcome) : null,
+  result.result_warnings?.map((/** @type {string} */ text) => notice("doubtful", text)),
+];
+
+/** @param {any} info @param {any} result */
+function effects(info, result) {
+  if (result.result_plan?.diff) return card("Preview", planView(result));
+  const isChange = (/** @type {unknown} */ it) =>
+    JSON.stringify(it) === JSON.stringify(info.change);
+  let output = result.result_output ?? null;
+  // The output of a read is the user's data, where an empty member means something.
+  if (info.kind !== "read") output = withoutEmpty(output);
+  for (const key of ["changes", "diff"])
+    if (output?.[key] && isChange(output[key])) delete output[key];
   return [
-    info.outcome && info.outcome !== "ok"
-      ? notice("bad", result.result_desc ?? info.outcome)
+    info.change?.length
+      ? card(`Change: revision ${result.result_revision}`, diff(info.change))
       : null,
-    result.result_warnings?.map((/** @type {string} */ text) => notice("doubtful", text)),
-    info.progress && html`<p class="notice busy">${progress(info.progress)}</p>`,
-    changes?.length
-      ? card(
-          result.result_revision ? `Change: revision ${result.result_revision}` : "Preview",
-          diff(changes),
-        )
-      : null,
-    (result.result_output ?? null) === null || isRepeated
+    output === null || isChange(output) || isByNode(output)
       ? null
-      : card(
-          "Result",
-          html`<div class="result" tabindex="0">${renderValue(result.result_output)}</div>`,
-        ),
+      : card("Result", html`<div class="result" tabindex="0">${renderValue(output)}</div>`),
   ];
 }
-
-/** @param {string} one @param {string} other */
-const pathsOverlap = (one, other) =>
-  `${one}/`.startsWith(`${other}/`) || `${other}/`.startsWith(`${one}/`);
 
 /** An undo is possible only while all of the job's changes are in place. @param {any} info */
 async function undoButton(info) {
@@ -129,61 +93,99 @@ async function undoButton(info) {
     : jobButton("Undo", "config_undo", { revision }, denial);
 }
 
-/** @param {any} info */
-async function buttons(info) {
+/** @param {any} info @param {PlanButtons} plan */
+async function buttons(info, plan) {
   const [isListed, details] = await call("job_desc", [info.name]);
   if (!isListed) return null;
   const { 8: group, 9: schema } = details;
   const { result_revision: revision, result_output: output } = info.result;
-  /** @param {string} label @param {Record<string, unknown>} params */
-  const runButton = async (label, params) =>
+  const ofPlan = await plan.button(info, toFormInputs(info.parameters, schema.properties));
+  /** @param {any[]} run its label and parameters @param {number} at */
+  const runButton = async ([label, params], at) =>
     jobButton(
       label,
       info.name,
       toFormInputs(params, schema.properties),
       await denialReason(info.name, params),
+      at || ofPlan ? "" : "primary",
     );
   const retry = await retryParams(info, schema.properties);
+  const runs = [
+    output?.next && output.counts?.ready && ["Apply the plan", { plan: info.job }],
+    retry && ["Retry failed", retry],
+    !ofPlan && ["Run again", info.parameters],
+  ];
   return Promise.all([
-    output?.next && output.counts?.ready ? runButton("Apply the plan", { plan: info.job }) : null,
-    retry && runButton("Retry failed", retry),
-    runButton("Run again", info.parameters),
+    ofPlan,
+    ...runs.filter(Boolean).map(runButton),
     revision && ["configuration", "users"].includes(group) ? undoButton(info) : null,
   ]);
 }
 
 /** @param {any} info */
-const heading = (info) =>
-  html`<h1>
-      Job ${info.job}: ${info.name} ${info.target ? ["on ", target(info)] : null}
-      ${stateBadge(info)}
-    </h1>
-    <p class="row dim">
-      <span>
-        ${info.mode === "dry_run" ? "Previewed" : "Started"} by
-        ${info.user}${info.reason && `: ${escapeInvisible(info.reason)}`}.
-        ${info.whole && html`Parent job: ${jobLink(info.whole)}.`}
-        ${info.scheduling.not_before && html`Not before ${time(info.scheduling.not_before)}.`}
-      </span>
-    </p>`;
+function title(info) {
+  const { submitted, finished, committed } = info.stages;
+  const took = (Date.parse(committed ?? finished) || Date.now()) - Date.parse(submitted);
+  return html`<h1>
+    ${info.mode === "dry_run" ? "Plan:" : null} ${jobTitle(info.name)}
+    <span class="subject">${target(info)}</span> ${stateBadge(info)}
+    <small>${formatDuration(took)} · ${info.name}</small>
+  </h1>`;
+}
 
-/** The sentences of `what_happened`, without the first, which repeats the page. @param {any} info */
-async function causes(info) {
-  const headers = info.request?.headers ?? {};
-  if (!headers["tiebeam-trigger"] && !headers["tiebeam-uses"]) return null;
-  const report = await read("what_happened", { about: info.job, limit: 1 }).catch(() => null);
+/** @param {any} info */
+function origin(info) {
+  const { plan, approved_by } = info.result.result_plan ?? {};
+  return html`${info.mode === "dry_run" ? "Previewed" : "Started"} by
+  ${info.user}${info.reason && `: ${escapeInvisible(info.reason)}`}.
+  ${info.whole && html`Parent job: ${jobLink(info.whole)}.`}
+  ${approved_by && html`Approved by ${approved_by} as plan ${jobLink(plan)}.`}
+  ${info.scheduling.not_before && html`Not before ${exactTime(info.scheduling.not_before)}.`}`;
+}
+
+/** What has triggered the job, and the further sentences of `what_happened`. @param {any} info */
+async function loadCauses(info) {
+  const { "tiebeam-trigger": triggers = "", "tiebeam-uses": uses } = info.request?.headers ?? {};
+  if (!triggers && !uses) return {};
+  const trigger = /^job ([\d.]+)/.exec(triggers)?.[1];
+  // With `until`, the answer leaves out what the job waits for, which would soon be out of date.
+  const until = info.outcome ? undefined : info.stages.submitted;
+  const [report, first] = await Promise.all([
+    read("what_happened", { about: info.job, limit: 1, until }).catch(() => null),
+    // An auditor's read of another job would leave a record.
+    trigger && session()?.cancels_all ? call("job_info", [trigger]).catch(() => null) : null,
+  ]);
+  // The first sentence repeats the page.
   /** @type {string[]} */
   const answers = report?.answers.slice(1) ?? [];
-  const lines = answers.map((text) => html`<p>${localizeTimes(text)}</p>`);
-  return lines.length ? card("Causes and effects", lines) : null;
+  const cause = trigger || triggers.startsWith("event") ? answers.shift() : undefined;
+  return {
+    cause: cause && linked(cause),
+    cards: [
+      first?.change?.length
+        ? card(
+            html`The change that started it <small>job ${jobLink(trigger)}</small>`,
+            diff(first.change),
+          )
+        : null,
+      answers.length ? card("Causes and effects", sentences(answers)) : null,
+    ],
+  };
+}
+
+/** @param {any} info @param {HistoryPager} children */
+function childJobs(info, children) {
+  const all = new Map(children.records.map((child) => [child.job, child]));
+  for (const child of liveChildren(info)) all.set(child.job, { ...all.get(child.job), ...child });
+  return turnList("Child jobs", [...all.values()].map(childTurn), children.older());
 }
 
 /** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */
 export function job({ rest: id, draw, refresh }) {
   const children = new HistoryPager({ whole: id, bookkeeping: false }, refresh);
-  /** @type {Record<string, Output>} */
-  const outputs = {};
-  /** @type {Record<string, Promise<unknown>>} */
+  const steps = new NodeSteps();
+  const plan = new PlanButtons(refresh);
+  /** @type {Record<string, ReturnType<typeof loadCauses>>} */
   const explained = {};
   let content = html`<h1>Job ${id}</h1>`;
   return {
@@ -191,48 +193,26 @@ export function job({ rest: id, draw, refresh }) {
     view: () => content,
     async load() {
       const info = await call("job_info", [id]);
-      // Only `job_result` includes the secrets that a job generated for its caller.
-      const result = info.ended ? await call("job_result", [id]) : info.result;
-      if (mayHaveChildren(info) || info.name.startsWith("db_")) await children.load();
-      const live = liveChildren(info).map((child) => ({
-        ...children.records.find((other) => other.job === child.job),
-        user: info.user,
-        ...child,
-      }));
-      const childRows = [
-        ...live,
-        ...children.records.filter((child) => !live.some((other) => other.job === child.job)),
-      ];
-      /** @type {any[]} */
-      const commands = (info.commands ?? []).filter(
-        (/** @type {any} */ command) => command.name !== "config_change",
-      );
-      content = html`${heading(info)}
-        <div class="row">${info.outcome ? await buttons(info) : cancelButton(info)}</div>
-        ${outcome(info, result)} ${await (explained[info.outcome] ??= causes(info))}
-        ${
-          childRows.length
-            ? card("Child jobs", [
-                jobTable(
-                  childRows.map((child) => ({ ...child, reason: "" })),
-                  "",
-                ),
-                children.older(),
-              ])
-            : null
-        }
-        ${await nodeSteps(info, commands, result.result_output)}
-        ${commands
-          .filter((command) => hasOutput(command) || command.result === "open")
-          .map((command) =>
-            commandCard(command, (outputs[command.name] ??= new Output(id, command.name))),
-          )}
-        ${evidence(info)}`;
+      const [result, actions, { cause, cards }, wait] = await Promise.all([
+        // Only `job_result` includes the secrets that a job generated for its caller.
+        info.ended ? call("job_result", [id]) : info.result,
+        info.outcome ? buttons(info, plan) : cancelButton(info),
+        (explained[info.outcome] ??= loadCauses(info)),
+        waitReason(info),
+        (mayHaveChildren(info) || info.name.startsWith("db_")) && children.load(),
+      ]);
+      const report = progress(info.progress);
+      content = html`${title(info)}
+        <div class="actions">${actions} ${historyButton(id)}</div>
+        <p class="cause">${cause ?? origin(info)}</p>
+        ${card("", [stepper(info), wait, report && html`<p class="progress">${report}</p>`])}
+        ${plan.notices(info)} ${messages(info, result)} ${childJobs(info, children)}
+        ${await steps.view(info, result.result_output)} ${effects(info, result)} ${cards}
+        ${folded("Parameters", renderValue(info.parameters), info.mode === "dry_run")}
+        ${folded("Evidence", evidence(info))}`;
       draw();
-      // Wait for all reads before the next load. Otherwise two reads would fetch the same bytes.
-      const reads = await Promise.allSettled(Object.values(outputs).map((output) => output.read()));
-      for (const read of reads) if (read.status === "rejected") throw read.reason;
-      this.ignoresEvents = info.ended && !live.length;
+      await steps.readOutputs();
+      this.ignoresEvents = info.ended && !liveChildren(info).length;
       return this.ignoresEvents ? 20_000 : 700;
     },
   };

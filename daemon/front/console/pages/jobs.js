@@ -13,9 +13,9 @@ import {
   withProgress,
 } from "../view/job-list.js";
 import { toTimestamp } from "../view/time.js";
+import { OUTCOMES, jobChart } from "../view/trends.js";
 import { card, filterForm } from "../view/widgets.js";
 
-const OUTCOMES = ["ok", "failed", "indeterminate", "timeout", "declined", "conflict", "cancelled"];
 /** A search or a count may read the whole history, so it is seldom repeated. */
 const SEARCH_REFRESH_MS = 300_000;
 
@@ -26,7 +26,7 @@ function parseWhere(text) {
 }
 
 /** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */
-export function jobs({ query, refresh }) {
+export function jobs({ query, draw, refresh }) {
   const { name, user, outcome, device, text, path, count } = query;
   const [since, until] = [query.since, query.until].map(toTimestamp);
   const where = parseWhere(query.where);
@@ -35,6 +35,13 @@ export function jobs({ query, refresh }) {
   const hidden = name ? {} : { ...TOP_LEVEL_JOBS, parts, bookkeeping: false };
   const filter = { name, user, outcome, device, text, where, path, since, until, ...hidden };
   const pages = new HistoryPager(filter, refresh);
+  if (query.manual) pages.keeps = (job) => !job.automatic;
+  const chart = jobChart(filter, query, draw);
+  const submit = (/** @type {any} */ event) => event.target.form.requestSubmit();
+  const beside = html`<label class="check"
+    ><input type="checkbox" name="manual" ?checked=${query.manual} @change=${submit} /> Only started
+    by hand</label
+  >`;
   const opened = new OpenedJobs(refresh);
   /** The job names, users and devices to pick from. @type {string[][] | undefined} */
   let lists;
@@ -44,18 +51,30 @@ export function jobs({ query, refresh }) {
     title: "Jobs",
     view: () =>
       html`<h1>Jobs</h1>
-        ${filterForm("jobs", query, {
-          name: { options: lists?.[0] ?? [] },
-          user: { suggestions: lists?.[1] ?? [] },
-          outcome: { options: OUTCOMES },
-          device: { suggestions: lists?.[2] ?? [] },
-          since: "7d, 2026-11-22",
-          until: "now",
-          text: "no space",
-          where: "username=eve",
-          path: "app/web",
-          count: { options: COUNT_KEYS },
-        })}${content}`,
+        ${filterForm(
+          "jobs",
+          query,
+          {
+            text: "no space",
+            outcome: { options: OUTCOMES },
+            since: { suggestions: ["1h", "1d", "7d", "30d"] },
+          },
+          "Show",
+          {
+            beside,
+            more: {
+              name: { options: lists?.[0] ?? [] },
+              user: { suggestions: lists?.[1] ?? [] },
+              device: { suggestions: lists?.[2] ?? [] },
+              until: "now",
+              where: "username=eve",
+              path: "app/web",
+              count: { options: COUNT_KEYS },
+            },
+          },
+        )}
+        ${chart.view()} ${content}`,
+    loadCharts: chart.load,
     async load() {
       lists ??= await Promise.all([call("job_list"), choices("username"), choices("device")]);
       if (count) {

@@ -4,7 +4,7 @@
 import { pageUrl } from "../address.js";
 import { backgroundLoader, call, readIfAllowed } from "../api.js";
 import { html } from "../lib/lit-html.js";
-import { DOWN_STATES, loadDeviceStates } from "../view/device-health.js";
+import { DOWN_STATES, IS_BAD, loadAreas, loadDeviceStates, note } from "../view/device-health.js";
 import {
   HistoryPager,
   OpenedJobs,
@@ -12,9 +12,14 @@ import {
   jobTable,
   withProgress,
 } from "../view/job-list.js";
+import { track } from "../view/chart.js";
 import { toTimestamp } from "../view/time.js";
 import { LOG_COLUMNS } from "../view/value.js";
-import { badge, card, deviceLink, notice, table } from "../view/widgets.js";
+import { linked } from "../view/answers.js";
+import { jobChart } from "../view/trends.js";
+import { card, deviceLink, notice, table } from "../view/widgets.js";
+import { plural } from "../view/words.js";
+import { nodeTable } from "./nodes.js";
 
 const FAILURES = ["failed", "indeterminate", "timeout"];
 const FAILED_JOBS_SHOWN = 8;
@@ -25,14 +30,8 @@ const DEVICES_RELOAD_MS = 10_000;
 /**
  * One tile. `total` is undefined for a list that has only the bad entries.
  * @typedef {{title: string, page: string, total?: number, bad: number, badText: string,
- *   goodText?: string}} Area
+ *   goodText?: string, paused?: number}} Area
  */
-
-/** @param {any} row */
-const hasFailedLastTime = ({ last }) => last?.outcome && last.outcome !== "ok";
-
-/** @param {number} count @param {string} noun */
-const plural = (count, noun) => `${count} ${noun}${count === 1 ? "" : "s"}`;
 
 /** The top-level jobs that failed within a day, newest first. */
 async function loadFailedJobs() {
@@ -44,47 +43,45 @@ async function loadFailedJobs() {
   return pagers.flatMap((pager) => pager.records).sort((a, b) => b.index - a.index);
 }
 
-/** @returns {Promise<any[] | null>} */
-async function loadDatabases() {
-  /** @type {string[] | null} */
-  const names = await readIfAllowed("db_list");
-  const infos = await Promise.all(
-    (names ?? []).map((db_name) => readIfAllowed("db_info", { db_name })),
-  );
-  return names && infos.every(Boolean) ? infos : null;
-}
-
-/** Each list is null if the user may not see it. */
-async function loadAreas() {
-  const [databases, templates, schedules, feeds, failedJobs] = await Promise.all([
-    loadDatabases(),
-    readIfAllowed("template_list"),
-    readIfAllowed("schedule_list"),
-    readIfAllowed("feed_list"),
-    loadFailedJobs(),
-  ]);
-  return { databases, templates, schedules, feeds, failedJobs };
+async function loadAll() {
+  const [areas, failedJobs] = await Promise.all([loadAreas(), loadFailedJobs()]);
+  return { ...areas, failedJobs };
 }
 
 /**
  * @param {string} title @param {string} page @param {any[] | null | undefined} rows
- * @param {(row: any) => unknown} isBad @param {string} badText @returns {Area[]}
+ * @param {string} badText @returns {Area[]}
  */
-const area = (title, page, rows, isBad, badText) =>
-  rows ? [{ title, page, total: rows.length, bad: rows.filter(isBad).length, badText }] : [];
+function area(title, page, rows, badText) {
+  if (!rows) return [];
+  const paused = rows.filter((row) => (row?.paused || row?.warning) && !IS_BAD[page](row)).length;
+  return [
+    { title, page, total: rows.length, bad: rows.filter(IS_BAD[page]).length, badText, paused },
+  ];
+}
 
 /** @param {Area} area */
-function tile({ title, page, total, bad, badText, goodText }) {
-  const isEmpty = total === 0;
+function tile({ title, page, total, bad, badText, goodText, paused = 0 }) {
   const counted = total === undefined ? `${bad}` : `${bad} of ${total}`;
-  const text = bad ? `${counted} ${badText}` : isEmpty ? "none" : (goodText ?? `${total} ok`);
-  return html`<a class="tile ${bad ? "bad" : isEmpty ? "" : "good"}" href=${pageUrl(page)}>
-    ${title} <strong>${text}</strong>
+  const good = (total ?? 1) - bad - paused;
+  const pause = paused
+    ? `${paused} ${page === "databases" ? "with paused backups" : "paused"}`
+    : "";
+  const texts = [
+    bad ? `${counted} ${badText}` : good ? (goodText ?? `${good} ok`) : "",
+    pause,
+  ].filter(Boolean);
+  const spans = [
+    { from: 0, to: bad, tone: "bad" },
+    { from: bad, to: bad + paused, tone: "doubtful" },
+    { from: bad + paused, to: bad + paused + good, tone: "good" },
+  ].filter((span) => span.to > span.from);
+  return html`<a class="tile ${spans[0]?.tone}" href=${pageUrl(page)}>
+    ${title} <strong>${texts.join(", ") || "none"}</strong> ${total ? track(spans, 0, total) : null}
   </a>`;
 }
 
-/** @param {{state: string, held?: string}} row */
-const isDown = (row) => DOWN_STATES.includes(row.state) && !row.held;
+const isDown = IS_BAD.devices;
 
 /** One notice for each state in which devices are down. @param {any[]} rows */
 const deviceProblems = (rows) =>
@@ -113,25 +110,13 @@ function clusterProblems(/** @type {any} */ cluster, /** @type {any[]} */ feeds)
     ({ name, error }) => error && !texts.some((text) => text.includes(`the feed ${name} `)),
   );
   texts.push(...unreported.map(({ name, error }) => `the feed ${name} cannot deliver: ${error}`));
-  return texts.map((text) => notice("bad", text));
-}
-
-/** @param {any} cluster @param {any} nodes @param {any} states */
-const nodeTable = (cluster, nodes, states) =>
-  table(
-    [
-      { head: "Name", cell: ({ name }) => html`<a href=${pageUrl(`nodes/${name}`)}>${name}</a>` },
-      { head: "State", cell: (node) => badge(states[node.id] ?? "unknown") },
-      {
-        head: "Role",
-        cell: (node) =>
-          badge(node.id === cluster.master ? "master" : (cluster.members[node.id] ?? "")),
-      },
-      { head: "Address", cell: (node) => node.address, wide: true },
-      { head: "Version", cell: (node) => cluster.versions[node.id], wide: true },
-    ],
-    Object.values(nodes),
+  return texts.map(
+    (text) =>
+      html`<p class="notice bad">
+        ${text.split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : linked(part)))}
+      </p>`,
   );
+}
 
 /** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */
 export const overview = (route) => new Overview(route);
@@ -143,7 +128,9 @@ class Overview {
 
   /** @param {import("../address.js").Route} route */
   constructor({ draw, refresh }) {
-    this.areas = backgroundLoader(loadAreas, AREAS_RELOAD_MS, draw);
+    this.areas = backgroundLoader(loadAll, AREAS_RELOAD_MS, draw);
+    this.chart = jobChart({ ...TOP_LEVEL_JOBS, bookkeeping: false }, {}, draw);
+    this.loadCharts = this.chart.load;
     this.devices = backgroundLoader(loadDeviceStates, DEVICES_RELOAD_MS, draw);
     this.opened = new OpenedJobs(refresh);
   }
@@ -160,6 +147,7 @@ class Overview {
     ]);
     const live = records.filter((/** @type {any} */ job) => !job.outcome);
     const running = await withProgress(await this.opened.withChildren(live));
+    note("nodes", Object.values(states ?? {}));
     this.current = { cluster, nodes, states, log, running };
     return running.length ? 1500 : 5000;
   }
@@ -177,7 +165,11 @@ class Overview {
     ];
     const failed = areas.value?.failedJobs.length;
     const isComplete = areas.value && devices.value !== undefined;
-    if (notices.length) return [html`<h2>Problems</h2>`, notices];
+    if (notices.length)
+      return html`<section class="card problems">
+        <h2>Problems</h2>
+        ${notices}
+      </section>`;
     if (!isComplete) return notice("busy", "The nodes have no problems. Checking the rest …");
     if (failed) return notice("doubtful", `Nothing is down, but ${plural(failed, "job")} failed.`);
     if (devices.value === null || Object.values(areas.value ?? {}).includes(null))
@@ -189,15 +181,13 @@ class Overview {
     const { databases, templates, schedules, feeds, failedJobs } = this.areas.value ?? {};
     const { nodes, states } = this.current;
     const nodeStates = nodes && states && Object.keys(nodes).map((id) => states[id]);
-    /** @param {any} row */
-    const isRolloutBad = (row) => hasFailedLastTime(row) || Object.keys(row.drift).length;
     const areas = [
-      ...area("Nodes", "history", nodeStates, (state) => state === "offline", "offline"),
-      ...area("Devices", "devices", this.devices.value, isDown, "down"),
-      ...area("Databases", "databases", databases, (info) => info.problems.length, "not ok"),
-      ...area("Rollouts", "templates", templates, isRolloutBad, "not ok"),
-      ...area("Schedules", "schedules", schedules, hasFailedLastTime, "failing"),
-      ...area("Feeds", "feeds", feeds, (feed) => feed.error, "failing"),
+      ...area("Nodes", "nodes", nodeStates, "offline"),
+      ...area("Devices", "devices", this.devices.value, "down"),
+      ...area("Databases", "databases", databases, "not ok"),
+      ...area("Rollouts", "templates", templates, "not ok"),
+      ...area("Schedules", "schedules", schedules, "failing"),
+      ...area("Feeds", "feeds", feeds, "failing"),
     ];
     const ofJobs = {
       title: "Jobs, 24 h",
@@ -215,9 +205,12 @@ class Overview {
     const failed = this.areas.value?.failedJobs.slice(0, FAILED_JOBS_SHOWN) ?? [];
     return html`<h1>Overview</h1>
       ${this.problems()} ${this.tiles()}
+      <div class="pair">
+        ${this.chart.view()}
+        ${cluster && nodes && states && card("Nodes", nodeTable(cluster, nodes, states))}
+      </div>
       ${failed.length ? card("Failed in the last 24 hours", jobTable(failed, "")) : null}
       ${card("Running", jobTable(running, "No running jobs.", this.opened))}
-      ${cluster && nodes && states && card("Nodes", nodeTable(cluster, nodes, states))}
       ${log && card("Recent changes", table(LOG_COLUMNS, log))}`;
   }
 }

@@ -6,12 +6,14 @@ import { findNamed } from "../view/edit.js";
 import { toFormInputs } from "../view/field.js";
 import { HistoryPager, jobTable } from "../view/job-list.js";
 import { time, withZone } from "../view/time.js";
+import { runChart } from "../view/trends.js";
 import { code } from "../view/value.js";
 import {
   ACTIONS,
   badge,
   card,
-  jobButton,
+  pageActions,
+  rowActions,
   jobLink,
   definitionList,
   historyButton,
@@ -20,15 +22,12 @@ import {
   table,
 } from "../view/widgets.js";
 
-/** @param {any} schedule */
-const buttons = ({ name, paused }) =>
-  html`${jobButton("Edit", "schedule_add", { "-edit": name })}
-  ${
-    paused
-      ? jobButton("Resume", "schedule_resume", { name })
-      : jobButton("Pause", "schedule_pause", { name })
-  }
-  ${jobButton("Remove", "schedule_remove", { name })}`;
+/** @param {any} schedule @returns {import("../view/widgets.js").Action[]} */
+const actions = ({ name, paused }) => [
+  paused ? ["Resume", "schedule_resume", { name }] : ["Pause", "schedule_pause", { name }],
+  ["Edit", "schedule_add", { "-edit": name }],
+  ["Remove", "schedule_remove", { name }],
+];
 
 /** @type {import("../view/widgets.js").Column[]} */
 const COLUMNS = [
@@ -53,14 +52,14 @@ const COLUMNS = [
     cell: ({ last }) =>
       last && html`${badge(last.outcome ?? "running")} ${jobLink(last.job)} ${time(last.due)}`,
   },
-  { head: ACTIONS, cell: buttons },
+  { head: ACTIONS, cell: (row) => rowActions(actions(row)) },
 ];
 
 export const schedules = () =>
   plainPage("Schedules", async () => {
     const all = await readOrThrow("schedule_list");
-    return html`<div class="row">${jobButton("Add a schedule", "schedule_add", {})}</div>
-      ${card("", table(COLUMNS, all, "No schedules. A schedule runs a job by a cron pattern."))}`;
+    return html`${pageActions([["Add a schedule", "schedule_add", {}]])}
+    ${card("", table(COLUMNS, all, "No schedules. A schedule runs a job by a cron pattern."))}`;
   });
 
 /** @param {import("../address.js").Route} route */
@@ -68,17 +67,20 @@ export function schedule({ rest: name, refresh }) {
   const reason = `schedule ${name}`;
   /** @type {HistoryPager | undefined} */
   let runs;
-  const page = plainPage(`Schedule ${name}`, async () => {
+  const page = plainPage(`Schedule ${name}`, async (showState) => {
     const row = await findNamed("schedule", name);
     runs ??= new HistoryPager({ text: reason }, refresh);
     const [[, details]] = await Promise.all([call("job_desc", [row.job]), runs.load()]);
     const facts = COLUMNS.slice(1, -1).map(({ head, cell }) => [head, cell(row)]);
     const own = runs.records.filter((run) => run.reason === reason);
-    return html`<div class="row">
-        ${jobButton("Run now", row.job, toFormInputs(row.params, details[9]?.properties))}
-        ${buttons(row)} ${historyButton(`schedule:${name}`)}
+    showState(
+      badge(row.paused ? "paused" : row.last ? (row.last.outcome ?? "running") : "waiting"),
+    );
+    const inputs = toFormInputs(row.params, details[9]?.properties);
+    return html`${pageActions([["Run now", row.job, inputs], ...actions(row)], historyButton(`schedule:${name}`))}
+      <div class="pair">
+        ${card("Details", definitionList(Object.fromEntries(facts)))} ${runChart(own)}
       </div>
-      ${card("", definitionList(Object.fromEntries(facts)))}
       ${card("Runs", [
         jobTable(
           own.map((run) => ({ ...run, match: undefined })),

@@ -4,10 +4,10 @@
 import { pageUrl, navigate } from "../address.js";
 import { Refusal, call, denialReason } from "../api.js";
 import { html } from "../lib/lit-html.js";
-import { FileFields, loadEntry } from "../view/edit.js";
+import { FileFields, laterChange, loadEntry } from "../view/edit.js";
 import { choices, field, parseInput, toFormInputs } from "../view/field.js";
 import { toTimestamp, withZone } from "../view/time.js";
-import { diff, renderValue, targetList } from "../view/value.js";
+import { planView } from "../view/plan.js";
 import { card, disabledButton, notice, prose } from "../view/widgets.js";
 
 /** Optional parameters after this many fields are collapsed. */
@@ -38,12 +38,18 @@ class Form {
   editHints = [];
   /** @type {FileFields | undefined} */
   files;
+  /** The entry as *Edit* has loaded it. @type {any} */
+  entry;
+  /** The notice of a colleague's change of that entry. @type {unknown} */
+  conflict;
+  isDirty = false;
   denial = "";
   isBusy = false;
   /**
    * Changes only with the form, so that a retry after a lost response cannot start a second job.
    */
   requestId = crypto.randomUUID();
+  sentId = "";
 
   /** @param {import("../address.js").Route} route */
   constructor(route) {
@@ -63,7 +69,7 @@ class Form {
         description,
         schema,
         kind,
-        previews: kind === "modify" || schema["x-previews"],
+        previews: !this.route.query["-plan"] && (kind === "modify" || schema["x-previews"]),
       };
       this.route.draw();
       await this.checkPermission();
@@ -81,6 +87,7 @@ class Form {
       this.files = new FileFields(edited?.params.files ?? {}, draw);
     if (edited) Object.assign(query, toFormInputs(edited.params, schemas));
     this.editHints = edited?.hints ?? [];
+    this.entry = edited?.entry;
   }
 
   async kwargs() {
@@ -122,6 +129,7 @@ class Form {
   }
 
   onEdit() {
+    this.isDirty = true;
     [this.preview, this.requestId] = [undefined, crypto.randomUUID()];
     this.route.draw();
     this.checkPermission().catch(() => {});
@@ -133,7 +141,9 @@ class Form {
     [this.isBusy, this.error] = [true, undefined];
     this.route.draw();
     await work().catch((error) => (this.error = error));
-    if (this.error instanceof Refusal) this.preview = undefined;
+    // A plan that lacks its approval can still be applied later.
+    if (this.error instanceof Refusal && this.error.data.name !== "forbidden")
+      this.preview = undefined;
     this.isBusy = false;
     this.route.draw();
     document.getElementById("answer")?.scrollIntoView({ block: "nearest" });
@@ -147,23 +157,32 @@ class Form {
     do result = await call("job_exec", [this.title, kwargs]);
     while (result.result_name === "UNFINISHED");
     if (result.result_code !== 0) throw new Refusal(result.result_desc);
-    if (requestId === this.requestId) this.preview = result;
+    if (!(await this.hasConflict(kwargs)) && requestId === this.requestId) this.preview = result;
+  }
+
+  /** @param {{params: Record<string, unknown>}} kwargs */
+  async hasConflict({ params }) {
+    const name = this.route.query["-edit"];
+    this.conflict =
+      name && params.name === name && (await laterChange(this.title, name, this.entry));
+    return Boolean(this.conflict);
   }
 
   async run() {
     const kwargs = await this.kwargs();
-    const plan = this.preview?.result_plan?.plan;
+    // The same id again means a retry, and the change may then be this form's own.
+    if (this.sentId !== this.requestId && (await this.hasConflict(kwargs))) return;
+    this.sentId = this.requestId;
+    const plan = this.preview?.result_plan?.plan ?? this.route.query["-plan"];
     // A cluster saves no plans until its upgrade is complete.
     const pinsRevision = !plan && !kwargs.not_before && this.job.kind === "modify";
     const base_revision = pinsRevision ? this.preview?.result_plan?.base_revision : undefined;
-    navigate(
-      pageUrl(
-        `jobs/${await call("job_start", [
-          this.title,
-          { ...kwargs, plan, base_revision, request_id: this.requestId },
-        ])}`,
-      ),
-    );
+    const job = await call("job_start", [
+      this.title,
+      { ...kwargs, plan, base_revision, request_id: this.requestId },
+    ]);
+    this.isDirty = false;
+    navigate(pageUrl(`jobs/${job}`));
   }
 
   /** @param {SubmitEvent} event */
@@ -202,7 +221,12 @@ class Form {
       ${all.filter((name) => !rest.includes(name)).map(renderField)}
       <div class="field">
         <label for="reason">Reason</label
-        ><input id="reason" name="-reason" aria-describedby="reason-help" />
+        ><input
+          id="reason"
+          name="-reason"
+          value=${query["-reason"] ?? ""}
+          aria-describedby="reason-help"
+        />
         <small id="reason-help">recorded in the history</small>
       </div>
       <details class="field" ?open=${rest.includes(invalidField)}>
@@ -218,19 +242,15 @@ class Form {
   }
 
   answer() {
-    if (this.error) return html`<div role="alert">${notice("bad", this.error.message)}</div>`;
-    if (!this.preview) return null;
-    const {
-      result_plan: plan,
-      result_output: output,
-      result_warnings: warnings = [],
-    } = this.preview;
+    if (this.conflict || !this.preview) return this.conflict || null;
+    const { result_plan: plan, result_warnings: warnings = [] } = this.preview;
     return card(
       `Preview against revision ${plan.base_revision}`,
       html`${warnings.map((/** @type {string} */ text) => notice("doubtful", text))}
-        ${output ? renderValue(output) : plan.targets ? targetList(plan.targets) : diff(plan.diff)}
+        ${planView(this.preview)}
         <p>
           <button class="primary" @click=${() => this.attempt(() => this.run())}>Start</button>
+          ${plan.plan && html`<small>If it needs an approval, send the link of <a href=${pageUrl(`jobs/${plan.plan}`)} target="_blank">plan ${plan.plan}</a>.</small>`}
         </p>`,
     );
   }
@@ -238,15 +258,13 @@ class Form {
   view() {
     if (!this.job) return html`<h1>${this.title}</h1>`;
     const label = this.job.previews ? "Preview" : "Start";
-    return html`<h1>${this.title}</h1>
+    return html`<h1>${prose(this.job.summary)} <small>${this.title}</small></h1>
       <form
         id="job-form"
         class="card"
         @input=${() => this.onEdit()}
         @submit=${(/** @type {SubmitEvent} */ event) => this.submit(event)}
       >
-        <h2>${prose(this.job.summary)}</h2>
-
         ${this.fields()}
         <div class="row">
           ${
@@ -264,6 +282,9 @@ class Form {
           <small role="status">${this.isBusy ? "Working …" : null}</small>
         </div>
       </form>
-      <div id="answer" aria-live="polite">${this.answer()}</div>`;
+      <div id="answer" aria-live="polite">
+        ${this.answer()}
+        ${this.error && html`<div role="alert">${notice("bad", this.error.message)}</div>`}
+      </div>`;
   }
 }

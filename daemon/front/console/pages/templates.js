@@ -10,7 +10,8 @@ import {
   ACTIONS,
   badge,
   card,
-  jobButton,
+  pageActions,
+  rowActions,
   jobLink,
   definitionList,
   historyButton,
@@ -18,6 +19,8 @@ import {
   plainPage,
   table,
 } from "../view/widgets.js";
+import { runChart } from "../view/trends.js";
+import { nodeName, nodeNames } from "../view/words.js";
 
 /** @param {string[]} paths */
 const pathList = (paths) => paths.map((path) => html`<div><code>${path}</code></div>`);
@@ -25,18 +28,25 @@ const pathList = (paths) => paths.map((path) => html`<div><code>${path}</code></
 /** @param {Record<string, string[]>} drift */
 const driftList = (drift) =>
   Object.entries(drift).map(
-    ([node, paths]) => html`${badge(`node ${node}`, "doubtful")} ${pathList(paths)}`,
+    ([node, paths]) => html`${badge(nodeName(node), "doubtful")} ${pathList(paths)}`,
   );
 
+/** @param {any} template @returns {import("../view/widgets.js").Action[]} */
+const actions = ({ name, drift }, label = "Apply") => [
+  ["Edit", "template_set", { "-edit": name }],
+  Object.keys(drift).length
+    ? ["Overwrite", "template_apply", { name, force: true }]
+    : [label, "template_apply", { name }],
+  ["Remove", "template_remove", { name }],
+];
+
 /** @param {any} template */
-const buttons = ({ name, drift }, label = "Apply") =>
-  html`${jobButton("Edit", "template_set", { "-edit": name })}
-  ${
-    Object.keys(drift).length
-      ? jobButton("Overwrite", "template_apply", { name, force: true })
-      : jobButton(label, "template_apply", { name })
-  }
-  ${jobButton("Remove", "template_remove", { name })}`;
+function state({ drift, last, stale, nodes }) {
+  if (Object.keys(drift).length) return badge("drift", "bad");
+  if (last && last.outcome !== "ok") return badge(last.outcome);
+  if (!nodes.length) return badge("no nodes", "doubtful");
+  return stale?.length ? badge("behind", "doubtful") : badge("up to date", "good");
+}
 
 /** @type {import("../view/widgets.js").Column[]} */
 const COLUMNS = [
@@ -48,7 +58,7 @@ const COLUMNS = [
   },
   { head: "Files", cell: (row) => pathList(row.files), wide: true },
   { head: "Reads", cell: (row) => pathList(row.reads), wide: true },
-  { head: "Nodes", cell: (row) => row.nodes.join(", "), wide: true },
+  { head: "Nodes", cell: (row) => nodeNames(row.nodes), wide: true },
   {
     head: withZone("Last rollout"),
     cell: ({ last }) =>
@@ -56,18 +66,18 @@ const COLUMNS = [
   },
   {
     head: "Behind",
-    cell: (row) => (row.stale?.length ? badge(row.stale.join(", "), "doubtful") : null),
+    cell: (row) => (row.stale?.length ? badge(nodeNames(row.stale), "doubtful") : null),
   },
   { head: "Drift", cell: (row) => driftList(row.drift) },
-  { head: ACTIONS, cell: buttons },
+  { head: ACTIONS, cell: (row) => rowActions(actions(row)) },
 ];
 
 export const templates = () =>
   plainPage("Templates", async () => {
     const all = await readOrThrow("template_list");
     const empty = "No templates. A template renders the configuration into files on the nodes.";
-    return html`<div class="row">${jobButton("Add a template", "template_set", {})}</div>
-      ${card("", table(COLUMNS, all, empty))}`;
+    return html`${pageActions([["Add a template", "template_set", {}]])}
+    ${card("", table(COLUMNS, all, empty))}`;
   });
 
 /** @param {[string, any]} file */
@@ -83,7 +93,7 @@ export function template({ rest: name, refresh }) {
     { name: "template_apply", where: { name }, dry_runs: false },
     refresh,
   );
-  return plainPage(`Template ${name}`, async () => {
+  return plainPage(`Template ${name}`, async (showState) => {
     const row = await findNamed("template", name);
     const [entry] = await Promise.all([
       readIfAllowed("config_get", { path: `templates/${name}` }),
@@ -95,10 +105,11 @@ export function template({ rest: name, refresh }) {
       entry?.[step.toLowerCase()]?.join(" "),
     ]);
     const filled = [...facts, ...commands].filter(([, value]) => value?.length !== 0);
-    return html`<div class="row">
-        ${buttons(row, "Run now")} ${historyButton(`template:${name}`)}
+    showState(state(row));
+    return html`${pageActions(actions(row, "Run now"), historyButton(`template:${name}`))}
+      <div class="pair">
+        ${card("Details", definitionList(Object.fromEntries(filled)))} ${runChart(runs.records)}
       </div>
-      ${card("", definitionList(Object.fromEntries(filled)))}
       ${Object.entries(entry?.files ?? {}).map(fileCard)}
       ${card("Rollouts", [jobTable(runs.records, "It has no rollout yet."), runs.older()])}`;
   });

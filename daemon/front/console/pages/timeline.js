@@ -5,14 +5,9 @@ import { read } from "../api.js";
 import { html } from "../lib/lit-html.js";
 import { stateBadge, target } from "../view/job-list.js";
 import { escapeInvisible } from "../view/json.js";
-import { toTimestamp, time, withZone } from "../view/time.js";
+import { linked, sentences } from "../view/answers.js";
+import { exactTime, toTimestamp, withZone } from "../view/time.js";
 import { card, filterForm, jobLink, table, badge } from "../view/widgets.js";
-
-/** Renders a string with its timestamps in the browser's time zone. @param {string} text */
-export const localizeTimes = (text) =>
-  escapeInvisible(text)
-    .split(/(\d{4}-\d\d-\d\dT[\d:.]+Z)/)
-    .map((segment, index) => (index % 2 && Date.parse(segment) ? time(segment) : segment));
 
 /** @type {Record<string, string>} */
 const ACCESS_PHRASES = {
@@ -42,7 +37,7 @@ function outcomeBadge(row) {
 
 /** @type {import("../view/widgets.js").Column[]} */
 export const TIMELINE_COLUMNS = [
-  { head: withZone("Time"), cell: (row) => time(row.time) },
+  { head: withZone("Time"), cell: (row) => exactTime(row.time) },
   { head: "Outcome", cell: outcomeBadge, wide: true },
   {
     head: "What",
@@ -51,7 +46,7 @@ export const TIMELINE_COLUMNS = [
         ${row.count ? html`<small>${row.count} times</small>` : null}
         ${row.token && row.summary ? html`<small>token ${row.token}</small>` : null}
         ${row.reason && !row.whole ? html`<small>“${escapeInvisible(row.reason)}”</small>` : null}
-        <div class="told dim">${localizeTimes(row.summary ?? row.text ?? "")}</div>`,
+        <div class="told dim">${linked(row.summary ?? row.text ?? "")}</div>`,
   },
   { head: "Job", cell: (row) => jobLink(row.job) },
 ];
@@ -87,9 +82,7 @@ export function timeline({ query }) {
         details: true,
       });
       const older = pageUrl("history", { about: query.about, since: from, until: rows[0]?.time });
-      content = html`<div class="notice busy">
-          ${answers.map((/** @type {string} */ text) => html`<p>${localizeTimes(text)}</p>`)}
-        </div>
+      content = html`<div class="notice busy">${sentences(answers)}</div>
         ${card("", [
           table(
             TIMELINE_COLUMNS,

@@ -1,9 +1,11 @@
 // Edits a schedule or a template in the form of the job that replaces it.
 
-import { Refusal, readOrThrow } from "../api.js";
+import { Refusal, readIfAllowed, readOrThrow } from "../api.js";
 import { html } from "../lib/lit-html.js";
 import { field } from "./field.js";
-import { isSecret } from "./json.js";
+import { diff } from "./diff.js";
+import { escapeInvisible, isMap, isSecret } from "./json.js";
+import { exactTime } from "./time.js";
 
 /** @param {string} kind @param {string} name */
 export async function findNamed(kind, name, params = {}) {
@@ -18,14 +20,15 @@ export async function findNamed(kind, name, params = {}) {
 /**
  * The parameters that would make the entry again, and what a user must know before replacing it.
  * A template is too long for a URL, so the form loads it.
- * @param {string} job @param {string} name @returns {Promise<{params: any, hints: string[]}>}
+ * @param {string} job @param {string} name @returns {Promise<{params: any, hints: string[], entry: any}>}
  */
 export async function loadEntry(job, name) {
   if (job === "template_set") {
     const entry = await readOrThrow("config_get", { path: `templates/${name}` });
-    return { params: { strict: false, ...entry, name }, hints: [] };
+    return { params: { strict: false, ...entry, name }, hints: [], entry };
   }
   const row = await findNamed("schedule", name, { details: true });
+  const entry = { ...row, params: { ...row.params }, next: null, last: null };
   const secrets = Object.keys(row.params).filter((key) => isSecret(row.params[key]));
   for (const key of secrets) delete row.params[key];
   const hints = [
@@ -33,7 +36,40 @@ export async function loadEntry(job, name) {
     secrets.length ? `Add these secrets to \`params\` again: ${secrets.join(", ")}.` : "",
   ];
   const params = Object.fromEntries(Object.entries(row).filter(([, value]) => value !== null));
-  return { params, hints: hints.filter(Boolean) };
+  return { params, hints: hints.filter(Boolean), entry };
+}
+
+/** @param {string} path @param {any} old @param {any} value @returns {any[]} */
+function changes(path, old, value) {
+  if (JSON.stringify(old) === JSON.stringify(value)) return [];
+  const op = old === undefined ? "add" : value === undefined ? "remove" : "replace";
+  if (!isMap(old) || !isMap(value)) return [{ op, path, old, value }];
+  return Object.keys({ ...old, ...value }).flatMap((key) =>
+    changes(`${path}/${key.replaceAll("~", "~0").replaceAll("/", "~1")}`, old[key], value[key]),
+  );
+}
+
+/**
+ * Describes a change that somebody has made since the form loaded its entry, if there is one.
+ * Call it after the preview, whose plan guards against later changes.
+ * @param {string} job @param {string} name @param {any} loaded
+ */
+export async function laterChange(job, name, loaded) {
+  const path = `${job === "template_set" ? "templates" : "schedules"}/${name}`;
+  const found = changes(path, loaded, (await loadEntry(job, name)).entry);
+  if (!found.length) return undefined;
+  const [last] = (await readIfAllowed("config_log", { path, limit: 1 })) ?? [];
+  const reason = last?.reason ? `, “${escapeInvisible(last.reason)}”` : "";
+  return html`<div class="notice bad" role="alert">
+    <p>
+      <strong>${last?.user ?? "Somebody"} has changed ${name} since you opened this form</strong>
+      ${last && html`at ${exactTime(last.time)} (job ${last.job}${reason})`}. Saving would revert
+      that change.
+      <a href=${location.href} target="_blank">Open the new version in another tab</a>, and copy
+      your input there.
+    </p>
+    ${diff(found)}
+  </div>`;
 }
 
 /** @type {Record<string, string>} */

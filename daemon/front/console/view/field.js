@@ -3,6 +3,7 @@
 import { Refusal, call, readIfAllowed } from "../api.js";
 import { html, nothing } from "../lib/lit-html.js";
 import { isSecret, toInputText } from "./json.js";
+import { label as inWords } from "./words.js";
 import { prose } from "./widgets.js";
 
 /**
@@ -136,8 +137,8 @@ export function field({ name, schema, text = "", isRequired, isWrong, names = []
   const lines = schema.items && hasLines ? " (one per line)" : "";
   const form = schema.type === "object" ? " ({key: value}, or JSON)" : lines;
   return html`<div class="field">
-    <label for=${id}>${label}</label> ${isRequired ? html`<small>required</small>` : null}
-    ${control}
+    <label for=${id} title=${label}>${inWords(label)}</label>
+    ${isRequired ? html`<small>required</small>` : null} ${control}
     <small id=${help}>${prose(schema.description)}${form}</small>
   </div>`;
 }

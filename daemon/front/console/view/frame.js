@@ -1,25 +1,72 @@
-// The layout shared by all pages: header, navigation and error banner.
+// The layout shared by all pages: header, sidebar, breadcrumb and error banner.
 
 import { ROOT, pageUrl } from "../address.js";
 import { html, nothing } from "../lib/lit-html.js";
 import { logOut, session } from "../session.js";
-import { formatDuration } from "./time.js";
+import { problemCount } from "./device-health.js";
+import { escapeInvisible } from "./json.js";
+import { searchField } from "./search.js";
+import { formatDuration, isUtc, switchZone } from "./time.js";
 import { unconfirmedChanges } from "./unconfirmed.js";
+import { menu, pageLink } from "./widgets.js";
+import { unescapeKey } from "./words.js";
 
-const SECTIONS = {
-  "": "Overview",
-  databases: "Databases",
-  devices: "Devices",
-  firmware: "Firmware",
-  jobs: "Jobs",
-  schedules: "Schedules",
-  config: "Configuration",
-  templates: "Templates",
-  files: "Files",
-  history: "History",
-  access: "Access",
-  start: "Start a job",
+/** @type {Record<string, Record<string, string>>} */
+const GROUPS = {
+  "": { "": "Overview" },
+  Cluster: { nodes: "Nodes", databases: "Databases", devices: "Devices", firmware: "Firmware" },
+  Configuration: { config: "Values", templates: "Templates", files: "Files" },
+  Activity: { jobs: "Jobs", schedules: "Schedules", history: "History" },
+  Settings: { access: "Access", feeds: "Feeds", plugins: "Plug-ins" },
 };
+
+/** @param {string} section */
+function sidebar(section) {
+  /** @param {[string, string]} page */
+  const link = ([path, name]) =>
+    html`<a href=${pageUrl(path)} aria-current=${path === section ? "page" : nothing}>
+      ${name}
+      ${problemCount(path) ? html`<span class="badge bad">${problemCount(path)}<span class="unseen"> not ok</span></span>` : null}
+    </a>`;
+  return html`<nav id="pages" aria-label="Pages">
+    ${Object.entries(GROUPS).map(([group, pages]) => html`<div>${group && html`<p>${group}</p>`}${Object.entries(pages).map(link)}</div>`)}
+  </nav>`;
+}
+
+/** @param {string} section @param {string} rest */
+function breadcrumb(section, rest) {
+  const all = [
+    ...Object.entries(GROUPS),
+    ...Object.entries({ Activity: { start: "Start a job" }, Settings: { permits: "Access" } }),
+  ];
+  const [group, pages] = all.find(([, pages]) => Object.hasOwn(pages, section)) ?? [];
+  const path = [section, ...(section === "config" ? rest.split("/") : [rest]).filter(Boolean)];
+  const crumbs = path.map((name, at) => {
+    const text = at ? unescapeKey(name) : (Reflect.get(pages ?? {}, name) ?? name);
+    return html` /
+    ${at === path.length - 1 ? escapeInvisible(text) : pageLink(path.slice(0, at + 1).join("/"), text)}`;
+  });
+  return html`<nav class="breadcrumb" aria-label="Breadcrumb">
+    ${group || session()?.cluster}${crumbs}
+  </nav>`;
+}
+
+/** @param {Event} event */
+function toggleSidebar({ currentTarget }) {
+  const button = /** @type {Element} */ (currentTarget);
+  button.ariaExpanded = String(button.ariaExpanded !== "true");
+}
+
+const account = () =>
+  html`${searchField}
+    <a class="button whole" href=${pageUrl("start")}>Start a job</a>
+    <span class="account">
+      ${menu(
+        session()?.user,
+        html`<button @click=${switchZone}>Show times in ${isUtc ? "the local zone" : "UTC"}</button>
+          <button @click=${logOut}>Log out</button>`,
+      )}
+    </span>`;
 
 /** @param {Error} error @param {number} loadedAt */
 function disconnectedBanner(error, loadedAt) {
@@ -36,10 +83,10 @@ function disconnectedBanner(error, loadedAt) {
 }
 
 /**
- * @param {{section: string, content: Element, error?: Error, isDisconnected: boolean,
+ * @param {{section: string, rest: string, content: Element, error?: Error, isDisconnected: boolean,
  *   loadedAt: number}} visit
  */
-export const frame = ({ section, content, error, isDisconnected, loadedAt }) => html`
+export const frame = ({ section, rest, content, error, isDisconnected, loadedAt }) => html`
   <header>
     <button class="unseen" @click=${() => document.querySelector("main")?.focus()}>
       Skip to the content
@@ -48,22 +95,10 @@ export const frame = ({ section, content, error, isDisconnected, loadedAt }) => 
       <img src="${ROOT}files/icon.svg" alt="" width="24" height="24" />
       Tiebeam <span class="dim">${session()?.cluster}</span>
     </span>
-    <nav aria-label="Pages">
-      ${Object.entries(SECTIONS).map(
-        ([path, name]) =>
-          html`<a href=${pageUrl(path)} aria-current=${path === section ? "page" : nothing}
-            >${name}</a
-          >`,
-      )}
-    </nav>
-    ${
-      session()
-        ? html`<span class="account"
-            >${session()?.user} <button @click=${logOut}>Log out</button></span
-          >`
-        : null
-    }
+    ${session() ? account() : null}
+    <button aria-controls="pages" aria-expanded="false" @click=${toggleSidebar}>Menu</button>
   </header>
+  ${sidebar(section)}
   <main tabindex="-1">
     ${
       error &&
@@ -71,7 +106,7 @@ export const frame = ({ section, content, error, isDisconnected, loadedAt }) => 
         ? disconnectedBanner(error, loadedAt)
         : html`<p class="notice bad" role="alert">${error.message}</p>`)
     }
-    ${unconfirmedChanges} ${content}
+    ${unconfirmedChanges} ${breadcrumb(section, rest)} ${content}
     ${loadedAt || error || !session() ? null : html`<p class="dim" role="status">Loading …</p>`}
   </main>
 `;

@@ -6,6 +6,7 @@ import { session } from "../session.js";
 import { escapeInvisible } from "./json.js";
 import { formatDuration, time, withZone } from "./time.js";
 import { ACTIONS, disabledButton, hostList, jobLink, table, badge } from "./widgets.js";
+import { jobTitle, readable } from "./words.js";
 
 /** Maximum number of parent jobs whose progress is fetched. Each costs one call. */
 const PROGRESS_JOBS_MAX = 10;
@@ -34,16 +35,17 @@ const isFoldable = (job) =>
     job.devices === "all");
 
 /** @param {any} job */
-export const stateBadge = (job) =>
-  badge(
-    job.planned ? "planned" : (job.outcome ?? (job.stage === "submitted" ? "waiting" : "running")),
-  );
+export const jobState = (job) =>
+  job.planned ? "planned" : (job.outcome ?? (job.stage === "submitted" ? "waiting" : "running"));
+
+/** @param {any} job */
+export const stateBadge = (job) => badge(jobState(job));
 
 /** @param {any} [report] */
 export const progress = (report) =>
   report?.text
     ? html`<progress max="100" value=${report.percent} aria-label="Progress"></progress
-        >${escapeInvisible(report.text)}`
+        >${escapeInvisible(readable(report.text))}`
     : null;
 
 /** @param {any} job */
@@ -53,7 +55,7 @@ export function cancelButton(job) {
     return disabledButton("Cancel", "only its user, root and exaadm may cancel a job");
   const confirmCancel = () =>
     confirm(`Cancel job ${job.job} (${job.name})?`) && call("job_cancel", [job.job]).catch(alert);
-  return html`<button @click=${confirmCancel}>Cancel</button>`;
+  return html`<button class="danger" @click=${confirmCancel}>Cancel</button>`;
 }
 
 /**
@@ -99,7 +101,7 @@ function nested(records) {
 
 /** The devices, paths or other things that a job is about. @param {any} job */
 export const target = (job) =>
-  job.devices ? hostList(job.devices) : escapeInvisible(job.target ?? "");
+  job.devices ? hostList(job.devices) : escapeInvisible(readable(job.target ?? ""));
 
 /** @param {any} job */
 const duration = ({ submitted, ended, stage }) =>
@@ -109,14 +111,17 @@ const duration = ({ submitted, ended, stage }) =>
 
 /** @param {any} job */
 const name = (job) =>
-  html`${job.name} <small>${job.mode === "dry_run" ? "preview" : null}</small>
+  html`${jobTitle(job.name ?? "")}
+    <small
+      ><span class="wide">${job.name}</span> ${job.mode === "dry_run" ? "preview" : null}</small
+    >
     <div class="narrow told">${target(job)}</div>
     ${job.more > 0 ? html`<small>(${job.more} more child jobs)</small>` : null}
     <div class="dim">
-      ${progress(job.progress) ?? (job.depth || job.whole ? null : escapeInvisible(job.reason ?? ""))}
+      ${progress(job.progress) ?? (job.depth || job.whole || (job.automatic && job.name === "template_apply") ? null : escapeInvisible(job.reason ?? ""))}
     </div>
     ${job.match ? html`<div class="dim">${job.match.field}: ${escapeInvisible(job.match.excerpt)}</div>` : null}
-    ${job.error ? html`<div class="error">${escapeInvisible(job.error)}</div>` : null}`;
+    ${job.error ? html`<div class="error">${escapeInvisible(readable(job.error))}</div>` : null}`;
 
 /** @param {any} job */
 const indentation = ({ depth }) =>
@@ -203,6 +208,8 @@ export class HistoryPager {
   /** @type {string | null} */
   cursor = null;
   pageCount = 1;
+  /** A filter that the history does not have. @type {(job: any) => boolean} */
+  keeps = () => true;
 
   /** @param {object} filter @param {() => void} refresh */
   constructor(filter, refresh, pageSize = PAGE_SIZE) {
@@ -220,7 +227,7 @@ export class HistoryPager {
       const paging = { limit: PAGE_SIZE, cursor, details: true };
       /** @type {any} */
       const page = await call("job_history", [{ ...this.filter, ...paging }]);
-      records.push(...page.records);
+      records.push(...page.records.filter(this.keeps));
       if (!(cursor = page.cursor)) break;
     }
     this.records = records;

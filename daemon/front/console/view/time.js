@@ -1,20 +1,57 @@
-// Formats timestamps in the browser's time zone, and durations.
+// Formats timestamps in the browser's time zone or in UTC, and durations.
 
+import { storageKey } from "../address.js";
 import { html } from "../lib/lit-html.js";
 
+export const isUtc = localStorage.getItem(storageKey("zone")) === "UTC";
+const timeZone = isUtc ? "UTC" : undefined;
 // The Swedish locale formats dates as in ISO 8601.
-const LOCAL = new Intl.DateTimeFormat("sv", { dateStyle: "short", timeStyle: "medium" });
-const zone = new Intl.DateTimeFormat("en", { timeZoneName: "short" }).formatToParts().at(-1)?.value;
+const LOCAL = new Intl.DateTimeFormat("sv", { dateStyle: "short", timeStyle: "medium", timeZone });
+const zone = new Intl.DateTimeFormat("en", { timeZoneName: "short", timeZone })
+  .formatToParts()
+  .at(-1)?.value;
+
+/** Headings have the zone too, so the page is loaded again. */
+export function switchZone() {
+  localStorage.setItem(storageKey("zone"), isUtc ? "" : "UTC");
+  location.reload();
+}
 
 /** Appends the time zone to a heading. @param {string} heading */
 export const withZone = (heading) => `${heading} (${zone})`;
 
-/** Renders a timestamp, omitting the date if it is today. @param {string | undefined} text */
-export function time(text) {
-  if (!text) return null;
-  const local = LOCAL.format(new Date(text)).replace(LOCAL.format().slice(0, 11), "");
-  return html`<time datetime=${text} title=${text}>${local}</time>`;
+/** Omits the date if it is today. @param {string | number} at */
+export const formatTime = (at) =>
+  LOCAL.format(new Date(at)).replace(LOCAL.format().slice(0, 11), "");
+
+/** @param {string} text */
+export const exactTime = (text) =>
+  html`<time datetime=${text} title=${text}>${formatTime(text)}</time>`;
+
+/** @param {string} text */
+function ago(text) {
+  const minutes = Math.floor((Date.now() - Date.parse(text)) / 60_000);
+  if (minutes < 0 || minutes >= 60) return formatTime(text);
+  return minutes ? `${minutes} min ago` : "just now";
 }
+
+/** A time within the last hour is shown by its age. @param {string | undefined} text */
+export const time = (text) =>
+  text
+    ? html`<time
+        class="ages"
+        datetime=${text}
+        title="${LOCAL.format(new Date(text))} ${zone}"
+        .textContent=${new String(ago(text))}
+      ></time>`
+    : null;
+
+// Some pages are drawn only when their data changes. The `String` object above makes lit write its
+// text again, although this timer has changed it.
+setInterval(() => {
+  for (const shown of document.querySelectorAll("time"))
+    if (shown.className) shown.textContent = ago(shown.dateTime);
+}, 20_000);
 
 /** @param {number} milliseconds */
 export function formatDuration(milliseconds) {
@@ -33,6 +70,8 @@ export function toTimestamp(text) {
   const [, count, unit] = /^(\d{1,5}) *([smhd])$/.exec(text ?? "") ?? [];
   const seconds = { s: 1, m: 60, h: 3600, d: 86400 }[unit];
   // JavaScript reads a bare date as UTC, and one with a time in the browser's zone.
-  const local = (text ?? "").replace(/^\d{4}-\d\d-\d\d$/, "$&T00:00");
+  const local = (text ?? "")
+    .replace(/^\d{4}-\d\d-\d\d$/, "$&T00:00")
+    .replace(/^([\d-]+)[T ]([\d:.]+)$/, isUtc ? "$1T$2Z" : "$&");
   return new Date(seconds ? Date.now() - Number(count) * seconds * 1000 : local).toJSON() ?? text;
 }

@@ -1,6 +1,6 @@
-// Renders arbitrary JSON values and configuration changes.
+// Renders arbitrary JSON values.
 
-import { pageUrl } from "../address.js";
+import { readable } from "./words.js";
 import { html } from "../lib/lit-html.js";
 import { isMap, escapeInvisible } from "./json.js";
 import { terminalText } from "./terminal.js";
@@ -64,41 +64,13 @@ export function renderValue(value, key) {
     : code(value);
 }
 
-/** Old and new values side by side. @param {any[]} changes */
-export const diff = (changes, before = "Before", after = "After") =>
-  table(
-    [
-      {
-        head: "Path",
-        cell: ({ path }) =>
-          html`<a href=${pageUrl(`config/${path}`)}
-            ><code>${escapeInvisible(path || "/")}</code></a
-          >`,
-      },
-      {
-        head: before,
-        cell: ({ op, old }) =>
-          op === "add" ? html`<small>not set</small>` : html`<del class="bad">${code(old)}</del>`,
-      },
-      {
-        head: after,
-        cell: ({ op, value }) =>
-          op === "remove"
-            ? html`<small>removed</small>`
-            : html`<ins class="good">${code(value)}</ins>`,
-      },
-    ],
-    changes,
-    "Nothing changes.",
-  );
-
-/** The targets of an action's plan. @param {any} targets */
-export const targetList = ({ nodes, devices, uses }) =>
-  definitionList({
-    Nodes: nodes.join(", ") || null,
-    Devices: devices.join(", ") || null,
-    Uses: Object.keys(uses).join(", ") || null,
-  });
+/** Leaves out the members of a result that are empty maps or lists. @param {any} value */
+export const withoutEmpty = (value) =>
+  isMap(value) && JSON.stringify(value).startsWith("{")
+    ? Object.fromEntries(
+        Object.entries(value).filter(([, it]) => !["{}", "[]"].includes(JSON.stringify(it))),
+      )
+    : value;
 
 /** @type {Record<string, string>} */
 const REVERT_LABELS = {
@@ -114,7 +86,7 @@ export const LOG_COLUMNS = [
   {
     head: "Change",
     cell: (row) =>
-      html`<span class="told">${escapeInvisible(row.summary)}</span>
+      html`<span class="told">${escapeInvisible(readable(row.summary))}</span>
         <div class="dim">${REVERT_LABELS[row.name]} ${escapeInvisible(row.reason ?? "")}</div>`,
   },
   { head: "User", cell: (row) => row.user, wide: true },

@@ -3,12 +3,15 @@
 import { pageUrl, navigate } from "../address.js";
 import { html, noChange, nothing } from "../lib/lit-html.js";
 import { escapeInvisible } from "./json.js";
+import { label as inWords, readable } from "./words.js";
 
 const WORDS_BY_TONE = {
-  good: "ok up online updated ready returned planned",
+  good: "ok up online updated ready returned planned changed",
   bad: "failed indeterminate hung bad silent refused down offline problem",
-  doubtful: "declined cancelled timeout conflict unknown partly off drained draining suspended",
-  busy: "running waiting open master joining",
+  doubtful:
+    "declined cancelled timeout conflict unknown partly off drained draining suspended paused restored",
+  busy: "running open master primary joining",
+  idle: "waiting unchanged not_run",
 };
 const TONES = new Map(
   Object.entries(WORDS_BY_TONE).flatMap(([tone, words]) =>
@@ -16,13 +19,18 @@ const TONES = new Map(
   ),
 );
 
+/** @param {string} state */
+export const toneOf = (state) => TONES.get(state.replace(/\*$/, ""));
+
 /**
  * Renders a string, as a coloured badge if it is a state or an outcome.
  * @param {string} text
  * @param {string} [tone] replaces the colour that the word has elsewhere
  */
-export function badge(text, tone = TONES.get(text.replace(/\*$/, ""))) {
-  return tone ? html`<span class="badge ${tone}">${text}</span>` : escapeInvisible(text);
+export function badge(text, tone = toneOf(text)) {
+  return tone
+    ? html`<span class="badge ${tone}">${text.replace("not_run", "not run")}</span>`
+    : escapeInvisible(text);
 }
 
 /** Renders text from the daemon, in which backticks mark code. @param {string} text */
@@ -46,7 +54,7 @@ export const card = (title, content) =>
 
 /** @param {string} tone @param {string} text */
 export const notice = (tone, text) =>
-  html`<p class="notice ${tone}">${prose(escapeInvisible(text))}</p>`;
+  html`<p class="notice ${tone}">${prose(escapeInvisible(readable(text)))}</p>`;
 
 /**
  * A `wide` column is left out on a phone.
@@ -115,10 +123,80 @@ export const disabledButton = (label, denial) =>
  * @param {Record<string, unknown>} inputs
  * @param {string} [denial]
  */
-export const jobButton = (label, job, inputs, denial) =>
+export const jobButton = (
+  label,
+  job,
+  inputs,
+  denial,
+  look = isDangerous(job, inputs) ? "danger" : "",
+) =>
   denial
     ? disabledButton(label, denial)
-    : html`<a class="button" href=${pageUrl(`start/${job}`, inputs)}>${label}</a>`;
+    : html`<a class="button ${look}" href=${pageUrl(`start/${job}`, inputs)}>${label}</a>`;
+
+/** @param {string} job @param {Record<string, unknown>} inputs */
+const isDangerous = (job, inputs) =>
+  /_(delete|remove|revoke|stop|suspend)$/.test(job) ||
+  (job === "device_power" && inputs.to !== "on");
+
+/** A popover lies above tables that scroll, and closes by Escape or a click beside it. @param {Event} event */
+function placeMenu({ currentTarget }) {
+  const button = /** @type {HTMLButtonElement} */ (currentTarget);
+  const list = /** @type {HTMLElement} */ (button.nextElementSibling);
+  const { bottom, right } = button.getBoundingClientRect();
+  button.popoverTargetElement = list;
+  list.style.top = `${scrollY + bottom + 4}px`;
+  list.style.left = `max(0.5rem, ${right}px - 14rem)`;
+}
+
+/** @param {unknown} title @param {unknown} items */
+export const menu = (title, items) =>
+  html`<button class="opens" aria-haspopup="true" @click=${placeMenu}>${title}</button>
+    <div class="menu" popover>${items}</div>`;
+
+/** The arguments of `jobButton`. @typedef {[string, string, Record<string, unknown>, string?]} Action */
+
+/** @param {Action[]} actions */
+const actionMenu = (actions) =>
+  actions.length
+    ? menu(
+        "Actions",
+        actions.map((action) => jobButton(...action)),
+      )
+    : null;
+
+/** The buttons beside a page's title. The first is primary. @param {Action[]} actions @param {unknown} [more] */
+export function pageActions(actions, more) {
+  const shown = actions.filter(([, job, inputs]) => !isDangerous(job, inputs));
+  return html`<div class="actions">
+    ${shown.map(([label, job, inputs, denial], at) => jobButton(label, job, inputs, denial, at ? "" : "primary"))}
+    ${more} ${actionMenu(actions.filter((action) => !shown.includes(action)))}
+  </div>`;
+}
+
+/** @param {Action[]} actions */
+export const rowActions = ([first, ...rest]) =>
+  html`<div class="actions">${jobButton(...first)} ${actionMenu(rest)}</div>`;
+
+/** @param {string} text */
+export function copyable(text) {
+  /** @param {Event} event */
+  const copy = async (event) => {
+    const button = /** @type {Element} */ (event.target);
+    button.textContent = await navigator.clipboard.writeText(text).then(
+      () => "Copied",
+      () => "Not copied",
+    );
+  };
+  return html`<code>${text}</code> <button aria-live="polite" @click=${copy}>Copy</button>`;
+}
+
+/** @param {string} title @param {unknown} content */
+export const folded = (title, content, isOpen = false) =>
+  html`<details class="card" ?open=${isOpen}>
+    <summary>${title}</summary>
+    ${content}
+  </details>`;
 
 /**
  * A field of a filter form: an example for free text, a closed list of `options`, or `suggestions`
@@ -154,8 +232,16 @@ function filterControl(name, field, value) {
  * @param {string} path
  * @param {Record<string, string>} query
  * @param {Record<string, FilterField>} fields
+ * @param {string} [label]
+ * @param {{more?: Record<string, FilterField>, beside?: unknown}} [extras]
  */
-export function filterForm(path, query, fields, label = "Show") {
+export function filterForm(path, query, fields, label = "Show", { more, beside } = {}) {
+  /** @param {[string, FilterField]} entry */
+  const control = ([name, field]) =>
+    html`<div class="filter">
+      <label for="filter-${name}">${inWords(name)}</label
+      >${filterControl(name, field, query[name] ?? "")}
+    </div>`;
   /** @param {SubmitEvent} event */
   const submit = (event) => {
     event.preventDefault();
@@ -163,14 +249,14 @@ export function filterForm(path, query, fields, label = "Show") {
     navigate(pageUrl(path, Object.fromEntries(new FormData(form))));
   };
   return html`<form class="row" role="search" @submit=${submit}>
-    ${Object.entries(fields).map(
-      ([name, field]) =>
-        html`<div class="filter">
-          <label for="filter-${name}">${name}</label>
-          ${filterControl(name, field, query[name] ?? "")}
-        </div>`,
-    )}
-    <button>${label}</button>
+    ${Object.entries(fields).map(control)} <button>${label}</button> ${beside}
+    ${
+      more &&
+      html`<details ?open=${Object.keys(more).some((name) => query[name])}>
+        <summary>More</summary>
+        <div class="row">${Object.entries(more).map(control)}</div>
+      </details>`
+    }
   </form>`;
 }
 
@@ -183,20 +269,23 @@ export const historyButton = (about) =>
   html`<a class="button" href=${pageUrl("history", { about })}>What happened?</a>`;
 
 /**
- * A page with a heading, and content that is loaded as a whole.
- * @param {string} title @param {() => Promise<unknown>} loadContent
+ * A page with a heading, and content that is loaded as a whole. Content that is a function is
+ * called for each drawing, so that it can have charts which arrive later.
+ * @param {string} title @param {(showState: (state: unknown) => void) => Promise<unknown>} loadContent
  * @returns {import("../address.js").Page}
  */
 export function plainPage(title, loadContent) {
   /** @type {unknown} */
   let content;
+  /** @type {unknown} */
+  let state;
   return {
     title,
     view: () =>
-      html`<h1>${escapeInvisible(title)}</h1>
-        ${content}`,
+      html`<h1>${escapeInvisible(title)} ${state}</h1>
+        ${content instanceof Function ? content() : content}`,
     async load() {
-      content = await loadContent();
+      content = await loadContent((shown) => (state = shown));
       return 10_000;
     },
   };

@@ -54,7 +54,7 @@ fn device(run: &Run, name: &str, row: &Value) -> Option<String> {
         _ => "in an unknown state",
     };
     let mut text = format!("{name} is {condition}, as probed at {probed}");
-    let why = row["why"]["state"].as_str().filter(|_| word != "off");
+    let why = row["why"].as_str().filter(|_| word != "off");
     text.extend(why.map(|why| format!(": {why}")));
     let state = run.state();
     let last = state.past_device_actions(name).last();

@@ -27,6 +27,8 @@ params! { struct Args<'a> {
     limit: Option<usize> = optional(Int).with_range(1, 1000);
     /// add `outcome`, `target`, `whole` and a `summary` without JSON to the rows of jobs
     details: bool = optional(Bool);
+    /// return only `{periods, to}`: when nodes were offline, master or primary in the last 7 days
+    periods: bool = optional(Bool);
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -112,6 +114,9 @@ fn explain(
         visible_database: None,
     };
     let about = args.about.map(|text| Subject::parse(&query, text)).transpose()?;
+    if args.periods {
+        return Ok(serde_json::json!({"periods": timeline::periods(&query, about.as_ref())?, "to": to}));
+    }
     let mut answer = timeline::explain(&query, about.as_ref())?;
     if args.details {
         let path = about.as_ref().filter(|it| *it.kind == kinds::PATH).map_or("", |it| &it.name);

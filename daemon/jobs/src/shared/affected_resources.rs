@@ -173,6 +173,9 @@ pub fn add_subject_fields(row: &mut Value, record: &JobRecord) {
         }
         row["target"] = json!(target);
     }
+    if record.request.protocol == "internal" && record.request.peer.is_empty() {
+        row["automatic"] = json!(true);
+    }
     if is_firmware_plan(record) {
         row["planned"] = json!(true);
     }

@@ -43,7 +43,8 @@ pub(super) fn build(
     answer.missed_runs(&job)?;
     let mut report = compare(&mut answer, &job, worked)?;
     match job.outcome {
-        None => answer.say_all(describe_wait_reasons(question, &job)?),
+        None if question.until.is_some() => {}
+None => answer.say_all(describe_wait_reasons(question, &job)?),
         Some(_) => answer.consequences(&job)?,
     }
     report.sentences = answer.sentences;

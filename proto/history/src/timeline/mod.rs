@@ -13,6 +13,7 @@ pub mod kinds;
 mod lookup;
 mod named_timeline;
 mod node_timeline;
+mod periods;
 mod query;
 mod record;
 mod resolve;
@@ -25,6 +26,7 @@ mod timeline_subject;
 mod user_timeline;
 mod wording;
 
+pub use periods::periods;
 pub use query::{DEFAULT_LIMIT, DEFAULT_PERIOD_US, TimelineQuery};
 pub use subject::Subject;
 pub use timeline_subject::HistoryTimelineSubject;
