@@ -47,7 +47,7 @@ def test_two_words_are_a_job(demo, words):
         ("statsu now", "status"),
         ("get", None),
         ("get nodes", None),
-        ("config list", None),
+        ("config nodes", None),
     ],
 )
 def test_only_a_near_name_is_suggested(demo, words, suggested):

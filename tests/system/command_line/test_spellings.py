@@ -125,6 +125,7 @@ def test_a_guess_prints_what_the_exact_spelling_prints(shell, guess, exact):
     assert shell(guess) == shell(exact)
 
 
+@pytest.mark.long
 def test_the_words_of_every_job_name_that_job(cluster, shell):
     # These nouns are commands too, with a help of their own.
     commands = ("config_", "history_", "bucket_", "plugin_", "template_", "what_")

@@ -208,6 +208,9 @@ def test_tab_completes_a_database(demo, tab):
     assert tab("db_info db_name: ") == ["db_info", "db_name:", "shop"]
 
 
+@pytest.mark.parametrize(
+    "tab", ["bash", "zsh", pytest.param("fish", marks=pytest.mark.long)], indirect=True
+)
 def test_tab_asks_the_cluster_that_the_line_names(tab):
     assert tab("--socket ./none user_info username: al")[-1] == "al"
     assert tab("--socket ./none whoa")[-1] == "whoami"
