@@ -268,6 +268,16 @@ fn the_table_of_undo_has_every_section() {
 }
 
 #[test]
+fn the_manual_has_an_index_and_no_link_out_of_its_directory() {
+    let index = read("daemon/docs/SUMMARY.md");
+    for document in documents() {
+        let Some(page) = document.strip_prefix("daemon/docs/") else { continue };
+        assert!(page == "SUMMARY.md" || index.contains(&format!("({page})")), "{page}");
+        assert!(!read(&document).contains("](../"), "{page}: the package and the site lack it");
+    }
+}
+
+#[test]
 fn the_readme_links_every_page() {
     let readme = read("README.md");
     for page in documents().iter().filter(|page| *page != "README.md") {

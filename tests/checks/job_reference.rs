@@ -41,7 +41,7 @@ fn escape(text: &str) -> String {
 }
 
 fn parameter_row(param: &Param) -> String {
-    let mut notes = vec![param.kind.wire_name().to_owned()];
+    let mut notes = vec![param.kind.wire_name().replace("object", "any")];
     if param.mandatory {
         notes.push("required".to_owned());
     }
