@@ -9,6 +9,8 @@ pub const NO_MASTER: &str = "no master";
 pub const PROBLEM_NOW: &str = "There is a problem now";
 /// In each problem of something that a restore has put on hold.
 pub const RESTORE: &str = "restore";
+/// Ends the output of a program on a device, if only its ssh connection is known to have ended.
+pub const MAY_STILL_RUN: &str = "; it may still run on the device";
 /// Ends the line that stands for the middle of a long output. `[` and a number come before it.
 pub const BYTES_NOT_SHOWN: &str = " bytes not shown]";
 

@@ -43,7 +43,8 @@ pub fn main() -> ExitCode {
 
 fn print_clash_hints() {
     let words = Vec::from_iter(std::env::args_os().map(|it| it.to_string_lossy().into_owned()));
-    let is_json = |word: &String| word == "-j" || word.ends_with("json");
+    let is_json =
+        |word: &String| ["-j", "--json", "json", "-ojson", "--output=json"].contains(&&**word);
     let at = normalise_argv::subcommand_index(&words, &commands::root_command());
     let Some(at) = at.filter(|_| !words.iter().any(is_json)) else { return };
     let is_command = ["exec", "start", "plan"].contains(&&*words[at]);
@@ -124,7 +125,7 @@ fn as_job_or_noun(mut arguments: Vec<String>, jobs: &[String]) -> Option<Vec<Str
     let has_unknown_verb = count > 1 && !is_command && has_jobs(&words[..1]) && !has_jobs(words);
     let alias = [("version", "--version"), ("logs", "follow"), ("log", "follow")];
     let alias = alias.iter().find(|(word, _)| *word == arguments[at] && !has_jobs(words));
-    if job_words::find_job(words, jobs).is_some() || has_unknown_verb {
+    if job_words::find_job(words, jobs).is_some() || has_unknown_verb && alias.is_none() {
         arguments.insert(at, "exec".to_owned());
     } else if let Some((_, command)) = alias {
         arguments[at] = (*command).to_owned();

@@ -23,7 +23,7 @@ fn as_text(param: &PluginParam, value: &Value) -> Result<String, &'static str> {
             .ok_or("a name of up to 32 lower-case letters, digits, `_` and `-`"),
         _ => text
             .filter(|it| it.len() <= VALUE_BYTES_MAX && !it.contains(char::is_control))
-            .ok_or("a string of one line and up to 1,024 bytes"),
+            .ok_or("a string of one line and up to 1,024 bytes; quote a number such as 2.10"),
     }
 }
 
@@ -56,6 +56,10 @@ impl SiteDefinedDeviceProgram {
                 "must have the type line, name or int"
             } else if param.secret {
                 "cannot be secret, because every user can read arguments; use `credential`"
+            } else if param.kind != Int
+                && param.default.iter().chain(&param.choices).any(Value::is_number)
+            {
+                "is a string, so quote the numbers in its `default` and `choices`"
             } else if param.optional && param.default.is_none() {
                 "needs a `default` to be optional"
             } else {

@@ -89,6 +89,10 @@ impl DeviceRegistry {
         }
         let program: SiteDefinedDeviceProgram = deserialize_fields(fields)?;
         program.validate()?;
+        // An escalation runs the program of this name without a caller's values.
+        if name == "tell" && program.acts {
+            self.program_step("params", name)?;
+        }
         self.check_credential_exists("credential", program.credential.as_ref())
     }
 

@@ -140,7 +140,8 @@ const oidcAnswer = takeOidcAnswer();
 let visit = new Visit();
 
 addEventListener("beforeunload", (event) => {
-  if (visit.page.isDirty) event.preventDefault();
+  // A logout must not leave the form on the screen.
+  if (visit.page.isDirty && visit.content.isConnected) event.preventDefault();
 });
 
 addEventListener("popstate", () => {

@@ -29,6 +29,11 @@ const storedSession = () => JSON.parse(localStorage.getItem(STORED_SESSION) ?? "
 /** The session that the displayed data belongs to. */
 export const session = () => activeSession;
 
+function clearAndReload() {
+  document.querySelector("main")?.remove();
+  location.reload();
+}
+
 /** @param {string} path @param {object} body @param {RequestInit} [options] */
 export async function post(path, body, options = {}) {
   /** @type {Promise<Response>} */
@@ -90,7 +95,7 @@ function syncDialog() {
   const now = storedSession();
   // Reload, so that one user's data is never shown to another.
   if (activeSession && (now ? now.user !== activeSession.user : !localStorage.getItem(STORED_KEY)))
-    return location.reload();
+    return clearAndReload();
   if (!now) return dialog.open ? undefined : showLogin("");
   activeSession = now;
   dialog.close();
@@ -198,7 +203,7 @@ export async function logOut() {
   await post("session", {}, { method: "DELETE" }).catch(() => {});
   localStorage.removeItem(STORED_KEY);
   localStorage.removeItem(STORED_SESSION);
-  location.reload();
+  clearAndReload();
 }
 
 /**

@@ -12,7 +12,7 @@ use tiebeam_devices::check::{self, FailureKind};
 use tiebeam_devices::probe_action_request::{
     BMC_RESPONSE_S, DeviceActionRequest, INCOMPLETE, NOT_SENT, PreparedDeviceRequest,
 };
-use tiebeam_devices::site_program::SiteDefinedDeviceProgram;
+use tiebeam_devices::site_program::{SiteDefinedDeviceProgram, SiteProgramRunLocation};
 
 /// Executes the request from standard input once.
 pub async fn main() -> ExitCode {
@@ -104,11 +104,15 @@ async fn run_site_program(
     let ended =
         site_program::run_site_program((program, &grant), &act.target, &act.logins, words).await?;
     ended.output.lines().chain(ended.errors.lines()).for_each(print_progress);
-    match ended.status {
+    let why = match ended.status {
         Some(0) => return Ok(true),
-        Some(status) => print_progress(format!("exit status {status}")),
-        None if ended.timed_out => print_progress(site_program::timeout_failure(program).why),
-        None => print_progress("a signal ended the program"),
-    }
+        Some(status) => format!("exit status {status}"),
+        None if ended.timed_out => site_program::timeout_failure(program).why,
+        None => "a signal ended the program".to_owned(),
+    };
+    // ssh exits with 255 when it loses its connection.
+    let is_unsure =
+        program.on == SiteProgramRunLocation::Device && matches!(ended.status, None | Some(255));
+    print_progress(why + if is_unsure { tiebeam_proto::phrases::MAY_STILL_RUN } else { "" });
     Ok(false)
 }

@@ -87,7 +87,9 @@ impl Hook {
 
 fn run_with_timeout(name: &str, mut command: Command) -> Result<(), String> {
     let spawned = command.stdin(Stdio::null()).process_group(0).spawn();
-    let mut child = spawned.map_err(|error| format!("`{name}` cannot start: {error}"))?;
+    let program = command.get_program();
+    let mut child =
+        spawned.map_err(|error| format!("`{name}` cannot start {program:?}: {error}"))?;
     let group = Pid::from_raw(child.id().cast_signed());
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || sender.send(child.wait()));
@@ -109,8 +111,11 @@ pub(crate) fn exec_as_user() -> ExitCode {
         let hook: Hook = serde_json::from_str(&json).map_err(|it| it.to_string())?;
         let ((uid, gid), user) = hook.account.zip(hook.user()).ok_or("its user is gone")?;
         // Give the user ownership of the output pipe. Otherwise the program could not open
-        // `/dev/stderr`.
-        let _ = std::os::unix::fs::fchown(std::io::stdout(), Some(uid), None);
+        // `/dev/stderr`. For `tiebeam render` the output may be a file or a terminal instead.
+        let output = std::fs::read_link("/proc/self/fd/1").unwrap_or_default();
+        if output.to_string_lossy().starts_with("pipe:") {
+            let _ = std::os::unix::fs::fchown(std::io::stdout(), Some(uid), None);
+        }
         switch_user(&user.name, uid, gid)?;
         Err(hook.to_command().exec().to_string())
     };

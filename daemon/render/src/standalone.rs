@@ -10,7 +10,7 @@ use nix::unistd::{Uid, User};
 use std::io::{self, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, ExitCode};
 use tiebeam_proto::rollout::TemplateRolloutStepResult;
 
@@ -56,7 +56,9 @@ pub fn run(request: &RenderInput) -> io::Result<TemplateRolloutStepResult> {
     let report = sent.and_then(|()| io::read_to_string(socket));
     let status = child.wait()?;
     serde_json::from_str(&report.unwrap_or_default()).map_err(|_| {
-        io::Error::other(format!("it ended with {status}; a text may take 256 MiB of memory"))
+        let has_aborted = status.signal() == Some(nix::sys::signal::Signal::SIGABRT as i32);
+        let limit = if has_aborted { "; a text may take 256 MiB of memory" } else { "" };
+        io::Error::other(format!("it ended with {status}{limit}"))
     })
 }
 

@@ -122,7 +122,10 @@ pub(crate) fn remove_staged_files(path: &Path) -> io::Result<()> {
 pub(crate) fn stage_file(staged: &Path, version: &FileVersion) -> io::Result<()> {
     let Fingerprint { uid, gid, mode, .. } = version.facts;
     remove_file(staged)?;
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(staged)?;
+    let created = File::options().write(true).create_new(true).mode(0o600).open(staged);
+    let mut file = created.map_err(|why| {
+        io::Error::other(format!("no file can be created in its directory: {why}"))
+    })?;
     file.write_all(&version.content)?;
     fchown(&file, Some(uid), Some(gid)).map_err(|why| {
         let remedy = "name an `owner` and `group` that this process may set";
@@ -136,7 +139,12 @@ pub(crate) fn stage_file(staged: &Path, version: &FileVersion) -> io::Result<()>
 }
 
 pub(crate) fn rename_staged_file(staged: &Path, path: &Path) -> io::Result<()> {
-    fs::rename(staged, path)?;
+    fs::rename(staged, path).map_err(|error| match error.kind() {
+        io::ErrorKind::ResourceBusy => {
+            io::Error::other("it is a mount point, and cannot be replaced; mount its directory")
+        }
+        _ => error,
+    })?;
     path.parent().map_or(Ok(()), sync_folder_io)
 }
 

@@ -53,6 +53,16 @@ class Run:
             if next(self.client.job_history(text=self._title), None) is None:
                 sys.exit(f"`resume`: the history has no step of the run {self.name}")
         print(f"run {self.name}")
+        sys.excepthook = self._report
+
+    def _report(self, kind: type[BaseException], error: BaseException, trace: Any) -> None:
+        """The last line of the log becomes the job's error."""
+        if not isinstance(error, tiebeam.TiebeamError):
+            sys.__excepthook__(kind, error, trace)
+        remedy = f"to go on, give `resume: {self.name}`"
+        if isinstance(error, tiebeam.Indeterminate):
+            remedy = "check that step's target, and start a new run for the rest"
+        print(f"{kind.__name__}: {' '.join(str(error).split())}; {remedy}")
 
     def _check_age(self) -> None:
         if time.time() - int(self.name.partition("-")[2]) > AGE_MAX_S:
@@ -75,8 +85,12 @@ class Run:
         had_ended = is_old and bool(self.client.info(job_id).get("outcome"))
         print(f"{label}: job {job_id}{', which ran earlier' if had_ended else ''}")
         self.client.wait(job_id)
+        result = self.client.result(job_id)
         try:
-            return self.client.result(job_id).check().output
+            devices = (result.output or {}).values() if job == "device_run" else []
+            if any(device.get("may_still_run") for device in devices):
+                raise tiebeam.Indeterminate(result)
+            return result.check().output
         except tiebeam.JobFailed as error:
             self._may_repeat &= had_ended and not isinstance(error, tiebeam.Indeterminate)
             raise
@@ -93,7 +107,7 @@ class Run:
                 except tiebeam.JobFailed as error:
                     is_new = _sequence(error.result.job_id) > _sequence(self._call["job"])
                     if is_new or not self._may_repeat:
-                        print(f"{name} has failed; to go on, give `resume: {self.name}`")
+                        print(f"{name} has failed")
                         raise
                 attempt += 1
         finally:

@@ -1,7 +1,7 @@
 //! Reads `--name value` as a job's parameter `name`.
 //!
 //! clap parses the line before the job's declaration is known. So each unknown flag travels through
-//! it as `--param NAME[=VALUE]`, and gets its meaning afterwards.
+//! it as `--param`, and gets its meaning afterwards.
 
 use super::job_params::{
     CliJobParamsByName, is_bare_word, is_param_key, merge_params, parse_value,
@@ -13,7 +13,8 @@ use tiebeam_proto::nearest::nearest;
 
 /// The parameters of built-in jobs that have the name of one of the command line's own flags. Such
 /// a flag often fails before the cluster can be asked for the declaration.
-const CLASHES: [(&str, &[&str]); 9] = [
+const CLASHES: [(&str, &[&str]); 10] = [
+    ("approval_grant", &["plan"]),
     ("cert_update", &["ca", "cert", "key"]),
     ("command_run", &["user"]),
     ("credential_set", &["user"]),
@@ -25,7 +26,8 @@ const CLASHES: [(&str, &[&str]); 9] = [
     ("template_set", &["user"]),
 ];
 
-/// Rewrites an unknown flag for clap, and takes its value from the words that follow.
+/// Rewrites an unknown flag for clap as `NAME`, `NAME=VALUE` or `NAME WORD`. In the last form the
+/// flag may be a switch, and the next word a value of another parameter.
 pub fn wrap(
     flag: &str,
     rest: &mut std::iter::Peekable<impl Iterator<Item = String>>,
@@ -34,13 +36,16 @@ pub fn wrap(
     let is_value = |word: &String| {
         !(flag.contains('=') || word.starts_with("--") || is_option(word) || is_param_key(word))
     };
-    let value = rest.next_if(is_value).map(|value| format!("={value}"));
+    let value = rest.next_if(is_value).map(|value| format!(" {value}"));
     format!("--param={}{}", flag.trim_start_matches('-'), value.unwrap_or_default())
 }
 
 fn own_flags(root: &clap::Command) -> impl Iterator<Item = &str> {
     let commands = [root].into_iter().chain(root.find_subcommand("exec"));
-    commands.flat_map(clap::Command::get_arguments).filter_map(clap::Arg::get_long)
+    commands
+        .flat_map(clap::Command::get_arguments)
+        .filter(|it| !it.is_hide_set())
+        .filter_map(clap::Arg::get_long)
 }
 
 /// Each parameter as a flag, or as `name:` if that flag is the command line's own.
@@ -75,18 +80,27 @@ pub fn parse(
     let mut params = CliJobParamsByName::new();
     let mut spare = Vec::new();
     for given in flags {
-        let (flag, value) = given.split_once('=').map_or((&**given, None), |it| (it.0, Some(it.1)));
+        let (flag, value) =
+            given.split_once(['=', ' ']).map_or((&**given, None), |it| (it.0, Some(it.1)));
+        if let ("", Some(word)) = (flag, value) {
+            let hint = "a flag takes one word, so quote a value with spaces";
+            return Err(CliError::usage_with_hint(format!("{word:?} is no parameter"), hint));
+        }
         let name = flag.replace('-', "_");
         let names = [flag.to_owned(), name.clone(), format!("{name}_s")];
         let found = names.iter().find_map(|name| job.parameters.get_key_value(name));
         let (name, declared) = found.ok_or_else(|| unknown_flag(flag, job, &root()))?;
         let is_switch = declared.types.iter().any(|it| it.starts_with("bool"));
         let is_truth = |word: &str| {
-            ["true", "false", "yes", "no", "on", "off", "0", "1", ""]
-                .contains(&&*word.to_lowercase())
+            ["true", "false", "yes", "no", "on", "off"].contains(&&*word.to_lowercase())
         };
         let value = match value {
             Some(word) if !is_switch || is_truth(word) => word,
+            Some(word) if given[flag.len()..].starts_with('=') || word.len() < 2 => {
+                return Err(CliError::usage(format!(
+                    "`--{flag}` takes true or false, or no value"
+                )));
+            }
             word if is_switch => {
                 spare.extend(word.map(str::to_owned));
                 "true"

@@ -112,7 +112,14 @@ fn join_noun_and_verb(words: &mut Vec<String>, at: usize, root: &clap::Command) 
     let group = group.filter(|_| noun != "render" || !Path::new(verb).is_file());
     let is_job_verb =
         group.is_some_and(|group| verb != "help" && group.find_subcommand(verb).is_none());
-    if is_word(noun) && !noun.contains('_') && is_word(verb) && (!is_command || is_job_verb) {
+    let has_digits = is_job_verb
+        && verb.starts_with(char::is_alphabetic)
+        && is_word(&verb.replace(char::is_numeric, ""));
+    if is_word(noun)
+        && !noun.contains('_')
+        && (is_word(verb) || has_digits)
+        && (!is_command || is_job_verb)
+    {
         let name = format!("{noun}_{}", verb.replace('-', "_"));
         words.splice(at..at + 2, [name]);
     }
@@ -177,6 +184,7 @@ fn split_options_from_params(
 ) -> (Vec<String>, Vec<String>) {
     let mut options = Vec::new();
     let mut inline = Vec::<String>::new();
+    let mut follows_flag = false;
     let mut rest = rest.into_iter().peekable();
     while let Some(word) = rest.next() {
         if word == "--" {
@@ -187,6 +195,14 @@ fn split_options_from_params(
         let is_value = ends_in_unclosed_value(&inline)
             || inline.last().is_some_and(|last| is_param_key(last)) && !is_json
             || is_dash_o_inside_param_value(&word, &inline);
+        // A stray word after a flag's value must not join the value of an earlier `name:`.
+        let is_stray = std::mem::take(&mut follows_flag)
+            && is_bare_word(&word)
+            && !inline.iter().all(|it| is_bare_word(it));
+        if is_stray {
+            options.push(format!("--param=={word}"));
+            continue;
+        }
         if is_value || !word.starts_with('-') {
             inline.push(word);
             continue;
@@ -198,8 +214,11 @@ fn split_options_from_params(
             }
             Some(OptionArity::Nothing) => options.push(word),
             // Before the job's name, clap rejects an unknown option.
-            None if inline.is_empty() && !options.iter().any(|it| it == "-c") => options.push(word),
+            None if inline.is_empty() && !options.iter().any(|it| it == "-c" || it == "--job") => {
+                options.push(word)
+            }
             None if word.starts_with("--") => {
+                follows_flag = true;
                 options.push(job_flags::wrap(&word, &mut rest, |it| {
                     option_arity(it, known).is_some()
                 }));
@@ -277,7 +296,7 @@ mod tests {
             ("tiebeam|exec|--nonsense|x", "tiebeam|exec|--nonsense|--|x"),
             ("tiebeam|wait|11.2|-j", "tiebeam|wait|11.2|-j"),
             ("tiebeam", "tiebeam"),
-            ("tiebeam|a_b|--n|-5|--on|-j", "tiebeam|exec|--param=n=-5|--param=on|-j|--|a_b"),
+            ("tiebeam|a_b|--n|-5|--on|-j", "tiebeam|exec|--param=n -5|--param=on|-j|--|a_b"),
             ("tiebeam|a_b|--on|t:|--x", "tiebeam|exec|--param=on|--|a_b|t:|--x"),
             ("tiebeam|plan|a_b|--n=1|--user|u", "tiebeam|plan|a_b|--param=n=1|--user|u"),
             ("tiebeam|config|list", "tiebeam|config|get"),

@@ -60,9 +60,18 @@ impl RunnableSubcommand for ApproveCommand {
         let client = session.client()?;
         // A log of a pipeline needs the readable diff too, and the same escapes.
         let screen = OutputSettings { terminal: true, ..OutputSettings::for_stderr(false) };
-        print_stderr(&render_request(&client.info(&self.plan)?, &screen));
-        if !self.yes && !prompt::ask_confirmation("Approve this?")? {
+        let record = client.info(&self.plan)?;
+        // The cluster explains why any other job cannot be approved.
+        let is_plan = record["open_plan"].is_object();
+        if is_plan {
+            print_stderr(&render_request(&record, &screen));
+        }
+        if is_plan && !self.yes && !prompt::ask_confirmation("Approve this?")? {
             return Ok(CliExitStatus::JobFailed);
+        }
+        // A dry run that is still running may become a plan, which nobody has reviewed.
+        if !is_plan && record["mode"] == "dry_run" && record["ended"] != true {
+            return Err(CliError::usage("the dry run has not ended; try again when it has"));
         }
         let options = StartOptions { reason: self.reason, ..StartOptions::default() };
         print_job_result(

@@ -179,8 +179,14 @@ impl JobInvocationArgs {
         }
         let job = session.client()?.job_desc(name)?;
         let (flags, spare) = job_flags::parse(&self.flags, &job, super::root_command)?;
-        let count = words.iter().take_while(|word| job_params::is_bare_word(word)).count();
-        let words = [&words[..count], &spare, &words[count..]].concat();
+        // The line no longer shows whether such a word stood before or after the other bare ones.
+        if let Some(word) =
+            spare.first().filter(|_| words.first().is_some_and(|it| job_params::is_bare_word(it)))
+        {
+            let message = format!("{word:?} follows a flag that takes no value");
+            return Err(CliError::usage_with_hint(message, "put the flags after the bare words"));
+        }
+        let words = [&spare, words].concat();
         let (bare, mut words) = job_words::name_bare_words(&words, &job, &flags);
         if let Some((before, format)) = job_words::split_output_option(words) {
             match job_words::last_free_text(words, before, &job) {
@@ -200,11 +206,11 @@ impl JobInvocationArgs {
             job_params::merge_params(&mut parameters, [(name.to_owned(), value)].into())?;
         }
         job_params::merge_params(&mut parameters, flags)?;
+        session.print_warnings(param_coercion::preserve_declared_strings(&mut parameters, &job));
+        file_placeholders::expand_file_placeholders(&mut parameters, contents)?;
         if name.starts_with("token_") {
             split_token_name(&mut parameters)?;
         }
-        session.print_warnings(param_coercion::preserve_declared_strings(&mut parameters, &job));
-        file_placeholders::expand_file_placeholders(&mut parameters, contents)?;
         param_coercion::coerce_params(parameters, &job)
     }
 }

@@ -79,14 +79,15 @@ pub fn print_job_result(
     let aligned =
         OutputSettings { terminal: session.screen.terminal || is_table, ..session.screen };
     let shown = result.result_output.as_ref().and_then(|output| match session.options.output {
-        None if session.screen.terminal && !session.screen.json => {
+        None | Some(CliOutputFormat::Table)
+            if session.screen.terminal
+                && !session.screen.json
+                && (!is_table || output[0]["op"].is_string()) =>
+        {
             config_diff::render_long_diffs(output, &aligned)
                 .or_else(|| render_for_people(output, session))
         }
-        format => Some(output)
-            .filter(|it| is_table && it.is_array())
-            .and_then(|it| config_diff::render_long_diffs(it, &aligned))
-            .or_else(|| render_tabular_job_output(output, format, &session.screen)),
+        format => render_tabular_job_output(output, format, &session.screen),
     });
     let screen = if result.result_output.is_none() { aligned } else { session.screen };
     let shown = shown.unwrap_or_else(|| render_job_output(result, &screen));

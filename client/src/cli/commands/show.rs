@@ -178,7 +178,9 @@ fn render_header(info: &Value, screen: &OutputSettings) -> String {
         |text: String| screen.escape_to_single_line(&screen.format_times(&text)).into_owned();
     line("token", cause.token.map(shown).unwrap_or_default());
     line("permit", text("right").strip_prefix("permit ").unwrap_or_default().to_owned());
-    let approver = info["result"]["result_plan"]["approved_by"].as_str();
+    let approver = info["result"]["result_plan"]["approved_by"]
+        .as_str()
+        .or(info["open_plan"]["approved_by"].as_str());
     line("approved", approver.map(|user| shown(format!("by {user}"))).unwrap_or_default());
     for trigger in &cause.triggers {
         line("trigger", shown(trigger.to_string()));

@@ -120,8 +120,10 @@ fn print_preview(
         )));
     }
     session.print_result(&if screen.json { screen.render_value(plan) } else { text })?;
-    session.print_note_to_stderr(&format!("apply with: tiebeam apply {}", result.result_jobid));
     let has_failed = nodes.values().any(|node| node["result"] == "failed");
+    if !has_failed && !screen.json {
+        session.print_note_to_stderr(&format!("apply with: tiebeam apply {}", result.result_jobid));
+    }
     Ok(if has_failed { CliExitStatus::JobFailed } else { CliExitStatus::Ok })
 }
 

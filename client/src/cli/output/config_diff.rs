@@ -136,6 +136,10 @@ fn render_by_line(change: &Value, screen: &OutputSettings) -> String {
             }
         }
     }
+    // A string and a map can have the same lines.
+    if lines.is_empty() {
+        return format!("{}\n", render_change(change, screen));
+    }
     let title = screen.colourize(&format!("{mark} {}:", heading(change, screen)), tone);
     format!("{title}\n{}", render_unified(&lines, "  ", screen))
 }

@@ -66,7 +66,9 @@ impl CliSession {
         let environment =
             connection_target::ClientConnectionSettingSources::from_process(&overrides)?;
         let target = connection_target::resolve_target(&overrides, &environment)?;
-        Ok(target.into_client_builder().retry_for(self.options.retry_timeout()).build()?)
+        // A frozen node keeps its connections, so only this limit leads to another one.
+        let builder = target.into_client_builder().answer_within(std::time::Duration::from_secs(5));
+        Ok(builder.retry_for(self.options.retry_timeout()).build()?)
     }
 
     /// Caches the addresses of the cluster's nodes, so that the next invocation can connect even if

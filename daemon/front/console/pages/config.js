@@ -10,6 +10,7 @@ import { time, withZone } from "../view/time.js";
 import { LOG_COLUMNS, code } from "../view/value.js";
 import {
   ACTIONS,
+  actionMenu,
   jobButton,
   card,
   filterForm,
@@ -19,7 +20,7 @@ import {
   table,
 } from "../view/widgets.js";
 import { diff } from "../view/diff.js";
-import { readable } from "../view/words.js";
+import { realPaths } from "../view/words.js";
 
 /** A tree with more leaves than this shows only its top level. */
 const UNFOLDED_MAX = 60;
@@ -66,7 +67,12 @@ function valueTable(path, value, blame, setDenial) {
   /** @param {Row} row */
   const edit = ({ path, value }) =>
     path.startsWith("app/") && !isBranch(value)
-      ? jobButton("Edit", "config_set", toFormInputs({ path, value }), setDenial)
+      ? jobButton(
+          "Edit",
+          "config_set",
+          { ...toFormInputs({ path, value }), expect_revision: latest.get(path)?.revision },
+          setDenial,
+        )
       : null;
   const count = (/** @type {number} */ entries) =>
     html`<small>${entries} ${entries === 1 ? "entry" : "entries"}</small>`;
@@ -76,7 +82,7 @@ function valueTable(path, value, blame, setDenial) {
         head: "Name",
         cell: (row) =>
           html`<a href=${pageUrl(`config/${row.path}`)}
-            >${escapeInvisible(row.name || row.path)}</a
+            >${escapeInvisible(realPaths(row.path) === row.path ? row.name || row.path : realPaths(row.path))}</a
           >`,
       },
       {
@@ -100,16 +106,13 @@ function changeTable(path, log, rollbackDenial) {
   const buttons = ({ revision }) =>
     revision === log[0].revision
       ? html`<small>current</small>`
-      : html`<div class="row">
+      : html`<div class="actions">
           <a class="button" href=${pageUrl(`config/${path}`, { from: revision })}>Compare</a>
           ${
             ROLLBACK_PATHS.test(path)
-              ? jobButton(
-                  "Roll back to this",
-                  "config_rollback",
-                  { revision, path },
-                  rollbackDenial,
-                )
+              ? actionMenu([
+                  ["Roll back to this", "config_rollback", { revision, path }, rollbackDenial],
+                ])
               : null
           }
         </div>`;
@@ -137,9 +140,9 @@ export function config({ rest: path, query }) {
   let content;
   let revision = -1;
   return {
-    title: path || "Configuration",
+    title: realPaths(path) || "Configuration",
     view: () =>
-      html`<h1>${escapeInvisible(readable(path)) || "Configuration"}</h1>
+      html`<h1>${escapeInvisible(realPaths(path)) || "Configuration"}</h1>
         ${content}`,
     async load() {
       const params = { path: path || undefined, limit: 20, details: true };

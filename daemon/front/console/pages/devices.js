@@ -16,7 +16,7 @@ import {
   badge,
 } from "../view/widgets.js";
 import { note } from "../view/device-health.js";
-import { label } from "../view/words.js";
+import { jobTitle, label } from "../view/words.js";
 
 /** The interval is long because a probe logs in to every machine. */
 const PROBE_INTERVAL_MS = 30_000;
@@ -45,7 +45,7 @@ function reason(row, denials) {
   const button =
     advisedJob(row) &&
     jobButton(
-      row.advice,
+      row.advice.replace(/^\w+/, jobTitle),
       job,
       toFormInputs(params ?? {}, schemas),
       job ? "" : denials.get(advisedJob(row)) || "no permit covers this device",

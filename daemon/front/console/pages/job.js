@@ -22,7 +22,7 @@ import { retryParams } from "../view/retry.js";
 import { pathsOverlap, stepper, waitReason } from "../view/stages.js";
 import { exactTime, formatDuration } from "../view/time.js";
 import { childTurn, turnList } from "../view/turns.js";
-import { renderValue, withoutEmpty } from "../view/value.js";
+import { firmwareResult, renderValue, withoutEmpty } from "../view/value.js";
 import {
   jobButton,
   card,
@@ -72,7 +72,12 @@ function effects(info, result) {
       : null,
     output === null || isChange(output) || isByNode(output)
       ? null
-      : card("Result", html`<div class="result" tabindex="0">${renderValue(output)}</div>`),
+      : card(
+          "Result",
+          html`<div class="result" tabindex="0">
+            ${info.name === "firmware_update" && output.rows ? firmwareResult(output) : renderValue(output)}
+          </div>`,
+        ),
   ];
 }
 
@@ -99,7 +104,7 @@ async function buttons(info, plan) {
   if (!isListed) return null;
   const { 8: group, 9: schema } = details;
   const { result_revision: revision, result_output: output } = info.result;
-  const ofPlan = await plan.button(info, toFormInputs(info.parameters, schema.properties));
+  const ofPlan = plan.button(info, toFormInputs(info.parameters, schema.properties));
   /** @param {any[]} run its label and parameters @param {number} at */
   const runButton = async ([label, params], at) =>
     jobButton(
@@ -160,7 +165,7 @@ async function loadCauses(info) {
   const answers = report?.answers.slice(1) ?? [];
   const cause = trigger || triggers.startsWith("event") ? answers.shift() : undefined;
   return {
-    cause: cause && linked(cause),
+    cause: cause && linked(cause.replace(`Job ${info.job} ran because`, "Started because")),
     cards: [
       first?.change?.length
         ? card(
@@ -205,7 +210,7 @@ export function job({ rest: id, draw, refresh }) {
       content = html`${title(info)}
         <div class="actions">${actions} ${historyButton(id)}</div>
         <p class="cause">${cause ?? origin(info)}</p>
-        ${card("", [stepper(info), wait, report && html`<p class="progress">${report}</p>`])}
+        ${card("", [stepper(info), wait, report && html`<p class="progress">${report} <small>${Math.round(info.progress.percent ?? 0)} % done</small></p>`])}
         ${plan.notices(info)} ${messages(info, result)} ${childJobs(info, children)}
         ${await steps.view(info, result.result_output)} ${effects(info, result)} ${cards}
         ${folded("Parameters", renderValue(info.parameters), info.mode === "dry_run")}
@@ -213,6 +218,7 @@ export function job({ rest: id, draw, refresh }) {
       draw();
       await steps.readOutputs();
       this.ignoresEvents = info.ended && !liveChildren(info).length;
+      if (info.open_plan?.approvers) return 3000;
       return this.ignoresEvents ? 20_000 : 700;
     },
   };

@@ -36,7 +36,7 @@ export function jobs({ query, draw, refresh }) {
   const filter = { name, user, outcome, device, text, where, path, since, until, ...hidden };
   const pages = new HistoryPager(filter, refresh);
   if (query.manual) pages.keeps = (job) => !job.automatic;
-  const chart = jobChart(filter, query, draw);
+  const chart = jobChart(filter, query, draw, isSearch ? SEARCH_REFRESH_MS : undefined);
   const submit = (/** @type {any} */ event) => event.target.form.requestSubmit();
   const beside = html`<label class="check"
     ><input type="checkbox" name="manual" ?checked=${query.manual} @change=${submit} /> Only started

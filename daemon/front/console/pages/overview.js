@@ -18,7 +18,7 @@ import { LOG_COLUMNS } from "../view/value.js";
 import { linked } from "../view/answers.js";
 import { jobChart } from "../view/trends.js";
 import { card, deviceLink, notice, table } from "../view/widgets.js";
-import { plural } from "../view/words.js";
+import { plural, readable } from "../view/words.js";
 import { nodeTable } from "./nodes.js";
 
 const FAILURES = ["failed", "indeterminate", "timeout"];
@@ -113,7 +113,7 @@ function clusterProblems(/** @type {any} */ cluster, /** @type {any[]} */ feeds)
   return texts.map(
     (text) =>
       html`<p class="notice bad">
-        ${text.split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : linked(part)))}
+        ${text.split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : linked(readable(part))))}
       </p>`,
   );
 }

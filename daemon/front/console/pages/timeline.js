@@ -8,6 +8,7 @@ import { escapeInvisible } from "../view/json.js";
 import { linked, sentences } from "../view/answers.js";
 import { exactTime, toTimestamp, withZone } from "../view/time.js";
 import { card, filterForm, jobLink, table, badge } from "../view/widgets.js";
+import { realPaths } from "../view/words.js";
 
 /** @type {Record<string, string>} */
 const ACCESS_PHRASES = {
@@ -46,7 +47,9 @@ export const TIMELINE_COLUMNS = [
         ${row.count ? html`<small>${row.count} times</small>` : null}
         ${row.token && row.summary ? html`<small>token ${row.token}</small>` : null}
         ${row.reason && !row.whole ? html`<small>“${escapeInvisible(row.reason)}”</small>` : null}
-        <div class="told dim">${linked(row.summary ?? row.text ?? "")}</div>`,
+        <div class="told dim">
+          ${row.job ? escapeInvisible(realPaths(row.summary ?? row.text ?? "")) : linked(row.text ?? "")}
+        </div>`,
   },
   { head: "Job", cell: (row) => jobLink(row.job) },
 ];

@@ -4,7 +4,7 @@ import { html } from "../lib/lit-html.js";
 import { escapeInvisible } from "./json.js";
 import { exactTime } from "./time.js";
 import { jobLink, pageLink } from "./widgets.js";
-import { isNodeName, readable } from "./words.js";
+import { isNodeName, realPaths } from "./words.js";
 
 const KINDS_WITH_PAGES = ["database", "device", "schedule", "template"];
 const OTHER_KINDS = [
@@ -22,9 +22,9 @@ const OTHER_KINDS = [
 
 /** @param {string} text */
 export function linked(text) {
-  const pieces = escapeInvisible(readable(text)).split(/(\w(?:[\w./:@~-]*\w)?)/);
+  const pieces = escapeInvisible(realPaths(text)).split(/("[^"]*"|\w(?:[\w./:@~-]*\w)?)/);
   return pieces.map((word, at) => {
-    if (at % 2 === 0) return word;
+    if (at % 2 === 0 || word.startsWith('"')) return word;
     const before = pieces[at - 1] === " " ? pieces[at - 2]?.toLowerCase() : "";
     const kind = pieces[at - 4]?.toLowerCase() === "the" ? before : "";
     if (/^\d{4}-\d\d-\d\dT[\d:.]+Z$/.test(word) && Date.parse(word)) return exactTime(word);

@@ -4,7 +4,7 @@ import { pageUrl } from "../address.js";
 import { html } from "../lib/lit-html.js";
 import { escapeInvisible, isMap, isSecret } from "./json.js";
 import { badge } from "./widgets.js";
-import { nodeNames, plural, readable } from "./words.js";
+import { nodeNames, plural, realPaths } from "./words.js";
 
 const CONTEXT = 3;
 const INLINE_CHARS_MAX = 60;
@@ -113,9 +113,11 @@ function isLong(value) {
 function oneChange({ op, path, old = null, value = null }) {
   const sides = [op === "add" ? undefined : old, op === "remove" ? undefined : value];
   const title = html`<a href=${pageUrl(`config/${path}`)}
-    ><code>${escapeInvisible(readable(path) || "/")}</code></a
+    ><code>${escapeInvisible(realPaths(path) || "/")}</code></a
   >`;
-  if (!sides.some(isLong)) {
+  const kinds = sides.map((it) => (Array.isArray(it) ? "list" : typeof it));
+  // Values of different types can have the same lines.
+  if (!sides.some(isLong) || (op === "replace" && kinds[0] !== kinds[1])) {
     const [before, after] = sides.map(
       (it) => html`<code>${escapeInvisible(JSON.stringify(it) ?? "")}</code>`,
     );

@@ -6,7 +6,7 @@ import { session } from "../session.js";
 import { escapeInvisible } from "./json.js";
 import { formatDuration, time, withZone } from "./time.js";
 import { ACTIONS, disabledButton, hostList, jobLink, table, badge } from "./widgets.js";
-import { jobTitle, readable } from "./words.js";
+import { jobTitle, readable, realPaths } from "./words.js";
 
 /** Maximum number of parent jobs whose progress is fetched. Each costs one call. */
 const PROGRESS_JOBS_MAX = 10;
@@ -101,7 +101,11 @@ function nested(records) {
 
 /** The devices, paths or other things that a job is about. @param {any} job */
 export const target = (job) =>
-  job.devices ? hostList(job.devices) : escapeInvisible(readable(job.target ?? ""));
+  job.devices
+    ? hostList(job.devices)
+    : escapeInvisible(
+        (/^nodes? [\d, ]+$/.test(job.target) ? readable : realPaths)(job.target ?? ""),
+      );
 
 /** @param {any} job */
 const duration = ({ submitted, ended, stage }) =>

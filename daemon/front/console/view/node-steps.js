@@ -63,6 +63,17 @@ export class NodeSteps {
   #unfolded = new Set();
   /** @type {Promise<string[]> | undefined} */
   #files;
+  /** @type {Record<string, string>} */
+  #starts = {};
+
+  /** A node reports a command's start only with its end. @param {any} info @param {any} command */
+  #likelyStart(info, command) {
+    if (command.result !== "open") return undefined;
+    /** @type {any[]} */
+    const earlier = info.commands.slice(0, info.commands.indexOf(command));
+    const times = [info.stages.executed, ...earlier.map((it) => it.ended)].filter(Boolean);
+    return (this.#starts[command.name] ??= times.sort().at(-1));
+  }
 
   /** @param {string} job @param {any} command */
   #output(job, command) {
@@ -91,7 +102,9 @@ export class NodeSteps {
     return {
       name: pageLink(`nodes/${nodeName(id)}`, nodeName(id)),
       state: result.result ?? (last ? stateOf(last) : info.outcome ? "not_run" : "waiting"),
-      spans: own.flatMap((it) => spanOf(stateOf(it), it.started, it.ended)),
+      spans: own.flatMap((it) =>
+        spanOf(stateOf(it), it.started ?? this.#likelyStart(info, it), it.ended),
+      ),
       order: proper.length ? info.commands.indexOf(proper[0]) : Infinity,
       note: own.map(step).join(" "),
       more: [
@@ -125,8 +138,11 @@ export class NodeSteps {
         results[id],
       ),
     );
-    const paths = files.map((path) => html` <code>${escapeInvisible(path)}</code>`);
-    return turnList("Nodes", turns, files.length ? html`<small>Files: ${paths}</small>` : null);
+    const paths = new Set(
+      files.flatMap((path) => ids.map((id) => path.replaceAll("{node}", nodeName(id)))),
+    );
+    const list = html`<small>Files: <code>${escapeInvisible([...paths].join(", "))}</code></small>`;
+    return turnList("Nodes", turns, paths.size ? list : null);
   }
 
   /** Waits for all reads. Otherwise the next load would fetch the same bytes again. */

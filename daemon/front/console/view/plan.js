@@ -1,7 +1,7 @@
 // A saved plan: what it would do, and the buttons that approve and apply it.
 
 import { navigate, pageUrl } from "../address.js";
-import { Refusal, call, readIfAllowed } from "../api.js";
+import { Refusal, call } from "../api.js";
 import { html } from "../lib/lit-html.js";
 import { session } from "../session.js";
 import { diff, renderedDiff } from "./diff.js";
@@ -36,6 +36,15 @@ export function planView({ result_plan: plan, result_output: output }) {
 const withheld = (info) =>
   Object.keys(info.parameters).filter((name) => isSecret(info.parameters[name]));
 
+/** @param {any} info */
+function planState({ job, user, result, open_plan }) {
+  if (result.result_plan?.plan !== job) return null;
+  if (!open_plan) return notice("", "This plan has been applied, or has expired.");
+  const { approvers, approved_by } = open_plan;
+  if (approved_by) return notice("good", `Approved by ${approved_by}. ${user} can now apply it.`);
+  return approvers && notice("doubtful", `Nobody of the group ${approvers} has approved it yet.`);
+}
+
 export class PlanButtons {
   /** The outcome of the last click. @type {unknown} */
   #message;
@@ -48,16 +57,13 @@ export class PlanButtons {
   }
 
   /** @param {any} info */
-  async #approve({ job: plan, user }) {
+  async #approve({ job: plan }) {
     const result = await call("job_exec", [
       "approval_grant",
       { params: { plan }, request_id: crypto.randomUUID() },
     ]);
     if (result.result_code !== 0) throw new Refusal(result.result_desc);
-    this.#message = notice(
-      "good",
-      `Approved by ${result.result_output.approved_by}. ${user} can now apply it.`,
-    );
+    this.#message = null;
   }
 
   /** @param {any} info */
@@ -79,14 +85,11 @@ export class PlanButtons {
   }
 
   /** @param {any} info @param {object} inputs the plan's parameters for a form */
-  async button(info, inputs) {
-    if (info.mode !== "dry_run" || info.result.result_plan?.plan !== info.job) return null;
-    if (info.user !== session()?.user) {
-      const settings = await readIfAllowed("settings_list");
-      return settings && !settings.approvals?.group.value
-        ? null
-        : this.#button("Approve", () => this.#approve(info));
-    }
+  button(info, inputs) {
+    if (!info.open_plan) return null;
+    const { approvers, approved_by } = info.open_plan;
+    if (info.user !== session()?.user)
+      return approvers && !approved_by ? this.#button("Approve", () => this.#approve(info)) : null;
     const form = pageUrl(`start/${info.name}`, {
       ...inputs,
       "-plan": info.job,
@@ -100,7 +103,7 @@ export class PlanButtons {
   /** @param {any} info */
   notices(info) {
     const unseen = info.mode === "dry_run" && info.user !== session()?.user ? withheld(info) : [];
-    return html`<div aria-live="polite">${this.#message}</div>
+    return html`<div aria-live="polite">${planState(info)} ${this.#message}</div>
       ${unseen.map((name) => notice("doubtful", `\`${name}\` is withheld, so you cannot review it.`))}`;
   }
 }

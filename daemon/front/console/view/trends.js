@@ -74,8 +74,8 @@ async function loadJobChart(filter, query) {
 }
 
 /** @param {object} filter @param {Record<string, string>} query @param {() => void} draw */
-export function jobChart(filter, query, draw) {
-  const loader = backgroundLoader(() => loadJobChart(filter, query), RELOAD_MS, draw);
+export function jobChart(filter, query, draw, reloadMs = RELOAD_MS) {
+  const loader = backgroundLoader(() => loadJobChart(filter, query), reloadMs, draw);
   // The empty chart keeps the rows below it from moving under the pointer.
   const empty = () =>
     card("Jobs", [

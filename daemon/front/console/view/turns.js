@@ -47,7 +47,7 @@ export function turnList(title, turns, footer) {
     html`<li>
       <strong class="told">${name}</strong> <span>${badge(state)}</span> ${track(spans, start, end)}
       <span class="took"
-        >${spans.length ? formatDuration(spans.reduce((sum, it) => sum + it.to - it.from, 0)) : null}</span
+        >${state === "running" && spans.length ? "~" : null}${spans.length ? formatDuration(spans.reduce((sum, it) => sum + it.to - it.from, 0)) : null}</span
       >
       <small class="note">${note}</small>
       <div class="more">${more}</div>

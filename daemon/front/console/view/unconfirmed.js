@@ -4,6 +4,7 @@ import { call, pause, readIfAllowed } from "../api.js";
 import { html, render } from "../lib/lit-html.js";
 import { escapeInvisible } from "./json.js";
 import { jobLink, notice } from "./widgets.js";
+import { realPaths } from "./words.js";
 
 /** Minimum time between loads. A busy cluster has thousands of events a second. */
 const LOAD_GAP_MS = 1000;
@@ -34,7 +35,9 @@ async function resolve(job, job_id) {
 function countdown({ job, name, user, paths, remaining_s }) {
   const seconds = Math.max(0, remaining_s - Math.floor((performance.now() - loadedAt) / 1000));
   const remaining = `${Math.floor(seconds / 60)}:${String(seconds % 60).padStart(2, "0")}`;
-  const shown = paths.slice(0, PATHS_SHOWN).join(", ") + (paths.length > PATHS_SHOWN ? ", …" : "");
+  const shown =
+    paths.slice(0, PATHS_SHOWN).map(realPaths).join(", ") +
+    (paths.length > PATHS_SHOWN ? ", …" : "");
   return html`<div class="notice doubtful row">
     <span>
       ${name} ${jobLink(job)} by ${user} is reverted in

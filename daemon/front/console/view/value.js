@@ -1,6 +1,6 @@
 // Renders arbitrary JSON values.
 
-import { readable } from "./words.js";
+import { label, realPaths } from "./words.js";
 import { html } from "../lib/lit-html.js";
 import { isMap, escapeInvisible } from "./json.js";
 import { terminalText } from "./terminal.js";
@@ -64,6 +64,25 @@ export function renderValue(value, key) {
     : code(value);
 }
 
+/** The plan or the result of a firmware update, without the members that repeat its rows. @param {any} output */
+export const firmwareResult = ({ rows, counts, plan, next, ...rest }) => [
+  table(
+    ordered(new Set(rows.flatMap(Object.keys))).map((key) => ({
+      head: label(key),
+      cell: (row) =>
+        html`<span class=${["why", "devices"].includes(key) ? "" : "whole"}
+          >${renderValue(row[key], key)}</span
+        >`,
+    })),
+    rows,
+  ),
+  definitionList(
+    Object.fromEntries(
+      Object.entries({ plan, ...rest }).map(([key, it]) => [label(key), renderValue(it, key)]),
+    ),
+  ),
+];
+
 /** Leaves out the members of a result that are empty maps or lists. @param {any} value */
 export const withoutEmpty = (value) =>
   isMap(value) && JSON.stringify(value).startsWith("{")
@@ -86,7 +105,7 @@ export const LOG_COLUMNS = [
   {
     head: "Change",
     cell: (row) =>
-      html`<span class="told">${escapeInvisible(readable(row.summary))}</span>
+      html`<span class="told">${escapeInvisible(realPaths(row.summary))}</span>
         <div class="dim">${REVERT_LABELS[row.name]} ${escapeInvisible(row.reason ?? "")}</div>`,
   },
   { head: "User", cell: (row) => row.user, wide: true },

@@ -151,13 +151,13 @@ function placeMenu({ currentTarget }) {
 
 /** @param {unknown} title @param {unknown} items */
 export const menu = (title, items) =>
-  html`<button class="opens" aria-haspopup="true" @click=${placeMenu}>${title}</button>
+  html`<button class="opens" @click=${placeMenu}>${title}</button>
     <div class="menu" popover>${items}</div>`;
 
 /** The arguments of `jobButton`. @typedef {[string, string, Record<string, unknown>, string?]} Action */
 
 /** @param {Action[]} actions */
-const actionMenu = (actions) =>
+export const actionMenu = (actions) =>
   actions.length
     ? menu(
         "Actions",

@@ -35,7 +35,7 @@ const TITLES = new Map(
     cluster_apply: "Apply a definition",
     command_run: "Run a command",
     config_delete: "Delete",
-    config_merge: "Merge into",
+    config_merge: "Change",
     config_rollback: "Roll back",
     config_set: "Set",
     config_undo: "Undo",
@@ -46,6 +46,7 @@ const TITLES = new Map(
     device_reboot: "Reboot",
     device_run: "Run a program",
     file_put: "Upload",
+    firmware_full_update: "Update the machine",
     general_settings: "Change settings",
     template_apply: "Roll out",
     user_passwd: "Set password",
@@ -98,17 +99,21 @@ export const isNodeName = (name) => Object.values(nodes).some((node) => node.nam
 /** @param {(string | number)[]} [ids] */
 export const nodeNames = (ids = []) => ids.map(nodeName).join(", ");
 
-/** The daemon's messages name nodes by id, and a template's files as escaped keys. @param {string} text */
-export const readable = (text) =>
-  text
-    .replace(/\bnodes? (\d+(?:, \d+)*)\b/g, (whole, list) => {
-      /** @type {string[]} */
-      const ids = list.split(", ");
-      return ids.every((id) => nodes[id]) ? nodeNames(ids) : whole;
-    })
-    .replace(/templates\/[\w-]+\/files\/(~1[^/]*?)(?:\/(\w+)|(?=[\s:;,]|$))/g, (_, file, key) =>
+/** The configuration has a template's files as escaped keys. @param {string} text */
+export const realPaths = (text) =>
+  text.replace(
+    /(?:templates\/[\w-]+\/)?files\/(~1[^/]*?)(?:\/(\w+)|(?=[\s:;,]|$))/g,
+    (_, file, key) =>
       key && key !== "text" ? `${key} of ${unescapeKey(file)}` : unescapeKey(file),
-    );
+  );
+
+/** The daemon's messages name nodes by id. Users' text must not pass here. @param {string} message */
+export const readable = (message) =>
+  realPaths(message).replace(/"[^"]*"|(?<![\w/-])nodes? (\d+(?:, \d+)*)\b/g, (whole, list = "") => {
+    /** @type {string[]} */
+    const ids = list.split(", ");
+    return ids.every((id) => nodes[id]) ? nodeNames(ids) : whole;
+  });
 
 /** @param {string} key */
 export const unescapeKey = (key) => key.replaceAll("~1", "/").replaceAll("~0", "~");

@@ -30,7 +30,9 @@ pub(super) fn describe(run: &Run, subject: &Subject, told: &[String]) -> Vec<Str
     let mut sentences = Vec::new();
     match subject.kind.name {
         "feed" if problems.is_empty() => {
-            problems.extend(run.cluster().last_background_task_error(TaskKind::Feed, name));
+            let error = run.cluster().last_background_task_error(TaskKind::Feed, name);
+            problems
+                .extend(error.map(|why| format!("{name} cannot deliver to its receiver: {why}")));
         }
         "template" if problems.is_empty() => {
             let template = find_template(&state.config, name);

@@ -33,10 +33,11 @@ pub(super) async fn observe(run: &Run, about: &str) -> States {
     };
     let mut states = States::new();
     if let Some(name) = named("device:", "devices") {
-        let params = json!({"devices": name, "checks": ["state"], "timeout_s": PROBE_TIMEOUT_S});
+        let params =
+            json!({"devices": name, "checks": ["state", "bmc"], "timeout_s": PROBE_TIMEOUT_S});
         let table = read(run, "device_status", params).await;
-        let sentence = table.and_then(|table| device(run, name, &table["rows"][0]));
-        states.insert(format!("device:{name}"), Vec::from_iter(sentence));
+        let sentences = table.and_then(|table| device(run, name, &table["rows"][0]));
+        states.insert(format!("device:{name}"), sentences.unwrap_or_default());
     }
     if let Some(name) = named("database:", "databases") {
         let info = read(run, "db_info", json!({"db_name": name})).await;
@@ -45,7 +46,7 @@ pub(super) async fn observe(run: &Run, about: &str) -> States {
     states
 }
 
-fn device(run: &Run, name: &str, row: &Value) -> Option<String> {
+fn device(run: &Run, name: &str, row: &Value) -> Option<Vec<String>> {
     let word = row["state"].as_str()?;
     let probed = Time(run.clock().now().0 - run.clock().clock_error_us());
     let condition = match word {
@@ -54,8 +55,10 @@ fn device(run: &Run, name: &str, row: &Value) -> Option<String> {
         _ => "in an unknown state",
     };
     let mut text = format!("{name} is {condition}, as probed at {probed}");
+    // A device without ssh or a port is degraded for good, and that is no fault.
+    let has_fault = row["bmc"].as_str().is_some_and(|it| !["ok", "skipped"].contains(&it));
     let why = row["why"].as_str().filter(|_| word != "off");
-    text.extend(why.map(|why| format!(": {why}")));
+    text.extend(why.filter(|_| !has_fault).map(|why| format!(" ({why})")));
     let state = run.state();
     let last = state.past_device_actions(name).last();
     let was_left_on =
@@ -63,7 +66,8 @@ fn device(run: &Run, name: &str, row: &Value) -> Option<String> {
     if word == "off" && was_left_on && state.device_busy_reason(name).is_none() {
         text.push_str(". No job has switched it off");
     }
-    Some(text + ".")
+    let problem = why.filter(|_| has_fault).map(|why| format!("{PROBLEM_NOW}: {why}."));
+    Some([text + "."].into_iter().chain(problem).collect())
 }
 
 fn database(name: &str, info: &Value) -> Vec<String> {

@@ -16,6 +16,9 @@ use tiebeam_history::timeline::{
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
 
+/// The caller's clock may be this far ahead.
+const CLOCK_SKEW_US: i64 = 60_000_000;
+
 params! { struct Args<'a> {
     /// a path, a job, or anything with a name, such as app/web, 11.951, n12 or schedule:report
     about: Option<&'a str> = optional(Line);
@@ -79,8 +82,17 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
     Ok(())
 }
 
+/// The future has no records, so an answer must not give an all-clear for it.
+fn past_end(run: &Run) -> Option<Time> {
+    let latest = run.clock().now().0 + run.clock().clock_error_us().abs() + CLOCK_SKEW_US;
+    let [since, until] = [Args::read(run.params()).since, Args::read(run.params()).until]
+        .map(|it| it.and_then(Time::parse));
+    until.filter(|until| until.0 <= latest || since.is_some_and(|since| since.0 > latest))
+}
+
 async fn what_happened(run: Run) -> Result<Value, JobError> {
-    let Args { about, until, .. } = Args::read(run.params());
+    let about = Args::read(run.params()).about;
+    let until = past_end(&run);
     let observed = match about.filter(|_| until.is_none() && run.caller_job_visibility().sees_all) {
         Some(about) => live_state::observe(&run, about).await,
         None => live_state::States::new(),
@@ -96,7 +108,7 @@ fn explain(
     let args = Args::read(run.params());
     let source = JobHistoryTimelineSource::new(run, history, observed);
     let clock_error_us = run.clock().clock_error_us();
-    let to = args.until.and_then(Time::parse).unwrap_or(Time(run.clock().now().0 - clock_error_us));
+    let to = past_end(run).unwrap_or(Time(run.clock().now().0 - clock_error_us));
     let limit = args.limit;
     let query = TimelineQuery {
         source: &source,
@@ -105,7 +117,7 @@ fn explain(
         sees_database_events: may_run_db_info(run),
         names: run.state().node_names(),
         since: args.since.and_then(Time::parse),
-        until: args.until.and_then(Time::parse),
+        until: past_end(run),
         default_since: Time(to.0 - DEFAULT_PERIOD_US),
         to,
         limit: limit.unwrap_or(DEFAULT_LIMIT),
@@ -115,7 +127,9 @@ fn explain(
     };
     let about = args.about.map(|text| Subject::parse(&query, text)).transpose()?;
     if args.periods {
-        return Ok(serde_json::json!({"periods": timeline::periods(&query, about.as_ref())?, "to": to}));
+        return Ok(
+            serde_json::json!({"periods": timeline::periods(&query, about.as_ref())?, "to": to}),
+        );
     }
     let mut answer = timeline::explain(&query, about.as_ref())?;
     if args.details {

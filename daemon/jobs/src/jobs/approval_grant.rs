@@ -2,6 +2,7 @@
 
 use crate::framework::params::params;
 use crate::shared::approvals::{self, GRANT};
+use crate::shared::saved_plan_records;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::access::api_tokens;
@@ -68,6 +69,8 @@ fn objection(run: &Run, plan: &JobRecord) -> Option<String> {
         format!("this is your own plan; ask another member of {group}")
     } else if !state.is_in_any_group(caller, &[group]) {
         format!("only members of the group {group} approve")
+    } else if saved_plan_records::is_firmware_plan(plan) {
+        format!("this is a firmware plan; approve the plan of `firmware_update plan: {}`", plan.job)
     } else if run.has_api_token {
         "an API token cannot approve, also not by a schedule".to_owned()
     } else if let Some(token) = tokens.find(|token| token.issuer == caller) {

@@ -82,6 +82,9 @@ pub fn check_call(
                 "the approval expires at {end}; let `not_before` and `start_within_s` end before that"
             )
         }
+        None if ["template_set", "plugin_add"].contains(&job.name) => {
+            "run it with --dry-run, and give the plan's id to an approver".to_owned()
+        }
         None if job.name == FIRMWARE_UPDATE => {
             let id = params.get("plan").and_then(Value::as_str).unwrap_or("ID");
             format!(

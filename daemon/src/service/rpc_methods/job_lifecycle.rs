@@ -418,6 +418,10 @@ async fn job_info(
             info["rows"] = json!(rows);
         }
     }
+    if let Some(plan) = state.open_plan(id) {
+        let approvers = tiebeam_jobs::shared::approvals::group(&state.config);
+        info["open_plan"] = json!({"approvers": approvers, "approved_by": plan.approved_by});
+    }
     child_job_fields::add_parent_fields(&mut info, &record);
     tiebeam_jobs::shared::affected_resources::add_subject_fields(&mut info, &record);
     let children = child_job_fields::live_child_summaries(&engine, &state, id);

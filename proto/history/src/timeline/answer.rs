@@ -74,9 +74,8 @@ impl<'a> Answer<'a> {
             self.say(format!("The record of job {id} does not name its trigger."));
         }
         if let Some(first) = self.first_of_failures(job)? {
-            let [then, now] = [&first, job].map(|it| it.row_text(&self.question.names));
             let cause = first.cause.triggers.iter().find_map(|trigger| match trigger {
-                Trigger::Job(cause) if then == now => Some(cause),
+                Trigger::Job(cause) if job.is_same_failure(&first) => Some(cause),
                 _ => None,
             });
             let lead = format!("It has failed so since job {}, which ran because", first.id());
@@ -178,7 +177,11 @@ impl<'a> Answer<'a> {
                 };
             count += usize::from(is_related);
             if is_related && count <= FOLLOWERS_MAX {
-                let lead = if is_direct(later) { "Because of" } else { "After" };
+                let lead = if is_direct(later) && later.cause.triggers.len() < 2 {
+                    "Because of"
+                } else {
+                    "After"
+                };
                 self.job(&format!("{lead} job {},", job.id()), later)?;
             }
         }

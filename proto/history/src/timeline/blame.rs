@@ -71,7 +71,7 @@ impl TimelineQuery<'_> {
 
     /// A step that only writes down a change is told as the job that a person has started.
     pub(super) fn credit_parent(&self, job: Record) -> Result<Record, TimelineError> {
-        let parent = job.parent.as_deref().filter(|_| job.is_bookkeeping());
+        let parent = job.parent.as_deref().filter(|_| job.kind == Some(Kind::Modify));
         let parent = parent.map(|id| self.job(id)).transpose()?.flatten();
         let Some(mut parent) = parent.filter(Record::is_ok) else { return Ok(job) };
         parent.seen.change = job.seen.change;

@@ -39,6 +39,8 @@ struct ConfigPathChangeCollector<'a> {
     /// The job that wrote the path's previous value, before the job in `last` replaced that value.
     previous: Option<Record>,
     blame: Blame,
+    /// When the path first got a value, if the oldest change that was read shows that.
+    created: Option<Time>,
     listed: Vec<(u64, Seen)>,
     /// Number of changes in the period that exceed the row limit.
     omitted: u64,
@@ -73,7 +75,7 @@ pub(super) fn build(
             answer.consequences(last)?;
         }
         answer.conditions(subject)?;
-        answer.say_all(describe_readers(question, path)?);
+        answer.say_all(describe_readers(question, path, changes.created)?);
         answer.say_all(describe_manual_edits(question, path)?);
     }
     describe_later_attempt(&mut answer, path, rests_on)?;
@@ -104,6 +106,7 @@ impl<'a> ConfigPathChangeCollector<'a> {
             last: None,
             previous: None,
             blame: Blame::default(),
+            created: None,
             listed: Vec::new(),
             omitted: 0,
             tokens: BTreeMap::new(),
@@ -147,6 +150,8 @@ impl<'a> ConfigPathChangeCollector<'a> {
     fn track_last_writers(&mut self, record: &Seen, canonical: &[u8]) {
         let read = || Record::complete(record.clone(), canonical);
         let _ = self.blame.add(self.path, read);
+        let is_creation = record.change.iter().any(|it| it.path == self.path && it.old.is_none());
+        self.created = is_creation.then(|| record.at());
         let Some(last) = &self.last else {
             self.last = Some(read());
             return;
@@ -195,6 +200,7 @@ fn has_secret(value: &Value) -> bool {
 fn describe_readers(
     question: &TimelineQuery<'_>,
     path: &str,
+    created: Option<Time>,
 ) -> Result<Vec<String>, TimelineError> {
     if !covers("app", path) || !question.value(path)?.as_ref().is_some_and(has_secret) {
         return Ok(Vec::new());
@@ -208,7 +214,7 @@ fn describe_readers(
             && (covers(read, path) || covers(path, read))
             && readers.insert((it.user.clone(), it.cause.token.clone()))
     };
-    let filter = TimelineScanFilter { since: question.since, ..question.until_then() };
+    let filter = TimelineScanFilter { since: question.since.max(created), ..question.until_then() };
     let reads =
         question.search_among(READS_LOOK_BACK, filter, "secret_read", READERS_MAX, is_wanted)?;
     let sentence = |read: &Record| {
@@ -257,7 +263,7 @@ fn describe_unchanged_path(
     let until = question.until.map(|until| format!(" up to {until}")).unwrap_or_default();
     Ok(match question.value(path)?.as_ref().map(wording::value) {
         None if !resolve::is_in_section(path) => {
-            format!("No template writes /{path}, and the configuration has no such path.")
+            format!("No template writes /{path}, and no bucket or value has that path.")
         }
         None if is_complete => {
             format!(

@@ -85,17 +85,35 @@ pub(super) fn during(
     Ok(texts)
 }
 
-/// A node's last outage before the period, however old it is.
-pub(super) fn earlier_outage(
+/// The outages that began before the period's end, however long before. The records of one that
+/// spans the period lie outside it.
+pub(super) fn all_outages(
     question: &TimelineQuery<'_>,
-    node: u32,
-) -> Result<Option<Outage>, TimelineError> {
-    let start = question.start_time();
-    let filter = TimelineScanFilter { events: EVENTS, ..question.until_then() };
-    let is_own = |it: &Seen| [it.node, it.other].contains(&Some(node)) && it.at() < start;
+    node: Option<u32>,
+) -> Result<Vec<Outage>, TimelineError> {
+    let until = question.until.map(|end| Time(end.0.saturating_add(REPORT_DELAY_US)));
+    let filter = TimelineScanFilter { until, events: EVENTS, ..TimelineScanFilter::default() };
+    let is_own =
+        |it: &Seen| node.is_none() || [it.node, it.other].contains(&node) || it.is("clock_step");
     let mut events = question.newest_records(filter, EVENTS_MAX, is_own)?;
     events.reverse();
-    Ok(outages(&in_order(events, question.clock_error_us)).into_iter().rfind(|it| it.node == node))
+    let mut all = outages(&in_order(events, question.clock_error_us));
+    all.retain(|it| {
+        node.is_none_or(|node| it.node == node) && it.from.or(it.to) <= Some(question.to)
+    });
+    Ok(all)
+}
+
+/// Whether the node was still offline at the period's end.
+pub(super) fn lasts(question: &TimelineQuery<'_>, outage: &Outage) -> bool {
+    match (question.until, outage.to) {
+        (Some(end), Some(back)) => back > end,
+        (None, Some(_)) => false,
+        (_, None) => {
+            question.source.live_cluster().is_none_or(|it| it.is_offline(outage.node))
+                && question.names.contains_key(&outage.node)
+        }
+    }
 }
 
 /// Describes the restores and recoveries whose lost time overlaps the period. Every user gets

@@ -44,7 +44,7 @@ pub(super) fn build(
     let mut report = compare(&mut answer, &job, worked)?;
     match job.outcome {
         None if question.until.is_some() => {}
-None => answer.say_all(describe_wait_reasons(question, &job)?),
+        None => answer.say_all(describe_wait_reasons(question, &job)?),
         Some(_) => answer.consequences(&job)?,
     }
     report.sentences = answer.sentences;
@@ -73,18 +73,19 @@ pub(super) fn compare(
     let from = from.unwrap_or(Time(begun.0 - DEFAULT_PERIOD_US));
     let locked = locked_paths(job);
     let uses = if job.has_failed() { used_paths(question, job)? } else { BTreeSet::new() };
-    let own_suffixes = Vec::from_iter(
-        [&job.seen]
-            .into_iter()
-            .chain(&worked)
-            .filter_map(|it| Some(format!("{PART_OF}{}", it.job.as_ref()?))),
-    );
+    let own_suffixes = child_suffixes([&job.seen].into_iter().chain(&worked));
     let mut changed = Vec::new();
+    let mut first_failure = None;
     let listing = |record: &Seen, canonical: &[u8]| {
         let is_itself = record.job.as_deref() == Some(id) || record.addendum.as_deref() == Some(id);
         let is_compared = is_itself || worked.as_ref().is_some_and(|one| one.job == record.job);
         let reason = record.reason.as_deref().unwrap_or_default().trim_end_matches(')');
         let is_child = own_suffixes.iter().any(|suffix| reason.ends_with(suffix));
+        // A change after the same failure is not its cause.
+        if !is_itself && job.is_same_failure(record) {
+            changed.clear();
+            first_failure = record.job.clone().map(|id| (id, record.at()));
+        }
         if job.has_failed() && !is_compared && !is_child && changed.len() < CHANGED_MAX {
             changed.extend(as_dependency_change(job, &uses, record, canonical));
         }
@@ -105,8 +106,11 @@ pub(super) fn compare(
     }
     let before = answer.sentences.len();
     answer.say_all(faults::during(question, begun..=job.at(), Some(&nodes_of(question, job)))?);
-    let is_unchanged = changed.is_empty();
+    let is_unchanged = changed.is_empty() && first_failure.is_none();
     tell_changes(answer, changed, worked.is_some(), &job.row_text(&question.names))?;
+    if let Some((id, at)) = first_failure.filter(|(id, _)| !answer.mentions(id)) {
+        answer.say(format!("It has failed in this way since {at} (job {id})."));
+    }
     if worked.is_some() {
         let starts = describe_daemon_starts(question, job, &placed);
         answer.say_all(starts.iter().map(|text| format!("Since it last worked, {text}.")));
@@ -123,6 +127,11 @@ pub(super) fn compare(
     Ok(report)
 }
 
+/// The ends of the reasons of these jobs' children.
+fn child_suffixes<'a>(jobs: impl Iterator<Item = &'a Seen>) -> Vec<String> {
+    jobs.filter_map(|it| Some(format!("{PART_OF}{}", it.job.as_ref()?))).collect()
+}
+
 fn tell_changes(
     answer: &mut Answer<'_>,
     mut changed: Vec<Record>,
@@ -134,13 +143,8 @@ fn tell_changes(
         changed.retain(|job| !is_set_up(job));
     }
     // The error often names what broke the job, and that change need not be the newest.
-    let is_named = |change: &Change| {
-        let name = change.path.rsplit('/').next().unwrap_or_default();
-        has_word(error, name)
-            || change.value.as_ref().is_some_and(|it| has_word(error, &rows::shown(it)))
-    };
-    changed.sort_by_key(|job| !job.change.iter().any(is_named));
-    let lead = if has_worked { "Since it last worked," } else { "Before that," };
+    changed.sort_by_key(|job| !job.is_named_in(error));
+    let lead = if has_worked { "Since it last worked," } else { "Before that run," };
     for made in changed.into_iter().take(if has_worked { CHANGED_MAX } else { EARLIER_MAX }) {
         answer.job(lead, &answer.question.credit_parent(made)?)?;
     }

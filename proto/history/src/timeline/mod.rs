@@ -36,6 +36,7 @@ use serde_json::{Value, json};
 use source::TimelineError;
 use tiebeam_proto::phrases::{PART_OF, PROBLEM_NOW, RESTORE};
 use tiebeam_proto::time::Time;
+use tiebeam_proto::timeline::outages::outages;
 use tiebeam_proto::timeline::rows::RowKind;
 use tiebeam_proto::timeline::{Row, answers};
 use timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
@@ -152,6 +153,17 @@ fn cluster_report(question: &TimelineQuery<'_>) -> Result<HistoryTimelineReport,
     )?;
     answer.sentences = answers::incidents(&placed, &question.names);
     answer.sentences.extend(faults::without_master(&placed));
+    if question.sees_all {
+        let told = outages(&placed);
+        let mut lasting = faults::all_outages(question, None)?;
+        // A crash is dated from the node's last sign of life, which may be seconds too early.
+        lasting.retain(|it| {
+            faults::lasts(question, it)
+                && it.from <= Some(question.start_time())
+                && told.iter().all(|other| other.node != it.node)
+        });
+        answer.sentences.extend(lasting.iter().map(|it| format!("{}.", it.text(&question.names))));
+    }
     answer.needs_counts = true;
     Ok(answer)
 }

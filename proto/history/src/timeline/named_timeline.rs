@@ -151,6 +151,7 @@ impl Answer<'_> {
         if let Some(run) = recent.newest(|run| run.cause.missed.is_some()) {
             self.missed_runs(run)?;
         }
+        self.suspects(subject, change, recent)?;
         if *subject.kind == kinds::TEMPLATE {
             self.last_effective_rollout(subject)?;
         } else if *subject.kind == kinds::DEVICE {
@@ -160,6 +161,9 @@ impl Answer<'_> {
         self.authors(subject)?;
         if let Some(change) = change.filter(|_| subject.entry().is_none()) {
             self.tell_change(subject, change)?;
+            if *subject.kind == kinds::FILE {
+                self.replaced_upload(subject, &change.job)?;
+            }
         }
         for (problem, end) in over {
             let text = wording::without_advice(problem.text.as_deref().unwrap_or_default());
@@ -167,6 +171,44 @@ impl Answer<'_> {
             self.say(format!("A problem began at {}, and {end}. It was: {text}.", problem.at()));
         }
         Ok(())
+    }
+
+    /// Tells the changes that a present problem points to, and those that came with a warning.
+    fn suspects(
+        &mut self,
+        subject: &Subject,
+        change: Option<&LastChange>,
+        recent: &Recent,
+    ) -> Result<(), TimelineError> {
+        // A template's rollouts show which changes had an effect.
+        let Some(entry) = subject.entry().filter(|_| *subject.kind != kinds::TEMPLATE) else {
+            return Ok(());
+        };
+        let problems =
+            String::from_iter(self.sentences.iter().filter_map(|it| it.strip_prefix(PROBLEM_NOW)));
+        let mut own = self.question.blame(&entry, None)?;
+        own.retain(|job| job.change[0].path != entry);
+        let (named, others): (Vec<_>, Vec<_>) =
+            own.iter().partition(|job| job.is_named_in(&problems));
+        named.iter().try_for_each(|job| self.run("", job))?;
+        if named.is_empty() && !problems.is_empty() {
+            self.tell_dependencies(subject, change, recent)?;
+        }
+        let start = self.question.start_time();
+        let mut warned = others.iter().filter(|job| !job.warnings.is_empty() && job.at() >= start);
+        warned.try_for_each(|job| self.run("", job))
+    }
+
+    fn tell_dependencies(
+        &mut self,
+        subject: &Subject,
+        change: Option<&LastChange>,
+        recent: &Recent,
+    ) -> Result<(), TimelineError> {
+        let lead = format!("Something that {} uses has changed:", subject.name);
+        self.changed_dependencies(subject, change, recent)?
+            .iter()
+            .try_for_each(|job| self.job(&lead, job))
     }
 
     /// Tells the last rollout that changed a file or the set of nodes, and counts the later ones.
@@ -213,13 +255,21 @@ impl Answer<'_> {
             job.is_run()
                 && !(job.is_bookkeeping() || is_overwritten || is_counted || self.has_told(job))
         });
-        Vec::from_iter(runs.take(NAMED_MAX)).into_iter().try_for_each(|job| self.run("", job))?;
+        for job in Vec::from_iter(runs.take(NAMED_MAX)) {
+            let mut job = job.clone();
+            let last = recent.newest(|other| other.is_run() && other.name == job.name);
+            if let Some(why) =
+                job.seen.result.result_desc.as_mut().filter(|_| last.is_some_and(Record::is_ok))
+            {
+                *why = wording::without_advice(why).to_owned();
+                self.job("Before it worked again,", &job)?;
+            }
+            self.run("", &job)?;
+        }
         // A rollout names the values that had an effect, unless it has not run.
         let auto = format!("{}/auto", subject.entry().unwrap_or_default());
         if !is_template || self.question.value(&auto)? == Some(false.into()) {
-            for job in self.changed_dependencies(subject, change, recent)? {
-                self.job(&format!("Something that {} uses has changed:", subject.name), &job)?;
-            }
+            self.tell_dependencies(subject, change, recent)?;
         }
         let paired = ["problem", "solved", "database_unprotected", "database_protected"];
         let events = recent
@@ -247,7 +297,9 @@ impl Answer<'_> {
             return Ok(());
         }
         self.job(lead, job)?;
-        self.say_all(job.warnings.first().map(|text| format!("Job {} warned: {text}.", job.id())));
+        let warning =
+            job.warnings.first().map(|it| wording::with_node_names(it, &self.question.names));
+        self.say_all(warning.map(|text| format!("Job {} warned: {text}.", job.id())));
         if job.has_failed() {
             job_timeline::compare(self, job, job_timeline::last_success(self.question, job)?)?;
         }

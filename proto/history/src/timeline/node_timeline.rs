@@ -65,12 +65,13 @@ pub(super) fn build(
     let is_offline = question.until.is_none() && question.is_offline(node);
     // The record of an outage comes some seconds after its begin.
     if outage.as_ref().is_none_or(|outage| is_offline && outage.to.is_some()) {
-        let mut text = describe_no_outage(question, node, answer.coverage);
-        if outage.is_none() {
-            let earlier = faults::earlier_outage(question, node)?;
-            text.extend(earlier.map(|it| format!(" Before that, {}.", it.text(&question.names))));
-        }
-        whole.say(text);
+        let all_clear = describe_no_outage(question, node, answer.coverage);
+        let last = faults::all_outages(question, Some(node))?.pop().filter(|_| outage.is_none());
+        whole.say(match last {
+            Some(it) if faults::lasts(question, &it) => format!("{}.", it.text(&question.names)),
+            Some(it) => format!("{all_clear} Before that, {}.", it.text(&question.names)),
+            None => all_clear,
+        });
     }
     whole.say_all(answer.sentences);
     if let Some(change) = &change {

@@ -72,7 +72,11 @@ impl TimelineQuery<'_> {
             None if self.since.is_none() && self.to.0 - start.0 == DEFAULT_PERIOD_US => {
                 "in the last hour".to_owned()
             }
+            None if self.source.live_cluster().is_none() => format!("in the bundle since {start}"),
             None => format!("since {start}"),
+            Some(end) if self.source.live_cluster().is_none() => {
+                format!("in the bundle between {start} and {end}")
+            }
             Some(end) => format!("between {start} and {end}"),
         }
     }

@@ -126,6 +126,22 @@ impl Record {
         self.change.iter().any(|change| narrow_change_to_path(change, path).is_some())
     }
 
+    pub fn is_same_failure(&self, other: &Seen) -> bool {
+        self.has_failed()
+            && (&self.name, self.outcome, &self.parameters)
+                == (&other.name, other.outcome, &other.parameters)
+            && self.result.result_desc == other.result.result_desc
+    }
+
+    /// Whether an error or a problem has the name or the value of something that this job changed.
+    pub fn is_named_in(&self, error: &str) -> bool {
+        self.change.iter().any(|change| {
+            let name = change.path.rsplit('/').next().unwrap_or_default();
+            let value = change.value.as_ref().and_then(name_in).unwrap_or_default();
+            [name, &value].iter().any(|word| word.len() > 2 && has_word(error, word))
+        })
+    }
+
     pub fn is_rollout(&self) -> bool {
         self.name == "template_apply"
     }
@@ -150,6 +166,7 @@ impl Record {
             && self.is_ok()
             && self.kind == Some(Kind::Act)
             && !self.is_bookkeeping()
+            && self.name != "device_trust"
             && !(has_results && self.results().all(is_idle))
     }
 }

@@ -73,6 +73,9 @@ impl Record {
         let mut seen = self.seen.clone();
         seen.scheduling.not_before = None;
         seen.mode.clear();
+        seen.commands.sort_by_key(|command| command.node);
+        seen.result.result_desc =
+            self.result.result_desc.as_deref().map(wording::once_for_all_nodes);
         let placed = Placed { index: 0, seen, time: self.at(), off_s: 0, log: 0 };
         rows::row(&placed, names).map(|row| row.text).unwrap_or_default()
     }
@@ -136,7 +139,7 @@ impl Record {
             Outcome::Declined | Outcome::Cancelled => format!("was {word}"),
             _ => format!("ended as {word}"),
         };
-        let row = self.row_text(names);
+        let row = wording::with_node_names(&self.row_text(names), names);
         format!("{clause}. It {verb}{}.", row.trim_start_matches(word).trim_end_matches('.'))
     }
 }

@@ -72,7 +72,11 @@ impl Answer<'_> {
         };
         let deed = |thing: &str| capitalise(&job.clause(&format!("{verb} {thing}")));
         let sentence = match end.is_empty() {
-            true => format!("{}.", deed(&exact.title(&question.names))),
+            true => {
+                let bytes = job.output["bytes"].as_u64().filter(|_| !has_ended);
+                let size = bytes.map(|bytes| format!(" with {bytes} bytes")).unwrap_or_default();
+                format!("{}.", deed(&(exact.title(&question.names) + &size)))
+            }
             false => format!("{} {end}. {}.", self.title(&exact), deed("it")),
         };
         let is_creation = !has_ended;
@@ -95,6 +99,17 @@ impl Answer<'_> {
         Ok(())
     }
 
+    /// Tells the upload that a file's last upload or deletion has replaced.
+    pub fn replaced_upload(&mut self, file: &Subject, last: &Record) -> Result<(), TimelineError> {
+        let then = super::TimelineQuery { until: last.stages.submitted, ..self.question.clone() };
+        let before = Answer::new(&then).last_change(file)?.filter(|it| !it.has_ended);
+        if let Some(before) = before.filter(|it| !self.has_told(&it.job)) {
+            self.say(format!("Before that, {}", before.sentence));
+            self.causes(&before.job)?;
+        }
+        Ok(())
+    }
+
     /// A token ends with its user's login, and a permit also with its issuer's group.
     fn lost_rights(&mut self, grant: &Subject, creation: &Record) -> Result<(), TimelineError> {
         let question = self.question;
@@ -110,7 +125,7 @@ impl Answer<'_> {
             let is_wanted =
                 |job: &Record| narrow_changes_to_path(&job.change, &account).iter().any(is_loss);
             if let Some(job) = question.search(filter, &account, LOSSES_MAX, is_wanted)?.pop() {
-                self.job(&format!("{} depended on {account}, and", self.title(grant)), &job)?;
+                self.job(&format!("{} ended when", self.title(grant)), &job)?;
             }
         }
         Ok(())

@@ -9,8 +9,18 @@ use tiebeam_proto::timeline::{Names, narrow_change_to_path, rows};
 const NAMED_MAX: usize = 3;
 const ITEMS_MAX: usize = 6;
 /// The fields of an entry that the cluster writes for itself.
-const INTERNAL: [&str; 8] =
-    ["account", "after", "backup_end_s", "bytes", "edition", "file", "pins", "sha256"];
+const INTERNAL: [&str; 10] = [
+    "account",
+    "after",
+    "backup_end_s",
+    "bytes",
+    "edition",
+    "file",
+    "is",
+    "pins",
+    "sha256",
+    "source_addresses",
+];
 
 /// `a, b and c`, or `a, b and 7 more`.
 pub fn list(items: impl IntoIterator<Item = String>, max: usize) -> String {
@@ -35,13 +45,16 @@ pub fn value(it: &Value) -> String {
         _ if is_hidden_secret(it) => "a secret".to_owned(),
         Value::String(text) if text.is_empty() => "an empty string".to_owned(),
         Value::String(text) if is_text(it) => format!("a text of {} lines", text.lines().count()),
+        Value::String(text) if text.contains(' ') && !text.starts_with('"') => {
+            format!("\"{}\"", rows::shown(it).trim_end())
+        }
         Value::Array(items) if items.is_empty() => "an empty list".to_owned(),
         Value::Array(items) => list(items.iter().map(member), ITEMS_MAX),
         Value::Object(map) if map.is_empty() => "an empty map".to_owned(),
         Value::Object(map) => {
             let pairs = map.iter().map(|(key, it)| match it {
-                Value::Array(_) | Value::Object(_) => key.clone(),
-                _ => format!("{key} {}", value(it)),
+                Value::Object(_) if !is_hidden_secret(it) => format!("{key}: a map"),
+                _ => format!("{key}: {}", member(it)),
             });
             format!("a map with {}", list(pairs, NAMED_MAX))
         }
@@ -70,7 +83,9 @@ fn by_entry(change: &Change) -> Vec<Change> {
         .any(|kind| kind.section == change.path || kind.section.starts_with(&below));
     let map = change.value.as_ref().xor(change.old.as_ref()).filter(|it| !is_hidden_secret(it));
     let map = map.and_then(Value::as_object).filter(|map| {
-        let is_way = map.len() == 1 && change.old.is_none() && below.starts_with("app/");
+        let is_field = Subject::owner_of(&change.path).is_some_and(|it| !it.1.is_empty());
+        let is_way =
+            map.len() == 1 && change.old.is_none() && (is_field || below.starts_with("app/"));
         !map.is_empty() && (is_section || is_way || below.starts_with("settings/"))
     });
     let Some(map) = map else { return vec![change.clone()] };
@@ -126,7 +141,7 @@ fn change(change: &Change, names: &Names, topic: &str) -> String {
                 format!("the {field} of {file} in {}", owner.title(names))
             }
             ([_, file], _) if file.starts_with('/') => format!("{file} in {}", owner.title(names)),
-            _ => format!("{} of {}", fields.join("."), owner.title(names)),
+            _ => format!("`{}` of {}", fields.join("."), owner.title(names)),
         },
     };
     let is_entry = owner.is_some_and(|it| it.1.is_empty()) && whole.is_some_and(Value::is_object);
@@ -149,6 +164,24 @@ pub fn changes(all: &[Change], names: &Names, topic: &str) -> String {
     let more = all.len().saturating_sub(NAMED_MAX);
     words.extend((more > 0).then(|| format!("made {}", count(more, "more change"))));
     list(words, usize::MAX)
+}
+
+/// Shortens `node 11: X; node 12: X` to `X`.
+pub fn once_for_all_nodes(error: &str) -> String {
+    let parts = error.strip_prefix("node ").into_iter().flat_map(|rest| rest.split("; node "));
+    let parts = Vec::from_iter(parts.map(|part| part.split_once(": ").map(|(_, why)| why)));
+    match parts[..] {
+        [Some(why), _, ..] if parts.iter().all(|other| *other == Some(why)) => why.to_owned(),
+        _ => error.to_owned(),
+    }
+}
+
+/// Errors and warnings begin with `node 12:`.
+pub fn with_node_names(text: &str, names: &Names) -> String {
+    names.iter().fold(text.to_owned(), |text, (id, name)| {
+        let text = text.replace(&format!("node {id}:"), &format!("{name}:"));
+        text.replace(&format!(" on {name}: {name}:"), &format!(" on {name}:"))
+    })
 }
 
 /// A problem's text goes on with its remedy, which is wrong once the problem is over.

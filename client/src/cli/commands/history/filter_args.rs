@@ -79,7 +79,10 @@ impl HistoryFilterArgs {
             let Some(known) = known_names(session, noun).filter(|all| !all.contains(name)) else {
                 continue;
             };
-            let guess = nearest(name, known.iter().map(String::as_str));
+            let letters = |word: &str| std::collections::BTreeSet::from_iter(word.chars());
+            let mut all = known.iter().map(String::as_str);
+            let guess =
+                nearest(name, all.clone()).or_else(|| all.find(|it| letters(it) == letters(name)));
             let guess = guess.map(|other| format!("; did you mean {other}?")).unwrap_or_default();
             session.print_warnings(vec![format!("there is no {noun} {name} now{guess}")]);
         }
@@ -166,16 +169,12 @@ fn known_names(session: &mut CliSession, noun: &str) -> Option<Vec<String>> {
             let login = client.state().ok()?;
             let is_admin = login["groups"].as_array()?.iter().any(|group| group == "exaadm");
             (is_admin || login["user"] == "root").then_some(())?;
-            let section = read(session, "config_get", json!({"path": format!("{noun}s")}));
-            Some(
-                section
-                    .unwrap_or_default()
-                    .as_object()
-                    .into_iter()
-                    .flat_map(Map::keys)
-                    .cloned()
-                    .collect(),
-            )
+            let section = match read(session, "config_get", json!({"path": format!("{noun}s")})) {
+                // A section does not exist before its first entry.
+                Err(CliError::Call(Error::Job(_))) => Value::Null,
+                section => section.ok()?,
+            };
+            Some(section.as_object().into_iter().flat_map(Map::keys).cloned().collect())
         }
     }
 }

@@ -117,5 +117,9 @@ fn add(
     })?;
     drop(bar);
     let result = client.exec("plugin_add", json!({"file": file}), options)?;
-    result_printer::print_job_result(&result, session)
+    let status = result_printer::print_job_result(&result, session)?;
+    if options.dry_run && result.result_code == 0 && !session.screen.json {
+        session.print_note_to_stderr(&format!("apply with: tiebeam apply {}", result.result_jobid));
+    }
+    Ok(status)
 }

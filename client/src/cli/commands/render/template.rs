@@ -117,6 +117,13 @@ fn parse(fields: &Value, file: &Path, state: &Path) -> Result<Template, String> 
     if files.len() > 1 && fields["check"].to_string().contains("{staged}") {
         return Err("`{staged}` in `check` needs a template with one file".to_owned());
     }
+    if let Some(key) =
+        ["reload", "verify"].iter().find(|it| fields[it].to_string().contains("{staged}"))
+    {
+        return Err(format!(
+            "`{{staged}}` works only in `check`; give `{key}` the file's own path"
+        ));
+    }
     let request = RenderInput {
         job: String::new(),
         step: TemplateRolloutStep::Install,

@@ -5,6 +5,7 @@ use crate::config_reveal_and_watch::MISSING_PATH;
 use crate::{Client, Error, ErrorCode, StartOptions};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use tiebeam_proto::RpcError;
 use tiebeam_proto::record::is_hidden_secret;
 
 /// Values that change all the time must still be rendered.
@@ -28,9 +29,22 @@ async fn get(client: &Client, path: &str) -> Result<Option<Value>, Error> {
     }
 }
 
+fn permit_hint(path: &str) -> String {
+    format!("the user needs a permit for config_get on {path}")
+}
+
 fn explain_refusal(error: Error, hint: String) -> Error {
     match error {
         Error::Rpc(error) if error.code == ErrorCode::Forbidden => Error::Rpc(error.hint(hint)),
+        Error::Login { address } => {
+            let error = RpcError::new(
+                ErrorCode::LoginRequired,
+                format!("{address} does not accept the login"),
+            );
+            Error::Rpc(error.hint(
+                "the token may be revoked or expired; its file needs one line with a valid one",
+            ))
+        }
         other => other,
     }
 }
@@ -41,7 +55,7 @@ pub(super) async fn fetch(client: &Client, paths: &[String]) -> Result<Masked, E
     for _ in 0..if paths.len() > 1 { PASSES_MAX } else { 1 } {
         let before = std::mem::take(&mut values);
         for path in paths {
-            let hint = format!("the user needs a permit for config_get on {path}");
+            let hint = permit_hint(path);
             let value = get(client, path).await.map_err(|error| explain_refusal(error, hint))?;
             values.insert(path.clone(), value);
         }
@@ -57,7 +71,10 @@ pub(super) async fn changed(client: &Client, known: &Masked) -> Result<(), Error
     let mut watches = tokio::task::JoinSet::new();
     for (path, value) in known.clone() {
         let client = client.clone();
-        watches.spawn(async move { client.config_watch(&path, &value.unwrap_or_default()).await });
+        watches.spawn(async move {
+            let watched = client.config_watch(&path, &value.unwrap_or_default()).await;
+            watched.map_err(|error| explain_refusal(error, permit_hint(&path)))
+        });
     }
     match watches.join_next().await {
         Some(ended) => ended.map_or(Ok(()), |watched| watched.map(drop)),

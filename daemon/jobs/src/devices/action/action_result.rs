@@ -30,6 +30,8 @@ pub(super) struct DeviceActionOutput {
     /// The end of a program's output.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub output: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub may_still_run: bool,
     /// The new ssh host key with which a reinstalled machine has taken a login.
     #[serde(skip)]
     pub host_key: Option<String>,

@@ -38,6 +38,8 @@ pub(super) async fn run_device_program(
     let start = answer.output.floor_char_boundary(answer.output.len().saturating_sub(OUTPUT_BYTES));
     job_output.by = Some(json!(name));
     job_output.output = Some(answer.output[start..].to_owned());
+    job_output.may_still_run =
+        answer.output.trim_end().ends_with(tiebeam_proto::phrases::MAY_STILL_RUN);
     match answer.sent {
         DeviceRequestDeliveryStatus::Complete if rekeys => repin_host_key(machine, boot).await,
         DeviceRequestDeliveryStatus::Complete => Ok(()),
