@@ -48,7 +48,9 @@ def test_a_wrong_login_is_refused_and_not_repeated(cluster, bmc, wrong):
     assert not any(map(is_rakp_1, packets))
 
 
-@pytest.mark.parametrize("answers", [True, False], ids=["refused", "unanswered"])
+@pytest.mark.parametrize(
+    "answers", [True, pytest.param(False, marks=pytest.mark.long)], ids=["refused", "unanswered"]
+)
 def test_the_other_suite_is_tried_after_the_pinned_one(cluster, bmc, answers):
     # The simulator never had suite 17, so that pin can only come from an import.
     device = new_name()

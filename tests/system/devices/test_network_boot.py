@@ -558,7 +558,7 @@ def test_ipmi_sim_boots_from_the_network(cluster, tmp_path, ipmi_calls):
 
 @pytest.mark.parametrize(
     ("refused", "changes"),
-    [("boot", []), ("power", ["boot pxe", "boot none"])],
+    [("boot", []), pytest.param("power", ["boot pxe", "boot none"], marks=pytest.mark.long)],
     ids=["boot", "power"],
 )
 def test_a_refusal_by_ipmi_leaves_no_override(cluster, tmp_path, ipmi_calls, refused, changes):
