@@ -171,6 +171,11 @@ def test_a_pipe_gets_one_line_for_each_path(cluster, pipe, file):
     assert pipe("template set template.yaml --wait").startswith(template)
 
 
+def test_a_pipe_gets_the_output_of_a_job_as_rows_with_tabs(pipe):
+    (row,) = pipe(f"--output table {SET_TEXT}").splitlines()
+    assert "app/text" in row.split("\t")
+
+
 @pytest.mark.long
 @pytest.mark.released
 def test_a_pipe_gets_the_bytes_that_the_released_client_prints(cluster, monkeypatch):

@@ -57,8 +57,7 @@ def test_flags_create_a_user_and_a_token(cluster, shell):
         ("a b --nice-level -5", {"nice_level": -5}),
         ("a b --nice_level 5 --tags '[x, 1]'", {"nice_level": 5, "tags": ["x", 1]}),
         ("a b --force", {"force": True}),
-        ("a --force b", {"force": True}),
-        ("--force a b", {"force": True}),
+        ("--force old --target b", {"force": True, "source": "old"}),
         ("--force source: a target: b", {"force": True}),
         ("--force source=a target=b", {"force": True}),
         ("a b --force false", {"force": False}),
@@ -90,7 +89,11 @@ def test_plan_and_apply_take_flags_and_their_values_from_files(cluster, shell):
         ("site copy a --target --force", "`--target` needs a value"),
         ("site copy a --target b --target c", "twice"),
         ("site copy a --target b target: c", "twice"),
-        ("site copy a --force=never", "force"),
+        ("site copy a --force=never", "takes true or false"),
+        ("site copy a --force n", "takes true or false"),
+        ("site copy --force old new", "put the flags after the bare words"),
+        ("site copy source: a --target two words", "quote a value with spaces"),
+        ("plan site copy source: a --target two words", "quote a value with spaces"),
     ],
 )
 def test_a_wrong_flag_is_explained_by_the_job(shell, line, said):

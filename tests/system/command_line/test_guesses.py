@@ -110,7 +110,7 @@ def test_the_history_takes_the_name_of_a_node(shell, command):
 @pytest.mark.parametrize(
     ("words", "warning"),
     [
-        ("--by alcie", "there is no user alcie"),
+        ("--by alcie", "there is no user alcie now; did you mean alice?"),
         ("--by alic --count name", "did you mean alice?"),
         ("--name user_creat", "did you mean user_create?"),
         ("--device web-1", "did you mean web-01?"),
