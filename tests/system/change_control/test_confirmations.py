@@ -24,6 +24,7 @@ def served_certificate(node):
     return ssl.get_server_certificate((node.host, int(node.address.split(":")[1])), timeout=5)
 
 
+@pytest.mark.long
 def test_a_lock_out_by_a_certificate_ends_by_itself_although_the_master_dies(
     make_cluster, tmp_path
 ):
