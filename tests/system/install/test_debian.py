@@ -2,12 +2,14 @@
 
 import contextlib
 import json
+import re
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from lab.cluster import wait_for
 from lab.container import NODE_SETTINGS, Container
+from lab.folders import CHECKOUT
 
 # The first test waits for the packages and for three boots.
 pytestmark = pytest.mark.timeout(1800)
@@ -69,6 +71,8 @@ def test_installing_starts_nothing(installed):
     assert unit(installed[11], "ActiveState") == "inactive"
     assert unit(installed[11], "UnitFileState") == "disabled"
     assert installed[11].run("id -gn tiebeam") == "tiebeam"
+    assert installed[11].run("! systemctl is-enabled tiebeam-render@shop") == "disabled"
+    assert installed[11].run("find /etc/systemd -name 'tiebeam-render*'") == ""
 
 
 def test_init_and_enable_give_a_cluster_that_root_reaches(machines):
@@ -84,6 +88,29 @@ def test_a_feed_reaches_the_journal_by_syslog(machines):
     read = "journalctl --quiet --identifier tiebeam --output cat"
     lines = wait_for("a line", lambda: max(everywhere(machines, read)), pause=0.5)
     assert json.loads(lines.splitlines()[0])["data"]["name"] == "feed_set"
+
+
+def test_the_unit_renders_each_change_and_fails_without_a_template(machines):
+    """Its instance keeps running, so that the upgrade and the purge meet it."""
+    server = machines[12]
+    assert server.run("systemd-analyze verify --man=no tiebeam-render@shop.service 2>&1") == ""
+    page = (CHECKOUT / "daemon/docs/render.md").read_text().replace("10.0.0.", "127.0.0.")
+    blocks = dict(re.findall(r"```(\w+)\n(.*?)```", page, re.S)[::-1])
+    settings = re.sub(r" \d+s", " 1s", blocks["ini"])
+    template = {"reads": ["app/shop"], "files": {"/srv/shop": {"text": "{{ app.shop.port }}"}}}
+    server.run(f"""umask 077; mkdir -p /etc/tiebeam/render; cd /etc/tiebeam
+        {blocks["sh"]}
+        cp {DATA}/keys/ca.crt .
+        echo '{settings}' > render.env
+        echo '{json.dumps(template)}' > render/shop.yaml
+        systemctl enable --now tiebeam-render@shop
+        systemctl start tiebeam-render@absent || true""")
+    wait_for("the file", lambda: server.run("cat /srv/shop || true") == "8080")
+    server.run("tiebeam config set app/shop/port 8081")
+    wait_for("the change", lambda: server.run("cat /srv/shop") == "8081")
+    state = "systemctl show --value --property ActiveState tiebeam-render@absent"
+    wait_for("the failure", lambda: server.run(state) == "failed")
+    server.run("systemctl reset-failed; rm -r /etc/tiebeam")
 
 
 def test_a_command_outlives_an_upgrade_and_the_restarts(machines, build, shared):
@@ -140,6 +167,7 @@ def test_a_purge_leaves_the_data_of_a_member_and_nothing_else(machines):
     left = "find / -xdev \\( -name '*tiebeam*' -o -name 'confd_client*' \\) -prune -print"
     assert DATA in member.run(purge)
     assert (unit(member, "MainPID"), unit(member, "LoadState")) == ("0", "not-found")
+    assert member.run("systemctl show --value --property MainPID tiebeam-render@shop") == "0"
     assert member.run(left) == DATA
     assert "CERTIFICATE" in member.run(f"cat {DATA}/keys/ca.crt")
 

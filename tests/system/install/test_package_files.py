@@ -65,6 +65,14 @@ def test_a_package_has_completions_for_three_shells(built, unpacked, name):
 
 
 @each_package
+def test_only_the_client_has_the_unit_that_renders_and_its_page(built, name):
+    (package,) = built.glob(f"{name}_*.deb")
+    listed = printed_by("dpkg-deb", "--contents", package)
+    for path in ("lib/systemd/system/tiebeam-render@.service", "man1/tiebeam-render.1.gz"):
+        assert (path in listed) == (name == "tiebeam")
+
+
+@each_package
 def test_no_control_field_is_made_up(built, name):
     (package,) = built.glob(f"{name}_*.deb")
     control = printed_by("dpkg-deb", "--field", package)
@@ -101,7 +109,8 @@ def test_the_archive_has_the_programs_and_units_of_the_packages(built, unpacked,
     assert (tmp_path / "lib").is_symlink()
     assert tmp_path.stat().st_mode & 0o777 == 0o755
     assert digests(tmp_path / "usr/bin") == digests(unpacked / "usr/bin")
-    assert {"tiebeamd.service", "tiebeam.conf"} <= set(digests(tmp_path / "usr/lib"))
+    expected = {"tiebeamd.service", "tiebeam-render@.service", "tiebeam.conf"}
+    assert expected <= set(digests(tmp_path / "usr/lib"))
 
 
 def test_nothing_is_built_without_a_maintainer(build, tmp_path):

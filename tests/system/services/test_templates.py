@@ -11,7 +11,8 @@ from lab.cluster import Cluster, need, wait_for
 from lab.network import private_network
 from lab.nginx import allow_templates, last_rollout, results, rollout_after
 
-POINTS = ["recorded", "staged", "renamed", "checked", "reloaded", "finished"]
+LONG_POINTS = ["recorded", "staged", "checked", "reloaded"]
+POINTS = ["renamed", "finished", *(pytest.param(it, marks=pytest.mark.long) for it in LONG_POINTS)]
 
 
 @pytest.fixture(scope="module")

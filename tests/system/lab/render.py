@@ -1,0 +1,105 @@
+"""A server that is not a node, with a token and a template for `tiebeam render`."""
+
+import contextlib
+import subprocess
+
+import yaml
+
+from .cluster import PATIENCE, program, wait_for
+from .templates import shell
+
+
+def mark_secret(cluster, path, schema=None):
+    """Deletes the value first, because a clear one cannot be marked."""
+    cluster.client.config_delete(path)
+    cluster.output("config_schema_set", path=path, schema=schema or {"secret": True})
+
+
+class Renderer:
+    """A `tiebeam render --watch`, which runs inside a `with`."""
+
+    def __init__(self, argv, environment, log_file):
+        self.log_file = log_file
+        with log_file.open("wb") as log:
+            streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
+            self.process = subprocess.Popen(argv, env=environment, **streams)
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, failure, *_):
+        self.kill()
+        if failure:
+            print(self.log())
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait(PATIENCE)
+
+    def log(self):
+        return self.log_file.read_text(errors="replace")
+
+    def wait_until(self, what, look):
+        def look_while_alive():
+            assert self.process.poll() is None, self.log()
+            return look()
+
+        wait_for(what, look_while_alive, pause=0.02)
+
+    def wait_for_log(self, text, count=1):
+        self.wait_until(f"{count} times {text!r}", lambda: self.log().count(text) >= count)
+
+
+class Server:
+    """Renders the path of a `Service` into `a.conf`. Each reload adds a line to `reloads`."""
+
+    def __init__(self, service, folder):
+        self.service = service
+        self.folder = folder
+        self.file = folder / "a.conf"
+        self.template = folder / "web.yaml"
+        self.token_file = folder / "token"
+        self.state = folder / "state"
+        self.argv = [program("tiebeam"), "render", self.template, "--state", self.state]
+        self.environment = {
+            "PATH": "/usr/sbin:/usr/bin:/sbin:/bin",
+            "HOME": str(folder),
+            "TIEBEAM_URL": ",".join(node.url for node in service.cluster.nodes),
+            "TIEBEAM_CA": str(service.cluster.ca_file),
+            "TIEBEAM_TOKEN_FILE": str(self.token_file),
+        }
+        self.token_file.touch(0o600)
+        self.token_file.write_text(service.token)
+        self.write_template()
+
+    def shell(self, script):
+        return shell(f"cd {self.folder}; {script}")
+
+    def write_template(self, text="{{ VALUE }}", names=("a.conf",), file=None, **more):
+        """`VALUE` stands for the variable of the service's path."""
+        text = text.replace("VALUE", self.service.path.replace("/", "."))
+        spec = {
+            "reads": [self.service.path],
+            "files": {str(self.folder / name): {"text": text} | (file or {}) for name in names},
+            "reload": self.shell('echo "$(cat *.conf)" >>reloads'),
+        }
+        self.template.write_text(yaml.safe_dump(spec | more))
+
+    def render(self, *flags, status=0, launcher=(), **variables):
+        """Both outputs of one run, which must end with this status."""
+        streams = {"input": "", "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        options = {"env": self.environment | variables, "text": True, "timeout": PATIENCE}
+        ended = subprocess.run([*launcher, *self.argv, *flags], **streams, **options)
+        assert ended.returncode == status, ended.stdout
+        return ended.stdout
+
+    def watch(self, *flags):
+        return Renderer([*self.argv, "--watch", *flags], self.environment, self.folder / "log")
+
+    def text(self, name="a.conf"):
+        with contextlib.suppress(FileNotFoundError):
+            return (self.folder / name).read_text()
+        return ""
+
+    def reloads(self):
+        return self.text("reloads").splitlines()

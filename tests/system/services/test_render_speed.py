@@ -1,0 +1,87 @@
+"""Many processes of `tiebeam render --watch` on one cluster."""
+
+import contextlib
+import os
+import re
+import time
+from pathlib import Path
+
+import pytest
+import tiebeam
+
+from lab.cluster import PASSWORD, QUICK_ELECTIONS
+from lab.render import Server, mark_secret
+from lab.watchers import Service, wait_asleep
+
+
+@contextlib.contextmanager
+def open_fleet(service, folder, count, *flags):
+    """Yields the watcher of each server."""
+    service.set("first")
+    fleet = {}
+    with contextlib.ExitStack() as stack:
+        for number in range(count):
+            (folder / str(number)).mkdir()
+            server = Server(service, folder / str(number))
+            server.write_template(reload=["true"])
+            fleet[server] = stack.enter_context(server.watch(*flags))
+            fleet[server].wait_for_log("changed:")
+        yield fleet
+
+
+def change(service, fleet, value):
+    """Returns the times at which the files were renamed into place."""
+    steps = next(iter(fleet.values())).log().count("changed:")
+    service.set(value)
+    for server, watcher in fleet.items():
+        watcher.wait_for_log("changed:", steps + 1)
+        assert server.text() == value
+    return [server.file.stat().st_ctime for server in fleet]
+
+
+def private_megabytes(watcher):
+    sizes = Path(f"/proc/{watcher.process.pid}/smaps_rollup").read_text()
+    return sum(map(int, re.findall(r"^Private_\w+: +(\d+)", sizes, re.M))) * 1024 / 1e6
+
+
+@pytest.mark.long
+def test_splay_spreads_the_reloads(make_cluster, tmp_path):
+    service = Service(make_cluster())
+    with open_fleet(service, tmp_path, 12, "--splay", "10s") as fleet:
+        times = change(service, fleet, "second")
+    # Twelve random times lie that close once in five million runs.
+    assert max(times) - min(times) > 2
+
+
+@pytest.mark.bench
+@pytest.mark.timeout(1800)
+def test_a_change_reaches_many_servers(make_cluster, tmp_path):
+    count = int(os.environ.get("TIEBEAM_RENDERERS", "200"))
+    cluster = make_cluster(3, settings=QUICK_ELECTIONS)
+    service = Service(cluster, reveal=True)
+    with open_fleet(service, tmp_path, count) as fleet:
+        for event in ("a change", "the master's death and a change", "a new secret"):
+            if "secret" in event:
+                mark_secret(cluster, service.path)
+                change(service, fleet, "the first secret")
+            seconds = []
+            for number in range(5):
+                wait_asleep(cluster, count)
+                master, began = cluster.master(), time.time()
+                if "death" in event:
+                    master.kill9()
+                times = change(service, fleet, f"{event} {number}")
+                seconds.append(round(max(times) - began, 2))
+                if not master.running:
+                    master.start()
+            print(f"seconds from {event} to all {count} files: {sorted(seconds)}")
+        wait_asleep(cluster, count)
+        cluster.master().pause()
+        began = time.time()
+        # The writer must not wait for the frozen node itself.
+        login = {"user": "admin", "password": PASSWORD, "ca": cluster.ca_file}
+        with tiebeam.Client(cluster.master().url, **login) as cluster.client:
+            last = max(change(service, fleet, "frozen"))
+        print(f"seconds from the master's freeze and a change: {last - began:.2f}")
+        sizes = sorted(map(private_megabytes, fleet.values()))
+        print(f"private memory: median {sizes[count // 2]:.1f} MB, at most {sizes[-1]:.1f} MB")
