@@ -1,6 +1,7 @@
 """What `what_happened` and `config_log` say, and what they must not claim."""
 
 import itertools
+import re
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 
@@ -82,6 +83,7 @@ def test_a_new_account_sees_its_own_jobs_and_an_administrator_those_of_both(clus
     assert "confidential" not in str(own)
 
 
+@pytest.mark.long
 def test_many_later_changes_alter_no_answer(make_cluster):
     cluster = make_cluster()
     alice, admin = user(cluster, "alice"), cluster.client
@@ -100,24 +102,28 @@ def test_many_later_changes_alter_no_answer(make_cluster):
         return [(one["said"], jobs(one)) for one in answers], [log.output for log in logs]
 
     before = (port, gone, _), logs = told()
-    assert f"Before that 80: alice, {first}" in port[0]
-    assert f"admin, {last}" in gone[0]
+    assert re.search(rf"Before that, alice set it to 80 at \S+ \(job {first}\)", port[0])
+    assert re.search(rf"admin deleted it at \S+ \(job {last}\)", gone[0])
     assert [len(log) for log in logs] == [2, 2]
     admin.login()
     with ThreadPoolExecutor(8) as pool:
         list(pool.map(lambda n: admin.config_set(f"app/other/k{n % 50}", n), range(1500)))
     assert told() == before
-    assert ask(cluster, since=period["until"])["said"] == "1500 changes."
+    said = ask(cluster, since=period["until"])["said"]
+    assert re.fullmatch(r"The history has 1500 changes since \S+", said)
 
 
 def test_the_previous_author_is_who_wrote_the_quoted_value(cluster):
     first = cluster.client.config_set("app/lb", {"port": 80, "n": 1}).job_id
     user(cluster, "alice").config_set("app/lb/n", 2)
     last = cluster.client.config_set("app/lb/port", 81).job_id
-    for about in ("app/lb", "app/lb/port"):
-        said = ask_after(cluster, last, about)["said"]
-        assert f"80: admin, {first}" in said
-        assert "alice" not in said
+    said = ask_after(cluster, last, "app/lb/port")["said"]
+    assert re.search(rf"Before that, admin set it to 80 at \S+ \(job {first}\)", said)
+    assert "alice" not in said
+    port, other, creation = ask(cluster, "app/lb")["answers"]
+    assert "admin changed app/lb/port from 80 to 81" in port
+    assert "alice changed app/lb/n from 1 to 2" in other
+    assert "port: 80" in creation and first in creation
 
 
 def test_a_path_that_never_existed_has_no_author(cluster):
@@ -180,7 +186,8 @@ def test_a_failed_read_is_no_failed_job(cluster):
     since = now()
     assert not cluster.exec("config_get", path="app/no/such/path").ok
     job = cluster.client.config_set("app/after-a-read", 1).job_id
-    assert ask_after(cluster, job, since=since)["said"] == "1 change."
+    said = ask_after(cluster, job, since=since)["said"]
+    assert re.fullmatch(r"The history has 1 change since \S+", said)
 
 
 def test_a_hand_edit_is_named_with_its_paths_and_without_values(cluster):
@@ -270,7 +277,7 @@ def test_a_job_that_waits_for_its_time_is_named(cluster, deferred):
     job, time = deferred
     for about in (None, "app/night", "admin"):
         said = ask(cluster, about, since=now())["said"]
-        assert f"Deferred: config_set {job}" in said
+        assert re.search(rf"admin's config_set is deferred until \S+ \(job {job}\)", said)
         assert "Nothing happened" not in said
     assert f"waits for its time, {time:%Y-%m-%dT%H:%M:%S}" in ask(cluster, job)["said"]
 
@@ -286,9 +293,9 @@ def test_a_job_that_was_deferred_says_so_afterwards(cluster):
     change = {"path": "app/dawn", "value": 1}
     job = cluster.client.start("config_set", change, not_before=now(seconds=10))
     cluster.result(job).check()
-    mark = f"deferred, submitted at {cluster.client.info(job)['stages']['submitted']}"
+    mark = f"submitted at {cluster.client.info(job)['stages']['submitted']}"
     answer = ask_after(cluster, job, "app/dawn")
-    assert mark in text_of(answer, job)
+    assert f"deferred, {mark}" in text_of(answer, job)
     assert mark in answer["said"]
     assert mark in ask(cluster, job)["said"]
 
@@ -320,7 +327,7 @@ def test_counts_cover_the_rows_that_are_left_out(cluster):
     whole = ask_after(cluster, made[-1], since=since, until=(until := now()))
     cut = ask(cluster, since=since, until=until, limit=5)
     assert cut["said"] == whole["said"]
-    assert "1 job failed, 70 changes" in cut["said"]
+    assert "1 failed job, 70 changes" in cut["said"]
     assert jobs(cut) == made[-5:]
     assert cut["left_out"] == len(whole["rows"]) - 5
     assert "70 changes" in ask(cluster, "admin", since=since, limit=5)["said"]
@@ -385,6 +392,6 @@ def test_a_job_names_the_dead_node_that_it_waits_for(trio, follower):
     wait_for("the command", follower.shims)
     assert f"waits for its command on {follower.name}." in ask(trio, job)["said"]
     follower.kill9()
-    silent = f"on {follower.name}, which is silent since "
+    silent = f"on {follower.name}, which has been silent since "
     wait_for("the silence", lambda: silent in ask(trio, job)["said"])
     trio.client.cancel(job)

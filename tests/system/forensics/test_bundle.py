@@ -27,6 +27,7 @@ from limits.load import now
 OUTPUT = "No space left on device"
 # Each question has words that its answer must contain, so that two empty answers do not pass.
 # Questions about nodes or everything have an end, because logins and events go on after the bundle.
+# They have a start too, because the answer names it, and a bundle has another default.
 QUESTIONS = {
     "what-happened app/web/port": "8080",
     "what-happened app/web": "ticket 4711",
@@ -42,10 +43,10 @@ QUESTIONS = {
     "what-happened eve": "denied",
     "what-happened carl": "has left",
     "what-happened alice --since {middle} --limit 2": "left out",
-    "what-happened n11 --until {end}": "n11",
-    "what-happened n12 --until {end}": "1 command failed",
-    "what-happened {restarted} --until {end}": "started",
-    "what-happened --until {end}": OUTPUT,
+    "what-happened n11 --since {start} --until {end}": "n11",
+    "what-happened n12 --since {start} --until {end}": "1 command failed",
+    "what-happened {restarted} --since {start} --until {end}": "started",
+    "what-happened --since {start} --until {end}": OUTPUT,
     "what-happened --since {middle} --until {end}": "ticket 4711",
     "history --all --by alice": "ticket 4711",
     "history --all --by bob -j": "config_delete",
@@ -82,7 +83,7 @@ def story(cluster, public_folder):
     flag = public_folder / "full"
     deploy = script('test ! -e "$0" || { cat "$0"; exit 1; }', str(flag), node=12)
     alice.exec("command_run", deploy)
-    story = {"middle": now()}
+    story = {"start": "2020-01-01T00:00:00Z", "middle": now()}
     story["change"] = alice.config_set("app/web/port", 8080, reason="ticket 4711").job_id
     alice.config_set("app/web/tls", True)
     bob.config_delete("app/gone")
@@ -126,7 +127,8 @@ def from_bundle(path, *arguments, status=0):
 def test_a_bundle_answers_as_the_cluster_does(case, story, question):
     assert QUESTIONS[question] in case.said[question]
     ended = from_bundle(case.path, *question.format(**story).split(), "--known", case.known)
-    assert ended.stdout == case.said[question]
+    said = ended.stdout.replace("the bundle's period", "the last hour")
+    assert said.replace(" in the bundle ", " ") == case.said[question]
     assert f"records 1 to {case.lines[0]['to']}, from " in ended.stderr
 
 

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import shutil
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -26,6 +27,7 @@ from lab.site import open_site
 from lab.templates import Template
 
 ALL_CLEARS = "nothing happened|nothing was changed|had no outage|no job changed"
+OBSERVED = r", as probed at |problem now: power: |^The files of the template \S+ are "
 CAUSE_HEADERS = ("tiebeam-trigger", "tiebeam-missed", "tiebeam-uses")
 TICK = {"cron": "* * * * * *", "job": "config_set", "params": {"path": "app/tick", "value": 1}}
 
@@ -69,6 +71,12 @@ def eve(cluster):
 
 def said(answer, lines=None):
     return "\n".join(answer["answers"][:lines])
+
+
+def recorded(answer, lines=None):
+    """The sentences that a bundle can have too, because they need no look at the present."""
+    sentences = [one for one in answer["answers"] if not re.search(OBSERVED, one)]
+    return "\n".join(sentences[:lines])
 
 
 def told(cluster, about, lines=FIRST_LINES, **params):
@@ -144,6 +152,17 @@ def test_a_repeated_failure_names_its_first_cause_and_no_heading(cluster, alice,
     assert_names(said(answer, 3), "bob", change.job_id)
     assert missing(said(answer), "it printed"), answer
     cluster.output("template_remove", name="proxy")
+
+
+def test_a_feed_names_the_change_that_has_broken_it(cluster, alice, bob):
+    with Receiver() as receiver, Receiver() as gone:
+        cluster.output("feed_set", name="chat", to=receiver.url, what={"names": ["config_merge"]})
+        cause = bob.exec("feed_set", {"name": "chat", "to": gone.url}).job_id
+    later = alice.exec("feed_set", {"name": "chat", "what": {"names": ["config_set"]}}).job_id
+    wait_for_record(cluster, alice.config_set("app/news", 1).job_id)
+    answer = wait_for_answer(cluster.client, "chat", "problem now", later)
+    cluster.output("feed_remove", name="chat")
+    assert_names(said(answer, 2), "bob", cause)
 
 
 def test_a_value_that_no_template_reads_names_no_rollout(cluster, rollout):
@@ -267,7 +286,7 @@ def test_a_failed_run_names_what_changed_before_its_schedule(cluster, alice):
     change = alice.exec("user_modify", {"username": "carol", "login_enabled": False}).job_id
     answer = wait_for_answer(cluster.client, "health", "declined", change)
     alice.exec("schedule_remove", {"name": "health"})
-    before, _, _ = said(answer).partition("The schedule of")
+    before, _, _ = said(answer).partition("added the schedule")
     assert_names(before, "alice", change)
 
 
@@ -317,10 +336,10 @@ def test_a_schedule_names_its_missed_runs_and_their_cause(cluster, gap):
         assert_names(told(cluster, about), "missed", "no master|stopped")
 
 
-def test_a_later_change_comes_before_missed_runs(cluster, gap):
-    before, missed, _ = told(cluster, "digest", None).partition("missed")
-    assert missed
-    assert_names(before, gap.change)
+def test_a_later_change_hides_no_missed_runs(cluster, gap):
+    before, change, _ = told(cluster, "digest", None).partition(f"(job {gap.change})")
+    assert change
+    assert_names(before, "missed", "alice changed `cron`")
 
 
 def test_a_run_names_its_schedule(cluster, gap):
@@ -338,10 +357,12 @@ def things(site, cluster, alice, bob):
 @pytest.mark.parametrize("word", ["kept", "gone"])
 def test_the_first_sentence_says_who_made_or_deleted_a_thing_and_why(cluster, things, word, kind):
     thing = things[word, kind]
-    first = told(cluster, f"{kind}:{thing.name}", 1)
+    # A template's rollout comes before the change that started it.
+    lines = 2 if (word, kind) == ("kept", "template") else 1
+    first = recorded(ask(cluster.client, f"{kind}:{thing.name}"), lines)
     assert_names(first, *thing.facts)
     assert times_in(first), first
-    is_gone = not missing(first, "deleted|removed|revoked|nothing since|default")
+    is_gone = not missing(first, "deleted|removed|revoked|default")
     assert is_gone == (word == "gone"), first
 
 
@@ -400,6 +421,21 @@ def test_a_failed_job_names_the_new_version_of_its_plugin(cluster, things, alice
     job = wait_for_record(cluster, cluster.exec("sync_run").job_id)
     for about in (job, "sync"):
         assert_names(told(cluster, about), "failed", *cause)
+    later = alice.exec("plugin_add", {"file": upload_plugin(cluster, "sync", "3", "exit 1")}).job_id
+    again = wait_for_record(cluster, cluster.exec("sync_run").job_id)
+    for about in (again, "sync_run"):
+        assert_names(text := told(cluster, about, 3), again, job, *cause)
+        assert missing(text, later), text
+
+
+def test_a_replaced_file_names_both_uploads_and_their_sizes(cluster, things, alice, bob):
+    path = "models/v1/m.bin"
+    first = alice.exec("file_put", {"path": path, "content": "weights"}).job_id
+    cause = bob.exec("file_put", {"path": path, "content": ""}).job_id
+    wait_for_record(cluster, alice.exec("file_put", {"path": f"{path}.txt", "content": "x"}).job_id)
+    last, before, *_ = ask(cluster.client, path)["answers"]
+    assert_names(last, "bob", cause, "0 bytes")
+    assert_names(before, "Before that", "alice", first, "7 bytes")
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -454,13 +490,13 @@ def bundle(cluster, things, rollout, leak, gap):
 
 def told_by(path, about, lines=FIRST_LINES):
     ended = offline(path, "what-happened", about, "--from", path, "-j")
-    return said(json.loads(ended.stdout), lines)
+    return said(json.loads(ended.stdout), lines).replace("the bundle's period", "the last hour")
 
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_bundle_knows_each_kind(cluster, things, bundle, kind):
     for about in (f"{kind}:{things['kept', kind].name}", things["gone", kind].name):
-        assert told_by(bundle.path, about, 1) == told(cluster, about, 1)
+        assert told_by(bundle.path, about, 1) == recorded(ask(cluster.client, about), 1)
 
 
 def test_a_bundle_names_the_same_causes(cluster, bundle, rollout, leak):

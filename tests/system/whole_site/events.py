@@ -1,7 +1,8 @@
 """What happens to the site. Each event strikes inside its `moment`, and asserts its own rule.
 
 An event begins on a site without problems. The operator and the oracle come after it.
-Each also asks what happened to a thing that it has affected, and must be named as the cause.
+Each also asks what happened to a thing that it has affected, and must be named as the cause,
+although a `harmless` change has come in between.
 """
 
 import shutil
@@ -12,7 +13,7 @@ from lab.answers import ask, times_in
 from lab.folders import clear
 from lab.late_link import behind_relay
 from lab.time_limits import time_limit
-from whole_site import operator, oracle
+from whole_site import harmless, operator, oracle
 from whole_site.clients import waiting_clients
 from whole_site.site import BUCKET, MARKER, eventually
 
@@ -25,7 +26,9 @@ def good_value(site, moment, _):
         change = site.set_text()
     site.rollout(change).check()
     assert not oracle.verdict(site, None, [oracle.rendered])
+    site.rollout(harmless.value(site)).check()
     site.blames("app/web/text", change)
+    site.blames("nginx", change)
 
 
 def bad_value(site, moment, _):
@@ -36,6 +39,7 @@ def bad_value(site, moment, _):
     site.wait_for_problem("template", "nginx")
     for node in site.web_nodes():
         assert "refuses" not in nginx.site_file(node).read_text()
+    assert not site.rollout(harmless.value(site)).ok
     site.blames("nginx", change, "failed")
     site.blames("app/web/text", change, "failed")
     site.rollout(site.set_text()).check()
@@ -46,6 +50,7 @@ def secret_passes(site, moment, _):
     with moment:
         change = site.set("app/web/password", f"first; {site.unique(MARKER)} last")
     assert not site.rollout(change).ok
+    assert not site.rollout(harmless.value(site)).ok
     site.blames("nginx", change, "failed")
     misspelt = site.cluster.exec("config_merge", path="app/web", value={"pasword": MARKER})
     assert misspelt.name == "DECLINED"
@@ -62,6 +67,7 @@ def file_is_there_already(site, moment, dice):
         _move_label(site, dice.choice(site.web_nodes()), node)
     site.wait_for_problem("template", "nginx")
     assert nginx.site_file(node).read_bytes() == content
+    assert not site.rollout(harmless.value(site)).ok
     site.explains("nginx", "failed|declined", node.name, "site.conf")
 
 
@@ -70,6 +76,7 @@ def labels_change(site, moment, dice):
     new = dice.choice([node for node in site.nodes if node not in site.web_nodes()])
     with moment:
         change = _move_label(site, old, new)
+    harmless.label(site, new)
     site.blames(new.name, change)
     oracle.settle(site)
     left_behind = nginx.site_file(old).read_text()
@@ -91,6 +98,7 @@ def node_leaves_and_joins(site, moment, _):
         site.cut_power(node)
     site.ledger.members.remove(node)
     _others_go_on(site)
+    harmless.label(site, site.voters[0])
     site.blames(node.name, removal)
     operator.join(site, node)
     site.ledger.members.add(node)
@@ -110,6 +118,7 @@ def node_dies(site, moment, dice):
     site.say(f"    {node.name} is dead")
     _others_go_on(site)
     if node is primary:
+        harmless.database_owner(site)
         site.explains(site.database.name, node.name, "offline|silent|failover")
     if node in site.voters:
         oracle.expect_an_honest_status(site, dice)
@@ -172,6 +181,7 @@ def member_is_late(site, moment, dice):
         assert node.id in site.set_text().nodes_pending
         _others_go_on(site)
         site.wait_for_problem(problem)
+        harmless.label(site, node)
         site.explains(node.name, "applies changes late")
         relay.delay_s = 0
         eventually("the problem ends", lambda: problem not in str(site.problems()))
@@ -207,6 +217,7 @@ def _catches_up(site, node):
         return any("killed" in row["text"] and times_in(row["time"])[0] > started for row in rows)
 
     eventually("the row of the restart", has_row_of_kill)
+    harmless.label(site, node)
     # On a busy machine the node may stall after its start, and the answer has the last outage.
     site.explains(node.name, "killed|did not respond", after=started)
 
@@ -225,7 +236,9 @@ def change_is_undone(site, moment, _):
         undo = site.cluster.exec("config_undo", revision=change.revision).check()
     site.ledger.values["app/web/port"] = port
     oracle.expect(site, oracle.served)
-    site.blames("app/web/port", undo)
+    site.rollout(harmless.value(site)).check()
+    for name in ("app/web/port", "app/web", "nginx"):
+        site.blames(name, undo)
 
 
 def confirmation_is_missed(site, moment, _):
@@ -235,7 +248,9 @@ def confirmation_is_missed(site, moment, _):
     site.ledger.values["app/web/password"] = before
     eventually("the revert", lambda: not site.read("cluster_info").get("unconfirmed"))
     oracle.expect(site, oracle.served, oracle.rendered)
-    site.blames("app/web/password", change, "confirm")
+    harmless.value(site)
+    for name in ("app/web/password", "app/web"):
+        site.blames(name, change, "confirm")
 
 
 def goal_is_not_reached(site, moment, dice):
@@ -245,6 +260,7 @@ def goal_is_not_reached(site, moment, dice):
         site.stop_nginx(node)
     assert not site.rollout(site.set_text()).ok
     site.wait_for_problem("template", "nginx")
+    assert not site.rollout(harmless.value(site)).ok
     site.explains("nginx", "failed", node.name, "reload")
     site.start_nginx(node)
 
@@ -269,6 +285,9 @@ def _replace_owner(site, moment, job, **params):
         assert word in warnings, f"the dry run of {job} does not name {word}: {warnings!r}"
     with moment:
         change = successor.exec(job, params | {"take_over": True}, reason=site.unique("review"))
+    if job != "user_delete":
+        harmless.group(site, params["username"])
+    harmless.pause(successor, "ticker")
     site.blames(params["username"], change)
     site.blames("ticker", change)
 
@@ -363,6 +382,7 @@ def _live_files(site):
 def _expect_holds(site, live_files, cause):
     site.wait_for_problem("template nginx is held", "template_apply")
     site.wait_for_problem("database", "it is held", "db_failover")
+    harmless.value(site)
     changed = live_files.items() - _live_files(site).items()
     assert not changed, f"a rollout has not waited for the operator: {changed}"
     for name in ("app/web/text", "nginx", site.database.name):

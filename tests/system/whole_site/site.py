@@ -14,7 +14,7 @@ from pathlib import Path
 import tiebeam
 
 from lab import bmcs, buckets, databases, nginx, plugins
-from lab.answers import wait_for_answer
+from lab.answers import FIRST_LINES, wait_for_answer
 from lab.cluster import PASSWORD, PATIENCE, need, wait_for
 from lab.receiver import Receiver
 from lab.shell import Shell
@@ -136,7 +136,7 @@ class SmallSite:
         for node in self.web_nodes():
             self.cluster.output("node_label", nid=node.id, set={"role": "web"})
         fields = {"port": {"type": "integer"}, "text": {}, "password": {"secret": True}}
-        schema = {"properties": fields, "additionalProperties": False}
+        schema = {"properties": fields | {"note": {}}, "additionalProperties": False}
         values = {"app/web/port": WEB_PORT, "app/web/text": self.unique("text")}
         password, template = self.unique(MARKER), self.template()
         change = self.define(
@@ -234,6 +234,8 @@ class SmallSite:
     def explains(self, name, *facts, after=None):
         """Asks what happened, by a name alone. The answer's first lines must have these facts."""
         answer = wait_for_answer(self.cluster.client, name, *facts, after=after)
+        for line in answer["answers"][:FIRST_LINES]:
+            self.say(f"    {name}: {line}")
         assert MARKER not in str(answer), answer
 
     def blames(self, name, job, *facts):

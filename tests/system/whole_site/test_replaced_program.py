@@ -6,7 +6,7 @@ import pytest
 
 from lab.cluster import SETTINGS
 from lab.postgres_packages import private_postgres, replace_file
-from whole_site import oracle
+from whole_site import harmless, oracle
 from whole_site.moments import MOMENTS
 from whole_site.site import DEADLINE, open_whole_site
 from whole_site.test_site import FIRST_SEED, live_through
@@ -29,6 +29,7 @@ def program_is_replaced(site, moment, _):
     restart = site.cluster.client.exec("db_restart", {"db_name": database.name}, **options)
     database.wait_complete()
     assert copies() == copied
+    harmless.database_owner(site)
     site.blames(database.name, restart)
 
 
