@@ -5,7 +5,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from forensics.commands import offline, save_bundle, save_checkpoint
+from forensics.commands import offline, save_bundle, save_checkpoint, verify
 from lab.answers import ask, assert_names, missing, times_in, wait_for_answer
 from lab.records import wait_for_record
 
@@ -88,3 +88,7 @@ def test_a_quiet_period_names_a_node_that_is_still_away(make_cluster, tmp_path):
     wait_for_record(cluster, cluster.client.config_set("app/meanwhile", 1).job_id)
     save_bundle(cluster, path, "--since", since)
     assert "had no outage" not in offline(path, "what-happened", node.name, "--from", path).stdout
+
+
+def test_verify_warns_that_an_empty_directory_proves_nothing(tmp_path):
+    assert "there are no records" in verify(tmp_path).stderr

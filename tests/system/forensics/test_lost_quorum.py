@@ -23,8 +23,10 @@ from forensics.commands import (
     script,
     verify,
 )
+from lab.answers import missing
 from lab.cluster import program, wait_for
 from lab.records import wait_for_record
+from limits.load import now
 
 OUTPUT = "No space left on device"
 
@@ -64,6 +66,14 @@ def check_rescued(wreck, text, path):
     assert f"signed up to record {wreck.signed['index']} " in said
     assert "later records are not signed" in said
     assert "ticket 4711" in offline(path, "what-happened", "app/port", "--from", path).stdout
+
+
+@pytest.mark.long
+def test_a_node_without_a_master_gives_no_all_clear(wreck):
+    for about in ([], [wreck.survivor.name]):
+        said = online(wreck.cluster, "what-happened", *about, "--since", now(), "--retry-for", "1")
+        assert "This node has no record" in said.stdout
+        assert missing(said.stdout, "nothing happened|had no outage"), said.stdout
 
 
 def test_a_bundle_needs_no_quorum(wreck, tmp_path):

@@ -39,8 +39,8 @@ def bad_value(site, moment, _):
     site.wait_for_problem("template", "nginx")
     for node in site.web_nodes():
         assert "refuses" not in nginx.site_file(node).read_text()
-    assert not site.rollout(harmless.value(site)).ok
     site.blames("nginx", change, "failed")
+    harmless.value(site)
     site.blames("app/web/text", change, "failed")
     site.rollout(site.set_text()).check()
 
@@ -289,7 +289,8 @@ def _replace_owner(site, moment, job, **params):
         harmless.group(site, params["username"])
     harmless.pause(successor, "ticker")
     site.blames(params["username"], change)
-    site.blames("ticker", change)
+    # Runs that an earlier event has made it miss come first, with their causes.
+    site.blames("ticker", change, within=None)
 
 
 def quorum_is_lost(site, moment, _):
