@@ -6,7 +6,10 @@ import os
 import pytest
 
 from lab.browser import COMMANDS, Profile, launcher
+from lab.cluster import Cluster
+from lab.databases import shared_folder
 from lab.neighbour import prepared
+from lab.nginx import allow_templates
 from lab.site import open_site
 
 
@@ -31,6 +34,20 @@ def site(tmp_path_factory, sources):
 @pytest.fixture(scope="module")
 def cluster(site):
     return site.cluster
+
+
+@pytest.fixture(scope="module")
+def template_cluster(sources):
+    """`template_cluster(size)` starts nodes that write templates and run commands."""
+    with contextlib.ExitStack() as stack:
+
+        def make(size):
+            cluster = Cluster(stack.enter_context(shared_folder()), size, environment=sources)
+            for node in cluster.nodes:
+                allow_templates(node)
+            return stack.enter_context(cluster)
+
+        yield make
 
 
 @pytest.fixture

@@ -7,13 +7,24 @@ from urllib.parse import quote
 import pytest
 from playwright.sync_api import expect
 
-from lab.browser import Profile, button, fill, preview_and_start, row, visit
+from lab.browser import (
+    MARKUP,
+    Profile,
+    button,
+    card,
+    choose,
+    field,
+    fill,
+    preview_and_start,
+    row,
+    section,
+    turn,
+    visit,
+)
 from lab.buckets import add_bucket
 from lab.cluster import Cluster
 from lab.databases import shared_folder
 from lab.plugins import allow_plugins, install
-
-MARKUP = "<img src=x onerror=alert(1)>"
 
 
 @pytest.fixture(scope="module")
@@ -32,10 +43,6 @@ def cluster(tmp_path_factory, sources):
 def page(browser, cluster):
     with contextlib.closing(Profile(browser)) as profile:
         yield profile.open(cluster.nodes[0])
-
-
-def card(page, title):
-    return page.locator(".card").filter(has=page.get_by_role("heading", name=title))
 
 
 def test_of_two_tokens_with_one_name_the_right_one_is_revoked(page, cluster):
@@ -57,12 +64,12 @@ def test_a_user_is_disabled_and_deleted(page, cluster):
     visit(page, "access")
     button(leaver, "Edit").click()
     page.get_by_text("More", exact=True).click()
-    page.get_by_label("login_enabled").select_option("false")
+    field(page, "login_enabled").select_option("false")
     preview_and_start(page)
     assert cluster.output("user_list")["leaver"] == before | {"login_enabled": False}
-    button(page, "Access").click()
+    section(page, "Access").click()
     expect(leaver).to_contain_text("disabled")
-    button(leaver, "Delete").click()
+    choose(leaver, "Delete")
     preview_and_start(page)
     assert "leaver" not in cluster.output("user_list")
 
@@ -74,7 +81,7 @@ def test_a_plain_user_manages_own_tokens_and_sees_nothing_else(profile, cluster)
     fill(page, name="laptop")
     token = bob.result(preview_and_start(page)).output["token"]
     expect(card(page, "Result")).to_contain_text(token)
-    button(page, "Access").click()
+    section(page, "Access").click()
     expect(page.locator("tbody td:first-child")).to_have_text(["laptop"])
     assert token not in page.content()
     button(page, "Revoke").click()
@@ -90,7 +97,8 @@ def test_the_overview_leads_to_a_node_that_is_labelled_and_suspended(page, clust
     visit(page, "")
     button(card(page, "Nodes"), "n11").click()
     facts = page.locator("main dl").first
-    expect(facts).to_contain_text(re.compile(f"online.*master.*{cluster.nodes[0].address}", re.S))
+    expect(page.locator("h1")).to_have_text("Node n11 online")
+    expect(facts).to_contain_text(re.compile(f"master.*{cluster.nodes[0].address}", re.S))
     button(page, "Label").click()
     fill(page, set=f'{{rack: "{MARKUP}"}}')
     preview_and_start(page)
@@ -98,6 +106,8 @@ def test_the_overview_leads_to_a_node_that_is_labelled_and_suspended(page, clust
         visit(page, "nodes/11")
         expect(facts).to_contain_text(MARKUP)
         expect(row(page, "node_label").first).to_be_visible()
+        if label == "Suspend":
+            button(page, "Actions").click()
         button(page, label).click()
         preview_and_start(page)
     assert cluster.output("node_state")["11"] == "online"
@@ -132,11 +142,11 @@ def test_a_plugin_is_listed_and_its_jobs_have_a_row_for_each_node(page, cluster)
         ("broken", "Exit status 3", []),
     ]:
         visit(page, f"jobs/{cluster.exec(f'disk_{job}').job_id}")
-        expect(row(card(page, "Nodes"), "n11")).to_contain_text(step)
+        expect(turn(page, "n11")).to_contain_text(step)
         expect(page.locator(".output")).to_have_text(outputs)
     visit(page, f"jobs/{cluster.exec('disk_read').job_id}")
     expect(page.locator("main")).to_contain_text("8 disks")
-    visit(page, "files")
+    visit(page, "plugins")
     expect(row(page, "disk").locator("td")).to_contain_text(["disk", "1.2", "disk_loud", "ready"])
     button(page, "disk_loud").click()
     expect(button(page, "Start")).to_be_enabled()

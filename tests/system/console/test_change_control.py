@@ -3,7 +3,17 @@
 import pytest
 from playwright.sync_api import expect
 
-from lab.browser import COMMANDS, button, fill, findings, preview_and_start, row, shown_job, visit
+from lab.browser import (
+    COMMANDS,
+    button,
+    field,
+    fill,
+    findings,
+    preview_and_start,
+    row,
+    shown_job,
+    visit,
+)
 
 
 @pytest.fixture(scope="module")
@@ -39,16 +49,17 @@ def test_the_preview_of_an_action_shows_its_targets(page, cluster):
     visit(page, "start/command_run")
     fill(page, argv="/bin/sh\n-c\ntrue")
     button(page, "Preview").click()
-    expect(page.locator("#answer dl")).to_contain_text("11")
+    expect(page.locator("#answer dl")).to_contain_text("n11")
     button(page.locator("#answer"), "Start").click()
     assert cluster.client.result(shown_job(page, "ok")).plan["plan"]
 
 
+@pytest.mark.long
 def test_a_schedule_is_added_watched_and_paused(page, node_modules):
     visit(page, "schedules")
     button(page, "Add a schedule").click()
     fill(page, name="tick", cron="* * * * * *")
-    page.get_by_label("job", exact=True).select_option("node_list")
+    field(page, "job").select_option("node_list")
     preview_and_start(page)
     visit(page, "schedules")
     expect(row(page, "tick").locator(".badge.good")).to_have_text("ok")

@@ -5,21 +5,40 @@ import re
 
 from playwright.sync_api import expect
 
-from lab.browser import Profile, button, findings, row, shown_job, visit
+from lab.browser import (
+    Profile,
+    button,
+    findings,
+    row,
+    shown_job,
+    unreached_by_tab,
+    visit,
+)
 from lab.databases import open_site
 
 
 def test_the_pages_show_a_failover_and_lead_to_a_switchover(browser, node_modules, tmp_path):
-    with open_site(tmp_path) as site, contextlib.closing(Profile(browser)) as profile:
+    with (
+        open_site(tmp_path) as site,
+        contextlib.closing(
+            Profile(browser, permissions=["clipboard-read", "clipboard-write"])
+        ) as profile,
+    ):
         site.create("billing", nodes=site.nodes[1:])
         database = site.create(params="work_mem=8MB")
         database.exec("db_configure", params_add="max_connections=200").check()
         site.add_directory_store()
         database.back_up(expire="2100-01-01 00:00:00")
+        [volume] = site.cluster.output("remote_volume_list")
+        nightly = {"backup_name": "nightly", "backup_volume_name": volume, "level": 0}
+        database.exec("db_backup_add_schedule", **nightly, day=29, month=2).check()
+        site.cluster.user("bob", "exaadm").exec("schedule_pause", {"name": "db:shop:nightly"})
+        paused = re.compile(r"backups are paused since .*, by bob")
         page = profile.open(site.nodes[2], "databases")
         expect(row(page, "billing")).to_contain_text("never")
         expect(row(page, "shop")).not_to_contain_text("never")
         expect(row(page, "shop")).to_contain_text("2 of 2")
+        expect(row(page, "shop")).to_contain_text(paused)
         site.kill_node(site.nodes[0])
         expect(page.locator("tbody tr").first).to_contain_text("n11 is offline: a standby is")
         assert not findings(page, "databases", node_modules)
@@ -28,7 +47,20 @@ def test_the_pages_show_a_failover_and_lead_to_a_switchover(browser, node_module
         expect(row(page, "max_connections").first).to_contain_text("after a restart")
         expect(page.locator("main")).to_contain_text(f"{new.name} takes writes after")
         expect(row(page, "2100-01-01").first).to_contain_text("Restore")
-        assert not findings(page, "database", node_modules)
+        expect(page.locator(".notice.doubtful")).to_contain_text(paused)
+        expect(page.locator("dd", has_text="nightly")).to_have_text("nightly paused")
+        # A band is loaded once a minute, and the first may be older than the failover's record.
+        page.reload()
+        expect(page.locator(f".band dt:text-is('{new.name}') + dd")).to_contain_text("primary from")
+        button(page, "Copy").click()
+        expect(button(page, "Copied")).to_be_visible()
+        connect = database.exec("db_info").output["connect"]
+        assert page.evaluate("navigator.clipboard.readText()") == connect
+        expect(button(page, "Stop")).to_be_hidden()
+        assert not findings(page, "database", node_modules, button(page, "Actions"))
+        expect(page.locator(":popover-open .danger")).to_have_text(["Stop"])
+        assert not unreached_by_tab(page)
+        page.keyboard.press("Escape")
         button(page, "Make primary").click()
         button(page, "Start").click()
         shown_job(page, "ok")
@@ -38,5 +70,5 @@ def test_the_pages_show_a_failover_and_lead_to_a_switchover(browser, node_module
 
         visit(page, "jobs?name=db_backup_start")
         row(page, "shop").get_by_role("link").first.click()
-        expect(page.locator("td:first-child a[href*='/nodes/n1']").first).to_be_visible()
+        expect(page.locator(".turns a[href*='/nodes/n1']").first).to_be_visible()
         expect(page.locator("main")).not_to_contain_text(re.compile(r"\b0 bytes"))

@@ -7,27 +7,31 @@ import time
 import pytest
 from playwright.sync_api import expect
 
-from lab.browser import Profile, button, fill, findings, preview_and_start, row, visit
-from lab.cluster import Cluster
-from lab.databases import shared_folder
-from lab.nginx import allow_templates
+from lab.browser import (
+    MARKUP,
+    Profile,
+    button,
+    card,
+    choose_in_account,
+    field,
+    fill,
+    findings,
+    preview_and_start,
+    section,
+    turn,
+    visit,
+)
 from lab.records import wait_for_record
 from lab.templates import Template, shell
 
-MARKUP = "<img src=x onerror=alert(1)>"
 # A text area and a YAML parser would each alter some of these.
 TEXTS = ["", "\n\tpadded \n\n", "dos\r\nunix\nmac\r", "{a: 1}", "007", f"{MARKUP}\u202e€"]
 LEAP_DAY = {"cron": "30 2 29 2 *", "zone": "Asia/Tokyo", "start_within_s": 77, "deadline_s": 88}
 
 
 @pytest.fixture(scope="module")
-def cluster(sources):
-    with shared_folder() as folder:
-        cluster = Cluster(folder, 2, environment=sources)
-        for node in cluster.nodes:
-            allow_templates(node)
-        with cluster:
-            yield cluster
+def cluster(template_cluster):
+    return template_cluster(2)
 
 
 @pytest.fixture(scope="module")
@@ -39,10 +43,6 @@ def page(browser, cluster):
 @pytest.fixture(scope="module")
 def bob(cluster):
     return cluster.user("bob", "exausers")
-
-
-def card(page, title):
-    return page.locator(".card").filter(has=page.get_by_role("heading", name=title))
 
 
 def edit(page, path):
@@ -57,6 +57,7 @@ def assert_edit_changes_nothing(page, cluster, path):
     assert cluster.client.config_get(path) == before
 
 
+@pytest.mark.long
 def test_an_unchanged_edit_keeps_the_defaults_of_a_template(page, cluster):
     files = {f"{cluster.folder}/{{node}}/etc/plain": {"text": "plain"}}
     cluster.output("template_set", name="plain", files=files)
@@ -99,7 +100,7 @@ def test_a_template_is_added_edited_and_run(page, cluster):
     files = {f"{template.base}.conf": {"text": "edited\n", "mode": "0600"}}
     assert cluster.client.config_get("templates/typed/files") == files
 
-    button(page, "Templates").click()
+    section(page, "Templates").click()
     button(page, "typed").click()
     button(page, "Run now").click()
     job = preview_and_start(page)
@@ -126,27 +127,27 @@ def rollouts(cluster):
 def test_a_rollout_has_a_row_for_each_node_and_no_empty_card(page, cluster, rollouts):
     visit(page, f"jobs/{rollouts['good']}")
     nodes = card(page, "Nodes")
-    expect(nodes.locator("th")).to_have_text(["Node", "Files", "Steps", "Result"])
     for node in cluster.nodes:
-        cells = [node.name, str(rollouts["template"].path(node.id)), re.compile("ok"), "changed"]
-        expect(row(nodes, node.name).locator("td")).to_have_text(cells)
+        expect(nodes).to_contain_text(str(rollouts["template"].path(node.id)))
+        expect(turn(nodes, node.name).locator(".badge")).to_have_text("changed")
+        expect(turn(nodes, node.name).locator(".note")).to_contain_text("ok")
     expect(page.locator("main")).not_to_contain_text(re.compile(r"\b0 bytes|Exit status 0"))
     expect(card(page, "Result")).to_have_count(0)
     button(nodes, "n12").click()
-    expect(page.locator("h1")).to_have_text("Node n12")
+    expect(page.locator("h1")).to_have_text("Node n12 online")
 
 
 def test_a_failed_rollout_shows_the_step_and_its_output(page, rollouts):
     visit(page, f"jobs/{rollouts['bad']}")
-    results = card(page, "Nodes").locator("td:last-child")
-    expect(results).to_contain_text(["restored", re.compile("failed.*verify", re.S)])
-    expect(page.locator(".output", has_text="n12-bad")).to_be_visible()
+    expect(turn(page, "n11").locator(".badge")).to_have_text("restored")
+    expect(turn(page, "n12")).to_contain_text(re.compile("failed.*verify", re.S))
+    expect(turn(page, "n12").locator(".output", has_text="n12-bad")).to_be_visible()
 
 
 def test_the_preview_of_a_rollout_keeps_its_diff(page, cluster, rollouts):
     preview = cluster.client.exec("template_apply", {"name": "web"}, dry_run=True)
     visit(page, f"jobs/{preview.job_id}")
-    expect(row(card(page, "Nodes"), "n11")).to_contain_text("+one")
+    expect(page.locator(".change", has_text="n11")).to_contain_text("+one")
 
 
 @pytest.mark.long
@@ -181,6 +182,7 @@ def test_edit_and_run_now_ask_for_the_secrets_of_a_schedule(page, cluster):
         assert "open-sesame" not in page.url + page.content()
 
 
+@pytest.mark.long
 def test_a_schedule_shows_its_own_runs_and_is_edited_and_run(page, cluster):
     for name in ("tick2", "tick"):
         call = {"job": "config_set", "params": {"path": f"app/{name}", "value": "80"}}
@@ -234,3 +236,78 @@ def test_jobs_are_limited_to_a_period(page, cluster):
     expect(button(page, jobs[0]).or_(button(page, jobs[4]))).to_have_count(0)
     visit(page, "jobs?since=soon")
     expect(page.get_by_role("alert")).to_contain_text("since")
+
+
+@pytest.fixture(scope="module")
+def carol(cluster):
+    return cluster.user("carol", "exaadm")
+
+
+@pytest.mark.parametrize("stopped", ["Preview", pytest.param("Start", marks=pytest.mark.long)])
+def test_edit_stops_at_the_change_of_a_colleague(profile, cluster, carol, stopped):
+    template = Template(cluster, f"shared_{stopped.lower()}")
+    template.set("server old\ntimeout 65\n", auto=False)
+    page = profile.open(cluster.nodes[0], f"start/template_set?-edit={template.name}")
+    fill(page, text="server old\ntimeout 30\n")
+    if stopped == "Start":
+        button(page, "Preview").click()
+    expect(button(page, stopped)).to_be_visible()
+    theirs = template.spec("server new\ntimeout 65\n", auto=False)
+    job = wait_for_record(cluster, carol.exec("template_set", theirs, reason=MARKUP).job_id)
+    button(page, stopped).click()
+    for fact in ("carol", job, MARKUP, "+server new"):
+        expect(page.get_by_role("alert")).to_contain_text(fact)
+    expect(button(page, "Start")).to_have_count(0)
+    expect(field(page, "text")).to_have_value("server old\ntimeout 30\n")
+    assert cluster.client.config_get(f"templates/{template.name}/files") == theirs["files"]
+
+
+@pytest.mark.long
+def test_edit_stops_at_a_changed_or_removed_schedule(profile, cluster, carol, node_modules):
+    schedule = LEAP_DAY | {"name": "shared", "job": "node_list"}
+    cluster.output("schedule_add", schedule)
+    page = profile.open(cluster.nodes[0], "start/schedule_add?-edit=shared")
+    fill(page, zone="UTC")
+    wait_for_record(cluster, carol.exec("schedule_add", schedule | {"deadline_s": 99}).job_id)
+    button(page, "Preview").click()
+    expect(page.get_by_role("alert")).to_contain_text(re.compile(r"carol.*88\s+→\s+99", re.S))
+    assert not (found := findings(page, "conflict", node_modules)), found
+    carol.exec("schedule_remove", {"name": "shared"})
+    button(page, "Preview").click()
+    expect(page.get_by_role("alert").last).to_contain_text("no schedule shared")
+    expect(button(page, "Start")).to_have_count(0)
+    expect(field(page, "zone")).to_have_value("UTC")
+
+
+@pytest.mark.long
+def test_edit_stops_at_a_changed_value_and_a_logout_clears_the_form(profile, cluster, carol):
+    cluster.client.config_set("app/hosts", ["old"])
+    page = profile.open(cluster.nodes[0], "config/app/hosts")
+    button(page, "Edit").click()
+    fill(page, value="[old, mine]")
+    carol.config_set("app/hosts", ["new"])
+    button(page, "Preview").click()
+    expect(page.get_by_role("alert")).to_contain_text("app/hosts")
+    expect(field(page, "value")).to_have_value("[old, mine]")
+    page.on("dialog", lambda question: question.dismiss())
+    choose_in_account(page, "Log out")
+    expect(page.locator("#job-form")).to_have_count(0)
+
+
+def test_leaving_a_changed_form_asks_first(profile, cluster):
+    page, questions = profile.open(cluster.nodes[0], "start/config_set"), []
+
+    def answer(question):
+        questions.append(question.type)
+        question.accept() if len(questions) > 1 else question.dismiss()
+
+    page.on("dialog", answer)
+    fill(page, path="app/typed")
+    section(page, "Feeds").click()
+    expect(page).to_have_url(re.compile("/start/config_set$"))
+    expect(field(page, "path")).to_have_value("app/typed")
+    page.reload()
+    expect(field(page, "path")).to_have_value("")
+    section(page, "Feeds").click()
+    expect(page.locator("h1")).to_have_text("Feeds")
+    assert questions == ["confirm", "beforeunload"]

@@ -5,18 +5,33 @@ TIEBEAM_SCREENSHOTS names a folder for pictures of the pages.
 
 import contextlib
 import re
+from datetime import datetime, timedelta
 
 import pytest
 from playwright.sync_api import expect
 
-from lab.browser import Profile, button, findings, row, shown_job, start_script, visit
+from lab.browser import (
+    Profile,
+    button,
+    card,
+    field,
+    findings,
+    row,
+    search,
+    section,
+    shown_job,
+    start_script,
+    turn,
+    unreached_by_tab,
+    visit,
+)
 from lab.buckets import add_bucket
 from lab.cluster import PASSWORD, wait_for
 
 # The address of each page, and a text that comes with its last values.
 PAGES = {
     "overview": ("", "1 of 5 down"),
-    "devices": ("devices", "device_reboot"),
+    "devices": ("devices", "Reboot"),
     "device": ("devices/web-04", "update available"),
     "firmware": ("firmware", "update available"),
     "jobs": ("jobs", "web-[01-02]"),
@@ -25,26 +40,39 @@ PAGES = {
     "job-change": ("jobs/{change}", "Undo"),
     "job-output": ("jobs/{command}", "volume 8: clean"),
     "catalogue": ("start", "user_create"),
-    "form": ("start/user_create?username=carol", "password"),
+    "form": ("start/user_create?username=carol", "Password"),
     "preview": ("start/config_set?path=app/web/workers&value=32", "Preview against"),
     "config": ("config", "Changes"),
-    "config-diff": ("config/app?from={revision}", "Two revisions"),
+    "config-diff": ("config/app?from={revision}", "From revision"),
     "history": ("history", "app/web"),
     "access": ("access", "Revoke"),
     "node": ("nodes/n13", "The last hour"),
     "files": ("files?path=models", "README"),
     "schedule": ("schedules/nightly", "Run now"),
     "template": ("templates/motd", "Run now"),
+    "nodes": ("nodes", "Add a node"),
+    "schedules": ("schedules", "nightly"),
+    "templates": ("templates", "motd"),
+    "feeds": ("feeds", "No feeds"),
+    "plugins": ("plugins", "No plug-ins"),
+    "databases": ("databases", "No databases"),
+    "unknown": ("nothing", "No such page"),
     "template-form": ("start/template_set?-edit=motd", "Add a file"),
 }
-WATCH_FOCUS = """() => {
-    const all = [...document.querySelectorAll("a, button, input, select, textarea, summary")];
-    window.unreached = new Set(all.filter((one) => one.checkVisibility() && !one.disabled));
-    addEventListener("focusin", ({target}) => {
-        if (getComputedStyle(target).outlineStyle !== "none") unreached.delete(target);
-    });
-    return unreached.size + document.querySelectorAll("[tabindex]").length;
-}"""
+# What a page draws after its values.
+CHARTS = {"overview": ".chart a", "jobs": ".chart a", "nodes": ".band rect", "node": ".band rect"}
+# Other pages have the same elements.
+LONG = [
+    "catalogue",
+    "config",
+    "databases",
+    "feeds",
+    "job-plan",
+    "plugins",
+    "schedules",
+    "templates",
+    "unknown",
+]
 
 
 def add_machines(site):
@@ -99,6 +127,7 @@ def day(site, cluster):
     wait_for("writes", lambda: str(alice.info(ids["update"]).get("parts")).count("40 %") >= 2)
     next(node for node in reversed(cluster.nodes) if node is not cluster.master()).kill9()
     wait_for("a problem", lambda: cluster.output("cluster_info")["health"]["problems"], pause=1)
+    wait_for("an offline node", lambda: "offline" in cluster.output("node_state").values())
     return ids
 
 
@@ -108,7 +137,9 @@ def page(browser, cluster, day):
         yield profile.open(cluster.master())
 
 
-@pytest.mark.parametrize("name", PAGES)
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=[pytest.mark.long] * (name in LONG)) for name in PAGES]
+)
 def test_axe_finds_nothing_and_tab_reaches_every_control(page, day, node_modules, name):
     path, text = PAGES[name]
     visit(page, path.format(**day))
@@ -120,10 +151,14 @@ def test_axe_finds_nothing_and_tab_reaches_every_control(page, day, node_modules
         expect(page.locator("main")).to_contain_text("Jobs, 24 h")
     if name == "device":
         expect(page.locator("main")).to_contain_text("Power supply 2")
-    assert not (found := findings(page, name, node_modules)), found
-    for _ in range(page.evaluate(WATCH_FOCUS) + 2):
-        page.keyboard.press("Tab")
-    assert not page.evaluate("[...unreached].filter((e) => e.isConnected).map((e) => e.outerHTML)")
+    if name in CHARTS:
+        expect(page.locator(CHARTS[name]).first).to_be_visible()
+    expect(section(page, "Nodes")).to_have_text("Nodes 1 not ok")
+    expect(page.get_by_role("navigation", name="Breadcrumb")).to_be_visible()
+    assert page.locator(".page > .actions .primary").count() <= 1
+    # The last menu is a row's, the page's, or else the account's.
+    assert not (found := findings(page, name, node_modules, page.locator(".opens").last)), found
+    assert not unreached_by_tab(page)
 
 
 def test_the_longest_user_name_fits_a_phone(profile, cluster):
@@ -136,22 +171,22 @@ def test_the_longest_user_name_fits_a_phone(profile, cluster):
 
 
 def test_a_device_shows_its_newest_events(page, site):
-    card = page.locator(".card").filter(has=page.get_by_role("heading", name="Event log"))
+    events = card(page, "Event log")
     visit(page, "devices/web-04")
-    rows = card.locator("tbody tr")
+    rows = events.locator("tbody tr")
     expect(rows).to_have_count(10)
     expect(rows.nth(0)).to_contain_text(re.compile(r"critical\s*Power supply 2"))
     expect(rows.nth(1)).to_contain_text("Fan <b>3</b> is slow.")
-    button(card, "Older entries").click()
-    expect(page.get_by_label("device", exact=True)).to_have_value("web-04")
+    button(events, "Older entries").click()
+    expect(field(page, "device")).to_have_value("web-04")
 
     bmc = next(bmc for bmc in site.farm.bmcs if bmc.name == "web-05")
     bmc.unreadable[bmc.event_log["@odata.id"]] = 500
     visit(page, "devices/web-05")
-    expect(card).to_contain_text("500")
+    expect(events).to_contain_text("500")
     bmc.unreadable.clear()
-    button(card, "Read again").click()
-    expect(card).to_contain_text("The log is empty.")
+    button(events, "Read again").click()
+    expect(events).to_contain_text("The log is empty.")
 
 
 def test_the_keyboard_alone_logs_in_finds_a_job_and_starts_it(profile, cluster, node_modules):
@@ -174,8 +209,8 @@ def test_the_keyboard_alone_logs_in_finds_a_job_and_starts_it(profile, cluster, 
     expect(button(page, "user_create")).to_be_hidden()
     for control, keys in [
         (button(page, "config_set"), "\n"),
-        (page.get_by_label("path", exact=True), "app/keys"),
-        (page.get_by_label("value", exact=True), "7"),
+        (field(page, "path"), "app/keys"),
+        (field(page, "value"), "7"),
         (button(page, "Preview"), "\n"),
         (button(page, "Start"), "\n"),
     ]:
@@ -188,7 +223,9 @@ def test_the_keyboard_alone_logs_in_finds_a_job_and_starts_it(profile, cluster, 
 
 def test_the_timeline_tells_what_still_runs_and_on_a_phone_who_did_what(page, day):
     visit(page, "history")
-    expect(page.locator(".notice")).to_contain_text(f"running: firmware_update {day['update']}")
+    expect(page.locator(".notice")).to_contain_text(
+        re.compile(f"firmware_update has been running .*job {day['update']}")
+    )
     expect(row(page, "permit_issue")).to_contain_text("group:web")
     page.set_viewport_size({"width": 390, "height": 720})
     assert "alice" in row(page, "before the sale").inner_text()
@@ -203,7 +240,7 @@ def test_problems_come_first_and_child_jobs_unfold_below_their_parent(page, clus
     visit(page, "")
     expect(page.locator("main h2").first).to_have_text("Problems")
     [dead] = [node for node in cluster.nodes if not node.running]
-    expect(page.locator(".notice.bad").first).to_contain_text(str(dead.id))
+    expect(page.locator(".notice.bad").first).to_contain_text(dead.name)
     visit(page, "jobs")
     expect(row(page, "running")).to_contain_text(["firmware_update"])
     expect(row(page, "running")).to_contain_text("web-[01-02]")
@@ -227,3 +264,43 @@ def test_holds_of_jobs_stay_out_of_the_overview_and_the_history(page, cluster):
     expect(row(page, "command_run").locator(".badge").first).to_have_text("failed")
     expect(row(page, "before the sale")).to_contain_text("alice ran config_set on app/web")
     expect(page.locator("tbody")).not_to_contain_text('{"')
+
+
+def test_the_tile_of_nodes_leads_to_a_band_with_the_master_and_the_outage(page, cluster):
+    [dead] = [node for node in cluster.nodes if not node.running]
+    wait_for("the outage", lambda: "offline" in str(cluster.output("what_happened", periods=True)))
+    visit(page, "")
+    page.locator(".tile", has_text="Nodes").click()
+    expect(page.locator("tbody td:first-child")).to_have_text(["n11", "n12", "n13"])
+    for node, state, tone in ((cluster.master(), "master", "busy"), (dead, "offline", "bad")):
+        lane = page.locator(f".band dt:text-is('{node.name}') + dd")
+        expect(lane).to_contain_text(f"{state} from")
+        expect(lane.locator(f"rect.{tone}").last).to_be_visible()
+    expect(lane).not_to_contain_text("no outage")
+    for label, days in (("7 days", 7), ("24 hours", 1)):
+        button(page, label).click()
+        ends = page.locator(".axis time").evaluate_all("(all) => all.map((one) => one.dateTime)")
+        start, end = map(datetime.fromisoformat, ends)
+        assert end - start == timedelta(days=days)
+
+
+def test_a_firmware_update_has_a_bar_for_each_machine(page, day):
+    visit(page, f"jobs/{day['update']}")
+    for device in ("web-01", "web-02"):
+        flash = turn(page, device).filter(has_text="Flash firmware")
+        expect(flash).to_contain_text("40 %")
+        expect(turn(page, device).first.locator("rect.busy")).to_be_visible()
+
+
+def test_devices_are_described_in_words_and_power_off_is_in_a_menu(page):
+    visit(page, "devices")
+    expect(page.locator("th")).to_have_text(["Device", "State", "Ping", "Power", "SSH", "Reason"])
+    expect(row(page, "web-05").locator("td:last-child > small")).to_have_text("off")
+    expect(button(row(page, "web-04"), "Reboot")).to_be_visible()
+    expect(section(page, "Devices")).to_have_text("Devices 1 not ok")
+    search(page, "web-05")
+    expect(page.locator("h1")).to_have_text("web-05 off")
+    expect(page.locator(".page > .actions .primary")).to_have_text("Reboot")
+    expect(button(page, "Power off")).to_be_hidden()
+    button(page, "Actions").click()
+    expect(page.locator(":popover-open .danger")).to_have_text(["Shut down", "Power off", "Cycle"])

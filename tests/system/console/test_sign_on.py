@@ -5,7 +5,13 @@ import contextlib
 import pytest
 from playwright.sync_api import expect
 
-from lab.browser import button, findings, log_in, row
+from lab.browser import (
+    button,
+    choose_in_account,
+    findings,
+    log_in,
+    row,
+)
 from lab.nginx import manuals_proxy
 from lab.oidc import new_verifier, open_provider
 from lab.slapd import open_slapd
@@ -55,7 +61,7 @@ def test_the_password_form_serves_ldap(profile, cluster, follower, tmp_path):
         expect(button(page, "Single sign-on")).to_have_count(0)
         log_in(page, name, slapd.password)
         expect(row(page, name)).to_contain_text("LDAP")
-    button(page, "Log out").click()
+    choose_in_account(page, "Log out")
     page.get_by_label("User").fill("other")
     page.get_by_label("Password").fill("any")
     page.keyboard.press("Enter")

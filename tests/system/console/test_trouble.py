@@ -12,7 +12,18 @@ from urllib.parse import urlsplit
 import pytest
 from playwright.sync_api import expect
 
-from lab.browser import Profile, button, findings, log_in, row, shown_job, visit
+from lab.browser import (
+    Profile,
+    button,
+    field,
+    findings,
+    log_in,
+    row,
+    section,
+    shown_job,
+    unreached_by_tab,
+    visit,
+)
 from lab.cluster import wait_for
 from lab.demo import open_demo
 from lab.nginx import manuals_proxy
@@ -103,7 +114,7 @@ def test_the_history_counts_failed_jobs_as_the_overview_does(page):
     visit(page, "")
     expect(page.locator(".tile").last).to_have_text("Jobs, 24 h 1 failed")
     visit(page, "history")
-    expect(page.locator("main .notice p")).to_contain_text([re.compile("^1 job failed")])
+    expect(page.locator("main .notice p")).to_contain_text(["has 1 failed job,"])
 
 
 @pytest.mark.long
@@ -121,7 +132,7 @@ def test_axe_finds_nothing_on_any_page(page, demo, node_modules):
         "overview": ("", "4 of 12 down"),
         "databases": ("databases", database),
         "database": (f"databases/{database}", "db_create"),
-        "devices": ("devices", "device_reboot"),
+        "devices": ("devices", "Reboot"),
         "device": ("devices/web-03", "update available"),
         "firmware": ("firmware", "update available"),
         "jobs": ("jobs", "node-[01-03]"),
@@ -133,27 +144,33 @@ def test_axe_finds_nothing_on_any_page(page, demo, node_modules):
         "templates": ("templates", "motd"),
         "template": ("templates/motd", "template_apply"),
         "template-form": ("start/template_set?-edit=motd", "Add a file"),
-        "rollout": (f"jobs/{rollout}", "Steps"),
+        "rollout": (f"jobs/{rollout}", "have ended"),
         "history": ("history", "device_power"),
         "access": ("access", "Revoke"),
         "node": ("nodes/n11", "The last hour"),
-        "files": (f"files?path={bucket}", "Plug-ins"),
+        "files": (f"files?path={bucket}", "Buckets"),
+        "plugins": ("plugins", "Version"),
+        "nodes": ("nodes", "no outage"),
         "feeds": ("feeds", "410"),
         "catalogue": ("start", "user_create"),
         "form": ("start/device_power?devices=node-04&to=on", "Preview"),
     }.items():
         visit(page, path)
         expect(page.locator("main")).to_contain_text(text)
-        assert not (found := findings(page, f"demo-{name}", node_modules)), found
+        if name in ("overview", "database", "jobs", "template", "node", "nodes"):
+            expect(page.locator(".chart a, .band rect").first).to_be_visible()
+        menu = page.locator(".opens").last
+        assert not (found := findings(page, f"demo-{name}", node_modules, menu)), found
+        assert not unreached_by_tab(page), name
         print(f"{name}: no findings")
 
 
 def test_retry_failed_plans_the_failed_machine_again(page):
     visit(page, "jobs?outcome=failed")
     row(page, "firmware_update").get_by_role("link").first.click()
-    expect(page.locator("h1")).to_contain_text("firmware_update on web-03")
+    expect(page.locator("h1")).to_contain_text("Update firmware web-03")
     button(page, "Retry failed").click()
-    expect(page.get_by_label("devices", exact=True)).to_have_value("web-03")
+    expect(field(page, "devices")).to_have_value("web-03")
 
 
 def test_the_console_and_its_links_work_behind_nginx(profile, demo, addresses, tmp_path):
@@ -165,7 +182,7 @@ def test_the_console_and_its_links_work_behind_nginx(profile, demo, addresses, t
         page = open_console(profile, demo, f"{public}/")
         requested = set()
         page.on("request", lambda request: requested.add(urlsplit(request.url).path))
-        button(page, "Devices").first.click()
+        section(page, "Devices").click()
         button(page, "node-01").click()
         expect(page.locator("h1")).to_have_text("node-01 off")
         button(page, "Power on").click()
@@ -175,7 +192,7 @@ def test_the_console_and_its_links_work_behind_nginx(profile, demo, addresses, t
         link = chat.about(job)["data"]["url"]
         assert link == f"{public}/console/jobs/{job}"
         page.goto(link)
-        expect(page.locator("h1")).to_contain_text("device_power on node-01")
+        expect(page.locator("h1")).to_contain_text("Switch power node-01")
         assert all(path.startswith("/tiebeam/console/") for path in requested), requested
         print(f"the message links to {link}, which shows: {page.locator('h1').inner_text()}")
         page.close()

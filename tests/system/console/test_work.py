@@ -10,12 +10,18 @@ from playwright.sync_api import expect
 
 from lab.browser import (
     button,
+    card,
+    choose,
+    choose_in_account,
+    field,
     fill,
     log_in,
     preview_and_start,
     row,
+    section,
     shown_job,
     start_script,
+    turn,
     visit,
 )
 from lab.cluster import PATIENCE, wait_for
@@ -32,7 +38,8 @@ def test_from_login_to_logout_the_log_of_the_browser_stays_empty(profile, page, 
     button(page, "Start a job").click()
     button(page, "command_run").click()
     page.get_by_text("More", exact=True).click()
-    fill(page, argv="/bin/sh\n-c\necho begun; sleep 300", nodes="11", Reason="a trial")
+    fill(page, argv="/bin/sh\n-c\necho begun; sleep 300", nodes="11")
+    page.get_by_label("Reason").fill("a trial")
     button(page, "Start").click()
     job = shown_job(page, "running")
     expect(page.locator(".output")).to_have_text("begun")
@@ -50,7 +57,7 @@ def test_from_login_to_logout_the_log_of_the_browser_stays_empty(profile, page, 
     cluster.output("config_set", path="app/elsewhere", value=1)
     visit(page, "config/app/shop")
     expect(row(page, "Edit").locator("td")).to_contain_text(['"red"', "admin", change])
-    button(page, "Roll back to this").click()
+    choose(card(page, "Changes"), "Roll back to this")
     preview_and_start(page)
     assert cluster.client.config_get("app/shop/colour") == "blue"
     assert cluster.client.config_get("app/elsewhere") == 1
@@ -61,8 +68,7 @@ def test_from_login_to_logout_the_log_of_the_browser_stays_empty(profile, page, 
         const late = (answer) => new Promise((give) => setTimeout(give, 1000, answer));
         window.fetch = (to, how) => send(to, how).then(how.method === "DELETE" ? late : null);
     }""")
-    with page.expect_event("load"):
-        button(page, "Log out").click()
+    choose_in_account(page, "Log out")
     expect(page.locator("dialog")).to_be_visible()
     expect(page.locator("main")).not_to_contain_text("colour")
     assert (profile.context.cookies(), profile.log) == ([], [])
@@ -101,14 +107,14 @@ def test_retry_failed_takes_only_the_failed_nodes(page, cluster, tmp_path):
     assert len(failed) == 2
     visit(page, f"jobs/{ended.job_id}")
     button(page, "Retry failed").click()
-    assert json.loads(page.get_by_label("nodes", exact=True).input_value()) == failed
+    assert json.loads(field(page, "nodes").input_value()) == failed
 
 
 def test_a_form_offers_the_words_of_an_enum(page):
     visit(page, "start/feed_set")
     words = ["default", "webhook", "slack", "teams", "mail", "lines"]
-    expect(page.get_by_label("as", exact=True)).to_be_visible()
-    expect(page.get_by_label("as", exact=True).locator("option")).to_have_text(words)
+    expect(field(page, "as")).to_be_visible()
+    expect(field(page, "as").locator("option")).to_have_text(words)
 
 
 @pytest.mark.parametrize(("typed", "warns"), [("1234e567", False), ("81234e5", True)])
@@ -131,7 +137,7 @@ def test_a_form_refuses_duplicate_keys_and_takes_a_map_in_yaml(page, cluster):
     fill(page, value='{"port":80,"port":81}')
     button(page, "Preview").click()
     expect(page.get_by_role("alert")).to_contain_text(re.compile(r"value.*\bport\b"))
-    expect(page.get_by_label("value", exact=True)).to_have_attribute("aria-invalid", "true")
+    expect(field(page, "value")).to_have_attribute("aria-invalid", "true")
     expect(button(page, "Start")).to_be_hidden()
     fill(page, value="port: 80")
     button(page, "Preview").click()
@@ -147,10 +153,12 @@ def test_the_keys_of_one_and_two_dots_have_their_own_pages(page, cluster):
         visit(page, "config/app/dots")
         button(page.locator("tbody"), key).click()
         page.reload()
-        expect(page.locator("h1")).to_have_text(f"Configuration / app / dots / {key}")
+        expect(page.locator(".breadcrumb")).to_have_text(
+            f"Configuration / Values / app / dots / {key}"
+        )
         expect(row(page, "Edit")).to_contain_text(f'"{value}"')
-        button(page, "Delete").click()
-        expect(page.get_by_label("path", exact=True)).to_have_value(f"app/dots/{key}")
+        choose(page, "Delete")
+        expect(field(page, "path")).to_have_value(f"app/dots/{key}")
         preview_and_start(page)
     assert cluster.client.config_get("app/dots") == {"kept": 1}
 
@@ -161,7 +169,7 @@ def test_a_map_with_the_key_secret_is_plain_data(page, cluster):
     expect(row(page, "Edit").locator("td")).to_contain_text(["secret", '"tls-of-the-shop"'])
     visit(page, f"jobs/{job}")
     button(page, "Run again").click()
-    expect(page.get_by_label("value", exact=True)).to_have_value('{"secret":"tls-of-the-shop"}')
+    expect(field(page, "value")).to_have_value('{"secret":"tls-of-the-shop"}')
     expect(page.locator("#job-form .notice")).to_have_count(0)
 
 
@@ -171,7 +179,7 @@ def test_edit_keeps_a_value_as_it_is(page, cluster, values):
         cluster.client.config_set("app/unchanged", value)
         visit(page, "config/app/unchanged")
         button(page, "Edit").click()
-        fill(page, path="app/copied")
+        fill(page, path="app/copied", expect_revision="")
         preview_and_start(page)
         assert cluster.client.config_get("app/copied") == value
 
@@ -187,7 +195,7 @@ def test_a_form_marks_the_wrong_field_and_keeps_a_password_out_of_addresses(page
     assert "dora" in str(cluster.connect("dora", "1234567890123").call("user_state", []))
     assert "1234567890123" not in page.content()
     button(page, "Run again").click()
-    expect(page.get_by_label("userid", exact=True)).to_have_value("3001")
+    expect(field(page, "userid")).to_have_value("3001")
     assert "password=" not in page.url
 
 
@@ -197,35 +205,30 @@ def test_run_again_says_which_secret_is_not_filled_in(page, cluster):
     visit(page, f"jobs/{job.job_id}")
     button(page, "Run again").click()
     expect(page.locator("#job-form .notice")).to_contain_text(re.compile(r"Not filled in.*\benv\b"))
-    expect(page.get_by_label("env", exact=True)).to_be_visible()
-    expect(page.get_by_label("env", exact=True)).to_have_value("")
-    expect(page.get_by_label("stdin", exact=True)).to_be_hidden()
+    expect(field(page, "env")).to_be_visible()
+    expect(field(page, "env")).to_have_value("")
+    expect(field(page, "stdin")).to_be_hidden()
     assert "open-sesame" not in page.url + page.content()
-
-
-def card(page, title):
-    return page.locator(".card").filter(has=page.get_by_role("heading", name=title))
 
 
 def test_the_page_of_a_job_has_the_stages_and_the_evidence_of_its_record(page, cluster):
     job = wait_for_record(cluster, cluster.client.config_set("app/evident", 1).job_id)
     info = cluster.client.info(job)
     visit(page, f"jobs/{job}")
-    stages, evidence = card(page, "Stages"), card(page, "Evidence")
+    stages, evidence = page.locator(".stages"), page.locator("details", has_text="Evidence")
     names = ["submitted", "scheduled", "executed", "finished", "committed"]
-    expect(stages.locator("dt")).to_have_text(names)
-    times = [one.get_attribute("datetime") for one in stages.locator("time").all()]
-    assert times == [info["stages"][name] for name in names]
-    expect(stages.locator("small").first).to_have_text("+0 ms")
+    expect(stages.locator(".good strong")).to_have_text(names)
+    expect(stages.locator("time")).to_have_attribute("datetime", info["stages"]["submitted"])
+    expect(stages.locator("li + li small")).to_have_text(4 * [re.compile(r"\+\d+ m?s")])
     request, scheduling = info["request"], info["scheduling"]
     for name, text in {
-        "allowed by": info["right"],
-        "from": f"{request['peer']} json-rpc",
-        "request id": request["request_id"],
-        "master": f"node {scheduling['master']}, term {scheduling['term']}",
-        "locks": ", ".join(scheduling["locks"]),
-        "log indexes": ", ".join(map(str, info["log"])),
-        "applied on": ", ".join(map(str, info["nodes"]["applied"])),
+        "Allowed by": info["right"],
+        "From": f"{request['peer']} json-rpc",
+        "Request id": request["request_id"],
+        "Master": f"n{scheduling['master']}, term {scheduling['term']}",
+        "Locks": ", ".join(scheduling["locks"]),
+        "Log indexes": ", ".join(map(str, info["log"])),
+        "Applied on": ", ".join(f"n{node}" for node in info["nodes"]["applied"]),
     }.items():
         expect(evidence.locator(f"dt:text-is('{name}') + dd")).to_have_text(text)
 
@@ -238,15 +241,12 @@ def test_two_revisions_stand_side_by_side(page, cluster):
     visit(page, "config/app/pair")
     fill(page, **{"from": str(old.revision), "to": str(new.revision)})
     button(page, "Show the difference").click()
-    both, heads = card(page, "Two revisions"), ["Path", f"Revision {old.revision}"]
-    expect(both.locator("th")).to_have_text([*heads, f"Revision {new.revision}"])
-    expect(both.locator("tbody tr")).to_have_count(3)
-    sides = {"colour": ['"blue"', '"red"'], "fast": ["not set", "true"], "size": ["1", "removed"]}
-    for name, values in sides.items():
-        expect(row(both, name).locator("td")).to_have_text([f"app/pair/{name}", *values])
+    changes = card(page, f"From revision {old.revision} to {new.revision}").locator(".change")
+    sides = ['colour "blue" → "red"', "fast not set → true", "size 1 → removed"]
+    expect(changes).to_have_text([f"app/pair/{side}" for side in sides])
     button(page.locator("tr").filter(has=button(page, old.job_id)), "Compare").click()
-    expect(both.locator("th")).to_have_text([*heads, "Now"])
-    expect(row(both, "colour").locator("del, ins")).to_have_text(['"blue"', '"green"'])
+    changes = card(page, f"From revision {old.revision} to now").locator(".change")
+    expect(changes.first.locator("del, ins")).to_have_text(['"blue"', '"green"'])
 
 
 def test_the_timeline_about_a_path_has_the_answer_and_only_its_changes(page, cluster):
@@ -256,7 +256,7 @@ def test_the_timeline_about_a_path_has_the_answer_and_only_its_changes(page, clu
     visit(page, "history")
     fill(page, about="app/told")
     button(page, "Show").click()
-    answer = f"admin, {last}, CHG 812. Before that 1: admin, {first}."
+    answer = re.compile(f"admin changed it from 1 to 2 .*{last}, .CHG 812.*admin set it .*{first}")
     expect(page.locator("main .notice.busy")).to_contain_text(answer)
     expect(page.locator(".told")).to_have_text(["app/told: 1 → 2", "app/told: 1 (new)"])
     assert page.url.endswith("history?about=app%2Ftold")
@@ -294,10 +294,11 @@ def test_every_job_has_a_form_that_admin_may_send(page, cluster):
     assert not refused, str(refused)
 
 
-def test_a_permit_lets_its_holder_follow_advice_until_it_is_revoked(page, site, cluster):
+def test_a_permit_lets_its_holder_follow_advice_until_it_is_revoked(
+    profile, follower, site, cluster
+):
     def become(user):
-        with page.expect_event("load"):
-            button(page, "Log out").click()
+        choose_in_account(page, "Log out")
         log_in(page, user)
 
     mine, other = site.machine("lab-1"), site.machine("lab-2")
@@ -306,25 +307,28 @@ def test_a_permit_lets_its_holder_follow_advice_until_it_is_revoked(page, site, 
     rule = {"when": {"power": "off"}, "do": "device_power", "with": {"to": "on"}}
     cluster.output("device_define", {"what": "advice", "name": "off", "as": rule})
     cluster.user("carol", "monitor")
-    button(page, "Access").click()
+    # An overview that was open earlier could have probed a machine while it was on.
+    page = profile.open(follower, "access")
     button(page, "Issue a permit").click()
     fill(page, to="carol", may="device_power/on", devices="lab-1")
     preview_and_start(page)
 
     become("carol")
-    button(page, "Devices").click()
-    expect(button(row(page, "lab-2"), "device_power on")).to_be_disabled()
+    section(page, "Devices").click()
+    expect(button(row(page, "lab-2"), "Switch power on")).to_be_disabled()
     expect(row(page, "lab-2")).to_contain_text(re.compile("permit|exaadm"))
-    button(row(page, "lab-1"), "device_power on").click()
+    button(row(page, "lab-1"), "Switch power on").click()
     button(page, "Preview").click()
     expect(button(page, "Start")).to_be_visible()
     assert not mine.host.resets
     button(page, "Start").click()
     shown_job(page, "ok")
     assert (mine.host.resets, other.host.resets) == (["On"], [])
+    section(page, "Devices").click()
+    expect(page.locator("thead")).to_contain_text("Last action")
 
     become("admin")
-    button(page, "Access").click()
+    section(page, "Access").click()
     button(row(page, "carol"), "Revoke").click()
     preview_and_start(page)
     assert cluster.output("permit_list") == []
@@ -334,15 +338,18 @@ def test_a_plan_waits_on_the_firmware_page_until_it_is_done(page, site):
     fleet = Fleet(site)
     bmc = fleet.machine()
     gate = bmc.gate("write")
-    button(page, "Firmware").click()
+    section(page, "Firmware").click()
     button(row(page, fleet.plan()["plan"]), "Apply the plan").click()
     preview_and_start(page, "running")
-    expect(row(page, "firmware_flash")).to_contain_text("40 %")
+    expect(turn(page, "Flash firmware")).to_contain_text("40 %")
     gate.open()
-    shown_job(page, "ok")
-    expect(row(page, "firmware_full_update").locator(".badge")).to_have_text("ok")
+    assert site.cluster.result(shown_job(page, "ok")).output["held"] == {}
+    expect(card(page, "Result")).not_to_contain_text("{}")
+    expect(
+        page.locator(".turns li:has([title=firmware_full_update])").locator(".badge")
+    ).to_have_text("ok")
     assert bmc.writes == [("PSU", "2.0")]
-    button(page, "Firmware").click()
+    section(page, "Firmware").click()
     expect(page.get_by_text("No pending firmware plans.")).to_be_visible()
 
 
@@ -355,6 +362,7 @@ def test_the_pages_of_a_user_show_nothing_of_other_jobs(profile, follower, clust
     for path in ("", "jobs", "jobs?user=admin", "history", "config", f"jobs/{foreign}"):
         visit(page, path)
         expect(page.locator(".card, .notice").first).to_be_visible()
+        expect(page.locator("main")).not_to_contain_text("Loading …")
         shown = page.locator(".card, .notice").filter(has_text=re.compile("command_run|salaries"))
         expect(shown).to_have_count(0)
     visit(page, "start/user_create")
@@ -393,7 +401,7 @@ def test_a_foreign_page_can_link_to_the_console_but_its_form_does_nothing(page, 
     assert sent.value.status in (401, 403) and sent.value.request.header_value("cookie")
     page.goto(foreign)
     button(page, "Look").click()
-    expect(page.get_by_label("path", exact=True)).to_have_value("app/forged")
+    expect(field(page, "path")).to_have_value("app/forged")
     assert cluster.exec("config_get", path="app/forged").name == "FAILED"
 
 
@@ -406,6 +414,7 @@ def impatient(follower):
     follower.restart()
 
 
+@pytest.mark.long
 def test_keys_renew_a_session_and_its_end_keeps_what_was_typed(impatient, profile):
     page = profile.open(impatient, "start/config_set")
     first = profile.context.cookies()
@@ -417,7 +426,7 @@ def test_keys_renew_a_session_and_its_end_keeps_what_was_typed(impatient, profil
     expect(page.locator("dialog")).to_contain_text("Your session has ended")
     log_in(other)
     expect(page.locator("dialog")).to_be_hidden()
-    expect(page.get_by_label("path", exact=True)).to_have_value("app/late")
+    expect(field(page, "path")).to_have_value("app/late")
 
 
 def test_jobs_are_searched_and_counted(page, cluster):

@@ -3,6 +3,7 @@
 import contextlib
 import getpass
 import os
+import re
 import shutil
 from pathlib import Path
 
@@ -11,9 +12,18 @@ from playwright.sync_api import expect, sync_playwright
 from .cluster import PASSWORD, PATIENCE, need
 
 COMMANDS = {"exec.enabled": True, "exec.allow": "/bin/sh", "exec.users": getpass.getuser()}
+MARKUP = "<img src=x onerror=alert(1)>"
 LOOKS = {"dark": ("dark", 1280), "narrow": ("light", 390), "light": ("light", 1280)}
 FINDINGS = """async () => (await axe.run({resultTypes: ["violations"]})).violations.flatMap(
     (rule) => rule.nodes.map((node) => `${rule.id}: ${node.html} ${node.failureSummary}`))"""
+WATCH_FOCUS = """() => {
+    const all = [...document.querySelectorAll("a, button, input, select, textarea, summary")];
+    window.unreached = new Set(all.filter((one) => one.checkVisibility() && !one.disabled));
+    addEventListener("focusin", ({target}) => {
+        if (getComputedStyle(target).outlineStyle !== "none") unreached.delete(target);
+    });
+    return unreached.size + document.querySelectorAll("[tabindex]").length;
+}"""
 
 
 @contextlib.contextmanager
@@ -31,8 +41,8 @@ def launcher():
 class Profile:
     """Tabs that share their cookies and storage."""
 
-    def __init__(self, browser):
-        self.context = browser.new_context(viewport={"width": 1280, "height": 720})
+    def __init__(self, browser, **options):
+        self.context = browser.new_context(viewport={"width": 1280, "height": 720}, **options)
         self.context.set_default_timeout(PATIENCE * 1000 / 2)
         self.log = []
         self.context.on("console", lambda message: self._note(message.type, message.text))
@@ -80,9 +90,45 @@ def row(page, text):
     return page.locator("tbody tr").filter(has_text=text)
 
 
-def fill(page, **fields):
+def card(page, title):
+    heading = page.get_by_role("heading", name=re.compile(f"^{title}"))
+    return page.locator(".card").filter(has=heading)
+
+
+def turn(page, text):
+    """The row of a node or a child job on a job's page."""
+    return page.locator(".turns li").filter(has_text=text)
+
+
+def section(page, name):
+    """A link of the sidebar, whose name may end with a count."""
+    return page.get_by_role("navigation", name="Pages").get_by_role("link", name=name)
+
+
+def search(page, text):
+    page.get_by_role("searchbox", name="Search").fill(text)
+    page.keyboard.press("Enter")
+
+
+def choose(within, action):
+    button(within, "Actions").click()
+    button(within, action).click()
+
+
+def choose_in_account(page, action):
+    page.locator(".account > button").click()
+    with page.expect_event("load"):
+        button(page, action).click()
+
+
+def field(within, name):
+    """The control of a parameter or a filter. Those of a template's files have a number."""
+    return within.locator(f":is([name='{name}'], [name^='{name}-']):not([type=file], dialog *)")
+
+
+def fill(within, **fields):
     for name, text in fields.items():
-        page.get_by_label(name, exact=True).fill(text)
+        field(within, name).fill(text)
 
 
 def shown_job(page, state):
@@ -109,16 +155,31 @@ def printed(cluster, folder, content):
     return f"jobs/{job}"
 
 
-def findings(page, name, node_modules):
-    """The violations of accessibility and width, in each colour scheme and window size."""
+def unreached_by_tab(page):
+    """The visible controls that never get the focus, or do not show it."""
+    for _ in range(page.evaluate(WATCH_FOCUS) + 2):
+        page.keyboard.press("Tab")
+    return page.evaluate("[...unreached].filter((e) => e.isConnected).map((e) => e.outerHTML)")
+
+
+def findings(page, name, node_modules, menu=None):
+    """The violations of accessibility and width, in each colour scheme and window size.
+
+    The button `menu` is pressed for each check, and its menu stays open after the last.
+    """
     found = []
     page.evaluate((node_modules / "axe-core/axe.min.js").read_text())
     for look, (scheme, width) in LOOKS.items():
+        if menu:
+            page.keyboard.press("Escape")
         page.emulate_media(color_scheme=scheme)
         page.set_viewport_size({"width": width, "height": 720})
         if folder := os.environ.get("TIEBEAM_SCREENSHOTS"):
             path = Path(folder, f"{look}-{name}.png")
             page.screenshot(path=path, full_page=True, caret="initial")
+        if menu:
+            menu.press("Enter")
+            expect(page.locator(":popover-open")).to_be_visible()
         found += [f"{look}: {finding}" for finding in page.evaluate(FINDINGS)]
         if page.evaluate("document.documentElement.scrollWidth") > width:
             found.append(f"{look}: the page is wider than the window")

@@ -96,7 +96,7 @@ def test_the_nodes_that_are_behind_are_named(site, cluster):
     with launcher() as launch:
         profile = Profile(launch())
         page = profile.open(cluster.master(), "templates")
-        expect(row(page, site.name).get_by_text("12", exact=True)).to_be_visible()
+        expect(row(page, site.name).get_by_text("n12", exact=True)).to_be_visible()
         profile.close()
 
 

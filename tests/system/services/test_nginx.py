@@ -6,7 +6,7 @@ import pytest
 import yaml
 from playwright.sync_api import expect
 
-from lab.browser import Profile, button, launcher, preview_and_start, row
+from lab.browser import Profile, choose, launcher, preview_and_start, row
 from lab.buckets import problems
 from lab.cluster import wait_for
 from lab.nginx import (
@@ -127,8 +127,8 @@ def test_drift_is_shown_and_overwritten_only_on_request(cluster):
     with launcher() as launch:
         profile = Profile(launch())
         page = profile.open(cluster.master(), "templates")
-        expect(row(page, "nginx")).to_contain_text("node 12")
-        button(page, "Overwrite").click()
+        expect(row(page, "nginx").locator("td").nth(-2).locator(".badge")).to_have_text("n12")
+        choose(page, "Overwrite")
         preview_and_start(page)
         profile.close()
     wait_for_text(cluster, 8000, "two")

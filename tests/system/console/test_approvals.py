@@ -1,0 +1,127 @@
+"""The two-person rule: `admin` plans and applies, and `lea` approves."""
+
+import contextlib
+
+import pytest
+from playwright.sync_api import expect
+
+from lab.approvals import REFUSAL, Rule, new_value, plan
+from lab.browser import (
+    MARKUP,
+    Profile,
+    button,
+    card,
+    fill,
+    findings,
+    shown_job,
+    unreached_by_tab,
+    visit,
+)
+from lab.cluster import PASSWORD
+
+
+@pytest.fixture(scope="module")
+def cluster(template_cluster):
+    return template_cluster(1)
+
+
+@pytest.fixture(scope="module")
+def page(browser, cluster):
+    with contextlib.closing(Profile(browser)) as profile:
+        yield profile.open(cluster.nodes[0])
+
+
+@pytest.fixture(scope="module", autouse=True)
+def rule(cluster):
+    return Rule(cluster).turn_on()
+
+
+@pytest.fixture(scope="module")
+def lea(browser, cluster, rule):
+    with contextlib.closing(Profile(browser)) as profile:
+        yield profile.open(cluster.nodes[0], user="lea")
+
+
+def approve(page, planned):
+    visit(page, f"jobs/{planned}")
+    button(page, "Approve").click()
+    expect(page.locator("main")).to_contain_text("Approved by lea")
+
+
+def test_a_change_is_planned_approved_and_applied(page, lea, cluster):
+    visit(page, "start/config_set?path=app/port&value=443")
+    page.get_by_label("Reason").fill(MARKUP)
+    button(page, "Preview").click()
+    button(page, "Start").click()
+    expect(page.get_by_role("alert")).to_contain_text(REFUSAL)
+    page.once("dialog", lambda question: question.accept())
+    planned = page.locator("#answer").get_by_role("link", name="plan").inner_text().split()[-1]
+    visit(page, f"jobs/{planned}")
+    button(page, "Apply").click()
+    expect(page.locator(".notice.bad")).to_contain_text(REFUSAL)
+    expect(button(page, "Approve")).to_have_count(0)
+
+    approve(lea, planned)
+    expect(lea.locator(".change")).to_have_text("app/port not set → 443")
+    expect(lea.locator(".cause")).to_contain_text(f"admin: {MARKUP}")
+    expect(button(lea, "Apply")).to_have_count(0)
+    assert cluster.exec("config_get", path="app/port").name == "FAILED"
+
+    expect(page.locator(".notice.good")).to_contain_text("Approved by lea")
+    button(page, "Apply").click()
+    expect(page.locator(".cause")).to_contain_text(f"{MARKUP}. Approved by lea as plan {planned}")
+    shown_job(page, "ok")
+    assert cluster.client.config_get("app/port") == 443
+    page.go_back()
+    expect(page.locator("main .notice")).to_contain_text("has been applied")
+    expect(button(page, "Apply")).to_have_count(0)
+
+
+@pytest.mark.long
+def test_the_open_form_starts_its_plan_after_the_approval(page, lea):
+    visit(page, "start/command_run")
+    fill(page, argv="/bin/sh\n-c\necho agreed")
+    button(page, "Preview").click()
+    answer = page.locator("#answer")
+    button(answer, "Start").click()
+    expect(page.get_by_role("alert")).to_contain_text(REFUSAL)
+    approve(lea, answer.get_by_role("link", name="plan").inner_text().split()[-1])
+    expect(lea.get_by_text("echo agreed").last).to_be_visible()
+    expect(card(lea, "Preview")).to_contain_text("n11")
+    button(answer, "Start").click()
+    expect(page.locator(".output")).to_have_text("agreed")
+
+
+@pytest.mark.long
+def test_a_secret_is_hidden_from_the_approver_and_typed_again(page, lea, cluster, node_modules):
+    user = {"username": "gina", "userid": 4000, "group": "exausers", "password": PASSWORD}
+    approve(lea, planned := plan(cluster.client, "user_create", user))
+    expect(lea.locator(".notice", has_text="cannot review")).to_contain_text("password")
+    assert PASSWORD not in lea.content()
+    assert not (found := findings(lea, "approved", node_modules)), found
+    assert not unreached_by_tab(lea)
+    visit(page, f"jobs/{planned}")
+    button(page, "Apply").click()
+    fill(page, password=PASSWORD)
+    button(page, "Start").click()
+    shown_job(page, "ok")
+    cluster.connect("gina").login()
+
+
+@pytest.mark.long
+def test_an_applied_plan_keeps_its_countdown(page, lea, cluster):
+    approve(lea, planned := plan(cluster.client, "config_set", new_value(), confirm_within_s=600))
+    expect(card(lea, "Preview")).to_contain_text("within 600 s")
+    visit(page, f"jobs/{planned}")
+    button(page, "Apply").click()
+    button(page, "Confirm").click()
+    expect(page.get_by_role("timer")).to_be_hidden()
+
+
+@pytest.mark.long
+def test_an_administrator_outside_the_group_cannot_approve(profile, cluster, rule):
+    rule.user("otto", "exaadm")
+    planned = plan(cluster.client, "config_set", new_value())
+    page = profile.open(cluster.nodes[0], f"jobs/{planned}", "otto")
+    button(page, "Approve").click()
+    expect(page.locator(".notice.bad")).to_contain_text("leads")
