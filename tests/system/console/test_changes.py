@@ -134,6 +134,7 @@ def test_markup_stays_text_in_diffs_and_sentences(page, cluster):
     expect(page.locator("main img")).to_have_count(0)
 
 
+@pytest.mark.long
 def test_values_that_look_like_nodes_or_times_are_shown_as_they_are(page, cluster):
     path, old, new = "app/node 11", "drain node 12", "2026-11-22T03:00:00Z"
     job = show_change(page, cluster, old, new, path)

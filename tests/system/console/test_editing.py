@@ -294,6 +294,7 @@ def test_edit_stops_at_a_changed_value_and_a_logout_clears_the_form(profile, clu
     expect(page.locator("#job-form")).to_have_count(0)
 
 
+@pytest.mark.long
 def test_leaving_a_changed_form_asks_first(profile, cluster):
     page, questions = profile.open(cluster.nodes[0], "start/config_set"), []
 

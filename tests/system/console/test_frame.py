@@ -82,6 +82,7 @@ def test_the_search_opens_a_page_that_leads_to_its_history(page, cluster):
         expect(page.locator(".notice.busy")).to_contain_text(text.strip())
 
 
+@pytest.mark.long
 def test_the_search_takes_any_other_text_to_the_history(page):
     for text in ("admin", MARKUP, "javascript:alert(1)", "../x?a=1&b#c%", "__proto__"):
         search(page, text)
@@ -142,6 +143,7 @@ def test_jobs_have_three_filters_in_sight_and_a_switch_for_automatic_runs(page):
         expect(rows).to_have_count(0)
 
 
+@pytest.mark.long
 def test_a_recent_time_is_an_age_and_the_account_switches_its_zone(browser, cluster):
     job = wait_for_record(cluster, cluster.client.config_set("app/aged", 1).job_id)
     at = datetime.fromisoformat(cluster.client.info(job)["stages"]["submitted"])
@@ -221,6 +223,7 @@ def test_the_last_20_runs_are_bars_by_duration_and_outcome(page, cluster):
     cluster.output("template_remove", name="often")
 
 
+@pytest.mark.long
 def test_a_run_of_a_schedule_is_a_bar_that_leads_to_its_job(page):
     visit(page, "schedules/tick")
     card(page, "The last runs").get_by_role("link", name="ok after").first.click()

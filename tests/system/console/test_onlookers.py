@@ -11,9 +11,9 @@ from lab.cluster import PORT, wait_for
 from lab.records import wait_for_access_records
 from lab.templates import Template
 
-SOME = ["", "nodes", "jobs/{rollout}", "jobs/{waiting}"]
-ALL = [
-    *SOME,
+pytestmark = pytest.mark.long
+PATHS = [
+    *("", "nodes", "jobs/{rollout}", "jobs/{waiting}"),
     *("nodes/n11", "databases", "devices", "devices/spare", "firmware", "config/app", "files"),
     *("templates", "templates/motd", "schedules", "schedules/nightly", "jobs", "jobs/{plan}"),
     *("history", "access", "feeds", "plugins", "start", "start/template_set?-edit=motd"),
@@ -56,30 +56,21 @@ def jobs(cluster):
     }
 
 
-@pytest.mark.parametrize(
-    ("group", "paths"),
-    [
-        pytest.param("exausers", SOME, id="some"),
-        *(
-            pytest.param(group, ALL, id=group, marks=pytest.mark.long)
-            for group in ("exausers", "monitor", "auditor", "exaadm")
-        ),
-    ],
-)
-def test_pages_record_only_the_login_and_audited_reads(profile, cluster, jobs, group, paths):
-    user = f"{group}{len(paths)}"
+@pytest.mark.parametrize("group", ["exausers", "monitor", "auditor", "exaadm"])
+def test_pages_record_only_the_login_and_audited_reads(profile, cluster, jobs, group):
+    user = f"of_{group}"
     cluster.user(user, group)
     profile.context.add_init_script(QUIET)
     page = profile.open(cluster.nodes[0], "feeds", user)
-    for path in paths:
+    for path in PATHS:
         visit(page, path.format(**jobs))
         wait_for("the page's calls", lambda: page.evaluate("window.wasQuiet"))
         if group == "exausers":
             assert "salaries" not in page.content(), path
             expect(page.locator(".chart a, .band, #pages .badge")).to_have_count(0)
-    if paths is ALL:
-        wait_for_access_records(cluster, f"after_{user}")
-    records = wait_for("the login", lambda: list(cluster.client.history(user=user)))
+    wait_for_access_records(cluster, f"after_{user}")
+    records = cluster.client.history(user=user)
     found = {(one.get("audit") or one["name"], one.get("object")) for one in records}
+    assert ("login", "basic") in found
     allowed = {("login", "basic"), ("firmware_status", None)}
     assert found <= allowed | {("auditor_read", job) for job in jobs.values() if group == "auditor"}

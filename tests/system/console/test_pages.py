@@ -231,7 +231,7 @@ def test_the_timeline_tells_what_still_runs_and_on_a_phone_who_did_what(page, da
     assert "alice" in row(page, "before the sale").inner_text()
     page.set_viewport_size({"width": 1280, "height": 720})
     visit(page, "history?device=web-01")
-    expect(page.locator(".notice p").first).to_contain_text("firmware_flash")
+    expect(page.locator(".notice p")).to_contain_text(["web-01 is", "firmware_flash"])
     visit(page, "config/app/web")
     expect(row(page, "before the sale")).to_contain_text("workers: 8 → 16")
 
