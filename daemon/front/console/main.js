@@ -25,7 +25,7 @@ import { timeline } from "./pages/timeline.js";
 import { takeOidcAnswer } from "./oidc.js";
 import { initSession, session } from "./session.js";
 import { frame } from "./view/frame.js";
-import { refreshProblemCounts } from "./view/device-health.js";
+import { refreshProblemCounts } from "./view/health.js";
 import { loadNodeNames } from "./view/words.js";
 import { refreshUnconfirmed, watchUnconfirmed } from "./view/unconfirmed.js";
 

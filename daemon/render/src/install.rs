@@ -176,6 +176,7 @@ impl<'a> Installer<'a> {
         // A full disk must not prevent the restore.
         let _ = self.save_record();
         match self.restore() {
+            Ok(()) if self.request.is_standalone => format!("{why}; the old files are in place"),
             Ok(()) => why,
             Err(also) => format!("{why}, and the old files may not be in use: {also}"),
         }

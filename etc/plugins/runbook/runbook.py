@@ -45,6 +45,7 @@ class Run:
         self._title = f"{self._call['name']}, run {self.name},"
         self._place: list[str] = []
         self._used: set[str] = set()
+        self._has_begun = "resume" in self.params
         self._may_repeat = True
         if "resume" in self.params:
             if not re.fullmatch(r"\d+\.\d+-\d+", self.name):
@@ -60,6 +61,8 @@ class Run:
         if not isinstance(error, tiebeam.TiebeamError):
             sys.__excepthook__(kind, error, trace)
         remedy = f"to go on, give `resume: {self.name}`"
+        if not self._has_begun:
+            remedy = "no step has run, so start a new run"
         if isinstance(error, tiebeam.Indeterminate):
             remedy = "check that step's target, and start a new run for the rest"
         print(f"{kind.__name__}: {' '.join(str(error).split())}; {remedy}")
@@ -81,6 +84,7 @@ class Run:
             request_id=hashlib.sha256(f"{self._title} {label}".encode()).hexdigest(),
             reason=f"{self._title} {label}, for {self._call['user']}",
         )
+        self._has_begun = True
         is_old = _sequence(job_id) < _sequence(self._call["job"])
         had_ended = is_old and bool(self.client.info(job_id).get("outcome"))
         print(f"{label}: job {job_id}{', which ran earlier' if had_ended else ''}")

@@ -171,6 +171,9 @@ fn wrap_unknown_flags(words: Vec<String>, known: &[&clap::Command]) -> Vec<Strin
                 wrapped.push(job_flags::wrap(&word, &mut rest, |it| {
                     option_arity(it, known).is_some()
                 }));
+                let has_value = wrapped.iter().any(|it| !it.starts_with('-') && !is_bare_word(it));
+                let stray = rest.next_if(|next| has_value && is_bare_word(next));
+                wrapped.extend(stray.map(|word| format!("--param=={word}")));
             }
             _ => wrapped.push(word),
         }

@@ -69,14 +69,13 @@ impl RunnableSubcommand for ApproveCommand {
         if is_plan && !self.yes && !prompt::ask_confirmation("Approve this?")? {
             return Ok(CliExitStatus::JobFailed);
         }
-        // A dry run that is still running may become a plan, which nobody has reviewed.
-        if !is_plan && record["mode"] == "dry_run" && record["ended"] != true {
-            return Err(CliError::usage("the dry run has not ended; try again when it has"));
+        // Only what was shown is approved, even if a running dry run has just become a plan.
+        let options =
+            StartOptions { reason: self.reason, dry_run: !is_plan, ..StartOptions::default() };
+        let result = client.exec("approval_grant", json!({"plan": self.plan}), &options)?;
+        if !is_plan && result.result_code == 0 {
+            return Err(CliError::usage("the plan was not ready; try again"));
         }
-        let options = StartOptions { reason: self.reason, ..StartOptions::default() };
-        print_job_result(
-            &client.exec("approval_grant", json!({"plan": self.plan}), &options)?,
-            session,
-        )
+        print_job_result(&result, session)
     }
 }

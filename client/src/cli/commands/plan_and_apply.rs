@@ -1,5 +1,6 @@
 //! `tiebeam plan` and `tiebeam apply`: show what a job would do, then do exactly that.
 
+use super::config::ConfigWriteCliArgs;
 use super::exec::run_and_wait;
 use super::exec_and_start_args::JobInvocationArgs;
 use super::result_printer::print_job_result;
@@ -7,6 +8,7 @@ use super::subcommand_trait::RunnableSubcommand;
 use crate::cli::args::time_parsing;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::progress_bar::is_stderr_interactive;
 use crate::cli::session::CliSession;
 use std::time::Duration;
 
@@ -24,13 +26,32 @@ pub struct PlanJobCommand {
     invocation: JobInvocationArgs,
 }
 
+/// Returns whether the two-person rule is on.
+pub(super) fn print_approval_note(session: &mut CliSession, id: &str) -> bool {
+    let info = session.client().ok().and_then(|client| client.info(id).ok()).unwrap_or_default();
+    let Some(group) = info["open_plan"]["approvers"].as_str() else { return false };
+    session
+        .print_note_to_stderr(&format!("unless it is free, ask {group} for: tiebeam approve {id}"));
+    true
+}
+
+/// Says how to go on after a `--dry-run`. A script that needs no approval gets no new output.
+pub(super) fn print_next_step(session: &mut CliSession, id: &str) {
+    if print_approval_note(session, id) || is_stderr_interactive() {
+        session.print_note_to_stderr(&format!("apply with: tiebeam apply {id}"));
+    }
+}
+
 impl RunnableSubcommand for PlanJobCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let invocation = JobInvocationArgs { dry_run: true, ..self.invocation };
         let result = run_and_wait(&invocation, session)?;
         let status = print_job_result(&result, session)?;
         match result.result_plan.as_ref().and_then(|plan| plan["plan"].as_str()) {
-            Some(id) => session.print_note_to_stderr(&format!("apply with: tiebeam apply {id}")),
+            Some(id) => {
+                print_approval_note(session, id);
+                session.print_note_to_stderr(&format!("apply with: tiebeam apply {id}"));
+            }
             None if result.result_code != 0 => {}
             None => session
                 .print_note_to_stderr("no plan is saved: the job only reads, or a node is older"),
@@ -68,6 +89,9 @@ pub struct ApplyPlanCommand {
     /// Must equal the value given to `tiebeam plan --confirm-within` (default: that value)
     #[arg(long, value_name = "TIME", value_parser = time_parsing::parse_seconds)]
     confirm_within: Option<Duration>,
+    /// Wait for the rollouts of the templates that the change concerns, and fail with them
+    #[arg(long)]
+    wait: bool,
 }
 
 impl RunnableSubcommand for ApplyPlanCommand {
@@ -84,6 +108,14 @@ impl RunnableSubcommand for ApplyPlanCommand {
             plan: Some(self.plan),
             ..JobInvocationArgs::default()
         };
-        print_job_result(&run_and_wait(&invocation, session)?, session)
+        let result = run_and_wait(&invocation, session)?;
+        match print_job_result(&result, session)? {
+            CliExitStatus::Ok => {
+                let options =
+                    ConfigWriteCliArgs { reason: None, confirm_within: None, wait: self.wait };
+                options.wait_for_rollouts(session, &result)
+            }
+            failure => Ok(failure),
+        }
     }
 }

@@ -122,7 +122,7 @@ fn print_preview(
     session.print_result(&if screen.json { screen.render_value(plan) } else { text })?;
     let has_failed = nodes.values().any(|node| node["result"] == "failed");
     if !has_failed && !screen.json {
-        session.print_note_to_stderr(&format!("apply with: tiebeam apply {}", result.result_jobid));
+        super::plan_and_apply::print_next_step(session, &result.result_jobid);
     }
     Ok(if has_failed { CliExitStatus::JobFailed } else { CliExitStatus::Ok })
 }

@@ -76,6 +76,11 @@ impl RunnableSubcommand for VerifyJobFilesCommand {
         if report.problem_count > 0 {
             return Ok(CliExitStatus::JobFailed);
         }
+        if report.lines == 0 {
+            session.print_warnings(vec![
+                "there are no records, so this proves nothing; check the path".to_owned(),
+            ]);
+        }
         session.print_note_to_stderr(&self.describe_signatures(&report, signed_to, screen));
         Ok(CliExitStatus::Ok)
     }

@@ -197,8 +197,7 @@ impl State {
             PlannedStateWrite::ApiTokenRevoke { id } => drop(pending.api_tokens.remove(&**id)),
             PlannedStateWrite::ResolveUnconfirmed { job } => pending.resolved = Some(job.clone()),
             PlannedStateWrite::Approve { plan, by } => {
-                self.open_plan(plan)
-                    .ok_or_else(|| refused(plan, "it is used or expired".into()))?;
+                self.open_plan(plan).ok_or_else(|| refused(plan, "is used or expired".into()))?;
                 pending.approval = Some([plan.clone(), by.clone()]);
             }
             PlannedStateWrite::File { change } => self.stage_bucket_file_change(change, pending)?,

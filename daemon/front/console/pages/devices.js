@@ -15,7 +15,7 @@ import {
   table,
   badge,
 } from "../view/widgets.js";
-import { note } from "../view/device-health.js";
+import { note } from "../view/health.js";
 import { jobTitle, label } from "../view/words.js";
 
 /** The interval is long because a probe logs in to every machine. */

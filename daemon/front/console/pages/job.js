@@ -31,6 +31,7 @@ import {
   historyButton,
   jobLink,
   notice,
+  pageLink,
 } from "../view/widgets.js";
 import { jobTitle, nodeName, nodeNames } from "../view/words.js";
 
@@ -115,10 +116,12 @@ async function buttons(info, plan) {
       at || ofPlan ? "" : "primary",
     );
   const retry = await retryParams(info, schema.properties);
+  const again = { ...info.parameters };
+  delete again.expect_revision;
   const runs = [
     output?.next && output.counts?.ready && ["Apply the plan", { plan: info.job }],
     retry && ["Retry failed", retry],
-    !ofPlan && ["Run again", info.parameters],
+    !ofPlan && !info.open_plan?.approved_by && ["Run again", again],
   ];
   return Promise.all([
     ofPlan,
@@ -133,7 +136,10 @@ function title(info) {
   const took = (Date.parse(committed ?? finished) || Date.now()) - Date.parse(submitted);
   return html`<h1>
     ${info.mode === "dry_run" ? "Plan:" : null} ${jobTitle(info.name)}
-    <span class="subject">${target(info)}</span> ${stateBadge(info)}
+    <span class="subject"
+      >${/^template_(set|apply)$/.test(info.name) ? pageLink(`templates/${info.parameters.name}`, info.parameters.name) : target(info)}</span
+    >
+    ${stateBadge(info)}
     <small>${formatDuration(took)} · ${info.name}</small>
   </h1>`;
 }

@@ -4,7 +4,7 @@
 import { pageUrl } from "../address.js";
 import { backgroundLoader, call, readIfAllowed } from "../api.js";
 import { html } from "../lib/lit-html.js";
-import { DOWN_STATES, IS_BAD, loadAreas, loadDeviceStates, note } from "../view/device-health.js";
+import { DOWN_STATES, IS_BAD, loadAreas, loadDeviceStates, note } from "../view/health.js";
 import {
   HistoryPager,
   OpenedJobs,
@@ -110,12 +110,7 @@ function clusterProblems(/** @type {any} */ cluster, /** @type {any[]} */ feeds)
     ({ name, error }) => error && !texts.some((text) => text.includes(`the feed ${name} `)),
   );
   texts.push(...unreported.map(({ name, error }) => `the feed ${name} cannot deliver: ${error}`));
-  return texts.map(
-    (text) =>
-      html`<p class="notice bad">
-        ${text.split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : linked(readable(part))))}
-      </p>`,
-  );
+  return texts.map((text) => html`<p class="notice bad">${linked(readable(text))}</p>`);
 }
 
 /** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */

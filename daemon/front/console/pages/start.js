@@ -105,6 +105,10 @@ class Form {
       inputWarnings.push(...warnings);
     }
     this.inputWarnings = inputWarnings;
+    // *Edit* has filled in the revision of its own path, which says nothing of another.
+    const { path, expect_revision } = this.route.query;
+    if (params.path !== path && String(params.expect_revision) === expect_revision)
+      delete params.expect_revision;
     return {
       params,
       reason: data.get("-reason") || undefined,

@@ -96,7 +96,8 @@ export function timeline({ query }) {
           ),
           left_out ? html`<p><a href=${older}>${left_out} older rows</a></p>` : null,
         ])}`;
-      return 10_000;
+      // An answer about a device probes it, and a probe logs in to the machine.
+      return query.about?.startsWith("device:") ? 60_000 : 10_000;
     },
   };
 }

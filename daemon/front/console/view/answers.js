@@ -22,9 +22,10 @@ const OTHER_KINDS = [
 
 /** @param {string} text */
 export function linked(text) {
-  const pieces = escapeInvisible(realPaths(text)).split(/("[^"]*"|\w(?:[\w./:@~-]*\w)?)/);
+  const pieces = escapeInvisible(realPaths(text)).split(/("[^"]*"|`[^`]*`|\w(?:[\w./:@~-]*\w)?)/);
   return pieces.map((word, at) => {
     if (at % 2 === 0 || word.startsWith('"')) return word;
+    if (word.startsWith("`")) return html`<code>${word.slice(1, -1)}</code>`;
     const before = pieces[at - 1] === " " ? pieces[at - 2]?.toLowerCase() : "";
     const kind = pieces[at - 4]?.toLowerCase() === "the" ? before : "";
     if (/^\d{4}-\d\d-\d\dT[\d:.]+Z$/.test(word) && Date.parse(word)) return exactTime(word);

@@ -4,7 +4,7 @@ import { pageUrl } from "../address.js";
 import { html } from "../lib/lit-html.js";
 import { escapeInvisible, isMap, isSecret } from "./json.js";
 import { badge } from "./widgets.js";
-import { nodeNames, plural, realPaths } from "./words.js";
+import { nodeName, nodeNames, plural, realPaths } from "./words.js";
 
 const CONTEXT = 3;
 const INLINE_CHARS_MAX = 60;
@@ -170,10 +170,16 @@ function unified(text) {
 export function renderedDiff(nodes = {}) {
   /** @type {Map<string, string[]>} */
   const groups = new Map();
-  for (const [id, node] of Object.entries(nodes))
-    groups.set(JSON.stringify(node), [...(groups.get(JSON.stringify(node)) ?? []), id]);
-  return [...groups.values()].map((ids) => {
-    const { result, diff: text, error } = nodes[ids[0]];
+  for (const [id, node] of Object.entries(nodes)) {
+    const common = (/** @type {string} */ line) => line.replaceAll(nodeName(id), "{node}");
+    const key = JSON.stringify({
+      ...node,
+      diff: node.diff?.replace(/^--- \/.*\n\+\+\+ .*|^\/.*/gm, common),
+    });
+    groups.set(key, [...(groups.get(key) ?? []), id]);
+  }
+  return [...groups].map(([key, ids]) => {
+    const { result, diff: text, error } = ids.length > 1 ? JSON.parse(key) : nodes[ids[0]];
     return html`<div class="change">
       <h3>Rendered on ${nodeNames(ids)} ${badge(result)}</h3>
       ${error ? html`<p class="error">${escapeInvisible(error)}</p>` : null} ${unified(text ?? "")}

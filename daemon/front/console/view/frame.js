@@ -3,7 +3,7 @@
 import { ROOT, pageUrl } from "../address.js";
 import { html, nothing } from "../lib/lit-html.js";
 import { logOut, session } from "../session.js";
-import { problemCount } from "./device-health.js";
+import { problemCount } from "./health.js";
 import { escapeInvisible } from "./json.js";
 import { searchField } from "./search.js";
 import { formatDuration, isUtc, switchZone } from "./time.js";

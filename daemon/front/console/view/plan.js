@@ -26,6 +26,9 @@ export function planView({ result_plan: plan, result_output: output }) {
     plan.targets ? targetList(plan.targets) : plan.diff.length || !output ? diff(plan.diff) : null,
     isRollout ? renderedDiff(output) : renderValue(output),
     renderedDiff(plan.rollout),
+    plan.templates?.length
+      ? html`<p>These templates read it: ${plan.templates.join(", ")}.</p>`
+      : null,
     plan.confirm_within_s
       ? html`<p>It is reverted unless it is confirmed within ${plan.confirm_within_s} s.</p>`
       : null,

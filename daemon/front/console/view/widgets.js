@@ -146,7 +146,7 @@ function placeMenu({ currentTarget }) {
   const { bottom, right } = button.getBoundingClientRect();
   button.popoverTargetElement = list;
   list.style.top = `${scrollY + bottom + 4}px`;
-  list.style.left = `max(0.5rem, ${right}px - 14rem)`;
+  list.style.left = `max(0.5rem, ${Math.min(right, innerWidth - 8)}px - 14rem)`;
 }
 
 /** @param {unknown} title @param {unknown} items */

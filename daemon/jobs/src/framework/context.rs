@@ -109,11 +109,11 @@ impl Run {
     /// Runs a job function that scans the history, on a thread where it may block.
     pub fn run_history_scan(
         self,
-        function: impl FnOnce(&Run, &dyn JobHistoryReader) -> Result<Value, JobError> + Send + 'static,
+        scan: impl FnOnce(&Run, &dyn JobHistoryReader) -> Result<Value, JobError> + Send + 'static,
     ) -> BoxFuture<'static, Result<Value, JobError>> {
         let environment = self.shared.environment.clone();
         Box::pin(async move {
-            environment.history().read_history(Box::new(move |it| function(&self, it))).await
+            environment.history().read_history(Box::new(move |it| scan(&self, it))).await
         })
     }
 

@@ -33,8 +33,10 @@ pub(super) async fn observe(run: &Run, about: &str) -> States {
     };
     let mut states = States::new();
     if let Some(name) = named("device:", "devices") {
-        let params =
-            json!({"devices": name, "checks": ["state", "bmc"], "timeout_s": PROBE_TIMEOUT_S});
+        let params = json!({
+            "devices": name, "checks": ["state", "power"], "max_age_s": 0,
+            "timeout_s": PROBE_TIMEOUT_S,
+        });
         let table = read(run, "device_status", params).await;
         let sentences = table.and_then(|table| device(run, name, &table["rows"][0]));
         states.insert(format!("device:{name}"), sentences.unwrap_or_default());
@@ -56,7 +58,9 @@ fn device(run: &Run, name: &str, row: &Value) -> Option<Vec<String>> {
     };
     let mut text = format!("{name} is {condition}, as probed at {probed}");
     // A device without ssh or a port is degraded for good, and that is no fault.
-    let has_fault = row["bmc"].as_str().is_some_and(|it| !["ok", "skipped"].contains(&it));
+    let has_fault = row["power"]
+        .as_str()
+        .is_some_and(|it| ["bad", "failed", "refused", "silent"].contains(&it));
     let why = row["why"].as_str().filter(|_| word != "off");
     text.extend(why.filter(|_| !has_fault).map(|why| format!(" ({why})")));
     let state = run.state();

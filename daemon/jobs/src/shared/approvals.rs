@@ -79,7 +79,8 @@ pub fn check_call(
                 return Ok(());
             }
             format!(
-                "the approval expires at {end}; let `not_before` and `start_within_s` end before that"
+                "the approval expires at {end}; let `not_before` and `start_within_s` end before \
+                 that"
             )
         }
         None if ["template_set", "plugin_add"].contains(&job.name) => {

@@ -91,7 +91,8 @@ pub fn explain(
     // The rows of a path cover the whole history, unless the caller gives a period.
     let is_whole = is(&kinds::PATH) && question.since.is_none();
     let dated = |text: &str| if is_whole { text.to_owned() } else { question.with_period(text) };
-    let counts = dated(&report.summary_sentence(!live.is_empty()));
+    let lacks_master = question.lacks_master();
+    let counts = dated(&report.summary_sentence(!live.is_empty(), lacks_master));
     if !question.sees_all && !is(&kinds::JOB) {
         let none = (about.is_some() && report.tally.is_empty()).then(|| dated("None concerns it."));
         sentences.insert(0, format!("You see only your own jobs. {}", none.unwrap_or(counts)));
@@ -100,7 +101,7 @@ pub fn explain(
     }
     let at = if live_comes_first { sentences.len().min(1) } else { sentences.len() };
     sentences.splice(at..at, live);
-    if question.until.is_none() && cluster.is_some_and(|cluster| !cluster.has_master()) {
+    if lacks_master {
         sentences.push("This node knows no master now, so no job can start on it.".to_owned());
     }
     let namesakes = about.iter().flat_map(|subject| &subject.namesakes);

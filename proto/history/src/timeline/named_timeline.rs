@@ -148,10 +148,10 @@ impl Answer<'_> {
         let is_new = |event: &&Record| event.at() >= self.question.start_time();
         let events = failover.filter(is_new).into_iter().chain(open.iter().map(|it| it.0));
         Vec::from_iter(events).into_iter().try_for_each(|event| self.event(event))?;
+        self.suspects(subject, change, recent)?;
         if let Some(run) = recent.newest(|run| run.cause.missed.is_some()) {
             self.missed_runs(run)?;
         }
-        self.suspects(subject, change, recent)?;
         if *subject.kind == kinds::TEMPLATE {
             self.last_effective_rollout(subject)?;
         } else if *subject.kind == kinds::DEVICE {

@@ -168,6 +168,16 @@ fn describe_no_outage(
         _ if question.until.is_none() && question.is_offline(node) => {
             format!("{name} does not answer now.")
         }
+        _ if question.lacks_master() => {
+            format!("This node has no record of an outage of {name} {}.", question.period())
+        }
+        // The record of an outage that lasts may be older than the bundle.
+        joined
+            if question.source.live_cluster().is_none()
+                && joined < Some(question.default_since) =>
+        {
+            format!("No outage of {name} began {}.", question.period())
+        }
         Some(added) if added > question.start_time() => {
             format!("{name} had no outage {}. It joined at {added}.", question.period())
         }

@@ -69,6 +69,9 @@ pub fn periods(
         outages(&placed).iter().map(|it| (Some(it.node), "offline", it.from.or(it.to), it.to)),
     );
     all.retain(|(.., to)| to.is_none_or(|to| to >= start));
-    let row = |(node, state, from, to): (_, _, Option<Time>, _)| json!({"node": node, "state": state, "from": from.max(Some(start)), "to": to});
+    let row = |(node, state, from, to): (_, _, Option<Time>, _)| {
+        let from = from.max(Some(start));
+        json!({"node": node, "state": state, "from": from, "to": to})
+    };
     Ok(all.into_iter().map(row).collect())
 }

@@ -90,6 +90,11 @@ impl TimelineQuery<'_> {
         !self.sees_all && self.visible_database.is_none()
     }
 
+    /// Without a master nothing is recorded, so the lack of a record is no all-clear.
+    pub(super) fn lacks_master(&self) -> bool {
+        self.until.is_none() && self.source.live_cluster().is_some_and(|it| !it.has_master())
+    }
+
     pub(super) fn is_offline(&self, node: u32) -> bool {
         self.source.live_cluster().is_some_and(|cluster| cluster.is_offline(node))
     }
@@ -137,10 +142,11 @@ impl TimelineQuery<'_> {
 impl HistoryTimelineReport {
     /// Summarises the totals in one sentence. The sentence claims that nothing happened only if the
     /// entire period was scanned.
-    pub fn summary_sentence(&self, has_live_jobs: bool) -> String {
+    pub fn summary_sentence(&self, has_live_jobs: bool, lacks_master: bool) -> String {
         let quiet = match self.coverage {
             HistoryScanCoverage::Complete if !self.tally.is_empty() => NO_CHANGE,
             HistoryScanCoverage::Complete if has_live_jobs => "No job has ended.",
+            HistoryScanCoverage::Complete if lacks_master => "This node has no record.",
             HistoryScanCoverage::Complete => NOTHING,
             _ => "The records that were read have no job that changed something or failed.",
         };

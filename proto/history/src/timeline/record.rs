@@ -131,6 +131,7 @@ impl Record {
             && (&self.name, self.outcome, &self.parameters)
                 == (&other.name, other.outcome, &other.parameters)
             && self.result.result_desc == other.result.result_desc
+            && (self.is_rollout() || last_words(self) == last_words(other))
     }
 
     /// Whether an error or a problem has the name or the value of something that this job changed.
@@ -169,6 +170,12 @@ impl Record {
             && self.name != "device_trust"
             && !(has_results && self.results().all(is_idle))
     }
+}
+
+/// What the first failed command has printed last, without its times and process ids.
+fn last_words(job: &Seen) -> Option<String> {
+    let failed = job.commands.iter().filter(|it| it.has_failed()).min_by_key(|it| it.node)?;
+    Some(failed.last_line.replace(char::is_numeric, ""))
 }
 
 /// Whether `text` has `name` as a whole word.

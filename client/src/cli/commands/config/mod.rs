@@ -60,10 +60,10 @@ pub(super) struct ConfigWriteCliArgs {
     pub(super) reason: Option<String>,
     /// Revert the change unless `tiebeam confirm` comes in this time: 90s, 5m
     #[arg(long, value_name = "TIME", value_parser = time_parsing::parse_seconds)]
-    confirm_within: Option<Duration>,
+    pub(super) confirm_within: Option<Duration>,
     /// Wait for the rollouts of the templates that the change concerns, and fail with them
     #[arg(long)]
-    wait: bool,
+    pub(super) wait: bool,
 }
 
 impl ConfigWriteCliArgs {

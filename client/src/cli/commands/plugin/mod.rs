@@ -119,7 +119,7 @@ fn add(
     let result = client.exec("plugin_add", json!({"file": file}), options)?;
     let status = result_printer::print_job_result(&result, session)?;
     if options.dry_run && result.result_code == 0 && !session.screen.json {
-        session.print_note_to_stderr(&format!("apply with: tiebeam apply {}", result.result_jobid));
+        super::plan_and_apply::print_next_step(session, &result.result_jobid);
     }
     Ok(status)
 }

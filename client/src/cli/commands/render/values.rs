@@ -36,11 +36,9 @@ fn permit_hint(path: &str) -> String {
 fn explain_refusal(error: Error, hint: String) -> Error {
     match error {
         Error::Rpc(error) if error.code == ErrorCode::Forbidden => Error::Rpc(error.hint(hint)),
-        Error::Login { address } => {
-            let error = RpcError::new(
-                ErrorCode::LoginRequired,
-                format!("{address} does not accept the login"),
-            );
+        Error::Login { .. } => {
+            let error =
+                RpcError::new(ErrorCode::LoginRequired, "the cluster does not accept the login");
             Error::Rpc(error.hint(
                 "the token may be revoked or expired; its file needs one line with a valid one",
             ))

@@ -38,7 +38,11 @@ fn random_part_of(whole: Duration) -> Duration {
 
 impl Watcher<'_> {
     fn describe(&self, error: &CliError) -> String {
-        error.render(&OutputSettings::for_stderr(self.session.screen.json))
+        // People read this log, also in a pipe.
+        error.render(&OutputSettings {
+            terminal: true,
+            ..OutputSettings::for_stderr(self.session.screen.json)
+        })
     }
 
     /// Waits for `--settle` and `--splay`, and returns the newest values.

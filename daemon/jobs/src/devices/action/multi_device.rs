@@ -44,7 +44,7 @@ impl DeviceChildJobResult {
         let outcome = record.outcome.unwrap_or(Outcome::Indeterminate);
         let mut output = json!({"result": outcome.name(), "job": record.job});
         let own = record.result.result_output.as_ref().map_or(&Value::Null, |all| &all[name]);
-        for key in ["result", "by"].into_iter().filter(|key| !own[key].is_null()) {
+        for key in ["result", "by", "may_still_run"].into_iter().filter(|key| !own[key].is_null()) {
             output[key] = own[key].clone();
         }
         if let Some(why) = &record.result.result_desc {
