@@ -16,6 +16,19 @@ class Result(JobResult, Generic[T]):
     def output(self) -> T: ...
 
 class BuiltInJobs(Generic[R]):
+    def approval_grant(
+        self, *,
+        plan: str,
+    ) -> R:
+        """
+        Approve another user's plan. `tiebeam approve ID` shows the plan, and then runs this job.
+        You must be in the group that the setting approvals.group names, and in exaadm or auditor.
+        An API token cannot approve. The plan's user can then apply it once. Returns `{plan, user,
+        approved_by, expires}`.
+
+        Args:
+            plan: the id of the dry run
+        """
     def bucket_add(
         self, *,
         bucket_name: str,
@@ -871,7 +884,8 @@ class BuiltInJobs(Generic[R]):
         suspended nodes. Each has `node`, `name`, `role`, `timeline`, `lag_bytes` (WAL that it has
         not received), `unreplayed_bytes` (WAL that it has not replayed), `pid`, `folder` and the
         `version` that runs. A role is `primary`, `standby`, `starting`, `rebuilding`, `stopped`,
-        `failed` or `offline`. `config.backups` has the backup schedules.
+        `failed` or `offline`. `config.backups` has the backup schedules. If some are paused,
+        `warning` says so.
 
         Args:
             db_name: the database's name
@@ -1114,8 +1128,8 @@ class BuiltInJobs(Generic[R]):
         Store a device profile, a program or an advice rule. Replaces the entire definition. A
         profile contains fields of `device_set`, and the profile `default` supplies the fields that
         other profiles lack. A program has the form `{argv, on, reads, timeout_s, credential, acts,
-        rekeys}`. It is a check for `device_status` or, with `acts`, an action for `device_run`. An
-        advice rule has the form `{when, do, with}` or `{when, say}`.
+        rekeys, params}`. It is a check for `device_status` or, with `acts`, an action for
+        `device_run`. An advice rule has the form `{when, do, with}` or `{when, say}`.
 
         Args:
             what: the kind of definition: profile, program or advice ["profile", "program",
@@ -1339,6 +1353,7 @@ class BuiltInJobs(Generic[R]):
         self, *,
         devices: Sequence[Any],
         program: str,
+        with_: Mapping[str, Any] | None = ...,
         batch: int | str | None = ...,
         stop_after_failures: int | str | None = ...,
         busy: bool | None = ...,
@@ -1353,6 +1368,7 @@ class BuiltInJobs(Generic[R]):
             devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,
                 `maker=GIGA*`, `!not-these`
             program: the name of the program
+            with_: the values for the program's `params`, such as {version: "2.4"}
             batch: how many devices to handle at once, at most 200: a number or "5%" (default: 50)
             stop_after_failures: start no more devices after this many failures (default: 5 for a
                 restart of more than 10 devices)
@@ -3384,6 +3400,7 @@ class BuiltInJobs(Generic[R]):
         until: str | datetime | None = ...,
         limit: int | str | None = ...,
         details: bool | None = ...,
+        periods: bool | None = ...,
     ) -> Result[outputs.Report]:
         """
         Show what happened: a summary first, then every event in order. Returns `{answers, rows,
@@ -3403,6 +3420,8 @@ class BuiltInJobs(Generic[R]):
             limit: how many of the newest rows to return, 1 to 1000 (default: 200)
             details: add `outcome`, `target`, `whole` and a `summary` without JSON to the rows of
                 jobs
+            periods: return only `{periods, to}`: when nodes were offline, master or primary in the
+                last 7 days
         """
     @overload
     def what_happened(
@@ -3412,6 +3431,7 @@ class BuiltInJobs(Generic[R]):
         until: str | datetime | None = ...,
         limit: int | str | None = ...,
         details: bool | None = ...,
+        periods: bool | None = ...,
     ) -> Coroutine[Any, Any, Result[outputs.Report]]:
         """
         Show what happened: a summary first, then every event in order. Returns `{answers, rows,
@@ -3431,6 +3451,8 @@ class BuiltInJobs(Generic[R]):
             limit: how many of the newest rows to return, 1 to 1000 (default: 200)
             details: add `outcome`, `target`, `whole` and a `summary` without JSON to the rows of
                 jobs
+            periods: return only `{periods, to}`: when nodes were offline, master or primary in the
+                last 7 days
         """
     @overload
     def what_happened(
@@ -3440,6 +3462,7 @@ class BuiltInJobs(Generic[R]):
         until: str | datetime | None = ...,
         limit: int | str | None = ...,
         details: bool | None = ...,
+        periods: bool | None = ...,
     ) -> Awaitable[Result[outputs.Report]]:
         """
         Show what happened: a summary first, then every event in order. Returns `{answers, rows,
@@ -3459,4 +3482,6 @@ class BuiltInJobs(Generic[R]):
             limit: how many of the newest rows to return, 1 to 1000 (default: 200)
             details: add `outcome`, `target`, `whole` and a `summary` without JSON to the rows of
                 jobs
+            periods: return only `{periods, to}`: when nodes were offline, master or primary in the
+                last 7 days
         """
