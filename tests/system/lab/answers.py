@@ -35,7 +35,7 @@ def assert_names(text, *facts):
     assert not (lacks := missing(text, *facts)), f"no {lacks} in:\n{text}"
 
 
-def wait_for_answer(client, about, *facts, after=None, within=FIRST_LINES):
+def wait_for_answer(client, about, *facts, after=None):
     """Returns the first answer whose first lines have all facts. Records follow their events.
 
     With `after`, only lines with a later time count, so that an earlier incident does not pass.
@@ -43,7 +43,7 @@ def wait_for_answer(client, about, *facts, after=None, within=FIRST_LINES):
     until = time.monotonic() + PATIENCE
     while True:
         answer = ask(client, about)
-        lines = answer["answers"][:within]
+        lines = answer["answers"][:FIRST_LINES]
         lines = [one for one in lines if not after or max(times_in(one), default=after) > after]
         if not (lacks := missing("\n".join(lines), *facts)):
             return answer

@@ -289,8 +289,7 @@ def _replace_owner(site, moment, job, **params):
         harmless.group(site, params["username"])
     harmless.pause(successor, "ticker")
     site.blames(params["username"], change)
-    # Runs that an earlier event has made it miss come first, with their causes.
-    site.blames("ticker", change, within=None)
+    site.blames("ticker", change)
 
 
 def quorum_is_lost(site, moment, _):
