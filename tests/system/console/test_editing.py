@@ -17,6 +17,7 @@ from lab.browser import (
     fill,
     findings,
     preview_and_start,
+    row,
     section,
     turn,
     visit,
@@ -292,6 +293,17 @@ def test_edit_stops_at_a_changed_value_and_a_logout_clears_the_form(profile, clu
     page.on("dialog", lambda question: question.dismiss())
     choose_in_account(page, "Log out")
     expect(page.locator("#job-form")).to_have_count(0)
+
+
+def test_edit_of_a_user_keeps_a_later_lock_out(profile, cluster, carol):
+    cluster.user("mallory", "monitor")
+    page = profile.open(cluster.nodes[0], "access")
+    button(row(card(page, "Users"), "mallory"), "Edit").click()
+    fill(page, group="auditor")
+    carol.exec("user_modify", {"username": "mallory", "login_enabled": False})
+    preview_and_start(page)
+    user = cluster.output("user_info", {"username": "mallory"})
+    assert (user["group"], user["login_enabled"]) == ("auditor", False)
 
 
 @pytest.mark.long

@@ -61,8 +61,8 @@ const userTable = (all, denial) =>
                   "Edit",
                   "user_modify",
                   source
-                    ? { username, login_enabled: !locked }
-                    : { username, group, login_enabled },
+                    ? { username, login_enabled: !locked, "-shown": "login_enabled" }
+                    : { username, group, login_enabled, "-shown": "group,login_enabled" },
                 ],
                 ["Delete", "user_delete", { username }],
               ]),

@@ -95,18 +95,21 @@ class Form {
     /** @type {Record<string, unknown>} */
     const params = this.files ? { files: this.files.read(data) } : {};
     const inputWarnings = [];
+    const { query } = this.route;
     for (const [name, schema] of Object.entries(this.job.schema.properties)) {
       if (Object.hasOwn(params, name)) continue;
       const [input, file] = data.getAll(name);
       const text = String(input) || (file instanceof File ? await file.text() : "");
-      if (!text) continue;
+      // Sending an untouched field would revert a colleague's change of it, such as a lock-out.
+      const isUntouched = query["-shown"]?.split(",").includes(name) && text === query[name];
+      if (!text || isUntouched) continue;
       const { value, warnings } = await parseInput(name, schema, text);
       params[name] = value;
       inputWarnings.push(...warnings);
     }
     this.inputWarnings = inputWarnings;
     // *Edit* has filled in the revision of its own path, which says nothing of another.
-    const { path, expect_revision } = this.route.query;
+    const { path, expect_revision } = query;
     if (params.path !== path && String(params.expect_revision) === expect_revision)
       delete params.expect_revision;
     return {

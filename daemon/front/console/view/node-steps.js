@@ -141,7 +141,9 @@ export class NodeSteps {
     const paths = new Set(
       files.flatMap((path) => ids.map((id) => path.replaceAll("{node}", nodeName(id)))),
     );
-    const list = html`<small>Files: <code>${escapeInvisible([...paths].join(", "))}</code></small>`;
+    const list = html`<small
+      >Files: <code>${escapeInvisible([...paths].sort().join(", "))}</code></small
+    >`;
     return turnList("Nodes", turns, paths.size ? list : null);
   }
 
