@@ -12,7 +12,6 @@ use clap::Args;
 use serde_json::Value;
 use std::time::Duration;
 use tiebeam_proto::RpcError;
-use tiebeam_proto::nearest::nearest;
 
 /// A job's name, parameters and start options, as given on the command line.
 #[derive(Args, Clone, Debug, Default)]
@@ -232,7 +231,8 @@ fn with_jobs_of_noun(error: RpcError, name: &str, jobs: &[String]) -> RpcError {
     let Some((count, family)) = families.find(|(_, family)| !family.is_empty()) else {
         return error;
     };
-    let guess = nearest(name, jobs.iter().map(String::as_str)).filter(|_| count < words.len());
-    let guess = guess.map(|job| format!("did you mean `{job}`? ")).unwrap_or_default();
-    error.hint(format!("{guess}there are {}", family.join(", ")))
+    // The node's hint may name what replaces a job of ConfD.
+    let own = error.hint.as_deref().filter(|_| count < words.len());
+    let own = own.map(|it| format!("{it}{} ", if it.ends_with('?') { "" } else { ";" }));
+    error.hint(format!("{}there are {}", own.unwrap_or_default(), family.join(", ")))
 }

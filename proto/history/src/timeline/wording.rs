@@ -9,9 +9,10 @@ use tiebeam_proto::timeline::{Names, narrow_change_to_path, rows};
 const NAMED_MAX: usize = 3;
 const ITEMS_MAX: usize = 6;
 /// The fields of an entry that the cluster writes for itself.
-const INTERNAL: [&str; 10] = [
+const INTERNAL: [&str; 11] = [
     "account",
     "after",
+    "archive",
     "backup_end_s",
     "bytes",
     "edition",

@@ -211,7 +211,7 @@ fn apply(
         session.print_result(&render_changes(changes, &session.screen))?;
         if is_empty(all) {
             session.print_note_to_stderr("nothing to change");
-        } else {
+        } else if !session.screen.json {
             let id = &planned.result_jobid;
             session
                 .print_note_to_stderr(&format!("to apply this, replace --dry-run by --plan {id}"));
