@@ -95,6 +95,8 @@ def test_no_page_shows_the_escaped_path_of_a_file(page, cluster):
         found[path] = re.findall(r"\S*?~1", page.title() + page.locator("main").text_content())[:1]
     cluster.output("config_confirm", job_id=second.job_id)
     assert not any(found.values()), str(found)
+    visit(page, "jobs?name=template_set")
+    expect(page.locator("td .told:visible", has_text="escaped")).to_have_text(["escaped"] * 2)
 
 
 def test_a_list_is_compared_by_item_and_a_short_value_in_one_line(page, cluster):

@@ -37,7 +37,9 @@ pub fn render_long_diffs(output: &Value, screen: &OutputSettings) -> Option<Stri
         return Some(render_config_diff(output, screen));
     }
     let members = output.as_object()?;
-    if members.values().any(|node| node["result"].is_string() && node["diff"].is_string()) {
+    let is_by_node =
+        members.iter().all(|(id, node)| id.parse::<u32>().is_ok() && node["result"].is_string());
+    if is_by_node && members.values().any(|node| node["diff"].is_string()) {
         return Some(render_rollout_preview(output, screen));
     }
     let (key, diff) = members.iter().find(|(_, it)| is_long_diff(it))?;
@@ -159,5 +161,22 @@ fn render_change(change: &Value, screen: &OutputSettings) -> String {
         }
         Some("remove") => screen.colourize(&format!("- {path}: {old}"), TextColour::Bad),
         _ => screen.colourize(&format!("~ {path}: {old} → {new}"), TextColour::Warning),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_results_by_node_are_a_preview_of_a_rollout() {
+        let screen = OutputSettings::for_plain_pipe();
+        let row = json!({"result": "changed", "diff": "+x"});
+        let preview = render_long_diffs(&json!({"11": row}), &screen);
+        assert_eq!(preview.as_deref(), Some("node 11: changed\n+x\n"));
+        for other in [json!({"web": row}), json!({"11": row, "port": 80})] {
+            assert_eq!(render_long_diffs(&other, &screen), None, "{other}");
+        }
     }
 }

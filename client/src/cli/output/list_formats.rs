@@ -11,6 +11,8 @@ const LEADING: [&str; 10] =
 /// The leading columns for the records of subcommands such as `history`. `-o name` prints the first
 /// column.
 const RECORD_LEADING: [&str; 6] = ["path", "device", "job", "name", "time", "revision"];
+/// Columns that released versions lack. They come last, so that the others keep their places.
+const TRAILING: [&str; 1] = ["may_still_run"];
 /// The maximum length of a table cell if the user has not chosen a format with `--output`. A result
 /// with a longer cell is printed as YAML instead.
 const CELL_CHARS_MAX: usize = 200;
@@ -99,7 +101,8 @@ impl TabularOutput {
             BTreeSet::from_iter(rows.iter().filter_map(Value::as_object).flat_map(Map::keys));
         let mut columns = Vec::from_iter(keys.into_iter().cloned());
         columns.sort_by_key(|key| {
-            leading.iter().position(|first| first == key).unwrap_or(leading.len())
+            let place = |names: &[&str]| names.iter().position(|name| name == key);
+            (place(&TRAILING), place(leading).unwrap_or(leading.len()))
         });
         let cells = rows
             .iter()
@@ -194,6 +197,16 @@ pub fn render_records(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_new_column_comes_last() {
+        let output = json!({"web1": {"result": "failed", "may_still_run": true, "output": "x"}});
+        let screen = OutputSettings::for_plain_pipe();
+        assert_eq!(
+            render_tabular_job_output(&output, Some(CliOutputFormat::Csv), &screen).as_deref(),
+            Some("name,result,output,may_still_run\nweb1,failed,x,true\n")
+        );
+    }
 
     #[test]
     fn csv_escapes_formulas_but_not_numbers() {

@@ -100,12 +100,12 @@ function nested(records) {
 }
 
 /** The devices, paths or other things that a job is about. @param {any} job */
-export const target = (job) =>
-  job.devices
-    ? hostList(job.devices)
-    : escapeInvisible(
-        (/^nodes? [\d, ]+$/.test(job.target) ? readable : realPaths)(job.target ?? ""),
-      );
+export function target({ name, what, devices, target: text = "" }) {
+  if (devices) return hostList(devices);
+  const template = /^templates\/([\w-]+)/.exec(text)?.[1];
+  if (template && (what ?? name)?.startsWith("template_")) return template;
+  return escapeInvisible((/^nodes? [\d, ]+$/.test(text) ? readable : realPaths)(text ?? ""));
+}
 
 /** @param {any} job */
 const duration = ({ submitted, ended, stage }) =>

@@ -56,8 +56,6 @@ impl AffectedResources {
     /// One short line, such as `web-[01-04]` or `app/web/port`.
     pub fn describe(&self) -> Option<String> {
         let text = self.device_text.clone().or_else(|| self.database.clone());
-        let is_template = self.paths.iter().any(|path| path.starts_with("templates/"));
-        let text = text.or_else(|| self.name_param.clone().filter(|_| is_template));
         let text = text.or_else(|| self.describe_paths()).or_else(|| self.name_param.clone());
         text.or_else(|| self.describe_nodes()).map(|text| ellipsize(&text, TEXT_CHARS_MAX))
     }
@@ -162,6 +160,14 @@ pub fn is_bookkeeping_job(record: &JobRecord) -> bool {
         && (is_hold || notes_backup)
 }
 
+/// Marks a job that nobody has started by hand. The rows of `what_happened` lack this mark, because
+/// it would shift their columns in CSV.
+pub fn mark_automatic(row: &mut Value, record: &JobRecord) {
+    if record.request.protocol == "internal" && record.request.peer.is_empty() {
+        row["automatic"] = json!(true);
+    }
+}
+
 /// Adds fields about the job to its row in a job list, if they apply. `target` and `devices` name
 /// the things that the job affected. `planned` marks a job that only created a firmware update
 /// plan, and `bookkeeping` marks an internal job that only recorded state for another job.
@@ -172,9 +178,6 @@ pub fn add_subject_fields(row: &mut Value, record: &JobRecord) {
             row["devices"] = json!(target);
         }
         row["target"] = json!(target);
-    }
-    if record.request.protocol == "internal" && record.request.peer.is_empty() {
-        row["automatic"] = json!(true);
     }
     if is_firmware_plan(record) {
         row["planned"] = json!(true);

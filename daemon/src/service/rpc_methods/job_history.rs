@@ -262,6 +262,7 @@ fn add_unindexed_summary_fields(
 ) {
     if listing.has_details {
         affected_resources::add_subject_fields(summary, record);
+        affected_resources::mark_automatic(summary, record);
         if let Some(token) = Cause::read(&record.request.headers).token {
             summary["token"] = json!(token);
         }

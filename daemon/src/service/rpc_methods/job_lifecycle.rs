@@ -17,6 +17,7 @@ use tiebeam_core::ApplyResult;
 use tiebeam_core::job::call_validation::CallOptions;
 use tiebeam_core::job::live::parse_job_id;
 use tiebeam_core::raft_proposal::{Body, CancelJobProposal};
+use tiebeam_jobs::shared::affected_resources;
 use tiebeam_proto::limits::WAIT_SECONDS;
 use tiebeam_proto::outcome::UNFINISHED;
 use tiebeam_proto::record::JobRecord;
@@ -423,7 +424,8 @@ async fn job_info(
         info["open_plan"] = json!({"approvers": approvers, "approved_by": plan.approved_by});
     }
     child_job_fields::add_parent_fields(&mut info, &record);
-    tiebeam_jobs::shared::affected_resources::add_subject_fields(&mut info, &record);
+    affected_resources::add_subject_fields(&mut info, &record);
+    affected_resources::mark_automatic(&mut info, &record);
     let children = child_job_fields::live_child_summaries(&engine, &state, id);
     if !children.is_empty() {
         info["parts"] = json!(children);
