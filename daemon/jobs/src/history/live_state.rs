@@ -4,6 +4,7 @@ use crate::Run;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::job::call_validation::check_params;
+use tiebeam_history::timeline::Subject;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::phrases::PROBLEM_NOW;
 use tiebeam_proto::time::Time;
@@ -89,13 +90,20 @@ fn database(name: &str, info: &Value) -> Vec<String> {
 }
 
 /// The list of templates waits for nothing, so it is read once the subject is known.
-pub(super) fn template(run: &Run, name: &str) -> Option<String> {
+pub(super) fn template(run: &Run, subject: &Subject) -> Option<String> {
+    let name = subject.name.as_str();
     let list = futures_util::FutureExt::now_or_never(read(run, "template_list", json!({})))??;
     let row = list.as_array()?.iter().find(|row| row["name"] == name)?;
     let state = run.state();
     let names =
         |ids: Vec<u32>| Vec::from_iter(ids.iter().map(|id| state.node_name(*id))).join(", ");
     let ids = |key: &str| serde_json::from_value::<Vec<u32>>(row[key].clone()).unwrap_or_default();
+    if let Some(node) = subject.node.filter(|node| !ids("nodes").contains(node)) {
+        let node = state.node_name(node);
+        return Some(format!(
+            "The template {name} does not select {node}, so it writes nothing there."
+        ));
+    }
     let drifted = Vec::from_iter(row["drift"].as_object()?.keys().filter_map(|id| id.parse().ok()));
     let is_online = |node: &u32| !run.cluster().node_state(*node).is_offline();
     let online = Vec::from_iter(ids("nodes").into_iter().filter(is_online));

@@ -179,7 +179,7 @@ impl TimelineLiveStateSource for JobHistoryTimelineSource<'_> {
 
     fn describe_state(&self, subject: &Subject) -> Vec<String> {
         match subject.kind.name {
-            "template" => Vec::from_iter(live_state::template(self.run, &subject.name)),
+            "template" => Vec::from_iter(live_state::template(self.run, subject)),
             _ => self.observed.get(&subject.to_string()).cloned().unwrap_or_default(),
         }
     }

@@ -107,7 +107,7 @@ pub(super) fn compare(
     let before = answer.sentences.len();
     answer.say_all(faults::during(question, begun..=job.at(), Some(&nodes_of(question, job)))?);
     let is_unchanged = changed.is_empty() && first_failure.is_none();
-    tell_changes(answer, changed, worked.is_some(), &job.row_text(&question.names))?;
+    tell_changes(answer, changed, worked.is_some(), job)?;
     if let Some((id, at)) = first_failure.filter(|(id, _)| !answer.mentions(id)) {
         answer.say(format!("It has failed in this way since {at} (job {id})."));
     }
@@ -136,14 +136,20 @@ fn tell_changes(
     answer: &mut Answer<'_>,
     mut changed: Vec<Record>,
     has_worked: bool,
-    error: &str,
+    failed: &Record,
 ) -> Result<(), TimelineError> {
     let is_set_up = |job: &Record| job.change.iter().all(|it| it.op == ChangeOp::Add);
     if !has_worked && changed.first().is_some_and(|newest| !is_set_up(newest)) {
         changed.retain(|job| !is_set_up(job));
     }
-    // The error often names what broke the job, and that change need not be the newest.
-    changed.sort_by_key(|job| !job.is_named_in(error));
+    // The error often names what broke the job, or the job that repairs it. That change need not
+    // be the newest. Every error names its own target, so the creation of that is no suspect.
+    let error = failed.row_text(&answer.question.names);
+    let targets = Vec::from_iter(subjects_of(failed).iter().filter_map(Subject::entry));
+    changed.sort_by_key(|job| {
+        let is_creation = is_set_up(job) && job.change.iter().any(|it| targets.contains(&it.path));
+        is_creation || !(job.is_named_in(&error) || has_word(&error, &job.name))
+    });
     let lead = if has_worked { "Since it last worked," } else { "Before that run," };
     for made in changed.into_iter().take(if has_worked { CHANGED_MAX } else { EARLIER_MAX }) {
         answer.job(lead, &answer.question.credit_parent(made)?)?;

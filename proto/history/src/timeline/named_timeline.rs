@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use tiebeam_proto::phrases::PROBLEM_NOW;
 use tiebeam_proto::record::ChangeOp;
 use tiebeam_proto::time::Time;
-use tiebeam_proto::timeline::Seen;
+use tiebeam_proto::timeline::{Seen, name_of};
 use tiebeam_proto::{Kind, Outcome};
 
 /// The number of records before the period in which a subject's last job is looked for.
@@ -48,6 +48,13 @@ impl Recent {
 
     fn last_run(&self) -> Option<&Record> {
         self.newest(|job| job.is_run() && !job.is_bookkeeping())
+    }
+
+    /// The jobs that had an effect on a machine or a database. A backup has none.
+    fn actions(&self, subject: &Subject) -> impl Iterator<Item = &Record> {
+        let has_actions = subject.has_actions();
+        let is_action = |job: &Record| job.had_effect() && !job.name.starts_with("db_backup_");
+        self.records.iter().filter(move |job| has_actions && is_action(job))
     }
 
     /// A person's refused call has changed nothing, and that person has seen why.
@@ -93,8 +100,8 @@ pub(super) fn build(
     let start = question.start_time();
     let mut report =
         HistoryTimelineScanResult::scan_history(question, start, question.until, listing)?.answer;
-    let acts = [&kinds::DEVICE, &kinds::DATABASE].contains(&subject.kind);
-    if recent.last_run().is_none() || acts && recent.newest(Record::had_effect).is_none() {
+    let lacks_action = subject.has_actions() && recent.actions(subject).next().is_none();
+    if recent.last_run().is_none() || lacks_action {
         let before = TimelineQuery { until: Some(start), ..question.clone() };
         let is_wanted = |it: &Record| it.is_run() && subject.is_concerned(it);
         let older =
@@ -134,8 +141,10 @@ impl Answer<'_> {
             self.tell_change(subject, end)?;
         }
         let is_observed = self.conditions(subject)?;
-        let is_healthy =
-            is_observed && !self.sentences.iter().any(|it| it.starts_with(PROBLEM_NOW));
+        // A failed rollout is told by its job, and has no sentence as a problem.
+        let is_healthy = is_observed
+            && !self.sentences.iter().any(|it| it.starts_with(PROBLEM_NOW))
+            && !recent.standing_failures().any(Record::is_rollout);
         if change.is_none() && self.question.sees_all {
             self.no_record(subject)?;
         }
@@ -152,13 +161,14 @@ impl Answer<'_> {
         if let Some(run) = recent.newest(|run| run.cause.missed.is_some()) {
             self.missed_runs(run)?;
         }
+        let mut actions = Vec::from_iter(recent.actions(subject).take(NAMED_MAX));
         if *subject.kind == kinds::TEMPLATE {
             self.last_effective_rollout(subject)?;
         } else if *subject.kind == kinds::DEVICE {
-            let actions = recent.records.iter().filter(|job| job.had_effect());
-            actions.take(NAMED_MAX).try_for_each(|job| self.run("", job))?;
+            // A device's fields only describe it, while a database's fields change how it runs.
+            actions.drain(..).try_for_each(|job| self.run("", job))?;
         }
-        self.authors(subject)?;
+        self.authors(subject, &actions)?;
         if let Some(change) = change.filter(|_| subject.entry().is_none()) {
             self.tell_change(subject, change)?;
             if *subject.kind == kinds::FILE {
@@ -212,8 +222,16 @@ impl Answer<'_> {
     }
 
     /// Tells the last rollout that changed a file or the set of nodes, and counts the later ones.
+    /// For the file of one node, only that node counts.
     fn last_effective_rollout(&mut self, subject: &Subject) -> Result<(), TimelineError> {
-        let nodes = |job: &Record| Vec::from_iter(job.results().map(|row| row.0.to_owned()));
+        let is_asked = |node: &u32| subject.node.is_none_or(|asked| asked == *node);
+        let nodes = |job: &Record| {
+            Vec::from_iter(job.results().filter_map(|row| row.0.parse().ok()).filter(is_asked))
+        };
+        let had_effect = |job: &Record| match subject.node {
+            Some(_) => job.nodes_with("changed").any(|node| is_asked(&node)),
+            None => job.had_effect(),
+        };
         let mut newer: Option<Record> = None;
         let mut moved = None;
         let mut idle = 0;
@@ -226,16 +244,18 @@ impl Answer<'_> {
             if moved.is_none() && !job.parameters.contains_key("nodes") {
                 moved = newer.replace(job.clone()).filter(|newer| nodes(newer) != nodes(job));
             }
-            idle += usize::from(!job.had_effect());
-            job.had_effect() || idle == ROLLOUTS_MAX
+            idle += usize::from(!had_effect(job));
+            had_effect(job) || idle == ROLLOUTS_MAX
         })?;
         moved.iter().try_for_each(|job| self.run("Its set of nodes changed when", job))?;
-        if let Some(job) = changed.first().filter(|job| job.had_effect()) {
+        if let Some(job) = changed.first().filter(|job| had_effect(job)) {
             self.run("", job)?;
         }
         if idle > 0 {
             let noun = if changed.is_empty() { "rollout" } else { "later rollout" };
-            self.say(format!("{} changed no file.", wording::count(idle, noun)));
+            let place = subject.node.map(|id| format!(" on {}", name_of(&self.question.names, id)));
+            let rollouts = wording::count(idle, noun);
+            self.say(format!("{rollouts} changed no file{}.", place.unwrap_or_default()));
         }
         Ok(())
     }
@@ -351,14 +371,18 @@ impl Answer<'_> {
         let last_good = recent.newest(Record::had_effect).unwrap_or(&change.job);
         let since = Some(question.start_time().min(last_good.at()));
         let mut jobs = Vec::new();
-        for path in dependencies(question, vec![subject.clone()])? {
+        // A file has no entry, but its bucket decides who may read it.
+        let is_file = *subject.kind == kinds::FILE;
+        let bucket = subject.name.split('/').next().filter(|_| is_file);
+        let owner = bucket.map_or_else(|| subject.clone(), |it| Subject::new(&kinds::BUCKET, it));
+        for path in dependencies(question, vec![owner])? {
             if Some(&path) != subject.entry().as_ref() {
                 jobs.extend(question.blame(&path, since)?);
             }
         }
         let is_set_up = |job: &Record| {
             let only_adds = job.change.iter().all(|it| it.op == ChangeOp::Add);
-            job.at() <= change.job.at() && (change.is_creation || only_adds)
+            job.at() <= change.job.at() && (change.is_creation && !is_file || only_adds)
         };
         jobs.retain(|job| !is_set_up(job) && !self.has_told(job));
         jobs.truncate(NAMED_MAX);

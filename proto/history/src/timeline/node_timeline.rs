@@ -75,7 +75,7 @@ pub(super) fn build(
     }
     whole.say_all(answer.sentences);
     if let Some(change) = &change {
-        whole.authors(subject)?;
+        whole.authors(subject, &[])?;
         if !is_offline {
             whole.consequences(&change.job)?;
         }

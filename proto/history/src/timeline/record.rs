@@ -130,8 +130,12 @@ impl Record {
         self.has_failed()
             && (&self.name, self.outcome, &self.parameters)
                 == (&other.name, other.outcome, &other.parameters)
-            && self.result.result_desc == other.result.result_desc
-            && (self.is_rollout() || last_words(self) == last_words(other))
+            && if self.is_rollout() {
+                error_words(self).eq(error_words(other))
+            } else {
+                self.result.result_desc == other.result.result_desc
+                    && last_words(self) == last_words(other)
+            }
     }
 
     /// Whether an error or a problem has the name or the value of something that this job changed.
@@ -170,6 +174,18 @@ impl Record {
             && self.name != "device_trust"
             && !(has_results && self.results().all(is_idle))
     }
+}
+
+/// The words of a rollout's error, which quotes a program's log, without times and process ids.
+fn error_words(job: &Seen) -> impl Iterator<Item = &str> {
+    let is_stamp = |word: &str| {
+        word.as_bytes().windows(3).any(|it| {
+            let is_joint = it[0].is_ascii_digit() && b":#/".contains(&it[1]) || it[1] == b'[';
+            is_joint && it[2].is_ascii_digit()
+        })
+    };
+    let error = job.result.result_desc.as_deref().unwrap_or_default();
+    error.split_whitespace().filter(move |word| !is_stamp(word))
 }
 
 /// What the first failed command has printed last, without its times and process ids.

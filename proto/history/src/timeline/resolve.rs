@@ -86,15 +86,13 @@ fn present(question: &TimelineQuery<'_>, name: &str) -> Result<Vec<Subject>, Tim
         let section = question.value(kind.section)?.unwrap_or_default();
         for (owner, entry) in section.as_object().into_iter().flatten() {
             let short = name.strip_prefix(&format!("{owner}_")).unwrap_or(name);
-            let is_it = |alias: &String| {
-                let mut nodes = question.names.values().filter(|_| alias.contains("{node}"));
-                alias == name
-                    || alias == short
-                    || nodes.any(|it| alias.replace("{node}", it) == name)
-            };
-            if entry[field].as_object().is_some_and(|aliases| aliases.keys().any(is_it)) {
-                found.push(Subject::new(kind, owner));
-            }
+            let mut aliases = entry[field].as_object().into_iter().flat_map(|all| all.keys());
+            found.extend(aliases.find_map(|alias| {
+                let mut nodes = question.names.iter().filter(|_| alias.contains("{node}"));
+                let node = nodes.find(|it| alias.replace("{node}", it.1) == name).map(|it| *it.0);
+                let is_it = alias == name || alias == short || node.is_some();
+                is_it.then(|| Subject { node, ..Subject::new(kind, owner) })
+            }));
         }
     }
     Ok(found)

@@ -6,6 +6,7 @@ use super::record::Record;
 use super::sentence::capitalise;
 use super::source::TimelineError;
 use super::subject::Subject;
+use serde_json::Value;
 use tiebeam_proto::record::{Change, ChangeOp};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::narrow_changes_to_path;
@@ -18,6 +19,21 @@ pub(super) struct LastChange {
     pub has_ended: bool,
     pub is_creation: bool,
     sentence: String,
+}
+
+/// When the token or permit that this job has made expires.
+fn expiry_of(job: &Record) -> Option<Time> {
+    ["expires", "until"].iter().find_map(|key| Time::parse(job.output[key].as_str()?))
+}
+
+/// Whether the change replaces a value, or removes an item of a list.
+fn takes_away(change: &Change) -> bool {
+    match (&change.old, &change.value) {
+        (Some(Value::Array(old)), Some(Value::Array(new))) => {
+            old.iter().any(|item| !new.contains(item))
+        }
+        (old, _) => old.is_some(),
+    }
 }
 
 impl Answer<'_> {
@@ -41,9 +57,8 @@ impl Answer<'_> {
         let step = steps.iter().position(|(name, _)| *name == job.name).unwrap_or_default();
         let mut verb = steps[step].1;
         let mut has_ended = step > 0;
-        let is_own = |permit: &serde_json::Value| {
-            subject.name.parse() == Ok(permit["permit"].as_u64().unwrap_or(0))
-        };
+        let is_own =
+            |permit: &Value| subject.name.parse() == Ok(permit["permit"].as_u64().unwrap_or(0));
         let applied = job.applied_permits().find(|(_, permit)| is_own(permit));
         if let Some((own_verb, permit)) = applied.map(|(verb, permit)| (verb, permit.clone())) {
             (verb, has_ended, job.output) = (own_verb, own_verb == "revoked", permit);
@@ -60,10 +75,8 @@ impl Answer<'_> {
                 (job, verb, has_ended) = (deletion, "deleted the bucket of", true);
             }
         }
-        let expiry =
-            ["expires", "until"].iter().find_map(|key| Time::parse(job.output[key].as_str()?));
         let cluster = question.source.live_cluster().filter(|_| question.until.is_none());
-        let end = match expiry.filter(|expiry| *expiry <= question.to) {
+        let end = match expiry_of(&job).filter(|expiry| *expiry <= question.to) {
             _ if has_ended => String::new(),
             Some(expiry) => format!("expired at {expiry}"),
             None if cluster.is_none_or(|cluster| !cluster.has_lapsed(&exact)) => String::new(),
@@ -110,25 +123,29 @@ impl Answer<'_> {
         Ok(())
     }
 
-    /// A token ends with its user's login, and a permit also with its issuer's group.
+    /// A token ends with its user's login, and a permit also when its issuer loses a group. Only
+    /// the first such loss has ended it, and only if it had not expired by then.
     fn lost_rights(&mut self, grant: &Subject, creation: &Record) -> Result<(), TimelineError> {
         let question = self.question;
+        let issuer = creation.output["by"].as_str().map(|name| format!("users/{name}"));
+        let mut losses = Vec::new();
         for account in (grant.kind.uses)(&creation.output) {
             let is_loss = |change: &Change| {
                 change.op == ChangeOp::Remove && change.path == account
                     || change.value == Some(false.into())
-                    || *grant.kind == kinds::PERMIT
+                    || issuer.as_ref() == Some(&account)
                         && change.path[account.len()..].contains("group")
+                        && takes_away(change)
             };
             let mut filter = question.until_then();
             filter.since = Some(creation.at());
             let is_wanted =
                 |job: &Record| narrow_changes_to_path(&job.change, &account).iter().any(is_loss);
-            if let Some(job) = question.search(filter, &account, LOSSES_MAX, is_wanted)?.pop() {
-                self.job(&format!("{} ended when", self.title(grant)), &job)?;
-            }
+            losses.extend(question.search(filter, &account, LOSSES_MAX, is_wanted)?.pop());
         }
-        Ok(())
+        let first = losses.into_iter().min_by_key(|job| job.at());
+        let first = first.filter(|job| expiry_of(creation).is_none_or(|end| job.at() < end));
+        first.iter().try_for_each(|job| self.job(&format!("{} ended when", self.title(grant)), job))
     }
 
     /// Says how a subject is now: by the flags in its entries, and by what only the cluster knows.
@@ -155,10 +172,18 @@ impl Answer<'_> {
         Ok(is_observed)
     }
 
-    /// Names the last author of each field of a subject's entry.
-    pub fn authors(&mut self, subject: &Subject) -> Result<(), TimelineError> {
+    /// Names the last author of each field of a subject's entry. Each of the `actions`, which come
+    /// newest first, is told before the changes that are older.
+    pub fn authors(&mut self, subject: &Subject, actions: &[&Record]) -> Result<(), TimelineError> {
         let Some(entry) = subject.entry() else { return Ok(()) };
-        self.question.blame(&entry, None)?.iter().try_for_each(|job| self.job("", job))
+        let mut actions = actions.iter().peekable();
+        for change in self.question.blame(&entry, None)? {
+            while let Some(action) = actions.next_if(|it| it.at() > change.at()) {
+                self.run("", action)?;
+            }
+            self.job("", &change)?;
+        }
+        Ok(())
     }
 
     fn flags(&mut self, subject: &Subject) -> Result<(), TimelineError> {

@@ -17,6 +17,8 @@ pub struct Subject {
     pub kind: &'static Kind,
     /// A node has its id here.
     pub name: String,
+    /// The node whose copy of a template's file was asked about.
+    pub node: Option<u32>,
     /// The other things that have the bare name that was asked for.
     pub(super) namesakes: Vec<Subject>,
 }
@@ -34,7 +36,7 @@ impl Subject {
         if *kind == kinds::FILE && !bucket.contains('/') {
             return Subject::new(&kinds::BUCKET, bucket);
         }
-        Subject { kind, name, namesakes: Vec::new() }
+        Subject { kind, name, node: None, namesakes: Vec::new() }
     }
 
     /// The path of its entry in the configuration.
@@ -58,6 +60,11 @@ impl Subject {
         }
         let mut names = rest.split('/').map(|it| it.replace("~1", "/").replace("~0", "~"));
         Some((Subject::new(kind, names.next()?), names.collect()))
+    }
+
+    /// Whether jobs act on the thing itself, and not only on its entry.
+    pub(super) fn has_actions(&self) -> bool {
+        [&kinds::DEVICE, &kinds::DATABASE].contains(&self.kind)
     }
 
     pub(super) fn title(&self, names: &Names) -> String {

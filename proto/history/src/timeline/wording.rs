@@ -9,18 +9,24 @@ use tiebeam_proto::timeline::{Names, narrow_change_to_path, rows};
 const NAMED_MAX: usize = 3;
 const ITEMS_MAX: usize = 6;
 /// The fields of an entry that the cluster writes for itself.
-const INTERNAL: [&str; 11] = [
+const INTERNAL: [&str; 17] = [
     "account",
+    "added",
     "after",
     "archive",
+    "backup_damage",
     "backup_end_s",
     "bytes",
     "edition",
     "file",
+    "id",
     "is",
     "pins",
     "sha256",
     "source_addresses",
+    "stop_immediately",
+    "subject",
+    "vacancies",
 ];
 
 /// `a, b and c`, or `a, b and 7 more`.
@@ -209,6 +215,8 @@ mod tests {
             ("app/a", ab, json!(["b", "a"]), "changed app/a"),
             ("feeds", none, json!({"f": {"to": "x"}}), "added the feed f"),
             ("schedules/s/account", json!(1), json!(2), "changed the schedule s"),
+            ("nodes/11/added", json!("monday"), json!("friday"), "changed the node 11"),
+            ("databases/d/vacancies", json!(0), json!(1), "changed the database d"),
             (file, json!("a\nb\n"), json!("a\nc\n"), line),
         ] {
             let [old, value] = [old, new].map(|it| Some(it).filter(|it| !it.is_null()));
