@@ -65,6 +65,7 @@ const STOP_REASON_WAIT: Duration = Duration::from_millis(200);
 /// While a call waits for all online members to apply its change, the master checks at this
 /// interval whether one of them has gone offline.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const HEARTBEAT_WAIT: Duration = Duration::from_secs(1);
 
 pub struct ClusterHandle {
     /// This node's raft id.
@@ -564,6 +565,14 @@ impl ClusterHandle {
     /// Whether this node considers the member with this raft id to be the leader.
     pub fn is_following(&self, raft_id: u64) -> bool {
         self.role.borrow().leader == Some(raft_id)
+    }
+
+    /// As [`Self::is_following`], but a node that knows no leader first waits for a heartbeat.
+    /// After a start or an election, the master's request can arrive before that.
+    pub async fn will_follow(&self, raft_id: u64) -> bool {
+        let mut role = self.role.clone();
+        let has_leader = role.wait_for(|role| role.leader.is_some());
+        tokio::time::timeout(HEARTBEAT_WAIT, has_leader).await.is_ok() && self.is_following(raft_id)
     }
 
     /// Sends every member the durable ranges of all members' histories.

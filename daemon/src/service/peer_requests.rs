@@ -66,7 +66,7 @@ pub(super) async fn route(
     let served = match row {
         None => Err(Refusal::UNKNOWN),
         Some((Route { others_get: Some(refusal), .. }, _))
-            if !engine.cluster.is_following(from.raft_id) =>
+            if !engine.cluster.will_follow(from.raft_id).await =>
         {
             Err(*refusal)
         }

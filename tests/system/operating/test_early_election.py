@@ -1,6 +1,10 @@
 """Followers elect at once if the master's port refuses, and only then."""
 
+from functools import partial
+
 import pytest
+
+from lab.cluster import wait_for
 
 
 @pytest.fixture(scope="module")
@@ -27,6 +31,24 @@ def test_a_restarting_follower_deposes_no_master(cluster):
             node.start()
             cluster.client.config_set("app/restarted", f"{node.name} {end.__name__}")
     assert leadership(cluster) == before
+
+
+@pytest.mark.long
+def test_a_node_that_has_just_started_serves_the_master(make_cluster):
+    """The master's request may arrive before its first heartbeat, which is rare here."""
+    cluster = make_cluster(3, settings={"raft.election_ticks": 1000, "raft.heartbeat_ticks": 12})
+    volume = {"name": "pg", "type": "data", "disk": "disk1", "size": "1 GiB", "redundancy": 1}
+
+    def answer_of(node):
+        why = cluster.exec("st_volume_create", volume, nodes=[node.id]).description
+        return "offline" not in why and why
+
+    for node in followers(cluster) * 12:
+        node.stop()
+        node.start(wait=False)
+        wait_for("its port", partial(node.status, "/health/ready"), pause=0.01)
+        assert "there is no disk" in wait_for("its answer", partial(answer_of, node), pause=0)
+        node.wait_ready()
 
 
 @pytest.mark.long
