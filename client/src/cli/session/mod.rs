@@ -50,6 +50,11 @@ impl CliSession {
             // another cluster. Leave it unset for a unix socket, because calls over a socket need
             // no login.
             self.login_cluster = target.login_cluster.clone().filter(|_| target.socket.is_none());
+            if target.socket.is_some() && target.token_file.is_some() {
+                let text = "a socket ignores the token, so this call has your system user's \
+                    rights: give --url and --ca to use the token";
+                self.print_warnings(vec![text.to_owned()]);
+            }
             self.members = NodeAddressCacheFile::for_target(&target);
             target.urls.extend(self.members.iter().flat_map(NodeAddressCacheFile::addresses));
             self.client = Some(target.into_client(&self.options)?);
