@@ -47,6 +47,7 @@ class Run:
         self._used: set[str] = set()
         self._has_begun = "resume" in self.params
         self._may_repeat = True
+        self._last_step = ""
         if "resume" in self.params:
             if not re.fullmatch(r"\d+\.\d+-\d+", self.name):
                 sys.exit("`resume` takes a run's name, which is the first line of its log")
@@ -60,12 +61,18 @@ class Run:
         """The last line of the log becomes the job's error."""
         if not isinstance(error, tiebeam.TiebeamError):
             sys.__excepthook__(kind, error, trace)
+        text = " ".join(str(error).split())
         remedy = f"to go on, give `resume: {self.name}`"
+        if isinstance(error, tiebeam.Conflict):
+            text = "a step of this run has had other parameters"
+            remedy += " and the parameters of its first start"
+        elif isinstance(error, tiebeam.RpcError) and self._last_step:
+            text += f"; nothing is undone after the step {self._last_step!r}"
         if not self._has_begun:
             remedy = "no step has run, so start a new run"
         if isinstance(error, tiebeam.Indeterminate):
             remedy = "check that step's target, and start a new run for the rest"
-        print(f"{kind.__name__}: {' '.join(str(error).split())}; {remedy}")
+        print(f"{kind.__name__}: {text}; {remedy}")
 
     def _check_age(self) -> None:
         if time.time() - int(self.name.partition("-")[2]) > AGE_MAX_S:
@@ -84,7 +91,7 @@ class Run:
             request_id=hashlib.sha256(f"{self._title} {label}".encode()).hexdigest(),
             reason=f"{self._title} {label}, for {self._call['user']}",
         )
-        self._has_begun = True
+        self._has_begun, self._last_step = True, label
         is_old = _sequence(job_id) < _sequence(self._call["job"])
         had_ended = is_old and bool(self.client.info(job_id).get("outcome"))
         print(f"{label}: job {job_id}{', which ran earlier' if had_ended else ''}")

@@ -126,6 +126,8 @@ def test_an_upload_works_only_while_it_is_free(cluster, rule, follower, login):
     for answer in (send("PUT", content=b"two"), send("DELETE")):
         assert answer.status_code == 403 and REFUSAL in answer.text
     assert send("GET").content == b"one"
+    hint = assert_refused(cluster.client, "file_put", {"path": "models/a", "content": "two"})
+    assert "approvals.free_jobs" in hint
 
 
 def test_root_on_a_followers_socket_needs_no_approval(follower):

@@ -48,6 +48,7 @@ def test_a_colleague_resumes_a_failed_run(web):
 
     other = web.run(web.kim, resume=name, version="3")
     assert "conflict" in other.description.lower()
+    assert "the parameters of its first start" in other.description
     resumed = web.run(web.kim, resume=name).check()
     assert web.steps() == WEB1 + WEB2_UNDONE + WEB2
     assert resumed.output.startswith(f"run {name}\n")
@@ -68,6 +69,15 @@ def test_a_bad_resume_fails_before_any_step(web, name, words):
     result = web.run(web.kim, resume=name.format(now=now, old=now - 23 * 3600 - 60))
     assert (result.ok, web.steps()) == (False, [])
     assert words in result.description
+
+
+@pytest.mark.long
+def test_a_refused_step_says_what_is_left_and_can_be_resumed(web):
+    refused = web.run(web.ann, version="-rc1")
+    assert (refused.ok, web.steps()) == (False, WEB1[:1])
+    assert "nothing is undone after the step 'web1, attempt 1, drain'" in refused.description
+    web.run(web.kim, resume=web.name_of(refused.job_id)).check()
+    assert web.steps() == WEB1 + WEB2
 
 
 @pytest.mark.long

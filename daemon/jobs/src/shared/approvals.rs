@@ -86,6 +86,10 @@ pub fn check_call(
         None if ["template_set", "plugin_add"].contains(&job.name) => {
             "run it with --dry-run, and give the plan's id to an approver".to_owned()
         }
+        None if job.name == "file_put" => {
+            "an upload cannot name a plan: add file_put to the setting `approvals.free_jobs`"
+                .to_owned()
+        }
         None if job.name == FIRMWARE_UPDATE => {
             let id = params.get("plan").and_then(Value::as_str).unwrap_or("ID");
             format!(
