@@ -144,7 +144,7 @@ def test_axe_finds_nothing_on_any_page(page, demo, node_modules):
         "templates": ("templates", "motd"),
         "template": ("templates/motd", "template_apply"),
         "template-form": ("start/template_set?-edit=motd", "Add a file"),
-        "rollout": (f"jobs/{rollout}", "have ended"),
+        "rollout": (f"jobs/{rollout}", "of 3 ended"),
         "history": ("history", "device_power"),
         "access": ("access", "Revoke"),
         "node": ("nodes/n11", "The last hour"),

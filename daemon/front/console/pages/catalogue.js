@@ -42,7 +42,7 @@ export function catalogue({ draw }) {
     draw();
   };
   return {
-    title: "Start a job",
+    title: "Job catalogue",
     ignoresEvents: true,
     async load() {
       allJobs = await loadEntries();
@@ -53,7 +53,7 @@ export function catalogue({ draw }) {
         Object.values(job).join(" ").toLowerCase().includes(search),
       );
       const groups = [...new Set(matches.map((job) => job.group))].sort();
-      return html`<h1>Start a job</h1>
+      return html`<h1>Job catalogue</h1>
         <div class="field" role="search">
           <label>Find a job <input type="search" @input=${onSearch} /></label>
         </div>

@@ -24,6 +24,9 @@ export const withZone = (heading) => `${heading} (${zone})`;
 export const formatTime = (at) =>
   LOCAL.format(new Date(at)).replace(LOCAL.format().slice(0, 11), "");
 
+/** For the ends of an axis. @param {number} at */
+export const formatMinute = (at) => formatTime(at).slice(0, -3);
+
 /** @param {string} text */
 export const exactTime = (text) =>
   html`<time datetime=${text} title=${text}>${formatTime(text)}</time>`;

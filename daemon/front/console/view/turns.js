@@ -53,7 +53,7 @@ export function turnList(title, turns, footer) {
       <div class="more">${more}</div>
     </li>`;
   return card(
-    html`${title} <small>${done.length} of ${turns.length} have ended</small>`,
+    html`${title} <small>${done.length} of ${turns.length} ended</small>`,
     html`<ol class="turns">
         ${turns.toSorted((a, b) => a.order - b.order || 0).map(row)}
       </ol>
