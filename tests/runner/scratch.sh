@@ -19,7 +19,10 @@ has_tmpfs() {
 # isolate_shared_memory COMMAND…: replaces the shell with this command, in namespaces of its own.
 # A killed PostgreSQL leaves its shared memory behind, which then ends with the run. It takes root.
 isolate_shared_memory() {
-    local unshare=(unshare --mount --ipc sh -c 'mount -t tmpfs tiebeam-tests /dev/shm && exec "$@"' sh)
+    # The usual size, half of the memory, is too small for the long tier on a machine with 24 GiB.
+    # shellcheck disable=SC2016 # The inner shell expands its arguments.
+    local mount='mount -t tmpfs -o size=70% tiebeam-tests /dev/shm && exec "$@"'
+    local unshare=(unshare --mount --ipc sh -c "$mount" sh)
     if ! grep -q '^tiebeam-tests ' /proc/mounts && has_tmpfs && "${unshare[@]}" true 2>/dev/null; then
         exec "${unshare[@]}" "$@"
     fi
@@ -28,7 +31,7 @@ isolate_shared_memory() {
 # open_scratch GIB: sets TMPDIR, in memory if there is room, and TIEBEAM_DISK_TMPDIR on disk.
 open_scratch() {
     local disk=${TIEBEAM_DISK_TMPDIR:-/var/tmp} memory=/dev/shm
-    has_tmpfs || memory=$disk
+    if ! has_tmpfs || (($(free_gib $memory) < $1 + 2)); then memory=$disk; fi
     require_space "$disk" "$1" TIEBEAM_DISK_TMPDIR
     # The names are short, because the path of a unix socket has at most 107 bytes.
     TMPDIR=$(mktemp -d "$memory/tb.XXXX") || exit

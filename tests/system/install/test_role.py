@@ -23,7 +23,7 @@ SETTINGS_FILE = "/var/lib/tiebeam/tiebeamd.yaml"
 
 def download_python(machine, folder):
     """Fetches the packages that the machine lacks, because it has no network itself."""
-    (folder / "partial").mkdir(parents=True)
+    (folder / "partial").mkdir(parents=True, exist_ok=True)
     places = {"State::status": machine.root / "var/lib/dpkg/status", "Cache::archives": folder}
     places |= {"Cache::pkgcache": "", "Cache::srcpkgcache": ""}
     options = [f"-oDir::{name}={place}" for name, place in places.items()]

@@ -62,7 +62,7 @@ impl LinkStatus {
         self.is_two_way() || self.broke.is_some_and(|at| now - at < GRACE)
     }
 
-    /// Whether both streams have been up for at least [`GRACE`].
+    /// Whether both streams have been up for at least `GRACE`.
     pub fn is_steady(&self, now: Instant) -> bool {
         self.is_two_way() && now - self.changed >= GRACE
     }
@@ -76,7 +76,7 @@ impl LinkStatus {
         }
     }
 
-    /// Whether a stream is down, and nothing has changed for at least [`GRACE`].
+    /// Whether a stream is down, and nothing has changed for at least `GRACE`.
     pub fn has_lasting_fault(&self, now: Instant) -> bool {
         !self.is_two_way() && now - self.changed >= GRACE
     }
