@@ -24,8 +24,9 @@ export const withZone = (heading) => `${heading} (${zone})`;
 export const formatTime = (at) =>
   LOCAL.format(new Date(at)).replace(LOCAL.format().slice(0, 11), "");
 
-/** For the ends of an axis. @param {number} at */
-export const formatMinute = (at) => formatTime(at).slice(0, -3);
+/** For the ends of an axis. @param {string} text */
+export const minute = (text) =>
+  html`<time datetime=${text} title=${text}>${formatTime(text).slice(0, -3)}</time>`;
 
 /** @param {string} text */
 export const exactTime = (text) =>

@@ -5,7 +5,7 @@ import { backgroundLoader, read } from "../api.js";
 import { html } from "../lib/lit-html.js";
 import { axis, columns, legend, track } from "./chart.js";
 import { loadCounts } from "./job-counts.js";
-import { exactTime, formatDuration, formatMinute, formatTime } from "./time.js";
+import { exactTime, formatDuration, formatTime, minute } from "./time.js";
 import { card, toneOf } from "./widgets.js";
 import { nodeName } from "./words.js";
 
@@ -67,7 +67,7 @@ async function loadJobChart(filter, query) {
     html`Jobs by ${key} <small>${query.manual ? "with the automatic ones" : null}</small>`,
     [
       columns(all),
-      axis([formatMinute(since), filter.until ? formatMinute(end) : "now"]),
+      axis([minute(iso(since)), filter.until ? minute(iso(end)) : "now"]),
       rows.length ? outcomeLegend(rows) : legend([["", "No job has ended in this period."]]),
     ],
   );
@@ -159,7 +159,7 @@ export function band(draw, database) {
       "Availability of the nodes",
       html`<div class="switch">${choice(1, "24 hours")}${choice(7, "7 days")}</div>
         <dl class="band">${nodes.map((node) => lane(loader.value.periods, node, start, end))}</dl>
-        ${axis([start, end].map(formatMinute))}
+        ${axis([start, end].map((time) => minute(iso(time))))}
         ${legend(states.map((state) => [toneOf(state), state]))}`,
     );
   };
