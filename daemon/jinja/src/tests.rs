@@ -122,8 +122,12 @@ fn the_check_finds_unknown_names() {
     assert!(check("{% include 'a' %}", Dialect::Strict).unwrap_err().contains("`include`"));
 }
 
-#[test]
-fn a_text_with_too_many_instructions_names_the_limit() {
-    let text = "{% for a in range(9999) %}{% for b in range(9999) %}{% endfor %}{% endfor %}";
-    assert!(text_of(text, Dialect::Strict).unwrap_err().contains("20 million"));
+mod costly {
+    use super::*;
+
+    #[test]
+    fn a_text_with_too_many_instructions_names_the_limit() {
+        let text = "{% for a in range(9999) %}{% for b in range(9999) %}{% endfor %}{% endfor %}";
+        assert!(text_of(text, Dialect::Strict).unwrap_err().contains("20 million"));
+    }
 }

@@ -379,16 +379,6 @@ fn methods_column(person: &TestPrincipal, admins_job: &str) -> (Vec<String>, Vec
     (letters, wrong)
 }
 
-#[test]
-fn method_access_is_enforced_for_every_principal_and_protocol() {
-    assert_method_access(&PrincipalFixture::new(TestNode::start(Options::default())));
-}
-
-#[test]
-fn method_access_is_enforced_for_forwarded_calls() {
-    assert_method_access(&PrincipalFixture::via_follower());
-}
-
 fn assert_method_access(crowd: &PrincipalFixture) {
     let started = crowd.node.call(&crowd.node.admin(), "job_start", json!(["node_list"]));
     let admins_job = started.expect("a job").as_str().expect("its id").to_owned();
@@ -502,16 +492,6 @@ fn jobs_column(person: &TestPrincipal) -> (Vec<String>, Vec<AccessMismatch>) {
     (letters, wrong)
 }
 
-#[test]
-fn job_access_is_enforced_for_every_user() {
-    assert_job_access(&PrincipalFixture::new(TestNode::start(Options::default())));
-}
-
-#[test]
-fn job_access_is_enforced_for_forwarded_calls() {
-    assert_job_access(&PrincipalFixture::via_follower());
-}
-
 fn assert_job_access(crowd: &PrincipalFixture) {
     let people: Vec<&TestPrincipal> =
         crowd.people.iter().filter(|person| person.rank.is_authenticated()).collect();
@@ -556,5 +536,29 @@ fn assert_release_access(title: &str, mut session: RpcTestSession<'_>, is_allowe
         let outcome = session.call(ProtocolForm::Single, "job_exec", &call);
         let met = AccessResult::from_outcome(&outcome);
         assert_eq!(met, must, "{title} {name} of {users}: {outcome:?}");
+    }
+}
+
+mod costly {
+    use super::*;
+
+    #[test]
+    fn method_access_is_enforced_for_every_principal_and_protocol() {
+        assert_method_access(&PrincipalFixture::new(TestNode::start(Options::default())));
+    }
+
+    #[test]
+    fn method_access_is_enforced_for_forwarded_calls() {
+        assert_method_access(&PrincipalFixture::via_follower());
+    }
+
+    #[test]
+    fn job_access_is_enforced_for_every_user() {
+        assert_job_access(&PrincipalFixture::new(TestNode::start(Options::default())));
+    }
+
+    #[test]
+    fn job_access_is_enforced_for_forwarded_calls() {
+        assert_job_access(&PrincipalFixture::via_follower());
     }
 }

@@ -48,32 +48,27 @@ fn invariants_hold_for_the_first_cluster_seeds() {
 /// Number of seeds that run for as long as those of `tiebeam-tests sim`.
 const FULL_LENGTH_SEEDS: usize = 20;
 
-mod basic {
-    use super::*;
-
-    #[test]
-    fn every_script_reproduces_its_recorded_output() {
-        let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts");
-        let write = std::env::var_os("TIEBEAM_STORIES").is_some_and(|value| value == "write");
-        let mut files: Vec<_> =
-            std::fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()).collect();
-        files.sort();
-        assert!(files.len() >= 24, "there are {} stories", files.len());
-        let mut changed = Vec::new();
-        for file in files {
-            let text = std::fs::read_to_string(&file).unwrap();
-            let replayed =
-                script::run_script(&text).unwrap_or_else(|why| panic!("{file:?}: {why}"));
-            if replayed != text {
-                if write {
-                    std::fs::write(&file, &replayed).unwrap();
-                }
-                changed.push(format!("{}:\n{replayed}", file.display()));
+#[test]
+fn every_script_reproduces_its_recorded_output() {
+    let folder = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts");
+    let write = std::env::var_os("TIEBEAM_STORIES").is_some_and(|value| value == "write");
+    let mut files: Vec<_> =
+        std::fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+    files.sort();
+    assert!(files.len() >= 24, "there are {} stories", files.len());
+    let mut changed = Vec::new();
+    for file in files {
+        let text = std::fs::read_to_string(&file).unwrap();
+        let replayed = script::run_script(&text).unwrap_or_else(|why| panic!("{file:?}: {why}"));
+        if replayed != text {
+            if write {
+                std::fs::write(&file, &replayed).unwrap();
             }
+            changed.push(format!("{}:\n{replayed}", file.display()));
         }
-        let hint = "with TIEBEAM_STORIES=write they are written anew";
-        assert!(write || changed.is_empty(), "these stories go otherwise ({hint}):\n{changed:#?}");
     }
+    let hint = "with TIEBEAM_STORIES=write they are written anew";
+    assert!(write || changed.is_empty(), "these stories go otherwise ({hint}):\n{changed:#?}");
 }
 
 mod long {
