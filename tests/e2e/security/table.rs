@@ -5,6 +5,8 @@
 //! test. It is not derived from the daemon's declarations, so that an accidentally widened
 //! permission is caught.
 
+mod costly;
+
 use super::principals::{AccessLevel, PrincipalFixture, TestPrincipal, job_exec_params};
 use super::protocols::{FORMS, Outcome, ProtocolForm, RpcTestSession};
 use serde_json::{Value, json};
@@ -536,29 +538,5 @@ fn assert_release_access(title: &str, mut session: RpcTestSession<'_>, is_allowe
         let outcome = session.call(ProtocolForm::Single, "job_exec", &call);
         let met = AccessResult::from_outcome(&outcome);
         assert_eq!(met, must, "{title} {name} of {users}: {outcome:?}");
-    }
-}
-
-mod costly {
-    use super::*;
-
-    #[test]
-    fn method_access_is_enforced_for_every_principal_and_protocol() {
-        assert_method_access(&PrincipalFixture::new(TestNode::start(Options::default())));
-    }
-
-    #[test]
-    fn method_access_is_enforced_for_forwarded_calls() {
-        assert_method_access(&PrincipalFixture::via_follower());
-    }
-
-    #[test]
-    fn job_access_is_enforced_for_every_user() {
-        assert_job_access(&PrincipalFixture::new(TestNode::start(Options::default())));
-    }
-
-    #[test]
-    fn job_access_is_enforced_for_forwarded_calls() {
-        assert_job_access(&PrincipalFixture::via_follower());
     }
 }
