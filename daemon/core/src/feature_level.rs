@@ -76,6 +76,9 @@ pub const SITE_SAFETY: u32 = 20;
 /// tokens and permits. Deferred jobs outlast a change that only adds groups to their user. A
 /// schedule remembers that an API token has written it.
 pub const LIFECYCLE: u32 = 21;
+/// From this feature level on, the time in the queue has a limit of its own, and a job that exceeds
+/// it names its lock.
+pub const QUEUES: u32 = 22;
 
 /// A simulated future feature level, one above the newest real level.
 pub const NEXT: u32 = crate::replicated_state::FEATURE_LEVEL + 1;
@@ -87,7 +90,8 @@ pub const fn first_release(level: u32) -> &'static str {
         PER_NODE..=FEEDS => "0.1.1",
         MAKERS..=CHECKPOINTS => "0.1.2",
         SITE_SAFETY => "0.1.3",
-        _ => "0.1.4",
+        LIFECYCLE => "0.1.4",
+        _ => "0.1.5",
     }
 }
 
