@@ -18,7 +18,6 @@ use crate::local::node_identity::{self, NodeIdentity};
 use crate::local::wall_clock::wall_now;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -258,16 +257,11 @@ pub fn issue_member_certificate(
 /// The name and the expiry of each certificate, in Unix seconds, for `/metrics`. The expiry of a
 /// missing certificate is 0.
 pub fn certificate_expiry_times(engine: &Engine) -> [(&'static str, u64); 3] {
-    let facts = served_certificate::describe_certificates(engine);
-    let end = |name: &str| {
-        let text = facts[name]["not_after"].clone();
-        let time = match text {
-            Value::String(text) => Time::parse(&text),
-            _ => None,
-        };
-        time.and_then(|time| u64::try_from(time.0 / 1_000_000).ok()).unwrap_or(0)
+    let all = served_certificate::Certificates::read(engine);
+    let end = |certificate: Option<CertSummary>| {
+        certificate.and_then(|it| u64::try_from(it.not_after.0 / 1_000_000).ok()).unwrap_or(0)
     };
-    [("node", end("node")), ("clients", end("clients")), ("authority", end("authority"))]
+    [("node", end(all.node)), ("clients", end(all.clients)), ("authority", end(all.authority))]
 }
 
 /// Requests a certificate for this node from the master, signed by the cluster's CA.

@@ -324,28 +324,50 @@ fn parse_first_certificate(pem: &str) -> Option<CertSummary> {
     cert_parsing::summaries_from_pem(pem).ok()?.into_iter().next()
 }
 
-/// Describes the certificates in use as JSON, without their keys.
+/// The certificates in use. One that cannot be read is `None`.
+pub struct Certificates {
+    pub clients: Option<CertSummary>,
+    pub node: Option<CertSummary>,
+    pub authority: Option<CertSummary>,
+}
+
+impl Certificates {
+    pub fn read(engine: &Engine) -> Certificates {
+        let read = |name| parse_first_certificate(&ca::read_certificate(&engine.data, name).ok()?);
+        let site = engine.applied.state().config.redacted_value(&path(&["ssl", "certificate"]));
+        let site = site.and_then(|pem| parse_first_certificate(pem.as_str()?));
+        let node = read(ca::NODE_CERTIFICATE);
+        Certificates {
+            clients: site.or_else(|| node.clone()),
+            node,
+            authority: read(ca::CA_CERTIFICATE),
+        }
+    }
+
+    fn by_name(&self) -> [(&'static str, Option<&CertSummary>); 3] {
+        [
+            ("clients", self.clients.as_ref()),
+            ("node", self.node.as_ref()),
+            ("authority", self.authority.as_ref()),
+        ]
+    }
+}
+
+/// The certificates as `cert_info` and the health report show them.
 pub fn describe_certificates(engine: &Engine) -> Value {
     let state = engine.applied.state();
-    let read = |name: &str| {
-        let pem = ca::read_certificate(&engine.data, name).ok()?;
-        parse_first_certificate(&pem).as_ref().map(certificate_to_json)
-    };
-    let own = state.config.redacted_value(&path(&["ssl", "certificate"]));
-    let own = own.as_ref().and_then(|pem| parse_first_certificate(pem.as_str()?));
-    let node = read(ca::NODE_CERTIFICATE);
-    json!({
-        "clients": own.as_ref().map(certificate_to_json).or_else(|| node.clone()),
-        "node": node,
-        "authority": read(ca::CA_CERTIFICATE),
-        "cert_verify": general_settings::string_setting(&state.config, "ssl", "cert_verify"),
-    })
+    let verify = general_settings::string_setting(&state.config, "ssl", "cert_verify");
+    let mut described = json!({"cert_verify": verify});
+    for (name, certificate) in Certificates::read(engine).by_name() {
+        described[name] = certificate.map(certificate_to_json).unwrap_or_default();
+    }
+    described
 }
 
 /// Warnings about certificates that expire soon, are not valid yet, lack their issuer, or do not
 /// cover all members.
 pub fn certificate_warnings(engine: &Engine) -> Vec<String> {
-    let all = describe_certificates(engine);
+    let all = Certificates::read(engine);
     let now = crate::local::wall_clock::wall_now();
     let state = engine.applied.state();
     let stored =
@@ -354,13 +376,13 @@ pub fn certificate_warnings(engine: &Engine) -> Vec<String> {
     // Warn only about the first certificate that is not valid yet, and check the CA's first. While
     // the CA certificate is not valid yet, renewing a node certificate fails, so a warning about
     // the node certificate would hide the cause.
-    let early = ["authority", "node", "clients"].into_iter().find_map(|name| {
-        let begins = tiebeam_proto::time::Time::parse(all[name]["not_before"].as_str()?)?;
+    let early = all.by_name().into_iter().rev().find_map(|(name, certificate)| {
+        let begins = certificate?.not_before;
         (begins > now).then(|| not_yet_valid_warning(name, begins, has_site_certificate))
     });
     let soon = now.0 + WARN_DAYS * 86_400 * 1_000_000;
-    let ends = ["clients", "node", "authority"].into_iter().filter_map(|name| {
-        let until = tiebeam_proto::time::Time::parse(all[name]["not_after"].as_str()?)?;
+    let ends = all.by_name().into_iter().filter_map(|(name, certificate)| {
+        let until = certificate?.not_after;
         (until.0 < soon).then(|| format!("the certificate `{name}` ends at {until}"))
     });
     let issuer = stored("certificate")

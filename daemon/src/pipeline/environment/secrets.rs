@@ -71,9 +71,8 @@ impl Secrets for DaemonJobEnvironment {
     }
 
     fn ca_fingerprint(&self) -> Result<String, JobError> {
-        let facts = served_certificate::describe_certificates(&self.engine);
-        let found = facts["authority"]["fingerprint"].as_str();
-        let found = found.map(|text| text.trim_start_matches("sha256:").to_owned());
+        let found = served_certificate::Certificates::read(&self.engine).authority;
+        let found = found.map(|it| it.fingerprint.trim_start_matches("sha256:").to_owned());
         found.ok_or_else(|| JobError::failed("the CA certificate cannot be read"))
     }
 }

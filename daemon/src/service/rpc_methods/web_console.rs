@@ -93,7 +93,7 @@ fn issue_console_code(
     let url_prefix = if output.is_some() { "save/" } else { "#code=" };
     let too_many = || RpcError::new(ErrorCode::TooBusy, "you have too many unused codes");
     let code = engine.codes.issue(OneTimeCodeGrant { call, output }).ok_or_else(too_many)?;
-    let certificate = &served_certificate::describe_certificates(engine)["clients"];
+    let certificate = served_certificate::Certificates::read(engine).clients;
     let url = format!("{base}/console/{url_prefix}{code}");
-    Ok(json!({"code": code, "url": url, "fingerprint": certificate["fingerprint"]}))
+    Ok(json!({"code": code, "url": url, "fingerprint": certificate.map(|it| it.fingerprint)}))
 }
