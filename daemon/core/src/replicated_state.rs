@@ -284,6 +284,8 @@ pub struct State {
     pub last_job: u64,
     /// The locks that the waiting jobs need.
     pub locks_waiting: LockTable,
+    #[serde(skip)]
+    pub queue: crate::job::queue_index::QueueIndex,
     /// The locks of running jobs, and of finished jobs whose outcome is unknown.
     pub locks_held: LockTable,
     /// The locks and unresolved commands of jobs whose outcome is unknown, by job sequence number.

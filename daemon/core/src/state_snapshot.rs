@@ -56,6 +56,9 @@ pub fn decode(bytes: &[u8]) -> Result<State, StateSnapshotDecodeError> {
     let mut state: State =
         serde_json::from_slice(&bytes[line_end + 1..]).map_err(StateSnapshotDecodeError::Body)?;
     state.requests.share_keys();
+    for job in state.waiting.iter().filter_map(|job| state.jobs.get(job)) {
+        state.queue.insert(job);
+    }
     match state.feature_level {
         level if level > feature_level::supported() => Err(StateSnapshotDecodeError::Level(level)),
         _ => Ok(state),

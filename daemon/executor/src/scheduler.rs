@@ -13,6 +13,8 @@ use crate::fault_injection::{FaultInjector, InjectableExecutorFault, NoFaults};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::State;
 use tiebeam_core::change_propagation::ConfigPropagationStatus;
+use tiebeam_core::job::path_lock::LockTable;
+use tiebeam_core::job::queue_index::QueueIndex;
 use tiebeam_core::raft_proposal::{
     Body, CancelJobProposal, MarkJobsCommittedProposal, StartWaitingJobProposal,
 };
@@ -117,6 +119,9 @@ pub struct JobScheduler<F = NoFaults> {
     next_check_us: u64,
     /// No job is marked as `committed` before this time.
     next_mark_us: u64,
+    /// The queue and the held locks with which no job could start. Thousands of jobs on different
+    /// paths can wait below one lock, and a plain change must not make a round look at them all.
+    blocked: Option<(QueueIndex, LockTable)>,
 }
 
 impl<F: FaultInjector> JobScheduler<F> {
@@ -127,6 +132,7 @@ impl<F: FaultInjector> JobScheduler<F> {
             first_seen_us: BTreeMap::new(),
             next_check_us: 0,
             next_mark_us: 0,
+            blocked: None,
         }
     }
 
@@ -143,7 +149,13 @@ impl<F: FaultInjector> JobScheduler<F> {
                 wakeup: NextSchedulerWakeup::OnNotify(POLL_INTERVAL_US),
             };
         }
-        let due = input.state.due_jobs();
+        let now = (input.state.queue.clone(), input.state.locks_held.clone());
+        let due = if self.blocked.as_ref() == Some(&now) {
+            input.state.due_started_jobs()
+        } else {
+            input.state.due_jobs()
+        };
+        self.blocked = due.schedule.is_empty().then_some(now);
         let mut actions = Vec::new();
         if !self.faults.should_skip_step(InjectableExecutorFault::ScheduleWaiting) {
             actions.extend(

@@ -33,6 +33,9 @@ use tokio::sync::watch;
 /// has.
 const FINAL_GRACE: Duration = Duration::from_millis(250);
 
+/// The most jobs that one round starts. They run from the next round on, which follows at once.
+const STARTS_MAX: usize = 64;
+
 /// The scheduler, shared with the tasks that run jobs.
 type SharedScheduler = Arc<Mutex<JobScheduler>>;
 
@@ -47,13 +50,18 @@ pub async fn run_scheduler(engine: Arc<Engine>) {
     let mut role = engine.role.clone();
     loop {
         let round = step_scheduler(&engine, &scheduler);
+        let mut starts = 0;
         for act in round.actions {
             match act {
                 JobSchedulerAction::Run(sequence) => {
                     tiebeamd_host::crash_point("scheduler.run");
                     spawn_job(&engine, &scheduler, guard.clone(), sequence);
                 }
-                JobSchedulerAction::Schedule(job) if is_held(job) => {}
+                JobSchedulerAction::Schedule(job) if starts == STARTS_MAX || is_held(job) => {}
+                JobSchedulerAction::Schedule(_) => {
+                    starts += 1;
+                    propose_scheduler_action(&engine, &act).await;
+                }
                 act => propose_scheduler_action(&engine, &act).await,
             }
         }

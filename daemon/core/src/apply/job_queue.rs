@@ -88,6 +88,7 @@ impl State {
         }
         self.waiting.insert(job.sequence);
         self.locks_waiting.acquire(&job.locks);
+        self.queue.insert(&job);
         self.jobs.insert(job.sequence, Arc::new(job));
         entry.wake_scheduler_and_agent();
     }
@@ -172,6 +173,7 @@ impl State {
         if self.deferred.remove(&sequence).is_none() {
             self.waiting.remove(&sequence).expect("the job waits");
             self.locks_waiting.release(&job.locks);
+            self.queue.remove(&job, &self.jobs);
         }
         job
     }
@@ -275,7 +277,7 @@ mod tests {
     use crate::fixture::{
         apply_next_entry, archived_records, config_set_submission, single_node_state,
     };
-    use crate::job::scheduling::SCANNED_MAX;
+    use crate::job::scheduling::OVERDUE_MAX;
     use crate::raft_proposal::Body;
     use tiebeam_proto::record::JobRecord;
     use tiebeam_proto::time::Time;
@@ -283,7 +285,7 @@ mod tests {
     #[test]
     fn overdue_job_times_out_at_any_queue_position() {
         let mut state = single_node_state();
-        let last = SCANNED_MAX as u64 + 1;
+        let last = OVERDUE_MAX as u64 + 1;
         for job in 1..=last {
             let deadline_us = if job == last { 1_000 } else { 60_000_000 };
             let call = JobSubmission { deadline_us, ..config_set_submission(&state) };

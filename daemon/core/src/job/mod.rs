@@ -6,5 +6,6 @@ pub mod deferred;
 pub mod idempotency_keys;
 pub mod live;
 pub mod path_lock;
+pub mod queue_index;
 pub mod scheduling;
 pub mod submission_options;

@@ -74,6 +74,12 @@ impl PathLock {
     }
 }
 
+/// The paths above a lock's path, beginning with the empty one.
+pub(super) fn ancestors(path: &str) -> impl Iterator<Item = &str> {
+    let root = (!path.is_empty()).then_some("");
+    root.into_iter().chain(path.match_indices('/').map(|(at, _)| &path[..at]))
+}
+
 impl fmt::Display for PathLock {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let access = if self.access == LockMode::Write { "write" } else { "read" };
@@ -119,10 +125,7 @@ impl LockTable {
         if path.is_empty() {
             return self.paths.values().any(blocks);
         }
-        let ancestors = std::iter::once("")
-            .chain(path.match_indices('/').map(|(at, _)| &path[..at]))
-            .chain(std::iter::once(path));
-        for above in ancestors {
+        for above in ancestors(path).chain([path]) {
             if self.paths.get(above).is_some_and(blocks) {
                 return true;
             }

@@ -1,12 +1,11 @@
 //! Decides which queued jobs may start. Jobs start in submission order, and overtake only jobs
 //! whose locks do not conflict.
 
-use super::path_lock::{LockTable, PathLock};
+use super::path_lock::PathLock;
 use crate::replicated_state::State;
 
-/// The maximum number of waiting jobs examined per round, which bounds the cost of a long queue.
-/// Later jobs are examined once earlier ones have left the queue.
-pub const SCANNED_MAX: usize = 1_000;
+/// The most jobs that time out in one round, so that other work goes on between the rounds.
+pub const OVERDUE_MAX: usize = 1_000;
 
 /// The jobs that the scheduler must start, run or commit, derived from the replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,35 +20,36 @@ pub struct DueWork {
 }
 
 impl State {
-    /// The waiting jobs whose deadline has passed at this cluster time, at most `SCANNED_MAX` of
+    /// The waiting jobs whose deadline has passed at this cluster time, at most `OVERDUE_MAX` of
     /// them. This scans the entire queue, so do not call it for every log entry.
     pub fn overdue_jobs(&self, clock_us: u64) -> Vec<u64> {
-        let late = |sequence: &&u64| self.jobs[*sequence].deadline_us < clock_us;
-        self.waiting.iter().filter(late).take(SCANNED_MAX).copied().collect()
+        let late = self.jobs.values().filter(|job| job.deadline_us < clock_us);
+        late.map(|job| job.sequence)
+            .filter(|job| self.waiting.contains(job))
+            .take(OVERDUE_MAX)
+            .collect()
     }
 
     /// Returns the jobs that the scheduler must start, run or commit now.
     pub fn due_jobs(&self) -> DueWork {
-        let mut due = DueWork {
+        let heads = self.queue.heads().iter().copied();
+        DueWork {
+            schedule: heads.filter(|job| self.can_start_job(*job)).collect(),
+            ..self.due_started_jobs()
+        }
+    }
+
+    /// Like `due_jobs`, without the jobs that wait.
+    pub fn due_started_jobs(&self) -> DueWork {
+        DueWork {
+            schedule: Vec::new(),
             run: self.running.iter().copied().collect(),
             commit: self
                 .uncommitted
                 .iter()
                 .map(|sequence| (*sequence, self.jobs[sequence].change_index.unwrap_or(0)))
                 .collect(),
-            ..DueWork::default()
-        };
-        let mut before = LockTable::new();
-        for sequence in self.waiting.iter().take(SCANNED_MAX) {
-            let job = &self.jobs[sequence];
-            if !self.locks_held.conflicts_with_any(&job.locks)
-                && !before.conflicts_with_any(&job.locks)
-            {
-                due.schedule.push(*sequence);
-            }
-            before.acquire(&job.locks);
         }
-        due
     }
 
     /// Whether a running or waiting job has a lock that conflicts with `locks`.
@@ -59,16 +59,7 @@ impl State {
 
     /// Whether this waiting job may start now.
     pub(crate) fn can_start_job(&self, sequence: u64) -> bool {
-        let Some(job) = self.jobs.get(&sequence) else { return false };
-        if self.locks_held.conflicts_with_any(&job.locks) {
-            return false;
-        }
-        let earlier = self.waiting.iter().take_while(|other| **other < sequence);
-        !earlier.map(|other| &self.jobs[other]).any(|other| {
-            other
-                .locks
-                .iter()
-                .any(|held| job.locks.iter().any(|wanted| wanted.conflicts_with(held)))
-        })
+        self.queue.heads().contains(&sequence)
+            && !self.locks_held.conflicts_with_any(&self.jobs[&sequence].locks)
     }
 }
