@@ -20,7 +20,7 @@ pub struct StartOptions {
     pub request_id: Option<String>,
     /// The earliest start of the job, as an RFC 3339 time. The job begins within an hour after that
     /// time. To allow a different delay, give an ISO 8601 interval with a duration in seconds:
-    /// `2026-11-22T01:00:00Z/PT600S`.
+    /// `2026-11-22T01:00:00Z/PT600S`. A duration alone, `PT600S`, limits the wait for locks.
     pub not_before: Option<String>,
     /// The change is undone unless confirmed in this time (whole seconds).
     pub confirm_within: Option<Duration>,
@@ -55,10 +55,11 @@ impl StartOptions {
         put("confirm_within_s", self.confirm_within.map(|time| json!(time.as_secs())));
         let time = self.not_before.as_deref();
         let interval = time.and_then(|text| {
-            let (start, seconds) = text.strip_suffix('S')?.split_once("/PT")?;
+            let (start, seconds) = text.strip_suffix('S')?.split_once("PT")?;
+            let start = if start.is_empty() { None } else { Some(start.strip_suffix('/')?) };
             Some((start, seconds.parse::<u64>().ok()?))
         });
-        put("not_before", interval.map(|(start, _)| start).or(time).map(Value::from));
+        put("not_before", interval.map_or(time, |(start, _)| start).map(Value::from));
         put("start_within_s", interval.map(|(_, seconds)| json!(seconds)));
         put("plan", self.plan.as_ref().map(|text| json!(text)));
         put("wait_s", wait_s.map(|seconds| json!(seconds)));

@@ -255,17 +255,31 @@ impl<F: FaultInjector> AdmittedJobCall<F> {
     }
 
     fn build_start_window(&self, state: &State, deadline_s: u64) -> Option<StartWindow> {
-        let not_before = self.kwargs.not_before;
+        let CallOptions { not_before, start_within_s, .. } = self.kwargs;
         let is_patient = self.declaration.is_patient;
-        let within_s = self.kwargs.start_within_s.unwrap_or(deferred::START_WINDOW_S);
-        let within_us = not_before.map_or(deferred::QUEUE_WAIT_MAX_US, |_| within_s * 1_000_000);
+        let counts_wait = self.kwargs.deadline_s.is_some() && not_before.is_none() && !is_patient;
         let lasts_us = deadline_s.saturating_mul(1_000_000);
-        (not_before.is_some() || is_patient).then_some(StartWindow {
+        let given_s = start_within_s.or(not_before.map(|_| deferred::START_WINDOW_S));
+        let within_us = match given_s {
+            Some(seconds) if counts_wait => lasts_us.min(seconds * 1_000_000),
+            Some(seconds) => seconds * 1_000_000,
+            None if is_patient => deferred::QUEUE_WAIT_MAX_US,
+            None if counts_wait
+                || self.declaration.execution == ExecutionMode::Once
+                || state.feature_level < feature_level::QUEUES =>
+            {
+                return None;
+            }
+            None => lasts_us,
+        };
+        let credential_revision = given_s.and(state.user_entry_revision(&self.user));
+        Some(StartWindow {
             not_before,
             within_us,
             lasts_us,
             is_patient,
-            credential_revision: not_before.and(state.user_entry_revision(&self.user)),
+            credential_revision,
+            counts_wait,
         })
     }
 

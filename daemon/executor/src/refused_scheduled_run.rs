@@ -22,6 +22,7 @@ pub fn submission_for_refused_run(
     run: CronRunTrigger,
 ) -> JobSubmission {
     let start = StartWindow {
+        counts_wait: false,
         not_before: Some(run.due),
         within_us: 0,
         lasts_us: 0,

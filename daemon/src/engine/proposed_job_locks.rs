@@ -48,7 +48,8 @@ impl InflightJobLockTable {
             let (wake, turn) = oneshot::channel();
             (room, guard(Some(queue.enqueue(call.locks.clone(), wake))), turn)
         };
-        let wait_s = call.kwargs.deadline_s.unwrap_or(WAIT_MAX_S).min(WAIT_MAX_S);
+        let limits = [call.kwargs.deadline_s, call.kwargs.start_within_s];
+        let wait_s = limits.into_iter().flatten().fold(WAIT_MAX_S, u64::min);
         tokio::time::timeout(Duration::from_secs(wait_s), turn).await.is_ok().then_some(waiter)
     }
 }

@@ -44,8 +44,9 @@ pub struct JobInvocationArgs {
     /// Begin at this time: 2026-11-22T01:00:00+01:00
     #[arg(long, value_name = "TIME")]
     pub not_before: Option<String>,
-    /// Give up if the job cannot begin within this many seconds after --not-before [default: 3600]
-    #[arg(long, value_name = "SECONDS", requires = "not_before")]
+    /// Give up if the job cannot begin within this many seconds from now, or after
+    /// --not-before, where it has a default [default: 3600]
+    #[arg(long, value_name = "SECONDS")]
     #[arg(value_parser = whole_seconds)]
     pub start_within: Option<u64>,
     /// Revert the change unless `tiebeam confirm` comes in this time: 90s, 5m
@@ -86,10 +87,11 @@ impl JobInvocationArgs {
             dry_run: self.dry_run,
             volatile: self.volatile,
             request_id: self.request_id.clone(),
-            not_before: self.not_before.clone().map(|time| match self.start_within {
-                Some(seconds) => format!("{time}/PT{seconds}S"),
-                None => time,
-            }),
+            not_before: match (&self.not_before, self.start_within) {
+                (Some(time), Some(seconds)) => Some(format!("{time}/PT{seconds}S")),
+                (None, Some(seconds)) => Some(format!("PT{seconds}S")),
+                (time, None) => time.clone(),
+            },
             confirm_within: self.confirm_within,
             plan: self.plan.clone(),
         }

@@ -58,7 +58,7 @@ impl State {
 
     /// Binds the deferred jobs that outlast a change to their user's new entry.
     pub(crate) fn renew_deferred_jobs(&mut self, before: &ConfigTree) {
-        for sequence in self.deferred.clone() {
+        for sequence in Vec::from_iter(self.jobs_bound_to_user().map(|job| job.sequence)) {
             let job = &self.jobs[&sequence];
             let user = &job.record.user;
             let old = before.get_by_segments(&["users", user]).map(|entry| entry.revision());

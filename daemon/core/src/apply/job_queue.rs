@@ -106,17 +106,18 @@ impl State {
             return self.time_out_waiting_job(entry, job, time);
         }
         let job = self.take_waiting_job(job);
-        let user = &job.record.user;
-        let submitted_revision = job.start.and_then(|start| start.credential_revision);
-        let is_changed =
-            submitted_revision.is_some() && submitted_revision != self.user_entry_revision(user);
-        let changed =
-            is_changed.then(|| format!("the user {user} has changed since the call; call again"));
+        let changed = self.changed_user_reason(&job);
         if let Some(why) = changed.or_else(|| self.busy_device_decline_reason(&job)) {
             return self.decline_job(entry, job, why, time);
         }
         self.add_to_queue(entry, job, late_us);
         ApplyResult::Done
+    }
+
+    fn changed_user_reason(&self, job: &Job) -> Option<String> {
+        let user = &job.record.user;
+        let is_changed = Some(job.start?.credential_revision?) != self.user_entry_revision(user);
+        is_changed.then(|| format!("the user {user} has changed since the call; call again"))
     }
 
     /// Times out a job that has missed its start window.
@@ -143,16 +144,21 @@ impl State {
         }
         let mut job = self.take_waiting_job(schedule.job);
         let allowed = self.reauthorize_job(&job).map(|rule| self.access_rule_audit_text(rule));
+        let allowed = match self.changed_user_reason(&job) {
+            Some(why) if job.has_wait_limit() => Err(why),
+            _ => allowed.map_err(|denied| denied.to_string()),
+        };
         let right = match allowed {
             Ok(right) => right,
             Err(denied) => {
                 entry.wake_scheduler_and_agent();
-                return self.decline_job(entry, job, denied.to_string(), schedule.time);
+                return self.decline_job(entry, job, denied, schedule.time);
             }
         };
         job.record_mut().right = right;
         if let Some(start) = job.start {
-            job.deadline_us = self.clock_us.saturating_add(start.lasts_us);
+            let from_us = if start.counts_wait { job.submitted_us } else { self.clock_us };
+            job.deadline_us = from_us.saturating_add(start.lasts_us);
         }
         job.advance_stage(Move::Accept, schedule.time).expect("a waiting job can be accepted");
         job.record_mut().scheduling.base_revision = self.revision;

@@ -251,6 +251,12 @@ pub fn check_options_fit_feature_level(
     if kwargs.not_before.is_some() && level < feature_level::FIRMWARE {
         return Err(RpcError::not_in_this_version("not_before"));
     }
+    if kwargs.start_within_s.is_some()
+        && kwargs.not_before.is_none()
+        && level < feature_level::QUEUES
+    {
+        return Err(RpcError::not_in_this_version("start_within_s"));
+    }
     if level >= feature_level::CHANGE_CONTROL {
         return Ok(());
     }
@@ -295,11 +301,8 @@ pub fn check_options_fit_job(
     if kwargs.volatile && kwargs.not_before.is_some() {
         return Err(invalid_parameter_error("not_before", "a volatile job cannot begin later"));
     }
-    if kwargs.start_within_s.is_some_and(|seconds| seconds == 0 || kwargs.not_before.is_none()) {
-        return Err(invalid_parameter_error(
-            "start_within_s",
-            "give at least 1 second, and `not_before`",
-        ));
+    if kwargs.start_within_s == Some(0) {
+        return Err(invalid_parameter_error("start_within_s", "give at least 1 second"));
     }
     if kwargs.base_revision.is_some()
         && (declaration.kind != Kind::Modify || kwargs.not_before.is_some())

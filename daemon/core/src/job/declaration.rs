@@ -283,8 +283,8 @@ pub struct Declaration {
     pub examples: &'static [&'static str],
     /// The locks that the job holds while it runs.
     pub locks: fn(&State, &Params) -> Vec<PathLock>,
-    /// Seconds from the job's submission to its deadline. `None` uses the setting
-    /// `jobs.deadline_s`.
+    /// Seconds for which the job may wait for its locks, and for which a long job may then run.
+    /// `None` uses the setting `jobs.deadline_s`.
     pub deadline_s: Option<u64>,
     /// Whether the job must leave a record (`audit: always`). If so, a call with the `volatile`
     /// (unrecorded) option is refused.
@@ -310,7 +310,7 @@ pub struct Declaration {
     pub has_preview: bool,
     /// Resolves what a job of kind `act` would act on.
     pub targets: fn(&State, Caller<'_>, &Params) -> Result<JobTargets, RpcError>,
-    /// Whether the job's deadline starts only when it leaves the queue.
+    /// Whether the job waits for its locks for up to a year, whatever its deadline.
     pub is_patient: bool,
     /// The plug-in that declares the job.
     pub plugin: Option<&'static crate::plugins::InstalledPluginJob>,

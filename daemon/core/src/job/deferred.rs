@@ -30,6 +30,9 @@ pub struct StartWindow {
     /// that entry invalidates the user's login tokens, and also ends this deferred job.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credential_revision: Option<u64>,
+    /// Whether `lasts_us` counts from the submission, because the caller has given `deadline_s`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub counts_wait: bool,
 }
 
 /// The master's proposal to queue a deferred job whose start time has come. The master compares
@@ -44,6 +47,16 @@ pub struct EnqueueProposal {
 }
 
 impl Job {
+    /// Whether the caller has given `start_within_s` without `not_before`.
+    pub fn has_wait_limit(&self) -> bool {
+        self.start.is_some_and(|it| it.not_before.is_none() && it.credential_revision.is_some())
+    }
+
+    /// Whether the caller has given `not_before` or `start_within_s`.
+    pub fn has_given_window(&self) -> bool {
+        self.record.scheduling.not_before.is_some() || self.has_wait_limit()
+    }
+
     /// Only firmware jobs set `is_patient`, which makes a job wait for a busy device.
     pub fn is_firmware_job(&self) -> bool {
         self.start.is_some_and(|start| start.is_patient)
@@ -51,6 +64,13 @@ impl Job {
 }
 
 impl State {
+    /// The jobs that a change of their user's entry declines.
+    pub fn jobs_bound_to_user(&self) -> impl Iterator<Item = &Job> {
+        let job = |sequence: &u64| &*self.jobs[sequence];
+        let waiting = self.waiting.iter().map(job).filter(|job| job.has_wait_limit());
+        self.deferred.iter().map(job).chain(waiting)
+    }
+
     /// The deferred jobs that are due at the wall time `now`, earliest first.
     pub fn due_deferred_jobs(&self, now: Time) -> Vec<EnqueueProposal> {
         let due = self.deferred.iter().filter_map(|job| {

@@ -157,7 +157,7 @@ pub(crate) async fn control_service(run: Run, verb: &'static str) -> Result<Valu
 /// changed since.
 fn check_service_locked_on_nodes(run: &Run, service: &str, nodes: &[u32]) -> Result<(), JobError> {
     let state = run.environment().latest_state();
-    let deferred = state.live_job(&run.job_id()).filter(|job| job.start.is_some());
+    let deferred = state.live_job(&run.job_id()).filter(|job| job.has_given_window());
     let has =
         |node| deferred.is_none_or(|job| job.locks.contains(&PathLock::for_service(service, node)));
     match nodes.iter().find(|node| !has(None) && !has(Some(**node))) {

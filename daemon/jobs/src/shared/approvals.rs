@@ -74,8 +74,8 @@ pub fn check_call(
             let end = plan.until.unwrap_or(Time(now.0.saturating_add_unsigned(left_us)));
             let window_us =
                 options.start_within_s.unwrap_or(START_WINDOW_S).saturating_mul(1_000_000);
-            if options.not_before.is_none_or(|it| it.0.saturating_add_unsigned(window_us) <= end.0)
-            {
+            let opens = options.not_before.or(options.start_within_s.map(|_| now));
+            if opens.is_none_or(|it| it.0.saturating_add_unsigned(window_us) <= end.0) {
                 return Ok(());
             }
             format!(

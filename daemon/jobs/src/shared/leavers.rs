@@ -97,7 +97,7 @@ fn declined_deferred_jobs(before: &State, after: &State, user: &str) -> Vec<Stri
     if after.keeps_deferred_jobs_of(&before.config, user) {
         return Vec::new();
     }
-    let deferred = before.deferred.iter().map(|job| &before.jobs[job].record);
+    let deferred = before.jobs_bound_to_user().map(|job| &job.record);
     deferred.filter(|it| *it.user == *user).map(|it| it.job.to_string()).collect()
 }
 

@@ -141,7 +141,6 @@ def test_an_update_for_tonight_keeps_its_image_and_stops_no_other(fleet, cluster
         {"not_before": "tonight"},
         {"not_before": "2030-01-01T01:00:00"},
         {"not_before": "2030-01-01T01:00:00Z", "volatile": True},
-        {"start_within_s": 60},
     ],
 )
 def test_a_time_that_is_unclear_or_cannot_be_kept_is_refused(cluster, kwargs):
