@@ -36,6 +36,7 @@ pub use catalogue::{
     find_job, find_public_or_internal_job, rights_with_permit_scope,
 };
 pub use cluster::node_add::NODE_JOIN;
+pub use configuration::locks;
 pub use feeds::feed_config as feed;
 pub use files::file_put::FILE_UPLOAD;
 pub use files::precondition::FilePrecondition;

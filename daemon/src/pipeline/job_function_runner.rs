@@ -46,7 +46,7 @@ pub async fn run_job_function(
         run.into_plan(Err(JobError::failed(why)), dry_run)
     });
     if let Some(preview) = &mut plan.dry_run {
-        let locks = job.declaration.required_locks(&engine.applied.state(), params);
+        let locks = super::call_locks::of_real_run(engine, &job.declaration, user, params);
         let locks: Vec<String> = locks.iter().map(ToString::to_string).collect();
         preview["locks"] = serde_json::json!(locks);
     }

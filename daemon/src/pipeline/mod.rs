@@ -4,6 +4,7 @@
 
 pub mod admission_limits;
 mod base_revision_check;
+mod call_locks;
 pub(crate) mod child_job;
 pub mod command_agent;
 pub mod crash_guard;

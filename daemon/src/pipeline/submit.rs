@@ -6,7 +6,7 @@
 //! [`tiebeam_executor::job_call_admission`] makes these decisions. After the checks, the work runs
 //! in its own task, so a client that disconnects does not interrupt it.
 
-use super::{admission_limits, job_function_runner, saved_plan_lookup};
+use super::{admission_limits, call_locks, job_function_runner, saved_plan_lookup};
 use crate::auth::AccessDetails;
 use crate::engine::Engine;
 use crate::features::DueJob;
@@ -329,6 +329,13 @@ pub(super) fn admit_job_call(
     match admission {
         Ok(mut call) => {
             call.controls.plan = plan;
+            let is_deferred = call.kwargs.not_before.is_some();
+            if !call.kwargs.dry_run
+                && let Some(locks) =
+                    call_locks::narrowed(engine, declaration, &user, &call.params, is_deferred)
+            {
+                call.locks = locks.into();
+            }
             let uses = tiebeam_jobs::uses::of_call(&state, declaration, &call.params);
             if !uses.is_empty() {
                 let mut cause = Cause::read(&call.request.headers);

@@ -7,11 +7,16 @@
 use crate::config::path::is_path_prefix;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
 /// The path prefix of service locks. It is followed by a unit and an optional node id.
 const SERVICES: &str = "services/";
+/// The log and the record list each lock, so more paths than this are locked by their parents.
+const PATHS_MAX: usize = 64;
+/// A whole section has the values of other teams too, so it is locked only above this many entries.
+const ENTRIES_MAX: usize = 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -39,6 +44,17 @@ impl PathLock {
     /// A read lock on `path`.
     pub fn read(path: impl AsRef<str>) -> PathLock {
         PathLock { access: LockMode::Read, path: Arc::from(path.as_ref()) }
+    }
+
+    /// A bounded number of write locks that cover these paths of the configuration.
+    pub fn covering<'a>(paths: impl IntoIterator<Item = &'a str>) -> Vec<PathLock> {
+        let mut paths = BTreeSet::from_iter(paths);
+        let mut depth = paths.iter().map(|it| ancestors(it).count()).max().unwrap_or(0);
+        while depth > 1 && paths.len() > if depth > 2 { PATHS_MAX } else { ENTRIES_MAX } {
+            depth -= 1;
+            paths = paths.into_iter().map(|it| ancestors(it).nth(depth).unwrap_or(it)).collect();
+        }
+        paths.into_iter().map(PathLock::write).collect()
     }
 
     /// Whether this lock and `other` cannot be held at the same time.
@@ -170,6 +186,20 @@ impl LockTable {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn many_paths_are_locked_by_their_parents() {
+        for (parent, count, locks, first) in [
+            ("app/a", 64, 64, "app/a/0"),
+            ("app/a/b", 65, 1, "app/a/b"),
+            ("app", 1_000, 1_000, "app/0"),
+            ("app", 1_001, 1, "app"),
+        ] {
+            let paths = Vec::from_iter((0..count).map(|it| format!("{parent}/{it}")));
+            let covering = PathLock::covering(paths.iter().map(String::as_str));
+            assert_eq!((covering.len(), &*covering[0].path), (locks, first));
+        }
+    }
 
     #[test]
     fn a_lock_on_a_service_shrinks_to_the_nodes_that_need_it() {

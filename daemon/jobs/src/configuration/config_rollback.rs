@@ -12,7 +12,7 @@ use tiebeam_core::config::path::path;
 use tiebeam_core::config::sections::{RollbackRule, SECTIONS};
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_core::{ConfigPath, State, config};
+use tiebeam_core::{ConfigPath, ConfigTree, State, config, feature_level};
 use tiebeam_proto::{ErrorCode, RpcError};
 
 params! { struct Args {
@@ -56,6 +56,55 @@ fn locks(_: &State, params: &Params) -> Vec<PathLock> {
     }
 }
 
+/// A rollback that would have to wait locks only what it changes, so that other changes go on.
+pub(super) fn narrow_locks(run: &Run, is_deferred: bool) -> Option<Vec<PathLock>> {
+    let state = run.state();
+    if is_deferred
+        || state.feature_level < feature_level::QUEUES
+        || !state.has_lock_conflict(&locks(&state, run.params()))
+    {
+        return None;
+    }
+    let revision = Args::read(run.params()).revision;
+    let Ok(old) = super::config_get::redacted_config_at_revision(run, revision) else {
+        return (revision > Some(state.revision)).then(Vec::new);
+    };
+    Some(PathLock::covering(differing_paths(run, &old).iter().map(ConfigPath::as_str)))
+}
+
+fn differing_paths(run: &Run, old: &ConfigTree) -> Vec<ConfigPath> {
+    let state = run.state();
+    let diff = |lock: &PathLock| {
+        config::diff::diff_trees(old, &state.config, &ConfigPath::from_unchecked(&lock.path))
+    };
+    // `old` has only the hash of a secret, so the trees differ there even if the secret does not.
+    let changes = Vec::from_iter(
+        locks(&state, run.params()).iter().flat_map(diff).filter(|it| it.old != it.value),
+    );
+    super::config_undo::paths_to_revert(&changes)
+}
+
+/// A change that has overtaken this job came after it for its caller, and so must stay.
+fn keep_unlocked_changes(
+    run: &Run,
+    mut old: ConfigTree,
+    skipped: &mut Vec<String>,
+) -> Result<ConfigTree, JobError> {
+    let job = run.environment().own_job();
+    let Some(job) = job.filter(|it| !it.locks.is_empty()) else { return Ok(old) };
+    for at in differing_paths(run, &old) {
+        let wanted = PathLock::write(at.as_str());
+        if !job.locks.iter().any(|lock| lock.conflicts_with(&wanted)) {
+            old = match run.state().config.redacted_value(&at) {
+                Some(value) => old.set(&at, &value, 0)?,
+                None => old.without_path(&at, 0)?,
+            };
+            skipped.push(format!("{at}: was changed while the rollback waited"));
+        }
+    }
+    Ok(old)
+}
+
 fn check_params(params: &Params) -> Result<(), RpcError> {
     let args = Args::read(params);
     let text = args.path.as_str();
@@ -93,6 +142,7 @@ async fn config_rollback(run: Run) -> Result<Value, JobError> {
     let Args { path: wanted, revision, .. } = Args::read(run.params());
     let old = super::config_get::redacted_config_at_revision(&run, revision)?;
     let mut skipped = Vec::new();
+    let old = keep_unlocked_changes(&run, old, &mut skipped)?;
     for (section, jobs) in config::sections::sections_allowing_rollback() {
         let section = path(&[section]);
         let at = if section.covers(&wanted) { wanted.clone() } else { section.clone() };

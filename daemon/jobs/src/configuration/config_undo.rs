@@ -48,6 +48,21 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(config_undo(run)),
 };
 
+pub(super) fn narrow_locks(run: &Run, is_deferred: bool) -> Option<Vec<PathLock>> {
+    let revision = Args::read(run.params()).revision;
+    if revision > run.state().revision && !is_deferred {
+        return Some(Vec::new());
+    }
+    let mut paths = paths_to_revert(&run.history().record_of_revision(revision).ok()??.change);
+    paths.retain(|at| jobs_needed_to_undo(run, at.section()).is_some());
+    if permitted_paths(run, "config_undo")
+        .is_some_and(|own| !paths.iter().all(|at| at.is_within(&own)))
+    {
+        return Some(Vec::new());
+    }
+    Some(PathLock::covering(paths.iter().map(ConfigPath::as_str)))
+}
+
 async fn config_undo(run: Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
     let revision = args.revision;
@@ -115,7 +130,7 @@ fn jobs_needed_to_undo(run: &Run, section: &str) -> Option<&'static [&'static st
 /// The config paths to revert, sorted in the order in which config sections are rolled back. A
 /// change within a user or template reverts all of it, and a change to the certificate or its
 /// key reverts the whole `ssl` section.
-fn paths_to_revert(changes: &[Change]) -> Vec<ConfigPath> {
+pub(super) fn paths_to_revert(changes: &[Change]) -> Vec<ConfigPath> {
     // The first template appears in the diff as the addition of its whole section.
     let changed = changes.iter().flat_map(|change| {
         let content = change.value.as_ref().or(change.old.as_ref());

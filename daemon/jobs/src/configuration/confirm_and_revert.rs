@@ -65,19 +65,28 @@ fn job_id(params: &Params) -> &str {
     Args::read(params).job_id
 }
 
-/// Finds the unconfirmed change that `job_id` names, and stops the countdown to its automatic
-/// revert. If two jobs do this for the same change, the state machine accepts only the first.
-fn cancel_auto_revert_timer(run: &Run) -> Result<UnconfirmedChange, JobError> {
+pub(super) fn narrow_locks(run: &Run, _: bool) -> Option<Vec<PathLock>> {
+    allowed_change(run).is_none().then(Vec::new)
+}
+
+fn allowed_change(run: &Run) -> Option<UnconfirmedChange> {
     let state = run.state();
     let id = job_id(run.params());
     let is_allowed = |change: &&UnconfirmedChange| {
         state.can_cancel_any_job(run.caller())
             || run.caller_job_visibility().owns_job(&change.user, id)
     };
-    let change = state.unconfirmed_change(id).filter(is_allowed);
-    let change = change.ok_or_else(|| JobError::Failed(no_unconfirmed_change_message(id)))?;
+    state.unconfirmed_change(id).filter(is_allowed).cloned()
+}
+
+/// Finds the unconfirmed change that `job_id` names, and stops the countdown to its automatic
+/// revert. If two jobs do this for the same change, the state machine accepts only the first.
+fn cancel_auto_revert_timer(run: &Run) -> Result<UnconfirmedChange, JobError> {
+    let id = job_id(run.params());
+    let change =
+        allowed_change(run).ok_or_else(|| JobError::Failed(no_unconfirmed_change_message(id)))?;
     run.add_state_write(PlannedStateWrite::ResolveUnconfirmed { job: id.to_owned() });
-    Ok(change.clone())
+    Ok(change)
 }
 
 async fn config_revert(run: Run) -> Result<Value, JobError> {

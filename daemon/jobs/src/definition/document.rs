@@ -16,8 +16,6 @@ use tiebeam_proto::error::shown;
 
 pub(super) const CLUSTER_KEY: &str = "cluster";
 pub(super) const NAME_KEY: &str = "name";
-/// More paths than this lock all of `app`, because the log and the record list each lock.
-const PATH_LOCKS_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Section {
@@ -259,13 +257,12 @@ impl<'a> Definition<'a> {
 
     pub fn locks(&self) -> Vec<PathLock> {
         let listed = self.entries(Section::Values).iter().map(|entry| &entry.name);
-        let values = BTreeSet::from_iter(listed.chain(&self.applied_paths).map(String::as_str));
+        let values = PathLock::covering(listed.chain(&self.applied_paths).map(String::as_str));
         let own = self.name.map(|name| path(&[DEFINITIONS, name]));
         let mut paths = BTreeSet::from_iter(own.as_ref().map(ConfigPath::as_str));
         for section in self.sections.keys() {
             match section {
-                Section::Values if values.len() > PATH_LOCKS_MAX => paths.extend(["app"]),
-                Section::Values => paths.extend(&values),
+                Section::Values => paths.extend(values.iter().map(|lock| &*lock.path)),
                 Section::Settings => paths.extend(["settings", "ssl"]),
                 _ if section.is_in_registry() => paths.extend(Vec::from_iter(device_sections())),
                 _ => paths.extend([section.name()]),

@@ -55,7 +55,7 @@ fn locked_templates(state: &State, change: &JobRecord) -> Vec<(String, bool)> {
     let locks = change.scheduling.locks.iter().filter_map(|lock| lock.strip_prefix("write "));
     let mut locks = Vec::from_iter(locks.map(ConfigPath::from_unchecked));
     let param = |key| change.parameters.get(key).unwrap_or(&Value::Null);
-    // A definition with many paths locks all of `app`, which has the values of other teams too.
+    // A definition with many paths locks their parents, which may have values of other teams too.
     if let Some(values) = param("definition")["values"].as_object() {
         locks.retain(|at| at.section() != "app");
         locks.extend(values.keys().map(|it| ConfigPath::from_unchecked(it)));

@@ -1,0 +1,34 @@
+//! Finds the locks of a call, with the history at hand.
+
+use super::environment::{DaemonJobEnvironment, JobExecutionIdentity};
+use crate::engine::Engine;
+use std::sync::Arc;
+use tiebeam_core::job::declaration::{Declaration, Params};
+use tiebeam_core::job::path_lock::PathLock;
+use tiebeam_jobs::Run;
+
+/// Returns `None` if the declared locks apply.
+pub(super) fn narrowed(
+    engine: &Arc<Engine>,
+    job: &Declaration,
+    user: &str,
+    params: &Params,
+    is_deferred: bool,
+) -> Option<Vec<PathLock>> {
+    let lookup = tiebeam_jobs::locks::lookup_for(job)?;
+    let environment = DaemonJobEnvironment::new(engine.clone(), JobExecutionIdentity::default());
+    let run =
+        Run::new(user.to_owned(), params.clone(), engine.applied.state(), Arc::new(environment));
+    lookup(&run, is_deferred)
+}
+
+/// The locks that a dry run's call would take if it were real.
+pub(super) fn of_real_run(
+    engine: &Arc<Engine>,
+    job: &Declaration,
+    user: &str,
+    params: &Params,
+) -> Vec<PathLock> {
+    narrowed(engine, job, user, params, false)
+        .unwrap_or_else(|| job.required_locks(&engine.applied.state(), params))
+}
