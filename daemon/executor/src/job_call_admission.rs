@@ -111,7 +111,7 @@ pub fn admit_job_call<F: FaultInjector>(
         None => request,
         id => Arc::new(RequestFacts { request_id: id.clone(), ..(*request).clone() }),
     };
-    let is_read_only = kwargs.dry_run && declaration.kind == Kind::Act;
+    let is_read_only = kwargs.dry_run && !may_await_schema(state, declaration, &params);
     let locks = if is_read_only { Vec::new() } else { declaration.required_locks(state, &params) };
     let needs = Arc::new(needs);
     let locks = locks.into();
@@ -153,6 +153,15 @@ pub fn admit_job_call<F: FaultInjector>(
         call_digest,
         faults,
     })
+}
+
+/// Whether an unfinished job may mark a value of this call as secret. A dry run must not overtake
+/// that job, because its recorded diff would have the value in clear.
+fn may_await_schema(state: &State, declaration: &Declaration, params: &Params) -> bool {
+    let hidden = [declaration.extra_secrets, declaration.suspect_params];
+    declaration.kind == Kind::Modify
+        && state.has_lock_conflict(&[PathLock::read("schemas")])
+        && hidden.iter().any(|names| !names(state, params).is_empty())
 }
 
 impl<F: FaultInjector> AdmittedJobCall<F> {

@@ -30,7 +30,12 @@ pub(super) fn check_base_revision(
     let base_tree = environment
         .config_at_revision(base)
         .map_err(|error| stale_revision_error(error.to_string()))?;
-    let mut paths = call.locks.iter().filter_map(|lock| ConfigPath::parse(&lock.path).ok());
+    let locks = if call.kwargs.dry_run {
+        super::call_locks::of_real_run(engine, call.declaration, &call.user, &call.params).into()
+    } else {
+        call.locks.clone()
+    };
+    let mut paths = locks.iter().filter_map(|lock| ConfigPath::parse(&lock.path).ok());
     let changed =
         paths.find(|path| base_tree.redacted_value(path) != state.config.redacted_value(path));
     changed.map_or(Ok(()), |place| {

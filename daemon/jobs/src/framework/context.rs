@@ -461,7 +461,10 @@ fn dry_run_plan(draft: &Transaction) -> JobFunctionResult {
     if !readers.is_empty() {
         plan["templates"] = json!(readers);
     }
-    let done = draft.clone().into_ok_plan(None);
+    let mut done = draft.clone().into_ok_plan(None);
+    // A dry run has no locks, so a busy path would make it stale again and again. Its diff stays
+    // true of `base_revision`, but a new schema could make a value in it secret.
+    done.reads.retain(|read| read.path.starts_with("schemas"));
     if draft.base_state().feature_level >= feature_level::CHANGE_CONTROL
         && let Some(what) = find_irreversible_effect(&done.writes, &changes)
     {

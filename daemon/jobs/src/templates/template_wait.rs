@@ -55,6 +55,14 @@ fn locked_templates(state: &State, change: &JobRecord) -> Vec<(String, bool)> {
     let locks = change.scheduling.locks.iter().filter_map(|lock| lock.strip_prefix("write "));
     let mut locks = Vec::from_iter(locks.map(ConfigPath::from_unchecked));
     let param = |key| change.parameters.get(key).unwrap_or(&Value::Null);
+    // A dry run has no locks, and lists those of the real call in its plan.
+    let planned =
+        change.result.result_plan.iter().filter_map(|it| it["locks"].as_array()).flatten();
+    locks.extend(
+        planned
+            .filter_map(|it| it.as_str()?.strip_prefix("write "))
+            .map(ConfigPath::from_unchecked),
+    );
     // A definition with many paths locks their parents, which may have values of other teams too.
     if let Some(values) = param("definition")["values"].as_object() {
         locks.retain(|at| at.section() != "app");
