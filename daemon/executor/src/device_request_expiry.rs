@@ -10,10 +10,6 @@ use crate::job_function_driver::should_stop_commands;
 use tiebeam_core::State;
 use tiebeam_core::job::live::NodeCommand;
 
-/// The maximum number of concurrent device requests per node, which is half of a node's limit on
-/// concurrent commands.
-const REQUESTS_MAX: usize = 128;
-
 /// The time left for a node to send a request to a device, in microseconds. The caller must pass
 /// the master's state and clock. The sending node's own state may be out of date: while it catches
 /// up after a partition, old log entries make an expired request look new.
@@ -30,13 +26,6 @@ pub fn request_expiry_us(state: &State, (job, key): (u64, &str)) -> Option<u64> 
     let job = state.jobs.get(&job).filter(|job| !job.has_ended())?;
     let (_, request) = job.unresolved_device_requests().find(|(_, one)| one.key == key)?;
     Some(request.expiry_us())
-}
-
-/// Whether a node can take one more concurrent device request.
-pub fn has_free_device_request_slot(state: &State, node: u32) -> bool {
-    let open = state.running.iter().flat_map(|job| state.jobs[job].unfinished_commands());
-    open.filter(|one| one.node == node && (one.terms.expires || one.terms.counts)).count()
-        < REQUESTS_MAX
 }
 
 /// Whether a job that is being stopped still waits for a device request, for a command that undoes

@@ -15,6 +15,7 @@ pub mod change_propagation_wait;
 pub mod command_agent;
 pub mod command_journal;
 pub mod command_result;
+pub mod command_slots;
 pub mod crash_loop;
 pub mod device_request_expiry;
 pub mod fault_injection;

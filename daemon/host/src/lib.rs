@@ -56,7 +56,7 @@ use tiebeamd_store::durable_file::sync_folder_io;
 use zeroize::Zeroizing;
 
 /// Maximum number of concurrent commands on a node. Each costs a shim, a program and two pipes.
-pub const COMMANDS_MAX: usize = 256;
+pub const COMMANDS_MAX: usize = tiebeam_executor::command_slots::NODE_LIMIT;
 /// The time for which a job's command journals are kept after the ended job was moved from the
 /// replicated state to the history, in microseconds.
 pub const JOURNAL_RETENTION_US: i64 = 7 * 24 * 3600 * 1_000_000;

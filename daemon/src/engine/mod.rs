@@ -11,6 +11,7 @@ pub mod bucket_sync_queue;
 pub mod checkpoint_signer;
 mod clock_spans;
 pub mod cluster_yaml_revision;
+pub mod command_queue;
 pub mod config_read_permission;
 pub mod config_secrets;
 pub mod database_statuses;
@@ -112,6 +113,7 @@ pub struct Engine {
     pub sign_on: sign_on::SignOn,
     /// The locks of jobs whose changes have been proposed but not yet applied.
     pub inflight_locks: InflightJobLockTable,
+    pub command_queue: command_queue::CommandQueue,
     /// Results of unrecorded (volatile) read jobs, which have no history record.
     pub volatile: ReadJobResultCache,
     /// Event subscriptions of polling clients.

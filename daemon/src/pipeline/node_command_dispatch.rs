@@ -6,14 +6,17 @@
 //! the log and the waiting.
 
 use super::environment::RunningJobHandle;
+use super::job_stop::wait_for_job_stop;
 use super::offline_timer::OfflineTimer;
 use super::propose_job_entries::{memoize_job_value, propose_job_entry};
 use crate::engine::Engine;
+use crate::engine::command_queue::Slot;
 use crate::engine::config_secrets::wait_for_cluster_key;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::raft_proposal::{Body, ExpireDeviceRequestProposal, NodeCommandIntentProposal};
+use tiebeam_executor::command_slots::SlotClass;
 use tiebeam_executor::device_request_expiry;
 use tiebeam_executor::node_command_next_step::{self, NodeCommandDispatchStep};
 use tiebeam_jobs::{CommandRequest, JobError};
@@ -21,8 +24,8 @@ use tiebeam_proto::plugin::PluginResultFile;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::{canonical, report};
 
-/// The interval between checks of whether a node is online, whether it can take another device
-/// request, and whether a device request has expired.
+/// The interval between checks of whether a node is online, and whether a device request has
+/// expired.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs a command of a live job. Proposes a log entry that announces the command (its intent
@@ -42,7 +45,9 @@ pub async fn run_node_command(
     let digest = engine.keys.cluster.keyed_digest(&plain);
     let command = (sequence, request.key.as_str());
     let mut timer = OfflineTimer::new(engine, sequence, &request);
+    let mut turn = None;
     loop {
+        let slot = turn.take();
         let is_given_up = *given_up.borrow_and_update();
         let state = engine.applied.state();
         let node = timer.liveness();
@@ -50,13 +55,16 @@ pub async fn run_node_command(
             expire_device_request_if_due(engine, command, due_us).await?;
             continue;
         }
-        match node_command_next_step::next_command_action(
+        let step = node_command_next_step::next_command_action(
             &state,
             command,
             &digest,
             is_given_up,
             node,
-        ) {
+        );
+        drop(state);
+        let slot = slot.filter(|_| step == NodeCommandDispatchStep::ProposeIntent);
+        match step {
             NodeCommandDispatchStep::Ended(record) => return Ok(*record),
             NodeCommandDispatchStep::Refused(refusal) => return Err(refusal.into()),
             // Wait until the command ends, the scheduler gives up on it, or its node times out. The
@@ -70,32 +78,59 @@ pub async fn run_node_command(
             NodeCommandDispatchStep::GiveUpNode(key) => {
                 memoize_job_value(engine, sequence, key, Value::Null).await?;
             }
-            NodeCommandDispatchStep::ProposeIntent
-                if !has_free_slot(&state, &request) || !timer.confirm_node_is_alive().await =>
-            {
+            NodeCommandDispatchStep::ProposeIntent if slot.is_none() => tokio::select! {
+                biased;
+                slot = wait_for_turn(engine, sequence, &request) => turn = Some(slot),
+                Ok(()) = given_up.changed() => {}
+                () = timer.expired_in_queue() => {}
+            },
+            NodeCommandDispatchStep::ProposeIntent if !timer.confirm_node_is_alive().await => {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             NodeCommandDispatchStep::ProposeIntent => {
-                let sealed = engine.keys.cluster.seal(&plain);
-                let intent = NodeCommandIntentProposal {
-                    job: sequence,
-                    key: request.key.clone(),
-                    node: request.node,
-                    digest: digest.clone(),
-                    spec: sealed.map_err(|error| log_internal_error("seal a command", &error))?,
-                    deadline_us: request.timeout_s.saturating_mul(1_000_000),
-                    time: engine.proposer.wall_now(),
-                    terms: request.terms,
-                };
-                propose_job_entry(engine, sequence, Body::Intent(intent)).await?;
+                timer.restart();
+                propose_intent(engine, sequence, &request, &plain, &digest).await?;
             }
         }
     }
 }
 
-fn has_free_slot(state: &tiebeam_core::State, request: &CommandRequest) -> bool {
-    request.act.is_none()
-        || device_request_expiry::has_free_device_request_slot(state, request.node)
+async fn propose_intent(
+    engine: &Engine,
+    job: u64,
+    request: &CommandRequest,
+    plain: &[u8],
+    digest: &str,
+) -> Result<(), JobError> {
+    let sealed = engine.keys.cluster.seal(plain);
+    let intent = NodeCommandIntentProposal {
+        job,
+        key: request.key.clone(),
+        node: request.node,
+        digest: digest.to_owned(),
+        spec: sealed.map_err(|error| log_internal_error("seal a command", &error))?,
+        deadline_us: request.timeout_s.saturating_mul(1_000_000),
+        time: engine.proposer.wall_now(),
+        terms: request.terms,
+    };
+    propose_job_entry(engine, job, Body::Intent(intent)).await
+}
+
+/// Returns `None` if the job stops first. The log then refuses the command, and gives the reason.
+async fn wait_for_turn<'a>(
+    engine: &'a Engine,
+    job: u64,
+    request: &CommandRequest,
+) -> Option<Slot<'a>> {
+    let class = SlotClass {
+        is_device_request: request.act.is_some(),
+        is_urgent: request.template.is_some() || request.volume.is_some() || request.terms.restores,
+    };
+    tokio::select! {
+        biased;
+        slot = engine.acquire_command_slot(job, request.node, class) => Some(slot),
+        () = wait_for_job_stop(engine, job), if !request.terms.restores => None,
+    }
 }
 
 /// Decrypts the structured result that a command's program wrote. Returns an empty result if the

@@ -35,6 +35,11 @@ impl<'a> OfflineTimer<'a> {
         OfflineTimer { engine, job, request, schedule, begun: Instant::now(), outage: None }
     }
 
+    /// A command's timeout counts from its start, however long it has waited for that.
+    pub fn restart(&mut self) {
+        self.begun = Instant::now();
+    }
+
     fn may_give_up_early(&self) -> bool {
         self.request.offline_wait.is_some() || self.schedule.is_some()
     }
@@ -89,6 +94,18 @@ impl<'a> OfflineTimer<'a> {
         let ping = build_get_request("/ping".to_owned());
         engine.cluster.request_peer(member, ping, PING_TIMEOUT).await.is_ok()
             || engine.cluster.since_last_contact(member).is_some_and(|it| it < self.begun.elapsed())
+    }
+
+    /// Like `expired`, for a command that waits for a slot. That wait is no time offline.
+    pub async fn expired_in_queue(&mut self) {
+        loop {
+            match self.liveness() {
+                CommandNodeLiveness::Online => self.restart(),
+                CommandNodeLiveness::Offline => {}
+                CommandNodeLiveness::TimedOut => return,
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
     }
 
     pub async fn expired(&mut self) {

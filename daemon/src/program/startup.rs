@@ -199,6 +199,7 @@ impl DaemonStartupBuilder {
             auth,
             sign_on: Default::default(),
             inflight_locks: Default::default(),
+            command_queue: Default::default(),
             volatile,
             subscriptions: Default::default(),
             wait_limits: Default::default(),
