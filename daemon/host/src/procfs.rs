@@ -84,6 +84,31 @@ pub fn running_descendants(ancestor: i32) -> Vec<i32> {
     family.into_iter().skip(1).filter(runs).collect()
 }
 
+/// Like [`running_descendants`], but reads only the entries of this family. It can miss a process
+/// whose sibling exits meanwhile, so it suits measuring and not killing. Returns `None` on a kernel
+/// without `CONFIG_PROC_CHILDREN`.
+pub fn sample_descendants(ancestor: i32) -> Option<Vec<i32>> {
+    let mut unvisited = children(ancestor)?;
+    let mut running = Vec::new();
+    while let Some(pid) = unvisited.pop() {
+        unvisited.extend(children(pid).unwrap_or_default());
+        if read_proc_stat(pid).is_some_and(|stat| stat.is_running()) {
+            running.push(pid);
+        }
+    }
+    running.sort_unstable();
+    running.dedup();
+    Some(running)
+}
+
+/// The kernel lists a child under the thread that has started it.
+fn children(pid: i32) -> Option<Vec<i32>> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
+    let lists = threads.filter_map(|it| fs::read_to_string(it.path().join("children")).ok());
+    let all = lists.reduce(|all, list| all + " " + &list)?;
+    Some(all.split_ascii_whitespace().filter_map(|it| it.parse().ok()).collect())
+}
+
 impl ProcessIdentity {
     /// The identity of an existing process.
     pub fn from_pid(pid: i32) -> io::Result<ProcessIdentity> {

@@ -5,7 +5,7 @@
 //! descendants until none is left. Both methods find a child that called `setsid`. Only the shim's
 //! descendants and the members of its cgroup are ever signalled.
 
-use crate::procfs::{read_proc_stat, running_descendants};
+use crate::procfs::{read_proc_stat, running_descendants, sample_descendants};
 use nix::{
     errno::Errno,
     sys::{
@@ -76,6 +76,11 @@ impl ProcessTree {
         members.dedup();
         members.retain(|pid| *pid > 1 && *pid != self.reaper);
         members
+    }
+
+    /// The running processes, at a cost that does not grow with the machine's other processes.
+    pub fn sample_pids(&self) -> Vec<i32> {
+        sample_descendants(self.reaper).unwrap_or_else(|| self.running_pids())
     }
 
     /// Signals every process once.

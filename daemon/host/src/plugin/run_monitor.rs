@@ -43,7 +43,7 @@ impl Monitor {
             return;
         }
         if self.exceeded.is_none() {
-            self.exceeded = describe_exceeded_limit(&self.sandbox, &tree.running_pids());
+            self.exceeded = describe_exceeded_limit(&self.sandbox, &tree.sample_pids());
         }
         if self.exceeded.is_some() {
             tree.kill();
