@@ -7,6 +7,7 @@ use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff;
 use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::job_info::JobInfo;
 use crate::cli::output::job_status;
 use crate::cli::output::output_settings::{OutputSettings, colour_for_status};
 use crate::cli::session::CliSession;
@@ -176,6 +177,7 @@ fn render_header(info: &Value, screen: &OutputSettings) -> String {
     let cause = cause_of(info);
     let shown =
         |text: String| screen.escape_to_single_line(&screen.format_times(&text)).into_owned();
+    line("waits for", JobInfo::read(info).waiting.map(|it| shown(it.text)).unwrap_or_default());
     line("token", cause.token.map(shown).unwrap_or_default());
     line("permit", text("right").strip_prefix("permit ").unwrap_or_default().to_owned());
     let approver = info["result"]["result_plan"]["approved_by"]

@@ -30,6 +30,14 @@ pub struct JobInfo {
     pub parts: Vec<JobInfo>,
     #[serde(deserialize_with = "or_default")]
     pub result: JobResult,
+    #[serde(deserialize_with = "or_default")]
+    pub waiting: Option<Waiting>,
+}
+
+#[derive(Debug, Deserialize)]
+pub struct Waiting {
+    /// This continues "It waits for".
+    pub text: String,
 }
 
 #[derive(Debug, Default, Deserialize)]

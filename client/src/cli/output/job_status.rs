@@ -57,7 +57,9 @@ pub fn latest_stage(info: &Value) -> Option<Stage> {
 pub fn current_status(info: &Value) -> JobProgressBarStatus {
     let info = JobInfo::read(info);
     let mut text = info.name.clone().unwrap_or_default();
-    if let Some(stage) = info.stage() {
+    if let Some(waiting) = &info.waiting {
+        text.push_str(&format!(" · waits for {}", waiting.text));
+    } else if let Some(stage) = info.stage() {
         text.push_str(&format!(" · {}", stage.name()));
     }
     let commands = &info.commands;

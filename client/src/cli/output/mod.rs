@@ -7,7 +7,7 @@ pub mod cli_error;
 pub mod config_diff;
 pub mod ctrl_c_handler;
 pub mod exit_status;
-mod job_info;
+pub(crate) mod job_info;
 pub mod job_status;
 pub mod list_formats;
 pub mod local_time;

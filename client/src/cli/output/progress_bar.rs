@@ -86,7 +86,7 @@ impl JobProgressBar {
             // The cast to `u64` is safe, because `current_status` clamps the fraction to 0..=1.
             self.bar.set_position((fraction * STEPS as f64) as u64);
         }
-        let text = format!("{job} {}", state.text);
+        let text = format!("{job} {}", screen.format_times(&state.text));
         self.bar.set_message(truncate_text(&screen.escape_to_single_line(&text), layout.text));
         self.shown.call_once(|| {
             self.bar.set_draw_target(ProgressDrawTarget::stderr());

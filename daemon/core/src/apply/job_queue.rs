@@ -190,17 +190,13 @@ impl State {
         cancel: &CancelJobProposal,
     ) -> ApplyResult {
         if self.waiting.contains(&cancel.job) || self.deferred.contains(&cancel.job) {
+            let (outcome, why) = if cancel.late {
+                (Outcome::Timeout, self.queue_timeout_text(&self.jobs[&cancel.job]))
+            } else {
+                (Outcome::Cancelled, format!("cancelled by {} before it began", cancel.user))
+            };
             let mut job = self.take_waiting_job(cancel.job);
             job.advance_stage(Move::Refuse, cancel.time).expect("a waiting job can be refused");
-            let (outcome, why) = match cancel.late {
-                true if job.record.scheduling.not_before.is_some() => {
-                    (Outcome::Timeout, "it could not begin within start_within_s".to_owned())
-                }
-                true => (Outcome::Timeout, "the job's deadline passed while it waited".to_owned()),
-                false => {
-                    (Outcome::Cancelled, format!("cancelled by {} before it began", cancel.user))
-                }
-            };
             job.set_outcome(outcome, Some(why));
             entry.add_log_index_to_job_record(&mut job);
             entry.emit_stage_event(&job.record, Stage::Finished, cancel.time);

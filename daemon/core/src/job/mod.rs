@@ -9,3 +9,4 @@ pub mod path_lock;
 pub mod queue_index;
 pub mod scheduling;
 pub mod submission_options;
+pub mod wait;

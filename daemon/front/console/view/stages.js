@@ -1,6 +1,5 @@
 // A job's stages as a stepper, and what a waiting job waits for.
 
-import { readIfAllowed } from "../api.js";
 import { html, nothing } from "../lib/lit-html.js";
 import { escapeInvisible } from "./json.js";
 import { exactTime, formatDuration } from "./time.js";
@@ -42,30 +41,15 @@ export function stepper({ stages, kind, mode, ended, outcome }) {
   </ol>`;
 }
 
-/** Each lock is `read PATH` or `write PATH`. @param {string} one @param {string} other */
-const conflict = (one, other) =>
-  [one, other].some((lock) => lock.startsWith("write")) &&
-  pathsOverlap(one.replace(/^\w+ /, ""), other.replace(/^\w+ /, ""));
-
 /** @param {any} info */
-export async function waitReason({ job, stages, outcome, scheduling }) {
-  if (stages.scheduled || outcome) return null;
-  if (Date.parse(scheduling.not_before) > Date.now())
-    return html`<p>It waits for its time, ${exactTime(scheduling.not_before)}.</p>`;
-  /** @type {string[]} */
-  const own = scheduling.locks;
-  /** @type {{job: string, state: string, locks: string[]}[]} */
-  const all = (await readIfAllowed("lock_list")) ?? [];
-  const place = all.findIndex((other) => other.job === job);
-  const holders = all.filter(
-    (other, at) =>
-      at !== place &&
-      (other.state !== "waiting" || at < place) &&
-      other.locks.some((lock) => own.some((it) => conflict(it, lock))),
-  );
-  const links = holders.slice(0, 5).map((other, at) => [at ? ", " : "job ", jobLink(other.job)]);
+export function waitReason({ waiting }) {
+  if (!waiting) return null;
+  const { text, until, blocker, state, lock } = waiting;
+  if (until) return html`<p>It waits for its time, ${exactTime(until)}.</p>`;
+  if (!blocker) return html`<p>It waits for ${escapeInvisible(text)}.</p>`;
+  const whose = blocker.user ? ` (${blocker.name}) of ${blocker.user}` : "";
   return html`<p>
-    It waits for ${links.length ? links : "its turn"}.
-    ${own.length ? `It needs these locks: ${escapeInvisible(own.join(", "))}.` : null}
+    It waits for job ${jobLink(blocker.job)}${whose}, which has been ${state.replace("_", " ")}
+    since ${exactTime(blocker.since)} and blocks the lock <code>${escapeInvisible(lock)}</code>.
   </p>`;
 }

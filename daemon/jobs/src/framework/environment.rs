@@ -15,11 +15,13 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tiebeam_core::access::credential_expiry::Now;
+use tiebeam_core::access::user_name_reuse::Visibility;
 use tiebeam_core::bucket_files::FileDigestAndSize;
 use tiebeam_core::database_failover::DatabaseFailoverStepProposal;
 use tiebeam_core::device_action_state::DeviceCommandExecutionFlags;
 use tiebeam_core::job::declaration::Params;
 use tiebeam_core::job::path_lock::PathLock;
+use tiebeam_core::job::wait::Wait;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::rollouts::Retraction;
 use tiebeam_core::templates::Template;
@@ -450,6 +452,11 @@ pub trait History: Send + Sync {
 /// Access to the cluster's nodes and their status, as seen from the master.
 #[async_trait]
 pub trait Cluster: Send + Sync {
+    /// Why a live job waits, as far as `viewer` may know.
+    fn job_wait(&self, _id: &str, _viewer: &Visibility) -> Option<Wait> {
+        None
+    }
+
     /// The id of the master, which runs this job, and its raft term.
     fn master_and_term(&self) -> (u32, u64);
     /// Runtime information about an online node, such as its version, applied raft index, uptime,

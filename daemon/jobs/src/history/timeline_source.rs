@@ -155,6 +155,10 @@ impl TimelineLiveStateSource for JobHistoryTimelineSource<'_> {
         Some(JobWaitReason::Commands(open.map(|command| command.node).collect()))
     }
 
+    fn describe_blocker(&self, id: &str) -> Option<String> {
+        self.run.cluster().job_wait(id, &self.viewer).map(|wait| format!("It waits for {wait}."))
+    }
+
     fn describe_live_jobs(
         &self,
         about: &HistoryTimelineSubject,

@@ -133,6 +133,12 @@ fn collect_gauges(engine: &Engine) -> Vec<(&'static str, &'static str, u64)> {
         ("published_revision", "Revision of the published file", engine.published.revision()),
         ("live_jobs", "Jobs that are not archived", count(state.jobs.len())),
         ("waiting_jobs", "Jobs that wait for locks", count(state.waiting.len())),
+        (
+            "oldest_wait_seconds",
+            "Longest present wait of a job for its locks",
+            state.oldest_wait_us(engine.applied.cluster_time_us()) / 1_000_000,
+        ),
+        ("waiting_commands", "Commands that wait for a slot", count(engine.command_queue.count())),
         ("locks_in_doubt", "Jobs whose locks are in doubt", count(state.locks_in_doubt().count())),
         (
             "waiting_calls",

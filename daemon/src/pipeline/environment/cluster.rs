@@ -9,6 +9,8 @@ use crate::pipeline::leadership_transfer::transfer_leadership;
 use async_trait::async_trait;
 use serde_json::Value;
 use std::time::Duration;
+use tiebeam_core::access::user_name_reuse::Visibility;
+use tiebeam_core::job::wait::Wait;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::framework::environment::{
@@ -20,6 +22,10 @@ use tiebeam_proto::rollout::TemplateRolloutStepResult;
 
 #[async_trait]
 impl Cluster for DaemonJobEnvironment {
+    fn job_wait(&self, id: &str, viewer: &Visibility) -> Option<Wait> {
+        crate::pipeline::job_wait::wait_of(&self.engine, id, viewer)
+    }
+
     fn master_and_term(&self) -> (u32, u64) {
         (self.engine.identity.node_id, self.engine.role.borrow().term)
     }

@@ -411,6 +411,11 @@ async fn job_info(
         info["progress"] = json!({"percent": percent, "text": text});
     }
     if !ended {
+        let viewer = engine.job_visibility_for_user(caller_name(&call));
+        if let Some(wait) = crate::pipeline::job_wait::wait_of(&engine, id, &viewer) {
+            info["waiting"] = json!(wait);
+            info["waiting"]["text"] = json!(wait.to_string());
+        }
         let live = live_command_output::job_output_tails(&engine, id).await;
         if !live.is_empty() {
             info["live"] = Value::Object(live);

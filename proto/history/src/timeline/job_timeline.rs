@@ -240,7 +240,7 @@ fn describe_daemon_starts(
     starts.filter_map(sentence).collect()
 }
 
-/// Describes what an unfinished job is waiting for: its start time, or commands on nodes.
+/// Describes what an unfinished job is waiting for: its start time, a lock, or commands on nodes.
 fn describe_wait_reasons(
     question: &TimelineQuery<'_>,
     job: &Seen,
@@ -254,7 +254,7 @@ fn describe_wait_reasons(
         }
         Some(JobWaitReason::Commands(nodes)) => nodes,
     };
-    let mut sentences = Vec::new();
+    let mut sentences = Vec::from_iter(live.and_then(|(cluster, id)| cluster.describe_blocker(id)));
     for node in nodes {
         let name = name_of(&question.names, node);
         if !question.is_offline(node) {

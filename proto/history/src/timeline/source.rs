@@ -175,6 +175,11 @@ pub trait TimelineLiveStateSource {
     /// Returns `None` if the job has ended.
     fn job_wait(&self, id: &str) -> Option<JobWaitReason>;
 
+    /// A sentence on the lock or the limit that holds a job up.
+    fn describe_blocker(&self, _id: &str) -> Option<String> {
+        None
+    }
+
     /// One sentence each for the running, waiting and deferred jobs that were submitted by `until`.
     fn describe_live_jobs(
         &self,
