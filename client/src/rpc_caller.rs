@@ -487,7 +487,8 @@ fn retry_on_next_node(error: Error) -> CallRetryAction {
 /// busy master, an internal error, and an expired request id.
 fn proves_job_never_started(error: &Error) -> bool {
     let Error::Rpc(known) = error else { return false };
-    let inconclusive = [ErrorCode::Forbidden, ErrorCode::TooBusy, ErrorCode::Internal];
+    let inconclusive =
+        [ErrorCode::LoginRequired, ErrorCode::Forbidden, ErrorCode::TooBusy, ErrorCode::Internal];
     !inconclusive.contains(&known.code) && !error.is_expired_request_id()
 }
 

@@ -61,32 +61,50 @@ pub(super) async fn run_or_forward(
     mut params: Params,
 ) -> Result<Value, RpcError> {
     let mut moves = 0;
-    loop {
+    let mut was_lost = false;
+    let answer = loop {
         let here = engine.is_master();
         let begun = Instant::now();
         let given = params.clone();
         let answer = match here {
             true => rpc_methods::dispatch_call(engine.clone(), call.clone(), method, given).await,
             false => {
-                crate::service::forward_to_master::call_master(engine, &call, method, given).await
+                crate::service::forward_to_master::call_master(
+                    engine,
+                    &call,
+                    method,
+                    given,
+                    &mut was_lost,
+                )
+                .await
             }
         };
         moves += 1;
         let is_no_master = matches!(&answer, Err(error) if error.code == ErrorCode::NoMaster);
         if !is_no_master {
-            return answer;
+            break answer;
         }
         if engine.is_master() == here || moves > MOVES_MAX {
-            let alone =
-                crate::service::masterless_reads::answer_locally(engine, &call, method, params)
-                    .await;
-            return alone.unwrap_or(answer);
+            let alone = crate::service::masterless_reads::answer_locally(
+                engine,
+                &call,
+                method,
+                params.clone(),
+            )
+            .await;
+            break alone.unwrap_or(answer);
         }
         crate::service::forward_to_master::subtract_elapsed_from_timeout(
             method,
             &mut params,
             begun.elapsed(),
         );
+    };
+    match answer {
+        Err(error) if was_lost => {
+            Err(crate::service::forward_to_master::error_after_loss(method, &params, error))
+        }
+        answer => answer,
     }
 }
 

@@ -108,12 +108,24 @@ impl ForwardedCallerIdentity {
     }
 }
 
+fn argument<'a>(params: &'a Params, position: usize, name: &str) -> Option<&'a Value> {
+    match params {
+        Params::Positional(list) => list.get(position),
+        Params::Named(map) => map.get(name),
+    }
+}
+
+/// The filter of a call of `events` that needs no subscription.
+fn event_filter<'a>(method: &str, params: &'a Params) -> Option<&'a Value> {
+    argument(params, 0, "id").filter(|it| method == "events" && it.is_object())
+}
+
 /// Whether a call can be repeated without repeating its effects.
 fn is_idempotent(method: &str, params: &Params) -> bool {
-    let kwargs = match params {
-        Params::Positional(list) => list.get(1),
-        Params::Named(map) => map.get("kwargs"),
-    };
+    if let Some(filter) = event_filter(method, params) {
+        return filter["known"].is_string() || filter["since"].is_string();
+    }
+    let kwargs = argument(params, 1, "kwargs");
     let has_key = || {
         kwargs.is_some_and(|kwargs| kwargs["request_id"].is_string() || kwargs["volatile"] == true)
     };
@@ -134,7 +146,7 @@ pub fn subtract_elapsed_from_timeout(method: &str, params: &mut Params, waited: 
     };
     let longest = match method {
         "job_exec" => second.and_then(|kwargs| kwargs.get_mut("wait_s")),
-        "job_wait" => second,
+        "job_wait" | "events" => second,
         _ => None,
     };
     if let Some(longest) = longest
@@ -144,16 +156,18 @@ pub fn subtract_elapsed_from_timeout(method: &str, params: &mut Params, waited: 
     }
 }
 
-/// Forwards a call to the master and returns its response.
+/// Forwards a call to the master and returns its response. Sets `was_lost` if an attempt may have
+/// arrived without an answer. The caller must then pass its last error to [`error_after_loss`].
 ///
 /// # Errors
-/// The master's error, `no_master` if no master was found and nothing was sent, or
+/// The master's error, `no_master` if no master was found, or
 /// `outcome_unknown` if the master was lost during the call.
 pub async fn call_master(
     engine: &Arc<Engine>,
     call: &RpcCallContext,
     method: &str,
     params: Params,
+    was_lost: &mut bool,
 ) -> Result<Value, RpcError> {
     let repeat = is_idempotent(method, &params);
     let mut forwarded = ForwardedCall {
@@ -171,7 +185,9 @@ pub async fn call_master(
     loop {
         let begun = Instant::now();
         let attempt = forward_once(engine, call, &mut forwarded).await;
-        if method == "job_exec" && matches!(attempt, CallForwardingOutcome::Lost) {
+        let is_lost = matches!(attempt, CallForwardingOutcome::Lost);
+        *was_lost |= is_lost;
+        if is_lost && matches!(method, "job_exec" | "events") {
             // Time spent waiting on the lost master does not count toward the timeout for finding a
             // new master.
             until += begun.elapsed();
@@ -189,7 +205,7 @@ pub async fn call_master(
             CallForwardingOutcome::Lost
                 if !repeat || Instant::now() >= until || call.stop.is_cancelled() =>
             {
-                return connection_lost_response(method, repeat);
+                return connection_lost_response(method, &forwarded.params);
             }
             CallForwardingOutcome::Unsent if Instant::now() >= until => {
                 let text = "there is no master to take this call";
@@ -203,15 +219,41 @@ pub async fn call_master(
 
 /// Builds the client's response for a forwarded call that is not retried after the connection to
 /// the master was lost.
-fn connection_lost_response(method: &str, repeat: bool) -> Result<Value, RpcError> {
+fn connection_lost_response(method: &str, params: &Params) -> Result<Value, RpcError> {
     if method == "job_wait" {
         // Answer `false`, which means that the job has not ended yet, so that the client calls
         // `job_wait` again. A master that is shutting down gives the same answer.
         return Ok(json!(false));
     }
+    if event_filter(method, params).is_some() {
+        return Err(RpcError::new(ErrorCode::NoMaster, "the master was lost during the wait"));
+    }
+    Err(outcome_unknown(method, params))
+}
+
+fn outcome_unknown(method: &str, params: &Params) -> RpcError {
     let text = "the master was lost with the call: whether it took effect is not known";
-    let error = RpcError { retryable: repeat, ..RpcError::new(ErrorCode::OutcomeUnknown, text) };
-    Err(error.hint("look for the job with job_history before you call again"))
+    let request_id = argument(params, 1, "kwargs").and_then(|it| it["request_id"].as_str());
+    let hint = match request_id {
+        Some(_) => "call again with the same request_id",
+        None => "look for the job with job_history before you call again",
+    };
+    RpcError {
+        retryable: is_idempotent(method, params),
+        request_id: request_id.map(str::to_owned),
+        ..RpcError::new(ErrorCode::OutcomeUnknown, text).hint(hint)
+    }
+}
+
+/// A refusal promises that the call had no effect, but it speaks only for the last attempt.
+pub fn error_after_loss(method: &str, params: &Params, error: RpcError) -> RpcError {
+    let has_effect = match method {
+        "job_start" | "job_exec" => {
+            argument(params, 1, "kwargs").is_none_or(|it| it["volatile"] != true)
+        }
+        other => matches!(other, "job_cancel" | "user_logout"),
+    };
+    if has_effect { outcome_unknown(method, params) } else { error }
 }
 
 enum CallForwardingOutcome {
@@ -342,13 +384,33 @@ mod tests {
         let named = |seconds: Value| json!({"id": "11.1", "timeout_s": seconds});
         assert_eq!(left("job_wait", named(json!(30))), named(json!(10.0)));
         assert_eq!(left("job_wait", json!(["11.1"])), json!(["11.1"]));
-        assert_eq!(left("events", json!(["s1", 30])), json!(["s1", 30]), "it is not made again");
+        assert_eq!(left("events", json!([{}, 30])), json!([{}, 10.0]));
     }
 
     #[test]
-    fn lost_job_wait_returns_false() {
-        assert_eq!(connection_lost_response("job_wait", true).ok(), Some(json!(false)));
-        let error = connection_lost_response("job_exec", true).expect_err("it may have begun");
-        assert!(error.code == ErrorCode::OutcomeUnknown && error.retryable);
+    fn a_lost_call_promises_only_what_is_true() {
+        use ErrorCode::{NoMaster, OutcomeUnknown};
+        let params = |value| serde_json::from_value::<Params>(value).unwrap();
+        assert_eq!(
+            connection_lost_response("job_wait", &params(json!(["11.1"]))).ok(),
+            Some(json!(false))
+        );
+        for (method, given, is_repeated, code) in [
+            ("job_exec", json!(["x", {"request_id": "k"}]), true, OutcomeUnknown),
+            ("job_start", json!({"kwargs": {"request_id": "k"}}), true, OutcomeUnknown),
+            ("job_start", json!(["x"]), false, OutcomeUnknown),
+            ("job_exec", json!(["x", {"volatile": true}]), true, NoMaster),
+            ("job_cancel", json!(["11.1"]), true, OutcomeUnknown),
+            ("events", json!([{"path": "app", "known": ""}]), true, NoMaster),
+            ("events", json!({"id": {"since": "1.0"}}), true, NoMaster),
+            ("events", json!([{}]), false, NoMaster),
+        ] {
+            let key = given.to_string().contains("request_id").then_some("k");
+            let given = params(given);
+            assert_eq!(is_idempotent(method, &given), is_repeated, "{method} {given:?}");
+            let error = error_after_loss(method, &given, RpcError::new(NoMaster, ""));
+            assert_eq!((error.code, error.request_id.as_deref()), (code, key), "{method}");
+            assert!(code == NoMaster || error.retryable == is_repeated, "{method}");
+        }
     }
 }

@@ -266,7 +266,10 @@ class Protocol:
                 return _FailedAttempt(member, "no master", _retry_after_s(reply), masterless=True)
             elif reply.status == 503:
                 # This attempt has already waited for the directory.
-                raise errors.TooBusy(reply.body.decode(errors="replace").strip())
+                why = reply.body.decode(errors="replace").strip()
+                if call.uncertain and call.request_id is not None:
+                    raise _final_error(call, [_FailedAttempt(member, why)])
+                raise errors.TooBusy(why)
             else:
                 self.members.prefer(member)
                 return self._handle_reply(call, member, reply, call_id)
