@@ -3,14 +3,13 @@
 
 use crate::async_client::Client;
 use crate::error::Error;
+use crate::event_stream::POLL;
 use crate::start_options::StartOptions;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tiebeam_proto::outcome::UNFINISHED;
 use tiebeam_proto::{ErrorCode, ResultObject, canonical};
 
-/// Duration of one long poll. It is short enough to detect a lost master.
-const POLL: Duration = Duration::from_secs(20);
 pub(crate) const MISSING_PATH: &str = "there is nothing at ";
 
 impl Client {

@@ -1,19 +1,19 @@
 //! Receives the cluster's events by long polling.
 //!
-//! A stream remembers the cursor of its last event. If the subscription is lost with its node or
-//! master, the stream resubscribes from that cursor. It misses no event that the cluster still
-//! retains.
+//! Each poll names the filter and a cursor, so any master can answer it, and it can be repeated.
+//! Only daemons before 0.1.2 need a subscription.
 
 use crate::async_client::Client;
 use crate::error::Error;
+use futures_util::Stream;
 use serde_json::{Map, Value, json};
 use std::collections::VecDeque;
 use std::time::Duration;
 use tiebeam_proto::ErrorCode;
 use tokio::task::JoinSet;
 
-/// Duration of one long poll. It is short enough to detect a lost master.
-const POLL: Duration = Duration::from_secs(20);
+/// Duration of one long poll. Proxies and firewalls may drop a connection after 30 s.
+pub(crate) const POLL: Duration = Duration::from_secs(25);
 /// Limit on consecutive resubscriptions without a successful poll.
 const RENEWALS_MAX: u32 = 3;
 
@@ -87,12 +87,15 @@ impl Event {
     }
 }
 
-/// A subscription to events. Call [`next`](Self::next) in a loop.
+/// The cluster's events. Call [`next`](Self::next) in a loop, or use
+/// [`into_stream`](Self::into_stream).
 #[derive(Debug)]
 pub struct EventStream {
     client: Client,
     filter: EventFilter,
     subscription: Option<Value>,
+    /// The master's mark for the progress events, which have no cursor.
+    progress: Option<Value>,
     /// The long poll in flight. It runs as a task, so that its events survive a cancelled
     /// [`next`](Self::next).
     polling: JoinSet<Result<Value, Error>>,
@@ -104,7 +107,15 @@ impl EventStream {
     pub(crate) fn new(client: Client, filter: EventFilter) -> EventStream {
         let polling = JoinSet::new();
         let pending = VecDeque::new();
-        EventStream { client, filter, subscription: None, polling, pending, renewals: 0 }
+        EventStream {
+            client,
+            filter,
+            subscription: None,
+            progress: None,
+            polling,
+            pending,
+            renewals: 0,
+        }
     }
 
     /// The cursor to resume from, after the last returned event.
@@ -116,9 +127,8 @@ impl EventStream {
     /// safe: dropping the future, as a timeout does, loses no event.
     ///
     /// # Errors
-    /// [`Error::EventGap`] once, if the cluster has dropped the events after the cursor, or if the
-    /// connection was lost before there was a cursor. The next call continues after the gap.
-    /// Otherwise the errors of any call.
+    /// [`Error::EventGap`] once, if the cluster has dropped the events after the cursor. The next
+    /// call continues after the gap. Otherwise the errors of any call.
     pub async fn next(&mut self) -> Result<Event, Error> {
         loop {
             if let Some(event) = self.pending.pop_front() {
@@ -129,14 +139,26 @@ impl EventStream {
                 if event.cursor.is_some() {
                     self.filter.since.clone_from(&event.cursor);
                 }
-                return Ok(event);
+                if !event.kind.is_empty() || self.subscription.is_some() {
+                    return Ok(event);
+                }
+                self.progress = event.value.get("progress").cloned();
+                continue;
             }
             self.fetch_events().await?;
         }
     }
 
-    /// Unsubscribes. A user may have 64 subscriptions at a time, and a subscription that is not
-    /// closed counts against that limit for a few more minutes.
+    /// The results of [`next`](Self::next) as a `futures` stream. It never ends, and goes on after
+    /// an error.
+    pub fn into_stream(self) -> impl Stream<Item = Result<Event, Error>> + Send + Unpin {
+        Box::pin(futures_util::stream::unfold(self, |mut events| async move {
+            Some((events.next().await, events))
+        }))
+    }
+
+    /// Ends the subscription that a daemon before 0.1.2 needs. With a later one, dropping the
+    /// stream is enough.
     pub async fn close(self) {
         if let Some(subscription) = self.subscription {
             // Ignore errors. If the node no longer knows the subscription, it has already ended.
@@ -144,22 +166,33 @@ impl EventStream {
         }
     }
 
+    fn begin_poll(&mut self) {
+        let mut filter = self.filter.to_json();
+        if let Some(mark) = &self.progress {
+            filter["progress"] = mark.clone();
+        }
+        // A subscription delivers each event once, so a retry would skip those of a lost answer.
+        let repeatable = self.subscription.is_none();
+        // The first poll only fetches a cursor, so that a lost master leaves no gap.
+        let wait = if repeatable && self.filter.since.is_none() { Duration::ZERO } else { POLL };
+        let call = json!([self.subscription.clone().unwrap_or(filter), wait.as_secs()]);
+        let client = self.client.clone();
+        self.polling
+            .spawn(async move { client.call_long_poll("events", call, repeatable, wait).await });
+    }
+
+    /// Takes the next older form of polling. If the filter itself is wrong, `subscribe` says so.
+    async fn fall_back(&mut self) -> Result<(), Error> {
+        if self.progress.take().is_none() {
+            let filter = json!([self.filter.to_json()]);
+            self.subscription = Some(self.client.call_idempotent("subscribe", filter).await?);
+        }
+        Ok(())
+    }
+
     async fn fetch_events(&mut self) -> Result<(), Error> {
         if self.polling.is_empty() {
-            let subscription = match &self.subscription {
-                Some(subscription) => subscription.clone(),
-                None => {
-                    let filter = json!([self.filter.to_json()]);
-                    let reply = self.client.call_idempotent("subscribe", filter).await?;
-                    self.subscription.insert(reply).clone()
-                }
-            };
-            let client = self.client.clone();
-            let call = json!([subscription, POLL.as_secs()]);
-            // Do not mark this call as repeatable. The node delivers each event only once, so a
-            // retry would skip the events of a lost response.
-            let answer = async move { client.call_long_poll("events", call, false, POLL).await };
-            self.polling.spawn(answer);
+            self.begin_poll();
         }
         match self.polling.join_next().await {
             Some(Ok(Ok(Value::Array(events)))) => {
@@ -167,7 +200,12 @@ impl EventStream {
                 self.pending.extend(events.into_iter().map(Event::from_value));
                 Ok(())
             }
-            Some(Ok(Err(error))) if needs_resubscribe(&error) => self.drop_lost_subscription(error),
+            Some(Ok(Err(error))) if self.subscription.is_some() && needs_resubscribe(&error) => {
+                self.drop_lost_subscription(error)
+            }
+            Some(Ok(Err(error))) if error.code() == Some(ErrorCode::InvalidArguments) => {
+                self.fall_back().await
+            }
             Some(Ok(Err(error))) => Err(error),
             Some(Ok(Ok(_)) | Err(_)) | None => {
                 self.subscription = None;

@@ -30,6 +30,8 @@ pub struct SubscriptionFilter {
     kinds: BTreeSet<String>,
     /// Events are delivered after this cursor. `None` means only future events.
     pub since: Option<(u64, u32)>,
+    /// The term of the master that answered last, and the number of its progress updates by then.
+    pub progress: Option<(u64, u64)>,
     /// Whether child jobs are reported. If so, each event of a child job names the parent job, and
     /// selecting a job in the filter also selects its children.
     pub parts: bool,
@@ -56,6 +58,7 @@ impl SubscriptionFilter {
             jobs: SubscriptionJobFilter::Mine,
             kinds: BTreeSet::new(),
             since: None,
+            progress: None,
             parts: false,
             path: None,
         };
@@ -87,7 +90,12 @@ impl SubscriptionFilter {
                     filter.path =
                         Some(path.ok_or_else(|| wrong("path", "a path such as app/web"))?);
                 }
-                "since" if value.is_null() => {}
+                "since" | "progress" if value.is_null() => {}
+                "progress" => {
+                    let mark = value.as_str().and_then(parse_cursor);
+                    filter.progress =
+                        Some(mark.ok_or_else(|| wrong("progress", "that of the last answer"))?);
+                }
                 "since" => {
                     let cursor = value.as_str().and_then(parse_cursor);
                     filter.since =
@@ -98,12 +106,16 @@ impl SubscriptionFilter {
                         other.chars().filter(|c| !c.is_control()).take(64).collect();
                     return Err(wrong(
                         &shown,
-                        "left out: keys are jobs, kinds, parts, path and since",
+                        "left out: keys are jobs, kinds, parts, path, progress and since",
                     ));
                 }
             }
         }
         Ok(filter)
+    }
+
+    pub fn wants_progress(&self) -> bool {
+        self.path.is_none() && self.matches_kind("progress")
     }
 
     fn matches_kind(&self, kind: &str) -> bool {
@@ -175,7 +187,7 @@ fn parse_event_kinds(value: &Value) -> Option<BTreeSet<String>> {
     value.as_array()?.iter().map(known).collect()
 }
 
-fn parse_cursor(text: &str) -> Option<(u64, u32)> {
+fn parse_cursor<N: std::str::FromStr>(text: &str) -> Option<(u64, N)> {
     let (index, number) = text.split_once('.')?;
     Some((index.parse().ok()?, number.parse().ok()?))
 }

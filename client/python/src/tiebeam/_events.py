@@ -1,8 +1,7 @@
-"""The event stream: subscribe, long-poll, subscribe again where the last one stopped.
+"""The event stream: long polls, each from the cursor at which the last one stopped.
 
-A subscription belongs to one node. When the node is gone, or a new master does not know the
-subscription, the stream subscribes again with `since` = the last cursor it handed out, so that
-within the retained window nothing is lost and nothing comes twice.
+A poll names its filter, so any master can answer it, and it can be repeated. Only daemons before
+0.1.2 need a subscription, which is lost with its master.
 """
 
 from __future__ import annotations
@@ -49,6 +48,7 @@ class EventStream:
         self._cursor = since
         self._idle_timeout = idle_timeout
         self._subscription: Any = None
+        self._progress: str | None = None
 
     def steps(self) -> FlowSteps[Event | Gap]:
         """Yields events until `idle_timeout` expires or an error occurs."""
@@ -56,11 +56,15 @@ class EventStream:
         last_event = protocol.now()
         lost_in_a_row = 0
         while True:
-            if self._subscription is None:
-                yield from self._subscribe()
+            has_position = self._cursor is not None or self._subscription is not None
             try:
-                events = yield from self._poll(protocol.now() - last_event)
-            except _SUBSCRIPTION_LOST:
+                events, end = yield from self._poll(protocol.now() - last_event)
+            except _SUBSCRIPTION_LOST as error:
+                if self._subscription is None:
+                    if not isinstance(error, errors.InvalidArguments):
+                        raise
+                    yield from self._fall_back()
+                    continue
                 lost_in_a_row += 1
                 if lost_in_a_row > 1:
                     raise
@@ -69,11 +73,12 @@ class EventStream:
                     yield Emit(Gap(first=None, last=None))
                 continue
             lost_in_a_row = 0
-            quiet = True
+            quiet = has_position
             for event in events:
                 if self._advance_cursor(event):
                     quiet, last_event = False, protocol.now()
                     yield Emit(event)
+            self._cursor, self._progress = end.get("cursor", self._cursor), end.get("progress")
             # Only a response without new events proves that the stream is idle. A lost connection
             # or the caller's processing time does not.
             if quiet and self._is_idle(protocol.now() - last_event):
@@ -88,26 +93,34 @@ class EventStream:
             Call("unsubscribe", [subscription], Resend.UNSENT, budget_s=CLOSING_S)
         )
 
-    def _subscribe(self) -> Steps[None]:
-        event_filter = (
-            self._filter if self._cursor is None else {**self._filter, "since": self._cursor}
-        )
-        self._subscription = yield from self._protocol.run(
-            Call("subscribe", [event_filter], Resend.FREELY)
-        )
+    def _next_filter(self) -> dict[str, Any]:
+        marks = {"since": self._cursor, "progress": self._progress}
+        return {**self._filter, **{key: mark for key, mark in marks.items() if mark is not None}}
 
-    def _poll(self, idle_s: float) -> Steps[list[Event | Gap]]:
+    def _fall_back(self) -> Steps[None]:
+        """Takes the next older form of polling. If the filter is wrong, `subscribe` says so."""
+        if self._progress is None:
+            call = Call("subscribe", [self._next_filter()], Resend.FREELY)
+            self._subscription = yield from self._protocol.run(call)
+        self._progress = None
+
+    def _poll(self, idle_s: float) -> Steps[tuple[list[Event | Gap], dict[str, str]]]:
+        """Returns the events, and the entry that says where the next poll begins."""
         wait_s = POLL_S
         if self._idle_timeout is not None:
             wait_s = min(POLL_S, max(1, math.ceil(self._idle_timeout - idle_s)))
-        # A poll consumes events, so retrying it could lose those in the first response. Subscribing
-        # again loses none.
-        answer = yield from self._protocol.run(
-            Call("events", [self._subscription, wait_s], Resend.UNSENT, wait_s=wait_s)
-        )
+        if self._subscription is None:
+            # The first poll only fetches a cursor, so that a lost master leaves no gap.
+            wait_s = 0 if self._cursor is None else wait_s
+            call = Call("events", [self._next_filter(), wait_s], Resend.FREELY, wait_s=wait_s)
+        else:
+            # A subscription delivers each event once, so a retry would skip those of a lost answer.
+            call = Call("events", [self._subscription, wait_s], Resend.UNSENT, wait_s=wait_s)
+        answer = yield from self._protocol.run(call)
         if not isinstance(answer, list):
             raise errors.ProtocolError("not a list of events")
-        return [event_from_wire(event) for event in answer]
+        end = answer.pop() if answer and self._subscription is None else {}
+        return [event_from_wire(event) for event in answer], end
 
     def _is_idle(self, idle_s: float) -> bool:
         return self._idle_timeout is not None and idle_s >= self._idle_timeout

@@ -60,7 +60,11 @@ const PAGE_SIZE: usize = 256;
 /// the newest event.
 fn initial_cursor(engine: &Engine, filter: &SubscriptionFilter) -> EventSubscriptionCursor {
     let cursor = filter.since.unwrap_or_else(|| engine.applied.newest_event_cursor());
-    EventSubscriptionCursor { cursor, progress_count: engine.metrics.progress.total_update_count() }
+    let progress_count = match filter.progress {
+        Some((term, count)) if term == engine.role.borrow().term => count,
+        _ => engine.metrics.progress.total_update_count(),
+    };
+    EventSubscriptionCursor { cursor, progress_count }
 }
 
 fn parse_filter(
@@ -232,6 +236,7 @@ async fn long_poll_events(
     if a.value_at(0).get("known").is_some() {
         return super::value_watch::wait(&engine, &call, a.value_at(0), until).await;
     }
+    let term = engine.role.borrow().term;
     let (filter, mut at) = match id {
         Some(id) => engine.subscriptions.find(user, id)?,
         None => parse_filter(&engine, user, a.value_at(0))
@@ -263,6 +268,10 @@ async fn long_poll_events(
     };
     match id {
         Some(id) => engine.subscriptions.advance_cursor(id, at),
+        None if filter.wants_progress() => {
+            let progress = format!("{term}.{}", at.progress_count);
+            found.push(json!({"cursor": format_cursor(at.cursor), "progress": progress}));
+        }
         None => found.push(json!({"cursor": format_cursor(at.cursor)})),
     }
     Ok(json!(found))
