@@ -25,6 +25,9 @@ use tiebeam_proto::sign_on;
 pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// A body up to this size fits into the receive window of a node that does not read.
 const SMALL_BYTES_MAX: usize = 16 << 10;
+/// A connection with an open call gets an HTTP/2 ping after this much silence.
+const PING_INTERVAL: Duration = Duration::from_secs(5);
+const PING_TIMEOUT: Duration = Duration::from_millis(2500);
 /// The `User-Agent` header, which the daemon records.
 pub(crate) const USER_AGENT: &str = concat!("tiebeam/", env!("CARGO_PKG_VERSION"));
 
@@ -58,6 +61,12 @@ pub(crate) enum HttpSendFailure {
     Unanswered(Source),
 }
 
+/// Whether a node was left because it answered no ping.
+pub(crate) fn is_ping_timeout(error: &(dyn std::error::Error + 'static)) -> bool {
+    let mut chain = std::iter::successors(Some(error), |it| it.source());
+    chain.any(|it| it.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_timeout))
+}
+
 /// An HTTP request to one node.
 pub(crate) struct ClientHttpRequest<'a> {
     /// The path; `/` for RPC.
@@ -67,6 +76,8 @@ pub(crate) struct ClientHttpRequest<'a> {
     pub(crate) authorization: Option<HeaderValue>,
     /// The timeout for connecting and for the response together.
     pub(crate) timeout: Duration,
+    /// Whether another node gets the request if this one stops answering.
+    pub(crate) may_leave: bool,
 }
 
 /// The connections of a client.
@@ -80,6 +91,7 @@ pub(crate) struct ClientHttpTransport {
 #[derive(Debug)]
 struct HttpsPools {
     calls: PooledHttpsClient,
+    repeatable: PooledHttpsClient,
     bulk: PooledHttpsClient,
 }
 
@@ -93,10 +105,19 @@ impl ClientHttpTransport {
         builder.pool_timer(TokioTimer::new()).timer(TokioTimer::new());
         let dns = Arc::<CacheFallbackDnsResolver>::default();
         let https = tls.map(Arc::new).map(|tls| {
-            let pool = |traffic| {
+            let mut pool = |traffic| {
+                builder
+                    .http2_keep_alive_interval(
+                        (traffic == Traffic::Repeatable).then_some(PING_INTERVAL),
+                    )
+                    .http2_keep_alive_timeout(PING_TIMEOUT);
                 builder.build(ClientTlsConnector { tls: tls.clone(), dns: dns.clone(), traffic })
             };
-            HttpsPools { calls: pool(Traffic::Calls), bulk: pool(Traffic::Bulk) }
+            HttpsPools {
+                calls: pool(Traffic::Calls),
+                repeatable: pool(Traffic::Repeatable),
+                bulk: pool(Traffic::Bulk),
+            }
         });
         ClientHttpTransport { https, dns }
     }
@@ -109,7 +130,11 @@ impl ClientHttpTransport {
         request: ClientHttpRequest<'_>,
     ) -> Result<BufferedHttpResponse, HttpSendFailure> {
         let is_small = request.body.as_ref().is_none_or(|body| body.len() <= SMALL_BYTES_MAX);
-        let traffic = if is_small { Traffic::Calls } else { Traffic::Bulk };
+        let traffic = match (is_small, request.may_leave) {
+            (true, true) => Traffic::Repeatable,
+            (true, false) => Traffic::Calls,
+            (false, _) => Traffic::Bulk,
+        };
         let mut tried = 0;
         loop {
             let mut call = request.to_http()?;
@@ -172,7 +197,11 @@ impl ClientHttpTransport {
         })?;
         let uri = format!("https://{member}{}", call.uri()).parse::<http::Uri>();
         *call.uri_mut() = uri.map_err(|error| HttpSendFailure::NotSent(error.into()))?;
-        let pool = if traffic == Traffic::Calls { &pools.calls } else { &pools.bulk };
+        let pool = match traffic {
+            Traffic::Calls => &pools.calls,
+            Traffic::Repeatable => &pools.repeatable,
+            Traffic::Bulk => &pools.bulk,
+        };
         let answer = pool.request(call).await.map_err(|error| match error.is_connect() {
             true => HttpSendFailure::NotSent(error.into()),
             false => HttpSendFailure::Unanswered(error.into()),

@@ -10,6 +10,7 @@ use crate::cluster_clock::ClusterClockOffset;
 use crate::error::Error;
 use crate::http_transport::{
     BufferedHttpResponse, ClientHttpRequest, ClientHttpTransport, GatewayError, HttpSendFailure,
+    is_ping_timeout,
 };
 use crate::known_nodes::KnownClusterNodes;
 use crate::node_address::NodeAddress;
@@ -217,7 +218,8 @@ impl RetryingRpcSender {
         path: &str,
     ) -> Result<(u16, String), Error> {
         let timeout = self.timeouts.response_timeout.min(Duration::from_secs(10));
-        let request = ClientHttpRequest { path, body: None, authorization: None, timeout };
+        let request =
+            ClientHttpRequest { path, body: None, authorization: None, timeout, may_leave: true };
         let answer = self.transport.send(member, request).await.map_err(|failure| {
             let (HttpSendFailure::NotSent(source) | HttpSendFailure::Unanswered(source)) = failure;
             self.roster.record_failure(member.clone());
@@ -264,7 +266,8 @@ impl RetryingRpcSender {
                 match self.send_with_redirects(member, call, &body).await {
                     Ok(value) => return Ok(value),
                     Err(CallRetryAction::Next { error, pause }) => {
-                        failing_since = failing_since.or_else(|| Some(Instant::now()));
+                        failing_since.get_or_insert_with(|| self.start_of_retries(call, &error));
+                        body = body_of_short_poll(call).unwrap_or(body);
                         retry_after = retry_after.max(pause);
                         all_untrusted &= error.is_server_cert_rejected();
                         if call.request_id().is_some()
@@ -291,8 +294,10 @@ impl RetryingRpcSender {
                     Err(CallRetryAction::Redirect(_)) => {}
                 }
             }
-            let failing_for = failing_since.map_or(Duration::ZERO, |since| since.elapsed());
-            let left = self.timeouts.retry_for.saturating_sub(failing_for);
+            let since = failing_since.unwrap_or_else(Instant::now);
+            let failing_for = since.elapsed();
+            let left =
+                self.timeouts.retry_for.saturating_sub(failing_for).max(since - Instant::now());
             if left.is_zero() || all_untrusted {
                 return Err(in_doubt.unwrap_or(last));
             }
@@ -302,6 +307,16 @@ impl RetryingRpcSender {
             tokio::time::sleep(retry_after.unwrap_or(pause).min(PAUSE_MAX).min(left)).await;
             pause = (pause * 2).min(PAUSE_MAX);
         }
+    }
+
+    /// A missed ping is a reason to try another node, but not to give up the only one sooner.
+    fn start_of_retries(&self, call: &OutgoingRpcCall<'_>, first: &Error) -> Instant {
+        let now = Instant::now();
+        if is_ping_timeout(first) && self.roster.failover_order().len() == 1 {
+            let patience = self.timeouts.response_timeout.saturating_add(call.server_wait);
+            return now.checked_add(patience).unwrap_or(now);
+        }
+        now
     }
 
     /// Sends the call to one node and follows its redirects.
@@ -321,6 +336,8 @@ impl RetryingRpcSender {
                     false => None,
                 },
                 timeout: self.timeouts.response_timeout.saturating_add(call.server_wait),
+                // `Client::cancel` repeats its call by itself.
+                may_leave: call.repeatable || call.method == "job_cancel",
             };
             let sent = self.transport.send(&address, request).await;
             if let Ok(BufferedHttpResponse { date: Some(date), .. }) = &sent {
@@ -386,10 +403,18 @@ fn body_without_wait(call: &OutgoingRpcCall<'_>) -> Vec<u8> {
     request_body(call.method, &params)
 }
 
+/// A repeated poll ends soon, so that the next failover again has the whole time for retries.
+fn body_of_short_poll(call: &OutgoingRpcCall<'_>) -> Option<Vec<u8>> {
+    let is_poll = matches!(call.method, "events" | "job_wait") && !call.server_wait.is_zero();
+    is_poll.then(|| request_body(call.method, &json!([call.params[0], 1])))
+}
+
 /// A proxy's error and a timeout can both repeat many times under one master.
 fn has_lost_master(in_doubt: &Error) -> bool {
     let Error::AnswerLost { source, .. } = in_doubt else { return true };
-    !source.is::<GatewayError>() && !source.is::<tokio::time::error::Elapsed>()
+    !is_ping_timeout(in_doubt)
+        && !source.is::<GatewayError>()
+        && !source.is::<tokio::time::error::Elapsed>()
 }
 
 fn abandon(call: &OutgoingRpcCall<'_>, last: Error) -> Error {

@@ -1,7 +1,7 @@
 //! Lets the kernel notice that a node's machine has gone silent, as after a power cut.
 //!
 //! A timeout for the answer cannot tell that from a long poll. The kernel of a busy or stopped node
-//! still answers TCP's probes, so such a node keeps its connections.
+//! still answers TCP's probes, so only HTTP/2 pings notice such a node.
 
 use socket2::{SockRef, TcpKeepalive};
 use std::io;
@@ -16,6 +16,8 @@ const IDLE: Duration = Duration::from_secs(2);
 pub(crate) enum Traffic {
     /// Small requests. The connection also ends if one stays unacknowledged.
     Calls,
+    /// Small requests that can be sent again. The connection also ends after a missed ping.
+    Repeatable,
     /// Files and large requests. They can fill the window of a node that is slow to read, and
     /// `TCP_USER_TIMEOUT` would end the connection then too.
     Bulk,
@@ -29,7 +31,7 @@ pub(crate) fn enable(stream: &TcpStream, traffic: Traffic) -> io::Result<()> {
     let socket = SockRef::from(stream);
     let keepalive = TcpKeepalive::new().with_time(IDLE);
     socket.set_tcp_keepalive(&keepalive.with_interval(INTERVAL).with_retries(PROBES))?;
-    socket.set_tcp_user_timeout((traffic == Traffic::Calls).then_some(IDLE + INTERVAL * PROBES))
+    socket.set_tcp_user_timeout((traffic != Traffic::Bulk).then_some(IDLE + INTERVAL * PROBES))
 }
 
 /// Other systems keep their own interval and number of probes.

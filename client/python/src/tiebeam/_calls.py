@@ -18,7 +18,7 @@ from ._events import EventStream
 from ._flow import Flow
 from ._history import HistoryCalls
 from ._jsonrpc import Params
-from ._protocol import PAUSE_MAX_S, Call, Pause, Protocol, Resend, Steps
+from ._protocol import PAUSE_MAX_S, POLL_S, Call, Pause, Protocol, Resend, Steps
 from ._request_id import request_id as new_request_id
 from ._results import (
     Event,
@@ -36,8 +36,8 @@ from ._transfer import Download, Upload, open_destination, open_source
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-WAIT_S = 25
-"""Duration of one long poll for a job. Proxies and firewalls may drop connections after 30 s."""
+WORK_S = 25
+"""A job without commands, such as a long search, is computed before `job_exec` answers."""
 TRANSFER_WAIT_S = 600
 """A node may first have to verify a large file, or to copy it to other nodes."""
 _NO_DEFAULT = object()
@@ -59,7 +59,7 @@ class StartOptions(TypedDict, total=False):
     not_before: str
     """RFC 3339 time until which the job waits."""
     start_within_s: float
-    """The job times out if it cannot start within this many seconds after `not_before`."""
+    """The job times out if it cannot start this many seconds after the call or `not_before`."""
     deadline_s: float
     """The cluster stops the job if it has not finished in this time."""
     confirm_within_s: float
@@ -140,7 +140,7 @@ class Calls(HistoryCalls):
             Unreachable: No member answered, and the job does not run.
         """
         end = None if timeout is None else self.protocol.now() + timeout
-        wait_s = self._poll_wait_s(end)
+        wait_s = self._poll_wait_s(end, WORK_S)
         answer, key = yield from self._submit("job_exec", job, params, options, wait_s)
         result = JobResult.from_wire(answer)
         if not result.finished:
@@ -461,11 +461,10 @@ class Calls(HistoryCalls):
             if attempt == 2:
                 key = f"n-{key}"  # a key without a timestamp never expires
             kwargs = {"params": dict(params or {}), **set_options, "request_id": key}
+            call = Call(method, [job, kwargs], Resend.FREELY, request_id=key)
             if wait_s is not None:
-                kwargs["wait_s"] = wait_s
-            call = Call(
-                method, [job, kwargs], Resend.FREELY, wait_s=float(wait_s or 0), request_id=key
-            )
+                call.work_s = wait_s
+                call.wait_s = kwargs["wait_s"] = min(wait_s, POLL_S)
             try:
                 return (yield from self.protocol.run(call)), key
             except errors.Conflict as conflict:
@@ -476,11 +475,11 @@ class Calls(HistoryCalls):
                     raise
         raise AssertionError("the second attempt returns or raises")
 
-    def _poll_wait_s(self, end: float | None) -> int:
+    def _poll_wait_s(self, end: float | None, most_s: int = POLL_S) -> int:
         """The duration of the next long poll in whole seconds, limited by `end`."""
         if end is None:
-            return WAIT_S
-        return max(0, min(WAIT_S, math.ceil(end - self.protocol.now())))
+            return most_s
+        return max(0, min(most_s, math.ceil(end - self.protocol.now())))
 
     def _await_result(self, started: JobResult, end: float | None, key: str) -> Steps[JobResult]:
         """Waits for a running job's result. Returns `started` if `end` comes first."""

@@ -73,7 +73,8 @@ class _BaseClient:
             cert: A client certificate: a PEM file with its key, or `(cert, key)`, or
                 `(cert, key, password)`.
             timeout: Seconds for one call with all its redirects and retries. Waiting for a job
-                is not counted: see the `timeout` of `exec` and `wait`.
+                is not counted: see the `timeout` of `exec` and `wait`. Nor are the 3 s after which
+                the client first leaves a silent node.
             learn: Whether the client asks the cluster, after a call and once a minute at most, for
                 its other members, and fails over to them when those in `urls` are down. They are
                 verified like all others, with the same `ca`.

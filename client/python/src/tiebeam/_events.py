@@ -12,11 +12,9 @@ from typing import Any
 
 from . import _errors as errors
 from ._flow import Emit, FlowSteps
-from ._protocol import Call, Protocol, Resend, Steps
+from ._protocol import POLL_S, Call, Protocol, Resend, Steps
 from ._results import Event, Gap, event_from_wire
 
-POLL_S = 25
-"""Duration of one long poll. Proxies and firewalls may drop connections after 30 s."""
 CLOSING_S = 2.0
 """Timeout for unsubscribing. It is short because the node drops idle subscriptions anyway."""
 

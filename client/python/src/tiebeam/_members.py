@@ -6,7 +6,9 @@ decisions are made elsewhere.
 
 from __future__ import annotations
 
+import ipaddress
 from collections.abc import Sequence
+from urllib.parse import urlsplit
 
 from ._lock import LOCK
 
@@ -44,6 +46,12 @@ class Members:
             urls = dict.fromkeys((*first, *self._urls, *self._learned))
             return sorted(urls, key=lambda url: url == self._failed)
 
+    def may_be_several(self) -> bool:
+        """Whether a call may reach another node. One name can stand for several."""
+        first, *others = self.in_order()
+        host = urlsplit(first).hostname or ""
+        return bool(others) or not (host == "localhost" or is_ip_address(host))
+
     def claim_discovery(self, now: float) -> bool:
         """Whether node discovery is due. Returns true at most once per `LEARN_EVERY_S`."""
         with LOCK:
@@ -71,3 +79,11 @@ class Members:
                 self._failed = url
             if self._master == url:
                 self._master = None
+
+
+def is_ip_address(host: str) -> bool:
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True

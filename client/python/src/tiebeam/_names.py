@@ -9,7 +9,6 @@ verifies the host name.
 
 from __future__ import annotations
 
-import ipaddress
 import math
 import queue
 import socket
@@ -20,6 +19,7 @@ from dataclasses import dataclass
 
 import httpx
 
+from ._members import is_ip_address
 from ._protocol import Reply, Send, SendFailure
 
 LOOK_UP_S = 11.0
@@ -52,7 +52,7 @@ class AddressCache:
     def post(self, send: Send) -> Generator[LookUp | Post, object, Reply | SendFailure]:
         """Yields the steps that resolve the host and send the request. Returns the outcome."""
         host = httpx.URL(send.url).host
-        if _is_ip_address(host):
+        if is_ip_address(host):
             return _outcome((yield Post(send)))
         outcomes: dict[str, Reply | SendFailure] = {}
         cached = self._last_working.get(host)
@@ -80,14 +80,6 @@ class AddressCache:
             self._last_working.pop(host, None)
             self._failed_at[ip] = time.monotonic()
         return outcome
-
-
-def _is_ip_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 def _outcome(answer: object) -> Reply | SendFailure:

@@ -46,6 +46,12 @@ ATTEMPT_S = 12.0
 """Response timeout, excluding any wait for a job. A node may take 10 s to learn the outcome of a
 proposal before it responds with `outcome_unknown`.
 """
+FIRST_ATTEMPT_S = 3.0
+"""The same until a node has been silent for that long. The kernel of a frozen daemon keeps its
+connections, so only silence shows it. A call that is merely slow has more time when it is repeated.
+"""
+POLL_S = 4
+"""Duration of one long poll. A frozen node is noticed only after that."""
 PAUSE_FIRST_S = 0.05
 """Pause after the first round in which no member answered; it doubles with each round."""
 PAUSE_MAX_S = 1.0
@@ -145,6 +151,10 @@ class Call:
     """Timeout for the call in addition to `wait_s`. `None` selects the client's timeout."""
     transfer: Transfer | None = None
     """A file to send or receive, in place of an RPC."""
+    work_s: float = 0.0
+    """How long the node may compute, if that is longer than `wait_s`."""
+    is_patient: bool = field(default=False, init=False)
+    """Set once an attempt has ended by `FIRST_ATTEMPT_S`."""
     uncertain: bool = field(default=False, init=False)
     """Set once an attempt may have been carried out without the answer being seen."""
     lost_masters: int = field(default=0, init=False)
@@ -202,7 +212,7 @@ class Protocol:
         attempts: dict[str, _FailedAttempt] = {}
         for round_number in itertools.count():
             for url in self.members.in_order():
-                asked_at = self._monotonic()
+                asked_at, was_patient = self._monotonic(), call.is_patient
                 outcome = yield from self._try_node(call, url, deadline)
                 if isinstance(outcome, _Answer):
                     if call.login and not call.ends_login:
@@ -211,8 +221,10 @@ class Protocol:
                 # Time spent in the requested long poll does not count against the deadline. A node
                 # that is cut off ends the poll with a refusal. Only the first round allows for
                 # that, because a node that forwards calls also takes seconds for each refusal.
-                if outcome.sent or (outcome.refusal is not None and round_number == 0):
-                    deadline += min(self._monotonic() - asked_at, call.wait_s)
+                if call.is_patient and not was_patient:
+                    deadline += call.wait_s + FIRST_ATTEMPT_S
+                elif outcome.sent or (outcome.refusal is not None and round_number == 0):
+                    deadline += min(self._monotonic() - asked_at, max(call.wait_s, call.work_s))
                 attempts.pop(outcome.url, None)
                 attempts[outcome.url] = outcome
                 if outcome.refusal is not None or self._monotonic() >= deadline:
@@ -291,17 +303,27 @@ class Protocol:
         if call.resend is Resend.FREELY:
             # Limit the attempt, so that a hung node leaves time to try another.
             answer_s = min(left_s, ATTEMPT_S)
+        answer_s += max(call.wait_s, call.work_s)
+        first_s = call.wait_s + FIRST_ATTEMPT_S
+        is_shortened = first_s < answer_s and self._may_leave_early(call)
+        sent_at = self._monotonic()
         reply = yield Send(
             url=address,
             headers=headers,
             body=_jsonrpc.encode(call.method, call.params, call_id),
             connect_s=min(left_s, CONNECT_S),
-            answer_s=call.wait_s + answer_s,
+            answer_s=first_s if is_shortened else answer_s,
             transfer=call.transfer,
         )
         if not isinstance(reply, (Reply, SendFailure)):
             raise TypeError("a Send is answered by a Reply or a SendFailure")
+        if is_shortened and isinstance(reply, SendFailure) and reply.sent:
+            call.is_patient = self._monotonic() - sent_at >= first_s
         return reply
+
+    def _may_leave_early(self, call: Call) -> bool:
+        is_cheap_to_repeat = call.resend is Resend.FREELY and not call.transfer
+        return is_cheap_to_repeat and not call.is_patient and self.members.may_be_several()
 
     def _on_send_failure(self, call: Call, member: str, failure: SendFailure) -> _FailedAttempt:
         self.members.avoid(member, is_silent=True)

@@ -71,7 +71,7 @@ impl CliSession {
         let environment =
             connection_target::ClientConnectionSettingSources::from_process(&overrides)?;
         let target = connection_target::resolve_target(&overrides, &environment)?;
-        // A frozen node keeps its connections, so only this limit leads to another one.
+        // A proxy answers the pings for a frozen node, so only this limit leads to another one.
         let builder = target.into_client_builder().answer_within(std::time::Duration::from_secs(5));
         Ok(builder.retry_for(self.options.retry_timeout()).build()?)
     }
