@@ -10,6 +10,7 @@ use crate::node_address::NodeAddress;
 use crate::{Client, ClientBuilder};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 /// The node's socket, unless `TIEBEAM_SOCKET` names another.
@@ -66,14 +67,20 @@ fn invalid(message: impl Into<String>) -> Error {
 
 impl ClientBuilder {
     /// Finds the cluster and the login as the command line does: by the `TIEBEAM_*` variables, the
-    /// login of `tiebeam login`, or the local node's socket.
+    /// login of `tiebeam login`, or the local node's socket. If the socket ignores a login of the
+    /// variables, this warns on standard error.
     ///
     /// # Errors
     /// [`Error::NoAddress`] if none of them is there, or a source cannot be read.
     pub fn from_environment() -> Result<ClientBuilder, Error> {
         let none = Overrides::default();
         let sources = ClientConnectionSettingSources::from_process(&none)?;
-        Ok(resolve_target(&none, &sources)?.into_client_builder())
+        let target = resolve_target(&none, &sources)?;
+        if let Some(warning) = target.ignored_login_warning(&none, &sources) {
+            // A closed standard error must not end the caller's program.
+            let _ = writeln!(std::io::stderr(), "tiebeam: warning: {warning}");
+        }
+        Ok(target.into_client_builder())
     }
 }
 
@@ -346,6 +353,25 @@ pub fn resolve_target(
 }
 
 impl ClusterConnectionTarget {
+    pub(crate) fn ignored_login_warning(
+        &self,
+        options: &Overrides,
+        env: &ClientConnectionSettingSources,
+    ) -> Option<String> {
+        self.socket.as_ref()?;
+        let logins = [
+            ("token", self.token_file.is_some()),
+            ("password", self.password_file.is_some()),
+            ("certificate", self.certificate.is_some()),
+            ("user name", options.user.is_some() || env.variables.contains_key("USER")),
+        ];
+        let (login, _) = logins.into_iter().find(|(_, is_given)| *is_given)?;
+        Some(format!(
+            "a socket ignores the {login}, so this call has your system user's rights: give --url \
+             and --ca, or TIEBEAM_URL and TIEBEAM_CA, to use the {login}"
+        ))
+    }
+
     /// A builder for this target.
     pub fn into_client_builder(self) -> ClientBuilder {
         let mut builder = ClientBuilder::default();

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import warnings
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -11,6 +12,7 @@ from typing import Any
 from ._target import arguments_from_environment, member_url
 
 SOCKET = "/var/lib/tiebeam/tiebeam.sock"
+_LOGIN_VARIABLES = ("TIEBEAM_TOKEN_FILE", "TIEBEAM_USER", "TIEBEAM_PASSWORD_FILE")
 
 
 def find_cluster(environ: Mapping[str, str]) -> tuple[dict[str, Any], str | None]:
@@ -29,6 +31,12 @@ def find_cluster(environ: Mapping[str, str]) -> tuple[dict[str, Any], str | None
     socket = environ.get("TIEBEAM_SOCKET") or SOCKET
     if not Path(socket).exists():
         raise ValueError("no cluster is named: give `urls`, set TIEBEAM_URL, or run tiebeam login")
+    if ignored := [name for name in _LOGIN_VARIABLES if environ.get(name)]:
+        warnings.warn(
+            f"a socket ignores {' and '.join(ignored)}, so this client has your system user's "
+            "rights: set TIEBEAM_URL and TIEBEAM_CA to use that login",
+            stacklevel=3,
+        )
     return {"urls": "https://localhost", "learn": False}, socket
 
 
