@@ -12,7 +12,6 @@ import os
 import ssl
 import time
 from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator, Mapping
-from pathlib import Path
 from types import TracebackType
 from typing import Any, ClassVar, TypeVar
 
@@ -28,7 +27,7 @@ from ._nearby import find_cluster
 from ._pools import Pools
 from ._protocol import Pause, Protocol, Reply, Send, SendFailure, Steps
 from ._results import JobResult
-from ._target import Authority, Certificate, PathText, arguments_from_environment, target
+from ._target import Authority, Certificate, FileToken, PathText, arguments_from_environment, target
 from ._transfer import PIECE_BYTES, Download, Upload
 
 T = TypeVar("T")
@@ -129,7 +128,7 @@ class _BaseClient:
         if arguments.keys() & {"password", "password_file", "token"}:
             found.pop("password_file", None)
         elif "password_file" not in found and (token_file := variables.get("TIEBEAM_TOKEN_FILE")):
-            found["token"] = Path(token_file).read_text(encoding="utf-8").strip()
+            found["token"] = FileToken.read(token_file)
         return cls(**{**found, **arguments})
 
     def __repr__(self) -> str:

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from ._target import arguments_from_environment, member_url
+from ._target import FileToken, arguments_from_environment, member_url
 
 SOCKET = "/var/lib/tiebeam/tiebeam.sock"
 _LOGIN_VARIABLES = ("TIEBEAM_TOKEN_FILE", "TIEBEAM_USER", "TIEBEAM_PASSWORD_FILE")
@@ -54,7 +54,7 @@ def _from_variables(environ: Mapping[str, str]) -> dict[str, Any]:
     found["urls"] += environ.get("TIEBEAM_MEMBERS", "").replace(",", " ").split()
     if token_file := environ.get("TIEBEAM_TOKEN_FILE"):
         found.pop("password_file", None)
-        found["token"] = Path(token_file).read_text(encoding="utf-8")
+        found["token"] = FileToken.read(token_file)
     try:
         login = _arguments(_with_overrides(_saved_login(environ), environ))
     except (KeyError, OSError, RuntimeError, ValueError):
@@ -92,7 +92,7 @@ def _arguments(saved: Mapping[str, list[str]]) -> dict[str, Any]:
     hosts = saved["url"] + saved.get("members", [])
     found["urls"] = [host if "://" in host else f"https://{host}" for host in hosts]
     if "token_file" in scalars and Path(scalars["token_file"]).exists():
-        found["token"] = Path(scalars["token_file"]).read_text(encoding="utf-8")
+        found["token"] = FileToken.read(scalars["token_file"])
     elif "password_file" in scalars:
         found["password_file"] = scalars["password_file"]
     if "cert" in scalars and "key" in scalars:

@@ -340,8 +340,10 @@ class Protocol:
 
     def _renew(self, call: Call, deadline: float) -> Steps[None]:
         """Handles a 401 by renewing the client's own token. Raises if that is not possible."""
+        if call.login and not call.ends_login:
+            self.credentials.reload()
         if call.login and call.authorization != self.credentials.header():
-            return  # another thread has logged in or out, so retry with the current credentials
+            return  # the file or another thread has a new login, so retry with that
         renewal = None if call.ends_login else self.credentials.renewal()
         try:
             if renewal is None or call.renewed or not call.login:

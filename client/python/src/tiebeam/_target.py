@@ -27,6 +27,19 @@ Authority = Union[PathText, ssl.SSLContext, None]
 
 PORT_DEFAULT = 20003
 """The port of a URL that names none."""
+_TOKEN = re.compile("[!-~]+")
+
+
+class FileToken(str):
+    """A token that remembers its file, in which an operator may replace it."""
+
+    path: Path
+
+    @classmethod
+    def read(cls, path: PathText) -> FileToken:
+        token = cls(Path(path).read_text(encoding="utf-8"))
+        token.path = Path(path).absolute()
+        return token
 
 
 class Credentials:
@@ -38,6 +51,7 @@ class Credentials:
         self._token = token
         self._ttl_s: int | None = None
         self._from_login = False
+        self.token_file: Path | None = None
 
     def __repr__(self) -> str:
         return f"Credentials(user={self.user!r})"
@@ -62,6 +76,16 @@ class Credentials:
         with LOCK:
             if token is None or token == self._token:
                 self._token, self._from_login = None, False
+
+    def reload(self) -> None:
+        """Reads the token's file again. A file that is missing or half written changes nothing."""
+        try:
+            token = FileToken.read(self.token_file).strip() if self.token_file else ""
+        except (OSError, ValueError):
+            return
+        with LOCK:
+            if self._token is not None and _TOKEN.fullmatch(token):
+                self._token = token
 
     def current(self) -> str | None:
         """The token in use."""
@@ -125,15 +149,17 @@ def target(
         raise ValueError("`timeout` is a number of seconds above 0")
     if password_file is not None:
         password = Path(password_file).read_text(encoding="utf-8").rstrip("\r\n")
+    token_file = token.path if isinstance(token, FileToken) else None
     if token is not None:
         token = token.strip()
         # Check here, because the error for an invalid header value would reveal the token.
-        if not re.fullmatch("[!-~]+", token):
+        if not _TOKEN.fullmatch(token):
             raise ValueError("`token` is not one that `login` returned")
     members = tuple(dict.fromkeys(map(member_url, [urls] if isinstance(urls, str) else urls)))
     if not members:
         raise ValueError("give the URL of at least one member")
     credentials = Credentials(user, password, token)
+    credentials.token_file = token_file
     return Target(members, credentials, _tls(ca, cert), float(timeout), learn)
 
 
