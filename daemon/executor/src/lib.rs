@@ -24,6 +24,8 @@ pub mod job_call_admission;
 pub mod job_function_driver;
 pub mod lock_queue;
 pub mod node_command_next_step;
+#[cfg(test)]
+mod queue_property;
 pub mod refused_scheduled_run;
 pub mod saved_plan_params;
 pub mod scheduler;
