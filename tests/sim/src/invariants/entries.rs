@@ -4,6 +4,7 @@
 use super::super::clients::REGISTERS;
 use super::super::ledger::{Ledger, StateFingerprint};
 use super::super::linearizability::AppliedWrite;
+use super::queue::jobs_wait_only_for_their_locks;
 use super::{CheckResult, require};
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
@@ -67,6 +68,7 @@ pub(in super::super) fn after_entry(ledger: &mut Ledger, applied: &Applied) -> C
     rollbacks_bring_no_login_back(applied)?;
     members_change_one_by_one(ledger, applied)?;
     no_job_waits_for_removed_node(applied)?;
+    jobs_wait_only_for_their_locks(applied.after)?;
     record_intent(ledger, applied);
     record_writes(ledger, applied);
     ledger.entries.push(applied.entry.clone());

@@ -15,6 +15,7 @@
 pub(super) mod ends;
 pub(super) mod entries;
 pub(super) mod nodes;
+mod queue;
 #[cfg(test)]
 mod tests;
 
