@@ -13,6 +13,16 @@ const FOLDERS: [&str; 2] = ["fixtures", "released"];
 
 /// Each file's path below `tests`, followed by its SHA-256.
 const PINNED: &str = "
+    fixtures/6808c253/answers.json
+        00360dda064f33051dc98c7fa5f7d9848b5945c3ee279319fbba566f593e03bc
+    fixtures/6808c253/facts.json
+        433f98bd4ae39d64c11b8aa4b4999c4daaa2b90fc3c58c00a2d321b51725add6
+    fixtures/6808c253/n11.tar.zst
+        4d9be5b50a7c26abf2bf362ca66f5751873a82ab47c7904d97e31d0f27ad46d8
+    fixtures/6808c253/render.tar.zst
+        2b20a9fbec67bdcbe7ab2016208b7c8e9fa2a0da1ac32383b6e18e5c33050fa3
+    fixtures/6808c253/states.json
+        ca3bbe0ff1cbd97abafbae0a1286a003195488e1af513848051baf040cf72c77
     fixtures/9cf14916/answers.json
         c7dd53ad46a52aa942b1238984255e3972ed318df7a87bd2614e815cbf359bf0
     fixtures/9cf14916/n11.tar.zst
@@ -47,6 +57,22 @@ const PINNED: &str = "
         8b8f122c648433748b8e5a3473e3cf56d236b8655152e223110841f9f6469a41
     fixtures/v1/states.json
         017ad919ee2354c47cbbaa487c10d63f48728ff8c1833e86ef4c9329ce2e5e2a
+    released/6808c253/commands.txt
+        97e7e4043873468e9c644a601386187c4e5121158720ea582a90b702ae5df476
+    released/6808c253/jobs.txt
+        f7c39dd8881922ca6fca78034ceeb3245b9241fbc132e1afb23894d5a3487311
+    released/6808c253/lib.rs
+        70977af0b6c1b40000dce517cac846e3cc33651585d06abf3230795316219bd1
+    released/6808c253/methods.txt
+        aab59ceaec4a6cfe5f9bf8150258b54f74a218f3f7773f2c94b1c048e2a723bd
+    released/6808c253/metrics.txt
+        5753437b40aa9d2e3d1cba125ec5b7c53731fd6fe1d56c00505777954e7440fa
+    released/6808c253/python.txt
+        50ed6f49f29d46eb602be291ef71289ddf5047827bead945e0e2c7b007f839ac
+    released/6808c253/routes.txt
+        dfe83e83a5b2b865115ccabe5fe98dce03da29d8ee9293478e550d8c54f37fce
+    released/6808c253/settings.txt
+        80cf90981b4bc60b3e601fefa48be6ac78a765119efa6ef7c60353c6503e60e6
     released/9cf14916/client.rs
         a9f98dd9f40b59efb47ea3e6c13ccd1cf844c39660d311b448437a9fd037e920
     released/9cf14916/commands.txt

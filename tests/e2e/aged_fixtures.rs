@@ -2,36 +2,42 @@
 //!
 //! Each test runs again under libfaketime, so that nodes and clients all see the later date.
 
+use crate::e2e::released_6808c253::crash_time;
 use crate::e2e::released_data::recorded_node;
 use tiebeam_tests::net::TestNetwork;
 use tiebeam_tests::program::command;
 use tiebeam_tests::{Options, ProgramOutput, need, run};
+use tiebeamd::local::wall_clock::wall_now;
 
 const GROUP: &str = "aged fixtures";
 /// A node's certificate is valid for one year.
 const LATER: &str = "+2y";
 
-fn run_later(argv: &[&str]) -> ProgramOutput {
-    let mut faketime = command("faketime", &["-m", "--exclude-monotonic", "-f", LATER]);
+fn run_at(offset: &str, argv: &[&str]) -> ProgramOutput {
+    let mut faketime = command("faketime", &["-m", "--exclude-monotonic", "-f", offset]);
     // The recorded files keep their dates.
     run(faketime.env("NO_FAKE_STAT", "1").args(argv), "")
 }
 
 fn assert_passes_later(fixtures: &[&str], test: &str) {
+    assert_passes_at(LATER, fixtures, test);
+}
+
+fn assert_passes_at(offset: &str, expired: &[&str], test: &str) {
     if !need(GROUP, &["faketime", "-f", LATER, "openssl", "version"]) {
         return;
     }
     // The recorded addresses are fixed, and the same test may be running with today's date.
     let Some(_network) = TestNetwork::new(GROUP, 1) else { return };
-    for name in fixtures {
+    for name in expired {
         let node = recorded_node(name, Options::default());
         let ca = node.ca_file.display().to_string();
         let certificate = node.data.join("keys/node.crt").display().to_string();
-        let checked = run_later(&["openssl", "verify", "-CAfile", &ca, &certificate]);
+        let checked = run_at(offset, &["openssl", "verify", "-CAfile", &ca, &certificate]);
         assert!(checked.err.contains("certificate has expired"), "{name}: {checked:?}");
     }
     let tests = std::env::current_exe().expect("a process knows its program");
-    let printed = run_later(&[&tests.display().to_string(), test]).ok();
+    let printed = run_at(offset, &[&tests.display().to_string(), test]).ok();
     assert!(printed.contains("ok. 1 passed"), "{printed}");
 }
 
@@ -41,8 +47,15 @@ fn v1_works_with_expired_certificates() {
 }
 
 #[test]
-fn release_9cf14916_works_with_an_expired_certificate() {
-    assert_passes_later(&["9cf14916/n11"], "e2e::released_9cf14916::");
+fn release_6808c253_works_with_an_expired_certificate() {
+    assert_passes_later(&["6808c253/n11"], "e2e::released_6808c253::");
+}
+
+/// Its approved plan can be applied only on that day.
+#[test]
+fn release_6808c253_works_on_the_day_of_its_recording() {
+    let seconds = (crash_time().0 - wall_now().0) / 1_000_000 + 3600;
+    assert_passes_at(&format!("{seconds:+}"), &[], "e2e::released_6808c253::");
 }
 
 #[test]
@@ -52,6 +65,11 @@ fn all_fixtures_replay_with_expired_certificates() {
 
 mod long {
     use super::*;
+
+    #[test]
+    fn release_9cf14916_works_with_an_expired_certificate() {
+        assert_passes_later(&["9cf14916/n11"], "e2e::released_9cf14916::");
+    }
 
     #[test]
     fn dd872d7_works_with_an_expired_certificate() {

@@ -30,6 +30,7 @@ mod offline;
 mod passwords;
 mod readme;
 mod reads;
+mod released_6808c253;
 mod released_9cf14916;
 mod released_c5c898c;
 pub(crate) mod released_data;

@@ -50,7 +50,7 @@ fn state_digests(data: &Path) -> Value {
 }
 
 /// Unpacks a recorded data directory into the folder of `owner`, which removes it on drop.
-fn unpack(packed: &Path, owner: &TestNode, name: &str) -> PathBuf {
+pub fn unpack(packed: &Path, owner: &TestNode, name: &str) -> PathBuf {
     let data = owner.folder.join(name);
     std::fs::create_dir(&data).expect("a new folder");
     std::fs::set_permissions(&data, PermissionsExt::from_mode(0o700)).expect("it is ours");
@@ -80,7 +80,7 @@ fn every_recorded_folder_replays_to_the_same_states() {
             folders += 1;
         }
     }
-    assert!(folders >= 5);
+    assert!(folders >= 6);
 }
 
 #[track_caller]
