@@ -507,7 +507,7 @@ def test_a_bundle_names_the_same_causes(cluster, bundle, rollout, leak):
 
 @pytest.mark.long
 @pytest.mark.released
-@pytest.mark.parametrize("release", ["TIEBEAM_OLDER", "TIEBEAM_DD872D7"])
+@pytest.mark.parametrize("release", ["TIEBEAM_OLDER", "TIEBEAM_9CF14916", "TIEBEAM_DD872D7"])
 def test_the_released_verify_accepts_a_bundle_with_causes(bundle, release):
     older = Path(os.environ.get(release) or lacking(release)).with_name("tiebeam")
     members = [*CAUSE_HEADERS, '"token":"laptop"', '"path":"app/payroll"']

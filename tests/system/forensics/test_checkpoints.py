@@ -171,7 +171,9 @@ def test_all_voters_are_replaced_without_a_loss_of_trust(make_cluster, known, tm
 
 @pytest.mark.long
 @pytest.mark.released
-@pytest.mark.parametrize("release", ["TIEBEAM_OLDER", "TIEBEAM_DD872D7", "TIEBEAM_C5C898C"])
+@pytest.mark.parametrize(
+    "release", ["TIEBEAM_OLDER", "TIEBEAM_9CF14916", "TIEBEAM_DD872D7", "TIEBEAM_C5C898C"]
+)
 def test_the_released_verify_accepts_a_folder_with_checkpoints(cluster, known, tmp_path, release):
     """Each variable names the `tiebeamd` of a release, beside which its `tiebeam` lies."""
     older = Path(os.environ.get(release) or lacking(release)).with_name("tiebeam")

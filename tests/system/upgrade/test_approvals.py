@@ -1,4 +1,4 @@
-"""The two-person rule beside the last release."""
+"""The two-person rule beside release 9cf14916, which lacks it."""
 
 import contextlib
 import statistics
@@ -17,10 +17,10 @@ T = 2.13
 
 @pytest.mark.long
 @pytest.mark.released
-def test_the_settings_need_the_new_version_on_all_nodes(older, tmp_path):
+def test_the_settings_need_the_new_version_on_all_nodes(level_20, tmp_path):
     cluster = Cluster(tmp_path, 2)
     first, last = cluster.nodes
-    first.program = last.program = older
+    first.program = last.program = level_20
     with cluster:
         rule, admin = Rule(cluster), cluster.client
         first.program = last.program = program("tiebeamd")
@@ -61,10 +61,10 @@ def seconds_per_change(programs, tmp_path_factory):
 
 
 @pytest.mark.bench
-def test_without_the_rule_a_change_costs_at_most_2_percent_more(older, tmp_path_factory):
+def test_without_the_rule_a_change_costs_at_most_2_percent_more(level_20, tmp_path_factory):
     """Both programs must have the same profile. Two processes of one program differ too, so
     each pair is new."""
-    programs, percents = [older, program("tiebeamd")], []
+    programs, percents = [level_20, program("tiebeamd")], []
     for order in [1, -1] * (PAIRS // 2):
         old, new = seconds_per_change(programs[::order], tmp_path_factory)[::order]
         percents.append(100 * (new / old - 1))

@@ -10,10 +10,10 @@ PLAIN = {"on": "device", "acts": True, "argv": ["/bin/echo", "{param:version}"]}
 DECLARING = PLAIN | {"params": [{"name": "version"}]}
 
 
-def test_params_are_refused_at_level_20(older, tmp_path_factory):
+def test_params_are_refused_at_level_20(level_20, tmp_path_factory):
     cluster = Cluster(tmp_path_factory.mktemp("c"), 2)
     first, second = cluster.nodes
-    first.program = second.program = older
+    first.program = second.program = level_20
 
     def define(fields):
         cluster.output("device_define", {"what": "program", "name": "upgrade", "as": fields})

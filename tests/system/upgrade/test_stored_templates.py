@@ -1,4 +1,4 @@
-"""A template of the last release keeps that release's Jinja until it is set again."""
+"""A template of release 9cf14916 keeps that release's Jinja until it is set again."""
 
 import pytest
 
@@ -10,11 +10,11 @@ pytestmark = [pytest.mark.long, pytest.mark.released]
 TEXT = "proxy={{ none }}\n{{ 'a\n' | indent(2) -}}\n{% if true %}{{ app.kept }}{% endif %}\n"
 
 
-def test_a_stored_template_keeps_its_bytes(older, make_cluster, tmp_path_factory, tmp_path):
+def test_a_stored_template_keeps_its_bytes(level_20, make_cluster, tmp_path_factory, tmp_path):
     level = make_cluster().output("cluster_info")["feature_level"]
     cluster = Cluster(tmp_path_factory.mktemp("c"), 3)
     for node in cluster.nodes:
-        node.program = older
+        node.program = level_20
         allow_templates(node)
     with cluster:
         site = Template(cluster, "kept")
