@@ -206,6 +206,12 @@ def test_a_deferred_job_must_begin_before_its_plan_expires(rule, admin):
     admin.cancel(admin.start("config_set", plan=planned, not_before=in_hours(22)))
 
 
+def test_a_wait_for_locks_must_end_before_the_plan_expires(rule, admin):
+    planned = rule.approved("config_set", new_value())
+    assert "expires" in assert_refused(admin, "config_set", plan=planned, start_within_s=86_401)
+    admin.exec("config_set", plan=planned, start_within_s=80_000)
+
+
 def test_a_definition_is_applied_by_its_plan(cluster, admin, tmp_path):
     file, secrets, shell = tmp_path / "site.yaml", tmp_path / "secrets", shell_of(cluster)
     file.write_text(

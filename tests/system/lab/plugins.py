@@ -20,10 +20,10 @@ def allow_plugins(node, public):
 
 
 @contextlib.contextmanager
-def open_cluster(folder, size=3, settings=None):
+def open_cluster(folder, size=3, settings=None, environment=None):
     """Its `exchange` is a folder in which every user may write."""
     with shared_folder() as public:
-        cluster = Cluster(folder, size, settings)
+        cluster = Cluster(folder, size, settings, environment)
         for node in cluster.nodes:
             allow_plugins(node, public)
         cluster.exchange = public / "exchange"
