@@ -110,7 +110,7 @@ def test_the_failed_rollout_of_another_team_fails_no_wait(pipeline, file):
     pipeline.apply({"name": "web"} | site(file, check=shell("false")), "--wait", status=1)
     mail = {"name": "mail"} | site(file.with_name("mail"), "{{ app.mail.v1 }}", reads=["app/mail"])
     # So many paths lock all of `app`.
-    mail["values"] = {f"app/mail/v{at}": at for at in range(70)}
+    mail["values"] = {"app/mail/v1": 1} | {f"app/mail{at}": at for at in range(1000)}
     pipeline.apply(mail, "--prune", "--wait")
     assert "nothing to change" in pipeline.apply(None, "--prune", "--wait")
 
