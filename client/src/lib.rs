@@ -3,8 +3,7 @@
 //!
 //! ```no_run
 //! # async fn demo() -> Result<(), tiebeam::Error> {
-//! use serde_json::json;
-//! use tiebeam::{Client, StartOptions};
+//! use tiebeam::Client;
 //!
 //! let client = Client::builder()
 //!     .url("https://10.10.10.11:20003")
@@ -13,14 +12,62 @@
 //!     .user("admin")
 //!     .password_file("/etc/tiebeam/admin.password")
 //!     .build()?;
-//! let params = json!({"username": "alice", "userid": 1001, "group": "exausers"});
-//! let result = client.run("user_create", params, &StartOptions::default()).await?;
-//! println!("revision {:?}", result.result_revision);
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! The client guarantees the following:
+//! # Run a job
+//!
+//! [`Client::run`] waits for the job, and returns an error unless it ends ok.
+//!
+//! ```no_run
+//! # use {serde_json::json, std::time::Duration, tiebeam::StartOptions};
+//! # async fn demo(client: tiebeam::Client) -> Result<(), tiebeam::Error> {
+//! let params = json!({"path": "app/web/port", "value": 8080});
+//! let change = client.run("config_set", params, &StartOptions::default()).await?;
+//! println!("job {} made revision {:?}", change.result_jobid, change.result_revision);
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Watch a value
+//!
+//! A watch gives the present value, and then each different one. For the events of jobs, see
+//! [`Client::events`] and [`EventStream::into_stream`].
+//!
+//! ```no_run
+//! # use {serde_json::json, std::time::Duration, tiebeam::StartOptions};
+//! # async fn demo(client: tiebeam::Client) -> Result<(), tiebeam::Error> {
+//! let mut port = client.watch::<u16>("app/web/port");
+//! assert_eq!(port.next().await?, 8080);
+//! client.config_set("app/web/port", 8443, &StartOptions::default()).await?;
+//! assert_eq!(port.next().await?, 8443);
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Retry
+//!
+//! The client retries for 30 seconds by itself. To go on for longer, or after your program's
+//! restart, give a request id. The same id never makes a second job.
+//!
+//! ```no_run
+//! # use {serde_json::json, std::time::Duration, tiebeam::StartOptions};
+//! # async fn demo(client: tiebeam::Client) -> Result<(), tiebeam::Error> {
+//! let options = StartOptions { request_id: Some("deploy-4711".into()), ..Default::default() };
+//! let params = json!({"path": "app/web/release", "value": 4711});
+//! let job = loop {
+//!     match client.start("config_set", params.clone(), &options).await {
+//!         Err(error) if error.retryable() => tokio::time::sleep(Duration::from_secs(1)).await,
+//!         answer => break answer?,
+//!     }
+//! };
+//! assert_eq!(client.start("config_set", params, &options).await?, job);
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Guarantees
 //!
 //! * **TLS.** Only certificates that chain to the given CA file are accepted; the system's roots
 //!   are never consulted. That holds for the target of a redirect too, so credentials are never
