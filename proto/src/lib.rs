@@ -31,6 +31,7 @@ pub mod rows;
 pub mod sign_on;
 pub mod time;
 pub mod timeline;
+pub mod whole_floats;
 pub mod xml;
 pub mod yaml;
 

@@ -79,6 +79,8 @@ pub const LIFECYCLE: u32 = 21;
 /// From this feature level on, the time in the queue has a limit of its own, and a job that exceeds
 /// it names its lock.
 pub const QUEUES: u32 = 22;
+/// From this feature level on, records list their whole floats, and `1.0` can replace `1`.
+pub const NUMBER_TYPES: u32 = QUEUES;
 
 /// A simulated future feature level, one above the newest real level.
 pub const NEXT: u32 = crate::replicated_state::FEATURE_LEVEL + 1;
@@ -113,6 +115,24 @@ pub fn supported() -> u32 {
 }
 
 impl State {
+    /// Whether the history has the type of each number of this revision.
+    pub fn has_number_types_at(&self, revision: u64) -> bool {
+        self.feature_level >= NUMBER_TYPES && revision >= self.first_typed_revision
+    }
+
+    /// Whether the stored parameters of this job have the type of each number.
+    pub fn has_number_types_of(&self, job: u64) -> bool {
+        self.feature_level >= NUMBER_TYPES && job >= self.first_typed_job
+    }
+
+    pub(crate) fn raise_feature_level(&mut self, level: u32) {
+        if self.feature_level < NUMBER_TYPES && level >= NUMBER_TYPES {
+            self.first_typed_revision = self.revision + 1;
+            self.first_typed_job = self.last_job + 1;
+        }
+        self.feature_level = level;
+    }
+
     /// The highest feature level that a member reported. Defaults to the cluster's level, which the
     /// member already runs at.
     pub fn member_feature_level(&self, raft_id: u64) -> u32 {

@@ -182,6 +182,11 @@ pub struct State {
     /// The feature level that determines how log entries are applied. Only a log entry can raise
     /// the level.
     pub feature_level: u32,
+    /// The first revision and job after an upgrade to [`crate::feature_level::NUMBER_TYPES`].
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub first_typed_revision: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub first_typed_job: u64,
     pub cluster: ClusterIdentity,
     /// Index of the last applied entry.
     pub applied: u64,

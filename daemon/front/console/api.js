@@ -28,7 +28,8 @@ export async function call(method, params = [], signal) {
     await whenLoggedIn();
     const response = await post("rpc", { jsonrpc: "2.0", id: 1, method, params }, { signal });
     if (response.ok) {
-      const { result, error } = parse(await response.text());
+      const text = await response.text();
+      const { result, error } = parse(text, hasValues(method, params, text));
       if (!error) return result;
       if (!["no_master", "outcome_unknown"].includes(error.data?.name))
         throw new Refusal(error.message, error.data);
@@ -40,6 +41,15 @@ export async function call(method, params = [], signal) {
     await pause(300);
   }
   throw new Error("This node cannot reach a master.");
+}
+
+/**
+ * Whether an answer has users' own values, in which `1.0` must stay a float.
+ * @param {string} method @param {any} params @param {string} answer
+ */
+function hasValues(method, params, answer) {
+  if (method === "job_info") return JSON.parse(answer).result?.kind === "modify";
+  return method === "console_value" || /^(config_|schedule_list)/.test(params[0]);
 }
 
 /**

@@ -51,7 +51,7 @@ pub enum ClusterYamlWriteError {
 /// Caches the YAML of small subtrees, most of which are unchanged in the next revision.
 #[derive(Default)]
 struct ConfigYamlRenderCache {
-    fragment: Option<(Hash, String)>,
+    fragment: Option<((Hash, u64), String)>,
     children: BTreeMap<MapKey, ConfigYamlRenderCache>,
 }
 
@@ -75,11 +75,12 @@ impl ConfigYamlRenderCache {
             }
         }
         self.children.clear();
-        self.fragment.take_if(|(hash, _)| *hash != node.hash());
+        let key = (node.hash(), node.float_digest());
+        self.fragment.take_if(|(known, _)| *known != key);
         let (_, text) = self.fragment.get_or_insert_with(|| {
             let lines = render_yaml_entry(name, node.to_redacted_value());
             let indented = |line| [if line == "\n" { "" } else { indent }, line];
-            (node.hash(), lines.split_inclusive('\n').flat_map(indented).collect())
+            (key, lines.split_inclusive('\n').flat_map(indented).collect())
         });
         out.push_str(text);
     }

@@ -36,8 +36,10 @@ pub(super) fn check_base_revision(
         call.locks.clone()
     };
     let mut paths = locks.iter().filter_map(|lock| ConfigPath::parse(&lock.path).ok());
-    let changed =
-        paths.find(|path| base_tree.redacted_value(path) != state.config.redacted_value(path));
+    let changed = paths.find(|path| {
+        let [then, now] = [&base_tree, &state.config].map(|it| it.redacted_value(path));
+        !tiebeam_proto::whole_floats::are_equivalent(then.as_ref(), now.as_ref())
+    });
     changed.map_or(Ok(()), |place| {
         Err(stale_revision_error(format!("{place} has changed since revision {base}")))
     })

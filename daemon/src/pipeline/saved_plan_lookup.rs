@@ -11,7 +11,9 @@ use tiebeam_core::job::call_validation::{
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::saved_plans::{SavedPlanRef, plan_mismatch_error, unknown_plan_error};
 use tiebeam_executor::job_call_admission::AdmittedJobCall;
-use tiebeam_executor::saved_plan_params::complete_call_from_saved_plan;
+use tiebeam_executor::saved_plan_params::{
+    complete_call_from_saved_plan, keep_stored_number_types,
+};
 use tiebeam_jobs::shared::saved_plan_records::{self, FIRMWARE_UPDATE};
 use tiebeam_proto::{ErrorCode, RpcError};
 
@@ -33,7 +35,9 @@ pub(super) fn resolve_saved_plan(
         .filter(|record| engine.job_visibility_for_user(user).owns_job(&record.user, &record.job))
         .ok_or_else(|| unknown_plan_error(&id))?;
     if !saved_plan_records::is_firmware_plan(&record) {
-        return complete_call_from_saved_plan(declaration, kwargs, &record).map(Some);
+        let plan = complete_call_from_saved_plan(declaration, kwargs, &record)?;
+        keep_stored_number_types(&engine.applied.state(), &record, &mut kwargs.params);
+        return Ok(Some(plan));
     }
     if declaration.name != FIRMWARE_UPDATE {
         return Err(plan_mismatch_error(&id, &format!("the job {FIRMWARE_UPDATE}")));

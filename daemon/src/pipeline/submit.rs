@@ -414,7 +414,7 @@ async fn queue_job(
         call.declaration.execution == ExecutionMode::Once || state.has_lock_conflict(&call.locks),
     )?;
     admission_limits::check_queued_parameter_bytes(state, call)?;
-    let inputs = encrypt_params(engine, &call.params)?;
+    let inputs = encrypt_params(engine, call)?;
     let submission = build_submission(engine, call, state, Some(inputs))?;
     let started = propose_job_submission(engine, call, Body::Submit(Box::new(submission))).await?;
     // `started` is `None` if the state machine rejected the log entry as outdated (stale). An entry
@@ -507,8 +507,16 @@ fn build_submission(
 }
 
 /// Encrypts the job function's parameters for the log.
-fn encrypt_params(engine: &Engine, params: &Params) -> Result<String, RpcError> {
-    let plain = zeroize::Zeroizing::new(canonical::to_vec(&Value::Object(params.clone())));
+fn encrypt_params(
+    engine: &Engine,
+    call: &job_call_admission::AdmittedJobCall,
+) -> Result<String, RpcError> {
+    let params = Value::Object(call.params.clone());
+    // A change must store the same `1.0` whether it has waited or not.
+    let plain = zeroize::Zeroizing::new(match call.declaration.execution {
+        ExecutionMode::Once => params.to_string().into_bytes(),
+        ExecutionMode::Long => canonical::to_vec(&params),
+    });
     engine.keys.cluster.seal(&plain).map_err(|error| internal_error("seal the parameters", &error))
 }
 

@@ -175,7 +175,9 @@ pub struct SeenScheduling {
 impl Seen {
     /// Parses a record. Returns an empty one if the input is malformed.
     pub fn read(canonical: &[u8]) -> Seen {
-        serde_json::from_slice(canonical).unwrap_or_default()
+        let mut seen: Seen = serde_json::from_slice(canonical).unwrap_or_default();
+        crate::whole_floats::restore_changes(&mut seen.change, canonical);
+        seen
     }
 
     /// The record's uncorrected timestamp. For a job it is the end time, or the submission time if

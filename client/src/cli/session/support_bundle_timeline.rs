@@ -17,7 +17,7 @@ use tiebeam_history::timeline::source::{
     TimelineLiveStateSource, TimelineScanFilter, TimelineSource,
 };
 use tiebeam_history::timeline::{self, DEFAULT_PERIOD_US, Subject, TimelineQuery};
-use tiebeam_proto::record::{Change, ChangeOp, TreeRecord};
+use tiebeam_proto::record::{Change, ChangeOp};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::answers::touches;
 use tiebeam_proto::timeline::{Seen, rows};
@@ -197,12 +197,12 @@ impl<'a> SupportBundleTimelineSource<'a> {
             let bytes = self.bundle.read_bytes(line.position())?;
             let canonical = HistoryExportLine::parse(&bytes).and_then(|line| line.canonical());
             let canonical = canonical.unwrap_or_default();
-            let changes = match serde_json::from_slice::<TreeRecord>(canonical) {
-                Ok(copy) => {
+            let changes = match tiebeam_proto::whole_floats::read_tree(canonical) {
+                Some(copy) => {
                     let value = Some(copy.tree.config);
                     vec![Change { old: None, op: ChangeOp::Replace, path: String::new(), value }]
                 }
-                Err(_) => Seen::read(canonical).change,
+                None => Seen::read(canonical).change,
             };
             changes.iter().for_each(|change| value.apply(change));
         }

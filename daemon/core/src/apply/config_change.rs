@@ -124,6 +124,9 @@ impl State {
             pending.changes.extend(config::diff::diff_trees(&self.config, &pending.config, &path));
             covered = Some(path);
         }
+        if self.feature_level < feature_level::NUMBER_TYPES {
+            pending.changes.retain(|it| !tiebeam_proto::whole_floats::changes_only_type(it));
+        }
         drop_orphan_credentials(pending);
         if self.feature_level >= feature_level::ACCOUNTS {
             purge_deleted_accounts(&self.config, pending);

@@ -18,7 +18,7 @@ impl State {
         if self.next_common_feature_level().is_some_and(|possible| raise.level <= possible)
             && raise.level > self.feature_level
         {
-            self.feature_level = raise.level;
+            self.raise_feature_level(raise.level);
             let others = self.supported.iter().filter(|(_, level)| **level != raise.level);
             self.supported = others.map(|(raft_id, level)| (*raft_id, *level)).collect();
             let change = "feature_level".into();

@@ -10,9 +10,9 @@ use crate::apply_effects::ApplyResult;
 use crate::config::tree::Redacted;
 use crate::raft_proposal::TruncateHistoryProposal;
 use crate::replicated_state::State;
-use tiebeam_proto::chain;
 use tiebeam_proto::record::{FORMAT, FullTree, JobRecord, TreeRecord};
 use tiebeam_proto::time::Time;
+use tiebeam_proto::{chain, whole_floats};
 
 /// The number of revisions between two full copies of the configuration in the history. An old
 /// revision is reconstructed by undoing diffs from a full copy. A larger value therefore saves
@@ -21,6 +21,14 @@ pub const TREE_EVERY: u64 = 1_000;
 
 fn is_full_config_copy_due(revision: u64) -> bool {
     revision.is_multiple_of(TREE_EVERY)
+}
+
+#[derive(serde::Serialize)]
+struct TypedTreeRecord<C> {
+    #[serde(flatten)]
+    record: TreeRecord<C>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    whole_floats: Option<String>,
 }
 
 impl State {
@@ -61,8 +69,12 @@ impl State {
         let (_, tree) = self.bases.get(&revision).expect("it is held since it was made");
         let tree = tree.clone();
         let root = chain::to_text(&tree.hash());
+        let has_floats = self.has_number_types_at(revision) && tree.root().float_digest() != 0;
+        let whole_floats =
+            has_floats.then(|| whole_floats::places([&tree.root().to_redacted_value()]));
         let tree = FullTree { revision, root, config: Redacted(tree.root()) };
-        self.archive_record(entry, &TreeRecord { format: FORMAT, tree, time }, None);
+        let record = TreeRecord { format: FORMAT, tree, time };
+        self.archive_record(entry, &TypedTreeRecord { record, whole_floats }, None);
         self.release_base_config(revision);
     }
 }

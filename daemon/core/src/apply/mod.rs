@@ -214,6 +214,10 @@ impl State {
         if let Some(salt) = record.commands.iter().find_map(|command| command.salt.clone()) {
             Arc::make_mut(&mut record).result.salt = Some(salt);
         }
+        let has_values = record.kind == Kind::Modify || record.name.starts_with("config_");
+        if has_values && self.feature_level >= crate::feature_level::NUMBER_TYPES {
+            tiebeam_proto::whole_floats::mark_record(&mut record);
+        }
         self.archive_record(entry, &*record, Some(record.clone()));
         if record.kind == Kind::Read {
             self.chain.reads += 1;

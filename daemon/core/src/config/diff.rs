@@ -8,6 +8,7 @@ use super::path::ConfigPath;
 use super::tree::{ConfigTree, TreeError, TreeNode};
 use std::sync::Arc;
 use tiebeam_proto::record::{Change, ChangeOp};
+use tiebeam_proto::whole_floats::changes_only_type;
 
 /// The changes from `old` to `new` below `at`, sorted by path.
 pub fn diff_trees(old: &ConfigTree, new: &ConfigTree, at: &ConfigPath) -> Vec<Change> {
@@ -39,7 +40,7 @@ fn collect_changes(
                     collect_changes(&at.child(&name), old.as_ref(), new.as_ref(), out);
                 }
             }
-            _ if old.has_same_content(new) => {}
+            _ if old.is_identical_to(new) => {}
             _ => out.push(line(ChangeOp::Replace, Some(old), Some(new))),
         },
     }
@@ -56,6 +57,10 @@ pub fn config_before_changes(
     for change in changes.iter().rev() {
         let path = ConfigPath::from_unchecked(&change.path);
         tree = match &change.old {
+            // `set` would keep an equal number of the other type.
+            Some(old) if changes_only_type(change) => {
+                tree.without_path(&path, revision)?.set(&path, old, revision)?
+            }
             Some(old) => tree.set(&path, old, revision)?,
             None => tree.without_path(&path, revision)?,
         };

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::Change;
+use tiebeam_proto::whole_floats::are_equivalent;
 
 /// A job's transaction on the configuration. Its reads and writes become the job result that the
 /// master proposes to raft.
@@ -105,6 +106,27 @@ impl Transaction {
     pub fn set(&mut self, path: &ConfigPath, value: Value) -> Result<(), TreeError> {
         self.config = self.base.with_value_within_size_limit(&self.config, path, &value)?;
         self.writes.push(PlannedStateWrite::Set { path: path.as_str().to_owned(), value });
+        Ok(())
+    }
+
+    /// Gives each leaf at or below `path` the types of numbers that it has in `value`, where it
+    /// differs in nothing else. `set` keeps the stored type, because JavaScript and Go write `1.0`
+    /// back as `1`.
+    pub fn set_number_types(&mut self, path: &ConfigPath, value: &Value) -> Result<(), TreeError> {
+        if let Some(members) = value.as_object() {
+            return members
+                .iter()
+                .try_for_each(|(name, it)| self.set_number_types(&path.child(name), it));
+        }
+        let stored = self.config.redacted_value(path);
+        if stored.as_ref() != Some(value)
+            && are_equivalent(stored.as_ref(), Some(value))
+            && self.base.feature_level >= crate::feature_level::NUMBER_TYPES
+            && ConfigPath::parse(path.as_str()).is_ok()
+        {
+            self.remove(path)?;
+            self.set(path, value.clone())?;
+        }
         Ok(())
     }
 

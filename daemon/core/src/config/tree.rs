@@ -15,6 +15,7 @@
 
 mod error;
 mod json_merge_patch;
+mod number_types;
 mod redacted;
 mod snapshot_format;
 
@@ -63,6 +64,7 @@ pub struct Leaf {
     pub revision: u64,
     hash: Hash,
     bytes: usize,
+    floats: u64,
 }
 
 /// An inner node of the configuration tree.
@@ -73,6 +75,7 @@ pub struct MapNode {
     pub revision: u64,
     hash: OnceLock<Hash>,
     bytes: usize,
+    floats: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -101,7 +104,7 @@ impl PartialEq for HashBucket {
     fn eq(&self, other: &HashBucket) -> bool {
         let mut pairs = self.children.iter().zip(&other.children);
         self.children.len() == other.children.len()
-            && pairs.all(|(own, other)| own.0 == other.0 && own.1.has_same_content(other.1))
+            && pairs.all(|(own, other)| own.0 == other.0 && own.1.is_identical_to(other.1))
     }
 }
 
@@ -111,7 +114,7 @@ impl Eq for HashBucket {}
 
 impl PartialEq for TreeNode {
     fn eq(&self, other: &TreeNode) -> bool {
-        self.revision() == other.revision() && self.has_same_content(other)
+        self.revision() == other.revision() && self.is_identical_to(other)
     }
 }
 
@@ -285,20 +288,23 @@ impl MapNode {
 
     fn from_children(children: OrdMap<MapKey, Arc<TreeNode>>, revision: u64) -> MapNode {
         let bytes = 2 + children.iter().map(|(n, c)| n.len() + 4 + c.size_bytes()).sum::<usize>();
+        let floats = children.iter().fold(0, |all, (n, c)| all ^ number_types::of_child(n, c));
         let children = if children.len() > NARROW_MAX {
             split_into_buckets(children)
         } else {
             Children::Narrow(children)
         };
-        MapNode { children, revision, hash: OnceLock::new(), bytes }
+        MapNode { children, revision, hash: OnceLock::new(), bytes, floats }
     }
 
     /// This map with `name` set to `child` or removed.
     fn with_child(&self, name: &str, child: Option<Arc<TreeNode>>, revision: u64) -> MapNode {
         let old = self.get(name).map_or(0, |node| name.len() + 4 + node.size_bytes());
         let new = child.as_ref().map_or(0, |node| name.len() + 4 + node.size_bytes());
+        let sides = self.get(name).into_iter().chain(&child);
+        let floats = sides.fold(self.floats, |all, node| all ^ number_types::of_child(name, node));
         let children = self.children.with_child(name, child);
-        MapNode { children, revision, hash: OnceLock::new(), bytes: self.bytes - old + new }
+        MapNode { children, revision, hash: OnceLock::new(), bytes: self.bytes - old + new, floats }
     }
 }
 
@@ -429,7 +435,7 @@ fn hash_children(prefix: &[u8], children: &OrdMap<MapKey, Arc<TreeNode>>) -> Has
 fn new_leaf(value: Value, revision: u64) -> Leaf {
     let canonical = canonical::to_vec(&value);
     let hash = Sha256::new_with_prefix(b"leaf\0").chain_update(&canonical).finalize().into();
-    Leaf { value, revision, hash, bytes: canonical.len() }
+    Leaf { floats: number_types::of_leaf(&value), value, revision, hash, bytes: canonical.len() }
 }
 
 /// The configuration at one revision.

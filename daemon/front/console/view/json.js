@@ -6,13 +6,17 @@ const HIDDEN = /[\0-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u202a-\u202e\u2066-
 
 /**
  * Parses JSON, preserving integers that are too large for a number.
- * @param {string} text @returns {any}
+ * @param {string} text
+ * @param {boolean} [keepsFloats] Also preserves `1.0`, for values that may be written back.
+ * @returns {any}
  */
-export function parse(text) {
-  if (!exactJson.rawJSON || !/\d{16}/.test(text)) return JSON.parse(text);
+export function parse(text, keepsFloats = false) {
+  if (!exactJson.rawJSON || !(keepsFloats ? /\d{16}|\d\.0\b|\de\+?\d\d\b/ : /\d{16}/).test(text))
+    return JSON.parse(text);
   /** @param {string} _ @param {unknown} value @param {{source: string}} context */
   const reviver = (_, value, context) =>
-    Number.isInteger(value) && !Number.isSafeInteger(value)
+    Number.isInteger(value) &&
+    (!Number.isSafeInteger(value) || (keepsFloats && context.source.includes(".")))
       ? exactJson.rawJSON(context.source)
       : value;
   return exactJson.parse(text, reviver);
@@ -39,8 +43,11 @@ const PADDED = /^(\s+\S*\s*$|\S+\s+$|\s+[[{])/;
 /** Returns the input that `console_value` parses as this value. @param {unknown} value */
 export function toInputText(value) {
   if (typeof value === "string" && !NEEDS_QUOTES.test(value) && !PADDED.test(value)) return value;
-  // YAML parses exponent notation as a number only if it has a decimal point.
-  if (typeof value === "number") return String(value).replace(/^(-?\d+)e/, "$1.0e");
+  // YAML parses exponent notation as a number only if it has a decimal point and a sign.
+  if (typeof value === "number" || exactJson.isRawJSON?.(value))
+    return JSON.stringify(value)
+      .replace(/^(-?\d+)e/, "$1.0e")
+      .replace(/e(\d)/, "e+$1");
   return JSON.stringify(value);
 }
 

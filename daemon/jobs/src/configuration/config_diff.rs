@@ -38,7 +38,10 @@ async fn config_diff(run: Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
     let old = normalize_secrets(&config_at_revision(&run, args.from)?)?;
     let new = normalize_secrets(&config_at_revision(&run, args.to)?)?;
-    let changes = config::diff::diff_trees(&old, &new, &ConfigPath::root());
+    let mut changes = config::diff::diff_trees(&old, &new, &ConfigPath::root());
+    if ![args.from, args.to].into_iter().flatten().all(|it| run.state().has_number_types_at(it)) {
+        changes.retain(|it| !tiebeam_proto::whole_floats::changes_only_type(it));
+    }
     let Some(paths) = permitted_paths(&run, "config_diff") else { return Ok(json!(changes)) };
     let by_path =
         BTreeMap::from_iter(changes.iter().map(|it| ConfigPath::from_unchecked(&it.path)).zip(0..));

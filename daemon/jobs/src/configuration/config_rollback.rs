@@ -13,6 +13,7 @@ use tiebeam_core::config::sections::{RollbackRule, SECTIONS};
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{ConfigPath, ConfigTree, State, config, feature_level};
+use tiebeam_proto::whole_floats::are_equivalent;
 use tiebeam_proto::{ErrorCode, RpcError};
 
 params! { struct Args {
@@ -96,7 +97,7 @@ fn keep_unlocked_changes(
         let wanted = PathLock::write(at.as_str());
         if !job.locks.iter().any(|lock| lock.conflicts_with(&wanted)) {
             old = match run.state().config.redacted_value(&at) {
-                Some(value) => old.set(&at, &value, 0)?,
+                Some(value) => old.without_path(&at, 0)?.set(&at, &value, 0)?,
                 None => old.without_path(&at, 0)?,
             };
             skipped.push(format!("{at}: was changed while the rollback waited"));
@@ -141,6 +142,7 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 async fn config_rollback(run: Run) -> Result<Value, JobError> {
     let Args { path: wanted, revision, .. } = Args::read(run.params());
     let old = super::config_get::redacted_config_at_revision(&run, revision)?;
+    let revision = revision.unwrap_or_default();
     let mut skipped = Vec::new();
     let old = keep_unlocked_changes(&run, old, &mut skipped)?;
     for (section, jobs) in config::sections::sections_allowing_rollback() {
@@ -156,18 +158,20 @@ async fn config_rollback(run: Run) -> Result<Value, JobError> {
             skipped.push(format!("{section}: {why}"));
             continue;
         }
-        rollback_writes::restore_config_path(
-            &run,
-            &at,
-            old.redacted_value(&at).as_ref(),
-            &mut skipped,
-        )?;
+        let value = old.redacted_value(&at);
+        rollback_writes::restore_config_path(&run, &at, value.as_ref(), &mut skipped)?;
+        if run.state().has_number_types_at(revision)
+            && let Some(value) = &value
+        {
+            run.set_number_types(&at, value)?;
+        }
     }
     if wanted.is_root() {
         let fixed =
             SECTIONS.iter().filter(|section| !matches!(section.rollback, RollbackRule::With(_)));
         for section in fixed.map(|section| path(&[section.name])) {
-            if run.state().config.redacted_value(&section) != old.redacted_value(&section) {
+            let [now, then] = [&run.state().config, &old].map(|it| it.redacted_value(&section));
+            if !are_equivalent(now.as_ref(), then.as_ref()) {
                 skipped.push(format!("{section}: is not rolled back"));
             }
         }

@@ -50,5 +50,10 @@ async fn config_set(run: Run) -> Result<Value, JobError> {
     refuse_sealed_secret_key(&value)?;
     check_expected_revision(&run, &path)?;
     write_value_sealing_secrets(&run, &path, value, &revealable_paths(&run))?;
+    let is_typed =
+        run.environment().own_job().is_none_or(|job| run.state().has_number_types_of(job.sequence));
+    if is_typed && let Some(leaf) = args.value.filter(|it| !it.is_object()) {
+        run.set_number_types(&path, leaf)?;
+    }
     Ok(json!(run.config_changes()))
 }

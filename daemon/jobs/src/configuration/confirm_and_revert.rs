@@ -100,7 +100,10 @@ async fn config_revert(run: Run) -> Result<Value, JobError> {
         revision = revision.or(run.state().config.revision_at(&at));
         match changed.old {
             ConfigValueBeforeChange::Absent => run.remove_config(&at)?,
-            ConfigValueBeforeChange::Sealed(value) => run.set_config(&at, value)?,
+            ConfigValueBeforeChange::Sealed(value) => {
+                run.set_config(&at, value.clone())?;
+                run.set_number_types(&at, &value)?;
+            }
         }
     }
     seal_newly_marked_values(&run)?;

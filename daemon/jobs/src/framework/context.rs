@@ -267,6 +267,15 @@ impl Run {
         Ok(self.shared.draft.lock().set(path, value)?)
     }
 
+    /// See [`Transaction::set_number_types`].
+    pub(crate) fn set_number_types(
+        &self,
+        path: &ConfigPath,
+        value: &Value,
+    ) -> Result<(), JobError> {
+        Ok(self.shared.draft.lock().set_number_types(path, value)?)
+    }
+
     /// Encrypts a secret and stores it in the configuration. An unchanged secret is not encrypted
     /// again, because the new ciphertext would differ and create a config revision.
     pub fn set_secret(&self, path: &ConfigPath, value: &Value) -> Result<(), JobError> {

@@ -129,7 +129,7 @@ impl History {
             return Ok(None);
         };
         let next = self.record(job_record.link.index + 1)?;
-        let tree = next.and_then(|next| serde_json::from_slice(&next.canonical).ok());
+        let tree = next.and_then(|next| tiebeam_proto::whole_floats::read_tree(&next.canonical));
         Ok(tree.filter(|record: &TreeRecord| record.tree.revision == revision))
     }
 }

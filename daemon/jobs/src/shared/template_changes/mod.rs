@@ -36,7 +36,13 @@ fn digest(inputs: &serde_json::Value) -> String {
 
 pub(crate) fn input_digests(state: &State, name: &str, template: &Template) -> InputDigests {
     let paths = template.input_config_paths().chain([path(&[SECTION, name])]);
-    let hashes = Vec::from_iter(paths.map(|at| state.config.get(&at).map(|node| node.hash())));
+    let hashes = Vec::from_iter(paths.map(|at| match state.config.get(&at) {
+        // A value from before the upgrade keeps its digest, so that the upgrade rolls out nothing.
+        Some(node) if state.has_number_types_at(node.revision()) => {
+            json!([node.hash(), node.float_digest()])
+        }
+        node => json!(node.map(|it| it.hash())),
+    }));
     let nodes = nodes_matching_any(state, &template.nodes).into_iter().map(|(id, entry)| {
         let raft_id = state.members.get(&id).map(|member| member.raft_id);
         (id, json!([raft_id, entry["name"], entry["address"], entry["labels"]]))
