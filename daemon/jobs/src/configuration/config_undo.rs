@@ -9,13 +9,14 @@ use crate::shared::template_changes::{
     changed_templates, check_files_are_free, retract_files, with_config,
 };
 use crate::{Job, JobError, Run};
-use serde_json::Value;
+use serde_json::{Map, Value};
 use std::collections::BTreeSet;
 use tiebeam_core::config::path::{path, without_descendants};
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{ConfigPath, config, feature_level, templates};
-use tiebeam_proto::record::Change;
+use tiebeam_proto::record::{Change, is_hidden_secret};
+use tiebeam_proto::whole_floats::are_equivalent;
 
 params! { struct Args {
     /// the revision to undo, as listed by config_log
@@ -53,7 +54,7 @@ pub(super) fn narrow_locks(run: &Run, is_deferred: bool) -> Option<Vec<PathLock>
     if revision > run.state().revision && !is_deferred {
         return Some(Vec::new());
     }
-    let mut paths = paths_to_revert(&run.history().record_of_revision(revision).ok()??.change);
+    let mut paths = changed_leaves(&run.history().record_of_revision(revision).ok()??.change);
     paths.retain(|at| jobs_needed_to_undo(run, at.section()).is_some());
     if permitted_paths(run, "config_undo")
         .is_some_and(|own| !paths.iter().all(|at| at.is_within(&own)))
@@ -76,7 +77,7 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
     // A definition's next apply brings its list of entries up to date.
     paths.retain(|at| at.section() != config::sections::DEFINITIONS);
     let permitted = permitted_paths(&run, "config_undo");
-    let is_outside = |own| !paths.iter().all(|at| at.is_within(own));
+    let is_outside = |own| !changed_leaves(&record.change).iter().all(|at| at.is_within(own));
     if permitted.as_ref().is_some_and(is_outside) {
         let text = format!("revision {revision} changed paths that your permit does not cover");
         return Err(JobError::Declined(text));
@@ -92,18 +93,9 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
         if let Some(why) = missing_rights_reason(&run, jobs).filter(|_| permitted.is_none()) {
             return Err(JobError::Declined(why));
         }
-        if run.state().config.redacted_value(&at) != after.redacted_value(&at) {
-            let later =
-                run.last_change_revision(&at).map(|later| format!(", last in revision {later}"));
-            let text = format!("{at} was changed again since{}", later.unwrap_or_default());
-            return Err(JobError::Conflict(text));
-        }
-        rollback_writes::restore_config_path(
-            &run,
-            &at,
-            before.redacted_value(&at).as_ref(),
-            &mut left_out,
-        )?;
+        let [old, new, now] =
+            [&before, &after, &run.state().config].map(|it| it.redacted_value(&at));
+        revert(&run, &at, [old.as_ref(), new.as_ref(), now.as_ref()], &mut left_out)?;
     }
     if args.strict && !left_out.is_empty() {
         return Err(JobError::Failed(format!("nothing was changed: {}", left_out.join("; "))));
@@ -116,6 +108,68 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
     }
     retract_files(&run, revision);
     rollback_writes::finish_rollback(&run, left_out)
+}
+
+/// The members of a map below `app`. In other sections, and as a secret, a map is one value.
+fn members<'a>(at: &ConfigPath, value: Option<&'a Value>) -> Option<&'a Map<String, Value>> {
+    value.filter(|it| at.section() == "app" && !is_hidden_secret(it))?.as_object()
+}
+
+/// Puts `old` in place of `new`. A map that was added or removed may have other keys by `now`, so
+/// it is then reverted key by key.
+fn revert(
+    run: &Run,
+    at: &ConfigPath,
+    sides: [Option<&Value>; 3],
+    left_out: &mut Vec<String>,
+) -> Result<(), JobError> {
+    let [old, new, now] = sides;
+    // A deleted secret cannot come back, so a new one in its place is no obstacle.
+    let is_set_anew = new.is_none() && [old, now].iter().all(|it| it.is_some_and(is_hidden_secret));
+    if is_set_anew || are_equivalent(now, new) {
+        rollback_writes::restore_config_path(run, at, old, left_out)?;
+        if let Some(old) = old
+            && at.section() == "app"
+        {
+            run.set_number_types(at, old)?;
+        }
+        return Ok(());
+    }
+    match members(at, old.xor(new)) {
+        Some(changed) if members(at, now).is_some() || now.is_none() && !changed.is_empty() => {
+            changed.keys().try_for_each(|name| {
+                revert(run, &at.child(name), sides.map(|it| it?.get(name)), left_out)
+            })
+        }
+        _ => {
+            let later =
+                run.last_change_revision(at).map(|later| format!(", last in revision {later}"));
+            let text = format!("{at} was changed again since{}", later.unwrap_or_default());
+            Err(JobError::Conflict(text))
+        }
+    }
+}
+
+/// What an undo locks, and what a permit must cover. A first value also adds the maps above it, but
+/// those are nobody's.
+fn changed_leaves(changes: &[Change]) -> Vec<ConfigPath> {
+    fn collect(at: ConfigPath, value: Option<&Value>, leaves: &mut Vec<ConfigPath>) {
+        match members(&at, value).filter(|it| !it.is_empty()) {
+            Some(map) => {
+                map.iter().for_each(|(name, it)| collect(at.child(name), Some(it), leaves))
+            }
+            None => leaves.push(at),
+        }
+    }
+    let mut leaves = paths_to_revert(changes);
+    leaves.retain(|at| !["app", config::sections::DEFINITIONS].contains(&at.section()));
+    for change in changes {
+        let at = ConfigPath::from_unchecked(&change.path);
+        if at.section() == "app" {
+            collect(at, change.old.as_ref().xor(change.value.as_ref()), &mut leaves);
+        }
+    }
+    leaves
 }
 
 /// The jobs that the caller must be allowed to run. `None` if undo leaves the section alone.
