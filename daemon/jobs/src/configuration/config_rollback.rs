@@ -176,5 +176,5 @@ async fn config_rollback(run: Run) -> Result<Value, JobError> {
             }
         }
     }
-    rollback_writes::finish_rollback(&run, skipped)
+    rollback_writes::finish_rollback(&run, revision, skipped)
 }

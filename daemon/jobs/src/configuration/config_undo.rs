@@ -107,7 +107,7 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
         }
     }
     retract_files(&run, revision);
-    rollback_writes::finish_rollback(&run, left_out)
+    rollback_writes::finish_rollback(&run, revision - 1, left_out)
 }
 
 /// The members of a map below `app`. In other sections, and as a secret, a map is one value.

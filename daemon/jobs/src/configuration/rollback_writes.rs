@@ -6,6 +6,7 @@
 
 use crate::configuration::config_schema_set::plaintext_secret_paths;
 use crate::configuration::rollback_rules;
+use crate::framework::error::list_some;
 use crate::shared::app_config_writes::{secret_paths, value_at, without_secrets};
 use crate::{JobError, Run};
 use serde_json::{Map, Value, json};
@@ -28,9 +29,22 @@ pub(crate) fn missing_rights_reason(run: &Run, jobs: &[&str]) -> Option<String> 
 }
 
 /// The last step of rollback and undo: check for plaintext secrets, warn about skipped paths, and
-/// return the diff.
-pub(crate) fn finish_rollback(run: &Run, left_out: Vec<String>) -> Result<Value, JobError> {
+/// return the diff. `revision` has the old values.
+pub(crate) fn finish_rollback(
+    run: &Run,
+    revision: u64,
+    left_out: Vec<String>,
+) -> Result<Value, JobError> {
     refuse_plaintext_secrets(run)?;
+    if !left_out.is_empty()
+        && let Err(JobError::Declined(why)) = run.validate_writes()
+    {
+        return Err(JobError::Declined(format!(
+            "{why}. Left out: {}. To restore a value that needs a secret, print it with `tiebeam \
+             config get PATH --revision {revision}`, fill in the secret, and import that",
+            list_some(&left_out, 20)
+        )));
+    }
     left_out.into_iter().for_each(|line| run.warn(format!("left out: {line}")));
     Ok(json!(run.config_changes()))
 }

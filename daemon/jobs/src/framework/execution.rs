@@ -33,6 +33,7 @@ pub async fn run_job_and_build_commit_plan(
         let result = result.and_then(|output| review_changes(job, &run).map(|()| output));
         let mut rollout = None;
         if dry_run && result.is_ok() && job.declaration.kind == Kind::Modify {
+            secret_warnings::warn_of_destroyed_secrets(&run);
             rollout = Box::pin(preview_rollouts(&run, job.declaration.name)).await;
         }
         let mut plan = run.into_plan(result, dry_run);

@@ -95,6 +95,32 @@ pub(crate) fn warn_of_keys_in_authorities(run: &Run, section: &str) {
     }
 }
 
+/// The history has only a hash of each secret, so no undo can restore one.
+pub(crate) fn warn_of_destroyed_secrets(run: &Run) {
+    fn collect(at: ConfigPath, value: &Value, secrets: &mut Vec<ConfigPath>) {
+        if is_redacted_secret(value) {
+            secrets.push(at);
+        } else if let Some(members) = value.as_object() {
+            members.iter().for_each(|(key, it)| collect(at.child(key), it, secrets));
+        }
+    }
+    let mut secrets = Vec::new();
+    for change in config::diff::diff_trees(&run.state().config, &run.config(), &path(&["app"])) {
+        if let Some(old) = &change.old
+            && !change.value.as_ref().is_some_and(is_redacted_secret)
+        {
+            collect(ConfigPath::from_unchecked(&change.path), old, &mut secrets);
+        }
+    }
+    if !secrets.is_empty() {
+        run.warn(format!(
+            "this deletes a secret that no undo or rollback can bring back: {}. With \
+             --confirm-within (`confirm_within_s`), a revert can, until you confirm",
+            list_some(&secrets, LOST_NAMED_MAX)
+        ));
+    }
+}
+
 pub(crate) fn warn_of_lost_marks(run: &Run) {
     let config = run.config();
     let app = path(&["app"]);
