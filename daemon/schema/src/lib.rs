@@ -6,6 +6,7 @@
 //! a configuration value that it governs changes. Errors never include a value, because the value
 //! may be a secret.
 
+mod expectation;
 pub mod limits;
 mod meter;
 mod opaque_branches;
@@ -13,6 +14,7 @@ mod subschemas;
 #[cfg(test)]
 mod tests;
 
+use jsonschema::error::ValidationErrorKind as Kind;
 use limits::{Budget, Exceeded};
 use meter::{Counted, Metered};
 use serde_json::{Value, json};
@@ -33,6 +35,10 @@ pub struct JsonSchemaViolation {
     pub value_path: String,
     /// A JSON pointer to the rule in the schema.
     pub rule: String,
+    /// What the rule expects, in plain words.
+    pub expected: String,
+    /// The same for a secret: without choices, patterns or the value's keys.
+    pub expected_of_secret: String,
 }
 
 fn compile(schema: &Value) -> Option<Validator> {
@@ -92,9 +98,9 @@ pub fn first_subschema_violation(
             let registry = registry.and_then(|registry| registry.prepare()).ok()?;
             jsonschema::options_for().with_registry(&registry).build(&subschema).ok()
         })?;
-        Ok(found.map(|JsonSchemaViolation { value_path: place, rule }| {
-            let rule = rule.strip_prefix("/$ref").map_or(rule.clone(), str::to_owned);
-            JsonSchemaViolation { value_path: place, rule }
+        Ok(found.map(|violation| {
+            let rule = violation.rule.strip_prefix("/$ref").unwrap_or(&violation.rule).to_owned();
+            JsonSchemaViolation { rule, ..violation }
         }))
     })
 }
@@ -134,7 +140,17 @@ fn first_validator_error(checker: &Validator, value: &Value) -> Option<JsonSchem
     let error = checker.iter_errors(Counted(value)).next()?;
     let place = error.instance_path().to_string();
     let rule = error.schema_path().to_string();
-    Some(JsonSchemaViolation { value_path: place, rule })
+    // Without `properties` beside it, the library reports `additionalProperties: false` as a false
+    // schema of the whole map.
+    let is_closed =
+        matches!(error.kind(), Kind::FalseSchema) && rule.ends_with("/additionalProperties");
+    let map = value.pointer(&place).and_then(Value::as_object).filter(|_| is_closed);
+    let closed =
+        map.map(|it| Kind::AdditionalProperties { unexpected: it.keys().cloned().collect() });
+    let kind = closed.as_ref().unwrap_or(error.kind());
+    let [expected, expected_of_secret] =
+        [value.pointer(&place), None].map(|it| expectation::describe(kind, it));
+    Some(JsonSchemaViolation { value_path: place, rule, expected, expected_of_secret })
 }
 
 fn decode_fragment(fragment: &str) -> String {

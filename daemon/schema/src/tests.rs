@@ -1,5 +1,5 @@
 use crate::limits::{self, Budget, Exceeded, NESTING_MAX, THREAD_STACK_BYTES};
-use crate::{JsonSchemaViolation, first_schema_violation, opaque_branches};
+use crate::{first_schema_violation, opaque_branches};
 use serde_json::{Value, json};
 
 const DRAFTS: [&str; 4] = [
@@ -205,17 +205,16 @@ mod seeded {
             let Ok(library) = jsonschema::validator_for(&schema) else { continue };
             for _ in 0..5 {
                 let value = dice.value(2);
-                let expected =
-                    library.iter_errors(&value).next().map(|error| JsonSchemaViolation {
-                        value_path: error.instance_path().to_string(),
-                        rule: error.schema_path().to_string(),
-                    });
+                let expected = library.iter_errors(&value).next().map(|error| {
+                    (error.instance_path().to_string(), error.schema_path().to_string())
+                });
                 compared += 1;
                 valid += u64::from(expected.is_none());
                 rewritten +=
                     u64::from(expected.is_some() && opaque_branches::rewrite(&schema).is_some());
                 assert_eq!(
-                    first_schema_violation(&schema, &value),
+                    first_schema_violation(&schema, &value)
+                        .map(|it| it.map(|it| (it.value_path, it.rule))),
                     Ok(expected),
                     "{schema} {value}"
                 );
@@ -224,4 +223,10 @@ mod seeded {
         println!("seed {seed}: {compared} cases, {valid} valid, {rewritten} failed with wrappers");
         assert!(valid > cases / 10 && rewritten > cases / 10);
     }
+}
+
+#[test]
+fn a_map_that_must_be_empty_names_its_keys() {
+    let found = first_schema_violation(&json!({"additionalProperties": false}), &json!({"a": 1}));
+    assert_eq!(found.unwrap().unwrap().expected, "it must not have `a`");
 }

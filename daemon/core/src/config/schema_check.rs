@@ -7,7 +7,7 @@
 
 use super::path::ConfigPath;
 use super::tree::{ConfigTree, TreeNode};
-use super::validation::{Violation, allow_any_value_for_secrets, check_against_schema};
+use super::validation::{Phase, Violation, allow_any_value_for_secrets, check_against_schema};
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,7 +52,7 @@ pub(super) fn check(
     schema: &Arc<Value>,
 ) -> Result<(), Violation> {
     let Some(node) = tree.get(covered) else { return Ok(()) };
-    checker_for(tree, covered, schema).check(covered, node)
+    checker_for(tree, covered, schema).check(covered, node, Phase::Apply)
 }
 
 /// Returns the verdict on the value at `covered`, unless the check exceeds a limit.
@@ -63,7 +63,10 @@ pub fn check_bounded(
 ) -> Result<Result<(), Violation>, Exceeded> {
     let Some(node) = tree.get(covered) else { return Ok(Ok(())) };
     let checker = checker_for(tree, covered, schema);
-    checker.budget.get_or_init(|| Budget::of(&checker.rules)).run(|| checker.check(covered, node))
+    checker
+        .budget
+        .get_or_init(|| Budget::of(&checker.rules))
+        .run(|| checker.check(covered, node, Phase::Plan))
 }
 
 fn checker_for(tree: &ConfigTree, covered: &ConfigPath, schema: &Arc<Value>) -> Arc<Checker> {
@@ -114,7 +117,7 @@ impl Checker {
         Checker { schema, rules, compiled, budget: OnceLock::new(), passed: Mutex::default() }
     }
 
-    fn check(&self, at: &ConfigPath, node: &Arc<TreeNode>) -> Result<(), Violation> {
+    fn check(&self, at: &ConfigPath, node: &Arc<TreeNode>, phase: Phase) -> Result<(), Violation> {
         if let Some(compiled) = &self.compiled {
             let passed = self.passed.lock().clone();
             let part = self.prune(vec![&self.rules], passed.as_ref(), node);
@@ -125,7 +128,7 @@ impl Checker {
                 return Ok(());
             }
         }
-        check_against_schema(at, &self.schema, &node.to_redacted_value())
+        check_against_schema(at, &self.schema, &node.to_redacted_value(), phase)
     }
 
     /// `schemas` has all that apply to `node`, and may have more.

@@ -367,15 +367,20 @@ pub(super) fn check_against_schema(
     at: &ConfigPath,
     schema: &Value,
     value: &Value,
+    phase: Phase,
 ) -> Result<(), Violation> {
     let found = tiebeam_schema::first_schema_violation(&allow_any_value_for_secrets(schema), value);
-    match found.map_err(invalid_schema_error(at))? {
-        None => Ok(()),
-        Some(JsonSchemaViolation { value_path: place, rule }) => Err(Violation {
-            at: format!("{at}{place}"),
-            why: format!("does not pass its schema at {rule}"),
-        }),
-    }
+    let Some(found) = found.map_err(invalid_schema_error(at))? else { return Ok(()) };
+    let why = format!("does not pass its schema at {}", found.rule);
+    let is_secret =
+        value.pointer(&found.value_path).is_some_and(tiebeam_proto::record::is_hidden_secret);
+    let why = match phase {
+        // Apply stores its text, and all versions must store the same.
+        Phase::Apply => why,
+        Phase::Plan if is_secret => format!("{why}: {}", found.expected_of_secret),
+        Phase::Plan => format!("{why}: {}", found.expected),
+    };
+    Err(Violation { at: format!("{at}{}", found.value_path), why })
 }
 
 /// Validates a plaintext secret for the path `place` against the schemas that mark that path as
@@ -431,9 +436,11 @@ fn check_subschema(
         .map_err(|limit| limit_error(at, limit))?;
     match found.map_err(invalid_schema_error(at))? {
         None => Ok(()),
-        Some(JsonSchemaViolation { value_path: place, rule }) => Err(Violation {
+        Some(JsonSchemaViolation {
+            value_path: place, rule, expected_of_secret: expected, ..
+        }) => Err(Violation {
             at: format!("{at}{place}"),
-            why: format!("the secret does not pass its schema at {pointer}{rule}"),
+            why: format!("the secret does not pass its schema at {pointer}{rule}: {expected}"),
         }),
     }
 }
@@ -519,7 +526,8 @@ mod tests {
     fn a_violation_never_shows_the_value() {
         let at = path(&["app", "x"]);
         let schema = json!({"type": "object", "properties": {"n": {"type": "integer"}}});
-        let error = check_against_schema(&at, &schema, &json!({"n": "canary"})).unwrap_err();
+        let error =
+            check_against_schema(&at, &schema, &json!({"n": "canary"}), Phase::Plan).unwrap_err();
         assert_eq!(error.at, "app/x/n");
         assert!(!error.to_string().contains("canary"), "{error}");
     }

@@ -201,9 +201,9 @@ fn compare(checker: &Checker, tree: &ConfigTree, shares: &mut Shares) -> Result<
     let value = node.to_redacted_value();
     let passed = checker.passed.lock().clone();
     let part = checker.prune(vec![&checker.rules], passed.as_ref(), node);
-    let expected = check_against_schema(&at, &checker.schema, &value);
+    let expected = check_against_schema(&at, &checker.schema, &value, Phase::Apply);
     assert_eq!(
-        checker.check(&at, node),
+        checker.check(&at, node, Phase::Apply),
         expected,
         "schema {}\npassed {}\nvalue {value}\npruned {part}",
         checker.schema,
