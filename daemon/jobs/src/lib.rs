@@ -47,6 +47,7 @@ pub use framework::environment::{CommandRequest, JobEnvironment};
 pub use framework::error::JobError;
 pub use framework::execution::run_job_and_build_commit_plan;
 pub use history::{reader, uses};
+pub use shared::config_path_permits::denial_hint;
 pub use shared::token_rule::job_creates_credentials;
 pub use users::user_init::USER_INIT;
 

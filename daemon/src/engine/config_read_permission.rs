@@ -3,8 +3,8 @@
 
 use super::Engine;
 use serde_json::json;
-use tiebeam_core::ConfigPath;
 use tiebeam_core::job::declaration::{Caller, Params};
+use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::{ErrorCode, RpcError};
 
 /// Applies the permission check of the job `config_get` to `path`.
@@ -24,5 +24,14 @@ pub fn authorize_config_read(
     let state = engine.applied.state();
     let caller = Caller { user, now: engine.now_for_expiry() };
     let needs = tiebeam_jobs::rights_with_permit_scope(&state, caller, &job.declaration, &params);
-    state.authorize(user, &needs).map(drop).map_err(|denied| forbidden(denied.to_string()))
+    state.authorize(user, &needs).map(drop).map_err(|denied| {
+        denial(&state, caller, job.declaration.name, &denied.to_string()).field("path")
+    })
+}
+
+/// The error names the job, because one command may run several.
+pub fn denial(state: &State, caller: Caller<'_>, job: &str, why: &str) -> RpcError {
+    let hint = tiebeam_jobs::denial_hint(job, state, caller);
+    RpcError::new(ErrorCode::Forbidden, format!("{why} (job {job})"))
+        .hint(hint.as_deref().unwrap_or("right_check shows who is allowed"))
 }

@@ -9,6 +9,7 @@
 use super::{admission_limits, call_locks, job_function_runner, saved_plan_lookup};
 use crate::auth::AccessDetails;
 use crate::engine::Engine;
+use crate::engine::config_read_permission::denial;
 use crate::features::DueJob;
 use crate::pipeline::environment::JobExecutionIdentity;
 use serde_json::Value;
@@ -347,7 +348,7 @@ pub(super) fn admit_job_call(
         Err(JobCallAdmissionError::Malformed(error)) => Err(error),
         Err(JobCallAdmissionError::Denied(why)) => {
             submitter.audit_denial(engine, declaration.name, path.as_deref());
-            Err(RpcError::new(ErrorCode::Forbidden, why).hint("right_check shows who is allowed"))
+            Err(denial(&state, calling_user_and_time(engine, &user), declaration.name, &why))
         }
     }
 }

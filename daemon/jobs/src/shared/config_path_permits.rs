@@ -1,6 +1,7 @@
 //! Checks path permits, which delegate the right to run config jobs on specific config paths. This
 //! module decides which calls such a permit authorizes, and which values its holder may read.
 
+use crate::framework::error::list_some;
 use crate::{JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -59,6 +60,24 @@ pub(crate) fn covering_permits(
     let covering = caller_permits_for_job(job, state, caller).filter(|(_, permit)| covers(permit));
     let permits = covering.map(|(id, _)| *id).collect();
     PermitsCoveringJob { permits, ..PermitsCoveringJob::default() }
+}
+
+/// Tells a caller who was denied a job on values what their permits allow instead.
+pub fn denial_hint(job: &str, state: &State, caller: Caller<'_>) -> Option<String> {
+    let mut own = state.valid_user_permits(caller.user, caller.now);
+    if !JOBS.contains(&job) || own.all(|(_, permit)| permit.paths.is_empty()) {
+        return None;
+    }
+    let permits = Vec::from_iter(caller_permits_for_job(job, state, caller).map(|(_, it)| it));
+    let paths = Vec::from_iter(without_descendants(
+        &permits.iter().flat_map(|it| paths_of_permit(it)).collect(),
+    ));
+    if paths.is_empty() {
+        return Some(format!("your permit lacks {job} in `may`"));
+    }
+    let hides_secrets = job == "config_get" && !permits.iter().any(|it| it.reveal);
+    let limit = if hides_secrets { ", without `reveal`" } else { "" };
+    Some(format!("your permit covers only {}{limit}", list_some(&paths, 10)))
 }
 
 /// The caller's permits for one of [`DEFINITION_JOBS`].

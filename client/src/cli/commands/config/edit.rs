@@ -1,6 +1,6 @@
 //! `tiebeam config edit`: opens a subtree in an editor, then previews and applies the change.
 
-use super::preview_and_apply::{PreviewedConfigChange, last_change_revision};
+use super::preview_and_apply::{PreviewedConfigChange, edit_conflict, last_change_revision};
 use super::{params_without_nulls, run_job};
 use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
@@ -28,11 +28,15 @@ pub struct ConfigEditCommand {
 }
 
 impl ConfigEditCommand {
+    fn read(&self, session: &mut CliSession) -> Result<String, CliError> {
+        let found =
+            run_job(session, "config_get", json!({"path": self.path}), &StartOptions::default())?;
+        Ok(jobfile::yaml(&found.result_output.unwrap_or(json!({}))))
+    }
+
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let base_revision = Some(last_change_revision(session, &self.path)?);
-        let query = params_without_nulls([("path", json!(self.path))]);
-        let found = run_job(session, "config_get", query, &StartOptions::default())?;
-        let before = jobfile::yaml(&found.result_output.unwrap_or(json!({})));
+        let before = self.read(session)?;
         let file = write_temp_file(&before)?;
         let after = run_editor(&file)?;
         if after == before {
@@ -44,6 +48,10 @@ impl ConfigEditCommand {
         let value: Value = yaml::from_str(&after)
             .map_err(|error| CliError::usage_with_hint(error.to_string(), &file_hint))?;
         session.print_warnings(super::ambiguous_number_warnings(&after));
+        if base_revision == Some(Value::Null) && self.read(session)? != before {
+            session.print_note_to_stderr(&file_hint);
+            return Err(edit_conflict(&self.path));
+        }
         let change = PreviewedConfigChange {
             job: "config_set",
             path: &self.path,

@@ -14,7 +14,7 @@ use crate::cli::output::output_settings::print_stderr;
 use crate::cli::output::prompt;
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
-use tiebeam_proto::ResultObject;
+use tiebeam_proto::{ErrorCode, ResultObject};
 
 /// A change that is shown to the user before it is applied.
 pub(super) struct PreviewedConfigChange<'a> {
@@ -42,9 +42,7 @@ impl PreviewedConfigChange<'_> {
     ) -> Result<CliExitStatus, CliError> {
         let last_change = last_change_revision(session, self.path)?;
         if self.base_revision.is_some_and(|base| base != last_change) {
-            let text = format!("{} was changed while the editor was open", self.path);
-            let hint = format!("`tiebeam config log {}` names the change; edit again", self.path);
-            return Err(conflict_error(&text, &hint));
+            return Err(edit_conflict(self.path));
         }
         let (planned, diff) = &dry_run(session, self.job, params(Value::Null))?;
         if diff.as_array().is_some_and(Vec::is_empty) {
@@ -62,6 +60,11 @@ impl PreviewedConfigChange<'_> {
         }
         apply_change(session, self.job, params(expected), &self.options)
     }
+}
+
+pub(super) fn edit_conflict(path: &str) -> CliError {
+    let text = format!("{path} was changed while the editor was open");
+    conflict_error(&text, &format!("`tiebeam config log {path}` names the change; edit again"))
 }
 
 /// Runs a job that has no `expect_revision` parameter. If `question` is set, shows the diff and
@@ -122,7 +125,13 @@ pub(super) fn last_change_revision(
     path: &str,
 ) -> Result<Value, CliError> {
     let params = params_without_nulls([("path", json!(path)), ("limit", json!(1))]);
-    let log = run_job(session, "config_log", params, &StartOptions::default())?;
+    let log = match run_job(session, "config_log", params, &StartOptions::default()) {
+        // A permit to write need not allow reading the log.
+        Err(CliError::Call(error)) if error.code() == Some(ErrorCode::Forbidden) => {
+            return Ok(Value::Null);
+        }
+        log => log?,
+    };
     Ok(log.result_output.map(|list| list[0]["revision"].clone()).unwrap_or_default())
 }
 
