@@ -12,6 +12,7 @@ pub mod checkpoint;
 pub mod error;
 pub mod jobfile;
 pub mod json;
+pub mod likely_secrets;
 pub mod limits;
 pub mod natural;
 pub mod nearest;

@@ -1,4 +1,4 @@
-//! Runs a read with a read index, and without a log entry.
+//! Runs a read or a preview with a read index, and without a log entry.
 
 use super::environment::JobExecutionIdentity;
 use super::job_function_runner;
@@ -32,16 +32,30 @@ pub async fn run_unrecorded_read(
             .field("volatile"));
     }
     let state = confirmed_state(engine).await?;
-    let job_call_admission::AdmittedJobCall { user, params, nonce, .. } = admitted.call;
+    super::base_revision_check::check_base_revision(engine, &admitted.call, &state, false)?;
+    let job_call_admission::AdmittedJobCall { user, params, nonce, request, kwargs, .. } =
+        admitted.call;
     (job.declaration.state_check)(&state, calling_user_and_time(engine, &user), &params)?;
-    let facts = JobExecutionIdentity { nonce, ..JobExecutionIdentity::default() };
-    let plan =
-        job_function_runner::run_job_function(engine, job, &user, &params, state, facts, false)
-            .await;
+    let facts = if kwargs.dry_run {
+        JobExecutionIdentity { is_unrecorded: true, ..JobExecutionIdentity::new(nonce, &request) }
+    } else {
+        JobExecutionIdentity { nonce, ..JobExecutionIdentity::default() }
+    };
+    let plan = job_function_runner::run_job_function(
+        engine,
+        job,
+        &user,
+        &params,
+        state,
+        facts,
+        kwargs.dry_run,
+    )
+    .await;
     let id = engine.volatile.next_id();
     let mut result =
         tiebeam_proto::ResultObject::finished(&id, plan.outcome, plan.error.as_deref());
     result.result_output = plan.output.map(Arc::unwrap_or_clone);
+    result.result_plan = plan.dry_run;
     result.result_warnings = plan.warnings;
     engine.metrics.volatile_reads.inc();
     Ok(result)

@@ -53,6 +53,7 @@ impl RunnableSubcommand for PlanJobCommand {
                 session.print_note_to_stderr(&format!("apply with: tiebeam apply {id}"));
             }
             None if result.result_code != 0 => {}
+            None if invocation.volatile => session.print_note_to_stderr("--volatile saves no plan"),
             None => session
                 .print_note_to_stderr("no plan is saved: the job only reads, or a node is older"),
         }

@@ -283,11 +283,12 @@ pub fn check_options_fit_job(
     declaration: &Declaration,
     kwargs: &CallOptions,
 ) -> Result<(), RpcError> {
-    if kwargs.volatile && declaration.kind != Kind::Read {
+    let is_preview = kwargs.dry_run && declaration.has_volatile_preview;
+    if kwargs.volatile && declaration.kind != Kind::Read && !is_preview {
         return Err(invalid_parameter_error("volatile", "only read jobs can be volatile")
             .hint("leave `volatile` out: every change has a record"));
     }
-    if kwargs.volatile && (declaration.always_recorded || kwargs.dry_run) {
+    if kwargs.volatile && (declaration.always_recorded || kwargs.dry_run) && !is_preview {
         return Err(invalid_parameter_error("volatile", "this call always leaves a record"));
     }
     if kwargs.plan.is_some() && (kwargs.dry_run || declaration.kind == Kind::Read) {

@@ -289,6 +289,8 @@ pub struct Declaration {
     /// Whether the job must leave a record (`audit: always`). If so, a call with the `volatile`
     /// (unrecorded) option is refused.
     pub always_recorded: bool,
+    /// Whether a dry run of this change may be `volatile`.
+    pub has_volatile_preview: bool,
     /// Returns the names of further parameters that the current State makes secret, for example
     /// through a schema.
     pub extra_secrets: fn(&State, &Params) -> Vec<&'static str>,
@@ -354,6 +356,7 @@ impl Declaration {
         locks: no_locks,
         deadline_s: None,
         always_recorded: false,
+        has_volatile_preview: false,
         extra_secrets: no_extra_secrets,
         suspect_params: no_extra_secrets,
         precheck: no_precheck,

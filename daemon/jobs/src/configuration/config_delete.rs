@@ -34,6 +34,7 @@ pub(crate) static JOB: Job = Job {
         scope: Some(|state, caller, params| {
             covering_permits("config_delete", state, caller, params)
         }),
+        has_volatile_preview: true,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(config_delete(run)),

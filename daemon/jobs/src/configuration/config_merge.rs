@@ -46,6 +46,7 @@ pub(crate) static JOB: Job = Job {
         scope: Some(|state, caller, params| {
             covering_permits("config_merge", state, caller, params)
         }),
+        has_volatile_preview: true,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(config_merge(run)),

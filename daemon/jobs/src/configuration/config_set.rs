@@ -38,6 +38,7 @@ pub(crate) static JOB: Job = Job {
         suspect_params: |state, params| suspect_params(state, params, |_, value| value.clone()),
         precheck: check_app_path,
         scope: Some(|state, caller, params| covering_permits("config_set", state, caller, params)),
+        has_volatile_preview: true,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(config_set(run)),

@@ -29,6 +29,8 @@ pub struct Run {
     shared: Arc<Shared>,
     /// Whether the caller has logged in with an API token.
     pub has_api_token: bool,
+    /// Whether this is a dry run that leaves no record.
+    pub is_unrecorded: bool,
 }
 
 struct Shared {
@@ -54,6 +56,7 @@ impl Run {
         let requested = Mutex::default();
         Run {
             has_api_token: false,
+            is_unrecorded: false,
             shared: Arc::new(Shared {
                 caller,
                 params,
@@ -285,7 +288,10 @@ impl Run {
                 self.environment().secrets().is_current_ciphertext_of(text, value)
             })
         };
-        if let Some(stored) = stored.filter(is_same) {
+        // Without a record, "unchanged" would let a caller test guesses unseen.
+        if !self.is_unrecorded
+            && let Some(stored) = stored.filter(is_same)
+        {
             self.depend_on(path);
             return self.set_config(path, stored);
         }

@@ -36,6 +36,10 @@ pub async fn run_job_and_build_commit_plan(
             secret_warnings::warn_of_destroyed_secrets(&run);
             rollout = Box::pin(preview_rollouts(&run, job.declaration.name)).await;
         }
+        // An unchanged file would confirm the guess of a secret.
+        if run.is_unrecorded {
+            rollout = None;
+        }
         let mut plan = run.into_plan(result, dry_run);
         if let Some((preview, rollout)) = plan.dry_run.as_mut().zip(rollout) {
             preview["rollout"] = rollout;

@@ -10,28 +10,11 @@ use tiebeam_core::config::path::path;
 use tiebeam_core::config::validation::{PathSchema, overlapping_schemas};
 use tiebeam_core::saved_plans::is_redacted_secret;
 use tiebeam_core::{ConfigPath, config};
+pub(crate) use tiebeam_proto::likely_secrets::has_private_key;
+use tiebeam_proto::likely_secrets::looks_secret;
 
-const SECRET_ENDINGS: [&str; 6] = ["password", "passwd", "secret", "token", "apikey", "privatekey"];
 const UNMARKED_NAMED_MAX: usize = 5;
 const LOST_NAMED_MAX: usize = 100;
-
-pub(crate) fn has_private_key(text: &str) -> bool {
-    text.contains("-----BEGIN ") && text.contains("PRIVATE KEY-----")
-}
-
-fn looks_secret(key: &str, value: &Value) -> bool {
-    match value {
-        Value::String(text) if !text.is_empty() => {
-            let key = key.to_ascii_lowercase().replace(['_', '-'], "");
-            SECRET_ENDINGS.iter().any(|ending| key.ends_with(ending)) || has_private_key(text)
-        }
-        Value::Array(items) => items.iter().any(|item| looks_secret(key, item)),
-        Value::Object(members) if !is_redacted_secret(value) => {
-            members.iter().any(|(key, member)| looks_secret(key, member))
-        }
-        _ => false,
-    }
-}
 
 /// A list is one value of the configuration, so a secret inside it gives the list's path.
 fn collect_suspects(at: ConfigPath, value: &Value, suspects: &mut Vec<ConfigPath>) {
@@ -68,7 +51,14 @@ pub(crate) fn warn_of_unmarked_secrets(run: &Run) {
         }
     }
     suspects.retain(|at| !run.schemas(at).iter().any(|schema| is_declared_open(schema, at)));
-    if !suspects.is_empty() {
+    if !suspects.is_empty() && run.is_unrecorded {
+        run.warn(format!(
+            "this looks like a secret, and the history would keep it in clear: {}. Before you go \
+             on, mark its path by config_schema_set with `secret: true`. `secret: false` ends this \
+             warning",
+            list_some(&suspects, LOST_NAMED_MAX)
+        ));
+    } else if !suspects.is_empty() {
         run.warn(format!(
             "this looks like a secret, and the history keeps it in clear: {}. Delete it, mark its \
              path by config_schema_set with `secret: true`, and set a new one. `secret: false` \
@@ -134,34 +124,5 @@ pub(crate) fn warn_of_lost_marks(run: &Run) {
              `secret: true` in the schema",
             list_some(&lost, LOST_NAMED_MAX)
         ));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn a_secret_is_known_by_its_key_or_its_form() {
-        let pem = "-----BEGIN EC PRIVATE KEY-----\nAA==\n-----END EC PRIVATE KEY-----";
-        for (key, value, expected) in [
-            ("DB_Password", json!("x"), true),
-            ("passwd", json!("x"), true),
-            ("clientSecret", json!("x"), true),
-            ("api-key", json!("x"), true),
-            ("ssh_private_key", json!("x"), true),
-            ("token", json!(["x"]), true),
-            ("users", json!([{"name": "a", "password": "x"}]), true),
-            ("blob", json!(pem), true),
-            ("blob", json!(pem.replace("EC PRIVATE", "PUBLIC")), false),
-            ("password", json!(""), false),
-            ("password", json!(true), false),
-            ("password", json!({"secret": "sha256:00"}), false),
-            ("password_file", json!("/etc/x"), false),
-            ("key", json!("x"), false),
-        ] {
-            assert_eq!(looks_secret(key, &value), expected, "{key}: {value}");
-        }
     }
 }

@@ -34,6 +34,7 @@ use tokio::sync::watch;
 pub struct JobExecutionIdentity {
     /// Only a job that may write needs to know this.
     pub has_api_token: bool,
+    pub is_unrecorded: bool,
     /// A random value of this job. The job's record shows each secret as a salted hash, and the
     /// salts are derived from this value.
     pub nonce: String,
@@ -50,7 +51,7 @@ impl JobExecutionIdentity {
         request: &tiebeam_proto::record::RequestFacts,
     ) -> JobExecutionIdentity {
         let has_api_token = tiebeam_core::access::api_tokens::is_behind(request);
-        JobExecutionIdentity { has_api_token, nonce, live: None }
+        JobExecutionIdentity { has_api_token, is_unrecorded: false, nonce, live: None }
     }
 }
 

@@ -8,6 +8,7 @@ pub mod edit;
 pub mod get;
 pub mod import;
 pub mod log;
+mod preview;
 mod preview_and_apply;
 pub mod rollback;
 pub mod set;
@@ -133,9 +134,7 @@ fn recheck_dry_run_diff(
     params: Value,
     shown: &Value,
 ) -> Result<(), CliError> {
-    let dry = StartOptions { dry_run: true, ..StartOptions::default() };
-    let plan = session.client()?.run(job, params, &dry)?.result_plan.unwrap_or_default();
-    ensure_diff_unchanged(shown, &plan["diff"])
+    ensure_diff_unchanged(shown, preview::diff_of(&preview::fetch(session, job, params)?))
 }
 
 fn ensure_diff_unchanged(shown: &Value, now: &Value) -> Result<(), CliError> {

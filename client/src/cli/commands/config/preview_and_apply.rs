@@ -2,7 +2,7 @@
 //! subcommands that write share it.
 
 use super::{
-    ConfigWriteCliArgs, conflict_error, params_without_nulls, print_new_revision,
+    ConfigWriteCliArgs, conflict_error, params_without_nulls, preview, print_new_revision,
     recheck_dry_run_diff, run_job, set,
 };
 use crate::StartOptions;
@@ -44,10 +44,15 @@ impl PreviewedConfigChange<'_> {
         if self.base_revision.is_some_and(|base| base != last_change) {
             return Err(edit_conflict(self.path));
         }
-        let (planned, diff) = &dry_run(session, self.job, params(Value::Null))?;
+        let diff = &dry_run(session, self.job, params(Value::Null))?;
         if diff.as_array().is_some_and(Vec::is_empty) {
             session.print_note_to_stderr("nothing to change");
-            return self.options.wait_for_rollouts(session, planned);
+            if !self.options.wait {
+                return Ok(CliExitStatus::Ok);
+            }
+            // The wait needs a job's record, and this one has no value that is not stored already.
+            let planned = preview::recorded(session, self.job, params(Value::Null))?;
+            return self.options.wait_for_rollouts(session, &planned);
         }
         let expected = expected_revision(diff, self.path, last_change);
         if !self.yes {
@@ -77,7 +82,7 @@ pub(super) fn confirm_and_run_without_revision(
     options: &ConfigWriteCliArgs,
 ) -> Result<CliExitStatus, CliError> {
     if let Some(question) = question {
-        let (_, diff) = dry_run(session, job, params.clone())?;
+        let diff = dry_run(session, job, params.clone())?;
         if !confirm_diff(&diff, question)? {
             return Ok(CliExitStatus::JobFailed);
         }
@@ -86,16 +91,11 @@ pub(super) fn confirm_and_run_without_revision(
     apply_change(session, job, params, options)
 }
 
-/// The result of a dry run, and the diff that the job would make.
-fn dry_run(
-    session: &mut CliSession,
-    job: &str,
-    params: Value,
-) -> Result<(ResultObject, Value), CliError> {
-    let dry = StartOptions { dry_run: true, ..StartOptions::default() };
-    let result = run_job(session, job, params, &dry)?;
-    let diff = result.result_plan.as_ref().map(|plan| plan["diff"].clone());
-    Ok((result, diff.unwrap_or_default()))
+/// Prints the warnings of a job, and returns the diff that it would make.
+fn dry_run(session: &mut CliSession, job: &str, params: Value) -> Result<Value, CliError> {
+    let result = preview::fetch(session, job, params)?;
+    session.print_warnings(result.result_warnings.clone());
+    Ok(preview::diff_of(&result).clone())
 }
 
 fn confirm_diff(diff: &Value, question: &str) -> Result<bool, CliError> {

@@ -1,0 +1,69 @@
+//! Gets the diff of a change. The history must not keep a value that its user then declines.
+
+use crate::StartOptions;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::session::CliSession;
+use serde_json::Value;
+use tiebeam_proto::ResultObject;
+use tiebeam_proto::likely_secrets::looks_secret;
+use tiebeam_proto::record::is_hidden_secret;
+
+pub(super) fn diff_of(preview: &ResultObject) -> &Value {
+    preview.result_plan.as_ref().map_or(&Value::Null, |plan| &plan["diff"])
+}
+
+pub(super) fn recorded(
+    session: &mut CliSession,
+    job: &str,
+    params: Value,
+) -> Result<ResultObject, CliError> {
+    let options = StartOptions { dry_run: true, ..StartOptions::default() };
+    Ok(session.client()?.run(job, params, &options)?)
+}
+
+pub(super) fn fetch(
+    session: &mut CliSession,
+    job: &str,
+    params: Value,
+) -> Result<ResultObject, CliError> {
+    if matches!(job, "config_undo" | "config_rollback") {
+        return recorded(session, job, params);
+    }
+    let options = StartOptions { dry_run: true, ..StartOptions::volatile() };
+    match session.client()?.run(job, params.clone(), &options) {
+        // Only a recorded dry run tells whether a secret is the stored one. Its record hides it.
+        Ok(preview) if replaces_only_secrets(diff_of(&preview)) => {}
+        Err(error) if error.field() == Some("volatile") => warn_of_secrets(session, &params),
+        preview => return Ok(preview?),
+    }
+    recorded(session, job, params)
+}
+
+fn replaces_only_secrets(diff: &Value) -> bool {
+    let is_secret = |it: &Value| is_hidden_secret(&it["old"]) && is_hidden_secret(&it["value"]);
+    diff.as_array().is_some_and(|all| !all.is_empty() && all.iter().all(is_secret))
+}
+
+fn warn_of_secrets(session: &CliSession, params: &Value) {
+    fn collect(path: &str, value: &Value, found: &mut Vec<String>) {
+        match value.as_object() {
+            Some(_) if is_hidden_secret(value) => {}
+            Some(map) => {
+                map.iter().for_each(|(key, it)| collect(&format!("{path}/{key}"), it, found))
+            }
+            None if looks_secret(path.rsplit('/').next().unwrap_or(path), value) => {
+                found.push(path.to_owned())
+            }
+            None => {}
+        }
+    }
+    let mut found = Vec::new();
+    collect(params["path"].as_str().unwrap_or_default(), &params["value"], &mut found);
+    if !found.is_empty() {
+        session.print_warnings(vec![format!(
+            "this older master records each preview, so the history will keep these likely \
+             secrets in clear, unless a schema marks them: {}",
+            found.join(", ")
+        )]);
+    }
+}

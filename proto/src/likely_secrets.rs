@@ -1,0 +1,85 @@
+//! Guesses from its key or its form that a value is a secret. The daemon and the command line warn
+//! of the same values.
+
+use crate::record::is_hidden_secret;
+use serde_json::Value;
+
+const ENDINGS: [&str; 8] =
+    ["password", "passwd", "pwd", "secret", "token", "apikey", "accesskey", "privatekey"];
+
+/// The key in lower case, with `_` before each word and after the last.
+fn words(key: &str) -> String {
+    let mut words = String::from("_");
+    let mut previous = '_';
+    for letter in key.chars() {
+        if previous.is_lowercase() && letter.is_uppercase() {
+            words.push('_');
+        }
+        words.push(if letter.is_alphanumeric() { letter.to_ascii_lowercase() } else { '_' });
+        previous = letter;
+    }
+    words + "_"
+}
+
+fn is_name_of_secret(key: &str) -> bool {
+    let words = words(key);
+    let joined = words.replace('_', "");
+    let is_ordinary =
+        ["_bypass_", "_compass_", "_proxy_pass_"].iter().any(|it| words.ends_with(it));
+    words.contains("_secret_")
+        || joined.ends_with("pass") && !is_ordinary
+        || ENDINGS.iter().any(|ending| joined.ends_with(ending))
+}
+
+/// Whether a text has a private key in PEM form.
+pub fn has_private_key(text: &str) -> bool {
+    text.contains("-----BEGIN ") && text.contains("PRIVATE KEY-----")
+}
+
+/// Whether the value at this key is a likely secret in clear, or has one.
+pub fn looks_secret(key: &str, value: &Value) -> bool {
+    match value {
+        Value::String(text) if !text.is_empty() => is_name_of_secret(key) || has_private_key(text),
+        Value::Array(items) => items.iter().any(|item| looks_secret(key, item)),
+        Value::Object(members) if !is_hidden_secret(value) => {
+            members.iter().any(|(key, member)| looks_secret(key, member))
+        }
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_secret_is_known_by_its_key_or_its_form() {
+        let pem = "-----BEGIN EC PRIVATE KEY-----\nAA==\n-----END EC PRIVATE KEY-----";
+        for (key, value, expected) in [
+            ("DB_Password", json!("x"), true),
+            ("passwd", json!("x"), true),
+            ("clientSecret", json!("x"), true),
+            ("api-key", json!("x"), true),
+            ("ssh_private_key", json!("x"), true),
+            ("token", json!(["x"]), true),
+            ("users", json!([{"name": "a", "password": "x"}]), true),
+            ("blob", json!(pem), true),
+            ("blob", json!(pem.replace("EC PRIVATE", "PUBLIC")), false),
+            ("password", json!(""), false),
+            ("password", json!(true), false),
+            ("password", json!({"secret": "sha256:00"}), false),
+            ("password_file", json!("/etc/x"), false),
+            ("DB_PASS", json!("x"), true),
+            ("dbPwd", json!("x"), true),
+            ("SECRET_KEY_BASE", json!("x"), true),
+            ("awsSecretKey", json!("x"), true),
+            ("S3_ACCESS_KEY", json!("x"), true),
+            ("secretary", json!("x"), false),
+            ("cache_bypass", json!("x"), false),
+            ("key", json!("x"), false),
+        ] {
+            assert_eq!(looks_secret(key, &value), expected, "{key}: {value}");
+        }
+    }
+}
