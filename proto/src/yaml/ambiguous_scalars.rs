@@ -36,6 +36,9 @@ impl Node {
     /// Returns a warning for each unquoted scalar such as `1e5`, which is a string here but a
     /// number in YAML 1.2. `source` is the input from which this node was parsed. Scalars at and
     /// below the JSON pointers `strings` are expected to be strings and get no warning.
+    ///
+    /// A number that loses a zero, such as `0123` or `1.10`, gets a warning too. That one does not
+    /// quote it, because a PIN has this form.
     pub fn warnings_for_ambiguous_numbers(
         &self,
         source: &str,
@@ -48,10 +51,17 @@ impl Node {
             return Vec::new();
         }
         let unquoted = unquoted_scalar_positions(source);
-        found.retain(|(place, _)| unquoted.binary_search(&(place.line, place.column)).is_ok());
-        let warning = |(place, word): (Place, &str)| {
+        found.retain(|(place, ..)| unquoted.binary_search(&(place.line, place.column)).is_ok());
+        let warning = |(place, word, is_number): (Place, &str, bool)| {
             let is_long = source.trim_end().contains('\n');
             let line = if is_long { format!("line {}: ", place.line) } else { String::new() };
+            if is_number {
+                let side = if has_leading_zero(word) { "leading" } else { "final" };
+                return format!(
+                    "{line}a word is read as a number, and loses its {side} zero: put it in quotes \
+                     to keep it as a string"
+                );
+            }
             format!(
                 "{line}{word} is read as a string: write {} for the number, or \"{word}\" for the \
                  string",
@@ -65,14 +75,17 @@ impl Node {
         &'a self,
         pointer: &mut String,
         strings: &[&str],
-        found: &mut Vec<(Place, &'a str)>,
+        found: &mut Vec<(Place, &'a str, bool)>,
     ) {
         if strings.contains(&pointer.as_str()) {
             return;
         }
         match &self.content {
             Content::Scalar { value: Ok(Value::String(_)), text } if looks_like_float(text) => {
-                found.push((self.place, text));
+                found.push((self.place, text, false));
+            }
+            Content::Scalar { value: Ok(Value::Number(_)), text } if loses_zero(text) => {
+                found.push((self.place, text, true));
             }
             Content::Scalar { .. } => {}
             Content::List(items) => {
@@ -90,6 +103,16 @@ impl Node {
             }
         }
     }
+}
+
+fn has_leading_zero(number: &str) -> bool {
+    matches!(number.trim_start_matches(['+', '-']).as_bytes(), [b'0', b'0'..=b'9' | b'_', ..])
+}
+
+fn loses_zero(number: &str) -> bool {
+    let fraction = number.split_once('.').map_or("", |(_, fraction)| fraction);
+    has_leading_zero(number)
+        || fraction.len() > 1 && fraction.ends_with('0') && !fraction.contains(['e', 'E'])
 }
 
 fn looks_like_float(word: &str) -> bool {
@@ -131,6 +154,20 @@ mod tests {
     use super::super::{plain, read};
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn a_number_that_loses_a_zero_gets_a_warning_without_its_digits() {
+        for (words, count) in
+            [("012345 -007 1.10 2.00 01.5", 1), ("0 10 1.0 0.5 0x10 1.0e+10 '1.10' 089", 0)]
+        {
+            for word in words.split(' ') {
+                let warnings =
+                    read(word).unwrap().unwrap().warnings_for_ambiguous_numbers(word, &["/a"]);
+                assert_eq!(warnings.len(), count, "{word}");
+                assert!(!warnings.concat().contains(char::is_numeric), "{warnings:?}");
+            }
+        }
+    }
 
     #[test]
     fn words_stay_as_typed_where_strings_are_wanted() {

@@ -196,9 +196,9 @@ mod tests {
             ("argv", "[/bin/deploy, 1.10, 60]", json!(["/bin/deploy", "1.10", "60"]), 0),
             ("argv", "010", json!("010"), 0),
             ("argv", "[1e5]", json!(["1e5"]), 0),
-            ("as", "{labels: {a: 010}, b: 010}", json!({"labels": {"a": "010"}, "b": 8}), 0),
+            ("as", "{labels: {a: 010}, b: 010}", json!({"labels": {"a": "010"}, "b": 8}), 1),
             ("as", "{labels: {a: 1e5}, b: 1e5}", json!({"labels": {"a": "1e5"}, "b": "1e5"}), 1),
-            ("value", "[1.10, 60]", json!([1.1, 60]), 0),
+            ("value", "[1.10, 60]", json!([1.1, 60]), 1),
             ("value", "1e-3", json!("1e-3"), 1),
             ("value", "'1e-3'", json!("1e-3"), 0),
         ] {

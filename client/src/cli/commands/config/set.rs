@@ -39,7 +39,7 @@ pub struct ConfigSetCommand {
 impl ConfigSetCommand {
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let given = job_params::parse_value("VALUE", &self.value)?;
-        session.print_warnings(given.ambiguous_number_warnings(&[]));
+        let warnings = given.ambiguous_number_warnings(&[]);
         let mut parameters = job_params::CliJobParamsByName::from([("value".to_owned(), given)]);
         file_placeholders::expand_file_placeholders(
             &mut parameters,
@@ -54,13 +54,31 @@ impl ConfigSetCommand {
         // nulls.
         params["value"] = value.transpose()?.unwrap_or_default();
         let options = self.options.start_options(self.dry_run);
-        let result = run_job(session, "config_set", params, &options)?;
+        let value = params["value"].clone();
+        let result = run_job(session, "config_set", params, &options);
+        // Only the diff shows that the word is no secret.
+        let word = self.value.join(" ");
+        if !warnings.is_empty() && value.is_number() && result.as_ref().is_ok_and(is_in_clear) {
+            session.print_warnings(vec![format!(
+                "{word} is read as the number {value}: write '\"{word}\"' to keep it as a string"
+            )]);
+        } else {
+            session.print_warnings(warnings);
+        }
+        let result = result?;
         session.print_result(&render_change_diff(&result, &session.screen))?;
         if !self.dry_run {
             print_new_revision(session, &result);
         }
         self.options.wait_for_rollouts(session, &result)
     }
+}
+
+/// Whether the diff of a single number shows that number.
+fn is_in_clear(result: &ResultObject) -> bool {
+    let diff = result.result_output.as_ref().unwrap_or(super::preview::diff_of(result));
+    std::iter::successors(Some(&diff[0]["value"]), |it| it.as_object()?.values().next())
+        .any(Value::is_number)
 }
 
 /// The diff of a change, or of its dry run.
