@@ -1,7 +1,7 @@
 //! Describes configuration changes, reduced to the part that differs.
 
 use super::answers::touches;
-use super::rows::{VALUE_CHARS, ellipsize, format_value, shown};
+use super::rows::{VALUE_CHARS, ellipsize, format_value, literal, shown};
 use crate::record::{Change, ChangeOp};
 use serde_json::Value;
 
@@ -50,8 +50,13 @@ pub(super) fn format_changed_value(path: &str, value: &Value) -> String {
 
 /// Formats `old → new`. For values that are too long for a row, only the differing part is shown.
 pub(super) fn format_difference(old: &Value, new: &Value) -> String {
-    let old_text = format_value(old);
-    let new_text = format_value(new);
+    // Scripts read the rows, so those have quotes only where both sides would look the same.
+    let [old_text, new_text] = match [old, new].map(format_value) {
+        [one, other] if one.trim() == other.trim() && (old.is_string() || new.is_string()) => {
+            [old, new].map(literal)
+        }
+        texts => texts,
+    };
     if old_text.chars().count().max(new_text.chars().count()) <= VALUE_CHARS {
         return format!("{old_text} → {new_text}");
     }
@@ -130,6 +135,8 @@ mod tests {
         let (old, new) = text.split_once(" → ").unwrap();
         assert_ne!(old, new);
         assert_eq!(format_difference(&json!(80), &json!(81)), "80 → 81");
+        assert_eq!(format_difference(&json!(false), &json!("false")), r#"false → "false""#);
+        assert_eq!(format_difference(&json!("db1"), &json!("db1 ")), r#"db1 → "db1 ""#);
     }
 
     #[test]

@@ -278,6 +278,31 @@ pub(super) fn format_value(value: &Value) -> String {
     }
 }
 
+/// Formats a value for people, on one line, so that different values never look the same. A string
+/// is in quotes unless it would be read back as itself.
+pub fn literal(value: &Value) -> String {
+    let is_unseen = |it: char| {
+        it != ' ' && (it.is_whitespace() || it.is_control())
+            || "\u{ad}\u{200b}\u{2060}\u{feff}".contains(it)
+    };
+    if let Value::String(text) = value
+        && text.trim() == text
+        && !text.contains(is_unseen)
+        && !text.starts_with(['"', '\'', '[', '{'])
+        && crate::yaml::plain(text).is_ok_and(|it| it.is_string())
+    {
+        return text.clone();
+    }
+    value.to_string().chars().fold(String::new(), |mut text, it| {
+        if is_unseen(it) {
+            text.push_str(&format!("\\u{:04x}", u32::from(it)));
+        } else {
+            text.push(it);
+        }
+        text
+    })
+}
+
 /// Cuts a text after `chars` characters, and marks the cut with `…`.
 pub fn ellipsize(text: &str, chars: usize) -> String {
     match text.char_indices().nth(chars) {

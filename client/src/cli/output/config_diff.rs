@@ -5,6 +5,7 @@ use super::output_settings::{OutputSettings, TextColour};
 use serde_json::Value;
 use std::fmt::Write as _;
 use std::time::Duration;
+use tiebeam_proto::timeline::rows::literal;
 
 /// Values up to this length stay on one line.
 const INLINE_CHARS_MAX: usize = 60;
@@ -118,7 +119,10 @@ fn heading(change: &Value, screen: &OutputSettings) -> String {
 fn render_by_line(change: &Value, screen: &OutputSettings) -> String {
     let as_text = |value: Option<&Value>| match value {
         None => String::new(),
-        Some(Value::String(text)) => text.clone(),
+        Some(Value::String(text)) if has_lines(&change["old"]) || has_lines(&change["value"]) => {
+            text.clone()
+        }
+        Some(line @ Value::String(_)) => literal(line),
         Some(other) => tiebeam_proto::jobfile::yaml(other),
     };
     let (mark, tone, old, new) = match change["op"].as_str() {
@@ -152,8 +156,13 @@ fn is_diff_entry(change: &Value) -> bool {
 
 fn render_change(change: &Value, screen: &OutputSettings) -> String {
     let path = heading(change, screen);
-    let old = screen.render_inline(&change["old"]);
-    let new = screen.render_inline(&change["value"]);
+    let [old, new] = [&change["old"], &change["value"]].map(|value| {
+        if screen.terminal {
+            screen.escape_to_single_line(&literal(value)).into_owned()
+        } else {
+            screen.render_inline(value)
+        }
+    });
     match change["op"].as_str() {
         Some("add") => screen.colourize(&format!("+ {path}: {new}"), TextColour::Good),
         Some("remove") if change["old"].is_null() => {

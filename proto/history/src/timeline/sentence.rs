@@ -85,13 +85,14 @@ impl Record {
         let others = self.parameters.iter().filter(|it| Some(*it) != target && !it.1.is_object());
         let others = others.map(|(key, value)| match value {
             Value::Array(words) => {
-                let words = Vec::from_iter(words.iter().take(20).map(wording::value)).join(" ");
+                let words = Vec::from_iter(words.iter().take(20).map(wording::argument)).join(" ");
                 format!("{key}: {}", rows::ellipsize(&words, 80))
             }
-            _ => format!("{key}: {}", wording::value(value)),
+            _ if key == "value" => format!("{key}: {}", wording::value(value)),
+            _ => format!("{key}: {}", wording::argument(value)),
         });
         let mut text = self.name.clone();
-        text.extend(target.map(|(_, it)| format!(" on {}", wording::value(it))));
+        text.extend(target.map(|(_, it)| format!(" on {}", wording::argument(it))));
         let others = wording::list(others, NAMED_MAX);
         if others.is_empty() { text } else { format!("{text} with {others}") }
     }

@@ -52,9 +52,10 @@ pub fn value(it: &Value) -> String {
         _ if is_hidden_secret(it) => "a secret".to_owned(),
         Value::String(text) if text.is_empty() => "an empty string".to_owned(),
         Value::String(text) if is_text(it) => format!("a text of {} lines", text.lines().count()),
-        Value::String(text) if text.contains(' ') && !text.starts_with('"') => {
-            format!("\"{}\"", rows::shown(it).trim_end())
+        Value::String(text) if text.contains(' ') && rows::literal(it) == *text => {
+            format!("\"{}\"", rows::shown(it))
         }
+        Value::String(text) => rows::literal(&rows::ellipsize(text, 60).into()),
         Value::Array(items) if items.is_empty() => "an empty list".to_owned(),
         Value::Array(items) => list(items.iter().map(member), ITEMS_MAX),
         Value::Object(map) if map.is_empty() => "an empty map".to_owned(),
@@ -65,7 +66,15 @@ pub fn value(it: &Value) -> String {
             });
             format!("a map with {}", list(pairs, NAMED_MAX))
         }
-        _ => rows::shown(it).trim_end().to_owned(),
+        _ => rows::shown(it),
+    }
+}
+
+/// A parameter has a declared type, so an id such as 11.5 needs no quotes.
+pub fn argument(it: &Value) -> String {
+    match it.as_str() {
+        Some(word) if !word.is_empty() && !word.contains(char::is_whitespace) => rows::shown(it),
+        _ => value(it),
     }
 }
 
@@ -115,10 +124,14 @@ fn replacement(thing: &str, old: &Value, new: &Value) -> String {
         }
         _ => None,
     };
+    let item = |it: &Value| match it.as_str() {
+        Some(quoted_line) if is_text(old) || is_text(new) => quoted_line.to_owned(),
+        _ => member(it),
+    };
     if let Some((old, new)) = parts(old).zip(parts(new)) {
         let keys = [&old, &new].map(|all| Vec::from_iter(all.iter().map(Value::to_string)));
         let words = |all: &[Value], own, other| {
-            list(only_in(own, other).into_iter().map(|at| member(&all[at])), NAMED_MAX)
+            list(only_in(own, other).into_iter().map(|at| item(&all[at])), NAMED_MAX)
         };
         let [removed, added] = [words(&old, &keys[0], &keys[1]), words(&new, &keys[1], &keys[0])];
         return match (&*removed, &*added) {
@@ -129,6 +142,10 @@ fn replacement(thing: &str, old: &Value, new: &Value) -> String {
         };
     }
     match [old, new].map(value) {
+        [one, other] if one == other && old.is_array() != new.is_array() => {
+            let [old, new] = [old, new].map(|it| rows::ellipsize(&rows::literal(it), 60));
+            format!("changed {thing} from {old} to {new}")
+        }
         [old, new] if old == new => format!("changed {thing}"),
         [old, new] => format!("changed {thing} from {old} to {new}"),
     }
