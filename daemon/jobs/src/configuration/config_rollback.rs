@@ -57,12 +57,15 @@ fn locks(_: &State, params: &Params) -> Vec<PathLock> {
     }
 }
 
-/// A rollback that would have to wait locks only what it changes, so that other changes go on.
+/// A rollback that would have to wait locks only what it changes, and what earlier jobs may still
+/// change. Other changes go on.
 pub(super) fn narrow_locks(run: &Run, is_deferred: bool) -> Option<Vec<PathLock>> {
     let state = run.state();
+    let declared = locks(&state, run.params());
     if is_deferred
+        || Args::read(run.params()).path.depth() > 1
         || state.feature_level < feature_level::QUEUES
-        || !state.has_lock_conflict(&locks(&state, run.params()))
+        || !state.has_lock_conflict(&declared)
     {
         return None;
     }
@@ -70,7 +73,12 @@ pub(super) fn narrow_locks(run: &Run, is_deferred: bool) -> Option<Vec<PathLock>
     let Ok(old) = super::config_get::redacted_config_at_revision(run, revision) else {
         return (revision > Some(state.revision)).then(Vec::new);
     };
-    Some(PathLock::covering(differing_paths(run, &old).iter().map(ConfigPath::as_str)))
+    let earlier = state.running.iter().chain(&state.waiting).flat_map(|it| &*state.jobs[it].locks);
+    let earlier = earlier.filter(|it| declared.iter().any(|own| own.conflicts_with(it)));
+    let differing = differing_paths(run, &old);
+    Some(PathLock::covering(
+        differing.iter().map(ConfigPath::as_str).chain(earlier.map(|it| &*it.path)),
+    ))
 }
 
 fn differing_paths(run: &Run, old: &ConfigTree) -> Vec<ConfigPath> {
