@@ -3,6 +3,8 @@
 
 #[path = "client/calls.rs"]
 mod calls;
+#[path = "client/events.rs"]
+mod events;
 #[path = "client/golden.rs"]
 mod golden;
 #[path = "client/lost_answers.rs"]

@@ -1,11 +1,11 @@
-//! Tests of calls over real TLS: redirects, lost responses, failover, logins and events.
+//! Tests of calls over real TLS: redirects, lost responses, failover and logins.
 
 use crate::stub::{Ca, RecordedRequest, Reply, Stub, start_unix};
 use serde_json::{Value, json};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use tiebeam::{Client, Error, ErrorCode, EventFilter, Secret, StartOptions};
+use tiebeam::{Client, Error, ErrorCode, Secret, StartOptions};
 
 pub fn client(ca: &Ca, members: &[&Stub]) -> Client {
     let builder = members.iter().fold(Client::builder(), |builder, stub| builder.url(&stub.url));
@@ -368,102 +368,6 @@ async fn exec_returns_the_job_id_when_waiting_for_the_result_fails() {
     assert!(result.result_warnings[0].contains("no master"), "{:?}", result.result_warnings);
     let error = client.run("x", Value::Null, &StartOptions::default()).await.unwrap_err();
     assert!(matches!(error, Error::Job(_)), "{error:?}");
-}
-
-/// Starts a stub that replies to the second event poll with `second()`.
-async fn member_with_events(ca: &Ca, second: fn() -> Reply) -> Stub {
-    let polls = AtomicUsize::new(0);
-    let event = |n: usize| json!([{"cursor": format!("{n}.0"), "kind": "stage", "job": "11.2"}]);
-    ca.start(move |request| match request.method() {
-        "subscribe" => Reply::Result(json!("s1")),
-        _ => match polls.fetch_add(1, Ordering::SeqCst) {
-            0 => Reply::Result(event(1)),
-            1 => second(),
-            n => Reply::Result(event(n)),
-        },
-    })
-    .await
-}
-
-#[tokio::test]
-async fn events_resume_from_the_last_cursor_when_the_subscription_is_lost() {
-    let ca = Ca::new("events");
-    let unknown = || Reply::Error(json!({"code": -32602, "message": "no such subscription"}));
-    let member = member_with_events(&ca, unknown).await;
-    let mut events = client(&ca, &[&member]).events(EventFilter::default());
-    assert_eq!(events.next().await.unwrap().cursor.as_deref(), Some("1.0"));
-    assert_eq!(events.next().await.unwrap().cursor.as_deref(), Some("2.0"));
-    let filters: Vec<_> = member
-        .calls()
-        .iter()
-        .filter(|call| call.method() == "subscribe")
-        .map(|call| call.params()[0].clone())
-        .collect();
-    assert_eq!(filters, [json!({"jobs": "mine"}), json!({"jobs": "mine", "since": "1.0"})]);
-}
-
-#[tokio::test]
-async fn events_whose_answer_was_lost_are_asked_for_again_from_the_cursor() {
-    let ca = Ca::new("lost-events");
-    let member = member_with_events(&ca, || Reply::Disconnect).await;
-    let mut events = client(&ca, &[&member]).events(EventFilter::default());
-    events.next().await.unwrap();
-    events.next().await.unwrap();
-    let calls = member.calls();
-    let methods: Vec<_> = calls.iter().map(|call| call.method()).collect();
-    assert_eq!(methods, ["subscribe", "events", "events", "subscribe", "events"]);
-    assert_eq!(calls[3].params()[0]["since"], "1.0");
-    events.close().await;
-    assert_eq!(member.calls()[5].method(), "unsubscribe");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn cancelling_next_loses_no_events() {
-    let ca = Ca::new("given-up");
-    let polls = AtomicUsize::new(0);
-    let asked = Arc::new(tokio::sync::Notify::new());
-    let (go_on, waits) = std::sync::mpsc::channel::<()>();
-    let is_asked = asked.clone();
-    let waits = Mutex::new(waits);
-    let member = ca
-        .start(move |request| {
-            if request.method() == "subscribe" {
-                return Reply::Result(json!("s1"));
-            }
-            let number = polls.fetch_add(1, Ordering::SeqCst) + 1;
-            is_asked.notify_one();
-            let _ = waits.lock().unwrap().recv();
-            Reply::Result(json!([{"cursor": format!("{number}.0"), "kind": "stage"}]))
-        })
-        .await;
-    let mut events = client(&ca, &[&member]).events(EventFilter::default());
-    tokio::select! {
-        event = events.next() => panic!("there is none yet: {event:?}"),
-        () = asked.notified() => {}
-    }
-    drop(go_on);
-    assert_eq!(events.next().await.unwrap().cursor.as_deref(), Some("1.0"));
-}
-
-#[tokio::test]
-async fn events_missed_before_there_was_a_cursor_are_a_gap() {
-    let ca = Ca::new("no-cursor");
-    let polls = AtomicUsize::new(0);
-    let member = ca
-        .start(move |request| match request.method() {
-            "subscribe" => Reply::Result(json!("s1")),
-            _ if polls.fetch_add(1, Ordering::SeqCst) % 5 < 4 => Reply::Disconnect,
-            _ => Reply::Result(json!([{"cursor": "7.0", "kind": "stage"}])),
-        })
-        .await;
-    let mut events = client(&ca, &[&member]).events(EventFilter::default());
-    for _ in 0..3 {
-        let missed = events.next().await.unwrap_err();
-        assert!(matches!(missed, Error::EventGap { .. }), "{missed:?}");
-    }
-    assert!(matches!(events.next().await, Err(Error::AnswerLost { .. })));
-    // An error does not end the stream.
-    assert_eq!(events.next().await.unwrap().cursor.as_deref(), Some("7.0"));
 }
 
 #[tokio::test]

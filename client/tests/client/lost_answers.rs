@@ -1,9 +1,13 @@
 //! Tests of calls that get no answer: behind a reverse proxy, and from a silent node.
 
 use crate::calls::{client, client_without_retry, switch_after};
-use crate::stub::{Ca, RecordedRequest, Reply};
+use crate::stub::{Ca, RecordedRequest, Reply, Stub};
 use serde_json::{Value, json};
-use tiebeam::{Client, Error, StartOptions};
+use std::sync::Mutex;
+use std::sync::mpsc::{Sender, channel};
+use std::time::Duration;
+use tiebeam::{Client, Error, ErrorCode, RpcError, StartOptions};
+use tokio::runtime::{Builder, Runtime};
 
 #[tokio::test]
 async fn a_gateway_error_is_a_lost_answer() {
@@ -51,4 +55,53 @@ async fn a_submission_ends_after_five_lost_masters_and_asks_for_its_id_before() 
     assert!(matches!(lost, Err(Error::AnswerLost { request_id: Some(_), .. })), "{lost:?}");
     let waits = Vec::from_iter(node.calls().iter().map(|it| it.params()[1]["wait_s"] != 0));
     assert_eq!(waits, [true, true, true, false, false]);
+}
+
+#[tokio::test]
+async fn a_login_that_ends_after_a_lost_start_does_not_hide_the_loss() {
+    let ca = Ca::new("ended");
+    let ended =
+        |_: &RecordedRequest| Reply::Error(RpcError::new(ErrorCode::LoginRequired, "no").to_json());
+    let node = ca.start(switch_after(1, |_| Reply::Disconnect, ended)).await;
+    let lost = client(&ca, &[&node]).start("x", Value::Null, &StartOptions::default()).await;
+    assert!(matches!(lost, Err(Error::AnswerLost { request_id: Some(_), .. })), "{lost:?}");
+}
+
+/// A node whose first call blocks its only thread, so that it answers no ping either. It goes on
+/// after `longest`, or when the sender is dropped.
+fn freezing_node(ca: &Ca, longest: Duration) -> (Runtime, Stub, Sender<()>) {
+    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let (thaw, thawed) = channel::<()>();
+    let thawed = Mutex::new(Some(thawed));
+    let node = runtime.block_on(ca.start_with_alpn(&[b"h2"], move |_| {
+        if let Some(thawed) = thawed.lock().unwrap().take() {
+            let _ = thawed.recv_timeout(longest);
+        }
+        Reply::Result(json!("11.1"))
+    }));
+    (runtime, node, thaw)
+}
+
+#[test]
+fn a_frozen_node_is_left_but_the_only_one_is_not_given_up() {
+    let ca = Ca::new("frozen");
+    let (_runtime, frozen, _thaw) = freezing_node(&ca, Duration::from_secs(120));
+    let (_its_runtime, only, _its_thaw) = freezing_node(&ca, Duration::from_secs(9));
+    let connect = |nodes: &[&Stub]| {
+        let builder = nodes.iter().fold(Client::builder(), |all, node| all.url(&node.url));
+        let builder = builder.ca_file(&ca.file).learn_members(false).retry_for(Duration::ZERO);
+        builder.answer_within(Duration::from_secs(180)).build().unwrap()
+    };
+    Runtime::new().unwrap().block_on(async {
+        let other = ca.start(|_| Reply::Result(json!("12.1"))).await;
+        let (of_two, of_one) = (connect(&[&frozen, &other]), connect(&[&only]));
+        let options = StartOptions::default();
+        let (moved, stayed) = tokio::join!(
+            of_two.start("x", Value::Null, &options),
+            of_one.start("x", Value::Null, &options)
+        );
+        assert_eq!(moved.unwrap(), "12.1");
+        assert_eq!(frozen.calls()[0].params(), other.calls()[0].params());
+        assert_eq!(stayed.unwrap(), "11.1");
+    });
 }
