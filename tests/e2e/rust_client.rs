@@ -11,12 +11,14 @@ mod search_history;
 #[path = "../../client/examples/survive_failover.rs"]
 mod survive_failover;
 
+use futures_util::StreamExt;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
 use tiebeam::blocking::Client;
-use tiebeam::{Error, JobFilter, Outcome, StartOptions};
+use tiebeam::{Error, EventFilter, JobFilter, Outcome, StartOptions};
 use tiebeam_testkit::{PATIENCE, eventually};
 use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::{Options, TestNode};
@@ -27,11 +29,14 @@ struct Web {
     host: Option<String>,
 }
 
-fn connect(nodes: &[TestNode]) -> Client {
+fn connect_async(nodes: &[TestNode]) -> tiebeam::Client {
     let builder = nodes.iter().fold(tiebeam::Client::builder(), |all, node| all.url(&node.url));
     let builder = builder.ca_file(&nodes[0].ca_file).retry_for(PATIENCE);
-    let client = builder.user("admin").password_file(&nodes[0].password_file).build();
-    Client::new(client.expect("a client")).expect("a runtime")
+    builder.user("admin").password_file(&nodes[0].password_file).build().expect("a client")
+}
+
+fn connect(nodes: &[TestNode]) -> Client {
+    Client::new(connect_async(nodes)).expect("a runtime")
 }
 
 /// Runs `work` on a thread, so that the wait for its result can have a deadline.
@@ -95,10 +100,72 @@ fn values_and_outputs_are_serde_types() {
     assert!(matches!(client.output::<Value>("config_get", params, &options), Err(Error::Job(_))));
 }
 
+async fn front_page(client: &tiebeam::Client) -> Result<(), Error> {
+    let params = json!({"path": "app/web/port", "value": 8080});
+    let change = client.run("config_set", params, &StartOptions::default()).await?;
+    println!("job {} made revision {:?}", change.result_jobid, change.result_revision);
+
+    let mut port = client.watch::<u16>("app/web/port");
+    assert_eq!(port.next().await?, 8080);
+    client.config_set("app/web/port", 8443, &StartOptions::default()).await?;
+    assert_eq!(port.next().await?, 8443);
+
+    let options = StartOptions { request_id: Some("deploy-4711".into()), ..Default::default() };
+    let params = json!({"path": "app/web/release", "value": 4711});
+    let job = loop {
+        match client.start("config_set", params.clone(), &options).await {
+            Err(error) if error.retryable() => tokio::time::sleep(Duration::from_secs(1)).await,
+            answer => break answer?,
+        }
+    };
+    assert_eq!(client.start("config_set", params, &options).await?, job);
+    Ok(())
+}
+
 #[test]
-fn a_watch_gives_the_present_value_and_goes_on_after_a_bad_one() {
+fn the_examples_of_the_front_page_are_the_lines_that_run_here() {
+    let here = String::from_iter(include_str!("rust_client.rs").split_whitespace());
+    // The first block only builds a client, with addresses that no test has.
+    let blocks = include_str!("../../client/src/lib.rs").split("```").skip(3).step_by(2);
+    let lines = blocks.flat_map(str::lines).filter_map(|line| line.strip_prefix("//! "));
+    let shown = lines.filter(|line| !line.starts_with("# "));
+    let code = String::from_iter(shown.flat_map(str::split_whitespace));
+    assert!(here.contains(&format!("Error>{{{code}Ok(())")), "`front_page` is not: {code}");
+}
+
+/// The user must have run a job before. A stream polls only while somebody waits for it.
+async fn progress_between_two_polls_arrives(client: &tiebeam::Client) {
+    let filter = EventFilter { since: Some("0.0".to_owned()), ..EventFilter::default() };
+    let mut events = client.events(filter).into_stream();
+    let first = events.next().await.expect("no end");
+    assert!(matches!(first, Ok(_) | Err(Error::EventGap { .. })), "{first:?}");
+    // This node allows no programs, but the job still reports its progress.
+    let params = json!({"argv": ["/bin/true"]});
+    let done = client.exec("command_run", params, &StartOptions::default()).await.unwrap();
+    loop {
+        let event = events.next().await.expect("no end").expect("an event");
+        assert!(!event.kind.is_empty(), "a poll's last entry is no event: {event:?}");
+        if event.kind == "progress" && event.job.as_ref() == Some(&done.result_jobid) {
+            break;
+        }
+    }
+}
+
+#[test]
+fn the_front_page_a_stream_and_a_watch_work_on_a_real_node() {
     let nodes = [TestNode::start(Options::default())];
-    let watched = spawn(&nodes, |client| {
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let client = connect_async(&nodes);
+        let examples = tokio::time::timeout(PATIENCE, front_page(&client));
+        examples.await.expect("the examples end").expect("no call fails");
+        let progress = tokio::time::timeout(PATIENCE, progress_between_two_polls_arrives(&client));
+        progress.await.expect("the progress arrives");
+    });
+    a_watch_gives_the_present_value_and_goes_on_after_a_bad_one(&nodes);
+}
+
+fn a_watch_gives_the_present_value_and_goes_on_after_a_bad_one(nodes: &[TestNode]) {
+    let watched = spawn(nodes, |client| {
         let options = StartOptions::default();
         let mut ports = client.watch::<Option<u16>>("app/port");
         assert!(matches!(ports.next(), Some(Ok(None))));
