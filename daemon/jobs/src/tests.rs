@@ -2,6 +2,7 @@
 //! environment. This file checks the properties that all jobs share, and the submodules test
 //! individual jobs.
 
+mod archive;
 mod cluster;
 mod commands;
 mod config;
@@ -11,6 +12,7 @@ mod members;
 mod rollback;
 mod undo;
 mod users;
+mod values_property;
 
 use crate::{JOBS, Job, NODE_JOIN, USER_INIT};
 use cluster::{Cluster, command_record};

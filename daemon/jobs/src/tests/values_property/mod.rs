@@ -1,0 +1,212 @@
+//! The property *values*: an undo gives back exactly what the change replaced, and keeps every
+//! later change of other leaves. Otherwise it changes nothing, and names what prevents it.
+//!
+//! The manual has two exceptions. An old secret never comes back, and a map that is set or merged
+//! keeps the stored type of an equal number.
+
+mod model;
+
+use super::archive::ArchivingCluster;
+use model::{HOLDER, PERMITTED, SECRET, SHOP, Values, covers, predict, schema};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use tiebeam_proto::Outcome;
+use tiebeam_testkit::{SplitMixRng, seed};
+
+const CASES: u64 = 24;
+const STEPS: u64 = 30;
+
+/// Each case has a random subset of the options, so that one fault does not hide the others.
+struct Generator {
+    dice: SplitMixRng,
+    has_floats: bool,
+    has_shop: bool,
+    has_holder: bool,
+    recent_path: String,
+}
+
+impl Generator {
+    fn new(seed: u64) -> Generator {
+        let mut dice = SplitMixRng::new(seed);
+        let [has_floats, has_shop, has_holder] = [2; 3].map(|end| dice.below(end) > 0);
+        Generator { dice, has_floats, has_shop, has_holder, recent_path: PERMITTED.to_owned() }
+    }
+
+    fn one_in(&mut self, count: u64) -> bool {
+        self.dice.below(count) == 0
+    }
+
+    fn pick<T: Clone>(&mut self, items: &[T]) -> T {
+        items[self.dice.below(items.len() as u64) as usize].clone()
+    }
+
+    /// `a-b` sorts between `a` and the members of `a`.
+    fn name_below(&mut self, path: &str) -> &'static str {
+        match path {
+            "app" if self.has_shop => self.pick(&["shop", "shop", "team"]),
+            "app" => self.pick(&["team", "team", "flags"]),
+            SHOP => self.pick(&["pw", "pw", "a", "b"]),
+            _ => self.pick(&["a", "a", "a-b", "b"]),
+        }
+    }
+
+    fn path(&mut self) -> String {
+        if !self.one_in(3) {
+            let mut path = "app".to_owned();
+            for _ in 0..self.pick(&[1, 2, 2, 2, 3, 3]) {
+                if path != SECRET {
+                    path = format!("{path}/{}", self.name_below(&path));
+                }
+            }
+            self.recent_path = path;
+        }
+        self.recent_path.clone()
+    }
+
+    fn map(&mut self, path: &str) -> Value {
+        let mut map = json!({});
+        for _ in 0..self.dice.below(4) {
+            let name = self.name_below(path);
+            map[name] = self.value(&format!("{path}/{name}"));
+        }
+        map
+    }
+
+    fn value(&mut self, path: &str) -> Value {
+        if path == SECRET {
+            return Value::String(self.dice.text(12));
+        }
+        let depth = path.matches('/').count() as u64;
+        if path == SHOP || self.dice.below(depth * depth + 2) < 2 {
+            return self.map(path);
+        }
+        let leaves = match self.dice.below(if self.has_floats { 4 } else { 1 }) {
+            0 => json!([null, null, true, false, 0, -7, u64::MAX, 0.5, "", "1", "é ", [], [null]]),
+            1 => json!([[50.0, 99.5], [50, 99.5], [2, {"x": 2.0}], [2.0, {"x": 2}], -3.0, 1e18]),
+            _ => json!([1, 1.0]),
+        };
+        self.pick(leaves.as_array().unwrap())
+    }
+
+    /// Returns a user, a job and its parameters.
+    fn call(&mut self, first: u64, newest: u64) -> (&'static str, &'static str, Value) {
+        let path = self.path();
+        let anyone = if self.has_holder && self.one_in(2) { HOLDER } else { "root" };
+        let user = if covers(PERMITTED, &path) { anyone } else { "root" };
+        let reach = self.pick(&[2, 4, STEPS]).min(newest - first);
+        let revision = newest - self.dice.below(reach);
+        match self.dice.below(20) {
+            0..=5 if newest > first => (anyone, "config_undo", json!({"revision": revision})),
+            6 => ("root", "config_rollback", json!({"revision": revision, "path": path})),
+            7 => ("root", "config_rollback", json!({"revision": revision})),
+            8 | 9 => (user, "config_delete", json!({"path": path})),
+            10 => ("root", "config_merge", json!({"path": "app", "value": self.map("app")})),
+            11 | 12 if path != SECRET => {
+                (user, "config_merge", json!({"path": path, "value": self.map(&path)}))
+            }
+            13 if self.has_shop => {
+                let schema = schema(!self.one_in(3));
+                ("root", "config_schema_set", json!({"path": SHOP, "schema": schema}))
+            }
+            _ => (user, "config_set", json!({"path": path, "value": self.value(&path)})),
+        }
+    }
+}
+
+fn stored_values(real: &ArchivingCluster) -> Values {
+    let mut values = Values::default();
+    for section in ["app", "schemas"] {
+        values.add(section, &real.cluster.value(section).unwrap());
+    }
+    values
+}
+
+/// Runs a job on the cluster and on the model. A plan's parameters come from its dry run's record.
+/// Returns whether the job has made a revision.
+fn compare(
+    real: &mut ArchivingCluster,
+    revisions: &mut BTreeMap<u64, Values>,
+    (user, job, mut params): (&str, &str, Value),
+    is_planned: bool,
+) -> Result<bool, String> {
+    let before = revisions[&real.cluster.state.revision].clone();
+    let predicted = predict(revisions, user, job, &params);
+    if is_planned {
+        params = json!(real.run(user, job, &params, true).parameters);
+    }
+    let record = real.run(user, job, &params, false);
+    let text = record.result.result_desc.clone().unwrap_or_default();
+    let names = |word: &String| text.split([' ', ':', ',', '`']).any(|it| it == word.as_str());
+    let expected = match (predicted, record.outcome == Some(Outcome::Ok)) {
+        (Ok(values), true) => values,
+        (Ok(_), false) => return Err(format!("{job} is refused without need: {text}")),
+        (Err(obstacles), false) if obstacles.iter().any(names) => before.clone(),
+        (Err(obstacles), _) => return Err(format!("{job} names none of {obstacles:?}: {text}")),
+    };
+    let found = stored_values(real);
+    if let Some(at) = found.differences(&expected).first() {
+        return Err(format!(
+            "{job} leaves {:?} at {at}, not {:?}",
+            found.0.get(at),
+            expected.0.get(at)
+        ));
+    }
+    let has_changed = found != before;
+    if record.result.result_revision.is_some() != has_changed {
+        return Err(format!("{job} must make a revision exactly if it changes something"));
+    }
+    revisions.insert(real.cluster.state.revision, found);
+    Ok(has_changed)
+}
+
+/// Returns the number of undos that have changed something, or a fault with the steps to it.
+fn run_case(seed: u64) -> Result<u64, (String, String)> {
+    let mut generator = Generator::new(seed);
+    let mut real = ArchivingCluster::new();
+    let may = ["config_set", "config_merge", "config_delete", "config_undo"];
+    real.run_ok("user_create", json!({"username": HOLDER, "userid": 1001, "group": "exausers"}));
+    real.run_ok("permit_issue", json!({"to": HOLDER, "may": may, "paths": [PERMITTED]}));
+    real.run_ok("config_schema_set", json!({"path": SHOP, "schema": schema(generator.one_in(3))}));
+    let first = real.cluster.state.revision;
+    let mut revisions = BTreeMap::from([(first, stored_values(&real))]);
+    let mut steps = Vec::new();
+    let mut undos = 0;
+    for _ in 0..STEPS {
+        let newest = real.cluster.state.revision;
+        let (user, job, params) = generator.call(first, newest);
+        let is_planned = params.get("value").is_some() && generator.one_in(5);
+        let verb = if is_planned { "plans and applies" } else { "runs" };
+        steps.push(format!("at revision {newest}, {user} {verb} {job} {params}"));
+        let has_changed = compare(&mut real, &mut revisions, (user, job, params), is_planned)
+            .map_err(|fault| (fault, steps.join("\n")))?;
+        undos += u64::from(has_changed && job == "config_undo");
+    }
+    Ok(undos)
+}
+
+mod seeded {
+    use super::*;
+
+    #[test]
+    fn an_undo_gives_back_what_was_there_or_names_what_prevents_it() {
+        let factor = std::env::var("TIEBEAM_VALUES_FACTOR");
+        let cases = CASES * factor.map_or(1, |text| text.parse::<u64>().unwrap());
+        let mut seeds = SplitMixRng::new(seed(1));
+        let mut undos = 0;
+        let mut failures = Vec::new();
+        for case in 0..cases {
+            match run_case(seeds.next_u64()) {
+                Ok(count) => undos += count,
+                Err((fault, steps)) => {
+                    println!("case {case}: {fault}");
+                    failures.push(format!("{steps}\n{fault}"));
+                }
+            }
+        }
+        if let Some(shortest) = failures.iter().min_by_key(|it| it.len()) {
+            panic!("{} of {cases} cases fail. The shortest:\n{shortest}", failures.len());
+        }
+        println!("{cases} cases of {STEPS} steps, with {undos} undos that changed values");
+        assert!(undos >= cases, "the cases hardly undo anything");
+    }
+}
