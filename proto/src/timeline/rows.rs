@@ -310,3 +310,29 @@ pub fn ellipsize(text: &str, chars: usize) -> String {
         None => text.to_owned(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::literal;
+    use serde_json::json;
+
+    #[test]
+    fn a_string_has_quotes_unless_it_reads_back_as_itself() {
+        for bare in ["db1", "two words", "1.2.3", "10.0.0.1", "/etc/x", "it's", "é"] {
+            assert_eq!(literal(&json!(bare)), bare);
+        }
+        for text in ["", "false", "null", "80", "1.10", "0123", "db1 ", " a", "[1]", "{}", "'a'"] {
+            assert_eq!(literal(&json!(text)), format!("\"{text}\""));
+        }
+        for (value, expected) in [
+            (json!(false), "false"),
+            (json!(null), "null"),
+            (json!([1, 1.0, "1"]), r#"[1,1.0,"1"]"#),
+            (json!("\"a\""), r#""\"a\"""#),
+            (json!("a\tb\n"), r#""a\tb\n""#),
+            (json!("a\u{a0}b\u{200b}"), r#""a\u00a0b\u200b""#),
+        ] {
+            assert_eq!(literal(&value), expected);
+        }
+    }
+}

@@ -149,6 +149,26 @@ mod tests {
     }
 
     #[test]
+    fn a_full_tree_keeps_its_floats_from_level_22_on() {
+        let floats = json!({"a": 1, "b": [50.0, 99.5], "c": 2.0});
+        let integers = json!({"a": 1, "b": [50, 99.5], "c": 2});
+        for (level, expected) in [(21, &integers), (22, &floats)] {
+            let mut state = single_node_state();
+            state.feature_level = level;
+            state.config = state.config.set(&path(&["app", "x"]), &floats, 1).unwrap();
+            state.revision = TREE_EVERY - 1;
+            let made = change(&state);
+            apply(&mut state, made);
+            let records = apply(&mut state, committed(vec![1]));
+            let bytes = records[1].canonical.to_vec();
+            let stored: Value = serde_json::from_slice(&bytes).unwrap();
+            assert_eq!(tiebeam_proto::canonical::to_vec(&stored), bytes);
+            assert_eq!(stored.get("whole_floats").is_some(), level == 22);
+            assert_eq!(&whole_floats::read_tree(&bytes).unwrap().tree.config["app"]["x"], expected);
+        }
+    }
+
+    #[test]
     fn floor_only_rises_and_updates_its_hash() {
         let mut state = single_node_state();
         let made = change(&state);

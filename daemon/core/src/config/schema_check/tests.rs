@@ -3,7 +3,7 @@
 use super::Checker;
 use crate::config::path::{ConfigPath, path};
 use crate::config::tree::{ConfigTree, NARROW_MAX, encode_sealed_secret, merge_patch};
-use crate::config::validation::{Violation, check_against_schema};
+use crate::config::validation::{Phase, Violation, check_against_schema};
 use serde_json::{Value, json};
 use std::sync::Arc;
 
