@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import threading
 import time
 import uuid
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Callable
@@ -15,7 +15,7 @@ import pytest
 import tiebeam
 from authority import Authority, Issued, accepting
 from stub import PASSWORD, Cluster, Drop, Http, Node, Refuse
-from tiebeam import Client, Event, Gap
+from tiebeam import Client
 
 Connect = Callable[..., Any]
 Arguments = dict[str, Any]
@@ -345,87 +345,6 @@ def test_history_goes_page_by_page(
         list(client.history(stage="executed"))
 
 
-# Events
-
-
-def test_events_survive_a_lost_poll_and_a_new_master(
-    connect: Connect, nodes: list[Node], cluster: Cluster, arguments: Arguments
-) -> None:
-    client = connect([node.url for node in nodes], **arguments)
-    client.start("echo")
-    events = client.events(since="0.0")
-    assert next(events) == Event("stage", "1.0", "11.1", "finished", None, cluster.events[0])
-    cluster._event(kind="stage", job="11.2", stage="submitted")
-    nodes[0].script.append(Drop(after=True))
-    assert next(events).cursor == "2.0"
-    cluster.subscriptions.clear()  # the node that knew them is gone
-    cluster._event(kind="config", revision=2)
-    assert next(events).revision == 2
-    subscribed = [seen for node in nodes for seen in node.seen if seen.method == "subscribe"]
-    assert [seen.params[0]["since"] for seen in subscribed] == ["0.0", "1.0", "2.0"]
-    events.close()
-    assert len(cluster.unsubscribed) == 1
-
-
-def test_a_gap_is_handed_out(
-    connect: Connect, nodes: list[Node], cluster: Cluster, arguments: Arguments
-) -> None:
-    cluster.events.append({"gap": {"from": "1.0", "to": "7.0"}})
-    cluster.events.append({"cursor": "7.0", "kind": "stage"})
-    cluster.events.append({"cursor": "8.0", "kind": "stage"})
-    cluster.events.append({"kind": "progress", "job": "11.1"})
-    events = connect(nodes[0].url, **arguments).events(since="0.0", kinds=["stage"])
-    assert next(events) == Gap("1.0", "7.0")
-    assert [next(events).cursor for _ in range(3)] == ["7.0", "8.0", None]
-    assert nodes[0].seen[0].params == [{"jobs": "mine", "kinds": ["stage"], "since": "0.0"}]
-
-
-def test_a_connection_lost_before_any_cursor_is_a_gap_too(
-    connect: Connect, nodes: list[Node], arguments: Arguments
-) -> None:
-    client = connect(nodes[0].url, **arguments)
-    subscribe_then_drop(nodes[0])
-    assert next(client.events()) == Gap(None, None)
-
-
-def subscribe_then_drop(node: Node) -> None:
-    """Lets the subscription through and breaks the first poll off."""
-    ordinary = node.cluster.rpc_events
-
-    def once(name: str, timeout_s: int) -> Any:
-        node.cluster.rpc_events = ordinary  # type: ignore[method-assign]
-        raise ConnectionAbortedError
-
-    node.cluster.rpc_events = once  # type: ignore[method-assign]
-
-
-def test_a_daemon_without_long_polls_says_so(
-    connect: Connect, nodes: list[Node], arguments: Arguments
-) -> None:
-    nodes[0].script.append(Refuse(-32601, "no method subscribe"))
-    with pytest.raises(tiebeam.UnknownMethod):
-        next(connect(nodes[0].url, **arguments).events())
-
-
-def test_events_end_when_idle(connect: Connect, nodes: list[Node], arguments: Arguments) -> None:
-    events = connect(nodes[0].url, **arguments).events(idle_timeout=0.05)
-    assert list(events) == []
-    assert nodes[0].methods()[-1] == "unsubscribe"
-
-
-def test_neither_a_slow_caller_nor_a_lost_connection_is_taken_for_idleness(
-    connect: Connect, nodes: list[Node], cluster: Cluster, arguments: Arguments
-) -> None:
-    cluster._event(kind="stage")
-    events = connect(nodes[0].url, **arguments).events(since="0.0", idle_timeout=0.01)
-    for number in (1, 2):
-        assert next(events).cursor == f"{number}.0"
-        cluster._event(kind="stage")
-        time.sleep(0.02)
-    nodes[0].script.append(Drop())
-    assert next(events).cursor == "3.0"
-
-
 # TLS and login
 
 
@@ -544,6 +463,62 @@ def test_a_logout_leaves_no_token(
     assert nodes[0].seen[-1].headers["authorization"].startswith("Basic ")
 
 
+@pytest.fixture
+def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """A home without a login, and no variables but one for a socket in it."""
+    for name in [name for name in os.environ if name.startswith("TIEBEAM_")]:
+        monkeypatch.delenv(name)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setenv("TIEBEAM_SOCKET", str(tmp_path / "socket"))
+    return tmp_path
+
+
+@pytest.mark.parametrize("source", ["variables", "from_environment", "saved login"])
+def test_a_refused_token_is_read_from_its_file_again(
+    nodes: list[Node],
+    authority: Authority,
+    home: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    source: str,
+) -> None:
+    node, file = nodes[0], home / "token"
+    file.write_text("old\n")
+    settings = {"url": node.url, "ca": str(authority.file), "token_file": str(file)}
+    if source == "saved login":
+        (home / "tiebeam").mkdir()
+        lines = [f"{key}: {value}\n" for key, value in settings.items()]
+        (home / "tiebeam/client.yaml").write_text("".join(lines))
+    else:
+        for key, value in settings.items():
+            monkeypatch.setenv(f"TIEBEAM_{key.upper()}", value)
+    node.cluster.tokens.add("new")
+    make: Connect = Client.from_environment if source == "from_environment" else Client
+    with make(learn=False) as client:
+        for content in (b"old", b"", b"two words", b"\xff", None, b"wrong"):
+            if content is None:
+                file.unlink()
+            else:
+                file.write_bytes(content)
+            with pytest.raises(tiebeam.LoginFailed):
+                client.job_list()
+        file.write_text("new\n")
+        assert client.job_list()
+    sent = [seen.headers["authorization"].removeprefix("Bearer ") for seen in node.seen]
+    assert sent == ["old"] * 6 + ["wrong", "wrong", "new"]
+
+
+@pytest.mark.parametrize("name", ["TIEBEAM_TOKEN_FILE", "TIEBEAM_USER", "TIEBEAM_PASSWORD_FILE"])
+def test_a_socket_warns_of_the_login_that_it_ignores(
+    home: Path, monkeypatch: pytest.MonkeyPatch, name: str
+) -> None:
+    (home / "socket").touch()
+    Client().close()  # pytest would turn a warning into an error
+    monkeypatch.setenv(name, "deploy")
+    with pytest.warns(UserWarning, match=f"a socket ignores {name},") as warned:
+        Client().close()
+    assert [warning.filename for warning in warned] == [__file__]
+
+
 # One client, many users
 
 
@@ -575,18 +550,6 @@ def test_more_threads_may_wait_than_a_pool_has_connections(
     monkeypatch.setattr(cluster, "answer", answer)
     with Client(nodes[0].url, **arguments) as client, ThreadPoolExecutor(101) as pool:
         assert all(pool.map(client.wait, ["11.1"] * 101))
-
-
-def test_an_abandoned_iteration_gives_its_subscription_back(
-    nodes: list[Node], cluster: Cluster, arguments: Arguments
-) -> None:
-    cluster.events.append({"cursor": "1.0", "kind": "stage"})
-    with Client(nodes[0].url, **arguments) as client:
-        events: Iterator[Any] = client.events(since="0.0")
-        for _event in events:
-            break
-        del events
-    assert cluster.unsubscribed == ["s1"]
 
 
 def test_nothing_secret_is_shown(connect: Connect, nodes: list[Node], arguments: Arguments) -> None:

@@ -24,6 +24,7 @@ from tiebeam import (
 )
 from tiebeam._protocol import (
     ATTEMPT_S,
+    FIRST_ATTEMPT_S,
     HOPS_MAX,
     PAUSE_MAX_S,
     Call,
@@ -390,9 +391,8 @@ def test_answers_that_are_none(reply: Reply, error: type[Exception]) -> None:
 
 def test_a_hanging_member_does_not_use_up_a_read_s_time() -> None:
     bench = Bench(timeout_s=60)
-    assert bench.begin(read()).answer_s == ATTEMPT_S
-    waiting = Call("job_wait", ["11.1", 25], Resend.FREELY, wait_s=25)
-    assert bench.begin(waiting).answer_s == 25 + ATTEMPT_S
+    assert bench.begin(read()).answer_s == FIRST_ATTEMPT_S
+    assert bench.answer(CUT, spend=FIRST_ATTEMPT_S).answer_s == ATTEMPT_S
     assert bench.begin(once()).answer_s == 60
     assert bench.answer(REFUSED, spend=59.5).answer_s == pytest.approx(0.5)
 
@@ -400,12 +400,47 @@ def test_a_hanging_member_does_not_use_up_a_read_s_time() -> None:
 def test_a_member_that_hangs_while_it_waits_leaves_the_next_one_time_to_wait() -> None:
     bench = Bench(timeout_s=30)
     request = bench.begin(Call("job_wait", ["11.1", 25], Resend.FREELY, wait_s=25))
-    for _ in range(2):
-        assert request.answer_s == 25 + ATTEMPT_S
+    for attempt_s in (FIRST_ATTEMPT_S, ATTEMPT_S, ATTEMPT_S):
+        assert request.answer_s == 25 + attempt_s
         request = bench.answer(CUT, spend=request.answer_s)
     assert request.answer_s == pytest.approx(25 + 6, abs=0.1)
     with pytest.raises(Unreachable):
         bench.answer(CUT, spend=request.answer_s)
+
+
+def test_a_silent_member_is_left_early_and_the_next_has_the_whole_timeout() -> None:
+    bench = Bench(timeout_s=10)
+    first = bench.begin(start())
+    second = bench.answer(CUT, spend=first.answer_s)
+    assert (first.answer_s, second.url, second.answer_s) == (FIRST_ATTEMPT_S, f"{B}/", 10)
+    bench.finish(ok(second))
+    assert bench.begin(start()).answer_s == FIRST_ATTEMPT_S, "patience lasts for one call"
+
+
+def test_only_silence_makes_a_call_patient() -> None:
+    bench = Bench(timeout_s=60)
+    bench.begin(read())
+    for outcome, seconds in ((CUT, 1), (REFUSED, 5), (NO_MASTER, 1)):
+        assert bench.answer(outcome, spend=seconds).answer_s == FIRST_ATTEMPT_S
+
+
+def test_a_job_that_computes_for_long_has_that_time_when_it_is_repeated() -> None:
+    bench = Bench(timeout_s=30)
+    first = bench.begin(Call("job_exec", ["x", {}], Resend.FREELY, wait_s=4, work_s=25))
+    assert first.answer_s == 4 + FIRST_ATTEMPT_S
+    assert bench.answer(CUT, spend=first.answer_s).answer_s == 25 + ATTEMPT_S
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "[::1]", "localhost"])
+def test_the_only_member_is_not_left_early(host: str) -> None:
+    bench = Bench(f"https://{host}:20003", timeout_s=30)
+    assert bench.begin(read()).answer_s == ATTEMPT_S
+    bench.protocol.members.learn([B])
+    assert bench.begin(read()).answer_s == FIRST_ATTEMPT_S
+
+
+def test_one_name_may_stand_for_several_members() -> None:
+    assert Bench(A).begin(read()).answer_s == FIRST_ATTEMPT_S
 
 
 def test_steps_show_no_secrets() -> None:
