@@ -167,7 +167,6 @@ class Waiters:
             "async config_watch": clients.in_asyncio(lambda own: own.config_watch(path, "blue")),
             "tiebeam config get": clients.cli("config", "get", "--wait", path, read=str.strip),
         }
-        # The stream lives on, so that the end of its subscription is no part of the wait.
         self._stream = clients.python().events(**changes)
         self._events = {
             "events": beside(revisions, (event.revision for event in self._stream)),
@@ -184,12 +183,13 @@ class Waiters:
             "tiebeam command run": clients.cli(*gates[3].words),
         }
         self._calls = self._watches | self._events | self._jobs
+        self.count = len(self._calls)
 
         def all_wait():
             ended = {name: call for name, call in self._calls.items() if call.done()}
             assert not ended, outcomes(ended)
             is_running = all(gate.runs() for gate in gates)
-            return is_running and sleepers(cluster, master) >= len(self._calls)
+            return is_running and sleepers(cluster, master) >= self.count
 
         wait_for("all calls wait", all_wait)
 

@@ -133,7 +133,8 @@ def test_a_cut_off_master_does_not_confirm_a_value_when_a_watch_times_out(cluste
 def test_waiting_calls_end_on_a_former_master_and_clients_move_on(cluster, clients, fault):
     old, *others = cluster.roles()
     waiters = Waiters(clients, others[0])
-    asleep = sleepers(cluster, old)
+    # A client may be between two polls just now.
+    asleep = max(sleepers(cluster, old), waiters.count)
     gate, path = Gate(clients.folder, others[0]), new_path()
     job = cluster.start("command_run", gate.params)
     digest = cluster.client.call("events", [{"path": path, "known": ""}])[0]["digest"]
