@@ -55,7 +55,34 @@ def assert_edit_changes_nothing(page, cluster, path):
     before = cluster.client.config_get(path)
     edit(page, path)
     preview_and_start(page)
-    assert cluster.client.config_get(path) == before
+    # Python takes 1.0 for 1, and their texts differ.
+    assert repr(cluster.client.config_get(path)) == repr(before)
+
+
+@pytest.mark.parametrize(
+    "value", [1.0, [50.0, 2, {"a": -3.0}, 1e18], pytest.param(1e18, marks=pytest.mark.long)]
+)
+def test_an_unchanged_edit_and_a_second_run_keep_a_float(page, cluster, value):
+    path = "app/floats"
+    job = wait_for_record(cluster, cluster.client.config_set(path, value).job_id)
+    edit(page, f"config/{path}")
+    preview_and_start(page)
+    assert repr(cluster.client.config_get(path)) == repr(value)
+    cluster.client.config_delete(path)
+    visit(page, f"jobs/{job}")
+    button(page, "Run again").click()
+    preview_and_start(page)
+    assert repr(cluster.client.config_get(path)) == repr(value)
+
+
+def test_a_float_is_shown_and_typed_as_one(page, cluster):
+    cluster.client.config_set("app/shown", {"count": 2, "ratio": 1.0})
+    visit(page, "config/app/shown")
+    expect(card(page, "Values").locator("code")).to_have_text(["2", "1.0"])
+    button(row(card(page, "Values"), "count"), "Edit").click()
+    fill(page, value="2.0")
+    preview_and_start(page)
+    expect(page.locator(".change")).to_have_text("app/shown/count 2 → 2.0")
 
 
 @pytest.mark.long
@@ -160,7 +187,7 @@ def test_axe_finds_nothing_in_a_failed_rollout(page, rollouts, node_modules):
 
 @pytest.mark.parametrize("state", ["active", "paused"])
 def test_an_unchanged_edit_keeps_a_schedule(page, cluster, state):
-    params = {"path": "app/due", "value": [*TEXTS, 2**63 - 1, 1e-7, None, {"no": "no"}]}
+    params = {"path": "app/due", "value": [*TEXTS, 2**63 - 1, 1e-7, 1.0, None, {"no": "no"}]}
     cluster.output("schedule_add", LEAP_DAY, name=state, job="config_set", params=params)
     if state == "paused":
         cluster.output("schedule_pause", name=state)
