@@ -382,7 +382,10 @@ impl Client {
         let params = json!([job]);
         let (reply, lost) = match self.call("job_cancel", params.clone(), false).await {
             Err(lost) if lost.code() == Some(ErrorCode::OutcomeUnknown) => {
-                (self.call_idempotent("job_cancel", params).await?, Some(lost))
+                match self.call_idempotent("job_cancel", params).await {
+                    Ok(reply) => (reply, Some(lost)),
+                    Err(_) => return Err(lost),
+                }
             }
             reply => (reply?, None),
         };

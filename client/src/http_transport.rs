@@ -26,8 +26,9 @@ pub(crate) const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// A body up to this size fits into the receive window of a node that does not read.
 const SMALL_BYTES_MAX: usize = 16 << 10;
 /// A connection with an open call gets an HTTP/2 ping after this much silence.
-const PING_INTERVAL: Duration = Duration::from_secs(5);
-const PING_TIMEOUT: Duration = Duration::from_millis(2500);
+const PING_INTERVAL: Duration = Duration::from_secs(4);
+/// After two seconds without packets, TCP needs up to 3.4 s to deliver a ping.
+const PING_TIMEOUT: Duration = Duration::from_millis(3750);
 /// The `User-Agent` header, which the daemon records.
 pub(crate) const USER_AGENT: &str = concat!("tiebeam/", env!("CARGO_PKG_VERSION"));
 

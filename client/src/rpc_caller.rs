@@ -309,10 +309,10 @@ impl RetryingRpcSender {
         }
     }
 
-    /// A missed ping is a reason to try another node, but not to give up the only one sooner.
+    /// A missed ping is a reason to try another node, but not to give up sooner.
     fn start_of_retries(&self, call: &OutgoingRpcCall<'_>, first: &Error) -> Instant {
         let now = Instant::now();
-        if is_ping_timeout(first) && self.roster.failover_order().len() == 1 {
+        if is_ping_timeout(first) {
             let patience = self.timeouts.response_timeout.saturating_add(call.server_wait);
             return now.checked_add(patience).unwrap_or(now);
         }

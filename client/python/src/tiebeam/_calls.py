@@ -7,6 +7,7 @@ is retried after a lost response unless its docstring says otherwise.
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import hashlib
 import json
 import math
@@ -40,6 +41,8 @@ WORK_S = 25
 """A job without commands, such as a long search, is computed before `job_exec` answers."""
 TRANSFER_WAIT_S = 600
 """A node may first have to verify a large file, or to copy it to other nodes."""
+_MAY_END_LOGIN = ("user_passwd", "user_modify", "user_delete")
+"""After these jobs the caller may be unable to fetch the result with a second call."""
 _NO_DEFAULT = object()
 _MISSING_PATH = "there is nothing at "
 """The start of the error with which `config_get` fails for a path that does not exist."""
@@ -144,7 +147,11 @@ class Calls(HistoryCalls):
         answer, key = yield from self._submit("job_exec", job, params, options, wait_s)
         result = JobResult.from_wire(answer)
         if not result.finished:
+            # Only the answer of `job_exec` has the warnings about the parameters.
+            early = result.warnings
             result = yield from self._await_result(result, end, key)
+            late = [it for it in early if it not in result.warnings]
+            result = dataclasses.replace(result, warnings=(*result.warnings, *late))
             if result.finished and job == "config_get" and params and params.get("reveal"):
                 # Only the answer of `job_exec` has the secrets.
                 again = {**options, "request_id": key}
@@ -464,7 +471,8 @@ class Calls(HistoryCalls):
             call = Call(method, [job, kwargs], Resend.FREELY, request_id=key)
             if wait_s is not None:
                 call.work_s = wait_s
-                call.wait_s = kwargs["wait_s"] = min(wait_s, POLL_S)
+                poll_s = WORK_S if job in _MAY_END_LOGIN else POLL_S
+                call.wait_s = kwargs["wait_s"] = min(wait_s, poll_s)
             try:
                 return (yield from self.protocol.run(call)), key
             except errors.Conflict as conflict:

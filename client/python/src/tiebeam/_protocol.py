@@ -65,7 +65,12 @@ LOST_MASTERS_MAX = 5
 LOST_MASTERS_TO_STOP_WAITING = 3
 """After this many, `job_exec` stops waiting. A job that is stored is then acknowledged at once."""
 
-_INCONCLUSIVE_ERRORS = (errors.Forbidden, errors.InternalError, errors.ProtocolError)
+_INCONCLUSIVE_ERRORS = (
+    errors.Forbidden,
+    errors.InternalError,
+    errors.LoginRequired,
+    errors.ProtocolError,
+)
 """Errors that leave the outcome of an earlier attempt unknown. That attempt may have created a job,
 and the job may even have revoked the caller's permission.
 """
