@@ -14,7 +14,6 @@ use crate::cli::output::output_settings::print_stderr;
 use crate::cli::output::prompt;
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
-use tiebeam_proto::{ErrorCode, ResultObject};
 
 /// A change that is shown to the user before it is applied.
 pub(super) struct PreviewedConfigChange<'a> {
@@ -125,13 +124,13 @@ pub(super) fn last_change_revision(
     path: &str,
 ) -> Result<Value, CliError> {
     let params = params_without_nulls([("path", json!(path)), ("limit", json!(1))]);
-    let log = match run_job(session, "config_log", params, &StartOptions::default()) {
-        // A permit to write need not allow reading the log.
-        Err(CliError::Call(error)) if error.code() == Some(ErrorCode::Forbidden) => {
-            return Ok(Value::Null);
-        }
-        log => log?,
-    };
+    // A permit to write need not allow reading the log, and a denied call would be reported.
+    let question = json!({"job": "config_log", "params": params});
+    let right = session.client()?.exec("right_check", question, &StartOptions::volatile())?;
+    if right.result_output.is_some_and(|it| it["allowed"] == false) {
+        return Ok(Value::Null);
+    }
+    let log = run_job(session, "config_log", params, &StartOptions::default())?;
     Ok(log.result_output.map(|list| list[0]["revision"].clone()).unwrap_or_default())
 }
 
