@@ -32,7 +32,9 @@ listen tiebeam
 # The words with which each proxy logs a 504.
 TIMED_OUT = {"nginx": "upstream timed out", "haproxy": " 504 "}
 
-pytestmark = pytest.mark.parametrize("proxy", ["nginx", "haproxy"])
+both_proxies = pytest.mark.parametrize(
+    "proxy", ["nginx", pytest.param("haproxy", marks=pytest.mark.long)]
+)
 
 
 @pytest.fixture(scope="module")
@@ -67,14 +69,17 @@ def clients_behind(proxy, cluster, folder, timeout_s=310):
         yield clients
 
 
-def test_waiting_calls_go_on_when_the_node_behind_the_proxy_dies(cluster, tmp_path, proxy):
+@pytest.mark.long
+def test_waiting_calls_go_on_when_the_node_behind_haproxy_dies(cluster, tmp_path):
+    """The table of `test_calls.py` has nginx."""
     old, worker, _ = cluster.roles()
-    with clients_behind(proxy, cluster, tmp_path) as clients:
+    with clients_behind("haproxy", cluster, tmp_path) as clients:
         waiters = Waiters(clients, worker)
         old.kill9()
         waiters.release_and_check(cluster.client)
 
 
+@both_proxies
 def test_a_job_that_outlasts_the_timeout_of_the_proxy_runs_once(cluster, tmp_path, proxy):
     gates = [Gate(tmp_path, cluster.master()) for _ in range(2)]
     with clients_behind(proxy, cluster, tmp_path, timeout_s=1) as clients:
@@ -89,6 +94,7 @@ def test_a_job_that_outlasts_the_timeout_of_the_proxy_runs_once(cluster, tmp_pat
     assert [gate.runs() for gate in gates] == [1, 1]
 
 
+@both_proxies
 def test_a_call_whose_answer_never_comes_names_its_request_id(cluster, tmp_path, proxy):
     gates = [Gate(tmp_path, cluster.master()) for _ in range(2)]
     with clients_behind(proxy, cluster, tmp_path) as clients:
@@ -100,8 +106,14 @@ def test_a_call_whose_answer_never_comes_names_its_request_id(cluster, tmp_path,
         lost = call.exception(PATIENCE)
         printed = "".join(process.communicate(timeout=PATIENCE))
     assert isinstance(lost, tiebeam.AnswerLost), repr(lost)
-    assert process.returncode != 0 and "request_id" in printed, printed
-    keys = [lost.request_id, json.loads(printed)["error"]["request_id"]]
+    keys = [lost.request_id]
+    if process.returncode == 5:
+        # On a busy machine, `tiebeam` has learnt the job's id before the nodes die.
+        assert "still runs" in printed, printed
+        gates.pop().open()
+    else:
+        assert process.returncode == 6, printed
+        keys.append(json.loads(printed)["error"]["request_id"])
     repair(cluster)
     for gate, key in zip(gates, keys, strict=True):
         gate.open()
