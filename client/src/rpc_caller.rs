@@ -522,7 +522,10 @@ fn is_transient_error(error: &Error, call: &OutgoingRpcCall<'_>) -> bool {
     match error {
         Error::Rpc(error) => match error.code {
             ErrorCode::NoMaster => true,
-            ErrorCode::OutcomeUnknown => error.retryable && call.repeatable,
+            // A follower before 0.1.5 does not know that a poll with a filter can be repeated.
+            ErrorCode::OutcomeUnknown => {
+                call.repeatable && (error.retryable || call.method == "events")
+            }
             _ => false,
         },
         _ => false,

@@ -376,6 +376,8 @@ class Protocol:
             if isinstance(error, errors.OutcomeUnknown):
                 call.uncertain = True
                 _count_lost_master(call, errors.MemberFailure(member, error.name))
+                # A follower before 0.1.5 does not know that a poll with a filter can be repeated.
+                error.retryable |= call.method == "events" and call.resend is Resend.FREELY
             # The node reports in `retryable` whether a retry is safe.
             if isinstance(error, errors.RpcError) and error.retryable:
                 return _FailedAttempt(member, error.name, _retry_after_s(reply), refusal=error)
