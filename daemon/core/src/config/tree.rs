@@ -17,6 +17,7 @@ mod error;
 mod json_merge_patch;
 mod number_types;
 mod redacted;
+mod sealed;
 mod snapshot_format;
 
 use super::path::{ConfigPath, can_round_trip_json};
@@ -26,9 +27,10 @@ use imbl::ordmap::DiffItem;
 pub use json_merge_patch::merge_patch;
 pub(crate) use redacted::Redacted;
 use redacted::redact;
+pub use sealed::{encode_sealed_secret, sealed_ciphertext, sealed_secret_digest};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 use sha2::{Digest, Sha256};
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
@@ -204,24 +206,6 @@ impl TreeNode {
             TreeNode::Leaf(_) => None,
         }
     }
-}
-
-/// The secret's digest, if `value` is an encrypted (sealed) secret.
-pub fn sealed_secret_digest(value: &Value) -> Option<&str> {
-    let object = value.as_object().filter(|object| object.len() == 1)?;
-    object.get(SEALED)?.as_array()?.get(1)?.as_str()
-}
-
-/// The ciphertext, if `value` is a sealed secret.
-pub fn sealed_ciphertext(value: &Value) -> Option<&str> {
-    let object = value.as_object().filter(|object| object.len() == 1)?;
-    object.get(SEALED)?.as_array()?.first()?.as_str()
-}
-
-/// Builds the JSON form in which an encrypted (sealed) secret is stored, from its ciphertext and
-/// its digest.
-pub fn encode_sealed_secret(text: &str, digest: &str) -> Value {
-    json!({ SEALED: [text, digest] })
 }
 
 impl MapNode {
@@ -643,6 +627,7 @@ fn replace_subtree(
 mod tests {
     use super::*;
     use serde_json::Map;
+    use serde_json::json;
 
     fn p(text: &str) -> ConfigPath {
         ConfigPath::parse(text).unwrap()
