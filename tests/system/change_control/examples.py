@@ -1,7 +1,8 @@
 """Plans and applies the first example of a job's declaration.
 
 To add a job, name it in a test's `@covers`, and call `Examples.change` for the kind `modify`, or
-`Examples.act` and `Examples.stale` for the kind `act`.
+`Examples.act` and `Examples.stale` for the kind `act`. For the kind `read`, name it in `@holds`,
+and call `Examples.read`. Each output is compared with the released ones: see `lab/outputs.py`.
 """
 
 import contextlib
@@ -10,16 +11,20 @@ import functools
 
 import tiebeam
 
-from lab.cluster import PATIENCE
+from lab.cluster import PATIENCE, wait_for
+from lab.outputs import compare, holds, job_of
 
 EXAMPLES, KIND = 6, 7
 
 
 class Coverage:
-    """The jobs of one kind that a file's tests promise to check, and those that they checked."""
+    """The jobs of one kind that a file's tests promise to check, and those that they checked.
 
-    def __init__(self, kind):
-        self.kind = kind
+    The examples of the jobs in `failing` do not end ok, so other tests hold their outputs.
+    """
+
+    def __init__(self, kind, failing=()):
+        self.kind, self.failing = kind, failing
         self.promised, self.applied, self.binding, self.stale = set(), set(), set(), set()
         self.faults = []
 
@@ -36,7 +41,7 @@ class Coverage:
                 assert not (left := set(jobs) - self.applied), f"not applied: {left}"
                 assert not (left := set(jobs) & self.binding - self.stale), f"never stale: {left}"
 
-            return checked
+            return holds(*(job for job in jobs if job not in self.failing))(checked)
 
         return decorate
 
@@ -52,7 +57,7 @@ class Coverage:
 class Examples:
     """`observe()` returns what jobs may change outside the configuration."""
 
-    def __init__(self, cluster, coverage, observe=lambda: None):
+    def __init__(self, cluster, coverage=None, observe=lambda: None):
         self.cluster, self.client = cluster, cluster.client
         self.coverage, self.observe = coverage, observe
         self._overrides = {}
@@ -62,12 +67,30 @@ class Examples:
         self._overrides |= dict.fromkeys(jobs, params)
 
     def params(self, job):
-        example = self.client.call("job_desc", [job])[1][EXAMPLES][0]
+        example = next(iter(self.client.call("job_desc", [job])[1][EXAMPLES]), {})
         return example | self._overrides.get(job, {})
 
-    def run(self, job, **more):
+    def run(self, job, /, **more):
         """Runs the example without a plan, to prepare another."""
         return self.cluster.exec(job, self.params(job), **more).check()
+
+    def read(self, subject, until=None, **more):
+        """Compares and returns the example's output, once `until(output)` holds."""
+
+        def look():
+            output = self.run(job_of(subject), **more).output
+            # The comparison names a lost key together with its job.
+            with contextlib.suppress(KeyError):
+                if until and not until(output):
+                    return None
+            return [output]
+
+        [output] = wait_for(f"a full output of {subject}", look)
+        return compare(subject, output)
+
+    def read_each(self, jobs):
+        for job in jobs.split():
+            self.read(job)
 
     def change(self, job, has_effect=None):
         """Applies one of two plans, which makes the other stale unless the diff is empty.
@@ -77,6 +100,7 @@ class Examples:
         planned, spare = self._plan(job), self._plan(job)
         config, observed = self._state()
         result = self._apply(job, planned).check()
+        compare(job, result.output)
         diff, change = planned.plan["diff"], self.client.info(result.job_id).get("change", [])
         self._expect(job, "the change", _comparable(change), _comparable(diff))
         self._expect(job, "the configuration", self._state()[0], _patched(config, change))
@@ -94,6 +118,7 @@ class Examples:
         planned = self._plan(job)
         result = self._apply(job, planned, while_running)
         assert result.name == outcome, f"{job}: {result} {result.output}"
+        compare(job, result.output)
         acted_on = {
             "nodes": sorted({int(node) for node in nodes(result)}) if nodes else [],
             "devices": sorted(devices(result)) if devices else [],

@@ -21,13 +21,14 @@ from lab import databases
 from lab.bmcs import Idrac, image_bytes
 from lab.cluster import PASSWORD, PORT, need, own_address, wait_for
 from lab.fleet import names_in
+from lab.outputs import holds
 from lab.receiver import Receiver
 from lab.site import open_site
 from lab.vcenter import open_vcenter
 
-coverage = Coverage("act")
-covers = coverage.covers
 SERVICE_JOBS = ("service_start", "service_restart", "service_stop")
+coverage = Coverage("act", failing=(*SERVICE_JOBS, "node_add"))
+covers = coverage.covers
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -165,6 +166,31 @@ def test_power(examples, site):
     examples.act("device_reboot", devices=changed(examples.observe))
 
 
+@holds("device_list", "device_list groups", "device_status", "device_event_log")
+@holds("firmware_status", "firmware_update plan", "firmware_snapshot_create images")
+def test_reads_of_a_device(examples, site):
+    fields = {"groups": ["web"], "labels": {"rack": "r1"}}
+    bmc = site.machine("shown", fields, model="R3", targets={"BIOS": "1.0"})
+    bmc.log_event("Fan 3 has stopped.", "Critical")
+    for version in ("1.0", "2.0"):
+        site.image("BIOS", version, model="R3")
+    examples.read("device_event_log", device="shown")
+    examples.read("firmware_status")
+    examples.read("firmware_update plan")
+    examples.read("firmware_snapshot_create images", name="september")
+    examples.read("device_list", details=True)
+    examples.read("device_list groups", by="group")
+    bmc.host.lose_power()
+    examples.override("device_power", "device_hold", "device_release", devices="shown")
+    examples.run("device_power")
+    examples.run("device_hold")
+    advice = {"what": "advice", "name": "ask"}
+    examples.run("device_define", **advice, **{"as": {"when": {"power": "on"}, "say": "Ask."}})
+    examples.read("device_status", lambda it: it["rows"][0]["power"] == "on", devices="shown")
+    examples.run("device_undefine", **advice)
+    examples.run("device_release")
+
+
 @covers("device_run")
 def test_a_program(examples, site, tmp_path):
     def define(timeout_s):
@@ -204,6 +230,7 @@ def test_all_devices(examples, site):
 
 
 @covers("firmware_image_load", "firmware_flash")
+@holds("firmware_image_load again")
 def test_an_image(examples, site):
     cluster, image = site.cluster, "r750-bios-1.15.2"
     site.machine("web-04", model="R750", targets={"BIOS": "1.0"})
@@ -213,6 +240,7 @@ def test_an_image(examples, site):
     fields = {"component": "bios", "version": "1.15.2", "fits": fits}
     examples.override("firmware_image_load", image=image, fields=fields, **{"from": "bios.bin"})
     assert examples.act("firmware_image_load").output["added"] == [image]
+    examples.read("firmware_image_load again")
     cluster.output("device_hold", devices="web-04", why="new firmware")
     with examples.stale("firmware_flash"):
         cluster.output("firmware_image_set", image=image, fields={"tags": ["tested"]})
@@ -344,6 +372,7 @@ def shop(tmp_path):
 @covers("db_create", "db_configure", "db_switchover", "db_failover", "db_restart", "db_stop")
 @covers("db_suspend_nodes", "db_resume_nodes", "db_reset", "db_start", "db_delete")
 @covers("st_volume_create", "st_volume_delete")
+@holds("db_info suspended")
 def test_the_life_of_a_database(shop):
     examples, cluster, everywhere = shop.examples, shop.cluster, {11, 12, 13}
     examples.act("st_volume_create", nodes=changed(shop.volume_folders))
@@ -361,6 +390,7 @@ def test_the_life_of_a_database(shop):
     ]:
         database.wait_complete()
         shop.check(job, nodes)
+    examples.read("db_info suspended", lambda info: info["problems"])
     shop.check("db_resume_nodes", [13])
     database.wait_complete()
     shop.check("db_stop", everywhere)
@@ -376,6 +406,8 @@ def test_the_life_of_a_database(shop):
 
 @covers("db_backup_start", "db_backup_abort", "db_backups_delete", "db_restore")
 @covers("db_backup_change_expiration", "db_import")
+@holds("db_list", "db_state", "db_info backups")
+@holds("db_backup_list", "db_backup_progress", "remote_volume_state")
 def test_backups(shop):
     examples, cluster = shop.examples, shop.cluster
     shop.site.add_directory_store()
@@ -383,6 +415,10 @@ def test_backups(shop):
     database = databases.Database(shop.site, "shop", examples.run("db_create").output)
     database.wait_complete()
     shop.check("db_backup_start")
+    examples.read_each("db_list db_state db_backup_list db_backup_progress remote_volume_state")
+    examples.run("db_backup_add_schedule", enabled=False)
+    examples.read("db_info backups")
+    examples.run("db_backup_remove_schedule")
     [first] = database.backups()
     second = database.back_up()
     examples.override("db_backup_change_expiration", backup_files=first["path"])
@@ -407,12 +443,13 @@ def test_backups(shop):
 
 
 @covers("db_add_reserve_nodes", "db_remove_reserve_nodes", "db_enlarge")
+@holds("db_info reserve")
 def test_a_reserve(shop):
     shop.examples.run("st_volume_create", nodes=[11, 12])
     created = shop.examples.run("db_create", nodes=[11, 12], num_active_nodes=2)
     databases.Database(shop.site, "shop", created.output).wait_complete()
     shop.check("db_add_reserve_nodes")
-    assert shop.info()["nodes"]["reserve"] == ["n13"]
+    assert shop.examples.read("db_info reserve")["nodes"]["reserve"] == ["n13"]
     shop.check("db_remove_reserve_nodes")
     assert shop.info()["nodes"]["reserve"] == []
     shop.examples.run("db_add_reserve_nodes")

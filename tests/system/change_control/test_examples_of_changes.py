@@ -12,8 +12,10 @@ from change_control.examples import Coverage, Examples
 from lab import databases
 from lab.cluster import Node, lacking, own_address, wait_for
 from lab.neighbour import certificate
+from lab.outputs import compare, holds
 from lab.plugins import EXAMPLES
 from lab.site import open_site
+from lab.slapd import group_dn, open_slapd
 
 coverage = Coverage("modify")
 covers = coverage.covers
@@ -47,9 +49,14 @@ def test_every_job_has_a_case(cluster):
 
 @covers("config_set", "config_merge", "config_undo", "config_rollback", "config_delete")
 @covers("config_schema_set")
+@holds("config_blame", "config_diff", "config_log", "config_wait")
 def test_values(examples):
     first = examples.change("config_set")
     examples.override("config_undo", revision=examples.change("config_merge").revision)
+    examples.read("config_blame")
+    examples.read("config_diff", **{"from": first.revision})
+    examples.read("config_wait", revision=first.revision)
+    examples.read("config_log", path="app/web", limit=1)
     examples.change("config_undo")
     examples.run("config_merge")
     examples.override("config_rollback", revision=first.revision)
@@ -83,46 +90,73 @@ def test_settings_and_feeds(examples):
 
 
 @covers("group_create", "group_delete", "user_create", "user_passwd", "user_modify", "user_delete")
+@holds("user_info", "user_list", "group_info", "group_list", "right_check", "right_check refused")
 def test_users_and_groups(examples, cluster):
     change_each(examples, "group_create group_delete user_create user_passwd")
-    cluster.output("user_modify", username="alice", login_enabled=True)
+    lists = {"additional_groups": ["monitor"], "authorized_keys": ["ssh-ed25519 AAAA alice"]}
+    cluster.output("user_modify", lists, username="alice", login_enabled=True)
+    examples.read_each("user_info user_list group_list right_check")
+    examples.read("group_info", groupname="monitor")
+    examples.read("right_check refused", username="alice")
     change_each(examples, "user_modify user_delete")
 
 
 @covers("user_ldap_set", "user_ldap_remove", "user_oidc_set", "user_oidc_remove")
 def test_sign_on(examples):
     examples.override("user_ldap_set", urls=[f"ldaps://{own_address()}"])
+    examples.override("user_oidc_set", issuer=f"https://{own_address()}/realms/staff")
     change_each(examples, "user_ldap_set user_ldap_remove user_oidc_set user_oidc_remove")
 
 
+@holds("user_ldap_test")
+def test_a_directory(examples, cluster, tmp_path):
+    with open_slapd(tmp_path) as slapd:
+        groups = {"exaadm": [group_dn("ops")], "exausers": [group_dn("gone")]}
+        cluster.output("user_ldap_set", slapd.settings(groups=groups))
+        examples.read("user_ldap_test", username=slapd.person("ops"))
+        examples.run("user_ldap_remove")
+
+
 @covers("cluster_apply")
+@holds("cluster_diff")
 def test_a_definition(examples):
+    # The diff has `old` only if the definition replaces something.
+    examples.run("config_set", value=80)
+    examples.read("cluster_diff")
     examples.change("cluster_apply")
 
 
 @covers("bucket_add", "bucket_modify", "file_put", "file_delete", "bucket_delete")
+@holds("bucketfs_info", "bucketfs_list", "file_get", "file_list")
 def test_buckets_and_files(examples, cluster):
     change_each(examples, "bucket_add bucket_modify")
     examples.observe = lambda: cluster.output("file_list", path="models")
-    change_each(examples, "file_put file_delete")
+    examples.change("file_put")
+    examples.read_each("bucketfs_info bucketfs_list file_get file_list")
+    examples.change("file_delete")
     examples.observe = lambda: None
     examples.change("bucket_delete")
 
 
 @covers("plugin_add", "plugin_remove")
+@holds("plugin_info", "plugin_list")
 def test_plugins(examples, cluster):
     cluster.cli("plugin", "add", EXAMPLES / "disk")
     change_each(examples, "plugin_remove plugin_add")
+    examples.read_each("plugin_info plugin_list")
     examples.run("plugin_remove")
 
 
 @covers("template_set", "template_remove", "token_create", "token_revoke")
+@holds("token_list")
 def test_templates_and_tokens(examples, cluster):
     examples.override("template_set", auto=False)
     change_each(examples, "template_set template_remove")
     examples.override("token_create", "token_revoke", username="admin")
     examples.observe = lambda: cluster.output("token_list")
-    change_each(examples, "token_create token_revoke")
+    examples.change("token_create")
+    examples.read("token_list")
+    examples.change("token_revoke")
 
 
 @covers("schedule_add", "schedule_pause", "schedule_resume", "schedule_remove")
@@ -150,18 +184,25 @@ def test_devices(examples):
 
 
 @covers("permit_issue", "permit_revoke")
+@holds("permit_list")
 def test_permits(examples, cluster):
     cluster.user("bob", "exausers")
     cluster.output("device_set", devices="lent", address=own_address(), labels={"rack": "r1"})
     examples.observe = lambda: cluster.output("permit_list")
     examples.override("permit_revoke", permit=examples.change("permit_issue").output["permit"])
+    examples.read("permit_list")
     examples.change("permit_revoke")
 
 
 @covers("remote_volume_add", "remote_volume_remove", "vcenter_set", "vcenter_remove")
+@holds("remote_volume_info", "remote_volume_list", "remote_volume_list_details")
 def test_servers_of_others(examples, cluster):
-    examples.override("remote_volume_add", url=f"https://{own_address()}/fw")
+    cluster.output("credential_set", name="s3", user="ops", secret="of-the-bucket")
+    optional = {"credential": "s3", "region": "here", "authority": cluster.ca_file.read_text()}
+    examples.override("remote_volume_add", url=f"https://{own_address()}/fw", **optional)
     added = examples.change("remote_volume_add").output
+    examples.read("remote_volume_info", remote_volume_name=added["name"])
+    examples.read_each("remote_volume_list remote_volume_list_details")
     examples.override("remote_volume_remove", remote_volume_name=added["name"])
     examples.override("vcenter_set", address=own_address())
     cluster.output("credential_set", name="vc", user="ops", secret="of-the-vcenter")
@@ -169,17 +210,26 @@ def test_servers_of_others(examples, cluster):
 
 
 @covers("st_volume_increase_redundancy", "st_volume_decrease_redundancy")
+@holds("st_volume_info", "st_volume_list")
 def test_data_volumes(examples):
     examples.run("st_volume_create", size="512 MiB")
+    examples.read_each("st_volume_info st_volume_list")
     change_each(examples, "st_volume_increase_redundancy st_volume_decrease_redundancy")
 
 
 @covers("node_label", "node_modify", "node_suspend", "node_resume")
+@holds("node_list", "node_state", "node_wait_ready")
 def test_nodes(examples):
-    change_each(examples, "node_label node_modify node_suspend node_resume")
+    examples.run("node_label", nid=13)
+    change_each(examples, "node_label node_modify")
+    examples.read_each("node_list node_state node_wait_ready")
+    examples.run("node_suspend", nid=13)
+    change_each(examples, "node_suspend node_resume")
+    examples.run("node_resume", nid=13)
 
 
 @covers("node_token")
+@holds("node_add")
 def test_a_join_token(make_cluster):
     cluster = make_cluster()
 
@@ -190,8 +240,16 @@ def test_a_join_token(make_cluster):
 
     Examples(cluster, coverage).change("node_token", admits_a_node)
 
+    def additions():
+        return [row for row in cluster.output("config_log") if row["name"] == "node_add"]
+
+    [added] = wait_for("the record of node_add", additions)
+    compare("node_add", cluster.result(added["job"]).check().output)
+
 
 @covers("lock_release")
+@holds("lock_list in_doubt", "node_wait_offline", "cluster_info problems")
+@holds("config_wait timeout", "node_wait_offline timeout", "node_wait_ready timeout")
 def test_locks_in_doubt(examples, cluster):
     silent = next(node for node in reversed(cluster.nodes) if node is not cluster.master())
     silent.pause()
@@ -199,6 +257,16 @@ def test_locks_in_doubt(examples, cluster):
         params = {"service": "tiebeam-test-none", "nodes": [silent.id]}
         in_doubt = cluster.client.start("service_restart", params, deadline_s=10)
         assert cluster.result(in_doubt).name == "INDETERMINATE"
+        examples.read("lock_list in_doubt")
+        examples.read("node_wait_offline", nids=[silent.id])
+        examples.read("cluster_info problems")
+        revision = cluster.client.config_set("app/unpublished", True).revision
+        for job, params in {
+            "config_wait": {"revision": revision, "nodes": [silent.id], "timeout_s": 1},
+            "node_wait_offline": {"nids": [cluster.master().id], "timeout": 1},
+            "node_wait_ready": {"nids": [silent.id], "timeout": 1},
+        }.items():
+            compare(f"{job} timeout", cluster.exec(job, params).output)
         examples.observe = lambda: [lock["job"] for lock in cluster.output("lock_list")]
         examples.override("lock_release", job_id=in_doubt)
         examples.change("lock_release")

@@ -11,6 +11,7 @@ import tiebeam
 from lab.cluster import PASSWORD, wait_for
 from lab.databases import Writers, conda_postgres, paused, postgres_programs
 from lab.imports import RULES, SOURCE_PASSWORD, Import, open_source
+from lab.outputs import compare, holds
 from lab.records import wait_for_record
 
 
@@ -77,6 +78,7 @@ def test_the_dry_run_lists_all_obstacles_at_once(begin, site):
     assert not moving.folder().exists()
 
 
+@holds("db_import copy", "db_import finish")
 def test_no_commit_is_lost_under_writers(begin, site):
     limits = {"max_connections": 150, "max_wal_senders": 20}
     moving = begin("shop", site.nodes, wal_level="logical", work_mem="7MB", **limits)
@@ -91,11 +93,12 @@ def test_no_commit_is_lost_under_writers(begin, site):
     source.sql("alter system set archive_cleanup_command = 'false'")
     with Writers(shop) as writers:
         first = moving.call().check()
+        compare("db_import copy", first.output)
         for words in ["work_mem=7MB", "public.cache", "copied: feed", "postgres", "legacy"]:
             assert words in str(first.warnings)
         assert "keeps all new WAL" in str(first.warnings) and "behind" in first.output
         writers.wait_for_commit()
-        until = moving.finish().output["until"]
+        until = compare("db_import finish", moving.finish().output)["until"]
         writers.wait_for_commit()
     assert not writers.lost()
     print(f"until {until}: {len(writers.acknowledged)} commits, 0 lost")
