@@ -67,6 +67,8 @@ const PINNED: &str = "
         aab59ceaec4a6cfe5f9bf8150258b54f74a218f3f7773f2c94b1c048e2a723bd
     released/6808c253/metrics.txt
         5753437b40aa9d2e3d1cba125ec5b7c53731fd6fe1d56c00505777954e7440fa
+    released/6808c253/outputs.txt
+        12aa59595867e12b513b99f9dfc99d83cc45a9a5bdbdfff1bedbd147e12ac9a6
     released/6808c253/python.txt
         50ed6f49f29d46eb602be291ef71289ddf5047827bead945e0e2c7b007f839ac
     released/6808c253/routes.txt
