@@ -74,8 +74,8 @@ def test_a_change_that_waits_holds_up_no_other_path(cluster, admin, gate, name):
 def test_the_way_back_on_another_path_does_not_wait(cluster, admin, gate):
     holder = hold(cluster, gate, "shop_renumber")
     before = admin.config_get("app/mail")
-    for name, back in [("config_undo", 0), ("config_rollback", 1)]:
-        cluster.output(name, revision=change(admin, "app/mail/relay").revision - back)
+    for name, more, back in [("config_undo", {}, 0), ("config_rollback", {"path": "app/mail"}, 1)]:
+        cluster.output(name, more, revision=change(admin, "app/mail/relay").revision - back)
         assert admin.config_get("app/mail") == before
     assert stage(admin, holder) == "executed"
 
@@ -105,14 +105,15 @@ def test_a_rollback_that_waits_keeps_later_changes(cluster, admin, gate):
     newcomer.login()
 
 
-def test_a_rollback_follows_an_earlier_job_on_its_path(cluster, admin, gate):
-    good = admin.config_set("app/shop", {"port": "before"}).revision
+@pytest.mark.parametrize("path", ["app/shop", None])
+def test_a_rollback_follows_an_earlier_job_on_its_path(cluster, admin, gate, path):
+    good = admin.config_set("app/shop", {"port": f"before {path}"}).revision
     holder = hold(cluster, gate, "shop_renumber")
-    job = cluster.start("config_rollback", revision=good, path="app/shop")
+    job = cluster.start("config_rollback", revision=good, path=path)
     gate.open()
     assert cluster.result(holder).check().revision
     cluster.result(job).check()
-    assert admin.config_get("app/shop") == {"port": "before"}
+    assert admin.config_get("app/shop") == {"port": f"before {path}"}
 
 
 @pytest.mark.parametrize("dry_run", [False, True])

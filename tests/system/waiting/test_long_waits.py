@@ -39,11 +39,13 @@ def test_commands_wait_for_a_slot_and_a_rollout_passes_them():
 
         template.wait(template.change("two")).check()
         assert template.text(ending="loaded") == "two"
-        cluster.client.cancel(last)
-        assert cluster.result(last).name == "CANCELLED"
-        assert not cluster.client.info(last)["commands"]
+        late = cluster.user("robert", "exaadm").start("command_run", command | {"user": "root"})
+        wait_for("it waits too", lambda: "waiting" in cluster.client.info(late))
+        cluster.cli("cancel", "--waiting-of", "robert")
+        assert cluster.result(late).name == "CANCELLED"
+        assert not cluster.client.info(late)["commands"]
         gate.open()
-        assert {cluster.result(job).name for job in jobs if job != last} == {"OK"}
+        assert {cluster.result(job).name for job in jobs} == {"OK"}
 
 
 def test_a_job_gets_its_whole_time_after_a_long_wait(tmp_path_factory):
