@@ -439,6 +439,13 @@ def test_the_only_member_is_not_left_early(host: str) -> None:
     assert bench.begin(read()).answer_s == FIRST_ATTEMPT_S
 
 
+def test_a_master_behind_the_only_member_is_left_early() -> None:
+    bench = Bench("https://127.0.0.1:20003", timeout_s=30)
+    bench.begin(read())
+    moved = Reply(302, {"location": "https://127.0.0.2:20003/"}, b"")
+    assert bench.answer(moved).answer_s == FIRST_ATTEMPT_S
+
+
 def test_one_name_may_stand_for_several_members() -> None:
     assert Bench(A).begin(read()).answer_s == FIRST_ATTEMPT_S
 

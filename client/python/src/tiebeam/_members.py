@@ -46,11 +46,10 @@ class Members:
             urls = dict.fromkeys((*first, *self._urls, *self._learned))
             return sorted(urls, key=lambda url: url == self._failed)
 
-    def may_be_several(self) -> bool:
+    def has_other_than(self, url: str) -> bool:
         """Whether a call may reach another node. One name can stand for several."""
-        first, *others = self.in_order()
-        host = urlsplit(first).hostname or ""
-        return bool(others) or not (host == "localhost" or is_ip_address(host))
+        host = urlsplit(url).hostname or ""
+        return self.in_order() != [url] or not (host == "localhost" or is_ip_address(host))
 
     def claim_discovery(self, now: float) -> bool:
         """Whether node discovery is due. Returns true at most once per `LEARN_EVERY_S`."""

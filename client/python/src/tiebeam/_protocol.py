@@ -310,7 +310,7 @@ class Protocol:
             answer_s = min(left_s, ATTEMPT_S)
         answer_s += max(call.wait_s, call.work_s)
         first_s = call.wait_s + FIRST_ATTEMPT_S
-        is_shortened = first_s < answer_s and self._may_leave_early(call)
+        is_shortened = first_s < answer_s and self._may_leave_early(call, address)
         sent_at = self._monotonic()
         reply = yield Send(
             url=address,
@@ -326,9 +326,10 @@ class Protocol:
             call.is_patient = self._monotonic() - sent_at >= first_s
         return reply
 
-    def _may_leave_early(self, call: Call) -> bool:
-        is_cheap_to_repeat = call.resend is Resend.FREELY and not call.transfer
-        return is_cheap_to_repeat and not call.is_patient and self.members.may_be_several()
+    def _may_leave_early(self, call: Call, address: str) -> bool:
+        if call.resend is not Resend.FREELY or call.transfer or call.is_patient:
+            return False
+        return self.members.has_other_than(origin(httpx.URL(address)))
 
     def _on_send_failure(self, call: Call, member: str, failure: SendFailure) -> _FailedAttempt:
         self.members.avoid(member, is_silent=True)
