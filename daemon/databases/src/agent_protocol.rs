@@ -2,9 +2,9 @@
 //! Each message is one line of JSON. Fields may only be added.
 
 use crate::access_rules::Access;
-use crate::agent_rules::FREE_BYTES_MIN;
 use crate::backup_upgrade_node_requests::BackupRepositoryConnection;
 use crate::config::ResolvedDatabase;
+use crate::disk_space::FREE_BYTES_MIN;
 use crate::node_requests::DatabaseNodeSettings;
 use crate::wal_archive_state::WalArchiverStatus;
 use serde::{Deserialize, Serialize};
@@ -235,6 +235,8 @@ pub struct PostgresInstanceStatus {
     pub has_import: bool,
     /// Present on a primary that archives its WAL.
     pub archiver: Option<WalArchiverStatus>,
+    /// Whether a full disk has made the instance remove WAL that the archive may still lack.
+    pub lacks_unarchived_wal: bool,
 }
 
 impl PostgresInstanceStatus {

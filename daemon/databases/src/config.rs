@@ -2,7 +2,7 @@
 //! volume and database.
 
 use crate::access_rules::Access;
-use crate::server_parameters::{LIBRARIES, extra_libraries};
+use crate::server_parameters::{LIBRARIES, WAL_KEEP_SIZE, extra_libraries};
 use crate::size_units::parse_size;
 use crate::wal_archive_state::WalArchiveConfig;
 use serde::de::DeserializeOwned;
@@ -287,13 +287,27 @@ impl ResolvedDatabase {
     /// overridden by the user's parameters.
     pub fn tuning_parameters(&self) -> BTreeMap<String, String> {
         let memory_mib = parse_size(&self.config.memory).unwrap_or_default() >> 20;
-        let volume_mib = parse_size(&self.volume.size).unwrap_or_default() >> 20;
         let derived = [
             ("shared_buffers", memory_mib / 4),
             ("effective_cache_size", memory_mib * 3 / 4),
-            ("wal_keep_size", (volume_mib / 4).clamp(256, 16 << 10)),
+            (WAL_KEEP_SIZE, self.kept_wal_mib(1)),
         ];
         let derived = derived.map(|(name, mib)| (name.to_owned(), format!("{mib}MB")));
         derived.into_iter().chain(self.config.parameters.clone()).collect()
+    }
+
+    /// The parameters of the running instances. Databases that share a volume share its kept WAL.
+    pub fn instance_parameters(&self, databases_on_volume: u64) -> BTreeMap<String, String> {
+        let mut parameters = self.tuning_parameters();
+        if !self.config.parameters.contains_key(WAL_KEEP_SIZE) {
+            let mib = self.kept_wal_mib(databases_on_volume);
+            parameters.insert(WAL_KEEP_SIZE.to_owned(), format!("{mib}MB"));
+        }
+        parameters
+    }
+
+    fn kept_wal_mib(&self, databases_on_volume: u64) -> u64 {
+        let volume_mib = parse_size(&self.volume.size).unwrap_or_default() >> 20;
+        ((volume_mib / 4).max(256) / databases_on_volume.max(1)).clamp(64, 16 << 10)
     }
 }

@@ -9,8 +9,8 @@ use crate::agent_protocol::{
     ObservedPostgresInstance, ObservedPostgresInstances, PostgresInstanceRole,
     PostgresInstanceStatus,
 };
-use crate::agent_rules::FREE_BYTES_MIN;
 use crate::config::ResolvedDatabase;
+use crate::disk_space::FREE_BYTES_MIN;
 use crate::health::{Health, RunState};
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::database_failover::{

@@ -22,6 +22,7 @@ pub mod agent_rules;
 pub mod backup_catalog;
 pub mod backup_upgrade_node_requests;
 pub mod config;
+pub mod disk_space;
 pub mod failover_controller;
 pub mod health;
 pub mod import;

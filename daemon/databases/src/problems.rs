@@ -1,8 +1,9 @@
 //! Describes a database's problems for operators, each with its remedy.
 
 use crate::agent_protocol::{CatalogFindings, PostgresInstanceRole, PostgresInstanceStatus};
-use crate::agent_rules::{FREE_BYTES_MIN, replay};
+use crate::agent_rules::replay;
 use crate::config::{OWNER_ROLE, node_host};
+use crate::disk_space::{FREE_BYTES_MIN, WRITERS_BYTES};
 use crate::health::{Health, RunState};
 use crate::size_units::format_size;
 use tiebeam_core::State;
@@ -143,6 +144,17 @@ impl Health {
                 "there is no primary yet: {instances}; the election waits for the replay"
             );
         }
+        let lacks_room = |node: &u32| {
+            let disk = self.status(*node).and_then(|status| status.disk_bytes);
+            disk.is_some_and(|[free, _]| free < WRITERS_BYTES)
+        };
+        if missing.iter().all(lacks_room) {
+            return format!(
+                "there is no primary, and the disks of these instances are full: {}; free some \
+                 space, but remove nothing in pg_wal, and then DROP or TRUNCATE tables",
+                self.describe_instances(cluster, &missing)
+            );
+        }
         format!(
             "there is no primary, and these instances may have the newest commits: {}; bring them \
              back, or accept a loss with db_failover db_name: {} force: true",
@@ -155,7 +167,8 @@ impl Health {
         format!(
             "the primary {} is read-only, because its disk is nearly full: free some space, or \
              connect with psql 'postgresql://{OWNER_ROLE}@{}:{}/{}?sslmode=require', run SET \
-             default_transaction_read_only = off, and drop data",
+             default_transaction_read_only = off, and DROP or TRUNCATE tables; a DELETE needs \
+             more space",
             cluster.node_name(state.last),
             node_host(cluster, state.last).unwrap_or_default(),
             self.database.config.port,
@@ -342,6 +355,11 @@ fn instance_problems(status: &PostgresInstanceStatus) -> Vec<String> {
             format_size(status.replay_lag_bytes.unwrap_or(0)),
             replay::LATE_AFTER_MS / 1000
         ));
+    }
+    if status.lacks_unarchived_wal {
+        let text = "WAL that may not be archived was removed for lack of space, so a failover can \
+                    leave a gap in the archive: bring the store back, and free some space";
+        problems.push(text.to_owned());
     }
     if status.has_import {
         let text = "an import is open, and its slot keeps WAL on the source: run db_import with \

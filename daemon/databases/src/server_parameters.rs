@@ -40,6 +40,7 @@ const MANAGED: [&str; 33] = [
     "wal_sender_timeout",
 ];
 const LOG_DESTINATION: &str = "log_destination";
+pub const WAL_KEEP_SIZE: &str = "wal_keep_size";
 pub const LIBRARIES: &str = "shared_preload_libraries";
 /// Any other library needs the consent of each node's root.
 const PRELOADABLE_LIBRARIES: [&str; 2] = ["pg_stat_statements", "auto_explain"];

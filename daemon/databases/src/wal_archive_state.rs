@@ -2,13 +2,14 @@
 //! it.
 //!
 //! An archive holds an unbroken sequence of WAL. It ends if the database's contents are replaced,
-//! if backups move to another volume, or if the backup store is unreachable for too long. The next
+//! if backups move to another volume, or if the disk runs short while the store is away. The next
 //! backup begins a new archive.
 //!
 //! State has only the archive's name. The list of backups is in the store, as pgBackRest's
 //! annotations, so that another cluster can read it.
 
 use crate::config::ResolvedDatabase;
+use crate::disk_space;
 use crate::health::Health;
 use crate::size_units::parse_size;
 use serde::{Deserialize, Serialize};
@@ -40,12 +41,13 @@ pub struct WalArchiveConfig {
 #[serde(default)]
 pub struct WalArchiverStatus {
     pub waiting_segments: u64,
-    /// The number of unarchived WAL segments on the current primary's own timeline. Segments of
-    /// earlier timelines are not counted, because the former primary has already archived most of
-    /// them.
+    /// The number of unarchived WAL segments on the current primary's own timeline. A master
+    /// below feature level 22 ends an archive by it.
     pub own_waiting_segments: u64,
     /// The reason why no segment has been archived for a while.
     pub error: Option<String>,
+    /// Whether WAL after the newest backup is neither in the archive nor on this primary.
+    pub has_gap: bool,
 }
 
 /// A WAL segment, as its file name gives it.
@@ -78,13 +80,12 @@ impl ResolvedDatabase {
             .as_ref()
             .filter(|archive| archive.base == base && archive.ended.is_none())
     }
+}
 
-    /// The value of `wal_keep_size` in bytes. A number without a unit means megabytes.
-    fn wal_keep_bytes(&self) -> u64 {
-        let value = self.tuning_parameters().remove("wal_keep_size").unwrap_or_default();
-        let megabytes = value.parse::<u64>().ok().map(|count| count.saturating_mul(1 << 20));
-        megabytes.or_else(|| parse_size(&value)).unwrap_or_default()
-    }
+/// Reads a value of `wal_keep_size`. A number without a unit means megabytes.
+pub fn wal_keep_bytes(value: &str) -> u64 {
+    let megabytes = value.parse::<u64>().ok().map(|count| count.saturating_mul(1 << 20));
+    megabytes.or_else(|| parse_size(value)).unwrap_or_default()
 }
 
 impl Health {
@@ -93,18 +94,17 @@ impl Health {
     }
 
     /// The WAL archive that the master must stop using, if any. That is the case if the archive's
-    /// volume was deleted, or if archiving fails and the unarchived WAL exceeds `wal_keep_size`.
-    /// The primary keeps all unarchived WAL, so its disk would fill up. Standbys keep only
-    /// `wal_keep_size` of WAL, so a failover would lose the rest of the backlog anyway.
+    /// volume was deleted, or if archiving fails and the primary's disk runs short.
     pub fn wal_archive_to_abandon(&self) -> Option<&WalArchiveConfig> {
         if self.database.lacks_archive_volume {
             return self.database.active_wal_archive();
         }
         let archiver = self.archiver_status().filter(|archiver| archiver.error.is_some())?;
-        let waiting_bytes = archiver.own_waiting_segments * SEGMENT_BYTES;
-        self.database
-            .active_wal_archive()
-            .filter(|_| waiting_bytes > self.database.wal_keep_bytes())
+        let [free_bytes, _] = self.primary()?.1.disk_bytes?;
+        if !disk_space::must_end_archive(free_bytes, archiver.waiting_segments * SEGMENT_BYTES) {
+            return None;
+        }
+        self.database.active_wal_archive()
     }
 
     /// The reason why the WAL of a database that has backups is not being archived.
@@ -124,6 +124,12 @@ impl Health {
             self.archiver_status()
         {
             return Some(format!("{waiting_segments} WAL segments wait for {volume}: {error}"));
+        }
+        if self.archiver_status().is_some_and(|archiver| archiver.has_gap) {
+            return Some(format!(
+                "the WAL archive has a gap, because this primary lacks WAL that was not archived \
+                 before its election: {remedy}"
+            ));
         }
         let lacks_backup = archive.previous_backup_end_s == self.database.config.backup_end_s;
         let remedy = "no time in it can be restored until db_backup_start has ended well";
@@ -148,9 +154,7 @@ mod tests {
     #[test]
     fn wal_keep_size_is_read_in_postgresqls_units() {
         for (value, megabytes) in [("64", 64), ("64MB", 64), ("2GB", 2048), ("2048kB", 2)] {
-            let mut database = ResolvedDatabase::default();
-            database.config.parameters.insert("wal_keep_size".into(), value.into());
-            assert_eq!(database.wal_keep_bytes(), megabytes << 20, "{value}");
+            assert_eq!(wal_keep_bytes(value), megabytes << 20, "{value}");
         }
     }
 }

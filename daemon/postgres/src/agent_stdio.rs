@@ -90,6 +90,17 @@ impl PostgresAgentStdioChannels {
         }
     }
 
+    /// Does slow work on another thread, so that the master does not take the agent for dead.
+    pub(crate) fn run_with_heartbeat<T: Send>(&mut self, work: impl FnOnce() -> T + Send) -> T {
+        std::thread::scope(|scope| {
+            let worker = scope.spawn(work);
+            while !worker.is_finished() {
+                self.wait_with_heartbeat();
+            }
+            worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
+    }
+
     /// Waits up to 10 ms for input from the daemon, and sends a heartbeat if one is due.
     /// Long-running actions call this in their wait loops.
     pub(crate) fn wait_with_heartbeat(&mut self) {

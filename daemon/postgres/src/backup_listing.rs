@@ -130,7 +130,7 @@ pub(crate) fn list_archived_files(
 }
 
 /// Returns the time at which each WAL segment was stored, by segment number.
-fn list_archived_segments(
+pub(crate) fn list_archived_segments(
     pgbackrest: &PgBackRestRunner,
     archive: &str,
 ) -> Result<BTreeMap<u64, i64>, String> {

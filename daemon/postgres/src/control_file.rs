@@ -29,6 +29,12 @@ fn exceeds_configured_limit(
     matches!([value, configured].map(str::parse::<u64>), [Ok(own), Ok(limit)] if own > limit)
 }
 
+/// Parses a WAL position such as `1/A0000028`.
+pub(crate) fn parse_lsn(text: &str) -> Option<u64> {
+    let (high, low) = text.split_once('/')?;
+    Some(u64::from_str_radix(high, 16).ok()? << 32 | u64::from_str_radix(low, 16).ok()?)
+}
+
 impl PostgresControlFile {
     pub(crate) fn read(
         data: &Path,
@@ -68,6 +74,14 @@ impl PostgresControlFile {
 
     pub fn system_id(&self) -> Option<u64> {
         self.field("Database system identifier:")?.parse().ok()
+    }
+
+    /// `None` if the file was read in the middle of a write, which its checksum shows.
+    pub(crate) fn redo_lsn(&self) -> Option<u64> {
+        if self.0.contains("WARNING") {
+            return None;
+        }
+        parse_lsn(self.field("Latest checkpoint's REDO location:")?)
     }
 
     pub fn timeline(&self) -> Option<u32> {

@@ -2,23 +2,24 @@
 //! is ready, and `pg_rewind` or `pg_basebackup` to copy its data.
 
 use crate::agent_stdio::PostgresAgentStdioChannels;
+use crate::disk_monitor::directory_size_bytes;
 use crate::instance_directory::{PostgresInstanceDirectory, remove_tree};
-use crate::programs::PostgresBinDirectory;
+use crate::programs::{PostgresBinDirectory, run_checked_for_stdout};
+use crate::space_guard::{Ended, kill_tree};
 use crate::{format_path_error, server_config, server_log, tablespaces, timeline_files};
-use nix::sys::signal::Signal;
 use ring::digest;
 use serde::Deserialize;
-use std::fs::{self, File};
-use std::io::{Read, Seek};
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 use tiebeam_databases::agent_protocol::DesiredState;
 use tiebeam_databases::agent_rules::observations_and_actions::PrimaryReadinessCheckResult;
+use tiebeam_databases::disk_space;
+use tiebeam_databases::wal_archive_state::{SEGMENT_BYTES, WalSegment};
 use tiebeam_proto::canonical::hex;
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
-const FULL_DISK_FREE_BYTES: u64 = 64 << 20;
 const CHECK_PAUSE: Duration = Duration::from_millis(200);
 
 fn prepare_primary_conninfo(
@@ -37,6 +38,7 @@ fn prepare_primary_conninfo(
 struct ReadyPrimary {
     flushed_lsn: u64,
     history_sha256: String,
+    first_waiting: Option<String>,
     tablespaces: Vec<PathBuf>,
 }
 
@@ -51,6 +53,8 @@ pub(crate) struct PrimaryReadyForResyncCheck {
     pub login_error: Option<String>,
     /// The locations of the primary's tablespaces.
     pub tablespaces: Vec<PathBuf>,
+    /// The first WAL segment that the primary had not archived.
+    pub first_unarchived: Option<u64>,
 }
 
 impl PrimaryReadyForResyncCheck {
@@ -72,6 +76,8 @@ impl PrimaryReadyForResyncCheck {
             "SELECT jsonb_build_object('flushed_lsn', pg_current_wal_flush_lsn() - '0/0', \
              'history_sha256', encode(sha256(coalesce( \
                  pg_read_binary_file('{}', 0, 99999999, true), '')), 'hex'), \
+             'first_waiting', (SELECT left(name, 24) FROM pg_ls_archive_statusdir() \
+                 WHERE name ~ '^[0-9A-F]{{24}}[.]ready$' ORDER BY name LIMIT 1), \
              'tablespaces', ARRAY(SELECT pg_tablespace_location(oid) FROM pg_tablespace)) \
              FROM pg_control_checkpoint() WHERE timeline_id = {epoch} AND NOT pg_is_in_recovery()",
             timeline_files::history_path(epoch)
@@ -97,6 +103,9 @@ impl PrimaryReadyForResyncCheck {
         self.login_error = server_log::login_refusal(&String::from_utf8_lossy(&output.stderr));
         let primary: ReadyPrimary = serde_json::from_slice(&output.stdout).ok()?;
         self.tablespaces = primary.tablespaces;
+        let waiting = primary.first_waiting.as_deref().and_then(WalSegment::from_name);
+        self.first_unarchived =
+            Some(waiting.map_or(primary.flushed_lsn / SEGMENT_BYTES, |it| it.number));
         let has_same_hash = |history: Vec<u8>| {
             hex(digest::digest(&digest::SHA256, &history).as_ref()) == primary.history_sha256
         };
@@ -148,11 +157,40 @@ impl StandbyResync<'_> {
         let mut command = self.programs.command("pg_rewind");
         command.arg("--target-pgdata").arg(&self.directory.data);
         command.args(["--no-ensure-shutdown", "--progress"]);
+        // The primary's agent removes no WAL while it sees this name.
+        command.env("PGAPPNAME", "pg_rewind");
         command.args(["--source-server", &prepare_primary_conninfo(self.directory, self.input)?]);
         // If the database starts to elect a new primary, let `pg_rewind` continue, and abort it
         // only once that primary is elected. Aborting is costly, because the standby then needs a
         // full base backup.
         self.run(command, "pg_rewind", pipes, |now| now.spec.failover.primary.is_some())
+    }
+
+    /// Whether a copy of the primary fits only in the place of the old data.
+    pub(crate) fn fits_only_once(&self, pipes: &mut PostgresAgentStdioChannels) -> bool {
+        let Ok(connection) = prepare_primary_conninfo(self.directory, self.input) else {
+            return false;
+        };
+        let data = &self.directory.data;
+        if !data.exists() {
+            return false;
+        }
+        let mut psql = self.programs.psql(&format!("{connection} replication=database"));
+        let query =
+            "SET statement_timeout = '20s';\nSELECT sum(pg_database_size(oid)) FROM pg_database";
+        let (printed, old_bytes) = pipes.run_with_heartbeat(|| {
+            (run_checked_for_stdout(&mut psql, query), directory_size_bytes(data))
+        });
+        let Ok(new_bytes) = printed.unwrap_or_default().trim().parse() else { return false };
+        let space = self.directory.space_guard();
+        // An election that has begun meanwhile may need the old data.
+        pipes.input.spec.failover == self.input.spec.failover
+            && disk_space::fits_only_once(
+                space.free_bytes(),
+                space.reserve_bytes(),
+                old_bytes,
+                new_bytes,
+            )
     }
 
     /// Copies the primary into a new directory beside the data directory, and returns its path.
@@ -222,40 +260,27 @@ impl StandbyResync<'_> {
         pipes: &mut PostgresAgentStdioChannels,
         interrupts: impl Fn(&DesiredState) -> bool,
     ) -> Result<(), StandbyResyncFailure> {
-        // Capture the output in an in-memory file, so that the error message is kept even if the
-        // program fails because the disk is full.
-        let output = rustix::fs::memfd_create(name, rustix::fs::MemfdFlags::CLOEXEC);
-        let mut output = File::from(output.map_err(format_path_error("run", name.as_ref()))?);
-        let spawned = self.directory.lock.try_clone().and_then(|lock| {
-            command.env("PGOPTIONS", self.programs.session_options());
-            command.stdin(lock).stderr(output.try_clone()?).spawn()
-        });
-        let mut child = spawned.map_err(format_path_error("run", name.as_ref()))?;
-        let status = loop {
-            if let Ok(Some(status)) = child.try_wait() {
-                break status;
-            }
+        let lock = self.directory.lock.try_clone();
+        command.stdin(lock.map_err(format_path_error("run", name.as_ref()))?);
+        command.env("PGOPTIONS", self.programs.session_options());
+        let ended = self.directory.space_guard().watch(&mut command, &mut |child| {
             let now = &pipes.input;
             let is_new_epoch = now.spec.failover.epoch != self.input.spec.failover.epoch;
             if !now.spec.running || is_new_epoch && interrupts(now) {
-                kill_with_children(&mut child);
+                kill_tree(child.id());
             }
             pipes.wait_with_heartbeat();
-        };
-        let mut bytes = Vec::new();
-        let _ = output.rewind().and_then(|()| output.read_to_end(&mut bytes));
-        let printed = String::from_utf8_lossy(&bytes).into_owned();
+        });
+        let Ended { output: Output { status, stderr, .. }, full_disk } = ended?;
+        let printed = String::from_utf8_lossy(&stderr).into_owned();
         let notable = printed.lines().filter(|line| !line.ends_with("copied"));
         notable.for_each(|line| server_log::append_agent_log(&self.directory.logs, line));
         if status.success() {
             return Ok(());
         }
-        let error = server_log::last_error_line(&printed).unwrap_or_else(|| status.to_string());
-        // Check the local free space too, because "No space left on device" may refer to the
-        // primary's disk.
-        let own_disk = crate::disk_monitor::free_and_total_bytes(&self.directory.root);
-        let is_own_disk_full = printed.contains("No space left on device")
-            && own_disk.is_some_and(|[free, _]| free < FULL_DISK_FREE_BYTES);
+        let is_own_disk_full = full_disk.is_some();
+        let error = full_disk.or_else(|| server_log::last_error_line(&printed));
+        let error = error.unwrap_or_else(|| status.to_string());
         Err(StandbyResyncFailure { message: format!("{name}: {error}"), printed, is_own_disk_full })
     }
 }
@@ -265,15 +290,4 @@ fn remove_link(path: &Path) -> Result<(), String> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         removed => removed.map_err(format_path_error("remove", path)),
     }
-}
-
-/// Kills a process and its direct children. `pg_basebackup` forks a child that streams WAL, which
-/// would otherwise keep running.
-fn kill_with_children(child: &mut Child) {
-    let pid = child.id();
-    let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
-    for pid in children.unwrap_or_default().split_whitespace().filter_map(|pid| pid.parse().ok()) {
-        crate::server_process::send_signal(pid, Signal::SIGKILL);
-    }
-    let _ = child.kill();
 }

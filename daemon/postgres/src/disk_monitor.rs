@@ -29,6 +29,15 @@ pub(crate) fn free_and_total_bytes(path: &Path) -> Option<[u64; 2]> {
     Some([stats.f_bavail, stats.f_blocks].map(|blocks| blocks.saturating_mul(stats.f_frsize)))
 }
 
+/// The size of the files below a directory. Links are not followed.
+pub(crate) fn directory_size_bytes(path: &Path) -> u64 {
+    let size = |entry: std::fs::DirEntry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => directory_size_bytes(&entry.path()),
+        other => other.map_or(0, |metadata| metadata.len()),
+    };
+    std::fs::read_dir(path).into_iter().flatten().flatten().map(size).sum()
+}
+
 fn check_disk(directory: &Path) -> PostgresDiskCheckResult {
     let path = directory.join("disk-check");
     let file = File::options().write(true).create(true).truncate(false).open(&path);
@@ -67,6 +76,13 @@ impl PostgresDiskHealthMonitor {
         let latest = self.latest();
         let is_hung = latest.checked.elapsed() > ANSWER_TIMEOUT;
         latest.error.or(is_hung.then(|| "the disk has not answered for 15 s".to_owned()))
+    }
+
+    /// Measures the free space now, because a fast writer can use it up between two checks.
+    pub(crate) fn measure_free_bytes(&self, directory: &Path) -> Option<u64> {
+        let space = free_and_total_bytes(directory);
+        self.0.lock().free_and_total = space;
+        space.map(|[free, _]| free)
     }
 
     pub(crate) fn latest_disk_space(&self) -> Option<[u64; 2]> {

@@ -1,6 +1,7 @@
 //! The directory of one instance: its layout, its lock, its metadata and its obsolete data.
 
 use crate::format_path_error;
+use crate::space_guard::SpaceGuard;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use std::fs::{self, File};
@@ -112,6 +113,10 @@ impl PostgresInstanceDirectory {
         let lock = take_over_lock(&root.join(lock_file))?;
         let sockets = disk.join(SOCKETS);
         Ok(PostgresInstanceDirectory { data: root.join("data"), root, logs, sockets, lock })
+    }
+
+    pub(crate) fn space_guard(&self) -> SpaceGuard {
+        SpaceGuard::new(&self.root, &self.sockets)
     }
 
     pub(crate) fn has_data(&self) -> bool {

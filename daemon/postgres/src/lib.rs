@@ -30,11 +30,13 @@ mod server_config;
 mod server_log;
 mod server_process;
 mod software_checks;
+mod space_guard;
 mod superuser_role;
 mod tablespaces;
 mod timeline_files;
 mod tls_check;
 mod wal_archiver;
+mod wal_files;
 
 // These parsers are public for the mutation test.
 pub use backup_listing::{PgBackRestStanzaInfo, parse_backup};

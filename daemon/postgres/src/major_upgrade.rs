@@ -3,11 +3,13 @@
 //! The old data directory stays usable, whether or not the upgrade succeeds.
 
 use crate::control_file::PostgresControlFile;
+use crate::disk_monitor::directory_size_bytes;
 use crate::initial_data_directory::initdb;
 use crate::instance_directory::PostgresInstanceDirectory;
 use crate::pgbackrest::{PgBackRestRunner, run_pgbackrest};
 use crate::programs::{PostgresBinDirectory, run_and_capture, shell_quote_path};
 use crate::server_process::PostmasterProcess;
+use crate::space_guard::{Ended, SpaceGuard};
 use crate::{format_path_error, import, server_config};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,6 +25,7 @@ use tiebeam_databases::node_requests::DatabaseNodeSettings;
 const NEW_SERVER_PORT: &str = "1023";
 /// The time in which a server that a killed `pg_upgrade` has just started writes its pid file.
 const SERVER_START_TIME: std::time::Duration = std::time::Duration::from_secs(2);
+const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
 
 pub(crate) struct PostgresMajorUpgrade<'a> {
     settings: &'a DatabaseNodeSettings,
@@ -63,7 +66,7 @@ impl<'a> PostgresMajorUpgrade<'a> {
         }
         let scratch =
             tempfile::tempdir_in(&self.root).map_err(format_path_error("write to", &self.root))?;
-        let last_line = self.run_pg_upgrade(&scratch.path().join("data"), &["--check"])?;
+        let last_line = self.run_pg_upgrade(&scratch.path().join("data"), None)?;
         let needed_bytes = directory_size_bytes(&self.root.join("data/base"));
         let backup_obstacle = self.find_backup_obstacle(scratch.path());
         Ok(PgUpgradeCheckResult { needed_bytes, last_line, is_upgraded: false, backup_obstacle })
@@ -85,11 +88,14 @@ impl<'a> PostgresMajorUpgrade<'a> {
             return Err("the primary was not shut down cleanly: run db_start, then db_stop".into());
         }
         let job = &self.options.seed.job;
-        directory.build_staged_data_directory(job, |new| self.run_pg_upgrade(new, &[]).map(drop))
+        directory.build_staged_data_directory(job, |new| {
+            self.run_pg_upgrade(new, Some(&directory.space_guard())).map(drop)
+        })
     }
 
-    /// Creates the data directory `new`, runs `pg_upgrade`, and returns its last line.
-    fn run_pg_upgrade(&self, new: &Path, mode: &[&str]) -> Result<String, String> {
+    /// Creates the data directory `new`, runs `pg_upgrade`, and returns its last line. Without a
+    /// guard for the copy, it only checks.
+    fn run_pg_upgrade(&self, new: &Path, space: Option<&SpaceGuard>) -> Result<String, String> {
         let imported_role = import::bootstrap_role(&self.root.join("data"));
         let role = imported_role.as_deref().unwrap_or(SUPERUSER_ROLE);
         // `pg_upgrade` gives the new data the locale of the old.
@@ -109,7 +115,10 @@ impl<'a> PostgresMajorUpgrade<'a> {
         command.args(["--old-options", &server_options, "--new-options", &server_options]);
         command.args(["--old-port", &self.options.instance.port.to_string()]);
         command.args(["--new-port", NEW_SERVER_PORT, "--username", role]);
-        let output = run_and_capture(command.args(mode), "")?;
+        let Ended { output, full_disk } = match space {
+            Some(space) => space.watch(&mut command, &mut |_| std::thread::sleep(POLL_INTERVAL))?,
+            None => Ended { output: run_and_capture(command.arg("--check"), "")?, full_disk: None },
+        };
         let printed = String::from_utf8_lossy(&output.stdout);
         if output.status.success() {
             if printed.contains("extensions that should be updated") {
@@ -129,7 +138,7 @@ impl<'a> PostgresMajorUpgrade<'a> {
         for data in [&self.root.join("data"), new] {
             stop_leftover_server(data, private.path())?;
         }
-        Err(describe_failure(&output, new))
+        Err(full_disk.unwrap_or_else(|| describe_failure(&output, new)))
     }
 
     fn write_server_config(&self, private: &Path) -> Result<PathBuf, String> {
@@ -177,12 +186,4 @@ fn describe_failure(output: &Output, new: &Path) -> String {
     let text = Vec::from_iter(words).join(" ");
     let text = Vec::from_iter(text.split_whitespace()).join(" ");
     format!("pg_upgrade: {text:.1500}")
-}
-
-fn directory_size_bytes(path: &Path) -> u64 {
-    let size = |entry: fs::DirEntry| match entry.metadata() {
-        Ok(metadata) if metadata.is_dir() => directory_size_bytes(&entry.path()),
-        other => other.map_or(0, |metadata| metadata.len()),
-    };
-    fs::read_dir(path).into_iter().flatten().flatten().map(size).sum()
 }

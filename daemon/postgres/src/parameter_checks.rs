@@ -1,6 +1,5 @@
 //! Lets PostgreSQL check parameters before any instance gets them. No server is started.
 
-use crate::instance_directory::remove_tree;
 use crate::programs::{PostgresBinDirectory, run_checked_for_stdout};
 use crate::psql_session::local_psql_command;
 use crate::server_process::PostmasterProcess;
@@ -67,11 +66,14 @@ pub(crate) fn in_stub_data_directory<T>(
     parameters: &BTreeMap<String, String>,
     check: impl FnOnce(&Path) -> T,
 ) -> Result<T, String> {
-    let scratch = instance.join(format!("check-{}", std::process::id()));
-    let found = create_stub_data_directory(&instance.join("data"), &scratch, parameters)
-        .map(|()| check(&scratch));
-    remove_tree(&scratch)?;
-    found.map_err(format_path_error("create", &scratch))
+    let create = |parent: &Path| {
+        let scratch = tempfile::tempdir_in(parent)?;
+        create_stub_data_directory(&instance.join("data"), scratch.path(), parameters)
+            .map(|()| scratch)
+    };
+    // A new parameter may be the remedy for a full disk.
+    let scratch = create(instance).or_else(|error| create(&std::env::temp_dir()).or(Err(error)));
+    Ok(check(scratch.map_err(format_path_error("write to", instance))?.path()))
 }
 
 /// Names the prepared transactions, if there are more than `parameters` allow. A stopped server

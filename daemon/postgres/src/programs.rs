@@ -145,8 +145,12 @@ pub(crate) fn run_and_capture(command: &mut Command, input: &str) -> Result<Outp
 
 /// Runs a program with a short `input`. Returns its output, or the end of its error output.
 pub(crate) fn run_checked_for_stdout(command: &mut Command, input: &str) -> Result<String, String> {
-    let program = PathBuf::from(command.get_program());
     let output = run_and_capture(command, input)?;
+    checked_stdout(command, &output)
+}
+
+pub(crate) fn checked_stdout(command: &Command, output: &Output) -> Result<String, String> {
+    let program = Path::new(command.get_program());
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }

@@ -5,6 +5,7 @@
 //! primary has not archived it yet. A newly elected primary therefore queues its WAL files again,
 //! and then takes those off the queue that the archive has. pgBackRest accepts duplicates.
 
+use crate::control_file::parse_lsn;
 use crate::instance_directory::PostgresInstanceDirectory;
 use crate::pgbackrest::{CA_FILE, PgBackRestRunner, repository_options};
 use crate::programs::{find_pgbackrest, shell_quote_path};
@@ -90,9 +91,7 @@ pub fn timeline_end_positions(data: &Path, fork: WalPosition) -> Vec<WalPosition
     let parse = |line: &str| {
         let mut fields = line.split_whitespace();
         let timeline = fields.next()?.parse().ok()?;
-        let (high, low) = fields.next()?.split_once('/')?;
-        let lsn = u64::from_str_radix(high, 16).ok()? << 32 | u64::from_str_radix(low, 16).ok()?;
-        Some(WalPosition { timeline, lsn })
+        Some(WalPosition { timeline, lsn: parse_lsn(fields.next()?)? })
     };
     history.unwrap_or_default().lines().filter_map(parse).chain([fork]).collect()
 }
@@ -198,6 +197,7 @@ impl WalArchiverMonitor {
             waiting_segments: segments().count() as u64,
             own_waiting_segments: segments().filter(|one| one.timeline == epoch).count() as u64,
             error: stall.or_else(|| is_slow.then(|| "the store is slower than the writes".into())),
+            ..WalArchiverStatus::default()
         };
         self.scanned = Some((Instant::now(), status.clone()));
         status

@@ -21,8 +21,6 @@ use observations_and_actions::{
 use serde::{Deserialize, Serialize};
 use tiebeam_core::database_failover::{FailoverElectionQuorum, WalPosition};
 
-/// With less free disk space, the primary is read-only.
-pub const FREE_BYTES_MIN: u64 = 256 << 20;
 /// The maximum age of the desired state (spec) on which the agent still acts. An older spec means
 /// that the daemon has exited or hangs.
 const SPEC_AGE_MAX_MS: u64 = 5_000;

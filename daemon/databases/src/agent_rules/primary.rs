@@ -1,11 +1,12 @@
 //! The agent's rules for the winner of an election: promote, confirm the standbys, take writes.
 
+use super::PostgresAgentStateMachine;
 use super::observations_and_actions::{
     PostgresAgentAction, PostgresAgentObservation, PostgresPollResult, PostgresReplicationSettings,
     RequestedPostgresCheckpoint, SynchronousStandbyNames,
 };
-use super::{FREE_BYTES_MIN, PostgresAgentStateMachine};
 use crate::agent_protocol::PostgresInstanceSpec;
+use crate::disk_space::FREE_BYTES_MIN;
 
 fn synchronous_standby_names(spec: &PostgresInstanceSpec) -> SynchronousStandbyNames {
     let nodes = spec.failover.synchronous.clone();

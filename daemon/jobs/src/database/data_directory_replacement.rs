@@ -10,8 +10,8 @@ use serde_json::json;
 use tiebeam_core::database_failover::DatabaseFailoverStep;
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_databases::agent_rules::FREE_BYTES_MIN;
 use tiebeam_databases::config::{ResolvedDatabase, directories_lock_path};
+use tiebeam_databases::disk_space::FREE_BYTES_MIN;
 use tiebeam_databases::health::Health;
 use tiebeam_databases::size_units::format_size;
 

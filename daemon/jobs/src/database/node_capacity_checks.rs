@@ -3,8 +3,8 @@
 use crate::JobError;
 use crate::shared::data_volume_access::VolumeRequester;
 use std::collections::BTreeMap;
-use tiebeam_databases::agent_rules::FREE_BYTES_MIN;
 use tiebeam_databases::config::{self, DatabaseConfig, ResolvedDatabase};
+use tiebeam_databases::disk_space::FREE_BYTES_MIN;
 use tiebeam_databases::import::Collation;
 use tiebeam_databases::node_requests::{NOT_INSTALLED, NodeOperation, PlacementFacts};
 use tiebeam_databases::size_units::{format_size, parse_size};

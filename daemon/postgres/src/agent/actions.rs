@@ -151,6 +151,7 @@ impl PostgresAgent {
     ) -> Result<(), String> {
         self.stop_server(false, pipes)?;
         self.select_major_version(self.directory.data_version().unwrap_or(input.version), input)?;
+        self.make_room_to_start(input);
         crate::software_checks::check_libraries_allowed(&input.settings, &input.parameters)?;
         self.access_files(input).write_rules()?;
         // The system's TLS library may have become stricter since the last check.
@@ -170,6 +171,7 @@ impl PostgresAgent {
         let is_stale = self.rules.metadata.raft_id == 0;
         if !is_stale && crash_recovery::is_needed(&self.directory, &control) {
             crash_recovery::run(&self.directory, &self.programs, pipes);
+            self.make_room_to_start(input);
             control = PostgresControlFile::read(&self.directory.data, &self.programs)?;
         }
         self.server.start_as_standby(&self.directory, &self.programs, input, &control)?;
@@ -261,6 +263,7 @@ impl PostgresAgent {
         self.archive_mode = Some(archive_mode);
         self.settings = settings;
         self.written_revision = Some(input.spec.revision);
+        self.written_parameters.clone_from(&input.parameters);
         Ok(())
     }
 
@@ -313,6 +316,14 @@ impl PostgresAgent {
     ) -> Result<(), String> {
         self.stop_server(false, pipes)?;
         self.select_major_version(input.version, input)?;
+        if disposal == OldDataDirectoryPolicy::RemoveIfNoRoom
+            && self.standby_resync_context(input).fits_only_once(pipes)
+        {
+            self.rules.metadata.is_incomplete = true;
+            self.save_metadata()?;
+            let data = self.directory.data.clone();
+            pipes.run_with_heartbeat(|| remove_tree(&data))?;
+        }
         let copy = self.standby_resync_context(input).base_backup(pipes);
         let needs_room = disposal == OldDataDirectoryPolicy::RemoveIfNoRoom
             && copy.as_ref().is_err_and(|failure| failure.is_own_disk_full);

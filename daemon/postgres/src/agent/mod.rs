@@ -6,8 +6,10 @@
 //! new agent, which kills the old agent and adopts the running server.
 
 mod actions;
+mod archive_backlog;
 mod catalog_guard;
 mod certificate;
+mod disk_guard;
 mod file_guard;
 mod polling;
 mod program_guard;
@@ -25,6 +27,7 @@ use crate::server_process::{PostmasterProcess, send_signal};
 use crate::wal_archiver::{WalArchiverMonitor, WalSegmentArchiveAction};
 use crate::{control_file, database_os_user, server_config, superuser_role};
 use nix::sys::signal::Signal;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Child;
 use std::time::{Duration, Instant};
@@ -65,11 +68,14 @@ struct PostgresAgent {
     program: program_guard::ProgramGuard,
     certificate: certificate::LastCheck,
     repairs: repairs::Repairs,
+    space: disk_guard::DiskGuard,
+    backlog: archive_backlog::Backlog,
     wal_fetch: wal_fetch::WalFetch,
     settings: PostgresReplicationSettings,
     /// The revision of the database's configuration that this agent last wrote to
     /// `postgresql.conf`.
     written_revision: Option<u64>,
+    written_parameters: BTreeMap<String, String>,
     /// The WAL archive mode that this agent last wrote to `postgresql.conf`.
     archive_mode: Option<WalSegmentArchiveAction>,
     archiver: WalArchiverMonitor,
@@ -141,6 +147,9 @@ pub(crate) fn run_agent() -> Result<(), String> {
                 changed = Instant::now();
                 break;
             }
+            if agent.is_disk_filling() {
+                break;
+            }
         }
     }
     Ok(())
@@ -171,6 +180,9 @@ impl PostgresAgent {
             wal_fetch: wal_fetch::WalFetch::default(),
             settings: server_config::read_replication_settings(&directory).unwrap_or_default(),
             written_revision: None,
+            written_parameters: BTreeMap::new(),
+            space: disk_guard::DiskGuard::default(),
+            backlog: archive_backlog::Backlog::default(),
             archive_mode: None,
             archiver: WalArchiverMonitor::default(),
             checkpoint: None,
@@ -199,10 +211,12 @@ impl PostgresAgent {
 
     /// Polls once, and returns whether an action was performed.
     fn step(&mut self, pipes: &mut PostgresAgentStdioChannels) -> bool {
-        let input = pipes.input.clone();
+        let input = self.with_own_parameters(pipes.input.clone());
         self.repairs.forget_until(input.recorded_repair_us);
         self.guard_files(&input);
-        let seen = self.observe(&input, pipes.received);
+        let mut seen = self.observe(&input, pipes.received);
+        self.track_backlog(&input, &seen);
+        self.guard_disk(&input, &mut seen);
         let action = self.rules.next_action(&input.spec, &seen);
         self.record_tampering(action.as_ref(), &seen);
         if seen.has_disk_failed && action == Some(PostgresAgentAction::StopImmediately) {
@@ -246,6 +260,26 @@ impl PostgresAgent {
             return false;
         };
         let result = self.perform_action(&action, &input, pipes);
+        self.note_action(&action, &input, result)
+    }
+
+    /// Adds the parameters that follow from this instance's own state.
+    fn with_own_parameters(&self, mut input: DesiredState) -> DesiredState {
+        self.keep_backlog(&mut input);
+        if self.space.is_short {
+            // The agent cannot remove a recycled segment, which the server may be about to use.
+            input.parameters.insert("wal_recycle".to_owned(), "off".to_owned());
+        }
+        input
+    }
+
+    /// Logs an action's result, and returns whether it was done.
+    fn note_action(
+        &mut self,
+        action: &PostgresAgentAction,
+        input: &DesiredState,
+        result: Result<(), String>,
+    ) -> bool {
         let outcome = result.as_ref().map_or_else(String::as_str, |()| "done");
         let line = format!("epoch {}: {action:?}: {outcome}", input.spec.failover.epoch);
         if line != self.last_log_line {
@@ -271,6 +305,7 @@ impl PostgresAgent {
         let Some(poll) = seen.last_poll_result() else { return };
         let is_disconnected = poll.in_recovery && !poll.is_streaming;
         let is_outdated = self.written_revision != Some(input.spec.revision)
+            || self.written_parameters != input.parameters
             || self.archive_mode != Some(WalSegmentArchiveAction::for_input(input));
         if (is_disconnected || is_outdated) && !input.spec.failover.held && !seen.has_disk_failed {
             // A job takes a loaded revision as proof that its access rules and roles are in force.
@@ -415,12 +450,9 @@ impl PostgresAgent {
         // that is, on a standby or a writable primary.
         let is_in_use = status.role == PostgresInstanceRole::Standby || status.is_open;
         self.scan_and_prune_old_data_dirs(is_in_use && !input.spec.failover.held);
-        if !matches!(self.archive_mode, Some(WalSegmentArchiveAction::Send(..))) {
-            self.archiver = WalArchiverMonitor::default();
-        }
-        let is_archiving = status.role == PostgresInstanceRole::Primary && input.archive.is_some();
         PostgresInstanceStatus {
-            archiver: is_archiving.then(|| self.archiver.status(&self.directory, status.epoch)),
+            archiver: self.archiver_status(input, status.role),
+            lacks_unarchived_wal: self.backlog.removed.is_some(),
             replay_lag_bytes: self.session.as_ref().and_then(|session| session.replay_lag_bytes),
             loaded: self.session.as_ref().and_then(|session| session.loaded.clone()),
             pid: self.server.running_pid(),

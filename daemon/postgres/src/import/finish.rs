@@ -9,6 +9,7 @@ use super::source::{Connection, Ping};
 use super::standby::{POLL_INTERVAL, Standby, set_tablespace_mode};
 use super::{Import, note_bootstrap_role};
 use crate::control_file::PostgresControlFile;
+use crate::control_file::parse_lsn;
 use crate::initial_data_directory::{password_literal, single_user_command};
 use crate::programs::{run_and_capture, run_checked_for_stdout};
 use crate::{format_path_error, timeline_files, warn};
@@ -29,11 +30,6 @@ pub(super) fn format_position(position: u64) -> String {
     format!("{:X}/{:X}", position >> 32, position & 0xffff_ffff)
 }
 
-fn parse_position(text: &str) -> Option<u64> {
-    let (high, low) = text.trim().split_once('/')?;
-    Some(u64::from_str_radix(high, 16).ok()? << 32 | u64::from_str_radix(low, 16).ok()?)
-}
-
 /// Reads the last line of `pg_waldump`. Users choose the text of some records, so the line must
 /// have the fields in their places.
 fn parse_last_record(printed: &str) -> Option<Record> {
@@ -41,7 +37,7 @@ fn parse_last_record(printed: &str) -> Option<Record> {
     let (position, rest) = line.split_once("lsn: ")?.1.split_once(',')?;
     let is_shutdown = line.starts_with("rmgr: XLOG ")
         && rest.split_once("desc: ")?.1.starts_with("CHECKPOINT_SHUTDOWN ");
-    Some(Record { position: parse_position(position)?, is_shutdown })
+    Some(Record { position: parse_lsn(position)?, is_shutdown })
 }
 
 /// The program fails at the end of the WAL, after it has printed all records.
@@ -144,7 +140,7 @@ pub(super) fn make_seed(
         let fork = history
             .unwrap_or_default()
             .lines()
-            .filter_map(|it| parse_position(it.split('\t').nth(1)?))
+            .filter_map(|it| parse_lsn(it.split('\t').nth(1)?))
             .max();
         if fork <= Some(last.position) {
             return Err("the copy has not replayed the source's last record: begin anew".to_owned());

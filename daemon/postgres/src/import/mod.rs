@@ -10,7 +10,7 @@ mod standby;
 
 use crate::control_file::PostgresControlFile;
 use crate::instance_directory::{PostgresInstanceDirectory, remove_tree};
-use crate::programs::{PostgresBinDirectory, run_checked_for_stdout};
+use crate::programs::{PostgresBinDirectory, checked_stdout, run_checked_for_stdout};
 use crate::server_process::PostmasterProcess;
 use crate::{format_path_error, warn};
 use source::Connection;
@@ -145,7 +145,9 @@ impl<'a> Import<'a> {
         let mut backup = connection.command("pg_basebackup");
         backup.arg("--pgdata").arg(&new).args(["--checkpoint=fast", "--no-manifest"]);
         backup.args(["--create-slot", "--slot", SLOT]);
-        if let Err(error) = run_checked_for_stdout(&mut backup, "") {
+        let copied = self.directory.space_guard().run(&mut backup, "", &mut |_| {});
+        if let Err(error) = copied.and_then(|output| checked_stdout(&backup, &output)) {
+            remove_tree(&new)?;
             // A slot without a copy would only fill the source's disk.
             if connection.drop_slot().is_ok() {
                 remove_tree(&self.folder)?;

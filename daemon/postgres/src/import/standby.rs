@@ -115,6 +115,7 @@ impl<'a> Standby<'a> {
     }
 
     pub(super) fn check_is_running(&mut self) -> Result<(), String> {
+        self.import.directory.space_guard().check()?;
         let is_running = self.server.running_pid().is_some();
         let log = self.log();
         match DEAD_ENDS.iter().find(|(sign, _)| log.contains(sign)) {

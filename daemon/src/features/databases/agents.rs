@@ -72,16 +72,20 @@ pub async fn wait_for_database_change(engine: &Engine, known: &State) {
 
 /// The input for each of this node's agents, by the database's id.
 fn build_agent_inputs(engine: &Engine, state: &State) -> BTreeMap<String, DesiredState> {
-    let input = |database: ResolvedDatabase| {
-        Some((database.config.id.clone(), build_agent_input(engine, state, &database)?))
+    let databases = config::databases(state);
+    let input = |database: &ResolvedDatabase| {
+        let sharing = databases.values().filter(|it| it.config.volume == database.config.volume);
+        let input = build_agent_input(engine, state, database, sharing.count() as u64)?;
+        Some((database.config.id.clone(), input))
     };
-    config::databases(state).into_values().filter_map(input).collect()
+    databases.values().filter_map(input).collect()
 }
 
 fn build_agent_input(
     engine: &Engine,
     state: &State,
     database: &ResolvedDatabase,
+    databases_on_volume: u64,
 ) -> Option<DesiredState> {
     let node = engine.identity.node_id;
     let raft_id = state.members.get(&node)?.raft_id;
@@ -105,7 +109,7 @@ fn build_agent_input(
         listen: if listen.is_unspecified() { "*".to_owned() } else { listen.to_string() },
         port: database.config.port,
         hosts: database.instance_nodes().into_iter().filter_map(host).collect(),
-        parameters: database.tuning_parameters(),
+        parameters: database.instance_parameters(databases_on_volume),
         superuser_password: passwords.superuser,
         archive: database.active_wal_archive().and_then(|archive| {
             let store = child_process::backup_store_with_keys(engine, state, &archive.volume)?;

@@ -3,7 +3,7 @@
 //! not run as a job, because a job might have to wait for another job's lock.
 //!
 //! The loop also finds two kinds of job. One replaces a dead node with one of the database's spare
-//! (reserve) nodes. The other stops WAL archiving when too much unarchived WAL has piled up, or the
+//! (reserve) nodes. The other stops WAL archiving when unarchived WAL fills the disk, or the
 //! archive volume is gone.
 
 use super::agents::wait_for_database_change;
@@ -132,7 +132,7 @@ fn archive_end_job(
     let reason = if database.lacks_archive_volume {
         format!("the archive volume {} no longer exists", archive.volume)
     } else {
-        format!("more WAL than wal_keep_size waits for {}", archive.volume)
+        format!("the disk is nearly full, and WAL waits for {}", archive.volume)
     };
     DueJob {
         name: "db_set",
