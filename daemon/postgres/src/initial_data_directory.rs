@@ -51,6 +51,16 @@ pub(crate) fn single_user_command(
     data: &Path,
     options: &InitOptions,
 ) -> Result<Command, String> {
+    private_server_command(programs, data, options, &["--single"])
+}
+
+/// `mode` has the options that PostgreSQL takes only as its first ones.
+pub(crate) fn private_server_command(
+    programs: &PostgresBinDirectory,
+    data: &Path,
+    options: &InitOptions,
+    mode: &[&str],
+) -> Result<Command, String> {
     // The `postgresql.conf` that is written here can stay in the data directory. The running server
     // never reads it, because the agent starts the server with a configuration file outside that
     // directory.
@@ -59,7 +69,7 @@ pub(crate) fn single_user_command(
     std::fs::write(&config, server_config::render_parameters(parameters))
         .map_err(format_path_error("write", &config))?;
     let mut server = programs.command("postgres");
-    server.arg("--single").arg("-D").arg(data).args(SINGLE_USER_OPTIONS);
+    server.args(mode).arg("-D").arg(data).args(SINGLE_USER_OPTIONS);
     server.args((programs.version() >= 17).then_some("--transaction_timeout=0"));
     Ok(server)
 }

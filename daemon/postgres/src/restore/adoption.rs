@@ -63,7 +63,8 @@ impl Restore<'_> {
              'subscriptions', ARRAY(SELECT subname FROM pg_subscription ORDER BY 1), \
              'prepared', ARRAY(SELECT gid FROM pg_prepared_xacts ORDER BY prepared)) AS contents\n"
         );
-        let (printed, errors) = self.run_statements(|| self.server_command(None), &query)?;
+        let (printed, errors) =
+            self.run_statements(|| self.server_command(&["--single"], None), &query)?;
         let value =
             printed.split_once("contents = \"").and_then(|(_, rest)| rest.split_once("\"\t"));
         value
@@ -73,7 +74,7 @@ impl Restore<'_> {
 
     pub(super) fn adopt(&self, contents: &Contents) -> Result<(), String> {
         let run = |statements: String| {
-            let server = || self.server_command(Some(contents.prepared.len()));
+            let server = || self.server_command(&["--single"], Some(contents.prepared.len()));
             self.run_statements(server, &statements).map(|(_, errors)| errors)
         };
         let password = password_literal(&self.options.seed);

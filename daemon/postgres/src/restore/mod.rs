@@ -1,17 +1,19 @@
 //! Restores a backup into a staging directory (the seed), and replays its WAL.
 //!
-//! The recovering server runs in single-user mode, so it neither listens nor archives. The
+//! The recovering server admits no session, archives nothing and starts no worker. The
 //! instance's own data is not touched.
 
 mod adoption;
 mod recovery;
+mod replay_server;
 mod sandbox;
 
 use crate::control_file::PostgresControlFile;
-use crate::initial_data_directory::single_user_command;
+use crate::initial_data_directory::private_server_command;
 use crate::instance_directory::{PostgresInstanceDirectory, remove_tree};
 use crate::pgbackrest::{self, PgBackRestRunner};
 use crate::programs::PostgresBinDirectory;
+use crate::space_guard::SpaceGuard;
 use crate::{format_path_error, tablespaces, warn};
 use sandbox::Links;
 use std::fs;
@@ -31,6 +33,7 @@ struct Restore<'a> {
     options: &'a DatabaseRestoreOptions,
     data: &'a Path,
     tablespaces: &'a Path,
+    space: SpaceGuard,
 }
 
 pub(crate) fn restore_to_staging(
@@ -41,7 +44,8 @@ pub(crate) fn restore_to_staging(
 ) -> Result<DatabaseRestoreResult, String> {
     let tablespaces = &tablespaces::new_directory(&directory.root);
     let restored = directory.build_staged_data_directory(&options.seed.job, |data| {
-        Restore { programs, pgbackrest, options, data, tablespaces }.run()
+        Restore { programs, pgbackrest, options, data, tablespaces, space: directory.space_guard() }
+            .run()
     });
     match restored {
         // The directory stays if it has a tablespace.
@@ -68,6 +72,8 @@ impl Restore<'_> {
             }
         }
         self.adopt(&contents)?;
+        let synced = fs::File::open(self.data).and_then(|data| Ok(rustix::fs::syncfs(data)?));
+        synced.map_err(format_path_error("sync", self.data))?;
         tablespaces::warn_about_long_paths(self.tablespaces);
         let timeline = PostgresControlFile::read(self.data, self.programs)?.timeline();
         Ok(DatabaseRestoreResult {
@@ -96,11 +102,15 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// The command for a server in single-user mode, with limits that suffice for the data.
+    /// The command for a server, with limits that suffice for the data.
     /// Without a number of prepared transactions, it has room for all that the WAL may have.
-    fn server_command(&self, prepared_transactions: Option<usize>) -> Result<Command, String> {
+    fn server_command(
+        &self,
+        mode: &[&str],
+        prepared_transactions: Option<usize>,
+    ) -> Result<Command, String> {
         let seed = &self.options.seed;
-        let mut server = single_user_command(self.programs, self.data, seed)?;
+        let mut server = private_server_command(self.programs, self.data, seed, mode)?;
         let limits = PostgresControlFile::read(self.data, self.programs)?;
         server.args(limits.limit_override_options(&seed.parameters));
         let prepared_transactions = prepared_transactions
@@ -110,6 +120,8 @@ impl Restore<'_> {
         server.arg(format!("--max_prepared_transactions={}", prepared_transactions.max(limit)));
         // The other types of shared memory have files outside the data directory.
         server.arg("--dynamic_shared_memory_type=mmap");
+        // A restore that is interrupted begins anew, so one sync at its end is enough.
+        server.args(["--fsync=off", "--wal_keep_size=0", "--wal_recycle=off"]);
         server.args([
             "--log_timezone=UTC",
             "--log_min_messages=warning",
@@ -124,7 +136,15 @@ impl Restore<'_> {
         input: &str,
         links: Links,
     ) -> Result<Output, String> {
+        self.confine(links, || self.space.run(command, input, &mut |_| {}))
+    }
+
+    fn confine(
+        &self,
+        links: Links,
+        program: impl FnOnce() -> Result<Output, String> + Send,
+    ) -> Result<Output, String> {
         let scratch = [self.tablespaces, self.pgbackrest.private.path()];
-        sandbox::run(command, input, self.data, &scratch, links)
+        sandbox::run(self.data, &scratch, links, program)
     }
 }

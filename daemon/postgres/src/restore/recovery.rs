@@ -1,7 +1,6 @@
 //! Replays the archived WAL on the restored data, and explains why a replay failed.
 
 use super::Restore;
-use super::sandbox::Links;
 use crate::control_file::PostgresControlFile;
 use crate::pgbackrest::{self, PgBackRestRunner, run_pgbackrest};
 use crate::programs::shell_quote_path;
@@ -49,7 +48,7 @@ impl Restore<'_> {
 
     fn recover_to(&self, target: &[String]) -> Result<Option<Time>, String> {
         let log = self.replay(target)?;
-        // The exit status is no proof, because the SQL database of the session may not exist.
+        // The exit status is no proof, because a server also ends well when it is told to stop.
         let has_ended = !self.data.join("recovery.signal").exists()
             && PostgresControlFile::read(self.data, self.programs)?.state() == "shut down";
         // A corrupt WAL record looks like the end of the WAL to PostgreSQL. Verify the last
@@ -78,11 +77,11 @@ impl Restore<'_> {
             "{} archive-get %f \"%p\" || exit $(($? == 1 ? 1 : 255))",
             fetch.replace('%', "%%")
         );
-        let mut server = self.server_command(None)?;
+        let mut server = self.server_command(&[], None)?;
         self.pgbackrest.set_option_env_vars(&mut server);
         server.arg(format!("--restore_command={fetch}"));
         server.args(["--hot_standby=off", "--recovery_target_action=promote"]).args(target);
-        let output = self.run_confined(server.arg("template1"), "", Links::Denied)?;
+        let output = self.run_replay_server(&mut server)?;
         Ok(String::from_utf8_lossy(&output.stderr).into_owned())
     }
 

@@ -3,7 +3,6 @@
 //! The WAL has the absolute path of each new tablespace. Replay would follow that path, and
 //! overwrite the files of the source if it runs on the same node.
 
-use crate::programs::run_and_capture;
 use landlock::{
     ABI, AccessFs, Ruleset, RulesetAttr, RulesetCreatedAttr, RulesetError, RulesetStatus,
     path_beneath_rules,
@@ -11,7 +10,7 @@ use landlock::{
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Output;
 
 /// Whether the program may create symbolic links. Replay creates one for each new tablespace, which
 /// the restored database would follow later.
@@ -29,19 +28,18 @@ fn restrict_thread(writable: &[&Path], links: Links) -> Result<RulesetStatus, Ru
     Ok(rules.add_rules(path_beneath_rules(writable, allowed))?.restrict_self()?.ruleset)
 }
 
-/// Runs a program that can write only below `data` and `others`.
+/// Calls `program`, whose processes can write only below `data` and `others`.
 pub(super) fn run(
-    command: &mut Command,
-    input: &str,
     data: &Path,
     others: &[&Path],
     links: Links,
+    program: impl FnOnce() -> Result<Output, String> + Send,
 ) -> Result<Output, String> {
     let confined = || {
         let writable = [&[data, Path::new("/dev/null")], others].concat();
         let status = restrict_thread(&writable, links).unwrap_or(RulesetStatus::NotEnforced);
         if status != RulesetStatus::NotEnforced || links == Links::Allowed {
-            return run_and_capture(command, input);
+            return program();
         }
         // Without Landlock, a read-only `pg_tblspc` stops replay at a new tablespace.
         let links = data.join("pg_tblspc");
@@ -50,7 +48,7 @@ pub(super) fn run(
                 .map_err(crate::format_path_error("change the mode of", &links))
         };
         set_mode(0o500)?;
-        let output = run_and_capture(command, input);
+        let output = program();
         set_mode(0o700).and(output)
     };
     let ended = std::thread::scope(|scope| scope.spawn(confined).join());
