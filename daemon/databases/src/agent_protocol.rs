@@ -233,7 +233,7 @@ pub struct PostgresInstanceStatus {
     pub set_aside: Vec<PathBuf>,
     /// Whether `db_import` has a copy here, or had begun one.
     pub has_import: bool,
-    /// Present on a primary that archives its WAL.
+    /// Present on a primary that archives its WAL, also while the database is stopped.
     pub archiver: Option<WalArchiverStatus>,
     /// Whether a full disk has made the instance remove WAL that the archive may still lack.
     pub lacks_unarchived_wal: bool,

@@ -86,6 +86,9 @@ impl Health {
             problems.extend(self.describe_active_node_problems(cluster, state));
             problems.extend(self.describe_pending_restart());
             problems.extend(self.describe_replaced_programs(cluster));
+        } else if self.run_state() == RunState::Setup {
+            let unsent = self.describe_unsent_wal();
+            problems.extend(unsent.map(|why| format!("{why}: db_start sends them")));
         }
         problems.extend(self.database.config.describe_backup_damage());
         if let Some((_, status)) = self.primary() {

@@ -8,6 +8,7 @@
 //! State has only the archive's name. The list of backups is in the store, as pgBackRest's
 //! annotations, so that another cluster can read it.
 
+use crate::agent_protocol::PostgresInstanceRole;
 use crate::config::ResolvedDatabase;
 use crate::disk_space;
 use crate::health::Health;
@@ -48,6 +49,8 @@ pub struct WalArchiverStatus {
     pub error: Option<String>,
     /// Whether WAL after the newest backup is neither in the archive nor on this primary.
     pub has_gap: bool,
+    /// Whether the primary has stopped without finishing its last segment.
+    pub has_open_segment: bool,
 }
 
 /// A WAL segment, as its file name gives it.
@@ -105,6 +108,29 @@ impl Health {
             return None;
         }
         self.database.active_wal_archive()
+    }
+
+    /// Describes the segments that a stopped primary has left for the archive.
+    pub fn describe_unsent_wal(&self) -> Option<String> {
+        let volume = &self.database.active_wal_archive()?.volume;
+        let last = self.database.failover.as_ref()?.last;
+        let count = self.status(last)?.archiver.as_ref()?.waiting_segments;
+        (count > 0).then(|| format!("{count} WAL segments had not reached {volume} at the stop"))
+    }
+
+    /// The reason why the archive of a database without a primary may lack its newest commits.
+    pub fn describe_unarchived_commits(&self) -> Option<String> {
+        self.database.active_wal_archive()?;
+        let state = self.database.failover.as_ref()?;
+        if state.held || self.primary().is_some() {
+            return None;
+        }
+        if self.role(state.last) != PostgresInstanceRole::Stopped {
+            return Some("its last primary cannot say whether it has archived all WAL".to_owned());
+        }
+        let is_open = self.status(state.last)?.archiver.as_ref()?.has_open_segment;
+        let unclean = "it was not shut down cleanly, so its last WAL segment is not archived";
+        self.describe_unsent_wal().or(is_open.then(|| unclean.to_owned()))
     }
 
     /// The reason why the WAL of a database that has backups is not being archived.

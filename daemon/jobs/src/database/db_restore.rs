@@ -115,6 +115,22 @@ async fn archive_latest_wal(run: &Run, source: &str) -> Result<(), JobError> {
     Ok(())
 }
 
+async fn warn_about_unarchived_commits(run: &Run, source: &str) -> Result<(), JobError> {
+    let Some(database) = config::database(&run.state(), source) else { return Ok(()) };
+    let find = async {
+        Ok(DatabaseHandle::new(run, &database).health().await?.describe_unarchived_commits())
+    };
+    if let Some(why) = run.memoize_across_reruns("unarchived", find).await? {
+        let way_out = if Args::read(run.params()).db_name == source {
+            "The replaced data directory has them for 7 days"
+        } else {
+            "To get them, start that database, and restore again"
+        };
+        run.warn(format!("the newest commits of {source} may be missing: {why}. {way_out}"));
+    }
+    Ok(())
+}
+
 /// The finished backups of the database `source`, oldest first. Another cluster may have stored
 /// backups under the same name. If any backup has this cluster's database id `own_id`, only such
 /// backups are returned.
@@ -257,6 +273,9 @@ async fn db_restore(run: Run) -> Result<Value, JobError> {
     let seed = run.memoize_across_reruns("node", choose_restore_node(&database, is_held)).await?;
     if target != DatabaseRecoveryTarget::EndOfBackup {
         archive_latest_wal(&run, source).await?;
+    }
+    if target == DatabaseRecoveryTarget::EndOfArchive {
+        warn_about_unarchived_commits(&run, source).await?;
     }
     let DatabaseRestorePlan { volume, backup } =
         run.memoize_across_reruns("plan", plan_restore(&run, seed.node, source)).await?;

@@ -51,5 +51,8 @@ async fn db_stop(run: Run) -> Result<Value, JobError> {
     db_set::run_db_set_job(&database, "stop", change).await?;
     let health = database.wait_until("stopped", has_stopped).await?;
     database_lookup::warn_about_offline_nodes(&run, &health);
+    if let Some(why) = health.describe_unarchived_commits() {
+        run.warn(format!("a restore may lack the newest commits until the next db_start: {why}"));
+    }
     Ok(Value::Null)
 }

@@ -5,6 +5,7 @@
 
 use super::PostgresAgent;
 use crate::backup_listing::{list_archived_segments, list_backups};
+use crate::control_file::PostgresControlFile;
 use crate::pgbackrest::PgBackRestRunner;
 use crate::wal_archiver::{WalArchiverMonitor, WalSegmentArchiveAction};
 use crate::wal_files;
@@ -30,6 +31,8 @@ pub(super) struct Backlog {
     /// The epoch and the revision of the last search for a gap that did not fail.
     searched: Option<(u32, u64)>,
     has_gap: bool,
+    /// What the stopped primary has left for the archive.
+    at_stop: Option<WalArchiverStatus>,
 }
 
 fn find_gap(
@@ -119,6 +122,17 @@ impl PostgresAgent {
         }
         input.archive.as_ref()?;
         let state = &input.spec.failover;
+        if role == PostgresInstanceRole::Stopped && state.last == input.spec.node {
+            let read = || {
+                let control = PostgresControlFile::read(&self.directory.data, &self.programs);
+                WalArchiverStatus {
+                    has_open_segment: !control.is_ok_and(|it| it.state() == "shut down"),
+                    ..WalArchiverMonitor::default().status(&self.directory, state.epoch)
+                }
+            };
+            return Some(self.backlog.at_stop.get_or_insert_with(read).clone());
+        }
+        self.backlog.at_stop = None;
         (role == PostgresInstanceRole::Primary).then(|| WalArchiverStatus {
             has_gap: self.backlog.has_gap,
             ..self.archiver.status(&self.directory, state.epoch)
