@@ -176,8 +176,10 @@ impl LocalPostgresPrimary {
         options: &DatabaseBackupOptions,
     ) -> Result<DatabaseBackupCatalogEntry, String> {
         let archive = &options.archive;
-        let level =
-            list_backups(pgbackrest)?.next_backup_level(archive, options.level, options.now_s);
+        let listing = list_backups(pgbackrest)?;
+        let level = listing.next_backup_level(archive, options.level, options.now_s);
+        // The expired backups may fill the store, and then no backup would succeed.
+        remove_expired(pgbackrest, &listing, options);
         let kind = match level {
             0 => "--type=full",
             1 => "--type=diff",
@@ -217,16 +219,29 @@ impl LocalPostgresPrimary {
             let files = list_damaged_files(pgbackrest, &backup);
             backup.damaged_files = files.unwrap_or_else(|_| vec!["some files".to_owned()]);
         }
-        let mut expired: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-        for old in listing.removable_backups(&options.database_id, options.now_s) {
-            expired.entry(&old.archive).or_default().push(old.label.clone());
-        }
-        for (archive, labels) in expired {
-            if let Err(error) = remove_backups(pgbackrest, &listing, archive, &labels) {
-                warn(&format!("expired backups were not removed: {error}"));
-            }
-        }
+        remove_expired(pgbackrest, &listing, options);
         Ok(backup)
+    }
+}
+
+fn remove_expired(
+    pgbackrest: &PgBackRestRunner,
+    listing: &DatabaseBackupListing,
+    options: &DatabaseBackupOptions,
+) {
+    let mut expired: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for old in listing.removable_backups(&options.database_id, options.now_s) {
+        expired.entry(&old.archive).or_default().push(old.label.clone());
+    }
+    for (archive, labels) in expired {
+        // An archive goes with its last backup, and the one in use must stay.
+        let count = listing.backups.iter().filter(|backup| backup.archive == archive).count();
+        if archive == options.archive && count == labels.len() {
+            continue;
+        }
+        if let Err(error) = remove_backups(pgbackrest, listing, archive, &labels) {
+            warn(&format!("expired backups were not removed: {error}"));
+        }
     }
 }
 
