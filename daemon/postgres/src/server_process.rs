@@ -11,13 +11,13 @@ use crate::{format_path_error, server_config, server_log, timeline_files};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs::{self, File};
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::time::{Duration, Instant};
 use tiebeam_databases::agent_protocol::DesiredState;
 use tiebeam_databases::server_parameters::is_reserved_parameter;
+use tiebeam_databases::wal_archive_state::WalSegment;
 
 /// The signals for a fast, an immediate and a forced stop, each with the time that it may take.
 const STOP_STEPS: [(Signal, Duration); 3] = [
@@ -176,15 +176,11 @@ impl PostmasterProcess {
         self.child_titled("walreceiver").map(|(pid, _)| pid)
     }
 
-    /// A hash of the name of the WAL segment that PostgreSQL's startup process is replaying. A
-    /// change of the hash shows that replay makes progress.
-    pub(crate) fn replay_progress_fingerprint(&self) -> u64 {
+    /// A number from 1 on that rises with the WAL segment which the startup process replays.
+    pub(crate) fn replay_progress(&self) -> u64 {
         let (_, startup) = self.child_titled("startup").unwrap_or_default();
-        let mut hasher = DefaultHasher::new();
-        // Hash only the 24-character segment name. The rest of the process title alternates between
-        // "recovering" and "waiting for" even if replay makes no progress.
-        startup.split([' ', '\0']).find(|word| word.len() == 24).hash(&mut hasher);
-        hasher.finish()
+        let segment = startup.split([' ', '\0']).find_map(WalSegment::from_name);
+        segment.map_or(0, |segment| segment.number) + 1
     }
 
     /// Makes the server load its configuration files again.

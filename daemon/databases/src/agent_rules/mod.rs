@@ -135,6 +135,8 @@ struct PostgresAgentEpochState {
     /// The last observed progress of WAL replay, and the time in milliseconds since which it has
     /// not changed.
     stalled_since: Option<(u64, u64)>,
+    /// The highest progress of a replay after a crash, since the standby last streamed.
+    highest_progress: u64,
     primary_ready_since_ms: Option<u64>,
     /// Whether the standby's WAL on the epoch's timeline is known to be the primary's.
     has_primary_history: bool,

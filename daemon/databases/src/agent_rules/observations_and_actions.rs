@@ -84,7 +84,7 @@ pub struct PostgresPollResult {
 pub enum PostgresServerState {
     #[default]
     Stopped,
-    /// The server runs, but does not answer. `progress` changes while it replays WAL.
+    /// The server runs, but does not answer. `progress` rises while it replays WAL.
     Unavailable {
         progress: u64,
     },

@@ -250,14 +250,18 @@ impl PostgresAgentStateMachine {
         let progress = match &seen.server {
             _ if self.is_streaming_steadily(seen) || seen.has_live_receiver => {
                 self.in_epoch.lacks_wal = false;
+                self.in_epoch.highest_progress = 0;
                 return false;
             }
             PostgresServerState::Available(poll) => poll.position.lsn,
-            // If the server does not accept connections, count its WAL replay as progress only if
-            // it has had no recent crash or failure. A server in a crash loop replays WAL after
-            // each start, and must still count as stalled.
             PostgresServerState::Unavailable { progress } if self.failures == 0 => *progress,
-            _ => 0,
+            // A server in a crash loop replays the same WAL after each start. So after a crash,
+            // only a higher segment than before is progress.
+            PostgresServerState::Unavailable { progress } => {
+                self.in_epoch.highest_progress = self.in_epoch.highest_progress.max(*progress);
+                self.in_epoch.highest_progress
+            }
+            PostgresServerState::Stopped => self.in_epoch.highest_progress,
         };
         let unchanged = before.filter(|(last, _)| *last == progress);
         let (_, since_ms) = unchanged.unwrap_or((progress, seen.now_ms));

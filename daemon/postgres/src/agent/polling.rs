@@ -74,9 +74,7 @@ impl PostgresAgent {
         }
         let Some(session) = &mut self.session else {
             self.login.note_receiver(self.server.wal_receiver_pid());
-            return PostgresServerState::Unavailable {
-                progress: self.server.replay_progress_fingerprint(),
-            };
+            return PostgresServerState::Unavailable { progress: self.server.replay_progress() };
         };
         match session.poll(&self.settings) {
             Ok(mut poll) if !self.server.is_suspended() => {

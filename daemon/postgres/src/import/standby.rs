@@ -150,7 +150,7 @@ impl<'a> Standby<'a> {
                 }
                 goal = (now, Instant::now());
             }
-            let seen = (replayed, self.server.replay_progress_fingerprint());
+            let seen = (replayed, self.server.replay_progress());
             if seen != progress.0 {
                 progress = (seen, Instant::now());
             } else if progress.1.elapsed() > timeout {
