@@ -207,6 +207,8 @@ pub struct PostgresInstanceStatus {
     pub has_unprotected_commits: bool,
     /// The error with which the server refuses the agent's login.
     pub login_error: Option<String>,
+    /// The reason why no new client has got in for a while.
+    pub client_refusal: Option<String>,
     pub hand_edits: HandEdits,
     pub findings: CatalogFindings,
     /// The repairs that the daemon has not recorded yet, oldest first.

@@ -351,6 +351,9 @@ fn instance_problems(status: &PostgresInstanceStatus) -> Vec<String> {
     if let Some(error) = status.login_error.as_ref().filter(|_| status.error.is_none()) {
         problems.push(format!("PostgreSQL refuses the agent's login: {error}"));
     }
+    if let Some(cause) = &status.client_refusal {
+        problems.push(format!("PostgreSQL admits no new client: {cause}"));
+    }
     if status.is_replay_late {
         problems.push(format!(
             "replay lags by {} and over {} s, which delays a failover: check the standby's queries \

@@ -12,7 +12,14 @@ const AGENT_LOG_BYTES_MAX: u64 = 4 << 20;
 const TAIL_BYTES: u64 = 64 << 10;
 /// Log messages that are never the cause of a server failure. They concern a single session, or
 /// result from an earlier error.
-const CONSEQUENCES: [&str; 6] = [
+const CONSEQUENCES: [&str; 13] = [
+    "too many clients",
+    "too many connections",
+    "remaining connection slots",
+    "pg_hba.conf entry",
+    "pg_hba.conf rejects",
+    "FATAL:  role \"",
+    "FATAL:  database \"",
     "could not connect to the primary",
     "the database system is",
     "terminating",

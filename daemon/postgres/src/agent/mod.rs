@@ -9,6 +9,7 @@ mod actions;
 mod archive_backlog;
 mod catalog_guard;
 mod certificate;
+mod connection_probe;
 mod disk_guard;
 mod file_guard;
 mod polling;
@@ -21,7 +22,7 @@ use crate::copy_from_primary::PrimaryReadyForResyncCheck;
 use crate::disk_monitor::{ANSWER_TIMEOUT, PostgresDiskHealthMonitor};
 use crate::instance_directory::{PostgresInstanceDirectory, disk_path, remove_tree};
 use crate::programs::PostgresBinDirectory;
-use crate::psql_session::PsqlSession;
+use crate::psql_session::{PsqlSession, local_psql_command};
 use crate::server_log::{PostgresServerLogOffset, append_agent_log};
 use crate::server_process::{PostmasterProcess, send_signal};
 use crate::wal_archiver::{WalArchiverMonitor, WalSegmentArchiveAction};
@@ -63,6 +64,7 @@ struct PostgresAgent {
     server: PostmasterProcess,
     session: Option<PsqlSession>,
     login: polling::Login,
+    probe: connection_probe::ConnectionProbe,
     files: file_guard::FileGuard,
     catalogs: catalog_guard::CatalogGuard,
     program: program_guard::ProgramGuard,
@@ -172,6 +174,7 @@ impl PostgresAgent {
             server: PostmasterProcess::adopt(&directory.data),
             session: None,
             login: polling::Login::default(),
+            probe: connection_probe::ConnectionProbe::default(),
             files: file_guard::FileGuard::default(),
             catalogs: catalog_guard::CatalogGuard::default(),
             program: program_guard::ProgramGuard::default(),
@@ -334,6 +337,11 @@ impl PostgresAgent {
         if seen.is_locked_out && self.server.unblock_replay() {
             self.repairs.record(actions::REPLAY_UNBLOCKED);
         }
+        if seen.last_poll_result().is_some() {
+            self.probe.advance(|| {
+                local_psql_command(&self.programs, &self.directory.sockets, input.port)
+            });
+        }
         self.guard_access_rules(input, seen);
         self.guard_catalogs(input, seen);
     }
@@ -412,6 +420,7 @@ impl PostgresAgent {
     fn close_sessions(&mut self) {
         self.session = None;
         self.login = polling::Login::default();
+        self.probe = connection_probe::ConnectionProbe::default();
         self.catalogs = catalog_guard::CatalogGuard::default();
         self.program = program_guard::ProgramGuard::default();
         self.unanswered_since = None;
@@ -470,6 +479,7 @@ impl PostgresAgent {
             is_program_replaced: self.program.is_replaced,
             certificate_error: self.certificate.error.clone().filter(|_| !seen.is_stopped()),
             login_error: self.login.error.clone(),
+            client_refusal: self.probe.lasting_refusal(),
             hand_edits: if seen.is_stopped() {
                 Default::default()
             } else {

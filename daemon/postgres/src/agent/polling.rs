@@ -27,7 +27,7 @@ pub(super) struct Login {
 }
 
 /// Whether a login was refused for its role, its SQL database, a rule or a lack of slots.
-fn is_about_access(error: &str) -> bool {
+pub(super) fn is_about_access(error: &str) -> bool {
     let signs =
         ["database \"", "pg_hba.conf", "authentication", "too many", "slots", "max_wal_senders"];
     superuser_role::is_lockout(error) || signs.iter().any(|sign| error.contains(sign))
