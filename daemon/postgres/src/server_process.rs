@@ -196,6 +196,14 @@ impl PostmasterProcess {
         }
     }
 
+    /// Does what `pg_ctl promote` does.
+    pub(crate) fn promote_by_signal(&mut self) -> Result<(), String> {
+        let path = self.data.join("promote");
+        File::create(&path).map_err(format_path_error("create", &path))?;
+        send_signal(self.running_pid().ok_or("PostgreSQL has ended")?, Signal::SIGUSR1);
+        Ok(())
+    }
+
     pub(crate) fn kill_postgres_processes(&self) {
         self.kill_by_program("postgres");
     }

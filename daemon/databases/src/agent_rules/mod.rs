@@ -90,6 +90,8 @@ pub struct PostgresAgentStateMachine {
     /// The position from which the caller should fetch WAL from the archive, because the standby
     /// gets none from its primary.
     pub missing_wal: Option<WalPosition>,
+    /// Whether the caller should read the end of the WAL from its files.
+    pub needs_wal_end: bool,
     in_epoch: PostgresAgentEpochState,
     report: Option<WalPosition>,
     /// Whether the agent expects the server to be running. If the server is found stopped while
@@ -115,6 +117,8 @@ pub struct PostgresAgentStateMachine {
 struct PostgresAgentEpochState {
     epoch: u32,
     is_deposed: bool,
+    /// The position that the instance has reported to a forced election without a session.
+    closed_report: Option<WalPosition>,
     has_opened: bool,
     /// The version of the list of synchronous standbys that PostgreSQL has put into force.
     effective_generation: Option<u64>,
@@ -161,6 +165,7 @@ impl PostgresAgentStateMachine {
         self.report = None;
         self.needs_primary_check = false;
         self.missing_wal = None;
+        self.needs_wal_end = false;
         if self.in_epoch.epoch != spec.failover.epoch {
             self.in_epoch =
                 PostgresAgentEpochState { epoch: spec.failover.epoch, ..Default::default() };

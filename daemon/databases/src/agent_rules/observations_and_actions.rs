@@ -133,6 +133,8 @@ pub struct PostgresAgentObservation {
     pub is_locked_out: bool,
     /// Whether a server that does not answer has had the same WAL receiver for a while.
     pub has_live_receiver: bool,
+    /// The end of the WAL according to its files, if the rules have asked for it.
+    pub wal_end: Option<WalPosition>,
     pub free_bytes: Option<u64>,
     /// Whether the server was started with a limit such as `max_connections` above its configured
     /// value. A standby needs limits at least as high as those of its last primary.

@@ -67,6 +67,7 @@ impl PostgresAgentStateMachine {
         }
         let position = match self.detach_and_finish_replay(seen) {
             Ok(position) => position,
+            Err(None) if self.replay.has_ended_closed(seen) => self.in_epoch.closed_report?,
             Err(action) => return action,
         };
         if position < spec.failover.fork || position.timeline >= epoch {

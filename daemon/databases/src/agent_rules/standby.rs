@@ -87,6 +87,7 @@ impl PostgresAgentStateMachine {
         }
         let position = match self.detach_and_finish_replay(seen) {
             Ok(position) => position,
+            Err(None) => self.position_without_session(spec, seen)?,
             Err(action) => return action,
         };
         if self.is_data_trusted(spec) || spec.failover.needs != FailoverElectionQuorum::Usual {
@@ -94,6 +95,20 @@ impl PostgresAgentStateMachine {
             self.report = Some(position);
         }
         None
+    }
+
+    /// The position of a standby whose WAL ends before it can open. Nothing proves that its WAL
+    /// receiver has stopped, so only a forced election takes it.
+    fn position_without_session(
+        &mut self,
+        spec: &PostgresInstanceSpec,
+        seen: &PostgresAgentObservation,
+    ) -> Option<WalPosition> {
+        self.needs_wal_end = spec.failover.needs == FailoverElectionQuorum::Any
+            && self.replay.has_ended_closed(seen)
+            && !self.is_copy_unfinished(seen);
+        self.in_epoch.closed_report = if self.needs_wal_end { seen.wal_end } else { None };
+        self.in_epoch.closed_report
     }
 
     pub(super) fn run_as_standby(

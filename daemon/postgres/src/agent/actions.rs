@@ -107,6 +107,9 @@ impl PostgresAgent {
             wal_archiver::requeue_wal_for_archiving(&self.directory, input, fork)?;
             self.has_requeued_wal = true;
         }
+        if self.session.is_none() {
+            return self.server.promote_by_signal();
+        }
         self.execute_sql("SELECT pg_promote(false) WHERE pg_is_in_recovery()").map(drop)
     }
 

@@ -26,12 +26,13 @@ use crate::psql_session::{PsqlSession, local_psql_command};
 use crate::server_log::{PostgresServerLogOffset, append_agent_log};
 use crate::server_process::{PostmasterProcess, send_signal};
 use crate::wal_archiver::{WalArchiverMonitor, WalSegmentArchiveAction};
-use crate::{control_file, database_os_user, server_config, superuser_role};
+use crate::{control_file, database_os_user, server_config, superuser_role, wal_files};
 use nix::sys::signal::Signal;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Child;
 use std::time::{Duration, Instant};
+use tiebeam_core::database_failover::WalPosition;
 use tiebeam_databases::agent_protocol::{
     DesiredState, PostgresInstanceRole, PostgresInstanceStatus,
 };
@@ -96,6 +97,7 @@ struct PostgresAgent {
     has_import: bool,
     /// The thread that deletes expired data directories.
     directory_removal: Option<std::thread::JoinHandle<()>>,
+    wal_end: Option<WalPosition>,
     segment_copy: Option<std::thread::JoinHandle<()>>,
     /// The time of the promotion, until the primary has moved on to a new WAL segment.
     promoted: Option<Instant>,
@@ -198,6 +200,7 @@ impl PostgresAgent {
             set_aside: (Vec::new(), None),
             has_import: false,
             directory_removal: None,
+            wal_end: None,
             segment_copy: None,
             promoted: None,
             has_requeued_wal: false,
@@ -249,6 +252,12 @@ impl PostgresAgent {
         pipes.send(status);
         if self.rules.needs_primary_check {
             self.primary_check.start_if_idle(&self.directory, &self.programs, &input);
+        }
+        if !self.rules.needs_wal_end {
+            self.wal_end = None;
+        } else if self.wal_end.is_none() {
+            let (data, programs) = (&self.directory.data, &self.programs);
+            self.wal_end = pipes.run_with_heartbeat(|| wal_files::find_end(data, programs));
         }
         self.wal_fetch.advance(self.rules.missing_wal, &self.directory, &input);
         // Skip the action if the metadata could not be saved. A stop is the exception, because it
@@ -393,6 +402,7 @@ impl PostgresAgent {
             has_disk_failed: self.disk.failure().is_some(),
             is_server_hung: self.unanswered_since.is_some_and(|at| at.elapsed() > ANSWER_TIMEOUT),
             is_locked_out: self.login.error.as_deref().is_some_and(superuser_role::is_lockout),
+            wal_end: self.wal_end,
             has_live_receiver: self.login.has_live_receiver(),
             is_program_replaced: self.program.is_replaced,
             free_bytes: self.disk.latest_disk_space().map(|[free, _]| free),
