@@ -141,4 +141,6 @@ pub struct PgUpgradeCheckResult {
     /// The reason why the node's pgBackRest could not back the new version up.
     #[serde(default)]
     pub backup_obstacle: Option<String>,
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }

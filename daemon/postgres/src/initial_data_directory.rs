@@ -74,6 +74,11 @@ pub(crate) fn private_server_command(
     Ok(server)
 }
 
+/// The value of the column `contents` in the output of single-user mode.
+pub(crate) fn single_user_value(printed: &str) -> Option<&str> {
+    Some(printed.split_once("contents = \"")?.1.split_once("\"\t")?.0)
+}
+
 /// The password of the database's owner role as an SQL literal, or `NULL` if there is none.
 pub(crate) fn password_literal(options: &InitOptions) -> String {
     options.admin_password.as_deref().map_or("NULL".to_owned(), sql_literal)

@@ -35,6 +35,7 @@ mod superuser_role;
 mod tablespaces;
 mod timeline_files;
 mod tls_check;
+mod upgrade_catalogs;
 mod wal_archiver;
 mod wal_files;
 

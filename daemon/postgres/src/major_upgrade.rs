@@ -10,7 +10,7 @@ use crate::pgbackrest::{PgBackRestRunner, run_pgbackrest};
 use crate::programs::{PostgresBinDirectory, run_and_capture, shell_quote_path};
 use crate::server_process::PostmasterProcess;
 use crate::space_guard::{Ended, SpaceGuard};
-use crate::{format_path_error, import, server_config};
+use crate::{format_path_error, import, server_config, upgrade_catalogs};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Output;
@@ -62,6 +62,7 @@ impl<'a> PostgresMajorUpgrade<'a> {
                 last_line,
                 is_upgraded: true,
                 backup_obstacle: None,
+                warnings: Vec::new(),
             });
         }
         let scratch =
@@ -69,7 +70,16 @@ impl<'a> PostgresMajorUpgrade<'a> {
         let last_line = self.run_pg_upgrade(&scratch.path().join("data"), None)?;
         let needed_bytes = directory_size_bytes(&self.root.join("data/base"));
         let backup_obstacle = self.find_backup_obstacle(scratch.path());
-        Ok(PgUpgradeCheckResult { needed_bytes, last_line, is_upgraded: false, backup_obstacle })
+        let config = self.write_server_config(scratch.path())?;
+        let data = self.root.join("data");
+        let warnings = upgrade_catalogs::subscription_warnings(&self.old_programs, &data, &config);
+        Ok(PgUpgradeCheckResult {
+            needed_bytes,
+            last_line,
+            is_upgraded: false,
+            backup_obstacle,
+            warnings,
+        })
     }
 
     /// Tries pgBackRest on the new version's empty data directory in `scratch`.
@@ -89,7 +99,11 @@ impl<'a> PostgresMajorUpgrade<'a> {
         }
         let job = &self.options.seed.job;
         directory.build_staged_data_directory(job, |new| {
-            self.run_pg_upgrade(new, Some(&directory.space_guard())).map(drop)
+            self.run_pg_upgrade(new, Some(&directory.space_guard()))?;
+            if self.old_programs.version() < 16 {
+                upgrade_catalogs::grant_ordinary_roles(&self.new_programs, new, &self.options.seed);
+            }
+            Ok(())
         })
     }
 
@@ -149,7 +163,14 @@ impl<'a> PostgresMajorUpgrade<'a> {
         let chosen = self.options.seed.parameters.iter();
         let chosen = chosen.filter(|(name, _)| *name != "transaction_timeout");
         let chosen = chosen.map(|(name, value)| (name.as_str(), value.as_str()));
-        let own = [("hba_file", &*rules), ("ident_file", "/dev/null"), ("statement_timeout", "0")];
+        // These servers do not archive, and would remove the WAL that still waits for the archive.
+        let all_wal = i32::MAX.to_string();
+        let own = [
+            ("hba_file", &*rules),
+            ("wal_keep_size", &all_wal),
+            ("ident_file", "/dev/null"),
+            ("statement_timeout", "0"),
+        ];
         let config = private.join("postgresql.conf");
         fs::write(&config, server_config::render_parameters(chosen.chain(own)))
             .map_err(format_path_error("write", &config))?;

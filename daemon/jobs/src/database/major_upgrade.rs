@@ -67,7 +67,8 @@ async fn run_upgrade_prechecks(
     Ok((DatabaseSeedNode { epoch: state.epoch, node: state.last }, checked))
 }
 
-fn warn_about_backups(run: &Run, database: &ResolvedDatabase, checked: &PgUpgradeCheckResult) {
+fn warn_about_losses(run: &Run, database: &ResolvedDatabase, checked: &PgUpgradeCheckResult) {
+    checked.warnings.iter().for_each(|text| run.warn(text));
     if let Some(why) =
         checked.backup_obstacle.as_ref().filter(|_| database.config.archive.is_some())
     {
@@ -105,7 +106,7 @@ pub(super) async fn upgrade(
     if run.is_action_dry_run() {
         let health = database_lookup::ensure_initialized_and_not_held(database).await?;
         let (_, checked) = run_upgrade_prechecks(run, &health, version).await?;
-        warn_about_backups(run, &resolved, &checked);
+        warn_about_losses(run, &resolved, &checked);
         return Ok(json!({
             "from": old,
             "to": version,
@@ -116,7 +117,7 @@ pub(super) async fn upgrade(
     run.acquire_lock(PathLock::write(directories_lock_path(&database.name))).await?;
     let (seed, checked) =
         run.memoize_across_reruns("upgrade", plan_upgrade(database, version)).await?;
-    warn_about_backups(run, &resolved, &checked);
+    warn_about_losses(run, &resolved, &checked);
     if checked.is_upgraded {
         data_directory_replacement::set_postgres_version(database, version).await?;
         return Ok(done);

@@ -5,7 +5,7 @@
 
 use super::Restore;
 use super::sandbox::Links;
-use crate::initial_data_directory::password_literal;
+use crate::initial_data_directory::{password_literal, single_user_value};
 use crate::{server_log, superuser_role, warn};
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -65,10 +65,8 @@ impl Restore<'_> {
         );
         let (printed, errors) =
             self.run_statements(|| self.server_command(&["--single"], None), &query)?;
-        let value =
-            printed.split_once("contents = \"").and_then(|(_, rest)| rest.split_once("\"\t"));
-        value
-            .and_then(|(json, _)| serde_json::from_str(json).ok())
+        single_user_value(&printed)
+            .and_then(|json| serde_json::from_str(json).ok())
             .ok_or_else(|| format!("postgres: its catalogs cannot be read: {}", errors.join("; ")))
     }
 
