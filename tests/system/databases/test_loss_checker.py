@@ -160,6 +160,7 @@ def test_no_acknowledged_commit_is_lost_in_25_faults(make_site, seed):
     check_losses(make_site(settings=QUICK_ELECTIONS, cuts=True), int(seed), count=25)
 
 
+@pytest.mark.long
 def test_the_checker_finds_a_loss_with_redundancy_1_and_force(make_site):
     site = make_site(cuts=True)
     database = site.create(redundancy=1)

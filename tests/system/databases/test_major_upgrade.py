@@ -103,6 +103,7 @@ def test_a_killed_pg_upgrade_is_named_and_leaves_no_server(programs, make_site):
     shop.exec("db_start").check()
 
 
+@pytest.mark.long
 def test_transaction_timeout_does_not_end_the_agents_statements(programs, make_site):
     site = make_site(2, prepare=lambda site, _: site.use_programs(programs))
     shop = site.create()

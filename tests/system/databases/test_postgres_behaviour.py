@@ -180,6 +180,7 @@ def test_no_wal_file_has_two_names_that_postgresql_could_both_reuse(database):
     assert partial.stat().st_nlink == 1
 
 
+@pytest.mark.long
 def test_a_quiet_database_moves_on_to_a_new_wal_segment_after_each_election(site):
     database = site.create("quiet")
 

@@ -121,6 +121,7 @@ def test_recover_touches_no_instance_and_the_newest_data_wins(outdated):
     wait_for("the survivor is rebuilt", lambda: database.numbers(survivor) == {1, 2})
 
 
+@pytest.mark.long
 def test_a_node_with_a_higher_timeline_that_returns_after_force_is_set_aside(outdated):
     site, database, survivor, winner = outdated
     site.kill_node(*site.nodes[1:])
@@ -170,6 +171,7 @@ def gate_rewind(site, _):
         node.settings["databases.programs"] = programs
 
 
+@pytest.mark.long
 def test_a_standby_whose_rewind_could_not_begin_can_still_be_elected(make_site):
     """The primary dies at the moment at which its only standby starts `pg_rewind`."""
     site = make_site(prepare=gate_rewind)
@@ -186,6 +188,7 @@ def test_a_standby_whose_rewind_could_not_begin_can_still_be_elected(make_site):
     assert database.numbers() == {1}
 
 
+@pytest.mark.long
 def test_an_election_after_recover_does_not_wait_for_a_copy_that_cannot_open(make_site):
     """A rewound instance opens only with the primary's next record, and the daemons die first."""
     site = make_site(prepare=gate_rewind)

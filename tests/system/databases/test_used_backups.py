@@ -69,6 +69,7 @@ def test_a_restore_never_writes_into_a_tablespace_of_its_source(single, create, 
     assert contents(folder) == before
 
 
+@pytest.mark.long
 def test_a_restore_takes_prepared_transactions_and_other_names(single):
     source = single("renamed", params="max_prepared_transactions=5")
     target = single("target")
