@@ -2,6 +2,7 @@
 //! environment. This file checks the properties that all jobs share, and the submodules test
 //! individual jobs.
 
+mod answers;
 mod archive;
 mod cluster;
 mod commands;

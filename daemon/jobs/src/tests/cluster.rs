@@ -128,7 +128,7 @@ impl Cluster {
         cluster
     }
 
-    fn store_revision(&self, record: Option<Arc<JobRecord>>) {
+    pub fn store_revision(&self, record: Option<Arc<JobRecord>>) {
         let shown = self.state.config.root().to_redacted_value();
         let tree = ConfigTree::new().set(&ConfigPath::root(), &shown, self.state.revision).unwrap();
         self.environment.history.lock().unwrap().insert(self.state.revision, (record, tree));
