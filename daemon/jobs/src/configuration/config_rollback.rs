@@ -2,6 +2,7 @@
 //!
 //! Users, rights and secrets are not restored exactly as they were. See `rollback_rules`.
 
+use super::config_undo;
 use super::rollback_writes::{self, missing_rights_reason};
 use crate::configuration::rollback_rules;
 use crate::framework::error::invalid_param;
@@ -13,6 +14,7 @@ use tiebeam_core::config::sections::{RollbackRule, SECTIONS};
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{ConfigPath, ConfigTree, State, config, feature_level};
+use tiebeam_proto::record::Change;
 use tiebeam_proto::whole_floats::are_equivalent;
 use tiebeam_proto::{ErrorCode, RpcError};
 
@@ -75,22 +77,19 @@ pub(super) fn narrow_locks(run: &Run, is_deferred: bool) -> Option<Vec<PathLock>
     };
     let earlier = state.running.iter().chain(&state.waiting).flat_map(|it| &*state.jobs[it].locks);
     let earlier = earlier.filter(|it| declared.iter().any(|own| own.conflicts_with(it)));
-    let differing = differing_paths(run, &old);
+    let differing = config_undo::paths_to_revert(&differences(run, &old));
     Some(PathLock::covering(
         differing.iter().map(ConfigPath::as_str).chain(earlier.map(|it| &*it.path)),
     ))
 }
 
-fn differing_paths(run: &Run, old: &ConfigTree) -> Vec<ConfigPath> {
+fn differences(run: &Run, old: &ConfigTree) -> Vec<Change> {
     let state = run.state();
     let diff = |lock: &PathLock| {
         config::diff::diff_trees(old, &state.config, &ConfigPath::from_unchecked(&lock.path))
     };
     // `old` has only the hash of a secret, so the trees differ there even if the secret does not.
-    let changes = Vec::from_iter(
-        locks(&state, run.params()).iter().flat_map(diff).filter(|it| it.old != it.value),
-    );
-    super::config_undo::paths_to_revert(&changes)
+    locks(&state, run.params()).iter().flat_map(diff).filter(|it| it.old != it.value).collect()
 }
 
 /// A change that has overtaken this job came after it for its caller, and so must stay.
@@ -101,9 +100,16 @@ fn keep_unlocked_changes(
 ) -> Result<ConfigTree, JobError> {
     let job = run.environment().own_job();
     let Some(job) = job.filter(|it| !it.locks.is_empty()) else { return Ok(old) };
-    for at in differing_paths(run, &old) {
-        let wanted = PathLock::write(at.as_str());
-        if !job.locks.iter().any(|lock| lock.conflicts_with(&wanted)) {
+    let is_locked = |at: &ConfigPath| {
+        job.locks.iter().any(|lock| lock.conflicts_with(&PathLock::write(at.as_str())))
+    };
+    // An earlier job and a later one can both have written into a map that is new.
+    let (shared, apart): (Vec<_>, Vec<_>) = differences(run, &old)
+        .into_iter()
+        .partition(|change| is_locked(&ConfigPath::from_unchecked(&change.path)));
+    for at in [config_undo::paths_to_revert(&apart), config_undo::changed_leaves(&shared)].concat()
+    {
+        if !is_locked(&at) {
             old = match run.state().config.redacted_value(&at) {
                 Some(value) => old.without_path(&at, 0)?.set(&at, &value, 0)?,
                 None => old.without_path(&at, 0)?,

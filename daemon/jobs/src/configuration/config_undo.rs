@@ -152,7 +152,7 @@ fn revert(
 
 /// What an undo locks, and what a permit must cover. A first value also adds the maps above it, but
 /// those are nobody's.
-fn changed_leaves(changes: &[Change]) -> Vec<ConfigPath> {
+pub(super) fn changed_leaves(changes: &[Change]) -> Vec<ConfigPath> {
     fn collect(at: ConfigPath, value: Option<&Value>, leaves: &mut Vec<ConfigPath>) {
         match members(&at, value).filter(|it| !it.is_empty()) {
             Some(map) => {
