@@ -38,6 +38,9 @@ pub(super) fn check_base_revision(
     let mut paths = locks.iter().filter_map(|lock| ConfigPath::parse(&lock.path).ok());
     let changed = paths.find(|path| {
         let [then, now] = [&base_tree, &state.config].map(|it| it.redacted_value(path));
+        if state.has_number_types_at(base) {
+            return then != now;
+        }
         !tiebeam_proto::whole_floats::are_equivalent(then.as_ref(), now.as_ref())
     });
     changed.map_or(Ok(()), |place| {
