@@ -13,7 +13,7 @@ pub struct StartOptions {
     pub deadline: Option<Duration>,
     /// Only report what the job would do, and change nothing.
     pub dry_run: bool,
-    /// Leave no record in the history. Allowed only for read-only jobs.
+    /// Leave no record in the history. Allowed for read-only jobs, and for dry runs of values.
     pub volatile: bool,
     /// The idempotency key, at most 64 characters. By default the client generates a new key for
     /// each job. Set it only if another process may submit the same job.

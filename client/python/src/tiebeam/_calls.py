@@ -54,7 +54,7 @@ class StartOptions(TypedDict, total=False):
     dry_run: bool
     """Plan only: nothing changes, the result has a `plan`."""
     volatile: bool
-    """Read jobs only: answer without keeping a record."""
+    """Only for reads and for dry runs of values: answer without keeping a record."""
     request_id: str
     """Idempotency key, at most 64 characters. One is made if none is given."""
     reason: str

@@ -35,7 +35,7 @@ pub struct JobInvocationArgs {
     /// Only show what would be done
     #[arg(long)]
     pub dry_run: bool,
-    /// Keep no record (reading jobs only)
+    /// Keep no record (only reads, and dry runs of values)
     #[arg(long)]
     pub volatile: bool,
     /// Idempotency key: the same key never runs twice. One is generated unless you give one

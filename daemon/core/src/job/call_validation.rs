@@ -285,8 +285,9 @@ pub fn check_options_fit_job(
 ) -> Result<(), RpcError> {
     let is_preview = kwargs.dry_run && declaration.has_volatile_preview;
     if kwargs.volatile && declaration.kind != Kind::Read && !is_preview {
-        return Err(invalid_parameter_error("volatile", "only read jobs can be volatile")
-            .hint("leave `volatile` out: every change has a record"));
+        return Err(invalid_parameter_error("volatile", "only read jobs can be volatile").hint(
+            "leave `volatile` out: every change has a record, apart from dry runs of values",
+        ));
     }
     if kwargs.volatile && (declaration.always_recorded || kwargs.dry_run) && !is_preview {
         return Err(invalid_parameter_error("volatile", "this call always leaves a record"));
