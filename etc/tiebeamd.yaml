@@ -34,6 +34,12 @@
   # (changes live; TIEBEAMD_RPC_HOSTS)
 #  hosts: []
 
+  # Whether callers of `values` may ask for an answer while there is no master. Without
+  # one, this node does not learn that a token or a permit was revoked. The default is
+  # true, unless `files.private_needs_master` is set.
+  # (changes live; TIEBEAMD_RPC_STALE_READS)
+#  stale_reads: null
+
 #metrics:
   # ADDRESS:PORT of a plain HTTP listener for /metrics. It has no login, so use loopback
   # only.

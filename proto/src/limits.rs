@@ -38,7 +38,11 @@ pub const BODIES_BYTES_MAX: usize = 64 << 20;
 pub const WAITING_PER_USER_MAX: usize = 1_000;
 /// Maximum number of concurrent calls per node that wait for a job to finish.
 pub const WAITING_PER_NODE_MAX: usize = 5_000;
-/// Calls of `events` that watch a path on one node. They count for no other limit.
+/// The paths of one call of `values`.
+pub const VALUES_PATHS_MAX: usize = 256;
+/// The paths of one `config_change`.
+pub const CHANGE_PATHS_MAX: usize = 128;
+/// Calls of `events` and `values` that watch paths on one node. They count for no other limit.
 pub const WATCHERS_MAX: usize = 5_000;
 /// The maximum and the default timeout of `job_wait`, in seconds.
 pub const WAIT_SECONDS: (u64, u64) = (300, 30);

@@ -309,6 +309,10 @@ pub trait DaemonApiService:
     fn can_answer_without_master(&self, _method: &str, _params: &Params) -> bool {
         false
     }
+    /// Whether any node answers the call, but only while it knows a master.
+    fn needs_majority(&self, _method: &str, _params: &Params) -> bool {
+        false
+    }
 
     /// Runs a method.
     ///

@@ -17,15 +17,26 @@ pub fn authorize_config_read(
     path: &ConfigPath,
     reveal: bool,
 ) -> Result<(), RpcError> {
+    authorize_config_read_at(engine, &engine.applied.state(), user, path, reveal)
+}
+
+/// # Errors
+/// As [`authorize_config_read`], by the rights in `state`.
+pub fn authorize_config_read_at(
+    engine: &Engine,
+    state: &State,
+    user: &str,
+    path: &ConfigPath,
+    reveal: bool,
+) -> Result<(), RpcError> {
     let forbidden = |why: String| RpcError::new(ErrorCode::Forbidden, why).field("path");
     let job = tiebeam_jobs::find_job("config_get").ok_or_else(|| forbidden(String::new()))?;
     let params = [("path", json!(path.as_str())), ("reveal", json!(reveal))];
     let params = Params::from_iter(params.map(|(name, value)| (name.to_owned(), value)));
-    let state = engine.applied.state();
     let caller = Caller { user, now: engine.now_for_expiry() };
-    let needs = tiebeam_jobs::rights_with_permit_scope(&state, caller, &job.declaration, &params);
+    let needs = tiebeam_jobs::rights_with_permit_scope(state, caller, &job.declaration, &params);
     state.authorize(user, &needs).map(drop).map_err(|denied| {
-        denial(&state, caller, job.declaration.name, &denied.to_string()).field("path")
+        denial(state, caller, job.declaration.name, &denied.to_string()).field("path")
     })
 }
 

@@ -32,6 +32,7 @@ pub mod propose_to_master;
 pub mod proposed_job_locks;
 pub mod record_lookup;
 pub mod replicated_user_directory;
+pub mod shared_read_index;
 pub mod sign_on;
 pub mod support_bundle_header;
 pub mod timeline_history_scan;
@@ -121,6 +122,7 @@ pub struct Engine {
     pub wait_limits: Arc<JobWaiterLimiter>,
     pub path_watchers: path_watchers::PathWatchers,
     pub value_digests: value_digests::ValueDigests,
+    pub shared_read_index: shared_read_index::SharedReadIndex,
     /// Caches the number of the first job that each account owns. Earlier jobs with the same user
     /// name belong to a deleted account.
     pub first_jobs: account_job_ownership::JobOwnershipCutoffCache,

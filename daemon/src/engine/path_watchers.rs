@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tiebeam_core::apply_effects::{ClusterEvent, ClusterEventBody};
 use tiebeam_core::config::diff::changes_within;
 use tiebeam_core::{ConfigPath, State};
@@ -18,11 +19,14 @@ use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
 
 type Cursor = (u64, u32);
 const PAGE_SIZE: usize = 256;
+/// A watcher that was refused calls again within this time.
+const REFUSAL_LASTS: Duration = Duration::from_secs(20);
 
 pub struct PathWatchers {
     table: Mutex<Table>,
     has_sleepers: Notify,
     slots: Semaphore,
+    refused: Mutex<Option<Instant>>,
 }
 
 #[derive(Default)]
@@ -53,6 +57,7 @@ impl Default for PathWatchers {
             table: Mutex::default(),
             has_sleepers: Notify::new(),
             slots: Semaphore::new(WATCHERS_MAX),
+            refused: Mutex::default(),
         }
     }
 }
@@ -64,8 +69,20 @@ impl PathWatchers {
     /// `too_busy` at that limit.
     pub fn admit(&self) -> Result<SemaphorePermit<'_>, RpcError> {
         self.slots.try_acquire().map_err(|_| {
+            *self.refused.lock() = Some(Instant::now());
             let text = format!("{WATCHERS_MAX} calls are watching paths on this node already");
-            RpcError::new(ErrorCode::TooBusy, text).hint("watch a common parent with one call")
+            RpcError::new(ErrorCode::TooBusy, text)
+                .hint("watch several paths with one call of `values`, or use another node")
+        })
+    }
+
+    pub fn refusal_problem(&self) -> Option<String> {
+        let is_recent = self.refused.lock().is_some_and(|at| at.elapsed() < REFUSAL_LASTS);
+        is_recent.then(|| {
+            format!(
+                "this node refuses watchers, because it has {WATCHERS_MAX}: give the servers the \
+                 addresses of all nodes, or add a learner"
+            )
         })
     }
 

@@ -205,6 +205,7 @@ impl DaemonStartupBuilder {
             wait_limits: Default::default(),
             path_watchers: Default::default(),
             value_digests: Default::default(),
+            shared_read_index: Default::default(),
             first_jobs: Default::default(),
             checkpoints: Default::default(),
             read_parameters: Default::default(),

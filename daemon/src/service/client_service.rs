@@ -144,6 +144,14 @@ impl DaemonApiService for ClientRpcService {
             && self.master_location() == MasterLocation::NoMaster
     }
 
+    fn needs_majority(&self, method: &str, params: &Params) -> bool {
+        let query = match params {
+            Params::Positional(list) => list.first(),
+            Params::Named(map) => map.get("query"),
+        };
+        method == "values" && query.is_some_and(|query| query["stale"] != true)
+    }
+
     fn call(
         &self,
         call: RpcCallContext,
@@ -360,6 +368,7 @@ impl RpcMethodDirectory for ClientRpcService {
                     | "job_history"
                     | "job_file"
                     | "history_export"
+                    | "values"
             );
         }
         let job = super::rpc_methods::requested_job_name(params).and_then(|name| {

@@ -35,6 +35,11 @@ pub(super) async fn authenticate(
         }
         _ => {}
     }
+    // A follower that lags, or replays its log, may not know a new token yet.
+    let is_unknown = |id: &str| !engine.applied.state().api_tokens.contains_key(id);
+    if token_id.as_deref().is_some_and(is_unknown) && !engine.is_master() {
+        Box::pin(engine.catch_up_to(tokio::time::Instant::now())).await;
+    }
     let login = engine.auth.login(credentials, source).await;
     if let (Some(id), Ok(_) | Err(LoginDenied::ExpiredToken)) = (token_id, &login) {
         login_validity::record_api_token_use(engine, id, login.is_ok());

@@ -37,6 +37,8 @@ pub struct NodeMetrics {
     pub jobs_waiting: std::sync::Arc<AtomicU64>,
     /// Syncs of the raft log, counted by the log writer.
     pub log_syncs: AtomicU64,
+    /// The last entry that this node knew to be committed when it started.
+    pub commit_at_start: AtomicU64,
     /// Batches written to the raft log.
     pub log_groups: AtomicU64,
     pub log_held_back: BlockedLogCompactionMetrics,

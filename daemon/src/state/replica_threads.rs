@@ -201,6 +201,7 @@ impl LoadedRaftReplica {
         let applied = Arc::<AtomicU64>::default();
         let by_apply = applied.clone();
         let queued = proposals.clone();
+        metrics.commit_at_start.store(node.status().commit, std::sync::atomic::Ordering::Relaxed);
         let options =
             RaftThreadStartupState { tick, floor, snapshot, alone, metrics, proposals, applied };
         let outbox = wiring.outbox;

@@ -8,6 +8,7 @@ mod openapi;
 mod post_routes;
 mod response_rendering;
 mod routes;
+mod value_route;
 
 use super::http_connection::AcceptedHttpConnection;
 use super::http_response::{self, HttpResponse};
@@ -168,6 +169,7 @@ async fn serve_route(
                 query,
             ));
         }
+        ApiRouteAction::Value => return value_route::get(context, &name, query).await,
         ApiRouteAction::OpenApi => {
             return Ok(http_response::json(StatusCode::OK, &openapi::build_openapi_document()));
         }

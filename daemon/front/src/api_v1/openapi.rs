@@ -12,7 +12,7 @@ const ERROR_RESPONSES: [(&str, &str); 8] = [
     ("400", "a parameter is wrong or unknown; error.data.field names it"),
     ("401", "no login"),
     ("403", "no right, or a script of a page whose origin is not in rpc.origins"),
-    ("404", "no such device, group, check, task or job"),
+    ("404", "no such device, group, check, task, job or value"),
     ("405", "the route takes another method; see Allow"),
     ("409", "the advice has changed, or the request_id was used for another call"),
     ("502", "the job failed"),
@@ -88,6 +88,7 @@ fn param_schema(name: &str) -> Value {
         "format" => json!({"type": "string", "enum": ["json", "text", "html"]}),
         "max_age_s" => json!({"type": "integer", "minimum": 0, "maximum": PROBE_MAX_AGE_S_MAX}),
         "timeout_s" => json!({"type": "integer", "minimum": 1, "maximum": PROBE_TIMEOUT_S_MAX}),
+        "stale" | "raw" => json!({"type": "string", "enum": ["", "true", "false"]}),
         "id" => text(JOB_ID_PATTERN),
         "tc_worker_id" => text("^[A-Za-z0-9._-]+$"),
         "request_id" => text("^[!-~]*[!-+.-~-][!-~]*$"),
@@ -126,6 +127,7 @@ fn response_schema(source: ApiRouteAction) -> Value {
         ApiRouteAction::Start(_) => {
             object("task_id", json!({"task_id": text, "task_name": text, "tc_worker_id": text}))
         }
+        ApiRouteAction::Value => json!({}),
         ApiRouteAction::OpenApi => json!({"type": "object"}),
     }
 }

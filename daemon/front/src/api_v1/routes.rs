@@ -30,6 +30,8 @@ pub enum ApiRouteAction {
     Job,
     /// A POST that starts a job. Holds the name and description of each mandatory query parameter.
     Start(&'static [(&'static str, &'static str)]),
+    /// Calls `values` for the rest of the request path.
+    Value,
     /// The OpenAPI document of this table.
     OpenApi,
 }
@@ -43,7 +45,7 @@ const fn device_status_route_action(checks: &'static str) -> ApiRouteAction {
 }
 
 /// All routes. The first route also handles a request for `/api/v1` itself.
-pub static ROUTES: [ApiV1Route; 16] = [
+pub static ROUTES: [ApiV1Route; 17] = [
     route("/status", "Devices", device_status_route_action("")),
     route("/status/cmd/uptime", "One check", device_status_route_action("uptime")),
     route("/status/cmd/df", "Free space in GiB", device_status_route_action("df")),
@@ -79,6 +81,7 @@ pub static ROUTES: [ApiV1Route; 16] = [
         "Follow advice",
         ApiRouteAction::Start(&[("h", "a device"), ("rule", "the advice that its row showed")]),
     ),
+    route("/values/{path}", "One value of the configuration", ApiRouteAction::Value),
     route("/openapi.json", "These routes", ApiRouteAction::OpenApi),
 ];
 
@@ -145,6 +148,7 @@ impl ApiV1Route {
             ApiRouteAction::Groups => &PARAMETERS[..2],
             ApiRouteAction::Job => &PARAMETERS[..1],
             ApiRouteAction::Start(_) => &POST_PARAMETERS,
+            ApiRouteAction::Value => &super::value_route::FLAGS,
             ApiRouteAction::OpenApi => &[],
         }
     }
@@ -163,7 +167,7 @@ impl ApiV1Route {
                 let error = RpcError::invalid(name, "this route has no such parameter");
                 return Err(error.hint(format!("its parameters are [{}]", known.join(", "))));
             }
-            if value.trim_matches([',', ' ']).is_empty() {
+            if value.trim_matches([',', ' ']).is_empty() && self.source != ApiRouteAction::Value {
                 return Err(RpcError::invalid(name, "give a value, or leave the parameter out"));
             }
             if name == "format" && ApiResponseFormat::from_name(value).is_none() {

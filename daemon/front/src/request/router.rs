@@ -355,10 +355,18 @@ async fn handle_rpc(
         None => None,
         Some(credentials) => match authenticate(connection, &parts, credentials).await {
             Ok(caller) => Some(caller),
+            Err(_) if may_lack_login(connection, &message) => return http_response::no_master(),
             Err(answer) => return answer,
         },
     };
     run_rpc_message(connection, &parts, message, class, caller, bytes).await
+}
+
+/// A node that is cut off may not know a new token, so its caller should try another node.
+fn may_lack_login(connection: &AcceptedHttpConnection, message: &RpcRequest) -> bool {
+    let service = &connection.shared.service;
+    message.single_call().is_some_and(|(method, params)| service.needs_majority(method, params))
+        && service.master_location() == MasterLocation::NoMaster
 }
 
 fn fits_before_login(message: &RpcRequest, bytes: usize) -> bool {

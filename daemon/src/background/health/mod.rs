@@ -190,6 +190,7 @@ fn local_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
         add("history_altered", text);
     }
     crash_problems(engine, &mut add);
+    engine.path_watchers.refusal_problem().into_iter().for_each(|text| add("watchers", text));
     if engine.published.keeps_failing() {
         let text = "config/cluster.yaml cannot be written, and is out of date: see the log";
         add("cluster_yaml", text.to_owned());

@@ -93,6 +93,16 @@ pub const KEYS: &[NodeSettingDeclaration] = &[
         &["Names, without a port, accepted in `Host` besides the nodes' addresses and names."],
     ),
     define_setting_key(
+        "rpc.stale_reads",
+        NodeSettingSyntax::Bool,
+        true,
+        &[
+            "Whether callers of `values` may ask for an answer while there is no master. Without",
+            "one, this node does not learn that a token or a permit was revoked. The default is",
+            "true, unless `files.private_needs_master` is set.",
+        ],
+    ),
+    define_setting_key(
         "metrics.listen",
         NodeSettingSyntax::Optional,
         false,

@@ -304,9 +304,10 @@ mod tests {
             "peer.listen" => ("", "null"),
             "peer.addresses" => ("12=n12:7", "[\"12=n12:7\"]"),
             "safe_mode" | "exec.enabled" | "files.private_needs_master" => ("true", "true"),
-            "unix_socket.remote_root" | "console.enabled" | "history.job_files" => {
-                ("false", "false")
-            }
+            "rpc.stale_reads"
+            | "unix_socket.remote_root"
+            | "console.enabled"
+            | "history.job_files" => ("false", "false"),
             "raft.heartbeat_ticks" => ("3", "3"),
             _ => match key.kind {
                 NodeSettingSyntax::Number => ("47", "47"),

@@ -71,6 +71,8 @@ pub struct RpcSettings {
     pub origins: Vec<String>,
     /// Allowed values of the `Host` header, in addition to the members' own names.
     pub hosts: Vec<String>,
+    /// See [`NodeSettings::allows_stale_reads`].
+    pub stale_reads: Option<bool>,
 }
 
 /// Value of `rpc.on_follower`.
@@ -376,6 +378,11 @@ impl Default for RaftSettings {
 }
 
 impl NodeSettings {
+    /// Whether `values` may answer without a master.
+    pub fn allows_stale_reads(&self) -> bool {
+        self.rpc.stale_reads.unwrap_or(!self.files.private_needs_master)
+    }
+
     /// The `HOST:PORT` that is advertised to clients and peers.
     pub fn advertised_address(&self) -> String {
         self.advertise.clone().unwrap_or_else(|| self.listen.to_string())

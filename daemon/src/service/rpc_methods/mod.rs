@@ -17,6 +17,7 @@ pub mod openrpc_document;
 mod secret_reveal;
 mod support_bundle_pages;
 mod value_watch;
+mod values;
 mod web_console;
 
 use crate::background::isolation;
@@ -82,6 +83,7 @@ pub static METHODS: &[RpcMethodDeclaration] = &[
     login::USER_LOGIN,
     login::USER_LOGOUT,
     login::USER_STATE,
+    values::VALUES,
 ];
 
 /// Looks up a method by name.
@@ -121,15 +123,16 @@ pub(crate) fn caller_name(call: &RpcCallContext) -> &str {
 /// Resolves when a waiting call must end early: with `Ok` if its caller's login is revoked, and
 /// with `no_master` if this node is cut off from the log.
 async fn interruption(engine: &Engine, call: &RpcCallContext) -> Result<(), RpcError> {
-    let revoked = async {
-        match &call.caller {
-            Some(caller) => login_validity::wait_until_login_revoked(engine, caller).await,
-            None => std::future::pending().await,
-        }
-    };
     tokio::select! {
-        () = revoked => Ok(()),
+        () = revocation(engine, call) => Ok(()),
         () = isolation::wait(engine) => Err(isolated_error()),
+    }
+}
+
+async fn revocation(engine: &Engine, call: &RpcCallContext) {
+    match &call.caller {
+        Some(caller) => login_validity::wait_until_login_revoked(engine, caller).await,
+        None => std::future::pending().await,
     }
 }
 

@@ -1,21 +1,192 @@
-//! `events` with `known`: waits until the value at a path has another digest, and returns it.
+//! Waits until one of several paths has another digest, and reads them all from one State. `values`
+//! does that on any node, and `events` with `known` is its case of one path on the master.
 
-use super::{caller_name, interruption};
+use super::{caller_name, isolated_error, revocation};
+use crate::background::isolation;
 use crate::engine::Engine;
-use crate::engine::config_read_permission::authorize_config_read;
+use crate::engine::config_read_permission::authorize_config_read_at;
 use crate::engine::event_subscriptions::{SubscriptionFilter, format_cursor};
-use crate::engine::value_digests;
+use crate::engine::value_digests::Form;
 use crate::pipeline::environment::JobExecutionIdentity;
 use crate::pipeline::job_function_runner::run_job_function;
 use crate::pipeline::submit::find_job_definition;
 use crate::pipeline::unrecorded_read::confirmed_state;
 use crate::state::proposer::ProposeError;
+use futures_util::future::select_all;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::{ErrorCode, Outcome, RpcError};
 use tiebeamd_front::service_trait::RpcCallContext;
 use tokio::time::Instant;
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Consistency {
+    /// Only the master answers.
+    Master,
+    /// Any node answers, after a read index.
+    Linearizable,
+    /// As `Linearizable`, but a node that gets no read index answers from its own State.
+    Stale,
+}
+
+pub(super) struct Watch<'a> {
+    pub engine: &'a Arc<Engine>,
+    pub call: &'a RpcCallContext,
+    /// Each path, with the digest that the caller knows. There is at least one.
+    pub paths: Vec<(ConfigPath, Option<&'a str>)>,
+    pub form: Form,
+    pub consistency: Consistency,
+    /// Makes the call's error for a path that the caller may not read.
+    pub deny: fn(&Watch<'_>, &ConfigPath, RpcError) -> RpcError,
+}
+
+pub(super) struct Entry {
+    pub digest: String,
+    pub is_changed: bool,
+    /// `None` if the path is absent or unchanged.
+    pub value: Option<Value>,
+}
+
+pub(super) struct Reading {
+    pub state: Arc<State>,
+    pub is_stale: bool,
+    /// In the order of the paths.
+    pub entries: Vec<Entry>,
+}
+
+impl Watch<'_> {
+    /// Runs the function of `config_get`, so that the same secrets are hidden. The digest is taken
+    /// from that result, and so tells nothing about them.
+    async fn read_as_caller(
+        &self,
+        state: Arc<State>,
+        path: &ConfigPath,
+    ) -> Result<Value, RpcError> {
+        let job = find_job_definition(self.engine, "config_get")?;
+        let params = [("path".to_owned(), json!(path.as_str()))].into_iter().collect();
+        let identity = JobExecutionIdentity::default();
+        let user = caller_name(self.call);
+        let plan = run_job_function(self.engine, job, user, &params, state, identity, false).await;
+        match plan.outcome {
+            Outcome::Ok => Ok(plan.output.map(Arc::unwrap_or_clone).unwrap_or_default()),
+            _ => Err(RpcError::new(ErrorCode::Internal, plan.error.unwrap_or_default())),
+        }
+    }
+
+    fn first_denial(&self, state: &State) -> Option<(&ConfigPath, RpcError)> {
+        let user = caller_name(self.call);
+        self.paths.iter().find_map(|(path, _)| {
+            Some((path, authorize_config_read_at(self.engine, state, user, path, false).err()?))
+        })
+    }
+
+    async fn read(&self, state: &Arc<State>) -> Result<Vec<Entry>, RpcError> {
+        let mut entries = Vec::with_capacity(self.paths.len());
+        for (path, known) in &self.paths {
+            let shared = self.engine.value_digests.shared(state, path, self.form);
+            let mut own = None;
+            if shared.is_none() && state.config.get(path).is_some() {
+                own = Some(Box::pin(self.read_as_caller(state.clone(), path)).await?);
+            }
+            let digest = shared.unwrap_or_else(|| self.form.digest(own.as_ref()));
+            let is_changed = *known != Some(&digest);
+            let value =
+                if is_changed { own.or_else(|| state.config.redacted_value(path)) } else { None };
+            entries.push(Entry { digest, is_changed, value });
+        }
+        Ok(entries)
+    }
+
+    /// Whether this node's own State gives no reason to answer.
+    async fn may_sleep(&self) -> bool {
+        let state = self.engine.applied.state();
+        self.paths.iter().all(|(_, known)| known.is_some())
+            && self.first_denial(&state).is_none()
+            && self.read(&state).await.is_ok_and(|all| all.iter().all(|it| !it.is_changed))
+    }
+
+    async fn stale_state(&self) -> Result<Arc<State>, RpcError> {
+        let engine = self.engine;
+        engine.applied.wait_for_index(engine.metrics.commit_at_start.load(Relaxed)).await;
+        let state = engine.applied.state();
+        let is_denied =
+            engine.cluster.peers().is_some_and(|it| !it.nodes_denying_membership().is_empty());
+        if is_denied || !state.members.contains_key(&engine.identity.node_id) {
+            return Err(isolated_error());
+        }
+        Ok(state)
+    }
+
+    /// Reads a State that has all changes from before `time`. This node may have been cut off
+    /// without knowing it yet, so a majority confirms that.
+    async fn read_confirmed(&self, time: Instant) -> Result<Reading, RpcError> {
+        let (state, is_stale) = if self.consistency == Consistency::Master {
+            (confirmed_state(self.engine).await?, false)
+        } else if self.engine.catch_up_to(time).await {
+            (self.engine.applied.state(), false)
+        } else if self.consistency == Consistency::Stale {
+            (self.stale_state().await?, true)
+        } else {
+            return Err(isolated_error());
+        };
+        if let Some((path, error)) = self.first_denial(&state) {
+            return Err((self.deny)(self, path, error));
+        }
+        Ok(Reading { entries: self.read(&state).await?, state, is_stale })
+    }
+
+    /// Returns `None` if the login is revoked or the node stops. `cursors` has one item for each
+    /// path, and no event up to it is missing in the result.
+    pub(super) async fn wait(
+        &self,
+        until: Instant,
+        cursors: &mut [(u64, u32)],
+    ) -> Result<Option<Reading>, RpcError> {
+        let Watch { engine, call, consistency, .. } = *self;
+        let needs_master = consistency == Consistency::Master;
+        let needs_majority = consistency != Consistency::Stale;
+        let begun = Instant::now();
+        let mut role = engine.role.clone();
+        let watch = async {
+            let mut slot = None;
+            loop {
+                cursors.fill(engine.applied.newest_event_cursor());
+                let is_over = Instant::now() >= until;
+                if slot.is_some() || is_over || !self.may_sleep().await {
+                    let time = if is_over { begun.max(until) } else { begun };
+                    let reading = Box::pin(self.read_confirmed(time)).await?;
+                    if is_over || reading.entries.iter().any(|entry| entry.is_changed) {
+                        return Ok(Some(reading));
+                    }
+                }
+                if slot.is_none() {
+                    slot = Some(engine.path_watchers.admit()?);
+                }
+                let mut changes = Vec::with_capacity(cursors.len());
+                for ((path, _), cursor) in self.paths.iter().zip(cursors.iter_mut()) {
+                    changes.push(Box::pin(engine.path_watchers.changed(engine, path, cursor)));
+                }
+                tokio::select! {
+                    biased;
+                    () = call.stop.cancelled() => return Ok(None),
+                    _ = role.wait_for(|role| !role.leads), if needs_master => {
+                        return Err(ProposeError::NotMaster.to_rpc_error(true));
+                    }
+                    () = tokio::time::sleep_until(until) => {}
+                    _ = select_all(changes) => {}
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = revocation(engine, call) => Ok(None),
+            () = isolation::wait(engine), if needs_majority => Err(isolated_error()),
+            read = watch => read,
+        }
+    }
+}
 
 fn parse(filter: &Value) -> Result<(ConfigPath, &str), RpcError> {
     let mut rest = filter.as_object().cloned().unwrap_or_default();
@@ -26,44 +197,7 @@ fn parse(filter: &Value) -> Result<(ConfigPath, &str), RpcError> {
     })
 }
 
-/// Runs the function of `config_get`, so that the same secrets are hidden. The digest is taken
-/// from that result, and so tells nothing about them.
-async fn read(
-    engine: &Arc<Engine>,
-    state: Arc<State>,
-    user: &str,
-    path: &ConfigPath,
-) -> Result<Value, RpcError> {
-    if state.config.get(path).is_none() {
-        return Ok(Value::Null);
-    }
-    let job = find_job_definition(engine, "config_get")?;
-    let params = [("path".to_owned(), json!(path.as_str()))].into_iter().collect();
-    let identity = JobExecutionIdentity::default();
-    let plan = run_job_function(engine, job, user, &params, state, identity, false).await;
-    match plan.outcome {
-        Outcome::Ok => Ok(plan.output.map(Arc::unwrap_or_clone).unwrap_or_default()),
-        _ => Err(RpcError::new(ErrorCode::Internal, plan.error.unwrap_or_default())),
-    }
-}
-
-/// Returns the value and its digest, unless that is `known`.
-async fn read_if_changed(
-    engine: &Arc<Engine>,
-    state: Arc<State>,
-    user: &str,
-    (path, known): (&ConfigPath, &str),
-) -> Result<Option<(String, Value)>, RpcError> {
-    authorize_config_read(engine, user, path, false)?;
-    if let Some(digest) = engine.value_digests.shared(&state, path) {
-        let value = || state.config.redacted_value(path).unwrap_or_default();
-        return Ok((digest != known).then(|| (digest, value())));
-    }
-    let value = Box::pin(read(engine, state, user, path)).await?;
-    let digest = value_digests::digest(&value);
-    Ok((digest != known).then_some((digest, value)))
-}
-
+/// `events` with `known`.
 pub(super) async fn wait(
     engine: &Arc<Engine>,
     call: &RpcCallContext,
@@ -71,42 +205,20 @@ pub(super) async fn wait(
     until: Instant,
 ) -> Result<Value, RpcError> {
     let (path, known) = parse(filter)?;
-    let mut slot = None;
-    let mut role = engine.role.clone();
-    let mut interrupted = std::pin::pin!(interruption(engine, call));
-    let mut is_woken = false;
-    let cursor = loop {
-        let mut cursor = engine.applied.newest_event_cursor();
-        let read = |state| read_if_changed(engine, state, caller_name(call), (&path, known));
-        let is_over = Instant::now() >= until;
-        if is_woken || is_over || !matches!(read(engine.applied.state()).await, Ok(None)) {
-            // This node may have been cut off without knowing it yet, so a majority confirms
-            // each answer. The calls that one change wakes share a round.
-            let state = tokio::select! {
-                state = confirmed_state(engine) => state?,
-                ended = &mut interrupted => break ended.map(|()| cursor)?,
-            };
-            if let Some((digest, value)) = read(state).await? {
-                let cursor = format_cursor(cursor);
-                return Ok(json!([{"cursor": cursor, "digest": digest, "value": value}]));
-            }
-        }
-        if is_over {
-            break cursor;
-        }
-        if slot.is_none() {
-            slot = Some(engine.path_watchers.admit()?);
-        }
-        tokio::select! {
-            biased;
-            ended = &mut interrupted => break ended.map(|()| cursor)?,
-            () = call.stop.cancelled() => break cursor,
-            _ = role.wait_for(|role| !role.leads) => {
-                return Err(ProposeError::NotMaster.to_rpc_error(true));
-            }
-            () = tokio::time::sleep_until(until) => {}
-            () = engine.path_watchers.changed(engine, &path, &mut cursor) => is_woken = true,
-        }
+    let watch = Watch {
+        engine,
+        call,
+        paths: vec![(path, Some(known))],
+        form: Form::Canonical,
+        consistency: Consistency::Master,
+        deny: |_, _, error| error,
     };
-    Ok(json!([{"cursor": format_cursor(cursor), "digest": known}]))
+    let mut cursors = [engine.applied.newest_event_cursor()];
+    let entry = watch.wait(until, &mut cursors).await?.and_then(|mut it| it.entries.pop());
+    let mut answer = json!([{"cursor": format_cursor(cursors[0]), "digest": known}]);
+    if let Some(Entry { digest, is_changed: true, value }) = entry {
+        answer[0]["digest"] = digest.into();
+        answer[0]["value"] = value.unwrap_or_default();
+    }
+    Ok(answer)
 }

@@ -1,0 +1,120 @@
+//! The method `values`: several paths at one revision, from any node, and without a record.
+
+use super::arguments::RpcArguments;
+use super::value_watch::{Consistency, Reading, Watch};
+use super::{RpcLoginRequirement, RpcMethodDeclaration, caller_name};
+use crate::auth::AccessDetails;
+use crate::engine::event_subscriptions::POLL_S;
+use crate::engine::value_digests::Form;
+use crate::engine::{Engine, login_validity};
+use crate::pipeline::submit::format_request_source;
+use serde_json::{Map, Value, json};
+use std::sync::Arc;
+use std::time::Duration;
+use tiebeam_core::ConfigPath;
+use tiebeam_proto::limits::VALUES_PATHS_MAX;
+use tiebeam_proto::{ErrorCode, RpcError};
+use tiebeamd_front::service_trait::{RpcCallContext, RpcMethodPlacement, WebSocketLoginValidity};
+use tokio::time::Instant;
+
+pub(super) const VALUES: RpcMethodDeclaration = RpcMethodDeclaration {
+    name: "values",
+    class: RpcMethodPlacement::Here,
+    right: RpcLoginRequirement::LoggedIn,
+    arguments: &["query", "timeout_s"],
+    signatures: &[&["struct", "struct"], &["struct", "struct", "double"]],
+    help: "values({paths, known, stale}[, timeout_s]): the values at several paths, all of one \
+           revision. With `known`, a map from paths to digests, it waits until one differs. With \
+           `stale`, a node without a master answers too",
+    run: |engine, call, arguments| Box::pin(values(engine, call, arguments)),
+};
+
+fn invalid(field: &str, text: impl Into<String>) -> RpcError {
+    RpcError::new(ErrorCode::InvalidArguments, text.into()).field(field)
+}
+
+/// Checks the query's form, and returns its paths as the caller has spelt them.
+fn path_names(query: &Value) -> Result<Vec<&str>, RpcError> {
+    let members = query.as_object().ok_or_else(|| invalid("query", "give a map with `paths`"))?;
+    if let Some(key) = members.keys().find(|it| !["paths", "known", "stale"].contains(&it.as_str()))
+    {
+        let key = tiebeam_proto::error::shown(key);
+        return Err(invalid(
+            &key,
+            format!("there is no `{key}`: give `paths`, `known` or `stale`"),
+        ));
+    }
+    if !matches!(query["stale"], Value::Null | Value::Bool(_)) {
+        return Err(invalid("stale", "`stale` must be true or false"));
+    }
+    let list = query["paths"].as_array().filter(|it| (1..=VALUES_PATHS_MAX).contains(&it.len()));
+    let names = list.and_then(|it| it.iter().map(Value::as_str).collect::<Option<Vec<_>>>());
+    let mut names = names.ok_or_else(|| {
+        invalid("paths", format!("`paths` must be a list of 1 to {VALUES_PATHS_MAX} paths"))
+    })?;
+    names.sort_unstable();
+    names.dedup();
+    let fits = |(path, digest): (&String, &Value)| {
+        digest.is_string() && names.binary_search(&&**path).is_ok()
+    };
+    match &query["known"] {
+        Value::Null => Ok(names),
+        Value::Object(known) if known.iter().all(fits) => Ok(names),
+        _ => Err(invalid("known", "`known` must map some of `paths` to their last `digest`")),
+    }
+}
+
+fn deny(watch: &Watch<'_>, path: &ConfigPath, error: RpcError) -> RpcError {
+    let call = watch.call;
+    let details = AccessDetails { path: Some(path.as_str()), ..AccessDetails::of_call(call) };
+    let source = format_request_source(call.source);
+    watch.engine.auth.audit_denial(caller_name(call), &source, "config_get", details);
+    let hint = error.hint.unwrap_or_default();
+    RpcError::new(error.code, format!("{path}: {}", error.message))
+        .field("paths")
+        .hint(format!("the user needs a permit for config_get on {path}; {hint}"))
+}
+
+fn answer(watch: &Watch<'_>, names: &[&str], reading: Reading) -> Value {
+    let Reading { state, is_stale, entries } = reading;
+    let mut paths = Map::new();
+    for ((name, (path, _)), entry) in names.iter().zip(&watch.paths).zip(entries) {
+        let mut fields = Map::new();
+        fields.insert("digest".into(), entry.digest.into());
+        fields.insert("revision".into(), state.config.revision_at(path).unwrap_or(0).into());
+        fields.extend(entry.value.map(|value| ("value".into(), value)));
+        paths.insert((*name).to_owned(), fields.into());
+    }
+    // The macro would copy the values.
+    let mut answer = json!({"revision": state.revision, "stale": is_stale});
+    answer["paths"] = paths.into();
+    answer
+}
+
+async fn values(
+    engine: Arc<Engine>,
+    call: RpcCallContext,
+    arguments: RpcArguments,
+) -> Result<Value, RpcError> {
+    let query = arguments.value_at(0);
+    let names = path_names(query)?;
+    let mut paths = Vec::with_capacity(names.len());
+    for name in &names {
+        let path = ConfigPath::parse(name).map_err(|why| {
+            invalid("paths", format!("{:?} is no path: {why}", tiebeam_proto::error::shown(name)))
+        })?;
+        paths.push((path, query["known"][name].as_str()));
+    }
+    let wait = Duration::from_secs_f64(arguments.seconds_or_default(1, 30, POLL_S)?);
+    let is_stale = query["stale"] == true && engine.settings.load().allows_stale_reads();
+    let consistency = if is_stale { Consistency::Stale } else { Consistency::Linearizable };
+    let watch = Watch { engine: &engine, call: &call, paths, form: Form::Exact, consistency, deny };
+    let reading = watch.wait(Instant::now() + wait, &mut vec![(0, 0); names.len()]).await?;
+    // The login was checked before the read index, and so on an older State.
+    let login = call.caller.as_ref().map(|caller| login_validity::login_status(&engine, caller));
+    if login != Some(WebSocketLoginValidity::Valid) {
+        return Err(RpcError::new(ErrorCode::LoginRequired, "the login has ended"));
+    }
+    let stopping = || RpcError::new(ErrorCode::NoMaster, "this node stops").hint("call another");
+    Ok(answer(&watch, &names, reading.ok_or_else(stopping)?))
+}
