@@ -164,6 +164,31 @@ impl Client {
         self.block_on(self.inner.config_delete(path, options))
     }
 
+    /// See [`crate::Client::values`].
+    pub fn values(&self, paths: &[&str]) -> Result<crate::Values, Error> {
+        self.block_on(self.inner.values(paths))
+    }
+
+    /// See [`crate::Client::values_or_stale`].
+    pub fn values_or_stale(&self, paths: &[&str]) -> Result<crate::Values, Error> {
+        self.block_on(self.inner.values_or_stale(paths))
+    }
+
+    /// See [`crate::Client::next_values`].
+    pub fn next_values(&self, known: &crate::Values) -> Result<crate::Values, Error> {
+        self.block_on(self.inner.next_values(known))
+    }
+
+    /// See [`crate::Client::config_update`].
+    pub fn config_update<T: DeserializeOwned, U: Serialize>(
+        &self,
+        path: &str,
+        function: impl FnMut(T) -> U,
+        options: &StartOptions,
+    ) -> Result<ResultObject, Error> {
+        self.block_on(self.inner.config_update(path, function, options))
+    }
+
     /// See [`crate::Client::job_history`].
     pub fn job_history(&self, filter: JobFilter, limit: usize) -> Result<Vec<JobSummary>, Error> {
         self.block_on(self.inner.job_history(filter, limit))

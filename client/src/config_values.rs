@@ -16,7 +16,7 @@ pub struct Watch<T> {
     of: PhantomData<fn() -> T>,
 }
 
-fn type_error<T>(of: &str) -> impl FnOnce(serde_json::Error) -> Error {
+pub(crate) fn type_error<T>(of: &str) -> impl FnOnce(serde_json::Error) -> Error {
     move |error| Error::Type {
         of: of.to_owned(),
         wanted: std::any::type_name::<T>(),

@@ -27,6 +27,9 @@ pub(crate) struct KnownClusterNodes {
 #[derive(Debug, Default)]
 struct DiscoveredNodeAddresses {
     master: Option<NodeAddress>,
+    /// The node that answers `values`, and the revision of its last answer.
+    reader: Option<NodeAddress>,
+    read_revision: u64,
     /// The last node that gave no answer. To connect to it again may take seconds.
     failed: Option<NodeAddress>,
     discovered: Vec<NodeAddress>,
@@ -56,6 +59,43 @@ impl KnownClusterNodes {
         }
         order.sort_by_key(|address| state.failed.as_ref() == Some(address));
         order
+    }
+
+    /// The order for `values`. A watcher stays on its node, so that not all end up on the master.
+    pub(crate) fn reader_order(&self) -> Vec<NodeAddress> {
+        let mut order = self.failover_order();
+        let state = self.state.lock();
+        order.sort_by_key(|it| {
+            let is = |node: &Option<NodeAddress>| node.as_ref() == Some(it);
+            (is(&state.failed), !is(&state.reader))
+        });
+        order
+    }
+
+    #[cfg(feature = "cli")]
+    pub(crate) fn choose_random_reader(&self) {
+        let random = usize::from(uuid::Uuid::now_v7().as_u128() as u16);
+        self.state.lock().reader = self.configured.get(random % self.configured.len()).cloned();
+    }
+
+    /// Records a node's answer to `values`, unless it is stale and older than the last one.
+    pub(crate) fn accept_values(&self, node: &NodeAddress, answer: &Value) -> bool {
+        let mut state = self.state.lock();
+        let revision = answer["revision"].as_u64().unwrap_or(0);
+        let is_stale = answer["stale"] == true;
+        if is_stale && revision < state.read_revision {
+            return false;
+        }
+        state.read_revision = revision;
+        state.failed.take_if(|failed| failed == node);
+        if is_stale {
+            // Another node may be on the majority's side.
+            state.failed = Some(node.clone());
+        } else {
+            state.master.get_or_insert_with(|| node.clone());
+            state.reader = Some(node.clone());
+        }
+        true
     }
 
     /// Records that a node gave no answer.

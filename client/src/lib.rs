@@ -114,6 +114,7 @@ mod start_options;
 mod tcp_keepalive;
 mod tls_config;
 mod tls_connector;
+mod values;
 
 pub use async_client::{Cancelled, Client, Health, Login, OutputPiece};
 pub use builder::ClientBuilder;
@@ -127,3 +128,4 @@ pub use job_search::{JobFilter, JobSummary};
 pub use secret::Secret;
 pub use start_options::StartOptions;
 pub use tiebeam_proto::{ErrorCode, Kind, Outcome, ResultObject, RpcError, Stage};
+pub use values::{ValueEntry, Values};

@@ -15,6 +15,7 @@ use crate::http_transport::{
 use crate::known_nodes::KnownClusterNodes;
 use crate::node_address::NodeAddress;
 use crate::secret::Secret;
+use crate::values;
 use base64::Engine;
 use http::header::HeaderValue;
 use parking_lot::RwLock;
@@ -262,7 +263,7 @@ impl RetryingRpcSender {
             let mut last = Error::NoAddress;
             // Stays true if every node's certificate is rejected. A retry cannot fix that.
             let mut all_untrusted = true;
-            for member in self.roster.failover_order() {
+            for member in self.nodes_for(call) {
                 match self.send_with_redirects(member, call, &body).await {
                     Ok(value) => return Ok(value),
                     Err(CallRetryAction::Next { error, pause }) => {
@@ -309,6 +310,14 @@ impl RetryingRpcSender {
         }
     }
 
+    fn nodes_for(&self, call: &OutgoingRpcCall<'_>) -> Vec<NodeAddress> {
+        if call.method == values::METHOD {
+            self.roster.reader_order()
+        } else {
+            self.roster.failover_order()
+        }
+    }
+
     /// A missed ping is a reason to try another node, but not to give up sooner.
     fn start_of_retries(&self, call: &OutgoingRpcCall<'_>, first: &Error) -> Instant {
         let now = Instant::now();
@@ -345,6 +354,14 @@ impl RetryingRpcSender {
             }
             let is_answered = sent.is_ok();
             match classify_attempt(sent, &address, call) {
+                Ok(value) if call.method == values::METHOD => {
+                    if self.roster.accept_values(&address, &value) {
+                        return Ok(value);
+                    }
+                    return Err(retry_on_next_node(Error::NoMaster {
+                        address: address.to_string(),
+                    }));
+                }
                 Ok(value) => {
                     self.roster.set_master(Some(address));
                     return Ok(value);
@@ -405,7 +422,8 @@ fn body_without_wait(call: &OutgoingRpcCall<'_>) -> Vec<u8> {
 
 /// A repeated poll ends soon, so that the next failover again has the whole time for retries.
 fn body_of_short_poll(call: &OutgoingRpcCall<'_>) -> Option<Vec<u8>> {
-    let is_poll = matches!(call.method, "events" | "job_wait") && !call.server_wait.is_zero();
+    let is_poll = matches!(call.method, "events" | "job_wait" | values::METHOD)
+        && !call.server_wait.is_zero();
     is_poll.then(|| request_body(call.method, &json!([call.params[0], 1])))
 }
 

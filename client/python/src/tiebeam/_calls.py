@@ -11,7 +11,8 @@ import dataclasses
 import hashlib
 import json
 import math
-from collections.abc import Mapping, Sequence
+import random
+from collections.abc import Callable, Mapping, Sequence
 from typing import IO, TYPE_CHECKING, Any, TypedDict
 
 from . import _errors as errors
@@ -44,6 +45,8 @@ TRANSFER_WAIT_S = 600
 _MAY_END_LOGIN = ("user_passwd", "user_modify", "user_delete")
 """After these jobs the caller may be unable to fetch the result with a second call."""
 _NO_DEFAULT = object()
+_UPDATE_ATTEMPTS_MAX = 100
+_UPDATE_PAUSE_STEP_S = 0.02
 _MISSING_PATH = "there is nothing at "
 """The start of the error with which `config_get` fails for a path that does not exist."""
 
@@ -361,6 +364,52 @@ class Calls(HistoryCalls):
                 return value
             wait_s = max(1, self._poll_wait_s(end))
 
+    def values(
+        self,
+        paths: Sequence[str],
+        known: Mapping[str, str] | None = None,
+        *,
+        stale: bool = False,
+        wait_s: float | None = None,
+    ) -> Steps[dict[str, Any]]:
+        """Reads several paths at one revision. Any node answers, and keeps no record.
+
+        Returns `{revision, stale, paths: {PATH: {revision, digest, value}}}`. An absent path has
+        the revision 0 and no `value`. `known` maps paths to digests: the call then waits until one
+        differs, or for `wait_s`, and only those that differ have a `value`. With `stale`, a node
+        without a master answers too, unless this client has seen a higher revision.
+        """
+        end = None if wait_s is None else self.protocol.now() + wait_s
+        names = [paths] if isinstance(paths, str) else list(paths)
+        query = {"paths": names, "known": dict(known or {}), "stale": stale}
+        while True:
+            poll_s = 0 if wait_s == 0 or not known else max(1, self._poll_wait_s(end))
+            call = Call("values", [query, poll_s], Resend.FREELY, wait_s=poll_s)
+            answer: dict[str, Any] = yield from self.protocol.run(call)
+            digests = {path: entry["digest"] for path, entry in answer["paths"].items()}
+            if digests != query["known"] or (end is not None and self.protocol.now() >= end):
+                return answer
+
+    def config_update(
+        self, path: str, function: Callable[[Any], Any], **options: Unpack[ExecOptions]
+    ) -> Steps[JobResult]:
+        """Replaces the value at `path` by `function` of it, and loses no concurrent change.
+
+        An absent value is `None`. After a conflict this reads again and repeats, up to 100 times.
+        Each attempt is a job of its own, so it takes no `request_id`.
+        """
+        if "request_id" in options:
+            raise TypeError("config_update takes no request_id: use values and config_set")
+        check, options["check"] = options.get("check", True), False
+        for attempt in range(1, _UPDATE_ATTEMPTS_MAX + 1):
+            old = (yield from self.values([path]))["paths"][path]
+            new, revision = function(old.get("value")), old["revision"]
+            result = yield from self.config_set(path, new, expect_revision=revision, **options)
+            if result.name != "CONFLICT":
+                break
+            yield Pause(random.random() * attempt * _UPDATE_PAUSE_STEP_S)
+        return result.check() if check else result
+
     def wait_for_rollouts(self, job_id: str, **options: Unpack[ExecOptions]) -> Steps[JobResult]:
         """Waits for the rollouts of the templates that the change of the job `job_id` concerns.
 
@@ -379,8 +428,8 @@ class Calls(HistoryCalls):
         """Sets the value at a path under `app`; the result has the new revision.
 
         With `expect_revision`, raises `ConflictOutcome` unless the last change at or below the path
-        was in that revision (0 if nothing is there yet). `config_log(path, limit=1)` returns that
-        revision.
+        was in that revision (0 if nothing is there yet). `values` returns that revision with the
+        value, and `config_update` does both steps.
         """
         # A value of None is a value (JSON null), so it is always sent.
         params = {"path": path, "value": value, **_without_none(expect_revision=expect_revision)}

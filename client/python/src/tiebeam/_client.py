@@ -161,6 +161,8 @@ class _BaseClient:
     user_init = operation(Calls.user_init)
     config_get = operation(Calls.config_get)
     config_watch = operation(Calls.config_watch)
+    values = operation(Calls.values)
+    config_update = operation(Calls.config_update)
     wait_for_rollouts = operation(Calls.wait_for_rollouts)
     config_set = operation(Calls.config_set)
     config_merge = operation(Calls.config_merge)

@@ -205,6 +205,7 @@ class Protocol:
         self._monotonic = monotonic
         self._jitter = jitter
         self._call_ids = itertools.count(1)
+        self._values_revision = 0
 
     def now(self) -> float:
         """Seconds on a clock that never jumps."""
@@ -220,7 +221,8 @@ class Protocol:
                 asked_at, was_patient = self._monotonic(), call.is_patient
                 outcome = yield from self._try_node(call, url, deadline)
                 if isinstance(outcome, _Answer):
-                    if call.login and not call.ends_login:
+                    is_stale = call.method == "values" and outcome.value["stale"]
+                    if call.login and not call.ends_login and not is_stale:
                         yield from self._discover_nodes()
                     return outcome.value
                 # Time spent in the requested long poll does not count against the deadline. A node
@@ -372,7 +374,8 @@ class Protocol:
         try:
             if reply.status != 200:
                 raise _http_error(reply, call)
-            return _Answer(None if call.transfer else _jsonrpc.decode(reply.body, call_id))
+            answer = None if call.transfer else _jsonrpc.decode(reply.body, call_id)
+            return self._check_age(member, answer) if call.method == "values" else _Answer(answer)
         except errors.TiebeamError as error:
             if isinstance(error, errors.OutcomeUnknown):
                 call.uncertain = True
@@ -393,6 +396,16 @@ class Protocol:
                 [errors.MemberFailure(member, str(error))],
                 call.request_id,
             ) from error
+
+    def _check_age(self, member: str, values: Any) -> _Answer | _FailedAttempt:
+        """Only a stale answer can be too old, because a restore lowers the revision."""
+        if values["stale"]:
+            # Another node may be on the majority's side.
+            self.members.avoid(member)
+            if values["revision"] < self._values_revision:
+                return _FailedAttempt(member, "no master, and older values", masterless=True)
+        self._values_revision = values["revision"]
+        return _Answer(values)
 
     def _pause_s(self, round_number: int, attempts: dict[str, _FailedAttempt]) -> float:
         """Exponential backoff, with half of it randomized to avoid a thundering herd."""

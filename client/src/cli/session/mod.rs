@@ -89,6 +89,11 @@ impl CliSession {
         }
     }
 
+    /// The refresh needs a master, and would wait for one.
+    pub fn skip_node_address_refresh(&mut self) {
+        self.members = None;
+    }
+
     /// Extends a login error with a hint if the saved login belongs to a different cluster. Other
     /// errors are returned unchanged.
     pub fn add_login_hint(&self, failure: CliError) -> CliError {

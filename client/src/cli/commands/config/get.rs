@@ -5,6 +5,7 @@ use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
+use crate::config_reveal_and_watch::MISSING_PATH;
 use serde_json::{Value, json};
 
 /// Print the configuration or a part of it
@@ -25,10 +26,30 @@ pub struct ConfigGetCommand {
     /// Wait until the value changes, and print the new one
     #[arg(long, conflicts_with = "revision")]
     wait: bool,
+    /// Also take the answer of a node without a master; the value may then be old
+    #[arg(long, conflicts_with_all = ["revision", "reveal", "wait"])]
+    stale: bool,
+}
+
+fn print_even_if_stale(session: &mut CliSession, path: &str) -> Result<(), CliError> {
+    let mut values = session.client()?.values_or_stale(&[path])?;
+    if values.stale {
+        session.skip_node_address_refresh();
+        session.print_warnings(vec![format!(
+            "the node has no master, so this value may be old: it is from revision {}",
+            values.revision
+        )]);
+    }
+    let absent = || CliError::Failed { message: format!("{MISSING_PATH}{path}"), hint: None };
+    session.print_value(&values.paths.remove(path).and_then(|it| it.value).ok_or_else(absent)?)
 }
 
 impl ConfigGetCommand {
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+        if self.stale {
+            print_even_if_stale(session, self.path.as_deref().unwrap_or_default())?;
+            return Ok(CliExitStatus::Ok);
+        }
         if self.wait || self.reveal {
             let path = self.path.as_deref().unwrap_or_default();
             let client = session.client()?;

@@ -5,6 +5,7 @@ use super::{
     ConfigWriteCliArgs, conflict_error, params_without_nulls, preview, print_new_revision,
     recheck_dry_run_diff, run_job, set,
 };
+use crate::ErrorCode;
 use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff;
@@ -115,21 +116,34 @@ fn apply_change(
     options.wait_for_rollouts(session, &result)
 }
 
-/// The revision of the last change at or below a path, or null if `config_log` does not reach back
-/// that far. Call this before computing the diff that the user confirms, and pass the result to the
-/// writing job as `expect_revision`. That job then fails with a conflict if the path has changed
-/// since the diff was computed.
+/// A permit to write need not allow a read, and a denied call would be reported.
+fn may_run(session: &mut CliSession, job: &str, path: &str) -> Result<bool, CliError> {
+    let question = json!({"job": job, "params": {"path": path}});
+    let right = session.client()?.exec("right_check", question, &StartOptions::volatile())?;
+    Ok(right.result_output.is_none_or(|it| it["allowed"] != false))
+}
+
+/// The revision of the last change at or below a path, or null if the caller cannot learn it.
 pub(super) fn last_change_revision(
     session: &mut CliSession,
     path: &str,
 ) -> Result<Value, CliError> {
-    let params = params_without_nulls([("path", json!(path)), ("limit", json!(1))]);
-    // A permit to write need not allow reading the log, and a denied call would be reported.
-    let question = json!({"job": "config_log", "params": params});
-    let right = session.client()?.exec("right_check", question, &StartOptions::volatile())?;
-    if right.result_output.is_some_and(|it| it["allowed"] == false) {
+    if may_run(session, "config_get", path)? {
+        match session.client()?.values(&[path]) {
+            Ok(values) => return Ok(json!(values.paths.get(path).map(|entry| entry.revision))),
+            // An older daemon lacks the method, and the job names a bad path as its parameter.
+            Err(error)
+                if matches!(
+                    error.code(),
+                    Some(ErrorCode::UnknownMethod | ErrorCode::InvalidArguments)
+                ) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    if !may_run(session, "config_log", path)? {
         return Ok(Value::Null);
     }
+    let params = params_without_nulls([("path", json!(path)), ("limit", json!(1))]);
     let log = run_job(session, "config_log", params, &StartOptions::default())?;
     Ok(log.result_output.map(|list| list[0]["revision"].clone()).unwrap_or_default())
 }

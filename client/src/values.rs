@@ -1,0 +1,155 @@
+//! Reads and follows several paths at one revision, on any node.
+
+use crate::config_values::type_error;
+use crate::event_stream::POLL;
+use crate::{Client, Error, Outcome, ResultObject, StartOptions};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+pub(crate) const METHOD: &str = "values";
+const UPDATE_ATTEMPTS_MAX: u32 = 100;
+const UPDATE_PAUSE_STEP: Duration = Duration::from_millis(20);
+
+/// The values at several paths, all of one revision. See [`Client::values`].
+#[derive(Clone, Debug, Deserialize)]
+#[non_exhaustive]
+pub struct Values {
+    /// The revision of the whole configuration.
+    pub revision: u64,
+    /// Whether a node has answered without a majority, so that the values may be old.
+    pub stale: bool,
+    /// The paths as they were asked for.
+    pub paths: BTreeMap<String, ValueEntry>,
+    #[serde(skip)]
+    allows_stale: bool,
+}
+
+/// One path of [`Values`].
+#[derive(Clone, Debug, Deserialize)]
+#[non_exhaustive]
+pub struct ValueEntry {
+    /// The revision of the last change at or below the path, or 0 if the path is absent.
+    pub revision: u64,
+    /// `None` if the path is absent. A secret is represented by its hash.
+    #[serde(default, deserialize_with = "some_even_if_null")]
+    pub value: Option<Value>,
+    digest: String,
+}
+
+fn some_even_if_null<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Value>, D::Error> {
+    Value::deserialize(input).map(Some)
+}
+
+pub(crate) fn random_part_of(whole: Duration) -> Duration {
+    let random = uuid::Uuid::now_v7().as_u128() as u16;
+    whole.mul_f64(f64::from(random) / f64::from(u16::MAX))
+}
+
+impl Values {
+    /// The value at one of the paths that were read. An absent one is `None` for an `Option`.
+    ///
+    /// # Errors
+    /// [`Error::Type`], also for a path that was not read.
+    pub fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
+        let entry = self.paths.get(path);
+        let entry = entry.ok_or_else(|| serde::de::Error::custom("this path was not read"));
+        let value = entry.and_then(|it| T::deserialize(it.value.as_ref().unwrap_or(&Value::Null)));
+        value.map_err(type_error::<T>(path))
+    }
+
+    fn digests(&self) -> BTreeMap<&str, &str> {
+        self.paths.iter().map(|(path, entry)| (path.as_str(), entry.digest.as_str())).collect()
+    }
+}
+
+impl Client {
+    async fn call_values(&self, query: Value, wait: Duration) -> Result<Values, Error> {
+        let answer =
+            self.call_long_poll(METHOD, json!([query, wait.as_secs()]), true, wait).await?;
+        let values: Values =
+            serde_json::from_value(answer).map_err(type_error::<Values>(METHOD))?;
+        Ok(Values { allows_stale: query["stale"] == true, ..values })
+    }
+
+    /// Reads several paths at one revision, which has every change that was acknowledged before.
+    /// Any node answers, and keeps no record.
+    ///
+    /// # Errors
+    /// As [`Client::call`]. A bad or forbidden path fails the whole call.
+    pub async fn values(&self, paths: &[&str]) -> Result<Values, Error> {
+        self.call_values(json!({"paths": paths}), Duration::ZERO).await
+    }
+
+    /// As [`Client::values`], but a node without a master answers too. Such an answer is skipped if
+    /// this client has seen a higher revision.
+    ///
+    /// # Errors
+    /// As [`Client::values`].
+    pub async fn values_or_stale(&self, paths: &[&str]) -> Result<Values, Error> {
+        self.call_values(json!({"paths": paths, "stale": true}), Duration::ZERO).await
+    }
+
+    /// Waits until one of the `known` values differs, and returns all of them. Only the changed
+    /// ones are transferred. Dropping the future loses nothing.
+    ///
+    /// # Errors
+    /// As [`Client::values`].
+    pub async fn next_values(&self, known: &Values) -> Result<Values, Error> {
+        loop {
+            let values = self.poll_values(known, POLL).await?;
+            if values.digests() != known.digests() {
+                return Ok(values);
+            }
+        }
+    }
+
+    pub(crate) async fn poll_values(
+        &self,
+        known: &Values,
+        wait: Duration,
+    ) -> Result<Values, Error> {
+        let paths = Vec::from_iter(known.paths.keys());
+        let query = json!({"paths": paths, "known": known.digests(), "stale": known.allows_stale});
+        let mut values = self.call_values(query, wait).await?;
+        for (path, entry) in &mut values.paths {
+            if let Some(old) = known.paths.get(path).filter(|old| old.digest == entry.digest) {
+                entry.value.clone_from(&old.value);
+            }
+        }
+        Ok(values)
+    }
+
+    /// Replaces the value at `path` by `function` of it, and loses no concurrent change. After
+    /// a conflict it reads again and repeats, up to 100 times. Each attempt is a job of its own, so
+    /// a `request_id` in `options` is not used. Use an `Option` if the value may be absent.
+    ///
+    /// # Errors
+    /// As [`Client::values`] and [`Client::config_set`].
+    pub async fn config_update<T: DeserializeOwned, U: Serialize>(
+        &self,
+        path: &str,
+        mut function: impl FnMut(T) -> U,
+        options: &StartOptions,
+    ) -> Result<ResultObject, Error> {
+        let options = StartOptions { request_id: None, ..options.clone() };
+        let mut attempts = 0;
+        loop {
+            let old = self.values(&[path]).await?;
+            let value =
+                serde_json::to_value(function(old.get(path)?)).map_err(type_error::<U>(path))?;
+            let revision = old.paths.get(path).map_or(0, |entry| entry.revision);
+            let params = json!({"path": path, "value": value, "expect_revision": revision});
+            attempts += 1;
+            match self.run("config_set", params, &options).await {
+                Err(Error::Job(result))
+                    if result.result_code == Outcome::Conflict.code()
+                        && attempts < UPDATE_ATTEMPTS_MAX => {}
+                ended => return ended,
+            }
+            tokio::time::sleep(random_part_of(UPDATE_PAUSE_STEP * attempts)).await;
+        }
+    }
+}
