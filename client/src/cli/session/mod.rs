@@ -78,7 +78,9 @@ impl CliSession {
         self.warn_once(target.ignored_login_warning(&overrides, &environment));
         // A proxy answers the pings for a frozen node, so only this limit leads to another one.
         let builder = target.into_client_builder().answer_within(std::time::Duration::from_secs(5));
-        Ok(builder.retry_for(self.options.retry_timeout()).build()?)
+        let client = builder.retry_for(self.options.retry_timeout()).build()?;
+        client.caller.roster.choose_random_reader();
+        Ok(client)
     }
 
     /// Caches the addresses of the cluster's nodes, so that the next invocation can connect even if

@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use template::Template;
 use tiebeam_proto::rollout::TemplateRolloutStep;
-use values::{Masked, Secrets};
+use values::{Masked, Secrets, Snapshot};
 
 /// Render a template's files on this server, which need not be a node
 ///
@@ -137,7 +137,9 @@ impl RunnableSubcommand for RenderCommand {
                 match watch::for_ever(&self, session, template).await {}
             }
             let client = session.long_lived_client()?;
-            let masked = values::fetch(&client, &template.reads).await?;
+            let mut snapshot = Snapshot::new(&template.reads);
+            snapshot.refresh(&client).await?;
+            let masked = snapshot.masked;
             let plain = Secrets::default().reveal(&client, &masked).await?;
             install(session, &mut template, [&masked, &plain]).map(|()| CliExitStatus::Ok)
         })

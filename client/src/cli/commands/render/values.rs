@@ -2,10 +2,12 @@
 
 use crate::cli::output::cli_error::CliError;
 use crate::config_reveal_and_watch::MISSING_PATH;
-use crate::{Client, Error, ErrorCode, StartOptions};
+use crate::{Client, Error, ErrorCode, StartOptions, Values};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::time::Duration;
 use tiebeam_proto::RpcError;
+use tiebeam_proto::limits::VALUES_PATHS_MAX;
 use tiebeam_proto::record::is_hidden_secret;
 
 /// Values that change all the time must still be rendered.
@@ -36,6 +38,12 @@ fn permit_hint(path: &str) -> String {
 fn explain_refusal(error: Error, hint: String) -> Error {
     match error {
         Error::Rpc(error) if error.code == ErrorCode::Forbidden => Error::Rpc(error.hint(hint)),
+        other => explain_login(other),
+    }
+}
+
+fn explain_login(error: Error) -> Error {
+    match error {
         Error::Login { .. } => {
             let error =
                 RpcError::new(ErrorCode::LoginRequired, "the cluster does not accept the login");
@@ -47,8 +55,59 @@ fn explain_refusal(error: Error, hint: String) -> Error {
     }
 }
 
-/// Several paths are read until two passes agree, so that no file has half of a change.
-pub(super) async fn fetch(client: &Client, paths: &[String]) -> Result<Masked, Error> {
+/// The values of a template's paths, all of one revision.
+pub(super) struct Snapshot {
+    paths: Vec<String>,
+    pub masked: Masked,
+    /// `None` before the first read, and with a daemon that lacks `values`.
+    known: Option<Values>,
+}
+
+impl Snapshot {
+    pub fn new(paths: &[String]) -> Snapshot {
+        Snapshot { paths: paths.to_vec(), masked: Masked::new(), known: None }
+    }
+
+    /// Reads the newest values. Only those that have changed are transferred.
+    pub async fn refresh(&mut self, client: &Client) -> Result<(), Error> {
+        let answer = match &self.known {
+            Some(known) => client.poll_values(known, Duration::ZERO).await,
+            None if (1..=VALUES_PATHS_MAX).contains(&self.paths.len()) => {
+                client.values(&Vec::from_iter(self.paths.iter().map(String::as_str))).await
+            }
+            None => return self.refresh_by_path(client).await,
+        };
+        self.store(client, answer).await
+    }
+
+    /// Waits until a value differs, and takes the new values. Dropping the future loses nothing.
+    pub async fn next(&mut self, client: &Client) -> Result<(), Error> {
+        let Some(known) = &self.known else {
+            changed(client, &self.masked).await?;
+            return self.refresh(client).await;
+        };
+        let answer = client.next_values(known).await;
+        self.store(client, answer).await
+    }
+
+    async fn store(&mut self, client: &Client, answer: Result<Values, Error>) -> Result<(), Error> {
+        if answer.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::UnknownMethod)) {
+            return self.refresh_by_path(client).await;
+        }
+        let paths = &self.known.insert(answer.map_err(explain_login)?).paths;
+        self.masked = paths.iter().map(|(path, it)| (path.clone(), it.value.clone())).collect();
+        Ok(())
+    }
+
+    async fn refresh_by_path(&mut self, client: &Client) -> Result<(), Error> {
+        self.masked = fetch(client, &self.paths).await?;
+        self.known = None;
+        Ok(())
+    }
+}
+
+/// Without `values`, the paths are read until two passes agree.
+async fn fetch(client: &Client, paths: &[String]) -> Result<Masked, Error> {
     let mut values = Masked::new();
     for _ in 0..if paths.len() > 1 { PASSES_MAX } else { 1 } {
         let before = std::mem::take(&mut values);
@@ -65,7 +124,7 @@ pub(super) async fn fetch(client: &Client, paths: &[String]) -> Result<Masked, E
 }
 
 /// Returns once a value differs from `known`, even if it has changed before this call.
-pub(super) async fn changed(client: &Client, known: &Masked) -> Result<(), Error> {
+async fn changed(client: &Client, known: &Masked) -> Result<(), Error> {
     let mut watches = tokio::task::JoinSet::new();
     for (path, value) in known.clone() {
         let client = client.clone();

@@ -1,13 +1,14 @@
 //! The loop of `tiebeam render --watch`.
 
 use super::template::Template;
-use super::values::{self, Masked, Secrets};
+use super::values::{Masked, Secrets, Snapshot};
 use super::{RenderCommand, install};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::output_settings::{OutputSettings, print_stderr};
 use crate::cli::session::CliSession;
-use crate::{Client, Error};
+use crate::values::random_part_of;
+use crate::{Client, Error, ErrorCode};
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -23,17 +24,19 @@ struct Watcher<'a> {
     session: &'a CliSession,
     template: Template,
     secrets: Secrets,
+    snapshot: Snapshot,
     /// The values of the last installation, whatever its outcome.
     tried: Option<Masked>,
     /// When a failed installation is repeated, and the pause before that.
     retry: Option<(Instant, Duration)>,
     /// The error that has interrupted the watch. It is logged once.
     outage: Option<String>,
+    /// Whether the node had no place for the last watch. A good read does not end that outage.
+    is_refused: bool,
 }
 
-fn random_part_of(whole: Duration) -> Duration {
-    let random = uuid::Uuid::now_v7().as_u128() as u16;
-    whole.mul_f64(f64::from(random) / f64::from(u16::MAX))
+fn lacks_place(watched: &Result<(), Error>) -> bool {
+    watched.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::TooBusy))
 }
 
 impl Watcher<'_> {
@@ -45,31 +48,51 @@ impl Watcher<'_> {
         })
     }
 
-    /// Waits for `--settle` and `--splay`, and returns the newest values.
-    async fn delay(&self, client: &Client, mut masked: Masked) -> Result<Masked, Error> {
+    /// Waits for `--settle` and `--splay`, and takes the newest values.
+    async fn delay(&mut self, client: &Client) -> Result<(), Error> {
         if let Some(quiet) = self.options.settle {
             let begun = Instant::now();
             while let Some(left) = quiet.saturating_mul(SETTLE_FACTOR).checked_sub(begun.elapsed())
-                && let Ok(watched) =
-                    timeout(quiet.min(left), values::changed(client, &masked)).await
+                && let Ok(watched) = timeout(quiet.min(left), self.snapshot.next(client)).await
             {
+                // A server without a place must still get the change.
+                if lacks_place(&watched) {
+                    break;
+                }
                 watched?;
-                masked = values::fetch(client, &self.template.reads).await?;
             }
         }
-        let Some(splay) = self.options.splay else { return Ok(masked) };
+        let Some(splay) = self.options.splay else { return Ok(()) };
         sleep(random_part_of(splay)).await;
-        values::fetch(client, &self.template.reads).await
+        self.snapshot.refresh(client).await
+    }
+
+    /// Waits for the next change, or until a failed installation is due again.
+    async fn wait(&mut self, client: &Client) -> Result<(), Error> {
+        let probation = self.is_refused.then(|| Instant::now() + 2 * FIRST_PAUSE);
+        let end = self.retry.map(|(at, _)| at).into_iter().chain(probation).min();
+        let watched = match end {
+            Some(end) => timeout_at(end, self.snapshot.next(client)).await.ok(),
+            None => Some(self.snapshot.next(client).await),
+        };
+        self.is_refused = watched.as_ref().is_some_and(lacks_place);
+        match watched {
+            Some(watched) => watched,
+            None => self.snapshot.refresh(client).await,
+        }
     }
 
     async fn round(&mut self, client: &Client) -> Result<(), CliError> {
-        let mut masked = values::fetch(client, &self.template.reads).await?;
-        if self.tried.as_ref().is_some_and(|tried| *tried != masked) {
-            masked = self.delay(client, masked).await?;
+        let was_interrupted = self.outage.is_some();
+        if self.tried.is_none() || was_interrupted {
+            self.snapshot.refresh(client).await?;
         }
+        if self.tried.as_ref().is_some_and(|tried| *tried != self.snapshot.masked) {
+            self.delay(client).await?;
+        }
+        let masked = self.snapshot.masked.clone();
         let plain = self.secrets.reveal(client, &masked).await?;
-        let was_interrupted = self.outage.take().is_some();
-        if was_interrupted {
+        if !self.is_refused && self.outage.take().is_some() {
             self.session.print_note_to_stderr("the values can be read again");
         }
         let is_new = self.tried.as_ref() != Some(&masked);
@@ -85,11 +108,8 @@ impl Watcher<'_> {
             // A node that lags behind reports a difference again and again.
             sleep(FIRST_PAUSE).await;
         }
-        let changed = values::changed(client, self.tried.insert(masked));
-        Ok(match self.retry {
-            Some((at, _)) => timeout_at(at, changed).await.unwrap_or(Ok(())),
-            None => changed.await,
-        }?)
+        self.tried = Some(masked);
+        Ok(self.wait(client).await?)
     }
 }
 
@@ -99,8 +119,17 @@ pub(super) async fn for_ever(
     template: Template,
 ) -> Infallible {
     let secrets = Secrets::default();
-    let mut watcher =
-        Watcher { options, session, template, secrets, tried: None, retry: None, outage: None };
+    let mut watcher = Watcher {
+        options,
+        session,
+        snapshot: Snapshot::new(&template.reads),
+        template,
+        secrets,
+        is_refused: false,
+        tried: None,
+        retry: None,
+        outage: None,
+    };
     // The client that has last worked knows the addresses of all nodes. A new one reads the token
     // and the CA certificate anew. While the cluster cannot be reached, the two take turns.
     let mut proven: Option<Client> = None;
