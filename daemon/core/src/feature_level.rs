@@ -79,6 +79,8 @@ pub const LIFECYCLE: u32 = 21;
 /// From this feature level on, the time in the queue has a limit of its own, and a job that exceeds
 /// it names its lock.
 pub const QUEUES: u32 = 22;
+/// From this feature level on, every master can run `config_change`.
+pub const SEVERAL_PATHS: u32 = QUEUES;
 /// From this feature level on, records list their whole floats, and `1.0` can replace `1`.
 pub const NUMBER_TYPES: u32 = QUEUES;
 

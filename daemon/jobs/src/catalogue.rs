@@ -24,6 +24,7 @@ pub static JOBS: &[&Job] = &[
     &crate::cluster::cluster_info::JOB,
     &crate::nodes::command_run::JOB,
     &crate::configuration::config_blame::JOB,
+    &crate::configuration::config_change::JOB,
     &crate::configuration::confirm_and_revert::CONFIRM,
     &crate::configuration::config_delete::JOB,
     &crate::configuration::config_diff::JOB,

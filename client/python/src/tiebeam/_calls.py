@@ -458,6 +458,21 @@ class Calls(HistoryCalls):
         params = {"path": path, **_without_none(expect_revision=expect_revision)}
         return (yield from self.exec("config_delete", params, **options))
 
+    def config_change(
+        self,
+        *,
+        set: Mapping[str, Any] | None = None,
+        delete: Sequence[str] | None = None,
+        expect: Mapping[str, int] | None = None,
+        **options: Unpack[ExecOptions],
+    ) -> Steps[JobResult]:
+        """Sets and deletes several paths under `app` in one revision.
+
+        Raises `ConflictOutcome`, and changes nothing, if a path of `expect` has another revision.
+        """
+        params = _without_none(set=set, delete=delete, expect=expect)
+        return (yield from self.exec("config_change", params, **options))
+
     def config_diff(self, first: int, last: int | None = None) -> Steps[Any]:
         """What changed between two revisions; `last` defaults to the newest."""
         return (

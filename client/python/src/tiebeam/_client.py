@@ -167,6 +167,7 @@ class _BaseClient:
     config_set = operation(Calls.config_set)
     config_merge = operation(Calls.config_merge)
     config_delete = operation(Calls.config_delete)
+    config_change = operation(Calls.config_change)
     config_diff = operation(Calls.config_diff)
     config_log = operation(Calls.config_log)
     config_blame = operation(Calls.config_blame)

@@ -35,6 +35,7 @@ const TITLES = new Map(
     cluster_apply: "Apply a definition",
     command_run: "Run a command",
     config_delete: "Delete",
+    config_change: "Change",
     config_merge: "Change",
     config_rollback: "Roll back",
     config_set: "Set",

@@ -43,12 +43,17 @@ pub(crate) static JOB: Job = Job {
 async fn config_delete(run: Run) -> Result<Value, JobError> {
     let path = Args::read(run.params()).path;
     check_expected_revision(&run, &path)?;
-    if !run.has_config_path(&path) {
+    delete(&run, &path)?;
+    Ok(json!(run.config_changes()))
+}
+
+pub(super) fn delete(run: &Run, path: &ConfigPath) -> Result<(), JobError> {
+    if !run.has_config_path(path) {
         run.warn(format!("there was nothing at {path}"));
     } else if path.depth() == 1 {
-        run.set_config(&path, json!({}))?;
+        run.set_config(path, json!({}))?;
     } else {
-        run.remove_config(&path)?;
+        run.remove_config(path)?;
     }
-    Ok(json!(run.config_changes()))
+    Ok(())
 }

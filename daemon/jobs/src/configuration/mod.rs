@@ -2,6 +2,7 @@
 //! `rollback_rules` decides which values a rollback restores, and `rollback_writes` writes them.
 
 pub mod config_blame;
+pub mod config_change;
 pub mod config_delete;
 pub mod config_diff;
 pub mod config_get;

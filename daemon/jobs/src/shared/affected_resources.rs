@@ -45,7 +45,7 @@ impl AffectedResources {
         let commands = record.commands.iter().filter(|command| command.name != "config_change");
         AffectedResources {
             devices: devices.into_iter().take(DEVICES_MAX).collect(),
-            paths: changed_paths(record, text_param("path")),
+            paths: changed_paths(record, text_param("path").or_else(|| first_changed_lock(record))),
             database: text_param("db_name"),
             device_text: Some(host_list).filter(|list| !list.is_empty()).or(selectors),
             nodes: commands.map(|command| command.node).collect(),
@@ -70,6 +70,12 @@ impl AffectedResources {
         let nodes = Vec::from_iter(self.nodes.iter().copied());
         (!nodes.is_empty()).then(|| super::node_selector::format_nodes(&nodes))
     }
+}
+
+/// The parameters of `config_change` may be hidden as a secret, so its locks name its paths.
+fn first_changed_lock(record: &JobRecord) -> Option<String> {
+    let mut locks = record.scheduling.locks.iter().filter(|_| &*record.name == "config_change");
+    locks.find_map(|lock| lock.strip_prefix("write ")).map(str::to_owned)
 }
 
 fn device_selectors(record: &JobRecord) -> Option<String> {

@@ -56,16 +56,27 @@ pub(crate) fn params_to_redact(state: &State, params: &Params) -> Vec<&'static s
     let args = SharedArgs::read(params);
     let path = args.path.map(ConfigPath::parse);
     let (Some(Ok(path)), Some(value)) = (path, args.value) else { return Vec::new() };
+    let locks = || path_param_write_lock(state, params);
+    if may_be_secret(state, &[(path, value)], locks) { vec!["value"] } else { Vec::new() }
+}
+
+/// Whether a part of these values is a secret, or may be one when a job with these locks runs.
+pub(crate) fn may_be_secret(
+    state: &State,
+    values: &[(ConfigPath, &Value)],
+    locks: impl Fn() -> Vec<PathLock>,
+) -> bool {
     // Also redact the value if this job may have to wait for a job that changes a schema. The new
     // schema may mark part of the value as secret. Redacting it then would be too late, because the
     // parameters are stored in the job's record at submission.
     let may_await_schema = || {
-        state.has_lock_conflict(&[PathLock::read("schemas")])
-            && state.has_lock_conflict(&path_param_write_lock(state, params))
+        state.has_lock_conflict(&[PathLock::read("schemas")]) && state.has_lock_conflict(&locks())
     };
-    let schemas = config::validation::overlapping_schemas(&state.config, &path);
-    let secret = !paths_marked_by(&schemas, &path, value).is_empty() || may_await_schema();
-    if secret { vec!["value"] } else { Vec::new() }
+    let is_marked = |(path, value): &(ConfigPath, &Value)| {
+        let schemas = config::validation::overlapping_schemas(&state.config, path);
+        !paths_marked_by(&schemas, path, value).is_empty()
+    };
+    values.iter().any(is_marked) || may_await_schema()
 }
 
 /// Returns `["value"]` if the record must not show the value: see [`may_record`]. `apply` makes the

@@ -1,6 +1,7 @@
 //! The two-person rule: which calls need an approved plan. Each call does unless it is listed here,
 //! so a new job is covered by default.
 
+use super::change_paths;
 use super::saved_plan_records::{FIRMWARE_UPDATE, applies_firmware_plan};
 use serde_json::Value;
 use tiebeam_core::config::general_settings::Setting;
@@ -34,16 +35,19 @@ fn strings(list: &Value) -> impl Iterator<Item = &str> {
 
 fn is_free(config: &ConfigTree, job: &Declaration, user: &str, params: &Params) -> bool {
     let text = |name: &str| params.get(name).and_then(Value::as_str);
+    let is_free_path = |path: &ConfigPath| {
+        strings(&setting(config, "free_paths"))
+            .any(|free| ConfigPath::parse(free).is_ok_and(|free| free.covers(path)))
+    };
     match job.name {
         _ if job.kind == Kind::Read => true,
         GRANT | "token_revoke" | "permit_revoke" | "config_confirm" | "config_revert" => true,
         "user_passwd" | "token_create" => text("username").is_none_or(|name| name == user),
         FIRMWARE_UPDATE if !applies_firmware_plan(params) => true,
         "config_set" | "config_merge" | "config_delete" => {
-            let path = ConfigPath::from_unchecked(text("path").unwrap_or_default());
-            strings(&setting(config, "free_paths"))
-                .any(|free| ConfigPath::parse(free).is_ok_and(|free| free.covers(&path)))
+            is_free_path(&ConfigPath::from_unchecked(text("path").unwrap_or_default()))
         }
+        change_paths::JOB => change_paths::Args::read(params).written().iter().all(is_free_path),
         name => strings(&setting(config, "free_jobs")).any(|free| free == name),
     }
 }

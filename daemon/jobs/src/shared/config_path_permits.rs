@@ -1,6 +1,7 @@
 //! Checks path permits, which delegate the right to run config jobs on specific config paths. This
 //! module decides which calls such a permit authorizes, and which values its holder may read.
 
+use super::change_paths;
 use crate::framework::error::list_some;
 use crate::{JobError, Run};
 use serde_json::Value;
@@ -62,8 +63,31 @@ pub(crate) fn covering_permits(
     PermitsCoveringJob { permits, ..PermitsCoveringJob::default() }
 }
 
+/// The caller's permits of which each one covers a whole `config_change`.
+pub(crate) fn change_permits(
+    state: &State,
+    caller: Caller<'_>,
+    params: &Params,
+) -> PermitsCoveringJob {
+    let rights = change_paths::Args::read(params).rights();
+    let covers = |permit: &Permit| {
+        let own = BTreeSet::from_iter(paths_of_permit(permit));
+        let allows = |job: &str| permit.may.iter().any(|may| may == job);
+        (allows("config_set") || allows("config_delete"))
+            && rights.iter().all(|(job, path)| allows(job) && path.is_within(&own))
+    };
+    let valid = state.valid_user_permits(caller.user, caller.now);
+    let permits = valid.filter(|(_, permit)| covers(permit)).map(|(id, _)| *id).collect();
+    PermitsCoveringJob { permits, ..PermitsCoveringJob::default() }
+}
+
 /// Tells a caller who was denied a job on values what their permits allow instead.
 pub fn denial_hint(job: &str, state: &State, caller: Caller<'_>) -> Option<String> {
+    if job == change_paths::JOB {
+        let rule = "one permit must allow config_set for all paths of `set`, config_delete for \
+                    `delete`, and config_get for `expect`";
+        return denial_hint("config_set", state, caller).map(|own| format!("{rule}; {own}"));
+    }
     let mut own = state.valid_user_permits(caller.user, caller.now);
     if !JOBS.contains(&job) || own.all(|(_, permit)| permit.paths.is_empty()) {
         return None;
@@ -149,7 +173,11 @@ pub(crate) fn check_size_limits(run: &Run, job: &str) -> Result<(), JobError> {
     if state.may_issue_permits(run.caller()) {
         return Ok(());
     }
-    let permits = caller_permits_for_job(job, &state, run.caller_and_time());
+    let caller = run.caller_and_time();
+    let whole = (job == change_paths::JOB).then(|| change_permits(&state, caller, run.params()));
+    let permits =
+        caller_permits_for_job(if whole.is_some() { "config_set" } else { job }, &state, caller)
+            .filter(|(id, _)| whole.as_ref().is_none_or(|whole| whole.permits.contains(id)));
     let (fitting, full): (Vec<_>, Vec<_>) = permits
         .map(|(id, permit)| (permit, check_size_limit(run, *id, permit)))
         .partition(|(_, checked)| checked.is_ok());

@@ -1,0 +1,138 @@
+//! `config_change`: sets and deletes several paths below `app` in one revision, with conditions.
+
+use super::config_delete;
+use crate::shared::app_config_writes::{
+    may_be_secret, may_record, refuse_sealed_secret_key, write_value_sealing_secrets,
+};
+use crate::shared::change_paths::Args;
+use crate::shared::config_path_permits::{change_permits, revealable_paths};
+use crate::{Job, JobError, Run};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use tiebeam_core::config::validation::overlapping_schemas;
+use tiebeam_core::job::declaration::{Declaration, Params};
+use tiebeam_core::job::path_lock::PathLock;
+use tiebeam_core::{ConfigPath, State, feature_level};
+use tiebeam_proto::error::shown;
+use tiebeam_proto::limits::CHANGE_PATHS_MAX;
+use tiebeam_proto::{ErrorCode, RpcError};
+
+pub(crate) static JOB: Job = Job {
+    declaration: Declaration {
+        name: "config_change",
+        group: "configuration",
+        summary: "Set and delete several values in one revision",
+        description: "Makes all of these changes below `app`, or none. The job ends in `conflict` \
+            if a path of `expect` has another revision, and names each such path. Written paths \
+            may not overlap. Schemas check only the result. One permit must allow `config_set` for \
+            the paths of `set`, `config_delete` for `delete`, and `config_get` for `expect`. \
+            Returns the diff.",
+        params: Args::PARAMS,
+        examples: &[
+            r#"{"set": {"app/web/db": "db2", "app/db/on": "db2"}, "expect": {"app/ice": 0}}"#,
+        ],
+        locks,
+        extra_secrets: |state, params| {
+            let values = Args::read(params).values();
+            let is_secret =
+                !values.is_empty() && may_be_secret(state, &values, || locks(state, params));
+            Vec::from_iter(is_secret.then_some("set"))
+        },
+        suspect_params,
+        precheck: check_params,
+        scope: Some(change_permits),
+        has_volatile_preview: true,
+        since_level: feature_level::SEVERAL_PATHS,
+        ..Declaration::MODIFY
+    },
+    run: |run| Box::pin(config_change(run)),
+};
+
+fn locks(_: &State, params: &Params) -> Vec<PathLock> {
+    let args = Args::read(params);
+    let written = BTreeSet::from_iter(args.written());
+    let read = args.conditions().into_iter().filter(|(path, _)| !path.is_within(&written));
+    let read = read.map(|(path, _)| PathLock::read(path.as_str()));
+    written.iter().map(|path| PathLock::write(path.as_str())).chain(read).collect()
+}
+
+fn suspect_params(state: &State, params: &Params) -> Vec<&'static str> {
+    let args = Args::read(params);
+    let values = args.values();
+    let schemas = values.iter().flat_map(|(path, _)| overlapping_schemas(&state.config, path));
+    let schemas = Vec::from_iter(BTreeMap::from_iter(schemas));
+    let changed = || {
+        let deleted = args.deleted();
+        let tree =
+            deleted.iter().try_fold(state.config.clone(), |it, at| it.without_path(at, 0))?;
+        values.iter().try_fold(tree, |tree, (path, value)| tree.set(path, value, 0))
+    };
+    if schemas.is_empty() || may_record(changed().ok(), &schemas) {
+        Vec::new()
+    } else {
+        vec!["set"]
+    }
+}
+
+fn check_path(field: &str, text: &str) -> Result<ConfigPath, RpcError> {
+    let path = ConfigPath::parse(text)
+        .map_err(|why| RpcError::invalid(field, format!("{:?} is no path: {why}", shown(text))))?;
+    if path.section() != "app" {
+        let error =
+            RpcError::new(ErrorCode::Forbidden, format!("{} is not below `app`", shown(text)));
+        return Err(error.field(field).hint("write each path from its top, such as app/web/port"));
+    }
+    Ok(path)
+}
+
+fn check_params(params: &Params) -> Result<(), RpcError> {
+    let args = Args::read(params);
+    if BTreeSet::from_iter(args.rights().into_iter().map(|it| it.1)).len() > CHANGE_PATHS_MAX {
+        let why =
+            format!("a change has at most {CHANGE_PATHS_MAX} paths: set a map at their parent");
+        return Err(RpcError::invalid("set", why));
+    }
+    let mut written: Vec<ConfigPath> = Vec::new();
+    let set = args.set.into_iter().flatten().map(|(path, _)| ("set", path.as_str()));
+    for (field, text) in set.chain(args.delete.iter().map(|path| ("delete", path))) {
+        let path = check_path(field, text)?;
+        if let Some(other) = written.iter().find(|it| it.covers(&path) || path.covers(it)) {
+            return Err(RpcError::invalid(field, format!("{other} and {path} overlap: keep one")));
+        }
+        written.push(path);
+    }
+    for (text, revision) in args.expect.into_iter().flatten() {
+        let path = check_path("expect", text)?;
+        if !revision.is_u64() {
+            let why = format!("give the revision of {path} as a number, or 0 if it must be absent");
+            return Err(RpcError::invalid("expect", why));
+        }
+    }
+    if written.is_empty() {
+        return Err(RpcError::invalid("set", "give a path in `set` or in `delete`"));
+    }
+    Ok(())
+}
+
+async fn config_change(run: Run) -> Result<Value, JobError> {
+    let args = Args::read(run.params());
+    let describe = |(path, expected): (ConfigPath, &Value)| {
+        let found = run.last_change_revision(&path).unwrap_or(0);
+        (*expected != found)
+            .then(|| format!("the last change at {path} was in revision {found}, not {expected}"))
+    };
+    let conflicts = Vec::from_iter(args.conditions().into_iter().filter_map(describe));
+    if !conflicts.is_empty() {
+        return Err(JobError::Conflict(conflicts.join("; ")));
+    }
+    args.deleted().iter().try_for_each(|path| config_delete::delete(&run, path))?;
+    let revealable = revealable_paths(&run);
+    for (path, value) in args.values() {
+        refuse_sealed_secret_key(value)?;
+        write_value_sealing_secrets(&run, &path, value.clone(), &revealable)?;
+        if !value.is_object() {
+            run.set_number_types(&path, value)?;
+        }
+    }
+    Ok(json!(run.config_changes()))
+}
