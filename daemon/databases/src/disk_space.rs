@@ -13,6 +13,8 @@ pub const KEPT_WAL_BYTES: u64 = 640 << 20;
 const NEIGHBOUR_RESERVE_BYTES: u64 = 384 << 20;
 /// With less free space, WAL that is not archived is given up.
 pub const UNARCHIVED_WAL_BYTES: u64 = 320 << 20;
+/// A rewind mostly replaces files, and its end would cost the standby its data.
+pub const REWIND_RESERVE_BYTES: u64 = FREE_BYTES_MIN + SEGMENT_BYTES;
 /// With less free space, the primary is read-only.
 pub const FREE_BYTES_MIN: u64 = 256 << 20;
 /// With less free space, the sessions that still write are ended.
@@ -78,6 +80,14 @@ impl Wal {
 
     pub fn is_archived(&self, segment: u64) -> bool {
         self.unarchived.is_none_or(|first| segment < first)
+    }
+
+    /// Whether a primary should skip to its next segment. A recycled segment can be removed only
+    /// after it was used, and a quiet database would hold it for good.
+    pub fn needs_switch(&self, free_bytes: u64) -> bool {
+        let has_recycled = self.segments.last().is_some_and(|last| *last > self.current + 1);
+        let is_settled = self.is_primary && !self.is_in_election && self.unarchived.is_none();
+        has_recycled && is_settled && free_bytes < KEPT_WAL_BYTES
     }
 
     /// Whether a checkpoint should make more WAL removable. Checkpoints cost writes, so they come

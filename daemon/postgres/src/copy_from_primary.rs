@@ -19,6 +19,7 @@ use tiebeam_databases::disk_space;
 use tiebeam_databases::wal_archive_state::{SEGMENT_BYTES, WalSegment};
 use tiebeam_proto::canonical::hex;
 
+const REWIND: &str = "pg_rewind";
 const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 const CHECK_PAUSE: Duration = Duration::from_millis(200);
 
@@ -154,7 +155,7 @@ impl StandbyResync<'_> {
         &self,
         pipes: &mut PostgresAgentStdioChannels,
     ) -> Result<(), StandbyResyncFailure> {
-        let mut command = self.programs.command("pg_rewind");
+        let mut command = self.programs.command(REWIND);
         command.arg("--target-pgdata").arg(&self.directory.data);
         command.args(["--no-ensure-shutdown", "--progress"]);
         // The primary's agent removes no WAL while it sees this name.
@@ -163,34 +164,20 @@ impl StandbyResync<'_> {
         // If the database starts to elect a new primary, let `pg_rewind` continue, and abort it
         // only once that primary is elected. Aborting is costly, because the standby then needs a
         // full base backup.
-        self.run(command, "pg_rewind", pipes, |now| now.spec.failover.primary.is_some())
+        self.run(command, REWIND, pipes, |now| now.spec.failover.primary.is_some())
     }
 
-    /// Whether a copy of the primary fits only in the place of the old data.
-    pub(crate) fn fits_only_once(&self, pipes: &mut PostgresAgentStdioChannels) -> bool {
-        let Ok(connection) = prepare_primary_conninfo(self.directory, self.input) else {
-            return false;
-        };
-        let data = &self.directory.data;
-        if !data.exists() {
-            return false;
-        }
+    /// The sizes of the old data and of the primary's. `None` if there is no old data or no answer.
+    pub(crate) fn sizes(&self, pipes: &mut PostgresAgentStdioChannels) -> Option<[u64; 2]> {
+        let connection = prepare_primary_conninfo(self.directory, self.input).ok()?;
+        let data = Some(&self.directory.data).filter(|data| data.exists())?;
         let mut psql = self.programs.psql(&format!("{connection} replication=database"));
         let query =
             "SET statement_timeout = '20s';\nSELECT sum(pg_database_size(oid)) FROM pg_database";
         let (printed, old_bytes) = pipes.run_with_heartbeat(|| {
             (run_checked_for_stdout(&mut psql, query), directory_size_bytes(data))
         });
-        let Ok(new_bytes) = printed.unwrap_or_default().trim().parse() else { return false };
-        let space = self.directory.space_guard();
-        // An election that has begun meanwhile may need the old data.
-        pipes.input.spec.failover == self.input.spec.failover
-            && disk_space::fits_only_once(
-                space.free_bytes(),
-                space.reserve_bytes(),
-                old_bytes,
-                new_bytes,
-            )
+        Some([old_bytes, printed.ok()?.trim().parse().ok()?])
     }
 
     /// Copies the primary into a new directory beside the data directory, and returns its path.
@@ -263,7 +250,11 @@ impl StandbyResync<'_> {
         let lock = self.directory.lock.try_clone();
         command.stdin(lock.map_err(format_path_error("run", name.as_ref()))?);
         command.env("PGOPTIONS", self.programs.session_options());
-        let ended = self.directory.space_guard().watch(&mut command, &mut |child| {
+        let mut space = self.directory.space_guard();
+        if name == REWIND {
+            space.reserve_bytes_max = disk_space::REWIND_RESERVE_BYTES;
+        }
+        let ended = space.watch(&mut command, &mut |child| {
             let now = &pipes.input;
             let is_new_epoch = now.spec.failover.epoch != self.input.spec.failover.epoch;
             if !now.spec.running || is_new_epoch && interrupts(now) {

@@ -2,7 +2,7 @@
 
 use crate::disk_monitor::free_and_total_bytes;
 use crate::format_path_error;
-use crate::server_process::{PostmasterProcess, send_signal};
+use crate::server_process::send_signal;
 use nix::sys::signal::Signal;
 use std::fs::{self, File};
 use std::io::{Read, Seek, Write};
@@ -15,6 +15,7 @@ use tiebeam_databases::size_units::format_size;
 pub(crate) struct SpaceGuard {
     root: PathBuf,
     sockets: PathBuf,
+    pub reserve_bytes_max: u64,
 }
 
 /// The output of a program, and the error if it was ended for lack of space.
@@ -42,7 +43,11 @@ pub(crate) fn kill_tree(pid: u32) {
 
 impl SpaceGuard {
     pub(crate) fn new(root: &Path, sockets: &Path) -> SpaceGuard {
-        SpaceGuard { root: root.to_owned(), sockets: sockets.to_owned() }
+        SpaceGuard {
+            root: root.to_owned(),
+            sockets: sockets.to_owned(),
+            reserve_bytes_max: disk_space::reserve_bytes(true),
+        }
     }
 
     pub(crate) fn free_bytes(&self) -> u64 {
@@ -50,18 +55,21 @@ impl SpaceGuard {
     }
 
     pub(crate) fn reserve_bytes(&self) -> u64 {
-        // The second line of a socket's lock file is the data directory of its server.
+        // A socket's lock file begins with its server's pid. Landlock hides `/proc/PID/cwd`.
         let running_pid = |entry: fs::DirEntry| {
             let lock = fs::read_to_string(entry.path()).ok()?;
-            PostmasterProcess::adopt(Path::new(lock.lines().nth(1)?)).running_pid()
+            let pid: u32 = lock.lines().next()?.parse().ok()?;
+            let program = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
+            (program.trim_end() == "postgres").then_some(pid)
         };
         let mut entries = fs::read_dir(&self.sockets).into_iter().flatten().flatten();
         disk_space::reserve_bytes(entries.find_map(running_pid).is_some())
+            .min(self.reserve_bytes_max)
     }
 
     pub(crate) fn check(&self) -> Result<(), String> {
         let free = self.free_bytes();
-        if free >= disk_space::reserve_bytes(true) || free >= self.reserve_bytes() {
+        if free >= self.reserve_bytes_max || free >= self.reserve_bytes() {
             return Ok(());
         }
         Err(format!(

@@ -28,8 +28,8 @@ pub(crate) fn list(data: &Path) -> Vec<File> {
 }
 
 impl File {
-    pub(crate) fn is_marked_archived(&self, data: &Path) -> bool {
-        data.join(format!("pg_wal/archive_status/{}.done", self.name)).exists()
+    pub(crate) fn waits_for_archive(&self, data: &Path) -> bool {
+        data.join(format!("pg_wal/archive_status/{}.ready", self.name)).exists()
     }
 
     /// Errors are ignored, because a checkpoint may remove or recycle the file at the same time.

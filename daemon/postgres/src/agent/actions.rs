@@ -20,6 +20,7 @@ use tiebeam_databases::agent_rules::observations_and_actions::{
     OldDataDirectoryPolicy, PostgresAgentAction, PostgresAgentObservation,
     PostgresReplicationSettings,
 };
+use tiebeam_databases::disk_space;
 
 /// Delay between a promotion and the `pg_switch_wal()` that follows it. That call sends a whole WAL
 /// segment to each standby, which would slow the new primary's first writes.
@@ -311,6 +312,30 @@ impl PostgresAgent {
         stopped
     }
 
+    /// Removes the old data if a copy fits only in its place. Returns false if the old data must
+    /// stay, because its room would not be enough either.
+    fn make_room_for_copy(
+        &mut self,
+        input: &DesiredState,
+        pipes: &mut PostgresAgentStdioChannels,
+    ) -> Result<bool, String> {
+        let sizes = self.standby_resync_context(input).sizes(pipes);
+        let Some([old, new]) = sizes else { return Ok(true) };
+        // An election that has begun meanwhile may need the old data.
+        if pipes.input.spec.failover.epoch != input.spec.failover.epoch {
+            return Ok(false);
+        }
+        let space = self.directory.space_guard();
+        let (free, reserve) = (space.free_bytes(), space.reserve_bytes());
+        if disk_space::fits_only_once(free, reserve, old, new) {
+            self.rules.metadata.is_incomplete = true;
+            self.save_metadata()?;
+            let data = &self.directory.data;
+            pipes.run_with_heartbeat(|| remove_tree(data))?;
+        }
+        Ok(free + old >= new + reserve)
+    }
+
     fn rebuild_from_primary(
         &mut self,
         disposal: OldDataDirectoryPolicy,
@@ -319,17 +344,10 @@ impl PostgresAgent {
     ) -> Result<(), String> {
         self.stop_server(false, pipes)?;
         self.select_major_version(input.version, input)?;
-        if disposal == OldDataDirectoryPolicy::RemoveIfNoRoom
-            && self.standby_resync_context(input).fits_only_once(pipes)
-        {
-            self.rules.metadata.is_incomplete = true;
-            self.save_metadata()?;
-            let data = self.directory.data.clone();
-            pipes.run_with_heartbeat(|| remove_tree(&data))?;
-        }
+        let may_remove = disposal == OldDataDirectoryPolicy::RemoveIfNoRoom
+            && self.make_room_for_copy(input, pipes)?;
         let copy = self.standby_resync_context(input).base_backup(pipes);
-        let needs_room = disposal == OldDataDirectoryPolicy::RemoveIfNoRoom
-            && copy.as_ref().is_err_and(|failure| failure.is_own_disk_full);
+        let needs_room = may_remove && copy.as_ref().is_err_and(|failure| failure.is_own_disk_full);
         let copy = copy.map_err(|failure| failure.message);
         if copy.is_err() && !needs_room {
             return copy.map(drop);

@@ -16,6 +16,8 @@ use tiebeam_databases::agent_rules::observations_and_actions::PostgresAgentObser
 use tiebeam_databases::server_parameters::WAL_KEEP_SIZE;
 use tiebeam_databases::wal_archive_state::{SEGMENT_BYTES, WalArchiverStatus, wal_keep_bytes};
 
+/// Has [`Backlog::first`] for the next agent, which may have no primary to ask.
+const FILE: &str = "first-unarchived";
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// A standby's `wal_keep_size` rises in steps of this many segments, and stays a step ahead.
 const KEEP_STEP: u64 = 16;
@@ -23,6 +25,8 @@ const KEEP_STEP: u64 = 16;
 #[derive(Default)]
 pub(super) struct Backlog {
     asked: Option<Instant>,
+    /// The first segment that the primary had not archived when it was last asked.
+    first: Option<u64>,
     /// The number of this standby's segments that its primary has not archived.
     waiting: u64,
     /// The last segment that was removed although the archive may lack it.
@@ -53,22 +57,42 @@ fn find_gap(
 impl PostgresAgent {
     pub(super) fn track_backlog(&mut self, input: &DesiredState, seen: &PostgresAgentObservation) {
         if input.archive.is_none() {
+            // A restore moves the positions back.
+            let _ = std::fs::remove_file(self.directory.root.join(FILE));
             self.backlog = Backlog::default();
+            self.primary_check.first_unarchived = None;
             return;
         }
+        self.load_or_store_first();
         let Some(poll) = seen.last_poll_result() else { return };
         let may_ask = self.backlog.asked.is_none_or(|at| at.elapsed() >= RETRY_INTERVAL);
         if !poll.in_recovery {
             self.backlog.waiting = 0;
             return self.search_gap(input, may_ask && input.spec.failover.writable);
         }
-        let first = self.primary_check.first_unarchived;
+        let first = self.backlog.first;
         let current = poll.received_lsn.max(poll.position.lsn) / SEGMENT_BYTES;
         self.backlog.waiting = current.saturating_sub(first.unwrap_or(0));
         self.backlog.removed.take_if(|removed| first > Some(*removed));
-        if may_ask && self.backlog.waiting > 0 && poll.is_streaming {
+        if may_ask && first != Some(current) && poll.is_streaming {
             self.backlog.asked = Some(Instant::now());
             self.primary_check.start_if_idle(&self.directory, &self.programs, input);
+        }
+    }
+
+    fn load_or_store_first(&mut self) {
+        let path = self.directory.root.join(FILE);
+        let backlog = &mut self.backlog;
+        if let Some(first) = self.primary_check.first_unarchived.take() {
+            if backlog.first.replace(first) != Some(first) {
+                // Without the file, the next agent only keeps more WAL.
+                let _ = std::fs::write(path, first.to_string());
+            }
+        } else if backlog.first.is_none() {
+            let first = std::fs::read_to_string(path).unwrap_or_default().parse().unwrap_or(0);
+            let newest = wal_files::list(&self.directory.data).pop();
+            backlog.first = Some(first);
+            backlog.waiting = newest.map_or(0, |it| it.segment.number.saturating_sub(first));
         }
     }
 
@@ -105,10 +129,10 @@ impl PostgresAgent {
         files: &[wal_files::File],
     ) -> Option<u64> {
         input.archive.as_ref()?;
-        if !self.rules.metadata.is_promoted {
-            return Some(self.primary_check.first_unarchived.unwrap_or(0));
+        if self.directory.data.join("standby.signal").exists() {
+            return Some(self.backlog.first.unwrap_or(0));
         }
-        let waiting = files.iter().find(|file| !file.is_marked_archived(&self.directory.data));
+        let waiting = files.iter().find(|file| file.waits_for_archive(&self.directory.data));
         waiting.map(|file| file.segment.number)
     }
 

@@ -4,8 +4,10 @@
 //! server, and would not spare the WAL of a standby that streams.
 
 use super::PostgresAgent;
+use crate::backup::MARKER_COMMIT;
 use crate::control_file::PostgresControlFile;
 use crate::psql_session::local_psql_command;
+use crate::server_config::remote_node_conninfo;
 use crate::server_log::append_agent_log;
 use crate::wal_files;
 use std::fs;
@@ -21,7 +23,7 @@ use tiebeam_databases::disk_space::{
 use tiebeam_databases::wal_archive_state::SEGMENT_BYTES;
 
 const BALLAST: &str = "ballast";
-/// With less free space, the agent measures it itself, and does not wait for its disk monitor.
+/// With less free space, segments are not recycled, and the agent measures the space at each step.
 const WATCHED_BYTES: u64 = 4 * KEPT_WAL_BYTES;
 /// The time in which standbys connect after an election or a rewind.
 const CONNECT_TIME: Duration = Duration::from_secs(5);
@@ -50,8 +52,9 @@ pub(super) struct DiskGuard {
     election_seen: Option<Instant>,
     rewind_seen: Option<Instant>,
     checkpoint: Option<Child>,
+    primary_checkpoint: Option<Instant>,
     writers: WriterLimit,
-    /// Whether the disk has run short, and has not had plenty of room since.
+    /// Whether the disk is near its end, so that no further segment should be recycled.
     pub is_short: bool,
 }
 
@@ -92,16 +95,16 @@ impl PostgresAgent {
         if !is_due && !has_checkpoint_ended {
             return;
         }
-        self.space.is_short =
-            free < if self.space.is_short { 2 * KEPT_WAL_BYTES } else { KEPT_WAL_BYTES };
+        let slack = if self.space.is_short { KEPT_WAL_BYTES } else { 0 };
+        self.space.is_short = free < WATCHED_BYTES + slack;
         if seen.has_data_directory && !seen.has_disk_failed && !state.held {
             self.balance_ballast(is_starting);
             // A crashed primary has an election ahead, and its rewind will need the kept WAL.
             let has_crashed = is_starting && self.rules.metadata.is_promoted;
             let is_in_election = has_crashed || is_recent(self.space.election_seen);
             let wal = self.remove_wal(input, poll, is_in_election);
-            if is_due && wal.is_some_and(|wal| wal.needs_checkpoint(self.free_bytes())) {
-                self.request_checkpoint(input);
+            if let Some(wal) = wal.filter(|_| is_due) {
+                self.advance_redo(input, &wal);
             }
             if poll.is_some_and(|poll| !poll.in_recovery) {
                 self.limit_writers();
@@ -123,10 +126,14 @@ impl PostgresAgent {
         // Ignore errors. Without the file, the instance only lacks its last resort.
         if is_starting && free < START_BYTES {
             let _ = fs::remove_file(path);
-        } else if !is_starting && free >= UNARCHIVED_WAL_BYTES + 2 * START_BYTES && !path.exists() {
+        } else if !is_starting && free >= UNARCHIVED_WAL_BYTES && !path.exists() {
             let flags = rustix::fs::FallocateFlags::empty();
             let _ =
-                fs::File::create(path).map(|it| rustix::fs::fallocate(it, flags, 0, START_BYTES));
+                fs::File::create(&path).map(|it| rustix::fs::fallocate(it, flags, 0, START_BYTES));
+            // Another agent may have taken its ballast at the same moment.
+            if self.free_bytes() < UNARCHIVED_WAL_BYTES - START_BYTES {
+                let _ = fs::remove_file(path);
+            }
         }
     }
 
@@ -195,11 +202,24 @@ impl PostgresAgent {
         Some(wal)
     }
 
-    fn request_checkpoint(&mut self, input: &DesiredState) {
-        if self.space.checkpoint.is_none() {
-            let mut psql = local_psql_command(&self.programs, &self.directory.sockets, input.port);
-            self.space.checkpoint = psql.args(["--command", "CHECKPOINT"]).spawn().ok();
+    /// Makes more WAL removable.
+    fn advance_redo(&mut self, input: &DesiredState, wal: &Wal) {
+        if wal.needs_switch(self.free_bytes()) {
+            let _ = self.execute_sql(&format!("{MARKER_COMMIT}; SELECT pg_switch_wal()"));
         }
+        if self.space.checkpoint.is_some() || !wal.needs_checkpoint(self.free_bytes()) {
+            return;
+        }
+        let mut psql = local_psql_command(&self.programs, &self.directory.sockets, input.port);
+        // A standby's restartpoint needs a new checkpoint of its primary.
+        if let Some(upstream) = self.settings.upstream
+            && !is_recent(self.space.primary_checkpoint)
+            && let Some(primary) = remote_node_conninfo(&self.directory, input, upstream.node)
+        {
+            self.space.primary_checkpoint = Some(Instant::now());
+            psql = self.programs.psql(&format!("{primary} replication=database"));
+        }
+        self.space.checkpoint = psql.args(["--command", "CHECKPOINT"]).spawn().ok();
     }
 
     fn limit_writers(&mut self) {

@@ -217,12 +217,13 @@ impl PostgresAgent {
 
     /// Polls once, and returns whether an action was performed.
     fn step(&mut self, pipes: &mut PostgresAgentStdioChannels) -> bool {
-        let input = self.with_own_parameters(pipes.input.clone());
+        let input = pipes.input.clone();
         self.repairs.forget_until(input.recorded_repair_us);
         self.guard_files(&input);
         let mut seen = self.observe(&input, pipes.received);
         self.track_backlog(&input, &seen);
         self.guard_disk(&input, &mut seen);
+        let input = self.with_own_parameters(input);
         let action = self.rules.next_action(&input.spec, &seen);
         self.record_tampering(action.as_ref(), &seen);
         if seen.has_disk_failed && action == Some(PostgresAgentAction::StopImmediately) {
