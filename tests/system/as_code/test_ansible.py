@@ -95,6 +95,7 @@ def test_the_play_of_the_readme_changes_things_only_once(controller, pipeline):
         assert changed(play(controller, "site.yml", "--check")) == {"localhost": 0}
 
 
+@pytest.mark.long
 def test_values_and_labels_stay_text_and_failures_name_their_cause(controller, pipeline):
     pipeline.apply(DEFINITION, secrets={"shop": MARKER})
     with pipeline.changes_nothing():

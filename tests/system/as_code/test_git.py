@@ -117,7 +117,8 @@ def make_by_hand(cluster, step):
     return made | {"users": {name: user}, "permits": [permit]}
 
 
-@pytest.mark.parametrize("steps", [24, pytest.param(300, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("steps", [24, 300])
 def test_the_cluster_is_the_union_of_two_repositories_and_handiwork(
     pipeline, make_cluster, receiver, tmp_path, steps
 ):

@@ -90,6 +90,7 @@ def test_a_missing_secret_hides_no_misspelt_variable(pipeline, file, holder):
         pipeline.diff(broken, "--check-templates", status=1, environment=caller)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("head", [{}, {"name": "web"}], ids=["unnamed", "named"])
 def test_each_try_fails_until_the_rollout_has_worked(pipeline, cluster, file, head):
     definition = head | site(file, check=shell(f"test -e {file}.mended"))
@@ -140,6 +141,7 @@ def test_a_wait_warns_of_a_file_that_has_gone(pipeline, file):
     assert "drift on node 11" in warnings(pipeline.apply(None, "--wait"))
 
 
+@pytest.mark.long
 def test_a_play_warns_in_a_check_and_fails_with_the_rollout(pipeline, file, tmp_path):
     def task(text, **keywords):
         arguments = {"definition": f"{{{{ lookup('file', '{text}') | from_yaml }}}}", "wait": True}

@@ -89,6 +89,7 @@ def test_a_plan_carries_its_time_to_confirm(cluster):
     assert cluster.client.config_get("app/planned") == 1
 
 
+@pytest.mark.long
 def test_a_revert_that_breaks_a_schema_is_a_problem_until_the_change_is_confirmed(cluster):
     def problems():
         return " ".join(cluster.output("cluster_info")["health"]["problems"])

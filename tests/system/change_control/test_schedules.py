@@ -89,6 +89,7 @@ def test_an_unknown_zone_fails_the_job(cluster, zone):
     assert result.revision is None
 
 
+@pytest.mark.long
 def test_a_restore_pauses_schedules_drops_plans_and_keeps_unconfirmed_changes(
     make_cluster, tmp_path
 ):

@@ -113,6 +113,7 @@ def test_files_pass_through_the_local_socket(cluster, tmp_path):
     assert printed_by(sys.executable, "-c", script, env=variables) == "local"
 
 
+@pytest.mark.long
 def test_the_examples_survive_the_death_of_the_master(make_cluster):
     run_examples(
         make_cluster(3, settings=QUICK_ELECTIONS),

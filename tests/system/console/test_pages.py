@@ -61,18 +61,8 @@ PAGES = {
 }
 # What a page draws after its values.
 CHARTS = {"overview": ".chart a", "jobs": ".chart a", "nodes": ".band rect", "node": ".band rect"}
-# Other pages have the same elements.
-LONG = [
-    "catalogue",
-    "config",
-    "databases",
-    "feeds",
-    "job-plan",
-    "plugins",
-    "schedules",
-    "templates",
-    "unknown",
-]
+# These have most kinds of elements. The long tier checks the other pages.
+FULL_TIER = ["overview", "devices", "job-output", "preview", "config-diff"]
 
 
 def add_machines(site):
@@ -138,7 +128,8 @@ def page(browser, cluster, day):
 
 
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=[pytest.mark.long] * (name in LONG)) for name in PAGES]
+    "name",
+    [pytest.param(name, marks=[pytest.mark.long] * (name not in FULL_TIER)) for name in PAGES],
 )
 def test_axe_finds_nothing_and_tab_reaches_every_control(page, day, node_modules, name):
     path, text = PAGES[name]

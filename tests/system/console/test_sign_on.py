@@ -107,6 +107,7 @@ def test_the_code_of_another_login_is_only_shown(profile, cluster, provider, nod
     assert login["user"] == "kim"
 
 
+@pytest.mark.long
 def test_a_login_behind_nginx_survives_the_death_of_its_node(profile, cluster, follower, tmp_path):
     first = cluster.master()
     addresses = [first.address, *(node.address for node in cluster.nodes if node is not first)]

@@ -90,9 +90,8 @@ def test_hostile_output_is_text_and_is_saved_as_it_was(profile, cluster, followe
     assert download.value.path().read_bytes() == content
 
 
-@pytest.mark.parametrize(
-    ("count", "protocol"), [pytest.param(12, "h2", marks=pytest.mark.long), (6, "http/1.1")]
-)
+@pytest.mark.long
+@pytest.mark.parametrize(("count", "protocol"), [(12, "h2"), (6, "http/1.1")])
 def test_many_tabs_share_one_waiting_call(launch, cluster, follower, count, protocol):
     browser = launch() if protocol == "h2" else launch("--disable-http2")
     with contextlib.closing(browser), contextlib.closing(Profile(browser)) as profile:
@@ -115,6 +114,7 @@ def test_many_tabs_share_one_waiting_call(launch, cluster, follower, count, prot
         assert len(listeners) == 2
 
 
+@pytest.mark.long
 def test_no_line_is_lost_or_doubled_when_master_and_member_die(
     profile, cluster, follower, tmp_path
 ):

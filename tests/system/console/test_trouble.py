@@ -173,6 +173,7 @@ def test_retry_failed_plans_the_failed_machine_again(page):
     expect(field(page, "devices")).to_have_value("web-03")
 
 
+@pytest.mark.long
 def test_the_console_and_its_links_work_behind_nginx(profile, demo, addresses, tmp_path):
     with manuals_proxy(tmp_path, addresses) as public, Receiver() as chat:
         refused = profile.context.new_page().goto(f"{public}/console/")

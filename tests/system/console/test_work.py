@@ -117,6 +117,7 @@ def test_a_form_offers_the_words_of_an_enum(page):
     expect(field(page, "as").locator("option")).to_have_text(words)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("typed", "warns"), [("1234e567", False), ("81234e5", True)])
 def test_a_form_reads_a_commit_id_as_the_command_line_does(page, cluster, typed, warns):
     warning = f"{typed} is read as a string"
@@ -147,6 +148,7 @@ def test_a_form_refuses_duplicate_keys_and_takes_a_map_in_yaml(page, cluster):
     assert cluster.client.config_get("app/listener") == {"port": 80}
 
 
+@pytest.mark.long
 def test_the_keys_of_one_and_two_dots_have_their_own_pages(page, cluster):
     cluster.client.config_set("app/dots", {".": "here", "..": "above", "kept": 1})
     for key, value in ((".", "here"), ("..", "above")):
@@ -173,6 +175,7 @@ def test_a_map_with_the_key_secret_is_plain_data(page, cluster):
     expect(page.locator("#job-form .notice")).to_have_count(0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("values", [["80", "no", 1e-7], [" padded "]], ids=["words", "blanks"])
 def test_edit_keeps_a_value_as_it_is(page, cluster, values):
     for value in values:
@@ -334,6 +337,7 @@ def test_a_permit_lets_its_holder_follow_advice_until_it_is_revoked(
     assert cluster.output("permit_list") == []
 
 
+@pytest.mark.long
 def test_a_plan_waits_on_the_firmware_page_until_it_is_done(page, site):
     fleet = Fleet(site)
     bmc = fleet.machine()

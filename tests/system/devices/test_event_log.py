@@ -213,6 +213,7 @@ def probe_peak_mb(node):
     return int((probe / "status").read_text().split("VmHWM:")[1].split()[0]) * 1024 / 1e6
 
 
+@pytest.mark.long
 @ORDERS
 def test_ten_thousand_large_entries_in_one_page(cluster, bmc, step):
     details = {f"Property{at}": at for at in range(12)}

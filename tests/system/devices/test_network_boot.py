@@ -237,6 +237,7 @@ def test_only_one_boot_is_from_the_network(site, cluster):
     assert bmc.patches == [{"Boot": ONCE}]
 
 
+@pytest.mark.long
 def test_each_of_several_machines_gets_the_mode(site, cluster):
     bmcs = [machine(site), machine(site)]
     reimage(cluster, [bmc.name for bmc in bmcs], boot_mode="legacy").check()
@@ -269,6 +270,7 @@ def test_parameters_that_do_not_fit_are_refused(site, cluster):
         reimage(cluster, bmc.name, ladder=["outlet"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "kind",
     [
@@ -286,6 +288,7 @@ def test_an_unusual_bmc_boots_from_the_network_once(site, cluster, kind):
     assert bmc.host.boot_sources == ["Pxe"] and not bmc.is_armed
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "more"),
     [(FallsBackToLegacy, {}), (FallsBackToLegacy, {"boot_mode": "uefi"}), (DemandsEveryValue, {})],
@@ -297,6 +300,7 @@ def test_a_second_request_keeps_the_mode(site, cluster, kind, more):
     assert (bmc.host.boot_sources, bmc.boot[MODE]) == (["Pxe"], "UEFI")
 
 
+@pytest.mark.long
 def test_a_mode_that_cannot_be_set_restarts_nothing(site, cluster):
     bmc = machine(site, StaysLegacy)
     result = reimage(cluster, bmc.name)
@@ -314,6 +318,7 @@ def test_an_unusual_bmc_keeps_its_mode_when_the_override_is_taken_back(site, clu
     assert not bmc.is_armed and bmc.boot[MODE] == "UEFI"
 
 
+@pytest.mark.long
 def test_the_task_of_an_override_is_awaited(site, cluster):
     bmc = machine(site, StoresLater)
     reimage(cluster, bmc.name).check()
@@ -386,6 +391,7 @@ def test_a_refused_override_restarts_nothing(site, cluster):
     assert not bmc.host.resets
 
 
+@pytest.mark.long
 def test_an_ignored_override_restarts_nothing(site, cluster):
     bmc = machine(site, IgnoresOverride)
     assert not reimage(cluster, bmc.name).ok
@@ -400,6 +406,7 @@ def test_a_system_without_overrides_is_not_restarted(site, cluster):
     assert not bmc.host.resets
 
 
+@pytest.mark.long
 def test_an_unconfirmed_override_is_used_or_taken_back(site, cluster):
     bmc = machine(site, ObeysWithoutResponse)
     result = reimage(cluster, bmc.name)
@@ -407,6 +414,7 @@ def test_an_unconfirmed_override_is_used_or_taken_back(site, cluster):
     assert bmc.host.boot_sources == (["Pxe"] if result.ok else [])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", [Plain, HasSettings, DisablesOnlyWithMode])
 def test_a_refused_reset_takes_the_override_back(site, cluster, kind):
     bmc = machine(site, kind, down_s=1)
@@ -416,6 +424,7 @@ def test_a_refused_reset_takes_the_override_back(site, cluster, kind):
     assert not bmc.is_armed, result
 
 
+@pytest.mark.long
 def test_a_failure_restores_the_earlier_override_and_mode(site, cluster):
     bmc = machine(site, down_s=1)
     bmc.boot |= {ENABLED: "Continuous", TARGET: "Hdd"}
@@ -425,6 +434,7 @@ def test_a_failure_restores_the_earlier_override_and_mode(site, cluster):
     assert bmc.patches and bmc.boot == before
 
 
+@pytest.mark.long
 def test_an_unused_override_is_taken_back_with_a_warning(site, cluster):
     bmc = machine(site, ladder=["ssh"])
     # A restart by kexec skips the firmware.
@@ -434,6 +444,7 @@ def test_an_unused_override_is_taken_back_with_a_warning(site, cluster):
     assert "disk" in " ".join(result.warnings), result
 
 
+@pytest.mark.long
 def test_an_override_that_cannot_be_taken_back_is_reported(site, cluster):
     bmc = machine(site, down_s=1, bmc={"answer_s": 30})
     gate = bmc.gate("override")
@@ -460,6 +471,7 @@ def test_cancel_takes_the_override_back(site, cluster, point):
     assert not result.ok and not bmc.is_armed, result
 
 
+@pytest.mark.long
 def test_a_slow_installer_gets_no_second_reset(site, cluster):
     bmc = machine(site, ladder=["reset", "cycle"], down_s=1, up_s=2)
     bmc.gate("post")
@@ -475,6 +487,7 @@ def test_a_restart_that_no_probe_saw_is_not_repeated(site, cluster):
     assert bmc.host.boot_sources == ["Pxe"] and not bmc.is_armed
 
 
+@pytest.mark.long
 def test_a_step_without_effect_is_followed_by_the_next(site, cluster):
     bmc = machine(site, ladder=["ssh", "reset"], down_s=2)
     bmc.host.ignores.add("ssh")
@@ -528,6 +541,7 @@ def test_the_task_reimage_prefers_a_program_of_the_site(site, cluster, tmp_path)
     assert bmc.host.boot_sources == ["Pxe"]
 
 
+@pytest.mark.long
 def test_sushy_tools_boots_from_the_network(cluster, tmp_path):
     device = new_name()
     with open_sushy(tmp_path, f"SN-{device}", {}) as bmc:
@@ -556,9 +570,10 @@ def test_ipmi_sim_boots_from_the_network(cluster, tmp_path, ipmi_calls):
     assert options == ["0x03 0x0a", "0x05 0xa0"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("refused", "changes"),
-    [("boot", []), pytest.param("power", ["boot pxe", "boot none"], marks=pytest.mark.long)],
+    [("boot", []), ("power", ["boot pxe", "boot none"])],
     ids=["boot", "power"],
 )
 def test_a_refusal_by_ipmi_leaves_no_override(cluster, tmp_path, ipmi_calls, refused, changes):
@@ -591,6 +606,7 @@ def test_ipmi_restores_a_permanent_override(site, cluster, tmp_path, ipmi_calls,
         assert (bmc.changes[-1], flags.read_text()) == ("boot pxe", "e0\n")
 
 
+@pytest.mark.long
 def test_one_network_boot_when_the_master_is_killed(site, cluster):
     master = cluster.master()
     via = next(node.name for node in cluster.nodes if node is not master)

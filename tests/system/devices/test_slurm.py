@@ -282,6 +282,7 @@ def test_a_node_that_only_has_a_reason_is_drained(cluster, batch, machine):
     assert not host.resets
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("addition", ["", " : Not responding", " : reboot issued"])
 def test_resume_lifts_the_mark_with_slurms_own_additions(cluster, batch, machine, addition):
     machine("idle")

@@ -107,6 +107,7 @@ def test_each_job_arrives_in_order_while_masters_die(
     )
 
 
+@pytest.mark.long
 def test_a_restored_cluster_uses_no_id_again(make_cluster, receiver, tmp_path):
     cluster = make_cluster()
     [node], backup = cluster.nodes, tmp_path / "backup.tar"

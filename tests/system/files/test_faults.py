@@ -32,7 +32,8 @@ STEPS = {
     "upload.job.after": True,
     "file.copy.before": True,
 }
-KILLS = [(point, role, 2_000_000) for point in STEPS for role in ("master", "follower")]
+KILLS = [(point, "follower", 2_000_000) for point in STEPS]
+KILLS += [pytest.param(point, "master", 2_000_000, marks=pytest.mark.long) for point in STEPS]
 # A file up to this size travels inside the request to the other nodes.
 KILLS += [(point, "master", 65_536) for point in ("upload.store.after", "upload.job.after")]
 
@@ -78,6 +79,7 @@ def test_a_killed_node_leaves_the_old_file_or_the_new(cluster, bucket, point, ro
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("point", ["file.store.before", "file.copy.before"])
 def test_an_upload_outlives_another_node_even_the_master(cluster, bucket, point):
     content, victim = dice().randbytes(2_000_000), follower(cluster)
@@ -200,6 +202,7 @@ def small_disk(folder):
         subprocess.run(["umount", "--lazy", folder], check=True)
 
 
+@pytest.mark.long
 def test_a_full_disk_refuses_the_upload_and_keeps_nothing(make_cluster, tmp_path):
     cluster = make_cluster(3, settings=lambda node: {"disk.free_bytes_min": "50MiB"})
     add_bucket(cluster, "b")
@@ -223,7 +226,7 @@ def test_a_full_disk_refuses_the_upload_and_keeps_nothing(make_cluster, tmp_path
         small.stop()
 
 
-@pytest.mark.parametrize("with_files", [True, False])
+@pytest.mark.parametrize("with_files", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_backup_and_restore(make_cluster, tmp_path, with_files):
     cluster = make_cluster(settings=file_settings)
     node, content = cluster.nodes[0], dice().randbytes(700_000)

@@ -89,6 +89,7 @@ def test_one_write_when_the_master_is_killed(site):
     go_on("master killed", flashes)
 
 
+@pytest.mark.long
 def test_one_write_when_the_acting_member_is_killed_and_started_again(site):
     member = follower(site)
     flashes = standing_at(site, STEPS, via=member)
@@ -97,6 +98,7 @@ def test_one_write_when_the_acting_member_is_killed_and_started_again(site):
     go_on("member killed", flashes)
 
 
+@pytest.mark.long
 def test_one_write_when_a_master_that_acts_stands_still_until_it_is_replaced(site):
     flashes = standing_at(site, STEPS)
     master = site.cluster.master()
@@ -106,6 +108,7 @@ def test_one_write_when_a_master_that_acts_stands_still_until_it_is_replaced(sit
     go_on("master frozen", flashes)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("points", BOTH)
 def test_one_write_when_a_master_that_acts_is_lost_for_good(site, points):
     flashes = standing_at(site, points)
@@ -124,6 +127,7 @@ def test_one_write_when_the_shim_is_killed(site):
     go_on("shim killed", flashes)
 
 
+@pytest.mark.long
 def test_one_write_when_the_bmc_crashes(site):
     flashes = standing_at(site, STEPS)
     for flash in flashes.values():
@@ -131,6 +135,7 @@ def test_one_write_when_the_bmc_crashes(site):
     go_on("BMC crashed", flashes, write="failed")
 
 
+@pytest.mark.long
 def test_one_write_when_the_machine_loses_its_power(site):
     flashes = standing_at(site, STEPS)
     for flash in flashes.values():

@@ -99,6 +99,7 @@ def test_a_waiting_image_that_cannot_be_deleted_is_told(site):
     flash.ends("unknown", writes=0, saying="next restart")
 
 
+@pytest.mark.long
 def test_a_new_master_does_not_begin_the_limit_anew(site):
     flash = Flash(site)
     flash.start_until("write", limit_s=15)

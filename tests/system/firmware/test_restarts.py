@@ -34,6 +34,7 @@ def test_component_and_restart_choose_what_restarts(site, fields, resets, bmc_re
     assert (flash.host.resets, flash.bmc.count["bmc_resets"]) == (resets, bmc_resets)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("field", "resets"), [("wait_s", 0), ("settle_s", 1)])
 def test_wait_s_holds_the_restart_back_and_settle_s_the_end(site, field, resets):
     flash = Flash(site, "BMC", image={field: 600}).start()
@@ -45,6 +46,7 @@ def test_wait_s_holds_the_restart_back_and_settle_s_the_end(site, field, resets)
     site.cluster.client.cancel(flash.job)
 
 
+@pytest.mark.long
 def test_restart_pending_is_not_the_end(site):
     flash = Flash(site, "BIOS", pending=True)
     boot = flash.start_until("boot")
@@ -54,6 +56,7 @@ def test_restart_pending_is_not_the_end(site):
     assert flash.host.resets == COLD
 
 
+@pytest.mark.long
 def test_a_bmc_that_offers_no_shutdown_gets_a_cycle(site):
     flash = Flash(site, "BIOS", machine={"resets": ["On", "ForceOff"]})
     flash.start().ends("updated", writes=1)
@@ -67,6 +70,7 @@ def test_a_machine_that_was_off_is_started_for_the_version_and_shut_down_again(s
     assert flash.host.resets == ["On", "GracefulShutdown"]
 
 
+@pytest.mark.long
 def test_a_machine_that_was_off_is_shut_down_again_also_with_the_old_version(site):
     flash = Flash(site, "BIOS", version="1.0")
     flash.host.lose_power()
@@ -74,12 +78,14 @@ def test_a_machine_that_was_off_is_shut_down_again_also_with_the_old_version(sit
     assert (flash.host.resets, flash.host.power) == (["On", "GracefulShutdown"], "Off")
 
 
+@pytest.mark.long
 def test_a_machine_that_has_restarted_by_itself_is_not_restarted_again(site):
     flash = Flash(site, "BIOS", machine=LOGIN, restarts_itself=True)
     flash.start().ends("updated", writes=1)
     assert (flash.host.resets, flash.host.boots) == ([], 1)
 
 
+@pytest.mark.long
 def test_the_boot_id_says_that_a_machine_restarted_not_its_bmc(site):
     # This BMC shows the new version as soon as it has restarted itself.
     flash = Flash(site, "BIOS", machine=LOGIN, restart="bmc", restarts_itself=True)
@@ -96,6 +102,7 @@ def test_a_machine_that_does_not_go_down_is_not_forced_and_ends_unknown(site, ki
     assert flash.host.resets == [kind] * (1 if kind == "ssh" else 2)
 
 
+@pytest.mark.long
 def test_a_withdrawn_image_does_not_make_a_late_reboot_definite(site):
     flash = Flash(site, "BIOS", machine=LOGIN, device={"down_s": 2}, pending=True)
     flash.host.ignores = {"ssh"}

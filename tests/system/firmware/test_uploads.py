@@ -36,6 +36,7 @@ def test_a_bmc_that_fetches_gets_no_upload_unless_it_needs_https(site):
         assert key in flash.bmc.posts[0]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("refusal", "word", "posts"),
     [(409, "updated", 2), (400, "failed", 1), (503, "failed", 1), (None, "failed", 1)],
@@ -78,6 +79,7 @@ def test_the_target_of_openbmc_is_its_manager_and_the_image_that_runs(site):
     assert bmc.posts[0]["Targets"] == [MANAGER]
 
 
+@pytest.mark.long
 def test_uploads_need_no_listener_and_outlast_the_master(tmp_path):
     with open_site(tmp_path, 3, look_s=0.25) as site:
         cluster, fleet = site.cluster, Fleet(site)

@@ -17,6 +17,7 @@ def test_an_image_is_written_once_wherever_the_bmc_names_its_task(site, task):
     assert (flash.host.resets, flash.bmc.count["bmc_resets"]) == ([], 0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("status", [302, 400, 403, 404, 500])
 def test_every_status_but_2xx_is_a_no(site, status):
     flash = Flash(site)
@@ -40,6 +41,7 @@ def test_a_bmc_that_offers_apply_times_is_told_when(site, when, word):
     assert flash.bmc.posts[0]["@Redfish.OperationApplyTime"] == word
 
 
+@pytest.mark.long
 def test_a_busy_bmc_is_asked_three_times_at_most(site):
     flash = Flash(site)
     flash.bmc.refusals = [409, 429, 409, 409]
@@ -48,6 +50,7 @@ def test_a_busy_bmc_is_asked_three_times_at_most(site):
     flash.start().ends("updated", writes=1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("state", ["New", "Starting", "Pending"])
 def test_a_task_that_has_not_begun_is_waited_for(site, state):
     flash = Flash(site, "BMC", state=state)
@@ -65,6 +68,7 @@ def test_a_task_that_ends_critical_has_failed_and_nothing_restarts(site, state):
     assert flash.host.resets == []
 
 
+@pytest.mark.long
 def test_100_percent_is_not_the_end(site):
     flash = Flash(site, "BIOS", percent=100)
     write = flash.start_until("write")
@@ -74,6 +78,7 @@ def test_100_percent_is_not_the_end(site):
     flash.ends("updated", writes=1)
 
 
+@pytest.mark.long
 def test_the_version_decides_when_the_task_is_forgotten(site):
     flash = Flash(site, "BMC", device={"look_s": 0.4}, forgets=True, restarts_itself=True)
     write = flash.start_until("write")
@@ -93,6 +98,7 @@ def test_a_third_version_is_indeterminate(site):
     Flash(site, version="1.7").start().ends("unknown", writes=1, saying="1.7")
 
 
+@pytest.mark.long
 def test_a_failed_task_that_leaves_a_third_version_restarts_nothing(site):
     flash = Flash(site, "BIOS", fails="The flash does not verify.")
     write = flash.start_until("write")
@@ -104,6 +110,7 @@ def test_a_failed_task_that_leaves_a_third_version_restarts_nothing(site):
     assert flash.host.resets == []
 
 
+@pytest.mark.long
 def test_a_bmc_that_writes_another_target_ends_it_indeterminate(site):
     flash = Flash(site)
     flash.bmc.script.target = "Fan"

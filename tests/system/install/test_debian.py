@@ -113,6 +113,7 @@ def test_the_unit_renders_each_change_and_fails_without_a_template(machines):
     server.run("systemctl reset-failed; rm -r /etc/tiebeam")
 
 
+@pytest.mark.long
 def test_a_command_outlives_an_upgrade_and_the_restarts(machines, build, shared):
     first, before = machines[11], pids(machines)
     build(shared / "2", TIEBEAM_REVISION="2")

@@ -25,11 +25,12 @@ def in_home(home, **more):
     return {"cwd": home, "env": kept | more | {"HOME": str(home)}}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "source",
     [
         CHECKOUT / "client/python",
-        pytest.param(f"git+{CHECKOUT.as_uri()}#subdirectory=client/python", marks=pytest.mark.long),
+        f"git+{CHECKOUT.as_uri()}#subdirectory=client/python",
     ],
     ids=["folder", "git"],
 )
@@ -46,6 +47,7 @@ def test_the_wheel_has_its_licence_and_runs_a_job(make_cluster, tmp_path, source
     assert printed_by(python, "-c", FIRST_JOB, **options) == "n11\n"
 
 
+@pytest.mark.long
 def test_every_crate_that_can_be_published_has_the_licence():
     def cargo(*arguments):
         return printed_by(need("cargo"), *arguments, "--offline", cwd=CHECKOUT)

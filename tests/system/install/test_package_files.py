@@ -40,6 +40,7 @@ def test_lintian_finds_nothing(built, tmp_path):
     assert printed_by(*argv, timeout=900, env=os.environ | {"TMPDIR": str(tmp_path)}) == ""
 
 
+@pytest.mark.long
 def test_man_has_no_warning_about_any_page(unpacked):
     pages = list(unpacked.glob("usr/share/man/man*/*"))
     assert {"tiebeam", "tiebeamd"} <= {page.name.split(".")[0] for page in pages}
@@ -99,6 +100,7 @@ def test_another_folder_time_zone_and_umask_give_the_same_bytes(build, built, tm
     assert digests(build(tmp_path / "other folder", umask=0o077, TZ="JST-9")) == digests(built)
 
 
+@pytest.mark.long
 def test_the_archive_has_the_programs_and_units_of_the_packages(built, unpacked, tmp_path):
     (archive,) = built.glob("*.tar.gz")
     # Unpacked over /, a folder /lib would replace this link, and no program would start any more.

@@ -389,6 +389,7 @@ def add_node(cluster, node_id):
     return cluster.nodes[-1]
 
 
+@pytest.mark.long
 def test_a_node_joins_a_full_configuration(make_cluster):
     cluster = make_cluster()
     admin = Rpc(cluster)

@@ -15,9 +15,12 @@ from lab.pages import steps
 
 # Each of these pages needs a fresh demo. `tests/smoke` runs the other pages on a shared one.
 PAGES = ["tutorial", "configuration", "command-line", "acts", "running-databases"]
+LONG = ["command-line", "acts"]
 
 
-@pytest.mark.parametrize("page", PAGES)
+@pytest.mark.parametrize(
+    "page", [pytest.param(page, marks=[pytest.mark.long] * (page in LONG)) for page in PAGES]
+)
 def test_a_page_shows_what_the_demo_prints(tmp_path, page):
     with open_demo(tmp_path) as demo:
         assert "there is no database" not in demo.banner, demo.banner
@@ -50,6 +53,7 @@ def accepts(address):
         return probe.connect_ex((host, int(port))) == 0
 
 
+@pytest.mark.long
 def test_an_installed_demo_keeps_its_machines_across_a_restart_and_stops_them(tmp_path):
     for name in ("tiebeamd", "tiebeam"):
         shutil.copy(program(name), tmp_path)
@@ -77,6 +81,7 @@ def test_an_installed_demo_keeps_its_machines_across_a_restart_and_stops_them(tm
             assert row["why"].endswith("state: no ssh and no port check is configured")
 
 
+@pytest.mark.long
 def test_without_python_the_demo_says_so_and_starts_without_machines(tmp_path):
     with open_demo(tmp_path, "--nodes", "1", variables={"PATH": str(tmp_path)}) as demo:
         assert "no simulated machines, because python3" in demo.banner

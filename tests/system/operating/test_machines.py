@@ -115,6 +115,7 @@ def test_a_new_address_is_a_problem_until_node_modify(request, make_cluster, siz
     assert_whole(cluster)
 
 
+@pytest.mark.long
 def test_all_voters_move_and_find_each_other_by_their_settings(trio):
     for node in trio.nodes:
         node.kill9()
@@ -180,6 +181,7 @@ def test_a_reverted_follower_stops_and_says_why(make_cluster):
     cluster.client.config_set("app/x", "goes on")
 
 
+@pytest.mark.long
 def test_a_former_master_says_that_the_logs_differ_after_a_revert(make_cluster):
     cluster = make_cluster(3)
     former, (reverted, absent) = cluster.master(), followers(cluster)
@@ -307,6 +309,7 @@ def small_disk(tmp_path_factory):
     printed_by(need("umount"), "--lazy", folder)
 
 
+@pytest.mark.long
 def test_a_disk_that_is_filled_at_once_does_not_stop_the_node(small_disk):
     settings = {"disk.reserve_bytes": "16MiB", "disk.free_bytes_min": "20MiB"}
     filler = small_disk / "filler"

@@ -76,6 +76,7 @@ def test_a_restore_lists_what_is_left_to_do(make_cluster, tiebeamd):
     assert "paused" not in problems(cluster, cluster.nodes[0])
 
 
+@pytest.mark.long
 def test_a_recovery_holds_rollouts_and_keeps_labels(tiebeamd):
     with open_cluster(2) as cluster:
         first, second = cluster.nodes
@@ -108,6 +109,7 @@ def test_a_recovery_holds_rollouts_and_keeps_labels(tiebeamd):
         assert both.texts() == ["three"] * 2 and "is held" not in problems(cluster, first)
 
 
+@pytest.mark.long
 def test_a_new_node_is_not_ready_before_its_join_has_ended(make_cluster):
     cluster = make_cluster()
     for node_id in (12, 13, 14):
@@ -120,6 +122,7 @@ def test_a_new_node_is_not_ready_before_its_join_has_ended(make_cluster):
         assert cluster.client.exec("node_state", volatile=True).output[str(node_id)] == "online"
 
 
+@pytest.mark.long
 def test_a_new_node_that_cannot_take_the_files_stops_no_other():
     with open_cluster(2) as cluster:
         first, second = cluster.nodes

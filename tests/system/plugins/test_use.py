@@ -176,6 +176,7 @@ def test_a_bad_archive_fails_the_job(cluster):
         assert (ended.name, words in ended.description) == ("FAILED", True), ended
 
 
+@pytest.mark.long
 def test_the_example_for_a_database(tmp_path):
     need("psql")
 

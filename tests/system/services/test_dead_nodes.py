@@ -65,6 +65,7 @@ def held_rollout(site, command, node, value):
         yield next(iter(site.cluster.client.history(name="template_apply", limit=1)))["job"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("step", "master"), CASES)
 def test_a_later_value_reaches_the_others(site, cluster, step, master):
     command, node, outcome = STEPS[step]
@@ -122,6 +123,7 @@ def test_a_schedule_goes_on_and_a_direct_call_waits(site, cluster):
     cluster.result(direct).check()
 
 
+@pytest.mark.long
 def test_a_schedule_goes_on_after_a_death_in_its_command(site, cluster):
     begun = site.path(13, "begun")
     params = {"argv": shell(f"touch {begun}; sleep 200"), "nodes": 13}

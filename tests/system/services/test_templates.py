@@ -201,6 +201,7 @@ table inet site {
 """
 
 
+@pytest.mark.long
 def test_a_node_takes_back_a_firewall_rule_that_cuts_it_off(tmp_path):
     with private_network() as network:
         cluster = Cluster(tmp_path, 3)

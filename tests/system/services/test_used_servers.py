@@ -128,6 +128,7 @@ def test_a_failed_reload_does_not_bring_a_reverted_file_back(site, cluster):
     wait_for("no problem", lambda: site.name not in problems(cluster, cluster.master()))
 
 
+@pytest.mark.long
 def test_later_tries_of_a_template_whose_revert_failed(site, cluster):
     site.revert(site.install(reload=shell(f"cat {site.base}.conf"), confirm_within_s=3600))
     with pytest.raises(tiebeam.InvalidParameter, match="has yet to take"):
@@ -198,6 +199,7 @@ def test_a_former_node_drops_its_record(site, cluster):
     assert site.text(12) == "back"
 
 
+@pytest.mark.long
 def test_templates_with_one_reload_take_turns(site, cluster):
     down = cluster.folder / "down"
     both = {"reload": shell(f"mkdir {down} && sleep 0.3 && rmdir {down}"), "reads": ["app/shop"]}
@@ -224,6 +226,7 @@ def test_commands_get_the_groups_and_home_of_their_user(site):
     assert failed.description.endswith(expected.decode().strip())
 
 
+@pytest.mark.long
 def test_a_staged_unit_keeps_its_suffix(site):
     check = [need("systemd-analyze"), "verify", "{staged}"]
     site.install("[Service]\nExecStart=/bin/true\n", endings=["service"], check=check, nodes=11)

@@ -157,6 +157,7 @@ def test_a_self_signed_certificate_needs_the_servers_name(cluster, tmp_path):
         assert 'BIND dn="cn=reader' not in slapd.log.read_text()
 
 
+@pytest.mark.long
 def test_a_distant_directory_serves_64_mapped_groups(cluster, slapd):
     name = slapd.person()
     groups = {"exaadm": [slapd.group(f"team{number}") for number in range(63)]}

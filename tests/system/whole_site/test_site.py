@@ -57,6 +57,12 @@ def live_through(opened_site, order, generator, lose_voter_after):
         site.say("{} values, {} files and {} commits are right".format(*counts))
 
 
+def test_the_site_survives_a_dead_master_and_keeps_a_secret(tmp_path_factory):
+    order = [(events.master_is_killed, in_a_rollout), (events.secret_passes, in_an_upload)]
+    live_through(open_whole_site(tmp_path_factory.mktemp("c")), order, dice(), [])
+
+
+@pytest.mark.long
 def test_the_site_survives_each_event(tmp_path_factory):
     # A loss takes seconds, so here it follows only two events that give the cluster new voters.
     rebuilds = [events.quorum_is_lost, events.all_machines_are_lost]

@@ -58,6 +58,7 @@ def test_health_that_was_bad_before_holds_no_machine(fleet):
     assert counts(output) == {"updated": 1} and not output.get("held")
 
 
+@pytest.mark.long
 def test_a_machine_that_no_longer_boots_gets_no_more_images_and_is_a_problem(fleet, cluster):
     bad, following = fleet.machines(2, ["BIOS", "PSU"], device=IMPATIENT)
     booting, job = bad.gate("post"), fleet.begin()
@@ -71,6 +72,7 @@ def test_a_machine_that_no_longer_boots_gets_no_more_images_and_is_a_problem(fle
     assert not fleet.site.held(bad.name)
 
 
+@pytest.mark.long
 def test_an_update_waits_for_a_slow_boot(fleet, cluster):
     slow, following = fleet.machines(2, ["BIOS"])
     with in_self_test(fleet, slow) as job:
@@ -80,6 +82,7 @@ def test_an_update_waits_for_a_slow_boot(fleet, cluster):
     assert counts(cluster.result(job).check().output) == {"updated": 2}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("named_in", ["checks", "require"])
 def test_a_port_that_stays_closed_stops_the_update(fleet, named_in):
     port, addresses = {named_in: ["port:20081"]}, [own_address(), own_address()]
@@ -94,6 +97,7 @@ def test_a_port_that_stays_closed_stops_the_update(fleet, named_in):
         assert_stopped_at(fleet, job, bad, following)
 
 
+@pytest.mark.long
 def test_a_bad_machine_frees_no_place_in_its_batch(fleet):
     bad = fleet.machine(["BIOS"], device=IMPATIENT)
     beside, following = fleet.machines(2, ["BIOS"])
@@ -111,6 +115,7 @@ def test_a_bad_machine_frees_no_place_in_its_batch(fleet):
     assert unfolded(assert_stopped_at(fleet, job, bad, following))[beside.name, "BIOS"] == "updated"
 
 
+@pytest.mark.long
 def test_a_lost_ping_stops_an_update_and_power_alone_is_a_warning(tmp_path_factory):
     with private_network(), open_site(tmp_path_factory.mktemp("s")) as site:
         fleet = Fleet(site)
@@ -124,6 +129,7 @@ def test_a_lost_ping_stops_an_update_and_power_alone_is_a_warning(tmp_path_facto
         assert "only the power" in str(result.warnings)
 
 
+@pytest.mark.long
 def test_a_rolling_reboot_waits_for_the_boot_but_not_for_health(fleet, cluster):
     slow, following = fleet.machine(), fleet.machine(ssh=True)
     booting = slow.gate("post")
@@ -139,6 +145,7 @@ def test_a_rolling_reboot_waits_for_the_boot_but_not_for_health(fleet, cluster):
     assert (slow.host.boots, following.host.boots) == (1, 1)
 
 
+@pytest.mark.long
 def test_a_restart_that_ends_in_the_self_test_fails_and_is_not_escalated(fleet, cluster):
     calls = {"device_reboot": {"ladder": ["cycle", "reset"]}, "device_power": {"to": "cycle"}}
     jobs = {}
@@ -150,6 +157,7 @@ def test_a_restart_that_ends_in_the_self_test_fails_and_is_not_escalated(fleet, 
         assert (cluster.result(job).name, bmc.host.resets) == ("FAILED", ["ForceOff", "On"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("missed", "power"), [(1, "Off"), (2, "On")])
 def test_a_missed_shutdown_is_repeated_once_and_then_shown(fleet, missed, power):
     host = fleet.machine(["BIOS"], device=IMPATIENT).host

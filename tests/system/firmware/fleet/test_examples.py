@@ -68,6 +68,7 @@ class Admin:
         return self.plans("devices: group:web", "ready 3", "already 1", "health is critical")
 
 
+@pytest.mark.long
 def test_five_commands_update_one_machine_at_a_time(start):
     admin = Admin(start)
     first, second, broken = admin.web

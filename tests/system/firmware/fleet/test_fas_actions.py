@@ -169,6 +169,7 @@ def test_held_and_unhealthy_machines_get_no_image(fleet, cluster, new_user):
     assert not held.posts and not unhealthy.posts
 
 
+@pytest.mark.long
 def test_a_batch_writes_together_and_blocks_the_next_action(fleet, fas):
     *together, later = fleet.machines(3)
     gates = [bmc.gate("write") for bmc in together]
@@ -212,6 +213,7 @@ def test_a_setting_gives_the_default_batch(fleet, cluster, set_batch):
     assert int(fleet.client.info(job)["parameters"]["batch"]) == 3
 
 
+@pytest.mark.long
 def test_a_plan_of_more_than_a_week_warns(fleet, site, cluster, fas, set_batch):
     targets = {f"PSU{number}": "1.0" for number in range(30)}
     bmcs = [site.farm.add(f"week{at}", model=fleet.model, targets=targets) for at in range(20)]
@@ -366,6 +368,7 @@ def test_another_users_action_is_neither_seen_nor_aborted(fleet, cluster, fas, n
     assert fas.wait(action) == {(bmc.name, "PSU"): "succeeded"}
 
 
+@pytest.mark.long
 def test_actions_outlive_the_master(fleet, cluster, fas):
     first, second = fleet.machines(2)
     planned = fas.start(dry_run(named(first)))

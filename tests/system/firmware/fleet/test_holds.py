@@ -61,6 +61,7 @@ def test_a_cancel_during_the_drain_takes_the_drain_back(fleet, slurm, compute):
         assert slurm.state(compute.name) == "allocated" and not compute.posts
 
 
+@pytest.mark.long
 def test_what_was_drained_and_held_before_stays_so(fleet, slurm, compute):
     slurm.drain(compute.name, "ib link flap")
     fleet.cluster.output("device_hold", devices=compute.name, why="on the bench")
@@ -70,6 +71,7 @@ def test_what_was_drained_and_held_before_stays_so(fleet, slurm, compute):
     assert fleet.site.held(compute.name) == before and compute.versions == {"BIOS": "2.0"}
 
 
+@pytest.mark.long
 def test_a_machine_that_was_not_responding_is_drained_and_resumed(fleet, slurm, compute):
     def is_out():
         assert slurm.state(compute.name) == "drained"
@@ -80,6 +82,7 @@ def test_a_machine_that_was_not_responding_is_drained_and_resumed(fleet, slurm, 
     assert (slurm.state(compute.name), slurm.reason(compute.name)) == ("idle", "none")
 
 
+@pytest.mark.long
 def test_a_drain_by_a_person_during_the_update_stays_and_stops_the_update(fleet, slurm, compute):
     following = fleet.machine(["BIOS"])
     writing, job = compute.gate("write"), fleet.begin()

@@ -61,6 +61,7 @@ def test_members_go_last_and_one_by_one_and_the_master_hands_over(fleet, cluster
     assert suspended(cluster) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("end", ENDS)
 def test_a_member_is_resumed_after_every_end(fleet, cluster, end):
     node = followers(cluster)[0]
@@ -74,6 +75,7 @@ def test_a_member_is_resumed_after_every_end(fleet, cluster, end):
     assert suspended(cluster) == []
 
 
+@pytest.mark.long
 def test_a_member_that_was_suspended_stays_so(fleet, cluster):
     node = followers(cluster)[0]
     fleet.machine(device={"node": node.id})
@@ -83,6 +85,7 @@ def test_a_member_that_was_suspended_stays_so(fleet, cluster):
     cluster.output("node_resume", nid=node.id)
 
 
+@pytest.mark.long
 def test_a_member_whose_daemon_does_not_come_back_stays_out_and_is_named(fleet, cluster):
     node = followers(cluster)[0]
     bmc = fleet.machine(["BIOS"], device={"node": node.id, "up_s": 15})
@@ -135,6 +138,7 @@ def test_a_member_is_not_restarted_once_the_others_are_no_majority(fleet, cluste
     assert bmc.host.resets == []
 
 
+@pytest.mark.long
 def test_a_member_that_does_not_come_up_keeps_the_lock_only_for_up_s(fleet, cluster):
     node = followers(cluster)[0]
     bmc = fleet.machine(["BIOS"], ssh=True, device={"node": node.id, "up_s": 2})

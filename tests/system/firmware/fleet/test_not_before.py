@@ -49,6 +49,7 @@ def test_the_command_line_gives_the_time_and_the_window(cluster):
     assert_ran_after(cluster, cluster.cli(*call).stdout.strip(), moment)
 
 
+@pytest.mark.long
 def test_after_an_outage_only_jobs_within_their_window_begin(cluster):
     moment = in_seconds(10)
     missed, patient = defer(cluster, moment, start_within_s=1), defer(cluster, moment)
@@ -60,6 +61,7 @@ def test_after_an_outage_only_jobs_within_their_window_begin(cluster):
     assert_ran_after(cluster, patient, moment)
 
 
+@pytest.mark.long
 def test_a_new_master_begins_the_job(make_cluster):
     cluster = make_cluster(3)
     master, moment = cluster.master(), in_seconds(5)
@@ -91,6 +93,7 @@ def test_the_job_of_a_user_whose_password_has_changed_is_declined(cluster):
     assert result.name == "DECLINED" and "has changed" in result.description
 
 
+@pytest.mark.long
 def test_a_service_job_is_declined_if_its_label_has_got_another_node(make_cluster):
     # These nodes run no commands, so systemctl is never called.
     cluster = make_cluster(3)

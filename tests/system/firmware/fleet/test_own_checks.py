@@ -183,6 +183,7 @@ def pins(cluster, bmc):
     return cluster.client.config_get(f"devices/{bmc.name}/pins")
 
 
+@pytest.mark.long
 def test_a_system_without_a_login_stops_the_reinstallation(fleet, cluster):
     first, *others = (machine(fleet, up_s=1) for _ in range(3))
     before = pins(cluster, first)

@@ -69,6 +69,7 @@ def test_a_plan_names_a_hold_an_open_task_and_a_wrong_clock(fleet, cluster):
     assert any(late.name in line and "clock" in line for line in result.warnings)
 
 
+@pytest.mark.long
 def test_a_plan_warns_of_users_on_a_machine_that_it_would_restart(fleet, cluster):
     used, idle = fleet.machines(2, ["BIOS"], ssh=True)
     not_restarted = fleet.machine(ssh=True)

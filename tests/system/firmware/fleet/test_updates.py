@@ -28,6 +28,7 @@ def test_of_five_targets_of_a_machine_never_two_are_under_way(fleet):
     assert counts(fleet.plan()) == {"already": 5}
 
 
+@pytest.mark.long
 def test_each_target_of_a_machine_has_a_result_in_the_end(fleet):
     targets = ["BIOS", "NIC", "PSU", "Fan"]
     lesser, critical, never = fleet.machines(3, targets)
@@ -79,6 +80,7 @@ def test_a_batch_is_a_window_that_moves_when_a_machine_is_back(fleet):
     assert counts(fleet.cluster.result(job).check().output) == {"updated": 4}
 
 
+@pytest.mark.long
 def test_three_updates_begin_in_the_order_of_submission(fleet):
     aside, *queue = reversed(fleet.machines(4))
     gates = [bmc.gate("write") for bmc in queue]
@@ -92,6 +94,7 @@ def test_three_updates_begin_in_the_order_of_submission(fleet):
     assert [fleet.cluster.result(job).name for job in jobs] == ["OK"] * 3
 
 
+@pytest.mark.long
 def test_a_part_starts_once_however_often_its_whole_runs_again(fleet, cluster):
     bmcs = fleet.machines(2, ["PSU", "Fan"])
     gates = [bmc.gate("write Fan") for bmc in bmcs]
@@ -108,6 +111,7 @@ def test_a_part_starts_once_however_often_its_whole_runs_again(fleet, cluster):
         assert len(bmc.posts) == 2
 
 
+@pytest.mark.long
 def test_after_a_cancel_the_machine_finishes_and_the_next_update_waits_for_it(fleet, cluster):
     first, second = fleet.machines(2, ["PSU", "Fan"])
     writing, job = first.gate("write"), fleet.begin()
@@ -175,6 +179,7 @@ def test_blades_take_turns_and_their_bmc_is_updated_once(fleet):
     fleet.wait_returned(f"{bmc.name}-Node0", f"{bmc.name}-Node1")
 
 
+@pytest.mark.long
 def test_blades_that_share_no_row_take_turns_without_naming_each_other(fleet, cluster):
     bmc = fleet.machine(["Node0.BIOS", "Node1.BIOS"], systems=["Node0", "Node1"])
     own, neighbour = f"{bmc.name}-Node0", f"{bmc.name}-Node1"
@@ -190,6 +195,7 @@ def test_blades_that_share_no_row_take_turns_without_naming_each_other(fleet, cl
     assert bmc.most_at_once == 1 and [host.boots for host in bmc.hosts] == [1, 1]
 
 
+@pytest.mark.long
 def test_all_blades_are_held_while_their_bmc_is_updated(fleet, cluster):
     bmc = fleet.machine(["BMC"], systems=["Node0", "Node1"])
     own, neighbour = f"{bmc.name}-Node0", f"{bmc.name}-Node1"
@@ -202,6 +208,7 @@ def test_all_blades_are_held_while_their_bmc_is_updated(fleet, cluster):
     fleet.wait_returned(own, neighbour)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("batch", [1, 2])
 def test_no_blade_gets_an_image_after_the_update_of_their_bmc_has_failed(fleet, batch):
     bmc = fleet.machine(["BMC", "Node0.BIOS", "Node1.BIOS"], systems=["Node0", "Node1"])
@@ -218,6 +225,7 @@ def test_no_blade_gets_an_image_after_the_update_of_their_bmc_has_failed(fleet, 
     fleet.wait_returned(own, neighbour)
 
 
+@pytest.mark.long
 def test_after_an_unknown_end_no_blade_of_that_bmc_is_updated_for_a_while(fleet, cluster):
     # The while is 59 looks, which must outlast the test's next steps.
     blades = {"systems": ["Node0", "Node1"], "device": {"look_s": 2}}

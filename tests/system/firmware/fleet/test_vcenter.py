@@ -66,6 +66,7 @@ def test_a_host_leaves_maintenance_after_every_end(fleet, vcenter, esx, end):
     assert vcenter.state(esx.name) == "in service"
 
 
+@pytest.mark.long
 def test_a_host_that_was_in_maintenance_stays_there(fleet, vcenter, esx):
     vcenter.host(esx.name, maintenance=True)
     assert counts(fleet.update().check().output) == {"updated": 1}
@@ -81,6 +82,7 @@ def test_a_held_machine_cannot_become_another_host(fleet, cluster, esx):
     end_update(fleet, esx, "ok", is_refused)
 
 
+@pytest.mark.long
 def test_a_machine_keeps_its_host_until_it_has_left_maintenance(fleet, cluster, vcenter, esx):
     def is_refused():
         with pytest.raises(tiebeam.InvalidParameter, match="a job holds"):
@@ -101,6 +103,7 @@ def evacuating(fleet, vcenter, esx):
     return job
 
 
+@pytest.mark.long
 def test_the_image_waits_for_the_last_vm_also_over_a_crash(fleet, cluster, vcenter, esx):
     job = evacuating(fleet, vcenter, esx)
     cluster.nodes[0].kill9()
@@ -119,6 +122,7 @@ def test_a_cancel_while_vms_move_cancels_vcenters_task(fleet, vcenter, esx):
     assert vcenter.host(esx.name, vms=0)["state"] == "in service" and not esx.posts
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("obstacle", "words"), [({"vms": 1}, "vm-"), ({"fails": "A CD is mounted."}, "CD is mounted")]
 )
@@ -142,6 +146,7 @@ def stuck(fleet, vcenter, esx):
     return esx.name
 
 
+@pytest.mark.long
 def test_a_return_that_fails_is_a_problem_until_it_works(fleet, cluster, vcenter, stuck):
     wait_for("the problem", lambda: stuck in fleet.problems(), pause=0.5)
     assert "no licence" in fleet.problems()
@@ -159,6 +164,7 @@ def test_the_master_tries_a_return_again(fleet, vcenter, stuck):
     assert vcenter.state(stuck) == "in service"
 
 
+@pytest.mark.long
 def test_force_turns_what_cannot_be_undone_into_a_warning(fleet, stuck):
     params = {"device": stuck, "force": True}
     with pytest.raises(tiebeam.TiebeamError, match="reason"):
@@ -167,6 +173,7 @@ def test_force_turns_what_cannot_be_undone_into_a_warning(fleet, stuck):
     assert not fleet.site.held(stuck)
 
 
+@pytest.mark.long
 def test_the_next_update_takes_a_hold_over_with_its_undo(fleet, vcenter, stuck):
     vcenter.host(stuck, fails="")
     fleet.image("BIOS", "3.0")

@@ -63,12 +63,14 @@ def test_running_vms_mean_in_use(cluster, vcenter, make_esx):
     assert esx.host.resets == ["ForceOff", "On", "ForceOff"] and not vcenter.calls(esx.name)
 
 
+@pytest.mark.long
 def test_a_host_that_vcenter_does_not_reach_can_be_reset(cluster, vcenter, esx):
     vcenter.host(esx.name, vms=1, connected=False)
     cluster.output("device_power", devices=esx.name, to="reset")
     assert esx.host.resets == ["ForceRestart"]
 
 
+@pytest.mark.long
 def test_an_unreachable_vcenter_warns_and_declines_only_a_drain(fleet, cluster, vcenter):
     gone = {"address": f"{own_address()}:{PORT}", "credential": "vc1", "pin": f"sha256:{0:064}"}
     cluster.output("vcenter_set", gone, name="gone")
@@ -78,6 +80,7 @@ def test_an_unreachable_vcenter_warns_and_declines_only_a_drain(fleet, cluster, 
     assert esx.host.resets == ["ssh"]
 
 
+@pytest.mark.long
 def test_a_drain_waits_for_the_last_vm_also_over_the_masters_death(fleet, cluster, vcenter, esx):
     job, master = draining(cluster, vcenter, esx), cluster.master()
     master.kill9()
@@ -100,6 +103,7 @@ def test_a_cancel_during_the_drain_cancels_vcenters_task(cluster, vcenter, esx):
     assert vcenter.host(esx.name, vms=0)["state"] == "in service" and not esx.host.resets
 
 
+@pytest.mark.long
 def test_a_job_that_ends_before_its_request_leaves_maintenance(cluster, vcenter, esx):
     job = draining(cluster, vcenter, esx)
     esx.add_task("Running")
@@ -110,6 +114,7 @@ def test_a_job_that_ends_before_its_request_leaves_maintenance(cluster, vcenter,
     assert vcenter.host(esx.name) == RESUMED and not esx.host.resets
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("obstacle", "words"),
     [({"vms": 1}, "drain_s"), ({"fails": "A CD is mounted."}, "CD is mounted")],
@@ -123,6 +128,7 @@ def test_a_drain_that_fails_restarts_nothing(cluster, vcenter, make_esx, obstacl
     assert vcenter.host(esx.name, vms=0)["state"] == "in service" and not esx.host.resets
 
 
+@pytest.mark.long
 def test_resume_ends_the_maintenance_of_an_earlier_reboot_but_not_a_persons(cluster, vcenter, esx):
     cluster.output("device_reboot", devices=esx.name, drain=True)
     assert vcenter.state(esx.name) == "maintenance"
@@ -155,6 +161,7 @@ def boot_without_vcenter(vcenter, esx, start):
     return job
 
 
+@pytest.mark.long
 def test_a_rolling_reboot_waits_until_vcenter_reaches_the_host(fleet, cluster, vcenter, make_esx):
     slow, following = make_esx(ssh=False, ladder=["cycle"]), make_esx()
     params = {"devices": fleet.devices, "batch": 1}
@@ -166,6 +173,7 @@ def test_a_rolling_reboot_waits_until_vcenter_reaches_the_host(fleet, cluster, v
     assert (slow.host.boots, following.host.boots) == (1, 1)
 
 
+@pytest.mark.long
 def test_a_host_that_does_not_reconnect_stops_an_update(fleet, cluster, vcenter, make_esx):
     bad, following = make_esx(ssh=False, up_s=1), make_esx(ssh=False)
     # With no maintenance mode to end, only the check for signs of life asks vCenter.

@@ -77,6 +77,7 @@ def test_an_idrac_8_is_declined_before_its_host_is_evacuated(rack, vcenter, esx)
     assert (vcenter.calls(bmc.name), bmc.posts) == ([], [])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("parts", "calls"), [([IDRAC], []), ([IDRAC, BIOS], ["enter", "exit"])])
 def test_a_catalogs_idrac_package_alone_needs_no_maintenance_mode(rack, vcenter, esx, parts, calls):
     bmc = esx()
@@ -93,6 +94,7 @@ def test_a_described_idrac_image_needs_maintenance_mode(rack, vcenter, esx):
     assert vcenter.calls(bmc.name) == ["enter", "exit"]
 
 
+@pytest.mark.long
 def test_a_catalogs_idrac_package_alone_drains_nothing_in_slurm(tmp_path_factory):
     # Members learn of Slurm by their environment, so this test has a site of its own.
     with (

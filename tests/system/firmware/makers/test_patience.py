@@ -17,6 +17,7 @@ def waking(rack, statuses, look_s):
     return bmc, rack.image(dell.IDRAC, "7.10.30.00", "bmc", component="bmc")
 
 
+@pytest.mark.long
 def test_denied_logins_after_the_bmcs_own_update_are_tried_again(rack):
     bmc, _ = waking(rack, [401, 401, 503], look_s=0.2)
     rack.image(dell.BIOS, "1.15.2", "host", component="bios")
@@ -37,12 +38,14 @@ def busy(rack, times):
     return rack.flash(bmc, dell.BIOS)
 
 
+@pytest.mark.long
 def test_twelve_503s_use_no_attempt(rack):
     flash = busy(rack, 12)
     flash.start().ends("updated", writes=1)
     assert len(flash.bmc.posts) == 13
 
 
+@pytest.mark.long
 def test_503s_that_do_not_end_fail_the_job(rack):
     flash = busy(rack, 100)
     flash.start().ends_by_itself("failed", writes=0, saying="503")
@@ -75,6 +78,7 @@ def test_a_503_on_power_alone_gives_versions_and_a_warning(rack, job):
     assert job == "status" or column(result, bmc) == {dell.BIOS: "ready"}
 
 
+@pytest.mark.long
 def test_neither_the_next_image_nor_the_next_machine_begins_in_an_ilos_self_test(rack):
     first, second = (rack.machine(Ilo, tasks=True) for _ in range(2))
     rack.image(hpe.ROM, "A47 v2.90", "host", component="bios")
@@ -89,6 +93,7 @@ def test_neither_the_next_image_nor_the_next_machine_begins_in_an_ilos_self_test
     assert first.host.resets == second.host.resets == RESTART * 2
 
 
+@pytest.mark.long
 def test_a_lost_shutdown_is_repeated(rack):
     flash = rack.flash(rack.machine(Idrac, device={"up_s": 5}), dell.BIOS)
     flash.host.loses = ["GracefulShutdown"]

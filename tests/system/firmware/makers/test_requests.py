@@ -39,6 +39,7 @@ def test_cray_gets_the_item_and_ami_the_component(rack):
     assert sent(rack, rack.machine(Ami), "MB_CPLD1")["UpdateComponent"] == "MB_CPLD"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fetches", [True, False], ids=["fetch", "upload"])
 @pytest.mark.parametrize("target", ["UEFI", "BMC-Primary", "BMC-Backup"])
 def test_lenovo_gets_a_target_only_for_the_backup(rack, target, fetches):
@@ -46,6 +47,7 @@ def test_lenovo_gets_a_target_only_for_the_backup(rack, target, fetches):
     assert post.get("Targets", []) == ([lenovo.BACKUP] if target == "BMC-Backup" else [])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("target", [openbmc.BMC, openbmc.HOST])
 def test_openbmc_gets_the_manager_or_the_item(rack, target):
     bmc = rack.machine(OpenBmc)
@@ -53,6 +55,7 @@ def test_openbmc_gets_the_manager_or_the_item(rack, target):
     assert sent(rack, bmc, target)["Targets"] == [wanted]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("shape", "target", "wanted"),
     [
@@ -81,6 +84,7 @@ def test_the_inventory_is_expanded_where_the_root_offers_that(rack, kind):
     assert items_read(rack, rack.machine(kind)) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("status", [400, 501, None], ids=["400", "501", "ignored"])
 def test_an_expansion_that_does_not_work_falls_back_to_single_items(rack, status):
     bmc = rack.machine(Ilo)
@@ -89,6 +93,7 @@ def test_an_expansion_that_does_not_work_falls_back_to_single_items(rack, status
     assert any(path == INVENTORY and "$expand" in query for path, query in bmc.reads)
 
 
+@pytest.mark.long
 def test_previous_and_current_items_cost_no_request(rack):
     bmc = rack.machine(Idrac)
     del bmc.tree[ROOT]["ProtocolFeaturesSupported"]

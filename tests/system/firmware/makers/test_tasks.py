@@ -49,6 +49,7 @@ def test_an_ended_or_unrelated_job_declines_nothing(rack, name, state):
     rack.cluster.output("device_power", devices=bmc.name, to="off")
 
 
+@pytest.mark.long
 def test_a_job_that_fails_after_the_hand_over_gets_no_restart(rack):
     bmc = rack.machine(
         Xcc, fetches=False, hands_over=True, script=Script(fails="The flash is locked.")
@@ -57,6 +58,7 @@ def test_a_job_that_fails_after_the_hand_over_gets_no_restart(rack):
     assert not bmc.host.resets
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("place", [dell.JOBS, dell.OEM_JOBS, dell.OLD_JOBS])
 def test_a_dell_task_that_is_gone_is_read_as_its_job(rack, place):
     bmc = rack.machine(Idrac, early=place == dell.OLD_JOBS, script=Script(fails=SIGNATURE))
@@ -67,6 +69,7 @@ def test_a_dell_task_that_is_gone_is_read_as_its_job(rack, place):
     assert not bmc.host.resets
 
 
+@pytest.mark.long
 def test_a_dell_job_that_fails_during_the_restart_keeps_its_words(rack):
     bmc = rack.machine(Idrac, script=Script(fails="Job failed."))
     bmc.keeps_ended_tasks, bmc.fails_in_restart = False, True
@@ -74,6 +77,7 @@ def test_a_dell_job_that_fails_during_the_restart_keeps_its_words(rack):
     assert bmc.host.resets == RESTART
 
 
+@pytest.mark.long
 def test_dells_job_state_wins_over_a_task_that_says_completed(rack):
     bmc = rack.machine(Idrac, script=Script(fails=SIGNATURE))
     bmc.task_overrides = {"TaskState": "Completed", "TaskStatus": "OK"}
@@ -93,6 +97,7 @@ def test_a_scheduled_dell_job_gets_one_restart(rack, generation):
     assert flash.bmc.posts[0]["@Redfish.OperationApplyTime"] == "OnReset"
 
 
+@pytest.mark.long
 def test_with_when_now_only_the_idrac_restarts_the_host(rack):
     flash = rack.flash(rack.machine(Idrac), dell.BIOS)
     restarting = flash.start_until("own restart", when="now")
@@ -110,6 +115,7 @@ def test_a_dell_job_that_needs_a_virtual_ac_cycle_says_so(rack):
     assert not bmc.host.resets
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("shows_progress", [True, False])
 def test_an_ilo_that_says_complete_is_not_waited_for(rack, shows_progress):
     bmc = rack.machine(Ilo, device={"look_s": 0.2})
@@ -131,6 +137,7 @@ def test_an_ilo_that_says_error_gets_no_restart(rack):
     assert not bmc.host.resets
 
 
+@pytest.mark.long
 def test_the_same_error_of_an_ilo_as_before_gets_no_restart(rack):
     bmc = rack.machine(Ilo, script=Script(fails="-"), device={"look_s": 0.05})
     bmc.show("Error", Result=hpe.FAILURE)
@@ -140,6 +147,7 @@ def test_the_same_error_of_an_ilo_as_before_gets_no_restart(rack):
     assert (bmc.host.resets, len(bmc.writes)) == ([], 1)
 
 
+@pytest.mark.long
 def test_an_old_error_of_an_ilo_does_not_fail_the_next_update(rack):
     bmc = rack.machine(Ilo)
     bmc.show("Error", Result=hpe.FAILURE)
@@ -180,6 +188,7 @@ def test_only_amis_known_running_states_decline_a_plan(rack):
         assert column(rack.plan(no_way_back=True), bmc) == {"BMC": wanted}, status
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("target", "restart"), [(openbmc.HOST, "host"), (openbmc.BMC, "bmc")])
 def test_a_paused_task_of_bmcweb_waits_for_the_restart(rack, target, restart):
     bmc = rack.machine(OpenBmc, stages=True)
@@ -197,6 +206,7 @@ def stuck_at(rack, state, status, words, **params):
     return flash
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("state", "status", "words"),
     [
@@ -210,6 +220,7 @@ def test_an_end_that_is_neither_good_nor_bad_is_unknown(rack, state, status, wor
     assert not flash.host.resets
 
 
+@pytest.mark.long
 def test_a_warning_that_asks_for_a_restart_gets_it(rack):
     bmc = rack.machine(targets={"BIOS": "1.0"})
     flash = rack.flash(bmc, "BIOS")
@@ -222,12 +233,14 @@ def test_a_warning_that_asks_for_a_restart_gets_it(rack):
     flash.ends("updated", writes=1)
 
 
+@pytest.mark.long
 def test_an_unknown_state_is_waited_for_until_the_limit(rack):
     flash = stuck_at(rack, "Pondering", "OK", "Step 3 of 4.", limit_s=15)
     flash.ends("unknown", writes=1, saying="limit_s")
     assert not flash.host.resets
 
 
+@pytest.mark.long
 def test_a_job_that_fails_while_the_restart_waits_gets_no_restart(rack):
     bmc = rack.machine(Idrac)
     image = rack.image(dell.BIOS, "9.0", "host", component="bios", wait_s=15)
