@@ -88,6 +88,31 @@ impl Generator {
         self.pick(leaves.as_array().unwrap())
     }
 
+    /// The parameters of a `config_change` of `first`, and of further paths within `scope`.
+    fn several_changes(&mut self, first: String, scope: &str) -> Value {
+        let mut paths = vec![first];
+        for _ in 0..4 {
+            let path = self.path();
+            let overlaps = paths.iter().any(|it| covers(it, &path) || covers(&path, it));
+            if covers(scope, &path) && !overlaps {
+                paths.push(path);
+            }
+        }
+        let (mut set, mut delete, mut expect) = (json!({}), Vec::new(), json!({}));
+        for path in paths {
+            if self.one_in(3) {
+                delete.push(path);
+            } else {
+                set[path.as_str()] = self.value(&path);
+            }
+        }
+        let absent = self.path();
+        if covers(scope, &absent) && self.one_in(3) {
+            expect[absent.as_str()] = json!(0);
+        }
+        json!({"set": set, "delete": delete, "expect": expect})
+    }
+
     /// Returns a user, a job and its parameters.
     fn call(&mut self, first: u64, newest: u64) -> (&'static str, &'static str, Value) {
         let path = self.path();
@@ -95,7 +120,7 @@ impl Generator {
         let user = if covers(PERMITTED, &path) { anyone } else { "root" };
         let reach = self.pick(&[2, 4, STEPS]).min(newest - first);
         let revision = newest - self.dice.below(reach);
-        match self.dice.below(20) {
+        match self.dice.below(22) {
             0..=5 if newest > first => (anyone, "config_undo", json!({"revision": revision})),
             6 => ("root", "config_rollback", json!({"revision": revision, "path": path})),
             7 => ("root", "config_rollback", json!({"revision": revision})),
@@ -107,6 +132,10 @@ impl Generator {
             13 if self.has_shop => {
                 let schema = schema(!self.one_in(3));
                 ("root", "config_schema_set", json!({"path": SHOP, "schema": schema}))
+            }
+            14..=16 => {
+                let scope = if user == HOLDER { PERMITTED } else { "app" };
+                (user, "config_change", self.several_changes(path, scope))
             }
             _ => (user, "config_set", json!({"path": path, "value": self.value(&path)})),
         }
@@ -163,7 +192,7 @@ fn compare(
 fn run_case(seed: u64) -> Result<u64, (String, String)> {
     let mut generator = Generator::new(seed);
     let mut real = ArchivingCluster::new();
-    let may = ["config_set", "config_merge", "config_delete", "config_undo"];
+    let may = ["config_get", "config_set", "config_merge", "config_delete", "config_undo"];
     real.run_ok("user_create", json!({"username": HOLDER, "userid": 1001, "group": "exausers"}));
     real.run_ok("permit_issue", json!({"to": HOLDER, "may": may, "paths": [PERMITTED]}));
     real.run_ok("config_schema_set", json!({"path": SHOP, "schema": schema(generator.one_in(3))}));
@@ -174,7 +203,8 @@ fn run_case(seed: u64) -> Result<u64, (String, String)> {
     for _ in 0..STEPS {
         let newest = real.cluster.state.revision;
         let (user, job, params) = generator.call(first, newest);
-        let is_planned = params.get("value").is_some() && generator.one_in(5);
+        let has_values = params.get("value").is_some() || job == "config_change";
+        let is_planned = has_values && generator.one_in(5);
         let verb = if is_planned { "plans and applies" } else { "runs" };
         steps.push(format!("at revision {newest}, {user} {verb} {job} {params}"));
         let has_changed = compare(&mut real, &mut revisions, (user, job, params), is_planned)

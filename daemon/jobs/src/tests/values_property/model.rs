@@ -119,6 +119,18 @@ impl Values {
         Ok(())
     }
 
+    /// The model has no revisions of paths, so `expect` only asks that a path is absent.
+    fn change(&mut self, params: &Value) -> Result<(), Obstacles> {
+        let expected = params["expect"].as_object().unwrap().keys();
+        refuse_for(expected.filter(|it| self.0.contains_key(*it)).cloned().collect())?;
+        let set = params["set"].as_object().unwrap();
+        refuse_for(set.keys().flat_map(|it| self.leaves_above(it)).collect())?;
+        for path in params["delete"].as_array().unwrap() {
+            self.delete(path.as_str().unwrap());
+        }
+        set.iter().try_for_each(|(path, value)| self.set(path, value, value.is_object()))
+    }
+
     fn roll_back(&mut self, path: &str, then: &Values) -> Result<(), Obstacles> {
         let now = self.clone();
         self.delete(path);
@@ -194,6 +206,7 @@ pub fn predict(
     match job {
         "config_set" => values.set(path, &params["value"], params["value"].is_object())?,
         "config_merge" => values.merge(path, &params["value"])?,
+        "config_change" => values.change(params)?,
         "config_delete" => values.delete(path),
         "config_schema_set" => values.put(SCHEMA, Value::String(params["schema"].to_string()))?,
         "config_rollback" => values.roll_back(path, &revisions[&revision])?,
