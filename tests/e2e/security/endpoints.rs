@@ -39,6 +39,11 @@ fn monitor_status(rank: AccessLevel) -> u16 {
     }
 }
 
+/// Expected status of an endpoint that is restricted to administrators.
+fn admin_status(rank: AccessLevel) -> u16 {
+    if rank == AccessLevel::Monitor { 403 } else { monitor_status(rank) }
+}
+
 /// Turns 200 into 404, because an authorized caller learns that the device or job does not exist.
 const fn or_not_found(status: u16) -> u16 {
     if status == 200 { 404 } else { status }
@@ -46,7 +51,7 @@ const fn or_not_found(status: u16) -> u16 {
 
 /// Expected status of an act on a device that does not exist.
 fn act_status(rank: AccessLevel) -> u16 {
-    if rank == AccessLevel::Monitor { 403 } else { probe_status(rank) }
+    or_not_found(admin_status(rank))
 }
 
 /// Expected status of a probe of a device that does not exist.
@@ -54,7 +59,7 @@ fn probe_status(rank: AccessLevel) -> u16 {
     or_not_found(monitor_status(rank))
 }
 
-const ENDPOINTS: [HttpEndpoint; 38] = [
+const ENDPOINTS: [HttpEndpoint; 42] = [
     HttpEndpoint { method: "POST", path: "/", status: login_status },
     HttpEndpoint { method: "POST", path: "/rpc2", status: login_status },
     HttpEndpoint { method: "POST", path: "/RPC2", status: login_status },
@@ -84,6 +89,14 @@ const ENDPOINTS: [HttpEndpoint; 38] = [
         status: |rank| or_not_found(login_status(rank)),
     },
     HttpEndpoint { method: "GET", path: "/api/v1/reboot?h=a", status: |_| 405 },
+    HttpEndpoint { method: "GET", path: "/api/v1/values/app", status: admin_status },
+    HttpEndpoint { method: "GET", path: "/api/v1/values/app?stale", status: admin_status },
+    HttpEndpoint {
+        method: "GET",
+        path: "/api/v1/values/app/absent",
+        status: |rank| or_not_found(admin_status(rank)),
+    },
+    HttpEndpoint { method: "PUT", path: "/api/v1/values/app", status: |_| 405 },
     HttpEndpoint { method: "GET", path: "/master", status: |_| 200 },
     HttpEndpoint { method: "GET", path: "/master?info_type=name", status: |_| 200 },
     HttpEndpoint { method: "GET", path: "/is_master", status: |_| 200 },

@@ -25,6 +25,8 @@ enum MethodAccess {
     SeesJob,
     /// Users who may cancel a job of `admin`.
     CancelsJob,
+    /// Administrators. Others would need a permit.
+    Administrators,
 }
 
 /// The result of a call's access check.
@@ -70,7 +72,7 @@ impl AccessResult {
 /// `admin`.
 type MethodRow = (&'static str, MethodAccess, fn(&str) -> Value);
 
-const METHODS: [MethodRow; 31] = [
+const METHODS: [MethodRow; 32] = [
     ("console_code", MethodAccess::LoggedIn, |_| json!([])),
     ("console_value", MethodAccess::LoggedIn, |_| json!(["80"])),
     ("events", MethodAccess::LoggedIn, |_| json!(["s0", 0])),
@@ -102,6 +104,7 @@ const METHODS: [MethodRow; 31] = [
     ("user_login", MethodAccess::Everybody, |_| json!([])),
     ("user_logout", MethodAccess::LoggedIn, |_| json!(["no token"])),
     ("user_state", MethodAccess::LoggedIn, |_| json!([])),
+    ("values", MethodAccess::Administrators, |_| json!([{"paths": ["app"]}])),
 ];
 
 /// The access rule of a job.
@@ -117,7 +120,7 @@ enum JobAccess {
     OrSelf(&'static str),
 }
 
-const JOBS: [(&str, JobAccess); 174] = [
+const JOBS: [(&str, JobAccess); 175] = [
     ("approval_grant", JobAccess::Everybody),
     ("bucket_add", JobAccess::OrGroups(&["exabfsadm"])),
     ("bucket_delete", JobAccess::OrGroups(&["exabfsadm"])),
@@ -133,6 +136,7 @@ const JOBS: [(&str, JobAccess); 174] = [
     ("cluster_info", JobAccess::Everybody),
     ("command_run", JobAccess::Administrators),
     ("config_blame", JobAccess::Administrators),
+    ("config_change", JobAccess::Administrators),
     ("config_confirm", JobAccess::Everybody),
     ("config_delete", JobAccess::Administrators),
     ("config_diff", JobAccess::Administrators),
@@ -313,7 +317,9 @@ fn expected_access(rule: MethodAccess, rank: AccessLevel, form: ProtocolForm) ->
         (rank, MethodAccess::SeesJob | MethodAccess::CancelsJob) if !rank.can_see_all_jobs() => {
             AccessResult::Hidden
         }
-        (rank, MethodAccess::CancelsJob) if !rank.is_admin() => AccessResult::Forbidden,
+        (rank, MethodAccess::CancelsJob | MethodAccess::Administrators) if !rank.is_admin() => {
+            AccessResult::Forbidden
+        }
         _ => AccessResult::Ran,
     }
 }

@@ -119,6 +119,8 @@ fn injection_in_ids_options_and_filters_gets_a_well_formed_response() {
             asked.push(("subscribe", json!([{ key: text }])));
         }
         asked.push(("events", json!([text, 0])));
+        asked.push(("values", json!([{"paths": [text]}, 0])));
+        asked.push(("values", json!([{"paths": ["app"], "known": {"app": text}}, 0])));
         asked.push(("unsubscribe", json!([text])));
         asked.push(("user_logout", json!([text])));
         asked.push(("system.methodHelp", json!([text])));
