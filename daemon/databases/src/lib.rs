@@ -22,6 +22,8 @@ pub mod agent_rules;
 pub mod backup_catalog;
 pub mod backup_upgrade_node_requests;
 pub mod config;
+#[cfg(test)]
+mod disk_property;
 pub mod disk_space;
 pub mod failover_controller;
 pub mod health;
