@@ -17,12 +17,22 @@ use tiebeam_proto::error::shown;
 use tiebeamd_front::service_trait::{LoginError, RequestCredentials};
 
 const LOGGED_GROUPS_MAX: usize = 10;
+const REPLAY_WAIT: std::time::Duration = std::time::Duration::from_secs(3);
+
+/// Returns whether this node has all the users and tokens that it had before its start.
+async fn wait_for_replay(engine: &Engine) -> bool {
+    let index = engine.metrics.commit_at_start.load(std::sync::atomic::Ordering::Relaxed);
+    tokio::time::timeout(REPLAY_WAIT, engine.applied.wait_for_index(index)).await.is_ok()
+}
 
 pub(super) async fn authenticate(
     engine: &Arc<Engine>,
     credentials: RequestCredentials,
     source: &str,
 ) -> Result<AuthenticatedLogin, LoginError> {
+    let is_stored =
+        matches!(credentials, RequestCredentials::Basic { .. } | RequestCredentials::Bearer(_));
+    let mut may_lack_login = is_stored && !Box::pin(wait_for_replay(engine)).await;
     let mut token_id = None;
     match &credentials {
         RequestCredentials::Basic { user, password } => {
@@ -35,10 +45,10 @@ pub(super) async fn authenticate(
         }
         _ => {}
     }
-    // A follower that lags, or replays its log, may not know a new token yet.
+    // A follower that lags may not know a new token yet.
     let is_unknown = |id: &str| !engine.applied.state().api_tokens.contains_key(id);
     if token_id.as_deref().is_some_and(is_unknown) && !engine.is_master() {
-        Box::pin(engine.catch_up_to(tokio::time::Instant::now())).await;
+        may_lack_login = !Box::pin(engine.catch_up_to(tokio::time::Instant::now())).await;
     }
     let login = engine.auth.login(credentials, source).await;
     if let (Some(id), Ok(_) | Err(LoginDenied::ExpiredToken)) = (token_id, &login) {
@@ -50,6 +60,8 @@ pub(super) async fn authenticate(
             Ok(login)
         }
         Err(LoginDenied::Busy) => Err(LoginError::NoMaster),
+        // A client gives up after 401, and tries another node after 503.
+        Err(_) if may_lack_login => Err(LoginError::NoMaster),
         Err(_) => Err(LoginError::Wrong),
     }
 }
