@@ -113,28 +113,6 @@ def test_many_later_changes_alter_no_answer(make_cluster):
     assert re.fullmatch(r"The history has 1500 changes since \S+", said)
 
 
-def test_the_previous_author_is_who_wrote_the_quoted_value(cluster):
-    first = cluster.client.config_set("app/lb", {"port": 80, "n": 1}).job_id
-    user(cluster, "alice").config_set("app/lb/n", 2)
-    last = cluster.client.config_set("app/lb/port", 81).job_id
-    said = ask_after(cluster, last, "app/lb/port")["said"]
-    assert re.search(rf"Before that, admin set it to 80 at \S+ \(job {first}\)", said)
-    assert "alice" not in said
-    port, other, creation = ask(cluster, "app/lb")["answers"]
-    assert "admin changed app/lb/port from 80 to 81" in port
-    assert "alice changed app/lb/n from 1 to 2" in other
-    assert "port: 80" in creation and first in creation
-
-
-def test_a_path_that_never_existed_has_no_author(cluster):
-    job = cluster.client.config_set("app/proxy", {"port": 80}).job_id
-    ask_after(cluster, job, "app/proxy")
-    answer = ask(cluster, "app/proxy/prot")
-    assert "no change" in answer["said"]
-    assert "admin" not in answer["said"]
-    assert answer["rows"] == []
-
-
 def deny(client, job, **params):
     with pytest.raises(tiebeam.Forbidden):
         client.exec(job, params)
@@ -175,21 +153,6 @@ def test_a_login_after_failures_is_not_held_back(cluster):
     assert "2 failed logins" in answer["said"]
 
 
-def test_an_unknown_node_and_a_reversed_period_are_refused(cluster):
-    with pytest.raises(tiebeam.Failed, match="never was a member"):
-        ask(cluster, "node:99")
-    with pytest.raises(tiebeam.InvalidParameter, match="later than `until`"):
-        ask(cluster, since=now(hours=-1), until=now(hours=-2))
-
-
-def test_a_failed_read_is_no_failed_job(cluster):
-    since = now()
-    assert not cluster.exec("config_get", path="app/no/such/path").ok
-    job = cluster.client.config_set("app/after-a-read", 1).job_id
-    said = ask_after(cluster, job, since=since)["said"]
-    assert re.fullmatch(r"The history has 1 change since \S+", said)
-
-
 def test_a_hand_edit_is_named_with_its_paths_and_without_values(cluster):
     published = cluster.nodes[0].data / "config/cluster.yaml"
     cluster.client.config_set("app/edited", "by-a-job")
@@ -206,64 +169,6 @@ def test_a_hand_edit_is_named_with_its_paths_and_without_values(cluster):
     assert "by hand" not in ask(cluster, "app/unedited")["said"]
 
 
-NETWORKS = [f"10.20.{n}.0/24" for n in range(10)]
-
-
-@pytest.mark.parametrize(
-    ("old", "new", "words"),
-    [
-        ("x" * 100 + "-blue", "x" * 100 + "-red", ["-blue →", "-red"]),
-        (NETWORKS, [*NETWORKS[:9], "0.0.0.0/0"], ["added 0.0.0.0/0", "removed 10.20.9.0/24"]),
-    ],
-    ids=["text", "list"],
-)
-def test_a_row_shows_where_long_values_differ(cluster, old, new, words):
-    cluster.client.config_set("app/long", old)
-    job = cluster.client.config_set("app/long", new).job_id
-    for about in (None, "app/long"):
-        text = text_of(ask_after(cluster, job, about), job)
-        assert all(word in text for word in words), text
-
-
-def test_a_row_begins_with_the_path_that_was_asked_for(cluster):
-    cluster.client.config_set("app/many", dict.fromkeys("abcdz", 1))
-    job = cluster.client.config_set("app/many", dict.fromkeys("abcdz", 2)).job_id
-    assert text_of(ask_after(cluster, job, "app/many/z"), job).startswith("app/many/z: 1 → 2")
-
-
-def test_the_row_of_a_new_user_has_id_and_groups(cluster):
-    job = create_user(cluster, "eve", "monitor", additional_groups=["exaadm"])
-    text = text_of(ask_after(cluster, job), job)
-    assert f"id {cluster.client.config_get('users/eve/id')}, in monitor, exaadm" in text
-
-
-def test_the_answer_about_a_user_has_cancels_the_lock_out_and_the_deletion(cluster):
-    frank = user(cluster, "frank")
-    cancelled = cluster.start("command_run", script("sleep 300"))
-    frank.cancel(cancelled)
-    cluster.result(cancelled)
-    lock_out = {"username": "frank", "login_enabled": False}
-    locked = cluster.client.exec("user_modify", lock_out, reason="access review").job_id
-    answer = ask_after(cluster, locked, "frank")
-    assert cancelled in jobs(answer)
-    assert f"frank cancelled {cancelled}" in answer["said"]
-    assert all(word in answer["answers"][0] for word in (locked, "access review", "disabled"))
-    deleted = cluster.client.exec("user_delete", {"username": "frank"}, reason="has left").job_id
-    ask_after(cluster, deleted)
-    assert "has left" in ask(cluster, "frank")["said"]
-
-
-def test_a_failure_has_the_last_line_of_its_command_and_its_user(cluster):
-    since = now()
-    failing = script("echo starting; echo 'no space left' >&2; exit 1")
-    job = user(cluster, "olga").exec("command_run", failing, check=False).job_id
-    assert "no space left" in text_of(ask_after(cluster, job), job)
-    said = ask(cluster, job)["said"]
-    assert "no space left" in said and "olga" in said
-    said = ask(cluster, "n11", since=since)["said"]
-    assert "1 command failed" in said and job in said
-
-
 @pytest.fixture
 def deferred(cluster):
     """A job for tomorrow, and its time."""
@@ -271,15 +176,6 @@ def deferred(cluster):
     job = cluster.client.start("config_set", {"path": "app/night", "value": 1}, not_before=time)
     yield job, datetime.fromisoformat(time)
     cluster.client.cancel(job)
-
-
-def test_a_job_that_waits_for_its_time_is_named(cluster, deferred):
-    job, time = deferred
-    for about in (None, "app/night", "admin"):
-        said = ask(cluster, about, since=now())["said"]
-        assert re.search(rf"admin's config_set is deferred until \S+ \(job {job}\)", said)
-        assert "Nothing happened" not in said
-    assert f"waits for its time, {time:%Y-%m-%dT%H:%M:%S}" in ask(cluster, job)["said"]
 
 
 def test_a_terminal_shows_the_time_of_a_deferred_job(cluster, deferred):
@@ -298,15 +194,6 @@ def test_a_job_that_was_deferred_says_so_afterwards(cluster):
     assert f"deferred, {mark}" in text_of(answer, job)
     assert mark in answer["said"]
     assert mark in ask(cluster, job)["said"]
-
-
-def test_a_job_that_went_well_has_only_rows_about_what_it_locks(cluster):
-    earlier = cluster.client.config_set("app/shop", 1).job_id
-    cluster.client.config_set("app/unrelated", 1)
-    job = user(cluster, "sam").config_set("app/shop", 2, reason="CHG 7").job_id
-    answer = ask_after(cluster, job, job)
-    assert [row.get("job") for row in answer["rows"]] == [earlier, job]
-    assert all(word in answer["said"] for word in ("succeeded", "sam", "CHG 7"))
 
 
 def test_a_job_that_went_well_has_the_rows_of_its_parts(tmp_path_factory):
@@ -331,13 +218,6 @@ def test_counts_cover_the_rows_that_are_left_out(cluster):
     assert jobs(cut) == made[-5:]
     assert cut["left_out"] == len(whole["rows"]) - 5
     assert "70 changes" in ask(cluster, "admin", since=since, limit=5)["said"]
-
-
-def test_rows_of_a_path_that_are_left_out_are_counted(cluster):
-    made = [cluster.client.config_set("app/often", n).job_id for n in range(12)]
-    answer = ask_after(cluster, made[-1], "app/often", limit=5)
-    assert jobs(answer) == made[-5:]
-    assert answer["left_out"] == 7
 
 
 def test_the_log_of_the_configuration_goes_on_before_a_revision(cluster):

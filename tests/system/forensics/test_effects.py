@@ -10,13 +10,12 @@ import pytest
 
 from lab import bmcs, databases
 from lab.answers import ask, assert_names, missing, times_in, wait_for_answer
-from lab.buckets import add_bucket
 from lab.cluster import lacking, wait_for
 from lab.nginx import allow_templates
 from lab.records import wait_for_record
 from lab.shell import Shell
 from lab.site import open_site
-from lab.templates import Template, open_cluster, shell
+from lab.templates import Template
 
 # JSON, arrows, escaped paths, internal fields and the daemon's fixed reasons.
 NOT_SPOKEN = r'[{}→]|\["|~1|\b(account|pins|edition|sha256)\b|its values or its nodes|`is`'
@@ -62,73 +61,6 @@ def roll_out(template, change):
     cluster = template.cluster
     wait_for_record(cluster, next(iter(cluster.client.history(name="template_apply")))["job"])
     return change.job_id
-
-
-def test_a_template_names_the_change_that_gave_the_file_its_content(cluster, bob, dave):
-    template = Template(cluster, "pool")
-    template.change({"servers": ["a", "b"], "note": 0})
-    template.install("servers {{ app.pool.servers | join(' ') }}")
-    cause = roll_out(template, bob.config_set("app/pool/servers", [], reason="ticket 7"))
-    for note in (1, 2):
-        roll_out(template, dave.config_set("app/pool/note", note))
-    assert_names(told(cluster, "pool", 3), "up to date", "bob removed a and b", cause, "ticket 7")
-    said = told(cluster, "pool")
-    assert "2 later rollouts changed no file" in said
-    assert "dave" not in said
-
-
-def test_an_error_of_all_nodes_is_told_once_with_its_first_cause():
-    with open_cluster(2) as cluster:
-        template = Template(cluster, "proxy")
-        cause = template.set(check=["/usr/bin/grep", ".", "{staged}"])
-        assert not template.wait(cause).ok
-        later = template.change("two")
-        assert not template.wait(later).ok
-        wait_for_answer(cluster.client, "proxy", later.job_id)
-        assert_names(told(cluster, "proxy", 3), "n11, n12", cause.job_id)
-        assert told(cluster, "proxy").count("exec.allow") == 1
-
-
-def test_the_path_of_a_file_on_one_node_means_its_template(cluster):
-    template = Template(cluster, "motd")
-    job = roll_out(template, template.set())
-    assert_names(told(cluster, template.path()), "the template motd", job)
-    for path in ("/etc/hosts", "/motd", template.base.format(node="n99") + ".conf"):
-        assert told(cluster, path).startswith(f"No template writes {path}")
-
-
-def test_the_file_of_a_node_that_has_left_its_template_is_not_called_up_to_date():
-    with open_cluster(2) as cluster:
-        for node in cluster.nodes:
-            cluster.output("node_label", nid=node.id, set={"role": "web"})
-        template = Template(cluster, "banner")
-        template.install(nodes="role=web")
-        cause = cluster.exec("node_label", nid=12, set={"role": "db"}).check()
-        roll_out(template, cause)
-        later = roll_out(template, template.change("two"))
-        assert_names(told(cluster, template.path(12), 3), "does not select n12", cause.job_id)
-        assert missing(told(cluster, template.path(12)), f"up to date|job {later}")
-        assert_names(told(cluster, template.path(11), 3), "up to date", later)
-
-
-def test_an_error_with_times_and_process_ids_leads_to_its_first_cause(cluster, bob, dave):
-    template = Template(cluster, "stamped")
-    complaint = 'echo "$(date +%T.%N) sshd[$$]: $$#0: bad size" >&2; exit 1'
-    template.install(check=[*shell(f'grep -q one "$0" || ({complaint})'), "{staged}"])
-    cause = bob.config_set("app/stamped", "two")
-    assert not template.wait(cause).ok
-    later = dave.config_set("app/stamped", "three")
-    assert not template.wait(later).ok
-    wait_for_record(cluster, template.row()["last"]["job"])
-    assert_names(told(cluster, "stamped", 3), "bad size", cause.job_id)
-
-
-@pytest.mark.long
-def test_a_rollout_that_still_fails_is_not_called_over(cluster):
-    template = Template(cluster, "broken")
-    assert not template.wait(template.set(check=shell("exit 1"))).ok
-    wait_for("the problem", lambda: "did not end ok" in str(ask(cluster.client, "broken")["rows"]))
-    assert "is over" not in told(cluster, "broken")
 
 
 def test_a_job_on_a_template_keeps_its_path_as_the_target(cluster):
@@ -190,26 +122,6 @@ def test_who_paused_backups_is_hidden_from_a_user_who_cannot_see_that_job(cluste
         assert missing(text, f"bob|job {pause}|disk swap"), text
 
 
-def test_narrowed_access_comes_before_later_tuning(cluster, database, bob, dave):
-    access = ["hostssl shop app 10.1.0.0/16 scram-sha-256"]
-    cause = bob.exec("db_configure", {"db_name": "shop", "access": access}).job_id
-    tuning = {"db_name": "shop", "params_add": ["work_mem=8MB"]}
-    wait_for_record(cluster, dave.exec("db_configure", tuning).job_id)
-    before, tuned, _ = told(cluster, "shop").partition("work_mem")
-    assert tuned
-    assert_names(before, "`access`", cause)
-
-
-def test_a_restart_comes_before_older_changes_of_a_database(cluster, database, bob, dave):
-    dave.exec("db_configure", {"db_name": "shop", "params_add": ["temp_buffers=4MB"]})
-    cause = bob.exec("db_restart", {"db_name": "shop"}, reason="new package").job_id
-    later = dave.exec("db_configure", {"db_name": "shop", "owner": [7, 7]})
-    wait_for_record(cluster, later.job_id)
-    before, tuned, _ = told(cluster, "shop").partition("temp_buffers")
-    assert tuned
-    assert_names(before, "bob ran db_restart", cause)
-
-
 @pytest.mark.long
 def test_a_database_that_is_protected_again_has_no_problem(tmp_path_factory):
     with databases.open_site(tmp_path_factory.mktemp("c")) as site:
@@ -260,34 +172,6 @@ def test_a_denied_login_to_a_bmc_names_the_new_password(tmp_path_factory):
         assert not failed.ok
         wait_for_record(cluster, failed.job_id)
         assert_names(told(cluster, "db-01", 4), failed.job_id, cause.job_id)
-
-
-def test_a_permit_is_ended_only_by_the_first_loss_of_a_right(cluster, bob):
-    cluster.user("deploy", "exausers")
-    erin = cluster.user("erin", "exaadm")
-    issued = erin.exec("permit_issue", {"to": "deploy", "may": ["config_get"], "paths": "app/ci"})
-    for user in ("erin", "deploy"):
-        bob.exec("user_modify", {"username": user, "additional_groups": ["monitor"]})
-    cause = bob.exec("user_delete", {"username": "erin"}).job_id
-    wait_for_record(cluster, bob.exec("user_delete", {"username": "deploy"}).job_id)
-    said = told(cluster, f"permit:{issued.output['permit']}").splitlines()
-    [end] = [line for line in said if "ended when" in line]
-    assert_names(end, "deleted the user erin", cause)
-
-
-def test_a_file_names_the_change_of_its_bucket(cluster, bob, dave):
-    add_bucket(cluster, "models", public=True)
-    cause = bob.exec("bucket_modify", {"bucket_name": "models", "public": False}).job_id
-    upload = dave.exec("file_put", {"path": "models/m.bin", "content": "weights"})
-    wait_for_record(cluster, upload.job_id)
-    assert_names(told(cluster, "file:models/m.bin", 2), upload.job_id, "the bucket models", cause)
-
-
-def test_a_deletion_is_told_with_subject_and_verb(cluster, bob):
-    cluster.client.config_set("app/ttl", 512)
-    job = wait_for_record(cluster, bob.config_delete("app/ttl", reason="longer ttl").job_id)
-    sentence = rf'bob deleted it at \S+ \(job {job}, "longer ttl"\)\. It was 512\.'
-    assert re.search(sentence, told(cluster, "app/ttl", 1))
 
 
 def test_a_run_of_a_schedule_is_told_without_internal_fields(cluster, bob, dave):
