@@ -1,7 +1,7 @@
 //! The loop that detects cluster events and records them in the history: jumps of the wall clock,
 //! health problems that persist, and changes of leadership.
 
-use super::health::{NodeHealthProblem, collect_health_problems};
+use super::health;
 use super::leadership_events::{LeadershipTracker, clock_step_event, report_gap};
 use crate::engine::Engine;
 use crate::engine::events::spool_event;
@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tiebeam_core::node_audit_events::{CLOCK_SLACK_US, NodeObservedClusterEvent};
+use tiebeam_history::timeline::Problem;
 use tiebeam_proto::time::Time;
 
 /// The normal interval between checks for events. The shorter `POLL_SOON` applies while this node
@@ -25,6 +26,8 @@ const TOUCH_EVERY: Duration = Duration::from_secs(5);
 const PROBLEM_AFTER: Duration = Duration::from_secs(10);
 /// A problem counts as solved once it has been absent for this long.
 const SOLVED_AFTER: Duration = Duration::from_secs(60);
+/// One dead node can hurt every database. Further subjects are reported when these are solved.
+const SUBJECTS_MAX: usize = 20;
 
 /// Polls for events until the node stops.
 pub async fn run_event_detection(engine: Arc<Engine>) {
@@ -54,11 +57,13 @@ pub async fn run_event_detection(engine: Arc<Engine>) {
         }
         // Skip the problem `silent` (unresponsive members), because separate events report those
         // members. Only the master reports cluster-wide problems.
-        let is_own = |one: &NodeHealthProblem| {
-            one.key != "silent" && (engine.is_master() || !one.is_cluster_wide)
-        };
-        let current = collect_health_problems(&engine).into_iter().filter(is_own);
-        for event in tracker.detect_problem_events(Instant::now(), current.collect()) {
+        let mut current = health::local_problems(&engine);
+        if engine.is_master() {
+            current.extend(
+                health::cluster_problems(&engine).into_iter().filter(|it| it.key != "silent"),
+            );
+        }
+        for event in tracker.detect_problem_events(Instant::now(), current) {
             spool_event(
                 &engine,
                 NodeObservedClusterEvent { node: Some(engine.identity.node_id), ..event },
@@ -106,9 +111,9 @@ struct TrackedHealthProblem {
     is_reported: bool,
 }
 
-/// Tracks this node's problems by key, because their text may change while they last.
+/// Tracks this node's problems by key and subject, because their text may change while they last.
 #[derive(Default)]
-struct HealthProblemTracker(BTreeMap<&'static str, TrackedHealthProblem>);
+struct HealthProblemTracker(BTreeMap<(&'static str, Option<String>), TrackedHealthProblem>);
 
 impl HealthProblemTracker {
     /// Compares the current problems with the tracked problems, and returns the `problem` and
@@ -116,7 +121,7 @@ impl HealthProblemTracker {
     fn detect_problem_events(
         &mut self,
         now: Instant,
-        problems: Vec<NodeHealthProblem>,
+        problems: Vec<Problem>,
     ) -> Vec<NodeObservedClusterEvent> {
         let mut events = Vec::new();
         let mut emit = |event: &str, key: &str, text: &str| {
@@ -133,21 +138,28 @@ impl HealthProblemTracker {
                 ..NodeObservedClusterEvent::default()
             });
         };
-        for NodeHealthProblem { key, text, .. } in problems {
+        let mut reported: BTreeMap<&str, usize> = BTreeMap::new();
+        for ((key, _), problem) in &self.0 {
+            *reported.entry(*key).or_default() += usize::from(problem.is_reported);
+        }
+        for Problem { key, text, subject, .. } in problems {
+            let count = reported.entry(key).or_default();
             let new = TrackedHealthProblem {
                 since: now,
                 last_present: now,
                 text: text.clone(),
                 is_reported: false,
             };
-            let trouble = self.0.entry(key).or_insert(new);
+            let trouble = self.0.entry((key, subject.map(|it| it.to_string()))).or_insert(new);
             (trouble.last_present, trouble.text) = (now, text);
-            if !trouble.is_reported && now - trouble.since >= PROBLEM_AFTER {
+            if !trouble.is_reported && now - trouble.since >= PROBLEM_AFTER && *count < SUBJECTS_MAX
+            {
+                *count += 1;
                 trouble.is_reported = true;
                 emit("problem", key, &trouble.text);
             }
         }
-        self.0.retain(|key, trouble| {
+        self.0.retain(|(key, _), trouble| {
             // If no `problem` event was recorded for a problem, forget the problem as soon as it
             // disappears, without waiting for `SOLVED_AFTER`.
             let is_over = now > trouble.last_present
@@ -166,15 +178,31 @@ mod tests {
     use super::*;
 
     #[test]
+    fn each_subject_of_a_key_gets_its_events_up_to_the_limit() {
+        let mut tracker = HealthProblemTracker::default();
+        let begin = Instant::now();
+        let mut poll = |seconds: u64, names: std::ops::Range<usize>| {
+            let kind = &tiebeam_history::timeline::kinds::DATABASE;
+            let problems =
+                names.map(|name| Problem::new("database", name.to_string()).about(kind, name));
+            let events = tracker
+                .detect_problem_events(begin + Duration::from_secs(seconds), problems.collect());
+            Vec::from_iter(
+                events.into_iter().map(|it| format!("{} {}", it.event, it.text.unwrap())),
+            )
+        };
+        poll(0, 0..25);
+        assert_eq!(poll(10, 0..25).len(), SUBJECTS_MAX);
+        assert_eq!(poll(70, 1..25), ["solved 0"]);
+        assert_eq!(poll(71, 1..25), ["problem 20"]);
+    }
+
+    #[test]
     fn a_lasting_problem_is_reported_and_later_solved() {
         let mut troubles = HealthProblemTracker::default();
         let begin = Instant::now();
         let mut poll = |seconds: u64, text: &[&str]| -> Vec<String> {
-            let problem = |text: &&str| NodeHealthProblem {
-                key: "disk",
-                text: (*text).to_owned(),
-                is_cluster_wide: false,
-            };
+            let problem = |text: &&str| Problem::new("disk", (*text).to_owned());
             let now = begin + Duration::from_secs(seconds);
             let events = troubles.detect_problem_events(now, text.iter().map(problem).collect());
             events.into_iter().map(|one| format!("{} {}", one.event, one.text.unwrap())).collect()

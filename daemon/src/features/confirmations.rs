@@ -10,6 +10,7 @@ use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_core::access::credential_expiry::Now;
 use tiebeam_history::cause::Trigger;
+use tiebeam_history::timeline::{Problem, kinds};
 use tiebeam_jobs::framework::environment::TaskKind;
 use tiebeam_jobs::templates::due_rollouts::AutoRolloutTemplateCache;
 
@@ -57,7 +58,11 @@ impl Feature for Confirmations {
         for job in engine.background_task_errors.errors_of_kind(TaskKind::Revert).keys() {
             let remedy =
                 "`tiebeam history` has the reason; remove the cause, or confirm the change";
-            add("revert", format!("the revert of job {job} has failed and is retried: {remedy}"));
+            add(Problem::new(
+                "revert",
+                format!("the revert of job {job} has failed and is retried: {remedy}"),
+            )
+            .about(&kinds::JOB, job));
         }
     }
 

@@ -18,6 +18,7 @@ use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_core::State;
 use tiebeam_history::cause::Trigger;
+use tiebeam_history::timeline::Problem;
 use tiebeam_jobs::framework::environment::TaskKind;
 use tiebeam_proto::time::Time;
 
@@ -35,8 +36,7 @@ pub const ALL: &[&dyn Feature] = &[
 
 /// A named loop that runs until the node stops.
 pub type Task = (&'static str, BoxFuture<'static, ()>);
-/// Takes a problem's stable key and its text. Every user can read that text.
-pub type AddProblem<'a> = &'a mut dyn FnMut(&'static str, String);
+pub type AddProblem<'a> = &'a mut dyn FnMut(Problem);
 /// Lists the jobs that are due now, and may keep a cache. The time is `None` while the master's
 /// clock is suspect.
 pub type DueJobs = Box<dyn FnMut(&Engine, &State, Option<Time>) -> Vec<DueJob> + Send>;

@@ -4,6 +4,7 @@ use super::{AddProblem, Feature};
 use crate::engine::Engine;
 use crate::engine::gauges::Gauges;
 use tiebeam_core::State;
+use tiebeam_history::timeline::Problem;
 use tiebeam_jobs::framework::environment::TaskKind;
 use tiebeam_proto::phrases::RESTORE;
 
@@ -12,29 +13,29 @@ pub struct Schedules;
 impl Feature for Schedules {
     fn problems(&self, engine: &Engine, state: &State, add: AddProblem<'_>) {
         for why in engine.background_task_errors.errors_of_kind(TaskKind::TimeZone).values() {
-            add("time_zone", format!("{why}: install tzdata"));
+            add(Problem::new("time_zone", format!("{why}: install tzdata")));
         }
         // Report only a count. Every user can read the health problems, so they must not reveal the
         // names of schedules.
         match state.failing_schedule_count() {
             0 => {}
-            1 => add(
+            1 => add(Problem::new(
                 "schedule",
                 "the last run of a schedule did not end ok: see schedule_list".into(),
-            ),
+            )),
             count => {
-                add(
+                add(Problem::new(
                     "schedule",
                     format!("the last runs of {count} schedules did not end ok: see schedule_list"),
-                );
+                ));
             }
         }
         if let count @ 1.. = state.recovery.paused_schedules.len() {
             let remedy = "See schedule_list, and run schedule_resume or schedule_pause for each";
-            add(
+            add(Problem::new(
                 "schedule_paused",
                 format!("schedules that a {RESTORE} has paused: {count}. {remedy}"),
-            );
+            ));
         }
     }
 

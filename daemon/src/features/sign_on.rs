@@ -7,6 +7,7 @@ use crate::engine::Engine;
 use crate::engine::gauges::Gauges;
 use crate::engine::sign_on::Fault;
 use tiebeam_core::State;
+use tiebeam_history::timeline::Problem;
 use tiebeam_jobs::shared::sign_on::{STOPPED_WORK, Source, stopped_work};
 
 pub struct SignOn;
@@ -14,7 +15,7 @@ pub struct SignOn;
 impl Feature for SignOn {
     fn problems(&self, _: &Engine, state: &State, add: AddProblem<'_>) {
         if !stopped_work(state).is_empty() {
-            add("sign_on", STOPPED_WORK.to_owned());
+            add(Problem::new("sign_on", STOPPED_WORK.to_owned()));
         }
     }
 
@@ -43,7 +44,7 @@ impl Feature for SignOn {
                 Fault::Sync => "a user cannot be updated from the LDAP directory: see the log",
                 Fault::Provider => "the OIDC provider has failed at the last login: see the log",
             };
-            add(fault.source().name(), text.to_owned());
+            add(Problem::new(fault.source().name(), text.to_owned()));
         }
     }
 

@@ -330,7 +330,7 @@ impl NodeHealthReporter for ClientRpcService {
         // Jobs leave a node out until the master has noted the end of its join.
         let is_joining = state.members.get(&engine.identity.node_id).is_some_and(|it| it.joining);
         let ready = is_current && !is_joining && !engine.stop.is_cancelled();
-        let health = crate::background::health::health_report(engine);
+        let problems = crate::background::health::problems(engine).into_iter();
         let about = json!({
             "ready": ready,
             "master": engine.is_master(),
@@ -338,7 +338,7 @@ impl NodeHealthReporter for ClientRpcService {
             "history_whole": is_complete,
             "applied": state.applied,
             "revision": state.revision,
-            "problems": health["problems"],
+            "problems": Vec::from_iter(problems.map(|problem| problem.text)),
         });
         (ready, about)
     }

@@ -61,9 +61,9 @@ fn describe_full_outage(outages: &[Outage], names: &Names) -> Option<String> {
 
 /// Describes the reported problems that are still unresolved.
 fn describe_open_problems(placed: &[Placed], names: &Names) -> Vec<String> {
-    let mut open: BTreeMap<(Option<u32>, Option<&str>), &Placed> = BTreeMap::new();
+    let mut open: BTreeMap<(Option<u32>, _), &Placed> = BTreeMap::new();
     for one in placed {
-        let key = (one.seen.node, one.seen.reason.as_deref());
+        let key = (one.seen.node, (one.seen.reason.as_deref(), one.seen.problem_subject()));
         match one.seen.event.as_deref() {
             Some("problem") => drop(open.insert(key, one)),
             Some("solved") => drop(open.remove(&key)),

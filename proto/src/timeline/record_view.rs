@@ -191,6 +191,23 @@ impl Seen {
         self.event.as_deref() == Some(event)
     }
 
+    /// The kind and the name of the thing that a `problem` or `solved` event is about.
+    pub fn problem_subject(&self) -> Option<(&'static str, &str)> {
+        if !self.is("problem") && !self.is("solved") {
+            return None;
+        }
+        let (kind, before_name) = match self.reason.as_deref()? {
+            "rollout" | "rollout_held" | "drift" => ("template", "the template "),
+            "database" => ("database", "database "),
+            "feed" => ("feed", "the feed "),
+            "late" | "disk_of_a_member" => ("node", "node "),
+            "revert" => ("job", "job "),
+            _ => return None,
+        };
+        let (_, rest) = self.text.as_deref()?.split_once(before_name)?;
+        Some((kind, rest.split(' ').next()?.trim_end_matches(':')))
+    }
+
     /// The microseconds by which the master's clock was set forward, if this is a clock step event.
     pub fn clock_step_us(&self) -> Option<i64> {
         self.reason.as_deref().filter(|_| self.is("clock_step"))?.parse().ok()

@@ -322,10 +322,6 @@ impl stub::StubCluster for SimWorld {
         MemberLiveness::Online
     }
 
-    fn health(&self) -> Value {
-        json!({"ok": true})
-    }
-
     async fn wait_for_config_published(&self, _node: u32, _revision: u64, _timeout_s: u64) -> bool {
         true
     }

@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_core::unconfirmed_changes::UnconfirmedChange;
+use tiebeam_history::timeline::Problem;
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -75,14 +76,14 @@ async fn cluster_info(run: Run) -> Result<Value, JobError> {
 
 /// Everybody can read a node's problems, so only this job names stopped schedules and permits.
 fn health(run: &Run) -> Value {
-    let mut health = run.cluster().health();
+    let mut problems = run.cluster().problems();
     if run.state().can_see_all_jobs(run.caller())
-        && let Some(problems) = health.get_mut("problems").and_then(Value::as_array_mut)
-        && let Some(at) = problems.iter().position(|text| text == sign_on::STOPPED_WORK)
+        && let Some(at) = problems.iter().position(|problem| problem.key == "sign_on")
     {
-        problems.splice(at..=at, sign_on::stopped_work(&run.state()).into_iter().map(Value::from));
+        let named = sign_on::stopped_work(&run.state()).into_iter();
+        problems.splice(at..=at, named.map(|text| Problem::new("sign_on", text)));
     }
-    health
+    Problem::report(&problems)
 }
 
 /// The config changes that were made with `confirm_within_s` and still await confirmation. Only

@@ -31,6 +31,7 @@ use tiebeam_databases::node_requests::NodeRequest;
 use tiebeam_devices::firmware::image_store_protocol::FirmwareImageStoreRequest;
 use tiebeam_devices::probe_action_request::PreparedDeviceRequest;
 use tiebeam_devices::probe_protocol::{DevicePollRequest, DevicePollResult};
+use tiebeam_history::timeline::Problem;
 use tiebeam_jinja::Dialect;
 use tiebeam_proto::checkpoint::SignedCheckpoint;
 use tiebeam_proto::plugin::{PluginManifest, PluginResultFile};
@@ -477,8 +478,8 @@ pub trait Cluster: Send + Sync {
     fn survivable_losses(&self) -> usize;
     /// When a node booted, if known, as RFC 3339.
     fn node_boot_time(&self, node: u32) -> Option<String>;
-    /// Health of the cluster as this node sees it: `{"ok": bool, …}`.
-    fn health(&self) -> Value;
+    /// The problems of the cluster, as this node sees them.
+    fn problems(&self) -> Vec<Problem>;
     /// Waits until `node` has written config revision `revision` or a later one to its
     /// `cluster.yaml`. Returns false after `timeout_s`.
     async fn wait_for_config_published(&self, node: u32, revision: u64, timeout_s: u64) -> bool;

@@ -2,27 +2,18 @@
 
 use crate::Run;
 use crate::framework::environment::TaskKind;
-use crate::shared::node_facts;
 use crate::shared::template_changes::input_digests;
 use tiebeam_core::templates::{Template, all_templates, find_template};
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_history::timeline::{Subject, kinds};
 use tiebeam_proto::phrases::PROBLEM_NOW;
 
-pub(super) fn problems(run: &Run) -> Vec<String> {
-    serde_json::from_value(run.cluster().health()["problems"].take()).unwrap_or_default()
-}
-
 /// Leaves out the problems that the sentences on the subject's state have `told`.
 pub(super) fn describe(run: &Run, subject: &Subject, told: &[String]) -> Vec<String> {
     let state = run.state();
     let name = subject.name.as_str();
-    let mut problems = problems(run);
-    // A node's other problems are in its own events. Only the master knows that it is late.
-    problems.retain(|text| match *subject.kind == kinds::NODE {
-        true => name.parse().is_ok_and(|node| *text == node_facts::late_problem(node)),
-        false => subject.is_named_in(text),
-    });
+    let own = run.cluster().problems().into_iter().filter(|problem| problem.is_about(subject));
+    let mut problems = Vec::from_iter(own.map(|problem| problem.text));
     problems.retain(|text| {
         let detail = text.split_once(": ").map_or(&**text, |(_, detail)| detail);
         !told.iter().any(|sentence| sentence.contains(detail))
@@ -33,6 +24,10 @@ pub(super) fn describe(run: &Run, subject: &Subject, told: &[String]) -> Vec<Str
             let error = run.cluster().last_background_task_error(TaskKind::Feed, name);
             problems
                 .extend(error.map(|why| format!("{name} cannot deliver to its receiver: {why}")));
+        }
+        "device" => {
+            let error = run.cluster().last_background_task_error(TaskKind::DeviceReturn, name);
+            problems.extend(error.map(|why| format!("not back in service after an update: {why}")));
         }
         "template" if problems.is_empty() => {
             let template = find_template(&state.config, name);

@@ -14,9 +14,8 @@ use tiebeam_history::timeline::source::{
     HistoryScanCoverage, JobWaitReason, RecordVisitor, TimelineError, TimelineLiveStateSource,
     TimelineScanFilter, TimelineSource,
 };
-use tiebeam_history::timeline::{HistoryTimelineSubject, Subject};
+use tiebeam_history::timeline::{HistoryTimelineSubject, Problem, Subject};
 use tiebeam_proto::canonical;
-use tiebeam_proto::phrases::NO_MASTER;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::{Seen, rows};
 
@@ -193,7 +192,7 @@ impl TimelineLiveStateSource for JobHistoryTimelineSource<'_> {
     }
 
     fn has_master(&self) -> bool {
-        !live_condition::problems(self.run).iter().any(|text| text.starts_with(NO_MASTER))
+        self.run.cluster().problems().iter().all(|problem| problem.key != Problem::NO_MASTER)
     }
 
     fn describe_last_device_action(&self, device: &str) -> String {

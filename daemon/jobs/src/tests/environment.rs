@@ -24,6 +24,7 @@ use tiebeam_devices::check::FailureKind;
 use tiebeam_devices::probe_protocol::{
     DeviceCheckReport, DevicePollRequest, DevicePollResult, DeviceProbeOperation,
 };
+use tiebeam_history::timeline::Problem;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::{CommandRecord, JobRecord};
 use tiebeam_proto::time::Time;
@@ -331,8 +332,8 @@ impl stub::StubCluster for FakeJobEnvironment {
         (node == 11).then(|| "2026-11-20T04:05:06.000000Z".to_owned())
     }
 
-    fn health(&self) -> Value {
-        json!({"ok": true})
+    fn problems(&self) -> Vec<Problem> {
+        Vec::new()
     }
 
     async fn wait_for_config_published(&self, node: u32, _: u64, _: u64) -> bool {

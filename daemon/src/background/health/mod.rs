@@ -20,6 +20,7 @@ use tiebeam_core::State;
 use tiebeam_core::config::size_limit;
 use tiebeam_core::membership::RaftId;
 use tiebeam_core::replicated_state::{HistoryChainEnds, HistoryDigestChainHead, Member};
+use tiebeam_history::timeline::{Problem, kinds};
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::shared::node_facts::{NodeFacts, late_problem};
 use tiebeam_proto::chain::to_text as text_of;
@@ -108,38 +109,29 @@ fn removed_from_cluster_problem(engine: &Engine) -> Option<String> {
     }
 }
 
-/// A health problem that needs an operator's attention.
-pub struct NodeHealthProblem {
-    /// A stable identifier of the problem. The problem's text may change while the problem lasts.
-    pub key: &'static str,
-    /// A human-readable description of the fault and its remedy.
-    pub text: String,
-    /// Whether the problem concerns the whole cluster and not only this node.
-    pub is_cluster_wide: bool,
-}
-
-/// The health of the cluster as this node sees it.
-pub fn health_report(engine: &Engine) -> Value {
-    let no_master = engine.cluster.online_leader().is_none();
-    let mut texts: Vec<String> = Vec::new();
-    if no_master {
-        texts.push(format!("{NO_MASTER} is known here"));
-        let state = engine.applied.state();
+/// All problems that this node knows of.
+pub fn problems(engine: &Engine) -> Vec<Problem> {
+    let state = engine.applied.state();
+    let mut problems = Vec::new();
+    if engine.cluster.online_leader().is_none() {
         let broken = || links::problem(&state, &links::one_way_links(engine, &state));
         let silent = || silent_voters_problem(engine, &state);
-        texts.extend(removed_from_cluster_problem(engine).or_else(broken).or_else(silent));
+        let cause = removed_from_cluster_problem(engine).or_else(broken).or_else(silent);
+        let texts = [format!("{NO_MASTER} is known here")].into_iter().chain(cause);
+        problems.extend(texts.map(|text| Problem::new(Problem::NO_MASTER, text)));
     }
-    texts.extend(collect_health_problems(engine).into_iter().map(|problem| problem.text));
-    texts.extend(engine.cluster.clocks.warnings(&engine.applied.state()));
-    json!({"ok": texts.is_empty(), "problems": texts})
+    problems.extend(local_problems(engine));
+    problems.extend(cluster_problems(engine));
+    let clocks = engine.cluster.clocks.warnings(&state).into_iter();
+    problems.extend(clocks.map(|text| Problem::new("clock", text)));
+    problems
 }
 
-/// Collects the health problems that this node knows of. A missing master and suspect clocks are
-/// not included.
-pub fn collect_health_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
+/// The problems of the whole cluster, apart from a missing master and suspect clocks.
+pub fn cluster_problems(engine: &Engine) -> Vec<Problem> {
     let state = engine.applied.state();
-    let mut problems = local_problems(engine);
-    let mut add = |key, text| problems.push(NodeHealthProblem { key, text, is_cluster_wide: true });
+    let mut problems = Vec::new();
+    let mut add = |problem: Problem| problems.push(problem);
     if engine.is_master() {
         let mut broken = links::one_way_links(engine, &state);
         let answers = |raft_id| {
@@ -147,106 +139,125 @@ pub fn collect_health_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
             engine.cluster.is_reachable(raft_id)
                 || broken.iter().any(|link| link.from == node || link.to == node)
         };
-        offline_members_problem(&state, answers).into_iter().for_each(|text| add("silent", text));
-        broken.extend(links::broken_links_of_others(engine, &state));
-        links::problem(&state, &broken).into_iter().for_each(|text| add("unreachable", text));
-        stalled_disk_problems(engine, &state)
+        offline_members_problem(&state, answers)
             .into_iter()
-            .for_each(|text| add("disk_of_a_member", text));
+            .for_each(|text| add(Problem::new("silent", text)));
+        broken.extend(links::broken_links_of_others(engine, &state));
+        links::problem(&state, &broken)
+            .into_iter()
+            .for_each(|text| add(Problem::new("unreachable", text)));
+        stalled_disk_problems(engine, &state).into_iter().for_each(&mut add);
         let late = state.members.iter().filter(|(_, it)| engine.cluster.stays_late(it.raft_id));
-        late.for_each(|(node, _)| add("late", late_problem(*node)));
+        late.for_each(|(node, _)| {
+            add(Problem::new("late", late_problem(*node)).about(&kinds::NODE, node))
+        });
     }
     for feature in features::ALL {
         feature.problems(engine, &state, &mut add);
     }
-    expiry::expiry_problems(engine, &state).into_iter().for_each(|(key, text)| add(key, text));
+    expiry::expiry_problems(engine, &state)
+        .into_iter()
+        .for_each(|(key, text)| add(Problem::new(key, text)));
     let holders = state.locks_in_doubt().count();
     if holders > 0 {
-        add("locks_in_doubt", format!("{holders} jobs hold locks in doubt: see lock_list"));
+        add(Problem::new(
+            "locks_in_doubt",
+            format!("{holders} jobs hold locks in doubt: see lock_list"),
+        ));
     }
     let retention = crate::background::history_retention::history_size_warning(engine);
-    retention.into_iter().for_each(|text| add("history_size", text));
-    config_size_problem(&state).into_iter().for_each(|text| add("configuration_size", text));
+    retention.into_iter().for_each(|text| add(Problem::new("history_size", text)));
+    config_size_problem(&state)
+        .into_iter()
+        .for_each(|text| add(Problem::new("configuration_size", text)));
     let certificates =
         crate::background::certificates::served_certificate::certificate_warnings(engine);
-    certificates.into_iter().for_each(|text| add("certificate", text));
+    certificates.into_iter().for_each(|text| add(Problem::new("certificate", text)));
     problems
 }
 
 /// The problems of this node's disk, history and log.
-fn local_problems(engine: &Engine) -> Vec<NodeHealthProblem> {
+pub fn local_problems(engine: &Engine) -> Vec<Problem> {
     let mut problems = Vec::new();
-    let mut add =
-        |key, text: String| problems.push(NodeHealthProblem { key, text, is_cluster_wide: false });
+    let mut add = |problem: Problem| problems.push(problem);
     if let Some(lasts) = engine.metrics.log_stalls.active_for() {
         let text = format!(
             "the disk under the log has not answered for {} s: look at the drive, the file system \
              and what freezes it; another voter leads meanwhile, if its disk works",
             lasts.as_secs()
         );
-        add("log_stalls", text);
+        add(Problem::new("log_stalls", text));
     }
     if let Some(text) = engine.checkpoints.altered_history_problem() {
-        add("history_altered", text);
+        add(Problem::new("history_altered", text));
     }
     crash_problems(engine, &mut add);
-    engine.path_watchers.refusal_problem().into_iter().for_each(|text| add("watchers", text));
+    if let Some(text) = engine.path_watchers.refusal_problem() {
+        add(Problem::new("watchers", text));
+    }
     if engine.published.keeps_failing() {
         let text = "config/cluster.yaml cannot be written, and is out of date: see the log";
-        add("cluster_yaml", text.to_owned());
+        add(Problem::new("cluster_yaml", text.to_owned()));
     }
     if engine.space.is_exhausted() {
         let text = "the disk is full: the reserve is given back, only volatile reads go";
-        add("disk_full", text.to_owned());
+        add(Problem::new("disk_full", text.to_owned()));
     } else if !engine.space.has_enough_space() {
         let text = "the disk is nearly full: new jobs that change something are refused";
-        add("disk_full", text.to_owned());
+        add(Problem::new("disk_full", text.to_owned()));
     }
     if engine.history_thread.metrics().index_out_of_use.load(Relaxed) {
         let text = "the hot index is out of use: the newest jobs are not found here";
-        add("hot_index", text.to_owned());
+        add(Problem::new("hot_index", text.to_owned()));
     }
     if engine.metrics.snapshot_missing.time_since_failure().is_some() {
         let text = "no snapshot can be written: the log here does not get shorter";
-        add("snapshot", text.to_owned());
+        add(Problem::new("snapshot", text.to_owned()));
     }
     if crate::local::self_restart::needs_restart_after_upgrade() {
-        add(
-            "outdated",
-            "another tiebeamd is installed than the one that runs: see node_restart".to_owned(),
-        );
+        let text = "another tiebeamd is installed than the one that runs: see node_restart";
+        add(Problem::new("outdated", text.to_owned()));
     }
     if !engine.observations.last_write_succeeded() {
         let text = "what this node sees is in memory only: the file `notices` cannot be written";
-        add("notices", text.to_owned());
+        add(Problem::new("notices", text.to_owned()));
     }
     let lines = crate::background::history_retention::chain_lines_problem(engine);
-    lines.into_iter().for_each(|text| add("chain_lines", text));
-    compaction_problem(&engine.metrics.log_held_back).into_iter().for_each(|text| add("log", text));
+    lines.into_iter().for_each(|text| add(Problem::new("chain_lines", text)));
+    compaction_problem(&engine.metrics.log_held_back)
+        .into_iter()
+        .for_each(|text| add(Problem::new("log", text)));
     let state = engine.applied.state();
     let node = engine.identity.node_id;
     let settings = engine.settings.load();
     node_address_mismatch::address_mismatch_problems(&state, node, &settings)
         .into_iter()
-        .for_each(|text| add("address", text));
+        .for_each(|text| add(Problem::new("address", text)));
     for feature in features::ALL {
         feature.local_problems(engine, &mut add);
     }
     if master_succession::is_only_voter(&state, node) {
         for (from, to) in engine.history.gaps(state.chain.floor_index.max(1)) {
-            add("history_gap", format!("history: {}", describe_history_gap(from, to, true)));
+            add(Problem::new(
+                "history_gap",
+                format!("history: {}", describe_history_gap(from, to, true)),
+            ));
         }
     }
     problems
 }
 
 fn crash_problems(engine: &Engine, add: features::AddProblem<'_>) {
-    engine.crashes.crash_problem().into_iter().for_each(|text| add("crash", text));
-    engine.crashes.ended_jobs_problem().into_iter().for_each(|text| add("ended_job", text));
+    engine.crashes.crash_problem().into_iter().for_each(|text| add(Problem::new("crash", text)));
+    engine
+        .crashes
+        .ended_jobs_problem()
+        .into_iter()
+        .for_each(|text| add(Problem::new("ended_job", text)));
     if engine.is_in_safe_mode() {
         let text = "this node is in safe mode, so as the master it pauses earlier jobs, schedules \
                     and feeds: remove `safe_mode` from its settings, and reload them";
-        add("safe_mode", text.to_owned());
+        add(Problem::new("safe_mode", text.to_owned()));
     }
 }
 
@@ -286,7 +297,7 @@ fn silent_voters_problem(engine: &Engine, state: &State) -> Option<String> {
 }
 
 /// Describes each other member that has reported a stalled disk, or that applies nothing.
-fn stalled_disk_problems(engine: &Engine, state: &State) -> Vec<String> {
+fn stalled_disk_problems(engine: &Engine, state: &State) -> Vec<Problem> {
     let own = engine.identity.node_id;
     let describe = |(node, member): (&u32, &Member)| {
         if engine.cluster.member_report_in_current_term(member.raft_id)?.log_stalls {
@@ -296,7 +307,10 @@ fn stalled_disk_problems(engine: &Engine, state: &State) -> Vec<String> {
             format!("node {node} has stopped applying changes: check whether its disk is full")
         })
     };
-    state.members.iter().filter(|(node, _)| **node != own).filter_map(describe).collect()
+    let problem = |member: (&u32, &Member)| {
+        Some(Problem::new("disk_of_a_member", describe(member)?).about(&kinds::NODE, member.0))
+    };
+    state.members.iter().filter(|(node, _)| **node != own).filter_map(problem).collect()
 }
 
 /// Describes the problem if compaction has been blocked for at least `COMPACTION_WARN_AFTER`.

@@ -43,7 +43,7 @@ pub fn render_metrics(engine: &Engine) -> String {
         counter.inc_by(value);
         registry.register(name, help, counter);
     }
-    let problems = super::health_report(engine)["problems"].as_array().map_or(0, Vec::len);
+    let problems = super::problems(engine).len();
     let problems = [("problems", "Entries of `problems` on this node", problems as u64)];
     let gauges = collect_gauges(engine).into_iter();
     for (name, help, value) in gauges.chain(problems).chain(certificate_gauges(engine)) {

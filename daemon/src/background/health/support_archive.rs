@@ -18,6 +18,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use tiebeam_history::timeline::Problem;
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::framework::environment::{SupportArchiveRequest, WrittenSupportArchive};
 use tiebeam_proto::time::Time;
@@ -72,7 +73,7 @@ pub fn collect_local_files(engine: &Engine, from: Time, to: Time) -> NodeDebugFi
     });
     let files = [
         ("facts.json", pretty(json!(health::node_facts(engine, own)))),
-        ("health.json", pretty(health::health_report(engine))),
+        ("health.json", pretty(Problem::report(&health::problems(engine)))),
         ("live.json", pretty(live)),
         ("metrics.txt", prometheus_metrics::render_metrics(engine)),
         ("tiebeamd.yaml", std::fs::read_to_string(file).unwrap_or_else(|why| why.to_string())),

@@ -13,6 +13,7 @@ use crate::engine::Engine;
 use crate::engine::gauges::Gauges;
 use std::sync::Arc;
 use tiebeam_core::State;
+use tiebeam_history::timeline::Problem;
 
 pub struct Databases;
 
@@ -28,15 +29,17 @@ impl Feature for Databases {
 
     fn problems(&self, engine: &Engine, state: &State, add: AddProblem<'_>) {
         if engine.is_master() {
-            problems::cluster_problems(engine, state)
-                .into_iter()
-                .for_each(|text| add("database", text));
+            problems::cluster_problems(engine, state).into_iter().for_each(add);
         }
     }
 
     fn local_problems(&self, engine: &Engine, add: AddProblem<'_>) {
-        problems::local_problems(engine).into_iter().for_each(|text| add("volume", text));
-        certificate::problem(engine).into_iter().for_each(|text| add("database_certificate", text));
+        problems::local_problems(engine)
+            .into_iter()
+            .for_each(|text| add(Problem::new("volume", text)));
+        certificate::problem(engine)
+            .into_iter()
+            .for_each(|text| add(Problem::new("database_certificate", text)));
     }
 
     fn metrics(&self, engine: &Engine, _: &State, gauges: &mut Gauges) {

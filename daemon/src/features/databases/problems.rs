@@ -8,19 +8,23 @@ use tiebeam_core::State;
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_databases::config::{self, directories_lock_path};
 use tiebeam_databases::node_requests::DatabaseNodeSettings;
+use tiebeam_history::timeline::{Problem, kinds};
 
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The health problems of all databases. Call this only on the master, because no other node
 /// collects the statuses of all instances.
-pub(super) fn cluster_problems(engine: &Engine, state: &State) -> Vec<String> {
+pub(super) fn cluster_problems(engine: &Engine, state: &State) -> Vec<Problem> {
     let mut problems = Vec::new();
     for (name, database) in config::databases(state) {
         let lock = PathLock::write(directories_lock_path(&name));
         let is_being_created_or_deleted = state.locks_held.conflicts_with_any(&[lock]);
         if !is_being_created_or_deleted {
             let own = engine.database_health(state, database).problems(state);
-            problems.extend(own.into_iter().map(|text| format!("database {name}: {text}")));
+            problems.extend(own.into_iter().map(|text| {
+                Problem::new("database", format!("database {name}: {text}"))
+                    .about(&kinds::DATABASE, &name)
+            }));
         }
     }
     problems

@@ -11,6 +11,7 @@ use super::{AddProblem, DueJobs, Feature};
 use crate::engine::Engine;
 use crate::engine::gauges::Gauges;
 use tiebeam_core::State;
+use tiebeam_history::timeline::Problem;
 use tiebeam_jobs::framework::environment::TaskKind;
 
 pub struct Devices;
@@ -20,10 +21,10 @@ impl Feature for Devices {
         let held = engine.background_task_errors.errors_of_kind(TaskKind::DeviceReturn);
         if let Some((first, why)) = held.first_key_value() {
             let names = tiebeam_devices::hostlist::compress_names(held.keys().map(String::as_str));
-            add(
+            add(Problem::new(
                 "held",
                 format!("not back in service after an update: {names:.500}. {first}: {why}"),
-            );
+            ));
         }
     }
 

@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 use tiebeam_core::State;
 use tiebeam_core::feed_cursor::{AdvanceFeedCursorProposal, SECTION};
 use tiebeam_core::raft_proposal::Body;
+use tiebeam_history::timeline::{Problem, kinds};
 use tiebeam_jobs::feed::NotificationFeedFilter;
 use tiebeam_jobs::framework::environment::TaskKind;
 use tiebeam_proto::checkpoint::SignedCheckpoint;
@@ -227,7 +228,8 @@ impl Feature for Feeds {
 
     fn problems(&self, engine: &Engine, _: &State, add: AddProblem<'_>) {
         for (feed, why) in engine.background_task_errors.errors_of_kind(TaskKind::StuckFeed) {
-            add("feed", format!("the feed {feed} is stuck: {why}"));
+            add(Problem::new("feed", format!("the feed {feed} is stuck: {why}"))
+                .about(&kinds::FEED, feed));
         }
     }
 

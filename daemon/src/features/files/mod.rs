@@ -18,6 +18,7 @@ use crate::engine::gauges::Gauges;
 use std::io;
 use std::sync::Arc;
 use tiebeam_core::State;
+use tiebeam_history::timeline::Problem;
 use tiebeamd_store::file_store::ContentAddressedFileStore;
 
 /// Runs `work` with the file store on a blocking thread.
@@ -45,7 +46,9 @@ impl Feature for Files {
     }
 
     fn local_problems(&self, engine: &Engine, add: AddProblem<'_>) {
-        problems::local_problems(engine).into_iter().for_each(|text| add("files", text));
+        problems::local_problems(engine)
+            .into_iter()
+            .for_each(|text| add(Problem::new("files", text)));
     }
 
     fn metrics(&self, engine: &Engine, _: &State, gauges: &mut Gauges) {

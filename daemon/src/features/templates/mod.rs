@@ -21,11 +21,11 @@ impl Feature for Templates {
     }
 
     fn problems(&self, _: &Engine, state: &State, add: AddProblem<'_>) {
-        problems::rollout_problems(state).into_iter().for_each(|(key, text)| add(key, text));
+        problems::rollout_problems(state).into_iter().for_each(add);
     }
 
     fn local_problems(&self, _: &Engine, add: AddProblem<'_>) {
-        problems::template_drift_problems().into_iter().for_each(|text| add("drift", text));
+        problems::template_drift_problems().into_iter().for_each(add);
     }
 
     fn metrics(&self, _: &Engine, state: &State, gauges: &mut Gauges) {

@@ -4,18 +4,16 @@ use super::drift::drifted_files;
 use std::collections::BTreeSet;
 use tiebeam_core::State;
 use tiebeam_core::templates::rollout_lock;
+use tiebeam_history::timeline::{Problem, kinds};
 use tiebeam_jobs::templates::due_rollouts::templates_without_nodes;
 use tiebeam_proto::phrases::RESTORE;
 
-/// The problems of templates, each as a key and a text.
-pub(super) fn rollout_problems(state: &State) -> Vec<(&'static str, String)> {
+pub(super) fn rollout_problems(state: &State) -> Vec<Problem> {
     let failed = state.rollouts.iter().filter(|(_, last)| last.has_failed());
     let describe = |(name, last): (&String, &tiebeam_core::rollouts::LastTemplateRollout)| {
         let job = &last.job;
-        (
-            "rollout",
-            format!("the last rollout of the template {name} did not end ok: see job {job}"),
-        )
+        let text = format!("the last rollout of the template {name} did not end ok: see job {job}");
+        Problem::new("rollout", text).about(&kinds::TEMPLATE, name)
     };
     let mut problems = Vec::from_iter(failed.map(describe));
     let is_idle = |name: &&String| !state.has_lock_conflict(&[rollout_lock(name)]);
@@ -27,14 +25,14 @@ pub(super) fn rollout_problems(state: &State) -> Vec<(&'static str, String)> {
             "a revert of the template {name} has not ended on {nodes}. Run \
              `template_apply name: {name}` when the node is online"
         );
-        problems.push(("rollout", text));
+        problems.push(Problem::new("rollout", text).about(&kinds::TEMPLATE, name));
     }
     for name in &state.recovery.held_templates {
         let text = format!(
             "the template {name} is held after a {RESTORE} or recovery. Run \
              `template_apply name: {name}` when all its nodes have joined"
         );
-        problems.push(("rollout_held", text));
+        problems.push(Problem::new("rollout_held", text).about(&kinds::TEMPLATE, name));
     }
     for (name, last) in &state.rollouts {
         for node in last.progress.iter().flat_map(|progress| &progress.unable) {
@@ -44,23 +42,24 @@ pub(super) fn rollout_problems(state: &State) -> Vec<(&'static str, String)> {
                 state.node_name(*node),
                 last.job
             );
-            problems.push(("rollout", text));
+            problems.push(Problem::new("rollout", text).about(&kinds::TEMPLATE, name));
         }
     }
     for name in templates_without_nodes(state) {
         let text = format!("the template {name} selects no node: see node_label, or remove it");
-        problems.push(("rollout", text));
+        problems.push(Problem::new("rollout", text).about(&kinds::TEMPLATE, name));
     }
     problems
 }
 
-pub(super) fn template_drift_problems() -> Vec<String> {
+pub(super) fn template_drift_problems() -> Vec<Problem> {
     let describe = |(name, paths): (&String, &Vec<String>)| {
-        format!(
+        let text = format!(
             "not as the template {name} wrote it: {}. Take the edit back, or overwrite it by \
              `template_apply name: {name} force: true`",
             paths.join(", ")
-        )
+        );
+        Problem::new("drift", text).about(&kinds::TEMPLATE, name)
     };
     drifted_files().iter().map(describe).collect()
 }

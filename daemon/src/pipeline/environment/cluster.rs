@@ -12,6 +12,7 @@ use std::time::Duration;
 use tiebeam_core::access::user_name_reuse::Visibility;
 use tiebeam_core::job::wait::Wait;
 use tiebeam_core::membership::MemberLiveness;
+use tiebeam_history::timeline::Problem;
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::framework::environment::{
     Clock, Cluster, DaemonProcessInfo, JobEnvironment, SupportArchiveRequest, TaskKind,
@@ -63,8 +64,8 @@ impl Cluster for DaemonJobEnvironment {
         health::node_facts(&self.engine, node).booted
     }
 
-    fn health(&self) -> Value {
-        health::health_report(&self.engine)
+    fn problems(&self) -> Vec<Problem> {
+        health::problems(&self.engine)
     }
 
     async fn wait_for_config_published(&self, node: u32, revision: u64, timeout_s: u64) -> bool {

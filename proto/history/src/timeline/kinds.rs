@@ -69,7 +69,7 @@ pub static ALL: &[&Kind] = &[
     &TEMPLATE,
     &SCHEDULE,
     &Kind { keys: &["plugin_name"], aliases: Some("jobs"), ..kind("plugin", "plugins") },
-    &Kind { jobs: Some("feed_"), ..kind("feed", "feeds") },
+    &FEED,
     &BUCKET,
     &FILE,
     &Kind {
@@ -110,6 +110,7 @@ pub static ALL: &[&Kind] = &[
 
 pub static PATH: Kind = Kind { report: config_path_timeline::build, ..kind("path", "") };
 pub static JOB: Kind = Kind { report: job_timeline::build, ..kind("job", "") };
+pub static FEED: Kind = Kind { jobs: Some("feed_"), ..kind("feed", "feeds") };
 pub static SCHEMA: Kind = kind("schema", "schemas");
 pub static SETTING: Kind = kind("setting", "settings");
 pub static BUCKET: Kind =
@@ -131,7 +132,7 @@ pub static USER: Kind = Kind {
 
 pub static DEVICE: Kind = Kind {
     keys: &["device", "devices"],
-    concerns: |record, name| record.is_about_device(name),
+    concerns: |record, name| record.is_about_device(name) || is_among_held_devices(record, name),
     uses: |entry| Vec::from_iter(entry["profile"].is_null().then(|| "profiles/default".into())),
     conditions: &[("held", |hold| Some(format!("held ({})", hold["why"].as_str()?)))],
     ..kind("device", "devices")
@@ -210,6 +211,13 @@ fn accounts(entry: &Value, fields: &[&str]) -> Vec<String> {
         None => format!("users/{name}"),
     };
     fields.iter().filter_map(|field| entry[field].as_str()).map(path).collect()
+}
+
+/// One problem lists all devices that have not come back from an update.
+fn is_among_held_devices(event: &Record, name: &str) -> bool {
+    event.event.is_some()
+        && event.reason.as_deref() == Some("held")
+        && event.text.as_deref().is_some_and(|text| Subject::new(&DEVICE, name).is_named_in(text))
 }
 
 /// A member that leaves a group names it only in the old value.

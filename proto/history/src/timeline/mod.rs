@@ -14,6 +14,7 @@ mod lookup;
 mod named_timeline;
 mod node_timeline;
 mod periods;
+mod problem;
 mod query;
 mod record;
 mod resolve;
@@ -27,6 +28,7 @@ mod user_timeline;
 mod wording;
 
 pub use periods::periods;
+pub use problem::Problem;
 pub use query::{DEFAULT_LIMIT, DEFAULT_PERIOD_US, TimelineQuery};
 pub use subject::Subject;
 pub use timeline_subject::HistoryTimelineSubject;

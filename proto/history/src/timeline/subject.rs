@@ -91,13 +91,12 @@ impl Subject {
     }
 
     pub(super) fn is_concerned(&self, record: &Record) -> bool {
-        let is_problem = record.is("problem") || record.is("solved");
         (self.kind.concerns)(record, &self.name)
             || self
                 .entry()
                 .is_some_and(|it| record.changes(&it) || record.cause.uses.contains_key(&it))
             || named_by(record, self.kind).contains(&self.name)
-            || is_problem && record.text.as_deref().is_some_and(|text| self.is_named_in(text))
+            || record.problem_subject() == Some((self.kind.name, &self.name))
     }
 
     /// Whether the text of a problem names the subject. A plain word needs its kind before it.

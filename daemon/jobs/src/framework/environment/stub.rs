@@ -183,7 +183,7 @@ stub! {
     fn link_fault(&self, node: u32) -> Option<String> { None }
     fn survivable_losses(&self) -> usize { 0 }
     fn node_boot_time(&self, node: u32) -> Option<String> { None }
-    fn health(&self) -> Value { panic_not_provided("health") }
+    fn problems(&self) -> Vec<Problem> { panic_not_provided("problems") }
     fn last_background_task_error(&self, kind: TaskKind, subject: &str) -> Option<String> { None }
     fn is_caught_up(&self, node: u32) -> bool { panic_not_provided("is_caught_up") }
     async fn wait_for_config_published(&self, node: u32, revision: u64, timeout_s: u64)

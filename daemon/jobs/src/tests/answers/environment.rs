@@ -25,6 +25,7 @@ use tiebeam_databases::health::Health;
 use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest, DevicePollResult};
 use tiebeam_history::index_fields::HistoryRecordIndexFields;
 use tiebeam_history::search_filter::{HistoryFilter, HistoryRecordTypeFilter};
+use tiebeam_history::timeline::{Problem, kinds};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::time::Time;
@@ -246,8 +247,15 @@ impl stub::StubCluster for ScriptEnvironment {
         true
     }
 
-    fn health(&self) -> Value {
-        json!({"problems": Vec::from_iter(self.observed.problems.values())})
+    fn problems(&self) -> Vec<Problem> {
+        let problem = |((key, subject), text): (&(String, Option<String>), &String)| {
+            let problem = Problem::new(key.clone().leak(), text.clone());
+            let Some((kind, name)) = subject.as_ref().and_then(|it| it.split_once(':')) else {
+                return problem;
+            };
+            problem.about(kinds::ALL.iter().find(|it| it.name == kind).unwrap(), name)
+        };
+        self.observed.problems.iter().map(problem).collect()
     }
 }
 

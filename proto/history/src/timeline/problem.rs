@@ -1,0 +1,43 @@
+//! A lasting fault that needs a person.
+
+use super::kinds::Kind;
+use super::subject::Subject;
+use serde_json::{Value, json};
+
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Problem {
+    /// With the subject, it identifies the problem. The text may change while the problem lasts.
+    pub key: &'static str,
+    /// The fault and its remedy. Every user can read it.
+    pub text: String,
+    pub subject: Option<Subject>,
+}
+
+impl Problem {
+    /// The key of a node that knows no master.
+    pub const NO_MASTER: &'static str = "no_master";
+
+    pub fn new(key: &'static str, text: String) -> Problem {
+        Problem { key, text, subject: None }
+    }
+
+    /// An event stores only the key and the text, so the text must have `KIND NAME`, and the key
+    /// needs its row in `Seen::problem_subject`.
+    #[must_use]
+    pub fn about(self, kind: &'static Kind, name: impl ToString) -> Problem {
+        Problem { subject: Some(Subject::new(kind, name)), ..self }
+    }
+
+    pub fn is_about(&self, subject: &Subject) -> bool {
+        self.subject
+            .as_ref()
+            .is_some_and(|own| own.kind == subject.kind && own.name == subject.name)
+    }
+
+    /// The health report that callers get.
+    pub fn report(problems: &[Problem]) -> Value {
+        let texts = Vec::from_iter(problems.iter().map(|problem| &problem.text));
+        json!({"ok": texts.is_empty(), "problems": texts})
+    }
+}
