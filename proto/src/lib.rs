@@ -18,6 +18,7 @@ pub mod natural;
 pub mod nearest;
 pub mod outcome;
 pub mod params;
+pub mod path;
 pub mod pem;
 #[doc(hidden)]
 pub mod phrases;

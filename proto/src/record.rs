@@ -62,6 +62,26 @@ pub struct RequestFacts {
     pub user_agent: Option<String>,
 }
 
+impl RequestFacts {
+    /// The `protocol` of a job that the daemon has started.
+    pub const INTERNAL: &'static str = "internal";
+
+    /// Whether the daemon has started the job, and no client.
+    pub fn is_internal(&self) -> bool {
+        self.protocol == RequestFacts::INTERNAL
+    }
+
+    /// The id of a child job's parent, and the child's key within it.
+    pub fn part_of(&self) -> Option<(&str, &str)> {
+        if self.is_internal() { self.request_id.as_ref()?.split_once('/') } else { None }
+    }
+}
+
+/// The device that a lock in a record reserves for an action or for a firmware update.
+pub fn locked_device(lock: &str) -> Option<&str> {
+    lock.strip_prefix("write acts/").or_else(|| lock.strip_prefix("write firmware/devices/"))
+}
+
 /// The TLS session of a request.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TlsFacts {
@@ -477,8 +497,7 @@ impl JobRecord {
 
     /// For a child job, the id of its parent job and its key within that parent.
     pub fn part_of(&self) -> Option<(&str, &str)> {
-        let request = &self.request;
-        request.request_id.as_ref().filter(|_| request.protocol == "internal")?.split_once('/')
+        self.request.part_of()
     }
 }
 

@@ -1,6 +1,6 @@
 //! What the last `restore` or `recover` has left for an operator to finish.
 
-use crate::config::path::{is_path_prefix, path};
+use crate::config::path::path;
 use crate::config::tree::ConfigTree;
 use crate::raft_proposal::PlannedStateWrite;
 use crate::replicated_state::State;
@@ -8,6 +8,7 @@ use crate::{schedules, templates};
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tiebeam_proto::path::covers;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -71,7 +72,7 @@ impl Recovery {
             };
             if written.starts_with(schedules::SECTION) {
                 let is_open = |name: &String| {
-                    !is_path_prefix(written, path(&[schedules::SECTION, name, "paused"]).as_str())
+                    !covers(written, path(&[schedules::SECTION, name, "paused"]).as_str())
                 };
                 let paused = std::mem::take(&mut self.paused_schedules);
                 self.paused_schedules = paused.into_iter().filter(is_open).collect();

@@ -105,9 +105,7 @@ impl Job {
     /// Whether the master has started this job by itself, as a rollout.
     pub fn is_automatic_rollout(&self) -> bool {
         let record = &self.record;
-        &*record.name == JOB_NAME
-            && record.request.protocol == "internal"
-            && record.mode == Mode::Immediate
+        &*record.name == JOB_NAME && record.request.is_internal() && record.mode == Mode::Immediate
     }
 }
 

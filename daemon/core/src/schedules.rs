@@ -173,7 +173,7 @@ impl State {
         let section = self.config.get_by_segments(&[SECTION]).filter(|it| is_new(it));
         for (name, entry) in section.into_iter().flat_map(|it| it.children()) {
             if is_new(entry)
-                && (is_by_token || job.request.protocol != "internal")
+                && (is_by_token || !job.request.is_internal())
                 && let Some(cursor) = self.schedule_cursors.get_mut(name)
             {
                 cursor.is_by_token = is_by_token;

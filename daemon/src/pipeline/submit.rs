@@ -156,7 +156,7 @@ pub async fn start_child(
     child_options: &ChildJobOptions,
 ) -> Result<AcceptedJob, RpcError> {
     let source = format!("job {}", parent.job);
-    let protocol = "internal".to_owned();
+    let protocol = RequestFacts::INTERNAL.to_owned();
     let peer = parent.request.peer.clone();
     let facts = RequestFacts { protocol, peer, ..RequestFacts::default() };
     let submitter = JobCallOrigin {
@@ -241,7 +241,8 @@ pub(super) struct JobCallOrigin {
 
 impl JobCallOrigin {
     fn internal(user: &str, cause: &Cause) -> JobCallOrigin {
-        let mut facts = RequestFacts { protocol: "internal".to_owned(), ..RequestFacts::default() };
+        let mut facts =
+            RequestFacts { protocol: RequestFacts::INTERNAL.to_owned(), ..RequestFacts::default() };
         cause.write(&mut facts.headers);
         JobCallOrigin {
             user: user.to_owned(),

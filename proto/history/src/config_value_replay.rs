@@ -1,6 +1,7 @@
 //! Reconstructs the value at one path of the configuration from the changes in a bundle.
 
 use serde_json::{Map, Value};
+use tiebeam_proto::path::unescape;
 use tiebeam_proto::record::Change;
 use tiebeam_proto::timeline::answers::touches;
 
@@ -48,7 +49,7 @@ impl<'a> ReconstructedConfigValue<'a> {
 /// The unescaped names in a part of a path.
 fn names(path: &str) -> impl Iterator<Item = String> {
     let names = path.split('/').filter(|name| !name.is_empty());
-    names.map(|name| name.replace("~1", "/").replace("~0", "~"))
+    names.map(|name| unescape(name).into_owned())
 }
 
 /// The value as a map. Anything else is replaced by an empty one.

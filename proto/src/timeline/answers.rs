@@ -121,11 +121,7 @@ pub fn author(seen: &Seen) -> String {
 
 /// Whether a config change touches `path`, an ancestor of it or a descendant of it.
 pub fn touches(change: &Change, path: &str) -> bool {
-    let within = |inner: &str, outer: &str| {
-        let rest = inner.strip_prefix(outer);
-        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/') || outer.is_empty())
-    };
-    within(&change.path, path) || within(path, &change.path)
+    crate::path::overlap(&change.path, path)
 }
 
 /// Describes a node's last outage, the jobs that were running there when it began, and the node's

@@ -2,6 +2,7 @@
 
 use super::answers::touches;
 use super::rows::{VALUE_CHARS, ellipsize, format_value, literal, shown};
+use crate::path::unescape;
 use crate::record::{Change, ChangeOp};
 use serde_json::Value;
 
@@ -18,9 +19,7 @@ pub fn narrow_change_to_path(change: &Change, path: &str) -> Option<Change> {
     };
     let part = |value: &Option<Value>| {
         let mut names = below.trim_start_matches('/').split('/');
-        let child = |value, name: &str| {
-            Value::as_object(value)?.get(&name.replace("~1", "/").replace("~0", "~"))
-        };
+        let child = |value, name: &str| Value::as_object(value)?.get(&*unescape(name));
         names.try_fold(value.as_ref()?, child).cloned()
     };
     let old = part(&change.old);

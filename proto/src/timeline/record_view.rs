@@ -1,6 +1,6 @@
 //! A view of any kind of record, with only the fields that the timeline needs.
 
-use crate::record::Change;
+use crate::record::{Change, locked_device};
 use crate::time::Time;
 use crate::{Kind, Outcome};
 use serde::{Deserialize, Deserializer};
@@ -231,8 +231,7 @@ impl Seen {
             ["devices", name, ..] => name == device,
             _ => false,
         };
-        self.scheduling.locks.contains(&format!("write acts/{device}"))
-            || self.scheduling.locks.contains(&format!("write firmware/devices/{device}"))
+        self.scheduling.locks.iter().any(|lock| locked_device(lock) == Some(device))
             || self.change.iter().any(changes)
     }
 

@@ -7,6 +7,7 @@ use crate::JobDescription;
 use crate::cli::output::list_formats::CliOutputFormat;
 use clap::ValueEnum;
 use serde_json::Value;
+use tiebeam_proto::path::escape;
 
 const SYNONYMS: [[&str; 2]; 3] = [["add", "create"], ["remove", "delete"], ["ls", "list"]];
 /// The verbs that all mean: print this thing.
@@ -60,7 +61,7 @@ pub fn shown_entry(words: &[String]) -> Option<String> {
     let noun = shown_noun(&job)?.trim_start_matches("firmware_");
     let kinds = tiebeam_history::timeline::kinds::ALL.iter();
     let kind = kinds.filter(|kind| !kind.section.is_empty()).find(|kind| kind.name == noun)?;
-    Some(format!("{}/{}", kind.section, name.replace('~', "~0").replace('/', "~1")))
+    Some(format!("{}/{}", kind.section, escape(name)))
 }
 
 /// The jobs of a noun such as `user` or `remote volume`, also in the plural.

@@ -5,6 +5,7 @@ use super::output_settings::{OutputSettings, TextColour};
 use serde_json::Value;
 use std::fmt::Write as _;
 use std::time::Duration;
+use tiebeam_proto::path::unescape;
 use tiebeam_proto::timeline::rows::literal;
 
 /// Values up to this length stay on one line.
@@ -107,7 +108,7 @@ fn heading(change: &Value, screen: &OutputSettings) -> String {
     let path = change["path"].as_str().unwrap_or_default();
     let text = match Vec::from_iter(path.splitn(5, '/'))[..] {
         ["templates", name, "files", file, ref field @ ..] if screen.terminal => {
-            let file = file.replace("~1", "/").replace("~0", "~");
+            let file = unescape(file);
             let field = field.first().filter(|it| **it != "text").map(|it| format!("{it} of "));
             format!("{}{file} (template {name})", field.unwrap_or_default())
         }

@@ -294,7 +294,7 @@ impl State {
             inputs: None,
             request: Arc::new(RequestFacts {
                 peer: format!("offline:{}:{}", new.node, new.by),
-                protocol: "internal".to_owned(),
+                protocol: RequestFacts::INTERNAL.to_owned(),
                 ..RequestFacts::default()
             }),
             request_key: None,

@@ -7,6 +7,7 @@
 use super::path::ConfigPath;
 use super::tree::{ConfigTree, TreeError, TreeNode};
 use std::sync::Arc;
+use tiebeam_proto::path::covers;
 use tiebeam_proto::record::{Change, ChangeOp};
 use tiebeam_proto::whole_floats::changes_only_type;
 
@@ -72,11 +73,7 @@ pub fn config_before_changes(
 pub fn common_ancestor(changes: &[Change]) -> &str {
     let mut common = changes.first().map_or("", |change| change.path.as_str());
     for change in changes {
-        let is_below = |above: &str| {
-            let rest = change.path.strip_prefix(above);
-            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-        };
-        while !common.is_empty() && !is_below(common) {
+        while !covers(common, &change.path) {
             common = common.rsplit_once('/').map_or("", |(parent, _)| parent);
         }
     }

@@ -10,6 +10,7 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Bound;
+use tiebeam_proto::path::{covers, escape, unescape};
 
 /// The maximum length of a path in bytes. It allows for 32 segments of ordinary length.
 pub const PATH_BYTES_MAX: usize = 1024;
@@ -121,7 +122,7 @@ impl ConfigPath {
     /// The child `name` (unescaped) of this path.
     #[must_use]
     pub fn child(&self, name: &str) -> ConfigPath {
-        let name = escape_segment(name);
+        let name = escape(name);
         if self.0.is_empty() {
             return ConfigPath(name.into_owned());
         }
@@ -134,7 +135,7 @@ impl ConfigPath {
 
     /// The unescaped path segments, starting at the root.
     pub fn segments(&self) -> impl Iterator<Item = Cow<'_, str>> {
-        self.0.split('/').filter(|name| !name.is_empty()).map(unescape_segment)
+        self.0.split('/').filter(|name| !name.is_empty()).map(unescape)
     }
 
     /// The number of path segments.
@@ -149,7 +150,7 @@ impl ConfigPath {
 
     /// Whether `self` equals `other` or is an ancestor of `other`.
     pub fn covers(&self, other: &ConfigPath) -> bool {
-        is_path_prefix(&self.0, &other.0)
+        covers(&self.0, &other.0)
     }
 
     /// Whether one of `paths` covers this path.
@@ -198,29 +199,6 @@ pub fn path(names: &[&str]) -> ConfigPath {
         assert!(!name.is_empty(), "a path of the program's own has no empty names");
         at.child(name)
     })
-}
-
-/// Whether the path `above` equals the path `below` or is an ancestor of it.
-pub(crate) fn is_path_prefix(above: &str, below: &str) -> bool {
-    above.is_empty()
-        || below == above
-        || (below.len() > above.len()
-            && below.starts_with(above)
-            && below.as_bytes()[above.len()] == b'/')
-}
-
-fn escape_segment(name: &str) -> Cow<'_, str> {
-    match name.bytes().any(|byte| matches!(byte, b'~' | b'/')) {
-        true => name.replace('~', "~0").replace('/', "~1").into(),
-        false => name.into(),
-    }
-}
-
-fn unescape_segment(name: &str) -> Cow<'_, str> {
-    match name.contains('~') {
-        true => name.replace("~1", "/").replace("~0", "~").into(),
-        false => name.into(),
-    }
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ use serde_json::Value;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use tiebeam_proto::path::escape;
 use tiebeam_proto::record::Change;
 use tiebeam_schema::{JsonSchemaViolation, limits};
 
@@ -412,7 +413,7 @@ fn secret_schema_pointer(
     for name in place.segments().skip(covered.depth()) {
         match part["properties"].get(&*name) {
             Some(below) => {
-                let name = name.replace('~', "~0").replace('/', "~1");
+                let name = escape(&name);
                 (part, pointer) = (below, format!("{pointer}/properties/{name}"));
             }
             None => {

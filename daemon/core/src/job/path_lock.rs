@@ -4,12 +4,12 @@
 //! `LockTable` implements this rule as a table. State has tables for running and waiting
 //! jobs, and the master has another table for changes that are proposed but not yet applied.
 
-use crate::config::path::is_path_prefix;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
+use tiebeam_proto::path::overlap;
 
 /// The path prefix of service locks. It is followed by a unit and an optional node id.
 const SERVICES: &str = "services/";
@@ -60,7 +60,7 @@ impl PathLock {
     /// Whether this lock and `other` cannot be held at the same time.
     pub fn conflicts_with(&self, other: &PathLock) -> bool {
         (self.access == LockMode::Write || other.access == LockMode::Write)
-            && (is_path_prefix(&self.path, &other.path) || is_path_prefix(&other.path, &self.path))
+            && overlap(&self.path, &other.path)
     }
 
     /// The lock on a service of one node. Without `node`, it covers the service on all nodes,

@@ -75,7 +75,7 @@ pub(super) fn is_about(job: &Job, subject: &HistoryTimelineSubject) -> bool {
 fn describe_job(record: &JobRecord, verb: &str) -> String {
     let JobRecord { name, job, user, stages, .. } = record;
     let time = stages.scheduled.or(record.scheduling.not_before).or(stages.submitted);
-    let reason = record.reason.as_ref().filter(|_| record.request.protocol != "internal");
+    let reason = record.reason.as_ref().filter(|_| !record.request.is_internal());
     let reason = reason.map(|why| format!(", \"{why}\"")).unwrap_or_default();
     format!("{user}'s {name} {verb} {} (job {job}{reason}).", time.unwrap_or_default())
 }

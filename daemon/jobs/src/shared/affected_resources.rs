@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tiebeam_devices::hostlist;
 use tiebeam_proto::Outcome;
-use tiebeam_proto::record::{Change, JobRecord};
+use tiebeam_proto::record::{Change, JobRecord, locked_device};
 use tiebeam_proto::timeline::rows::ellipsize;
 
 /// Maximum number of devices that are listed as affected by a job. This limit and the following
@@ -95,9 +95,7 @@ fn plain_device_names(selectors: &str) -> BTreeSet<String> {
 
 /// The devices that the job locked, changed or reported on.
 fn devices_touched_by_job(record: &JobRecord) -> BTreeSet<String> {
-    let locked = record.scheduling.locks.iter().filter_map(|lock| {
-        lock.strip_prefix("write acts/").or_else(|| lock.strip_prefix("write firmware/devices/"))
-    });
+    let locked = record.scheduling.locks.iter().filter_map(|lock| locked_device(lock));
     let mut names = BTreeSet::from_iter(locked.map(str::to_owned));
     names.extend(record.change.iter().flat_map(changed_devices));
     let output = record.result.result_output.as_deref().unwrap_or(&Value::Null);
@@ -161,7 +159,7 @@ pub fn is_bookkeeping_job(record: &JobRecord) -> bool {
     let is_hold = ["device_claim", "device_return"].contains(&&*record.name);
     let is_backup_time = |change: &Change| change.path.ends_with("/backup_end_s");
     let notes_backup = &*record.name == "db_set" && record.change.iter().all(is_backup_time);
-    record.request.protocol == "internal"
+    record.request.is_internal()
         && record.outcome.is_none_or(|outcome| outcome == Outcome::Ok)
         && (is_hold || notes_backup)
 }
@@ -169,7 +167,7 @@ pub fn is_bookkeeping_job(record: &JobRecord) -> bool {
 /// Marks a job that nobody has started by hand. The rows of `what_happened` lack this mark, because
 /// it would shift their columns in CSV.
 pub fn mark_automatic(row: &mut Value, record: &JobRecord) {
-    if record.request.protocol == "internal" && record.request.peer.is_empty() {
+    if record.request.is_internal() && record.request.peer.is_empty() {
         row["automatic"] = json!(true);
     }
 }

@@ -475,13 +475,8 @@ impl History {
 
 /// Whether the record's config change touches `path`, an ancestor of it or a descendant of it.
 pub fn record_touches_config_path(canonical: &[u8], path: &str) -> bool {
-    let inside = |inner: &str, outer: &str| {
-        inner
-            .strip_prefix(outer)
-            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/') || outer.is_empty())
-    };
     let parsed = serde_json::from_slice::<RecordChangedPaths>(canonical);
     parsed.is_ok_and(|parsed| {
-        parsed.change.iter().any(|line| inside(&line.path, path) || inside(path, &line.path))
+        parsed.change.iter().any(|line| tiebeam_proto::path::overlap(&line.path, path))
     })
 }

@@ -6,18 +6,13 @@ use super::source::{TimelineError, TimelineScanFilter};
 use super::wording;
 use std::ops::ControlFlow::{self, Break, Continue};
 use tiebeam_proto::Kind;
+use tiebeam_proto::path::covers;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::narrow_changes_to_path;
 
 const AUTHORS_MAX: usize = 5;
 /// A field that changes every second must not make an answer read the whole history.
 const CHANGES_MAX: usize = 1000;
-
-/// Whether `inner` is `outer` or lies below it.
-pub(super) fn covers(outer: &str, inner: &str) -> bool {
-    let rest = inner.strip_prefix(outer);
-    rest.is_some_and(|rest| outer.is_empty() || rest.is_empty() || rest.starts_with('/'))
-}
 
 #[derive(Default)]
 pub(super) struct Blame {

@@ -2,7 +2,7 @@
 //! previous value.
 
 use super::answer::Answer;
-use super::blame::{Blame, covers};
+use super::blame::Blame;
 use super::query::{HistoryTimelineReport, TimelineQuery};
 use super::record::Record;
 use super::sentence::capitalise;
@@ -12,6 +12,7 @@ use super::{resolve, wording};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
+use tiebeam_proto::path::{covers, overlap};
 use tiebeam_proto::record::is_hidden_secret;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::{
@@ -211,7 +212,7 @@ fn describe_readers(
         let token = it.cause.token.as_ref().map(|name| format!(" (token {name})"));
         let read = object.strip_suffix(&token.unwrap_or_default()).unwrap_or(object);
         it.audit.as_deref() == Some("secret_read")
-            && (covers(read, path) || covers(path, read))
+            && overlap(read, path)
             && readers.insert((it.user.clone(), it.cause.token.clone()))
     };
     let filter = TimelineScanFilter { since: question.since.max(created), ..question.until_then() };
@@ -231,7 +232,7 @@ fn describe_later_attempt(
     since: Option<Time>,
 ) -> Result<(), TimelineError> {
     let question = answer.question;
-    let is_near = |other: &str| covers(other, path) || covers(path, other);
+    let is_near = |other: &str| overlap(other, path);
     let is_attempt = |it: &Record| match it.audit.as_deref() {
         Some("denied") => it.object.iter().filter_map(|it| it.split(' ').nth(1)).any(is_near),
         _ => it.is_run() && it.has_failed() && it.param("path").is_some_and(is_near),
@@ -297,7 +298,7 @@ fn describe_manual_edits(
         let paths = paths.into_iter().flat_map(|(_, paths)| paths.split(", "));
         let mut paths = paths.filter_map(|edited| question.source.parse_path(edited));
         (since..=until.unwrap_or(Time(i64::MAX))).contains(&record.at())
-            && paths.any(|edited| covers(&edited, path) || covers(path, &edited))
+            && paths.any(|edited| overlap(&edited, path))
     };
     let edits = in_order(question.newest_records(query, 1, is_about_path)?, 0);
     Ok(answers::hand_edits(&edits, &question.names))

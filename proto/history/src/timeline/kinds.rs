@@ -6,6 +6,7 @@ use super::source::TimelineError;
 use super::subject::Subject;
 use super::{config_path_timeline, job_timeline, named_timeline, node_timeline, user_timeline};
 use serde_json::Value;
+use tiebeam_proto::path::covers;
 use tiebeam_proto::timeline::Seen;
 
 /// A field of an entry, and the state that its value means, if that is worth a sentence.
@@ -242,10 +243,10 @@ fn is_about_token(record: &Record, name: &str) -> bool {
 /// Whether the job changed the bucket of `path`, or a file at or below `path`.
 pub(super) fn is_job_on_file(record: &Seen, path: &str) -> bool {
     let param = |name| record.parameters.get(name).and_then(|value| value.as_str());
-    let rest = param("path").and_then(|own| own.strip_prefix(path.trim_end_matches('/')));
+    let folder = path.trim_end_matches('/');
     match &*record.name {
         "file_put" | "file_delete" => {
-            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+            !folder.is_empty() && param("path").is_some_and(|own| covers(folder, own))
         }
         "bucket_add" | "bucket_modify" | "bucket_delete" => {
             param("bucket_name") == path.split('/').next()

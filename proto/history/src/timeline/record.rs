@@ -71,13 +71,11 @@ impl Record {
         });
         let mut cause = Cause::read(&request.headers);
         cause.token = cause.token.or(token);
-        let is_internal = request.protocol == "internal";
-        let parent = request.request_id.as_deref().and_then(|id| id.split_once('/'));
         Record {
             seen,
             cause,
-            parent: parent.filter(|_| is_internal).map(|(job, _)| job.to_owned()),
-            is_automatic: is_internal && !request.peer.starts_with("offline:"),
+            parent: request.part_of().map(|(job, _)| job.to_owned()),
+            is_automatic: request.is_internal() && !request.peer.starts_with("offline:"),
             permit: right.strip_prefix("permit ").map(str::to_owned),
             approver: result.result_plan.and_then(|plan| plan.approved_by),
             output: result.result_output,

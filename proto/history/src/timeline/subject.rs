@@ -6,6 +6,7 @@ use super::record::{Record, has_word, name_in};
 use super::source::TimelineError;
 use serde_json::{Map, Value};
 use std::fmt;
+use tiebeam_proto::path::{escape, unescape};
 use tiebeam_proto::timeline::Names;
 
 /// A job on thousands of devices must not make an answer look up each.
@@ -44,7 +45,7 @@ impl Subject {
         let key = if *self.kind == kinds::SETTING {
             self.name.replace('.', "/")
         } else {
-            self.name.replace('~', "~0").replace('/', "~1")
+            escape(&self.name).into_owned()
         };
         let section = Some(self.kind.section).filter(|it| !it.is_empty() && !key.is_empty())?;
         Some(format!("{section}/{key}"))
@@ -58,7 +59,7 @@ impl Subject {
         if *kind == kinds::SETTING {
             return Some((Subject::new(kind, rest.replace('/', ".")), Vec::new()));
         }
-        let mut names = rest.split('/').map(|it| it.replace("~1", "/").replace("~0", "~"));
+        let mut names = rest.split('/').map(|it| unescape(it).into_owned());
         Some((Subject::new(kind, names.next()?), names.collect()))
     }
 

@@ -3,6 +3,7 @@
 use super::subject::Subject;
 use serde_json::Value;
 use std::collections::BTreeSet;
+use tiebeam_proto::path::escape;
 use tiebeam_proto::record::{Change, is_hidden_secret};
 use tiebeam_proto::timeline::{Names, narrow_change_to_path, rows};
 
@@ -105,7 +106,7 @@ fn by_entry(change: &Change) -> Vec<Change> {
         !map.is_empty() && (is_section || is_way || below.starts_with("settings/"))
     });
     let Some(map) = map else { return vec![change.clone()] };
-    let path = |key: &String| format!("{below}{}", key.replace('~', "~0").replace('/', "~1"));
+    let path = |key: &String| format!("{below}{}", escape(key));
     let parts = map.keys().filter_map(|key| narrow_change_to_path(change, &path(key)));
     parts.flat_map(|part| by_entry(&part)).collect()
 }

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use tiebeam_inventory::hostlist;
 use tiebeam_proto::ErrorCode;
+use tiebeam_proto::path::{covers, escape};
 use tiebeam_proto::yaml::{Content, Node};
 
 const KEYS: &str = "cluster name settings groups users schemas values credentials programs \
@@ -66,13 +67,9 @@ fn entry_paths(section: &str, content: &Content) -> Option<Vec<String>> {
                 hostlist::split_outside_brackets(&name).flat_map(hostlist::expand).flatten();
             names.map(|name| format!("{section}/{name}")).collect()
         }
-        _ => vec![format!("{section}/{}", name.replace('~', "~0").replace('/', "~1"))],
+        _ => vec![format!("{section}/{}", escape(&name))],
     };
     Some(names.into_iter().flat_map(paths).collect())
-}
-
-fn covers(above: &str, path: &str) -> bool {
-    path.strip_prefix(above).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// Whether a change takes something away. One change has all permits of a holder.

@@ -15,6 +15,7 @@ use crate::cli::output::output_settings::print_stderr;
 use crate::cli::output::prompt;
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
+use tiebeam_proto::path::covers;
 
 /// A change that is shown to the user before it is applied.
 pub(super) struct PreviewedConfigChange<'a> {
@@ -152,8 +153,7 @@ pub(super) fn last_change_revision(
 /// otherwise `last_change`.
 fn expected_revision(diff: &Value, path: &str, last_change: Value) -> Value {
     let added = |change: &Value| {
-        let below = change["path"].as_str().and_then(|added| path.strip_prefix(added));
-        change["op"] == "add" && below.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        change["op"] == "add" && change["path"].as_str().is_some_and(|added| covers(added, path))
     };
     let absent = diff.as_array().is_some_and(|list| list.iter().any(added));
     if absent { json!(0) } else { last_change }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::limits::VALUES_PATHS_MAX;
+use tiebeam_proto::path::{escape, unescape};
 use tiebeam_proto::record::is_hidden_secret;
 
 /// Values that change all the time must still be rendered.
@@ -140,9 +141,7 @@ async fn changed(client: &Client, known: &Masked) -> Result<(), Error> {
 }
 
 fn hashes(value: &Value, pointer: &str) -> Hashes {
-    let below = |key: &str, child| {
-        hashes(child, &format!("{pointer}/{}", key.replace('~', "~0").replace('/', "~1")))
-    };
+    let below = |key: &str, child| hashes(child, &format!("{pointer}/{}", escape(key)));
     match value {
         _ if is_hidden_secret(value) => vec![(pointer.to_owned(), value.clone())],
         Value::Object(map) => map.iter().flat_map(|(key, child)| below(key, child)).collect(),
@@ -186,8 +185,8 @@ impl Secrets {
 pub(super) fn variables(node: &Value, values: &Masked) -> Value {
     let mut all = json!({"node": node});
     for (path, value) in values.iter().filter_map(|(path, it)| Some((path, it.as_ref()?))) {
-        let names = path.split('/').map(|name| name.replace("~1", "/").replace("~0", "~"));
-        *names.fold(&mut all, |parent, name| &mut parent[name]) = value.clone();
+        let names = path.split('/').map(unescape);
+        *names.fold(&mut all, |parent, name| &mut parent[&*name]) = value.clone();
     }
     all
 }
