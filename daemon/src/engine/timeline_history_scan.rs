@@ -360,7 +360,7 @@ pub fn find_previous_successful_job(
         for id in page.records.iter().filter_map(|summary| summary["job"].as_str()) {
             let record = engine.history.job_record(id)?;
             let seen = record.map(|record| Seen::read(&record.canonical));
-            if let Some(seen) = seen.filter(|seen| seen.parameters == job.parameters) {
+            if let Some(seen) = seen.filter(|seen| seen.is_earlier_success_of(job)) {
                 return Ok(Some(seen));
             }
         }

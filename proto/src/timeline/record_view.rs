@@ -235,6 +235,15 @@ impl Seen {
             || self.change.iter().any(changes)
     }
 
+    /// Whether this record shows that the call of `job` has worked before. A dry run shows that
+    /// only for another dry run.
+    pub fn is_earlier_success_of(&self, job: &Seen) -> bool {
+        self.outcome == Some(Outcome::Ok)
+            && (self.mode != "dry_run" || job.mode == "dry_run")
+            && self.at() <= job.at()
+            && (&self.name, &self.parameters) == (&job.name, &job.parameters)
+    }
+
     /// The user who cancelled the job.
     pub fn cancelled_by(&self) -> Option<&str> {
         let why = self.result.result_desc.as_deref().filter(|_| self.outcome != Some(Outcome::Ok));

@@ -18,10 +18,10 @@ use tiebeam_history::timeline::source::{
 };
 use tiebeam_history::timeline::{self, DEFAULT_PERIOD_US, Subject, TimelineQuery};
 use tiebeam_proto::record::{Change, ChangeOp};
+use tiebeam_proto::report;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::answers::touches;
 use tiebeam_proto::timeline::{Seen, rows};
-use tiebeam_proto::{Outcome, report};
 
 /// The timeline corrects a record's time only if the master's wall clock was wrong by more than
 /// this. The daemon uses the same threshold.
@@ -283,12 +283,7 @@ impl TimelineSource for SupportBundleTimelineSource<'_> {
     }
 
     fn previous_successful_job(&self, job: &Seen) -> Result<Option<Seen>, TimelineError> {
-        self.find(|other| {
-            other.outcome == Some(Outcome::Ok)
-                && other.name == job.name
-                && other.parameters == job.parameters
-                && other.at() <= job.at()
-        })
+        self.find(|other| other.is_earlier_success_of(job))
     }
 
     fn describe_value(

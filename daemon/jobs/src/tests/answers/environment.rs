@@ -26,7 +26,6 @@ use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest, Devi
 use tiebeam_history::index_fields::HistoryRecordIndexFields;
 use tiebeam_history::search_filter::{HistoryFilter, HistoryRecordTypeFilter};
 use tiebeam_history::timeline::{Problem, kinds};
-use tiebeam_proto::Outcome;
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::Seen;
@@ -215,11 +214,7 @@ impl stub::StubHistory for ScriptEnvironment {
     }
 
     fn previous_successful_job(&self, job: &Seen) -> Result<Option<Seen>, JobError> {
-        let is_earlier_success = |other: &&Seen| {
-            other.outcome == Some(Outcome::Ok)
-                && other.at() <= job.at()
-                && (&other.name, &other.parameters) == (&job.name, &job.parameters)
-        };
+        let is_earlier_success = |other: &&Seen| other.is_earlier_success_of(job);
         Ok(self.observed.records.iter().map(|it| &it.seen).rfind(is_earlier_success).cloned())
     }
 
