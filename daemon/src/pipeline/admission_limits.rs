@@ -15,7 +15,6 @@ use tiebeam_proto::{ErrorCode, Kind, RpcError};
 const SMALL_PARAMETERS_BYTES: usize = 2048;
 const FULL_DISK: &str = "the disk of this node is full";
 const NEARLY_FULL_DISK: &str = "the disk of this node is nearly full";
-const REMEDIES_FOR_A_FULL_DISK: [&str; 3] = ["bucket_delete", "file_delete", "master_change"];
 
 /// Checks the limits that apply to every recorded job.
 ///
@@ -40,7 +39,7 @@ fn check_disk_space(engine: &Engine, call: &AdmittedJobCall) -> Result<(), RpcEr
         return Err(RpcError::new(ErrorCode::TooBusy, FULL_DISK)
             .hint("make room; reads with `volatile` go on, for they leave no record"));
     }
-    let is_remedy = REMEDIES_FOR_A_FULL_DISK.contains(&call.declaration.name);
+    let is_remedy = call.declaration.runs_on_full_disk;
     if call.declaration.kind == Kind::Read || is_remedy || engine.space.has_enough_space() {
         return Ok(());
     }

@@ -53,9 +53,8 @@ pub async fn run_job_function(
     }
     // Command output is hashed with a random salt, so that it cannot be guessed from its hash after
     // it has been erased from the history. Results that quote such output need a salt too. A job
-    // that acts on nodes or devices may quote the output of its child jobs, and the job
-    // `what_happened` quotes the output of failed jobs.
-    if job.declaration.kind == tiebeam_proto::Kind::Act || job.declaration.name == "what_happened" {
+    // that acts on nodes or devices may quote the output of its child jobs.
+    if job.declaration.kind == tiebeam_proto::Kind::Act || job.declaration.quotes_output {
         plan.salt = super::command_agent::generate_output_hash_salt(engine);
     }
     plan

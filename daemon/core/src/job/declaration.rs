@@ -314,6 +314,12 @@ pub struct Declaration {
     pub targets: fn(&State, Caller<'_>, &Params) -> Result<JobTargets, RpcError>,
     /// Whether the job waits for its locks for up to a year, whatever its deadline.
     pub is_patient: bool,
+    /// Whether the job is admitted on a nearly full disk, because it is a way out of that.
+    pub runs_on_full_disk: bool,
+    /// Whether a job that is no action may quote commands' output in its result.
+    pub quotes_output: bool,
+    /// The paths that the record names as the job's dependencies. The job's caller can read them.
+    pub uses: fn(&State, &Params) -> Vec<crate::ConfigPath>,
     /// The plug-in that declares the job.
     pub plugin: Option<&'static crate::plugins::InstalledPluginJob>,
     /// The lowest feature level at which the job is available.
@@ -365,6 +371,9 @@ impl Declaration {
         has_preview: false,
         targets: |_, _, _| Ok(JobTargets::default()),
         is_patient: false,
+        runs_on_full_disk: false,
+        quotes_output: false,
+        uses: |_, _| Vec::new(),
         plugin: None,
         since_level: 1,
     };

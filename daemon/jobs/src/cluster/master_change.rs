@@ -30,6 +30,7 @@ pub(crate) static JOB: Job = Job {
         targets: |state, _, params| {
             crate::shared::node_selector::job_targets_from_nodes(state, params, Args::nids)
         },
+        runs_on_full_disk: true,
         ..Declaration::ACT
     },
     run: |run| Box::pin(master_change(run)),

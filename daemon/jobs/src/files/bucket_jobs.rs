@@ -94,6 +94,7 @@ pub(crate) static DELETE: Job = Job {
             cannot be brought back.",
         params: DeleteArgs::PARAMS,
         examples: &[r#"{"bucket_name": "models"}"#],
+        runs_on_full_disk: true,
         ..DECLARATION
     },
     run: |run| Box::pin(async move { delete_bucket(&run) }),

@@ -22,6 +22,7 @@ pub(crate) static JOB: Job = Job {
         description: "If there is no such file, the job ends ok with a warning. A deleted file \
             cannot be brought back.",
         params: Args::PARAMS,
+        runs_on_full_disk: true,
         ..shared_params::MODIFY_FILE
     },
     run: |run| {

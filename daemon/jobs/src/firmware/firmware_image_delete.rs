@@ -25,6 +25,7 @@ pub(crate) static JOB: Job = Job {
         examples: &[r#"{"image": "r750-bios-1.13.2"}"#],
         locks: |_, _| vec![PathLock::write("firmware/images")],
         state_check: |state, _, params| image_and_plan_lookup::find_image(state, params).map(drop),
+        runs_on_full_disk: true,
         ..shared_job_params::MODIFY
     },
     run: |run| Box::pin(firmware_image_delete(run)),

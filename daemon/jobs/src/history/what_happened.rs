@@ -54,6 +54,7 @@ pub(crate) static JOB: Job = Job {
         examples: &["{}", r#"{"about": "app/web", "since": "2026-12-01T00:00:00Z"}"#],
         precheck: check_params,
         since_level: feature_level::RECORDED,
+        quotes_output: true,
         ..Declaration::READ
     },
     run: |run| Box::pin(what_happened(run)),

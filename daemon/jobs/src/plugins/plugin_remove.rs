@@ -17,6 +17,7 @@ pub(crate) static JOB: Job = Job {
         description: "It is declined while a schedule runs one of its jobs. Jobs that have begun \
             go on. The archive and the values below `app` stay.",
         locks: |_, _| vec![PathLock::write(SECTION)],
+        runs_on_full_disk: true,
         ..plugin_list_and_info::READ_ONE
     },
     run: |run| Box::pin(async move { plugin_remove(&run) }),

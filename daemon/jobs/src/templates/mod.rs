@@ -6,6 +6,7 @@
 //! be repeated, so a rollout's lock is never kept in doubt.
 
 pub mod due_rollouts;
+pub mod inputs;
 mod step;
 pub(crate) mod template_apply;
 pub(crate) mod template_list;

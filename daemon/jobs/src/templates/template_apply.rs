@@ -2,6 +2,7 @@
 //! and then install them batch by batch. After a failure, the nodes that have installed new files
 //! restore their old ones.
 
+use super::inputs::template_inputs;
 use super::step::{Failure, StepResult, run_step};
 use super::{NAME, find_template_from_params, name_param};
 use crate::framework::params::params;
@@ -49,6 +50,7 @@ pub(crate) static JOB: Job = Job {
         targets,
         has_preview: true,
         since_level: super::READ.since_level,
+        uses: |state, params| template_inputs(state, Args::read(params).name),
         ..Declaration::ACT
     },
     run: |run| Box::pin(template_apply(run)),

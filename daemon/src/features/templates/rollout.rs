@@ -11,7 +11,7 @@ use tiebeam_core::State;
 use tiebeam_core::membership::MemberLiveness;
 use tiebeam_history::cause::Trigger;
 use tiebeam_jobs::templates::due_rollouts::{AutoRolloutTemplateCache, DueTemplateRollout};
-use tiebeam_jobs::uses::{template_inputs, template_nodes};
+use tiebeam_jobs::templates::inputs::{template_inputs, template_nodes};
 use tiebeam_proto::record::Change;
 use tiebeam_proto::timeline::narrow_change_to_path;
 
