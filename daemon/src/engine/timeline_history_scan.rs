@@ -35,6 +35,8 @@ const STEPS_MAX: usize = 1000;
 const UNSORTED_MAX: usize = 20_000;
 /// The maximum number of result pages that `find_previous_successful_job` reads.
 const SEARCH_PAGES_MAX: usize = 20;
+/// The time after a period in which the ends of its jobs are looked for.
+const LONGEST_JOB_US: i64 = 7 * 86_400_000_000;
 
 /// Scans the history, but only up to the newest record as of the given replicated state.
 pub struct HistoryScanner<'a> {
@@ -237,6 +239,46 @@ impl JobHistoryReader for HistoryScanner<'_> {
             }
         }
         self.scan_coverage_since(query.since)
+    }
+
+    fn scan_overlapping_jobs(
+        &self,
+        query: &TimelineScanFilter,
+        owner: Option<&Visibility>,
+        visit: RecordVisitor<'_>,
+    ) -> Result<HistoryScanCoverage, JobError> {
+        let steps = self.clock_step_events()?;
+        let user = owner.map(|owner| owner.user.as_str());
+        let mut found = Vec::new();
+        let mut coverage = HistoryScanCoverage::Complete;
+        // The index knows when a job began, but is ordered by its end.
+        let horizon = query.until.map(|until| Time(until.0.saturating_add(LONGEST_JOB_US)));
+        let ends = TimelineScanFilter { until: horizon, ..query.clone() };
+        if let Some(time) = horizon.filter(|time| *time < self.state.wall) {
+            coverage = HistoryScanCoverage::Limit { time, revision: None };
+        }
+        for span in clock_spans::split(steps, self.state.chain.index, self.off_us) {
+            let mut filter = span.history_filter(&ends);
+            filter.first_own_job = owner.map_or(0, |owner| owner.first_job);
+            let mut next = Some(span.last);
+            while let Some(last) = next {
+                let page =
+                    self.engine.history.visit_matches(&filter, user, last, &mut |index, facts| {
+                        let off_us =
+                            facts.job_id().and_then(|_| span.offset_if_in_period(query, facts));
+                        found.extend(off_us.map(|off_us| (index, off_us)));
+                        Continue(())
+                    });
+                next = page.map_err(log_history_read_error)?;
+            }
+        }
+        for (index, off_us) in found {
+            let Some(canonical) = self.record_bytes(index)? else { continue };
+            if visit(ScannedHistoryRecord { index, canonical: &canonical, off_us }).is_break() {
+                break;
+            }
+        }
+        Ok(coverage)
     }
 
     fn scan_config_changes(

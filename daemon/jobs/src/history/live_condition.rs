@@ -2,7 +2,10 @@
 
 use crate::Run;
 use crate::framework::environment::TaskKind;
+use crate::shared::approvals;
 use crate::shared::template_changes::input_digests;
+use tiebeam_core::job::call_validation::CallOptions;
+use tiebeam_core::job::declaration::{Caller, Params};
 use tiebeam_core::templates::{Template, all_templates, find_template};
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_history::timeline::{Subject, kinds};
@@ -85,6 +88,24 @@ fn unconfirmed(state: &State, path: &str) -> Vec<String> {
     changes
         .map(|it| format!("{} is reverted unless it is confirmed by {}.", it.job, it.confirm_by))
         .collect()
+}
+
+pub(super) fn needs_approval(run: &Run, user: &str, job: &str, path: Option<&str>) -> bool {
+    let state = run.state();
+    let Some(job) = crate::find_available_job(&state, job).map(|it| &it.declaration) else {
+        return false;
+    };
+    let params = Params::from_iter(path.map(|path| ("path".to_owned(), path.into())));
+    let caller = Caller { user, ..run.caller_and_time() };
+    let rights = crate::rights_with_permit_scope(&state, caller, job, &params);
+    let call = approvals::check_call(
+        &state,
+        (job, &params),
+        &CallOptions::default(),
+        user,
+        run.clock().now(),
+    );
+    call.is_err() && state.authorize(user, &rights).is_ok()
 }
 
 pub(super) fn has_lapsed(run: &Run, subject: &Subject) -> bool {

@@ -35,7 +35,7 @@ pub(super) async fn observe(run: &Run, about: &str) -> States {
     let mut states = States::new();
     if let Some(name) = named("device:", "devices") {
         let params = json!({
-            "devices": name, "checks": ["state", "power"], "max_age_s": 0,
+            "devices": name, "checks": ["state", "power", "all"], "max_age_s": 0,
             "timeout_s": PROBE_TIMEOUT_S,
         });
         let table = read(run, "device_status", params).await;
@@ -59,9 +59,12 @@ fn device(run: &Run, name: &str, row: &Value) -> Option<Vec<String>> {
     };
     let mut text = format!("{name} is {condition}, as probed at {probed}");
     // A device without ssh or a port is degraded for good, and that is no fault.
-    let has_fault = row["power"]
-        .as_str()
-        .is_some_and(|it| ["bad", "failed", "refused", "silent"].contains(&it));
+    let is_fault = |(check, cell): (&String, &Value)| {
+        // Many networks drop pings, so those count only for a device that gives no other sign.
+        let counts = check != "echo" || !["up", "partly"].contains(&word);
+        counts && ["bad", "changed", "failed", "refused", "silent"].iter().any(|it| cell == it)
+    };
+    let has_fault = row["bad"].is_u64() || row.as_object()?.iter().any(is_fault);
     let why = row["why"].as_str().filter(|_| word != "off");
     text.extend(why.filter(|_| !has_fault).map(|why| format!(" ({why})")));
     let state = run.state();

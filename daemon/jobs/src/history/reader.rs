@@ -42,6 +42,16 @@ pub trait JobHistoryReader {
         visit: RecordVisitor<'_>,
     ) -> Result<HistoryScanCoverage, JobError>;
 
+    /// Visits the jobs that overlap the period, however long after it they ended.
+    fn scan_overlapping_jobs(
+        &self,
+        query: &TimelineScanFilter,
+        owner: Option<&Visibility>,
+        visit: RecordVisitor<'_>,
+    ) -> Result<HistoryScanCoverage, JobError> {
+        self.scan_records(query, owner, visit)
+    }
+
     /// Visits the records of config changes, starting with the highest revision.
     fn scan_config_changes(
         &self,

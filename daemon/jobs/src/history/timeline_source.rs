@@ -60,6 +60,15 @@ impl TimelineSource for JobHistoryTimelineSource<'_> {
         Ok(self.history.scan_records(query, owner, visit)?)
     }
 
+    fn scan_overlapping_jobs(
+        &self,
+        query: &TimelineScanFilter,
+        visit: RecordVisitor<'_>,
+    ) -> Result<HistoryScanCoverage, TimelineError> {
+        let owner = query.own_jobs_only.then_some(&self.viewer);
+        Ok(self.history.scan_overlapping_jobs(query, owner, visit)?)
+    }
+
     fn scan_config_changes(
         &self,
         path: &str,
@@ -189,6 +198,14 @@ impl TimelineLiveStateSource for JobHistoryTimelineSource<'_> {
 
     fn has_lapsed(&self, subject: &Subject) -> bool {
         live_condition::has_lapsed(self.run, subject)
+    }
+
+    fn needs_approval(&self, user: &str, job: &str, path: Option<&str>) -> bool {
+        live_condition::needs_approval(self.run, user, job, path)
+    }
+
+    fn problems(&self) -> Vec<Problem> {
+        self.run.cluster().problems()
     }
 
     fn has_master(&self) -> bool {

@@ -47,7 +47,10 @@ fn is_free(config: &ConfigTree, job: &Declaration, user: &str, params: &Params) 
         "config_set" | "config_merge" | "config_delete" => {
             is_free_path(&ConfigPath::from_unchecked(text("path").unwrap_or_default()))
         }
-        change_paths::JOB => change_paths::Args::read(params).written().iter().all(is_free_path),
+        change_paths::JOB => {
+            let written = change_paths::Args::read(params).written();
+            !written.is_empty() && written.iter().all(is_free_path)
+        }
         name => strings(&setting(config, "free_jobs")).any(|free| free == name),
     }
 }

@@ -1,14 +1,15 @@
 //! Collects the sentences of an answer, and follows the links between records: back from a job to
 //! a person or a fault, and on to what it led to.
 
-use super::faults;
 use super::query::TimelineQuery;
 use super::record::{Record, has_word};
 use super::sentence::capitalise;
 use super::source::{TimelineError, TimelineScanFilter};
 use super::subject::{dependencies, subjects_of};
+use super::{faults, job_timeline, wording};
 use crate::cause::Trigger;
 use std::collections::BTreeSet;
+use tiebeam_proto::Kind;
 use tiebeam_proto::timeline::name_of;
 
 /// The jobs that the daemon starts because of another job.
@@ -52,13 +53,47 @@ impl<'a> Answer<'a> {
         if self.has_told(job) {
             return Ok(());
         }
-        let sentence = job.sentence(&self.question.names, "");
+        let whole = self.whole_of(job)?;
+        let mut sentence = whole.as_ref().unwrap_or(job).sentence(&self.question.names, "");
+        if let Some(whole) = &whole {
+            self.told.insert(job.id().to_owned());
+            if self.has_told(whole) {
+                return Ok(());
+            }
+            sentence += &format!(" That included {} (job {}).", job.call(), job.id());
+        }
         self.say(if lead.is_empty() {
             capitalise(&sentence)
         } else {
             format!("{lead} {sentence}")
         });
-        self.causes(job)
+        self.causes(whole.as_ref().unwrap_or(job))
+    }
+
+    /// Like `job`, with its warning. A failure is also compared with its last success.
+    pub fn run(&mut self, lead: &str, job: &Record) -> Result<(), TimelineError> {
+        if self.has_told(job) {
+            return Ok(());
+        }
+        self.job(lead, job)?;
+        let warning =
+            job.warnings.first().map(|it| wording::with_node_names(it, &self.question.names));
+        self.say_all(warning.map(|text| format!("Job {} warned: {text}.", job.id())));
+        if job.has_failed() {
+            job_timeline::compare(self, job, job_timeline::last_success(self.question, job)?)?;
+        }
+        Ok(())
+    }
+
+    /// The job that a person has started, if `job` is a step of it that went well.
+    fn whole_of(&self, job: &Record) -> Result<Option<Record>, TimelineError> {
+        let mut whole: Option<Record> = None;
+        for _ in 0..if job.is_ok() { LINKS_MAX } else { 0 } {
+            let Some(id) = &whole.as_ref().unwrap_or(job).parent else { break };
+            let Some(parent) = self.question.job(id)? else { break };
+            whole = Some(parent);
+        }
+        Ok(whole.filter(|it| job.kind == Some(Kind::Act) && !it.has_failed()))
     }
 
     /// Follows a job, which the last sentence has described, back to a person or a fault.

@@ -1,12 +1,15 @@
 //! Finds the last author of each field below a path, so that a change of one field hides no other.
 
+use super::order::{Deed, Rank};
 use super::query::TimelineQuery;
 use super::record::Record;
 use super::source::{TimelineError, TimelineScanFilter};
-use super::wording;
+use super::subject::Subject;
+use super::{kinds, wording};
 use std::ops::ControlFlow::{self, Break, Continue};
 use tiebeam_proto::Kind;
 use tiebeam_proto::path::covers;
+use tiebeam_proto::record::Change;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::narrow_changes_to_path;
 
@@ -62,6 +65,32 @@ impl TimelineQuery<'_> {
             })?;
         }
         blame.jobs.into_iter().map(|job| self.credit_parent(job)).collect()
+    }
+
+    /// The last author of each field of a subject's entry.
+    pub(super) fn authors(&self, subject: &Subject) -> Result<Vec<Deed>, TimelineError> {
+        let Some(entry) = subject.entry() else { return Ok(Vec::new()) };
+        let jobs = self.blame(&entry, None)?;
+        let is_creation = |it: &Change| it.path == entry && it.old.is_none();
+        let creator =
+            jobs.last().filter(|job| job.change.iter().any(is_creation)).map(|job| job.job.clone());
+        // The labels of a node decide which files it gets.
+        let labels = format!("{entry}/labels");
+        let is_label = |it: &Change| *subject.kind != kinds::NODE && covers(&labels, &it.path);
+        let rank = |job: &Record| {
+            if creator.as_ref() == Some(&job.job) || job.change.iter().all(is_label) {
+                Rank::SetUp
+            } else if !job.warnings.is_empty() && job.at() >= self.start_time() {
+                Rank::Effect
+            } else {
+                Rank::Change
+            }
+        };
+        Ok(jobs.into_iter().map(|job| Deed::new(rank(&job), job)).collect())
+    }
+
+    pub(super) fn action(&self, job: Record) -> Deed {
+        Deed::new(if job.at() >= self.start_time() { Rank::Effect } else { Rank::Change }, job)
     }
 
     /// A step that only writes down a change is told as the job that a person has started.

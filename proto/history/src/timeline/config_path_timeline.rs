@@ -3,12 +3,13 @@
 
 use super::answer::Answer;
 use super::blame::Blame;
+use super::order::{Deed, Facts, Rank};
 use super::query::{HistoryTimelineReport, TimelineQuery};
 use super::record::Record;
 use super::sentence::capitalise;
 use super::source::{HistoryScanCoverage, ScannedHistoryRecord, TimelineError, TimelineScanFilter};
 use super::subject::Subject;
-use super::{resolve, wording};
+use super::{kinds, resolve, user_timeline, wording};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -68,17 +69,15 @@ pub(super) fn build(
     }
     let mut answer = Answer::new(question);
     let rests_on = changes.last.as_ref().map(|last| last.at());
+    let mut facts = Facts::default();
     if question.sees_all {
-        answer.say(changes.first_answer(coverage)?);
-        if let Some(last) = &changes.last {
-            answer.causes(last)?;
-            changes.blame.jobs.iter().try_for_each(|job| answer.job("Earlier,", job))?;
-            answer.consequences(last)?;
-        }
-        answer.conditions(subject)?;
-        answer.say_all(describe_readers(question, path, changes.created)?);
-        answer.say_all(describe_manual_edits(question, path)?);
+        facts.state = Some((changes.first_answer(coverage)?, changes.last));
+        let earlier = changes.blame.jobs.into_iter();
+        facts.deeds.extend(earlier.map(|job| Deed::new(Rank::Change, job).after("Earlier,")));
+        facts.notes = describe_readers(question, path, changes.created)?;
+        facts.notes.extend(describe_manual_edits(question, path)?);
     }
+    let running_at = Some(answer.tell(Some(subject), facts)?);
     describe_later_attempt(&mut answer, path, rests_on)?;
     changes.listed.reverse();
     let rows = rows(&in_order(changes.listed, 0), &question.names);
@@ -86,6 +85,7 @@ pub(super) fn build(
         sentences: answer.sentences,
         tokens: changes.tokens,
         rests_on,
+        running_at,
         needs_counts: false,
         tally: rows.iter().collect(),
         rows,
@@ -235,7 +235,7 @@ fn describe_later_attempt(
     let is_near = |other: &str| overlap(other, path);
     let is_attempt = |it: &Record| match it.audit.as_deref() {
         Some("denied") => it.object.iter().filter_map(|it| it.split(' ').nth(1)).any(is_near),
-        _ => it.is_run() && it.has_failed() && it.param("path").is_some_and(is_near),
+        _ => it.is_run() && it.has_failed() && it.named_paths().into_iter().any(is_near),
     };
     let filter = TimelineScanFilter { since, ..question.until_then() };
     let needle = Vec::from_iter(path.split('/').take(2)).join("/");
@@ -247,7 +247,11 @@ fn describe_later_attempt(
                     attempt.at(),
                     attempt.row_text(&question.names)
                 ));
-                answer.rights(user)?;
+                if !answer.missing_approval(&attempt)? {
+                    let account = Subject::new(&kinds::USER, user);
+                    let rights = user_timeline::rights(answer, &account)?;
+                    answer.tell(Some(&account), rights)?;
+                }
             }
             _ => answer.run("Later,", &attempt)?,
         }

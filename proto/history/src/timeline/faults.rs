@@ -1,7 +1,9 @@
 //! The faults of the cluster that may explain something else: outages, times without a master,
 //! and restores.
 
+use super::order::{CAUSE_DELAY_US, Symptom};
 use super::query::TimelineQuery;
+use super::record::Record;
 use super::source::{TimelineError, TimelineScanFilter};
 use std::ops::RangeInclusive;
 use tiebeam_proto::time::Time;
@@ -46,6 +48,41 @@ pub(super) fn without_master(placed: &[Placed]) -> Vec<String> {
     }
     let newest = periods.iter().rev().take(NAMED_MAX);
     newest.map(|(to, from)| format!("There was no master from {from} to {to}.")).collect()
+}
+
+/// The last change of the master, unless the sentence on an outage tells it.
+pub(super) fn new_master(
+    question: &TimelineQuery<'_>,
+    placed: &[Placed],
+    node: Option<u32>,
+) -> Result<Option<Symptom>, TimelineError> {
+    let is_wanted = |it: &Seen| {
+        it.is("master")
+            && it.other.is_some()
+            && (node.is_none() || [it.node, it.other].contains(&node))
+    };
+    let Some(Placed { seen, time, .. }) = placed.iter().rfind(|it| is_wanted(&it.seen)) else {
+        return Ok(None);
+    };
+    let is_told = |it: &Outage| {
+        Some(it.node) == seen.other && it.heir.is_some() && it.to.is_none_or(|to| to >= *time)
+    };
+    if node != seen.node && outages(placed).iter().any(is_told) {
+        return Ok(None);
+    }
+    let [new, old] = [seen.node, seen.other].map(|it| name_of(&question.names, it.unwrap_or(0)));
+    let how = if seen.reason.as_deref() == Some("handed_over") {
+        "handed over to"
+    } else {
+        "was replaced by"
+    };
+    let ran_then = |job: &Record| {
+        job.is_ok()
+            && job.stages.submitted <= Some(seen.time)
+            && seen.time.0 <= job.at().0 + CAUSE_DELAY_US
+    };
+    let cause = question.jobs_named(["master_change"], "", 1, ran_then)?.pop();
+    Ok(Some(Symptom::Said(format!("The master {old} {how} {new} at {time}."), cause)))
 }
 
 /// Describes the faults that overlap a period. With `nodes`, only the outages of those count.

@@ -178,7 +178,7 @@ fn as_dependency_change(
     changes.extend(schemas.into_iter().filter(|schema| {
         let covered = seen.parameters.get("path").and_then(|it| it.as_str()).unwrap_or("app");
         let covered = Change { path: covered.to_owned(), ..schema.clone() };
-        job.param("path").is_some_and(|path| touches(&covered, path))
+        job.named_paths().iter().any(|path| touches(&covered, path))
     }));
     // Files and permits are outside the configuration.
     let file = seen.parameters.get("path").filter(|_| seen.name.starts_with("file_"));

@@ -4,7 +4,10 @@ use super::query::{HistoryTimelineReport, TimelineQuery};
 use super::record::{Record, name_in};
 use super::source::TimelineError;
 use super::subject::Subject;
-use super::{config_path_timeline, job_timeline, named_timeline, node_timeline, user_timeline};
+use super::{
+    config_path_timeline, file_timeline, job_timeline, named_timeline, node_timeline,
+    template_timeline, user_timeline,
+};
 use serde_json::Value;
 use tiebeam_proto::path::covers;
 use tiebeam_proto::timeline::Seen;
@@ -155,6 +158,7 @@ pub static TEMPLATE: Kind = Kind {
         let has_selector = nodes.contains(['=', ':']) || nodes.contains("\"all\"");
         reads.chain(has_selector.then(|| "nodes".to_owned())).collect()
     },
+    report: template_timeline::build,
     ..kind("template", "templates")
 };
 
@@ -170,6 +174,7 @@ pub static SCHEDULE: Kind = Kind {
 pub static FILE: Kind = Kind {
     lifecycle: &[("file_put", "uploaded"), ("file_delete", "deleted")],
     concerns: |record, path| is_job_on_file(record, path),
+    report: file_timeline::build,
     ..kind("file", "")
 };
 

@@ -1,27 +1,33 @@
 //! Answers `what_happened`: a summary of a period or a subject, and its timeline.
 //!
-//! [`kinds`] declares what can be a subject. Every answer has one form: the present state, the
-//! chain of causes, and the consequences. All of it reads through [`source::TimelineSource`].
+//! [`kinds`] declares what can be a subject. Each kind gathers facts, and `order` tells them in
+//! one order. All of it reads through [`source::TimelineSource`].
 //! `tiebeam_proto::timeline` orders the records and words the rows.
 
 mod answer;
 mod blame;
+mod cluster_timeline;
 mod config_path_timeline;
 mod faults;
+mod file_timeline;
 mod job_timeline;
 pub mod kinds;
 mod lookup;
 mod named_timeline;
 mod node_timeline;
+mod notable;
+mod order;
 mod periods;
 mod problem;
 mod query;
 mod record;
 mod resolve;
+mod running;
 mod sentence;
 pub mod source;
 mod state;
 mod subject;
+mod template_timeline;
 mod timeline_scan;
 mod timeline_subject;
 mod user_timeline;
@@ -36,12 +42,10 @@ pub use timeline_subject::HistoryTimelineSubject;
 use query::HistoryTimelineReport;
 use serde_json::{Value, json};
 use source::TimelineError;
-use tiebeam_proto::phrases::{PART_OF, PROBLEM_NOW, RESTORE};
+use tiebeam_proto::phrases::{PROBLEM_NOW, RESTORE};
 use tiebeam_proto::time::Time;
-use tiebeam_proto::timeline::outages::outages;
+use tiebeam_proto::timeline::Row;
 use tiebeam_proto::timeline::rows::RowKind;
-use tiebeam_proto::timeline::{Row, answers};
-use timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
 
 /// The tolerance for a `since` parameter that lies in the future, because the caller's clock may be
 /// ahead.
@@ -73,13 +77,15 @@ pub fn explain(
     let database = about.filter(|_| is(&kinds::DATABASE) && question.sees_database_events);
     let visible_database = database.map(|it| it.name.clone()).or(question.visible_database.clone());
     let question = &TimelineQuery { visible_database, ..question.clone() };
-    let cluster = question.source.live_cluster();
-    let live = cluster.map(|it| it.describe_unfinished(about, question.until)).unwrap_or_default();
+    let (running, running_warning) = running::describe(question, about)?;
+    let has_running = !running.is_empty();
     let mut report = match about {
         Some(subject) => (subject.kind.report)(question, subject)?,
-        None => cluster_report(question)?,
+        None => cluster_timeline::build(question)?,
     };
     let mut sentences = std::mem::take(&mut report.sentences);
+    let at = report.running_at.unwrap_or(sentences.len());
+    sentences.splice(at..at, running);
     let since = report.rests_on.map_or(report.from, |time| time.min(report.from));
     let mut restores = faults::restores(question, since)?;
     let is_held = sentences.iter().any(|it| it.starts_with(PROBLEM_NOW) && it.contains(RESTORE));
@@ -88,26 +94,24 @@ pub fn explain(
         sentences.insert(sentences.len().min(about.is_some().into()), restores.remove(0).1);
     }
     sentences.extend(restores.into_iter().map(|(_, text)| text));
-    // A job that still runs on a thing matters more than the last one that has ended.
-    let live_comes_first = about.is_some() && report.needs_counts && question.sees_all;
     // The rows of a path cover the whole history, unless the caller gives a period.
     let is_whole = is(&kinds::PATH) && question.since.is_none();
     let dated = |text: &str| if is_whole { text.to_owned() } else { question.with_period(text) };
     let lacks_master = question.lacks_master();
-    let counts = dated(&report.summary_sentence(!live.is_empty(), lacks_master));
+    let counts = dated(&report.summary_sentence(has_running, lacks_master));
     if !question.sees_all && !is(&kinds::JOB) {
-        let none = (about.is_some() && report.tally.is_empty()).then(|| dated("None concerns it."));
+        let none = (about.is_some() && report.tally.is_empty() && !has_running)
+            .then(|| dated("None concerns it."));
         sentences.insert(0, format!("You see only your own jobs. {}", none.unwrap_or(counts)));
     } else if report.needs_counts && (about.is_none() || report.tally.sentence().is_some()) {
         sentences.push(counts);
     }
-    let at = if live_comes_first { sentences.len().min(1) } else { sentences.len() };
-    sentences.splice(at..at, live);
     if lacks_master {
         sentences.push("This node knows no master now, so no job can start on it.".to_owned());
     }
     let namesakes = about.iter().flat_map(|subject| &subject.namesakes);
     sentences.extend(namesakes.map(|other| format!("There is also {other}.")));
+    sentences.extend(running_warning);
     sentences.extend(report.coverage.incompleteness_warning());
 
     let surplus = report.rows.len().saturating_sub(question.limit);
@@ -141,32 +145,4 @@ fn row_json(question: &TimelineQuery<'_>, report: &HistoryTimelineReport, row: &
         value["record"] = json!(0);
     }
     value
-}
-
-fn cluster_report(question: &TimelineQuery<'_>) -> Result<HistoryTimelineReport, TimelineError> {
-    let HistoryTimelineScanResult { placed, mut answer } = HistoryTimelineScanResult::scan_history(
-        question,
-        question.start_time(),
-        question.until,
-        |seen, canonical| {
-            let is_child = seen.reason.as_ref().is_some_and(|reason| reason.contains(PART_OF))
-                && record::Record::read(canonical).parent.is_some();
-            if is_child { TimelineRowInclusion::Shown } else { TimelineRowInclusion::Counted }
-        },
-    )?;
-    answer.sentences = answers::incidents(&placed, &question.names);
-    answer.sentences.extend(faults::without_master(&placed));
-    if question.sees_all {
-        let told = outages(&placed);
-        let mut lasting = faults::all_outages(question, None)?;
-        // A crash is dated from the node's last sign of life, which may be seconds too early.
-        lasting.retain(|it| {
-            faults::lasts(question, it)
-                && it.from <= Some(question.start_time())
-                && told.iter().all(|other| other.node != it.node)
-        });
-        answer.sentences.extend(lasting.iter().map(|it| format!("{}.", it.text(&question.names))));
-    }
-    answer.needs_counts = true;
-    Ok(answer)
 }

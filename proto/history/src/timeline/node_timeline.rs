@@ -2,6 +2,8 @@
 //! that failed on it.
 
 use super::answer::Answer;
+use super::notable::Notable;
+use super::order::{Deed, Facts, Rank, Symptom};
 use super::query::{HistoryTimelineReport, TimelineQuery};
 use super::record::{Record, has_word};
 use super::source::{HistoryScanCoverage, TimelineError, TimelineScanFilter};
@@ -23,7 +25,8 @@ pub(super) fn build(
     subject: &Subject,
 ) -> Result<HistoryTimelineReport, TimelineError> {
     let node = subject.name.parse().unwrap_or_default();
-    let names = [subject.name.clone(), name_of(&question.names, node), "all".to_owned()];
+    let names = names_of(question, node);
+    let mut notable = Notable::default();
     let entry = subject.entry().unwrap_or_default();
     let mut last_job = None;
     let mut failed = 0;
@@ -33,6 +36,9 @@ pub(super) fn build(
         if is_its_job && last_job.is_none() {
             last_job = Some(Record::read(canonical)).filter(Record::is_run);
         }
+        if involves_node(record, node) {
+            notable.add(record, canonical);
+        }
         let changes_it = record.change.iter().any(|change| touches(change, &entry));
         let count = record.commands_on(node).filter(|command| command.has_failed()).count();
         if count > 0 {
@@ -41,52 +47,76 @@ pub(super) fn build(
         }
         TimelineRowInclusion::counted_if(is_its_job || changes_it || involves_node(record, node))
     };
-    let HistoryTimelineScanResult { mut placed, mut answer } =
-        HistoryTimelineScanResult::scan_history(
-            question,
-            question.start_time(),
-            question.until,
-            listing,
-        )?;
+    let HistoryTimelineScanResult { mut placed, answer } = HistoryTimelineScanResult::scan_history(
+        question,
+        question.start_time(),
+        question.until,
+        listing,
+    )?;
     if !question.sees_all {
         return Ok(answer);
     }
     let departure = offline_event_before(question, node, Some(question.start_time()))?;
     placed.splice(0..0, departure.filter(|one| !one.seen.is("removed")));
     placed.extend(jobs_running_at_outage(question, node, &placed)?);
-    answer.sentences = describe_node_incidents(node, &placed, &question.names);
-    let mut whole = Answer::new(question);
-    let change = whole.last_change(subject)?.filter(|change| !change.is_creation);
-    if let Some(end) = change.as_ref().filter(|change| change.has_ended) {
-        whole.tell_change(subject, end)?;
+    let whole = Answer::new(question);
+    let last = whole.last_change(subject)?.filter(|change| !change.is_creation);
+    let mut facts = Facts { last, ..Facts::default() };
+    let incidents = describe_incidents(question, node, &placed, answer.coverage)?;
+    facts.symptoms.extend(incidents.into_iter().map(|text| Symptom::Said(text, None)));
+    facts.symptoms.extend(faults::new_master(question, &placed, Some(node))?);
+    let lead = format!(
+        "{} failed there {}. Most recently,",
+        wording::count(failed, "command"),
+        question.period()
+    );
+    facts.symptoms.extend(last_failed.map(|job| Symptom::Job(lead, job)));
+    if let Some(last) = &facts.last {
+        facts.deeds = question.authors(subject)?;
+        let is_offline = question.until.is_none() && question.is_offline(node);
+        facts.followed = (!is_offline).then(|| last.job.clone());
     }
-    whole.conditions(subject)?;
-    let outage = outages(&placed).into_iter().rfind(|outage| outage.node == node);
+    let is_author = |job: &Record| facts.deeds.iter().any(|it| it.job.job == job.job);
+    let last_job = last_job.filter(|job| !is_author(job));
+    facts.deeds.extend(last_job.map(|job| Deed::new(Rank::Change, job)));
+    facts.deeds.extend(notable.actions(Rank::Other));
+    whole.finish(Some(subject), facts, answer)
+}
+
+fn describe_incidents(
+    question: &TimelineQuery<'_>,
+    node: u32,
+    placed: &[Placed],
+    coverage: HistoryScanCoverage,
+) -> Result<Vec<String>, TimelineError> {
+    let mut sentences = describe_node_incidents(node, placed, &question.names);
+    let outage = outages(placed).into_iter().rfind(|outage| outage.node == node);
     let is_offline = question.until.is_none() && question.is_offline(node);
     // The record of an outage comes some seconds after its begin.
     if outage.as_ref().is_none_or(|outage| is_offline && outage.to.is_some()) {
-        let all_clear = describe_no_outage(question, node, answer.coverage);
+        let all_clear = describe_no_outage(question, node, coverage);
         let last = faults::all_outages(question, Some(node))?.pop().filter(|_| outage.is_none());
-        whole.say(match last {
-            Some(it) if faults::lasts(question, &it) => format!("{}.", it.text(&question.names)),
-            Some(it) => format!("{all_clear} Before that, {}.", it.text(&question.names)),
-            None => all_clear,
-        });
+        sentences.insert(
+            0,
+            match last {
+                Some(it) if faults::lasts(question, &it) => {
+                    format!("{}.", it.text(&question.names))
+                }
+                Some(it) => format!("{all_clear} Before that, {}.", it.text(&question.names)),
+                None => all_clear,
+            },
+        );
     }
-    whole.say_all(answer.sentences);
-    if let Some(change) = &change {
-        whole.authors(subject, &[])?;
-        if !is_offline {
-            whole.consequences(&change.job)?;
-        }
-    }
-    if let Some(job) = &last_failed {
-        let count = wording::count(failed, "command");
-        whole.job(&format!("{count} failed there {}. Most recently,", question.period()), job)?;
-    }
-    last_job.iter().try_for_each(|job| whole.job("", job))?;
-    answer.sentences = whole.sentences;
-    Ok(answer)
+    Ok(sentences)
+}
+
+fn names_of(question: &TimelineQuery<'_>, node: u32) -> [String; 3] {
+    [node.to_string(), name_of(&question.names, node), "all".to_owned()]
+}
+
+pub(super) fn is_involved(question: &TimelineQuery<'_>, subject: &Subject, job: &Seen) -> bool {
+    let node = subject.name.parse().unwrap_or_default();
+    involves_node(job, node) || is_job_on_node(job, &names_of(question, node))
 }
 
 /// Whether a job of the cluster's membership selects the node by one of these names.
@@ -135,20 +165,14 @@ fn jobs_running_at_outage(
 ) -> Result<Vec<Placed>, TimelineError> {
     let last = outages(placed).into_iter().rfind(|outage| outage.node == node);
     let Some(begin) = last.and_then(|outage| outage.from) else { return Ok(Vec::new()) };
-    let ran_then = |record: &Seen| {
+    let ran_then = |record: &Record| {
         record.commands_on(node).any(|command| {
             command.started.is_some_and(|started| started <= begin)
                 && command.ended.is_none_or(|ended| ended >= begin)
         })
     };
-    let since = Some(begin.max(question.start_time()));
-    let query = TimelineScanFilter {
-        since,
-        until: question.until,
-        node: Some(node),
-        ..TimelineScanFilter::default()
-    };
-    Ok(in_order(question.newest_records(query, RUNNING_MAX, ran_then)?, 0))
+    let (jobs, _) = question.running_at(begin, ran_then)?;
+    Ok(in_order(jobs.into_iter().take(RUNNING_MAX).map(|job| (0, job.seen)).collect(), 0))
 }
 
 fn describe_no_outage(

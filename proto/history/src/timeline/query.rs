@@ -43,6 +43,8 @@ pub struct TimelineQuery<'a> {
 
 pub(super) struct HistoryTimelineReport {
     pub sentences: Vec<String>,
+    /// The place among the sentences for those on running jobs. `None` is the end.
+    pub running_at: Option<usize>,
     pub rows: Vec<Row>,
     /// The names of API tokens, by the indexes of the records that used them.
     pub tokens: std::collections::BTreeMap<u64, String>,

@@ -5,8 +5,12 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::ops::Deref;
 use tiebeam_proto::record::RequestFacts;
+use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::{Seen, narrow_change_to_path};
 use tiebeam_proto::{Kind, Outcome};
+
+/// The items of a changed list that are looked for in an error.
+const ITEMS_MAX: usize = 100;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Record {
@@ -15,6 +19,8 @@ pub(super) struct Record {
     pub parent: Option<String>,
     /// Whether the daemon has started the job.
     pub is_automatic: bool,
+    /// When the job had its locks, and began its work.
+    pub begun: Option<Time>,
     pub permit: Option<String>,
     pub approver: Option<String>,
     pub output: Value,
@@ -26,6 +32,7 @@ pub(super) struct Record {
 struct Members {
     request: RequestFacts,
     right: String,
+    stages: StageMembers,
     result: ResultMembers,
     token: Option<String>,
     path: Option<String>,
@@ -37,6 +44,12 @@ struct ResultMembers {
     result_output: Value,
     result_warnings: Vec<String>,
     result_plan: Option<PlanMembers>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct StageMembers {
+    scheduled: Option<Time>,
 }
 
 #[derive(Deserialize)]
@@ -59,7 +72,7 @@ impl Record {
 
     /// Adds an access record's path and token to its `object`, so that its row has them.
     pub fn complete(mut seen: Seen, canonical: &[u8]) -> Record {
-        let Members { request, right, result, token, path } =
+        let Members { request, right, stages, result, token, path } =
             serde_json::from_slice(canonical).unwrap_or_default();
         if let Some(object) = &mut seen.object {
             object.extend(path.map(|path| format!(" {path}")));
@@ -76,6 +89,7 @@ impl Record {
             cause,
             parent: request.part_of().map(|(job, _)| job.to_owned()),
             is_automatic: request.is_internal() && !request.peer.starts_with("offline:"),
+            begun: stages.scheduled,
             permit: right.strip_prefix("permit ").map(str::to_owned),
             approver: result.result_plan.and_then(|plan| plan.approved_by),
             output: result.result_output,
@@ -89,6 +103,33 @@ impl Record {
 
     pub fn param(&self, name: &str) -> Option<&str> {
         self.parameters.get(name)?.as_str()
+    }
+
+    /// The paths that the call has named.
+    pub fn named_paths(&self) -> Vec<&str> {
+        let mut paths = Vec::from_iter(self.param("path"));
+        if self.name == "config_change" {
+            // Its parameters may be hidden as a secret.
+            paths.extend(self.scheduling.locks.iter().filter_map(|it| it.strip_prefix("write ")));
+        }
+        paths
+    }
+
+    pub fn start(&self) -> Time {
+        self.begun.unwrap_or(self.at())
+    }
+
+    /// A person's refused call has changed nothing, and that person has seen why.
+    pub fn is_notable_failure(&self) -> bool {
+        let has_acted = self.kind == Some(Kind::Act) && self.outcome != Some(Outcome::Declined);
+        self.is_run()
+            && self.has_failed()
+            && (has_acted || self.mode == "scheduled" || !self.cause.uses.is_empty())
+    }
+
+    /// A backup has no effect on its database.
+    pub fn is_action(&self) -> bool {
+        self.had_effect() && !self.name.starts_with("db_backup_")
     }
 
     pub fn is_ok(&self) -> bool {
@@ -140,8 +181,19 @@ impl Record {
     pub fn is_named_in(&self, error: &str) -> bool {
         self.change.iter().any(|change| {
             let name = change.path.rsplit('/').next().unwrap_or_default();
-            let value = change.value.as_ref().and_then(name_in).unwrap_or_default();
-            [name, &value].iter().any(|word| word.len() > 2 && has_word(error, word))
+            let old = change.old.as_ref().and_then(Value::as_array);
+            let mut words = vec![name.to_owned()];
+            match &change.value {
+                Some(Value::Array(items)) => {
+                    let added = items
+                        .iter()
+                        .take(ITEMS_MAX)
+                        .filter(|it| old.is_none_or(|old| !old.contains(it)));
+                    words.extend(added.filter_map(name_in));
+                }
+                value => words.extend(value.as_ref().and_then(name_in)),
+            }
+            words.iter().any(|word| word.len() > 2 && has_word(error, word))
         })
     }
 

@@ -10,6 +10,8 @@ use tiebeam_proto::timeline::{Names, Placed, name_of, rows};
 use tiebeam_proto::{Kind, Outcome};
 
 const NAMED_MAX: usize = 3;
+/// A shorter action is told with one time.
+const MOMENT_US: i64 = 2_000_000;
 /// The parameters that name what a job works on.
 const TARGETS: [&str; 6] = ["devices", "device", "db_name", "username", "path", "name"];
 /// A change alone does not show that one of these jobs has made it.
@@ -65,7 +67,10 @@ impl Record {
             deferral.filter(|_| !self.is_automatic).map(|time| format!("submitted at {time}")),
         ];
         let notes = Vec::from_iter(notes.into_iter().flatten()).join(", ");
-        format!("{} {predicate} at {} ({notes})", self.actor(), self.at())
+        let (start, end) = (self.start(), self.at());
+        let is_long = self.kind == Some(Kind::Act) && end.0.saturating_sub(start.0) >= MOMENT_US;
+        let time = if is_long { format!("from {start} to {end}") } else { format!("at {end}") };
+        format!("{} {predicate} {time} ({notes})", self.actor())
     }
 
     /// The text of the record's row.
@@ -80,9 +85,13 @@ impl Record {
         rows::row(&placed, names).map(|row| row.text).unwrap_or_default()
     }
 
-    fn call(&self) -> String {
+    pub fn call(&self) -> String {
+        let is_plain = |value: &Value| match value {
+            Value::Array(items) => items.first().is_some_and(|item| !item.is_object()),
+            _ => !value.is_object(),
+        };
         let target = TARGETS.iter().find_map(|key| self.parameters.get_key_value(*key));
-        let others = self.parameters.iter().filter(|it| Some(*it) != target && !it.1.is_object());
+        let others = self.parameters.iter().filter(|it| Some(*it) != target && is_plain(it.1));
         let others = others.map(|(key, value)| match value {
             Value::Array(words) => {
                 let words = Vec::from_iter(words.iter().take(20).map(wording::argument)).join(" ");

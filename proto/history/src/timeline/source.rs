@@ -113,6 +113,16 @@ pub trait TimelineSource {
         visit: RecordVisitor<'_>,
     ) -> Result<HistoryScanCoverage, TimelineError>;
 
+    /// Like `scan_records`, but it also finds the jobs that began by the period's end and ended
+    /// long after it.
+    fn scan_overlapping_jobs(
+        &self,
+        query: &TimelineScanFilter,
+        visit: RecordVisitor<'_>,
+    ) -> Result<HistoryScanCoverage, TimelineError> {
+        self.scan_records(query, visit)
+    }
+
     /// Visits the changes at, above or below a path, starting with the highest revision. Only the
     /// period and `own_jobs_only` of the query apply.
     fn scan_config_changes(
@@ -208,6 +218,16 @@ pub trait TimelineLiveStateSource {
     /// Whether a token or permit is no longer valid.
     fn has_lapsed(&self, _: &Subject) -> bool {
         false
+    }
+
+    /// Whether the user has the right to this call now, and needs an approval for it.
+    fn needs_approval(&self, _user: &str, _job: &str, _path: Option<&str>) -> bool {
+        false
+    }
+
+    /// The present problems.
+    fn problems(&self) -> Vec<super::Problem> {
+        Vec::new()
     }
 
     fn has_master(&self) -> bool {

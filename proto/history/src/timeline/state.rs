@@ -2,11 +2,13 @@
 
 use super::answer::Answer;
 use super::kinds;
+use super::order::{Deed, Rank, Symptom};
 use super::record::Record;
 use super::sentence::capitalise;
 use super::source::TimelineError;
 use super::subject::Subject;
 use serde_json::Value;
+use tiebeam_proto::phrases::PROBLEM_NOW;
 use tiebeam_proto::record::{Change, ChangeOp};
 use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::narrow_changes_to_path;
@@ -19,6 +21,19 @@ pub(super) struct LastChange {
     pub has_ended: bool,
     pub is_creation: bool,
     sentence: String,
+}
+
+impl LastChange {
+    pub fn to_deed(&self, rank: Rank) -> Deed {
+        Deed { sentence: Some(self.sentence.clone()), ..Deed::new(rank, self.job.clone()) }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Present {
+    /// Whether the cluster has observed the subject's state.
+    pub is_observed: bool,
+    pub problems: String,
 }
 
 /// When the token or permit that this job has made expires.
@@ -112,17 +127,6 @@ impl Answer<'_> {
         Ok(())
     }
 
-    /// Tells the upload that a file's last upload or deletion has replaced.
-    pub fn replaced_upload(&mut self, file: &Subject, last: &Record) -> Result<(), TimelineError> {
-        let then = super::TimelineQuery { until: last.stages.submitted, ..self.question.clone() };
-        let before = Answer::new(&then).last_change(file)?.filter(|it| !it.has_ended);
-        if let Some(before) = before.filter(|it| !self.has_told(&it.job)) {
-            self.say(format!("Before that, {}", before.sentence));
-            self.causes(&before.job)?;
-        }
-        Ok(())
-    }
-
     /// A token ends with its user's login, and a permit also when its issuer loses a group. Only
     /// the first such loss has ended it, and only if it had not expired by then.
     fn lost_rights(&mut self, grant: &Subject, creation: &Record) -> Result<(), TimelineError> {
@@ -149,11 +153,10 @@ impl Answer<'_> {
     }
 
     /// Says how a subject is now: by the flags in its entries, and by what only the cluster knows.
-    /// Returns whether the cluster has observed its state.
-    pub fn conditions(&mut self, subject: &Subject) -> Result<bool, TimelineError> {
+    pub fn conditions(&mut self, subject: &Subject) -> Result<Present, TimelineError> {
         let question = self.question;
         if question.until.is_some() || !question.sees_all {
-            return Ok(false);
+            return Ok(Present::default());
         }
         let cluster = question.source.live_cluster();
         let state = cluster.map(|it| it.describe_state(subject)).unwrap_or_default();
@@ -169,21 +172,9 @@ impl Answer<'_> {
             }
         }
         self.say_all(cluster.into_iter().flat_map(|it| it.describe_condition(subject)));
-        Ok(is_observed)
-    }
-
-    /// Names the last author of each field of a subject's entry. Each of the `actions`, which come
-    /// newest first, is told before the changes that are older.
-    pub fn authors(&mut self, subject: &Subject, actions: &[&Record]) -> Result<(), TimelineError> {
-        let Some(entry) = subject.entry() else { return Ok(()) };
-        let mut actions = actions.iter().peekable();
-        for change in self.question.blame(&entry, None)? {
-            while let Some(action) = actions.next_if(|it| it.at() > change.at()) {
-                self.run("", action)?;
-            }
-            self.job("", &change)?;
-        }
-        Ok(())
+        let problems =
+            self.sentences.iter().filter_map(|it| it.strip_prefix(PROBLEM_NOW)).collect();
+        Ok(Present { is_observed, problems })
     }
 
     fn flags(&mut self, subject: &Subject) -> Result<(), TimelineError> {
@@ -204,9 +195,9 @@ impl Answer<'_> {
         Ok(())
     }
 
-    pub fn no_record(&mut self, subject: &Subject) -> Result<(), TimelineError> {
+    pub fn no_record(&self, subject: &Subject) -> Result<Symptom, TimelineError> {
         let entry = subject.entry().map(|entry| self.question.value(&entry)).transpose()?;
-        self.say(match entry.flatten() {
+        let text = match entry.flatten() {
             Some(_) => format!(
                 "{} exists now. The records that were read have no change of it.",
                 self.title(subject)
@@ -214,7 +205,7 @@ impl Answer<'_> {
             None => {
                 format!("No record that was read has made or changed {subject}. Check the name.")
             }
-        });
-        Ok(())
+        };
+        Ok(Symptom::Said(text, None))
     }
 }

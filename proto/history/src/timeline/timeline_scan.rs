@@ -191,6 +191,7 @@ impl HistoryTimelineCollector<'_> {
             sentences: Vec::new(),
             tokens: self.tokens,
             rests_on: None,
+            running_at: None,
             needs_counts: false,
             rows,
             left_out: self.left_out,

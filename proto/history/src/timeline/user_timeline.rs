@@ -1,11 +1,12 @@
 //! Builds the report for a user: the account's state, rights gained and lost, refusals, and jobs.
 
 use super::answer::Answer;
-use super::kinds::{PERMIT, TOKEN, USER};
+use super::kinds::{PERMIT, TOKEN};
+use super::notable::Notable;
+use super::order::{Deed, Facts, Rank, Symptom};
 use super::query::{HistoryTimelineReport, TimelineQuery};
 use super::record::{Record, name_in};
 use super::source::TimelineError;
-use super::state::LastChange;
 use super::subject::{Subject, dependencies};
 use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
 use std::collections::BTreeMap;
@@ -29,6 +30,7 @@ pub(super) fn build(
     let user = subject.name.as_str();
     let mut changed = Vec::new();
     let mut cancelled = Vec::new();
+    let mut notable = Notable::default();
     let mut accesses = BTreeMap::new();
     let listing = |record: &Seen, canonical: &[u8]| {
         let change = account_changes(record, user);
@@ -45,6 +47,7 @@ pub(super) fn build(
             cancelled.push(format!("{user} cancelled {job} ({}).", record.name));
         }
         if record.user.as_deref() == Some(user) {
+            notable.add(record, canonical);
             if let Some(audit) = &record.audit {
                 accesses.entry(audit.clone()).or_insert_with(|| Record::read(canonical));
             }
@@ -56,26 +59,31 @@ pub(super) fn build(
         }
     };
     let start = question.start_time();
-    let mut report =
+    let report =
         HistoryTimelineScanResult::scan_history(question, start, question.until, listing)?.answer;
     if !question.sees_all {
         return Ok(report);
     }
-    let mut answer = Answer::new(question);
-    let is_known = answer.rights(user)?;
-    for job in changed.iter().filter(|job| job.is_run()) {
-        let lead = match is_deletion(&job.change, user) {
-            true => "Earlier rows are about another account of this name:",
-            false => "",
-        };
-        answer.job(lead, job)?;
+    let answer = Answer::new(question);
+    let mut facts = rights(&answer, subject)?;
+    let is_known = facts.last.is_some() || question.source.is_user(user)?;
+    facts.symptoms.splice(0..0, accesses.into_values().map(Symptom::Refusal));
+    changed.retain(|job| job.is_run() && facts.deeds.iter().all(|it| it.job.job != job.job));
+    for job in changed {
+        facts.deeds.push(if is_deletion(&job.change, user) {
+            Deed::new(Rank::SetUp, job)
+                .after("Earlier rows are about another account of this name:")
+        } else {
+            Deed::new(Rank::SetUp, job)
+        });
     }
-    accesses.values().for_each(|access| answer.refusal(access));
+    facts.symptoms.extend(notable.failures());
+    facts.deeds.extend(notable.actions(Rank::Other));
+    let mut report = answer.finish(Some(subject), facts, report)?;
     if is_known || !report.rows.is_empty() {
-        answer.say(question.with_period(&report.tally.summary_sentence_for_user(user)));
+        report.sentences.push(question.with_period(&report.tally.summary_sentence_for_user(user)));
     }
-    answer.say_all(cancelled);
-    report.sentences = answer.sentences;
+    report.sentences.extend(cancelled);
     Ok(report)
 }
 
@@ -85,52 +93,44 @@ fn is_deletion(changes: &[Change], user: &str) -> bool {
         .any(|it| it.op == ChangeOp::Remove && it.path.strip_prefix("users/") == Some(user))
 }
 
-impl Answer<'_> {
-    /// States an account, and then its tokens and permits, ended ones first. Returns whether the
-    /// account has ever existed.
-    pub fn rights(&mut self, user: &str) -> Result<bool, TimelineError> {
-        let question = self.question;
-        let account = Subject::new(&USER, user);
-        self.conditions(&account)?;
-        let change = self.last_change(&account)?;
-        match &change {
-            Some(change) if change.has_ended => self.tell_change(&account, change)?,
-            Some(_) => {}
-            None => self.no_record(&account)?,
-        }
-        let paths = dependencies(question, vec![account.clone()])?;
-        let grant = |output: &serde_json::Value| {
-            if output["user"] == user {
-                return Some(Subject::new(&TOKEN, format!("{user}/{}", output["name"].as_str()?)));
-            }
-            (PERMIT.uses)(output).pop().filter(|holder| paths.contains(holder))?;
-            Some(Subject::new(&PERMIT, name_in(&output["permit"])?))
-        };
-        let granted = |job: &Record| {
-            let applied = job.applied_permits().map(|(_, permit)| permit);
-            Vec::from_iter(applied.chain([&job.output]).filter_map(grant))
-        };
-        let names = TOKEN.lifecycle.iter().chain(PERMIT.lifecycle).map(|(job, _)| *job);
-        let jobs = question.jobs_named(names, "", GRANTS_MAX, |job| !granted(job).is_empty())?;
-        let mut grants = Vec::new();
-        for grant in jobs.iter().flat_map(granted).take(4 * GRANTS_MAX) {
-            if grants.iter().all(|(known, _)| *known != grant) {
-                grants.extend(self.last_change(&grant)?.map(|change| (grant, change)));
-            }
-        }
-        grants.sort_by_key(|(_, change)| !change.has_ended);
-        grants.truncate(NAMED_MAX);
-        let authors = question.blame(&account.entry().unwrap_or_default(), None)?;
-        let is_creation = |job: &&Record| job.change[0].path.matches('/').count() == 1;
-        let created = authors.last().filter(is_creation).map(|job| job.at());
-        let is_lost = |it: &LastChange| it.has_ended && created <= Some(it.job.at());
-        for (grant, change) in grants.iter().filter(|(_, change)| is_lost(change)) {
-            self.tell_change(grant, change)?;
-        }
-        authors.iter().try_for_each(|job| self.job("", job))?;
-        for (grant, change) in &grants {
-            self.tell_change(grant, change)?;
-        }
-        Ok(change.is_some() || question.source.is_user(user)?)
+/// The facts about an account, its tokens and its permits.
+pub(super) fn rights(answer: &Answer<'_>, account: &Subject) -> Result<Facts, TimelineError> {
+    let question = answer.question;
+    let user = account.name.as_str();
+    let last = answer.last_change(account)?;
+    let mut facts = Facts { last, deeds: question.authors(account)?, ..Facts::default() };
+    if facts.last.is_none() {
+        facts.symptoms.push(answer.no_record(account)?);
     }
+    let paths = dependencies(question, vec![account.clone()])?;
+    let grant = |output: &serde_json::Value| {
+        if output["user"] == user {
+            return Some(Subject::new(&TOKEN, format!("{user}/{}", output["name"].as_str()?)));
+        }
+        (PERMIT.uses)(output).pop().filter(|holder| paths.contains(holder))?;
+        Some(Subject::new(&PERMIT, name_in(&output["permit"])?))
+    };
+    let granted = |job: &Record| {
+        let applied = job.applied_permits().map(|(_, permit)| permit);
+        Vec::from_iter(applied.chain([&job.output]).filter_map(grant))
+    };
+    let names = TOKEN.lifecycle.iter().chain(PERMIT.lifecycle).map(|(job, _)| *job);
+    let jobs = question.jobs_named(names, "", GRANTS_MAX, |job| !granted(job).is_empty())?;
+    let mut grants = Vec::new();
+    for grant in jobs.iter().flat_map(granted).take(4 * GRANTS_MAX) {
+        if grants.iter().all(|(known, _)| *known != grant) {
+            grants.extend(answer.last_change(&grant)?.map(|change| (grant, change)));
+        }
+    }
+    grants.sort_by_key(|(_, change)| !change.has_ended);
+    grants.truncate(NAMED_MAX);
+    let created = facts.deeds.last().filter(|it| it.rank == Rank::SetUp).map(|it| it.job.at());
+    for (grant, change) in grants {
+        if change.has_ended && created <= Some(change.job.at()) {
+            facts.symptoms.push(Symptom::Loss(grant, change));
+        } else {
+            facts.deeds.push(change.to_deed(Rank::SetUp));
+        }
+    }
+    Ok(facts)
 }

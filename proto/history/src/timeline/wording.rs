@@ -161,6 +161,9 @@ fn change(change: &Change, names: &Names, topic: &str) -> String {
         Some((owner, fields)) => match (&fields[..], whole.and_then(|it| it["name"].as_str())) {
             ([], Some(name)) if owner.kind.name == "node" => format!("the node {name}"),
             ([], _) => owner.title(names),
+            ([field], _) if field == "credential" && *owner.kind == super::kinds::USER => {
+                return format!("changed the password of {}", owner.title(names));
+            }
             _ if is_internal(change) => return format!("changed {}", owner.title(names)),
             ([_, file, field], _) if file.starts_with('/') => {
                 format!("the {field} of {file} in {}", owner.title(names))

@@ -116,6 +116,19 @@ impl JobHistoryReader for ScriptEnvironment {
         Ok(self.scan(&filter, owner, is_wanted, visit))
     }
 
+    fn scan_overlapping_jobs(
+        &self,
+        query: &TimelineScanFilter,
+        owner: Option<&Visibility>,
+        visit: RecordVisitor<'_>,
+    ) -> Result<HistoryScanCoverage, JobError> {
+        let is_wanted = |seen: &Seen| {
+            Some(seen.at()) >= query.since
+                && seen.stages.submitted.is_some_and(|it| Some(it) <= query.until)
+        };
+        Ok(self.scan(&HistoryFilter::default(), owner, is_wanted, visit))
+    }
+
     fn scan_config_changes(
         &self,
         query: &ConfigChangeQuery,

@@ -1,0 +1,111 @@
+//! Gathers the facts about a template. Its rollouts show which changes had an effect.
+
+use super::answer::Answer;
+use super::named_timeline;
+use super::order::{Deed, Facts, Rank, Symptom};
+use super::query::{HistoryTimelineReport, TimelineQuery};
+use super::record::Record;
+use super::source::TimelineError;
+use super::subject::Subject;
+use super::wording;
+use crate::cause::Trigger;
+use std::collections::BTreeSet;
+use tiebeam_proto::timeline::name_of;
+
+const ROLLOUTS_MAX: usize = 1000;
+const NAMED_MAX: usize = 3;
+
+pub(super) fn build(
+    question: &TimelineQuery<'_>,
+    subject: &Subject,
+) -> Result<HistoryTimelineReport, TimelineError> {
+    let (mut report, recent) = named_timeline::scan(question, subject)?;
+    let answer = Answer::new(question);
+    let mut facts = named_timeline::gather(&answer, subject, &recent, &mut report)?;
+    facts.deeds.retain(|deed| !(deed.job.is_rollout() && deed.job.is_ok()));
+    facts.deeds.iter_mut().for_each(|deed| deed.rank = deed.rank.max(Rank::Other));
+    if !facts.last.as_ref().is_some_and(|last| last.has_ended) {
+        facts.followed = None;
+    }
+    let rollouts = good_rollouts(question, subject)?;
+    add_changes_of_nodes(question, subject, &rollouts, &mut facts)?;
+    let idle = rollouts.iter().take_while(|job| !had_effect(subject, job)).count();
+    facts.deeds.extend(rollouts.get(idle).map(|job| Deed::new(Rank::Effect, job.clone())));
+    if idle > 0 {
+        let noun = if idle == rollouts.len() { "rollout" } else { "later rollout" };
+        let place = subject.node.map(|id| format!(" on {}", name_of(&question.names, id)));
+        let count = wording::count(idle, noun);
+        facts.notes.push(format!("{count} changed no file{}.", place.unwrap_or_default()));
+    }
+    // A rollout names the values that had an effect, unless it has not run.
+    let auto = format!("{}/auto", subject.entry().unwrap_or_default());
+    if question.value(&auto)? == Some(false.into()) {
+        named_timeline::add_dependencies(question, [subject, subject], &recent, &mut facts)?;
+    }
+    answer.finish(Some(subject), facts, report)
+}
+
+/// For the file of one node, only that node counts.
+fn had_effect(subject: &Subject, rollout: &Record) -> bool {
+    match subject.node {
+        Some(asked) => rollout.nodes_with("changed").any(|node| node == asked),
+        None => rollout.had_effect(),
+    }
+}
+
+/// Newest first, back to one that had an effect, and to one before the period.
+fn good_rollouts(
+    question: &TimelineQuery<'_>,
+    subject: &Subject,
+) -> Result<Vec<Record>, TimelineError> {
+    let mut rollouts = Vec::new();
+    let mut has_effect = false;
+    let mut filter = question.until_then();
+    filter.name = Some("template_apply");
+    question.search(filter, subject.needle(), 1, |job| {
+        if !job.is_run() || !job.is_ok() || job.param("name") != Some(&subject.name) {
+            return false;
+        }
+        has_effect |= had_effect(subject, job);
+        rollouts.push(job.clone());
+        has_effect && job.at() < question.start_time() || rollouts.len() == ROLLOUTS_MAX
+    })?;
+    Ok(rollouts)
+}
+
+fn add_changes_of_nodes(
+    question: &TimelineQuery<'_>,
+    subject: &Subject,
+    rollouts: &[Record],
+    facts: &mut Facts,
+) -> Result<(), TimelineError> {
+    let nodes = |job: &Record| -> BTreeSet<u32> {
+        let all = job.results().filter_map(|row| row.0.parse().ok());
+        all.filter(|node| subject.node.is_none_or(|asked| asked == *node)).collect()
+    };
+    let whole = Vec::from_iter(rollouts.iter().filter(|job| !job.parameters.contains_key("nodes")));
+    let moves = whole.windows(2).filter(|pair| nodes(pair[0]) != nodes(pair[1]));
+    for pair in moves.take(NAMED_MAX) {
+        let (rollout, before) = (pair[0], pair[1]);
+        let left = &(&nodes(before) - &nodes(rollout)) - &nodes(whole[0]);
+        if left.is_empty() {
+            facts.deeds.push(
+                Deed::new(Rank::Effect, rollout.clone()).after("Its set of nodes changed when"),
+            );
+            continue;
+        }
+        let names =
+            wording::list(left.iter().map(|node| name_of(&question.names, *node)), 2 * NAMED_MAX);
+        let text = format!(
+            "Since {} (job {}), its rollouts leave out {names}, so no later change gets there.",
+            rollout.at(),
+            rollout.id()
+        );
+        let cause = match &rollout.cause.triggers[..] {
+            [Trigger::Job(id)] => question.job(id)?,
+            _ => None,
+        };
+        facts.symptoms.push(Symptom::Said(text, cause.or_else(|| Some(rollout.clone()))));
+    }
+    Ok(())
+}
