@@ -103,6 +103,17 @@ def test_a_free_path_needs_no_approval(admin, path):
     admin.config_delete(path)
 
 
+def test_several_changes_are_free_only_if_each_written_path_is(rule, admin):
+    free = {"set": {"app/test/one": 1}, "delete": ["app/test/two"], "expect": {"app/freeze": 0}}
+    admin.config_delete("app/test")
+    admin.config_change(**free)
+    for path in ("app/prod/several", "app/testing"):
+        assert_refused(admin, "config_change", free | {"set": {"app/test/one": 2, path: 2}})
+        assert_refused(admin, "config_change", free | {"delete": ["app/test/two", path]})
+    rule.run("config_change", set={"app/test/one": 3, "app/prod/several": 3})
+    assert admin.config_get("app/test/one") == admin.config_get("app/prod/several") == 3
+
+
 def test_import_and_edit_are_free_but_undo_and_rollback_are_not(cluster, admin, tmp_path):
     (tmp_path / "new.yaml").write_text("size: 1\n")
     words = ["config", "import", tmp_path / "new.yaml", "--yes", "--path"]

@@ -63,6 +63,14 @@ def test_values(examples):
     change_each(examples, "config_rollback config_delete config_schema_set")
 
 
+@covers("config_change")
+def test_several_values(examples, cluster):
+    # The diff has `old` only if the change replaces something.
+    cluster.client.config_set("app/db/on", "db1")
+    examples.change("config_change")
+    cluster.client.config_change(delete=["app/db", "app/web"])
+
+
 @covers("config_confirm", "config_revert")
 def test_confirmations(examples, cluster):
     examples.observe = lambda: str(cluster.output("cluster_info")).count("app/risky")

@@ -44,3 +44,15 @@ def disk_bytes(path):
             status = entry.lstat()
             blocks[status.st_ino] = status.st_blocks
     return 512 * sum(blocks.values())
+
+
+def files_with(node, word):
+    found = []
+    for folder, _, names in os.walk(node.folder):
+        for file in (Path(folder, name) for name in names):
+            try:
+                if file.is_file() and word.encode() in file.read_bytes():
+                    found.append(file)
+            except FileNotFoundError:
+                continue
+    return found

@@ -1,4 +1,4 @@
-"""Clients that wait in `events`. They need no thread each, so a test can have thousands."""
+"""Clients that wait in `events` or `values`. They need no threads, so there can be thousands."""
 
 import http.client
 import itertools
@@ -6,6 +6,8 @@ import json
 import resource
 import ssl
 from concurrent.futures import ThreadPoolExecutor
+
+import tiebeam
 
 from .buckets import session
 from .cluster import PASSWORD, PATIENCE, lacking, wait_for
@@ -34,6 +36,20 @@ def wait_asleep(cluster, count):
     wait_for(f"{count} calls wait", lambda: waiting() == count)
 
 
+def wait_for_watchers(cluster, count, nodes=None):
+    """Waits until these nodes, or else all, have exactly `count` watchers together."""
+
+    def watchers():
+        return sum(metrics(cluster, node)["watchers"] for node in nodes or cluster.nodes)
+
+    wait_for(f"{count} watchers", lambda: watchers() == count)
+
+
+def digests(answer):
+    """The `known` that waits for a change after this answer of `values`."""
+    return {path: entry["digest"] for path, entry in answer["paths"].items()}
+
+
 class Watcher:
     """One connection, whose answers are read only when the test asks for them."""
 
@@ -49,6 +65,13 @@ class Watcher:
 
     def watch(self, seconds=POLL_S, **event_filter):
         return self.send("events", {"path": self.path} | event_filter, seconds)
+
+    def values(self, *seconds, **query):
+        return self.send("values", {"paths": [self.path]} | query, *seconds)
+
+    def watch_values(self):
+        """Waits in `values` for the next change."""
+        return self.values(POLL_S, known=digests(self.values().result()))
 
     def watch_in_batch(self, count, **event_filter):
         """Spares a handshake for each call. The reply is a list."""
@@ -102,6 +125,18 @@ class Service:
     def set(self, value):
         """Changes the value as `admin`."""
         return self.cluster.client.config_set(self.path, value)
+
+    def client(self, node=None, **options):
+        """A Python client that keeps to one node, as far as that node answers."""
+        url = (node or self.cluster.master()).url
+        options = {"timeout": PATIENCE, "learn": False} | options
+        return tiebeam.Client(url, ca=self.tls, token=self.token, **options)
+
+    def get(self, target, node=None):
+        """The answer of the route for values. It follows no redirect."""
+        url = f"{(node or self.cluster.master()).url}/api/v1/values/{target}"
+        with session(self.cluster) as client:
+            return client.get(url, headers={"Authorization": f"Bearer {self.token}"})
 
     def connect(self, node=None):
         watcher = Watcher(self, node or self.cluster.master())

@@ -75,6 +75,7 @@ BOUNDED = {
         device_set="bmc pdu pins unset", general_settings="changes", settings_list="sections"
     ),
     "a node has 64 labels at most": parameters(node_label="set delete"),
+    "it has 128 paths at most": parameters(config_change="set delete expect"),
     "it has 64 units at most": parameters(log_collect="services"),
     "it has 3 credentials at most": parameters(device_discover="credentials"),
     "it has 200 rules at most": parameters(db_configure="access", db_create="access"),

@@ -2,7 +2,6 @@
 
 import concurrent.futures
 import contextlib
-import functools
 import itertools
 import json
 import os
@@ -17,9 +16,10 @@ from unittest import mock
 import tiebeam
 
 from lab.cluster import PATIENCE, program, wait_for
+from lab.watchers import POLL_S, digests
 from network.clients import Gate, beside, new_path, outcomes, sleepers
 
-WAITING_KINDS = ["wait", "watch", "events", "render"]
+WAITING_KINDS = ["wait", "watch", "events", "values", "render"]
 # These cannot be held open, so they are repeated until after the fault.
 SHORT_KINDS = ["read", "change"]
 SUBMISSIONS = [*SHORT_KINDS, "command"]
@@ -70,6 +70,15 @@ class Python:
             raise Unknown(repr(error), error.request_id) from error
         except (tiebeam.Unreachable, tiebeam.TooBusy) as error:
             raise NoEffect(repr(error)) from error
+
+    def values(self, path):
+        known = None
+        while True:
+            answer = self._client.values([path], known, wait_s=POLL_S if known else None)
+            assert not answer["stale"], answer
+            known = digests(answer)
+            if "value" in answer["paths"][path]:
+                yield answer["paths"][path]["value"]
 
     def revisions(self):
         for event in self._client.events(jobs="all", kinds=["config"]):
@@ -210,6 +219,10 @@ class Cell:
                 return
         raise AssertionError("the stream ends")
 
+    def values(self):
+        seen = list(itertools.islice(self._caller.values(self._calls.path), 2))
+        assert seen == ["blue", "red"], f"it has the values {seen}"
+
     def render(self):
         self._caller.render_until(self._calls.path, "red")
 
@@ -270,8 +283,11 @@ class Calls(contextlib.ExitStack):
         return gate
 
     def start(self, routes, retry_s=lambda _kind: 30):
-        """Returns when every call waits on the master, or has had its first answer."""
-        asleep = functools.partial(sleepers, self._cluster, self._cluster.master())
+        """Returns when every call waits on a node, or has had its first answer."""
+
+        def asleep():
+            return sum(sleepers(self._cluster, node) for node in self._cluster.nodes)
+
         self._add(WAITING_KINDS, routes, retry_s)
         self._wait_for("all calls wait", lambda: asleep() >= len(self.cells))
         self._add(SHORT_KINDS, routes, retry_s)
@@ -283,7 +299,8 @@ class Calls(contextlib.ExitStack):
 
     def _add(self, kinds, routes, retry_s):
         for kind, client, route in itertools.product(kinds, [Python, Rust], routes):
-            if (kind, client) != ("render", Python):
+            # `render` is how `tiebeam` waits in `values`.
+            if (kind, client) not in [("render", Python), ("values", Rust)]:
                 caller = client(self, self._folder, routes[route], retry_s(kind))
                 self.cells[kind, client.__name__, route] = Cell(self, kind, caller)
 

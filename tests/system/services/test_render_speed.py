@@ -11,7 +11,7 @@ import tiebeam
 
 from lab.cluster import PASSWORD, QUICK_ELECTIONS
 from lab.render import Server, mark_secret
-from lab.watchers import Service, wait_asleep
+from lab.watchers import Service, wait_for_watchers
 
 
 @contextlib.contextmanager
@@ -66,7 +66,7 @@ def test_a_change_reaches_many_servers(make_cluster, tmp_path):
                 change(service, fleet, "the first secret")
             seconds = []
             for number in range(5):
-                wait_asleep(cluster, count)
+                wait_for_watchers(cluster, count)
                 master, began = cluster.master(), time.time()
                 if "death" in event:
                     master.kill9()
@@ -75,7 +75,7 @@ def test_a_change_reaches_many_servers(make_cluster, tmp_path):
                 if not master.running:
                     master.start()
             print(f"seconds from {event} to all {count} files: {sorted(seconds)}")
-        wait_asleep(cluster, count)
+        wait_for_watchers(cluster, count)
         cluster.master().pause()
         began = time.time()
         # The writer must not wait for the frozen node itself.

@@ -82,6 +82,7 @@ def test_a_holder_finds_the_marker_nowhere(cluster):
                 assert run(job, path=path)[0] == "Forbidden", (job, path)
             assert run("config_merge", path=path, value={"web": {}})[0] == "Forbidden"
             assert ask("events", {"path": path}, 0)[0] == "Forbidden"
+            assert ask("values", {"paths": ["app/web", path]})[0] == "Forbidden"
             run("what_happened", about=path or None)
         assert len(run("config_log", path="app/web", values=True)["result_output"]) == 2
         assert [it["path"] for it in run("config_diff", **{"from": 1})["result_output"]] == [

@@ -11,6 +11,7 @@ import tiebeam
 
 from lab.answers import ask
 from lab.cluster import Cluster, lacking, program, wait_for
+from lab.folders import files_with
 from lab.records import wait_for_record
 from lab.shell import Shell
 from lab.templates import Template, open_cluster
@@ -64,18 +65,6 @@ def archived(cluster, result):
 def make_vault(cluster, path):
     cluster.output("config_schema_set", path=path, schema=VAULT)
     return cluster.client.config_set(path, {"port": 80, "pw": "right"})
-
-
-def files_with(node, word):
-    found = []
-    for folder, _, names in os.walk(node.folder):
-        for file in (Path(folder, name) for name in names):
-            try:
-                if file.is_file() and word.encode() in file.read_bytes():
-                    found.append(file)
-            except FileNotFoundError:
-                continue
-    return found
 
 
 def check_that_a_declined_password_is_nowhere(cluster, shell):
