@@ -1,0 +1,262 @@
+"""What a change costs three nodes with thousands of watchers, beside etcd 3.5.
+
+Each watcher has three paths, a TLS connection of its own to one of the nodes, and the token of a
+user who may read only those paths. One key of a subtree of 5 KB changes. Tiebeam's watchers repeat
+`values` with its longest wait. etcd's read the three prefixes, and watch them on one gRPC stream.
+"""
+
+import asyncio
+import contextlib
+import json
+import os
+import re
+import resource
+import statistics
+import time
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from lab.cluster import PASSWORD, PATIENCE, PORT, Cluster, need, own_address
+from lab.neighbour import certificate, printed_by, serving
+from lab.watchers import POLL_S, Service, digests
+from limits.load import cpu_s
+from values.http2 import Connection, tls_context, varint
+
+pytestmark = [pytest.mark.bench, pytest.mark.timeout(3600)]
+WATCHERS = int(os.environ.get("TIEBEAM_WATCHERS", 5000))
+CHANGES = 20
+IDLE_S = 10
+# Fewer than a node allows one address at a time.
+HANDSHAKES = 12
+TREES = {
+    "app/shop": {f"key{number:02}": "x" * 40 for number in range(100)},
+    "app/common": {"region": "north", "level": "info"},
+    "app/db": {"host": "db1", "port": "5432"},
+}
+
+
+def marker(number):
+    return f"change {number:033}"
+
+
+class Tiebeam:
+    name = "Tiebeam"
+    too_busy = 0
+
+    def __init__(self, stack, folder):
+        self._cluster = stack.enter_context(Cluster(folder, 3))
+        self.nodes = self._cluster.nodes
+        self._tls = tls_context(self._cluster.ca_file)
+
+    async def fill(self):
+        self._token = Service(self._cluster, paths=list(TREES)).token
+        self._cluster.client.config_change(set=TREES)
+        self._cluster.output("node_wait_ready", nids="all")
+
+    async def put(self, key, value):
+        await asyncio.to_thread(self._cluster.client.config_set, key, value)
+
+    def connect(self, node):
+        headers = {"content-type": "application/json", "authorization": f"Bearer {self._token}"}
+        return Connection(node.host, PORT, headers).open(self._tls)
+
+    async def watch(self, connection):
+        """Yields once it has the values, and then each answer with a change."""
+        query = {"paths": list(TREES)}
+        while True:
+            call = {"jsonrpc": "2.0", "id": 1, "method": "values", "params": [query, POLL_S]}
+            answer = await connection.post("/", json.dumps(call).encode())
+            if b"too_busy" in answer:
+                self.too_busy += 1
+                await asyncio.sleep(0.5)
+                continue
+            assert b'"result"' in answer, answer
+            query["known"] = digests(json.loads(answer)["result"])
+            if b'"value"' in answer:
+                yield answer
+
+
+def message(*fields):
+    """Protocol Buffers with the fields 1, 2, …, each a text, a message or None."""
+    encoded = b""
+    for number, field in enumerate(fields, 1):
+        if field is not None:
+            data = field.encode() if isinstance(field, str) else field
+            encoded += varint(number << 3 | 2) + varint(len(data)) + data
+    return encoded
+
+
+def grpc(*fields):
+    encoded = message(*fields)
+    return len(encoded).to_bytes(5) + encoded
+
+
+def prefix(path):
+    return f"{path}/", f"{path}0"
+
+
+class Etcd:
+    too_busy = 0
+
+    def __init__(self, stack, folder):
+        program = need(os.environ.get("TIEBEAM_ETCD", "etcd"))
+        self.name = f"etcd {printed_by(program, '--version').split()[2]}"
+        self._host, self._login = own_address(), {}
+        certificate(folder, self._host)
+        self._tls = tls_context(folder / "authority.pem")
+        peers = {port: f"https://{self._host}:{port + 1}" for port in (2379, 2479, 2579)}
+        self.nodes = []
+        for port, peer in peers.items():
+            flags = {
+                "name": port,
+                "initial-cluster": ",".join(f"{name}={url}" for name, url in peers.items()),
+                "listen-peer-urls": peer,
+                "initial-advertise-peer-urls": peer,
+                "listen-client-urls": f"https://{self._host}:{port}",
+                "advertise-client-urls": f"https://{self._host}:{port}",
+                # On a port that it shares with HTTP, gRPC goes through Go's slower server.
+                "listen-client-http-urls": f"https://{self._host}:{port + 2}",
+                "cert-file": "cert.pem",
+                "key-file": "key.pem",
+                "peer-auto-tls": "true",
+                "election-timeout": 3000,
+                "auth-token-ttl": 3600,
+                "log-level": "error",
+            }
+            argv = [program, *(f"--{name}={value}" for name, value in flags.items())]
+            process = stack.enter_context(serving(argv, folder / f"{port}.log", (self._host, port)))
+            self.nodes.append(SimpleNamespace(process=process, port=port))
+
+    async def _call(self, method, *fields, connection=None):
+        answer = await (connection or self._root).post(f"/etcdserverpb.{method}", grpc(*fields))
+        assert answer, f"etcd refuses {method}"
+        return answer
+
+    async def _log_in(self, user):
+        answer = await self._call("Auth/Authenticate", user, PASSWORD)
+        return {"token": re.search(rb"[A-Za-z]{16}\.\d+$", answer)[0].decode()}
+
+    async def fill(self):
+        self._root = await self.connect(self.nodes[0])
+        for user in ("root", "web"):
+            await self._call("Auth/UserAdd", user, PASSWORD)
+            await self._call("Auth/RoleAdd", user)
+            await self._call("Auth/UserGrantRole", user, user)
+        for path, tree in TREES.items():
+            await self._call("Auth/RoleGrantPermission", "web", message(None, *prefix(path)))
+            for key, value in tree.items():
+                await self.put(f"{path}/{key}", value)
+        await self._call("Auth/AuthEnable")
+        self._login = await self._log_in("web")
+        self._root.headers |= await self._log_in("root")
+
+    async def put(self, key, value):
+        await self._call("KV/Put", key, value)
+
+    def connect(self, node):
+        headers = {"content-type": "application/grpc", "te": "trailers"} | self._login
+        return Connection(self._host, node.port, headers).open(self._tls)
+
+    async def watch(self, connection):
+        for path in TREES:
+            await self._call("KV/Range", *prefix(path), connection=connection)
+        requests = b"".join(grpc(message(*prefix(path))) for path in TREES)
+        connection.send("/etcdserverpb.Watch/Watch", requests, flags=0)
+        buffer, answers = b"", 0
+        while True:
+            piece, is_last = await connection.receive()
+            assert not is_last, "etcd ends a watch"
+            buffer += piece
+            while len(buffer) >= (end := 5 + int.from_bytes(buffer[:5])):
+                answer, buffer, answers = buffer[:end], buffer[end:], answers + 1
+                # The first answers confirm the watches.
+                if answers >= len(TREES):
+                    yield answer
+
+
+def resident_kb(system):
+    texts = (Path(f"/proc/{node.process.pid}/status").read_text() for node in system.nodes)
+    return sum(int(text.split("RssAnon:")[1].split()[0]) for text in texts) * 1.024
+
+
+def used_s(system):
+    return sum(map(cpu_s, system.nodes))
+
+
+async def measure(system):
+    answers, handshakes, connections = asyncio.Queue(), asyncio.Semaphore(HANDSHAKES), []
+
+    async def watch(node):
+        async with handshakes:
+            connection = await system.connect(node)
+            connections.append(connection)
+            changes = system.watch(connection)
+            answers.put_nowait(await anext(changes))
+        with contextlib.closing(connection):
+            async for answer in changes:
+                answers.put_nowait(answer)
+
+    async def all_have(text):
+        async with asyncio.timeout(5 * PATIENCE):
+            for _ in range(WATCHERS):
+                assert text.encode() in await answers.get()
+
+    async def change(number):
+        began = time.monotonic()
+        await system.put("app/shop/key00", marker(number))
+        await all_have(marker(number))
+        seconds = time.monotonic() - began
+        # The nodes still read the watchers' next calls, which belong to this change.
+        await asyncio.sleep(1)
+        return seconds
+
+    def counters():
+        return used_s(system), time.monotonic(), sum(it.received_bytes for it in connections)
+
+    await asyncio.wait_for(system.fill(), PATIENCE)
+    await asyncio.sleep(IDLE_S)
+    empty_kb = resident_kb(system)
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(watch(system.nodes[at % 3])) for at in range(WATCHERS)]
+        await all_have("")
+        await asyncio.sleep(2)
+        waiting_kb, before_s = resident_kb(system), used_s(system)
+        await asyncio.sleep(IDLE_S)
+        idle = (used_s(system) - before_s) / IDLE_S
+        await change(0)
+        pids = ",".join(str(node.process.pid) for node in system.nodes)
+        print(f"\n{system.name}: the changes begin, in the processes {pids}", flush=True)
+        before = counters()
+        delays = [await change(1 + number) for number in range(CHANGES)]
+        busy_s, seconds, sent = (new - old for old, new in zip(before, counters(), strict=True))
+        figures = {
+            "CPU ms for a change, less idle use": 1000 * (busy_s - idle * seconds) / CHANGES,
+            "CPU ms for an idle second": 1000 * idle,
+            "KB for a watcher, before the changes": (waiting_kb - empty_kb) / WATCHERS,
+            "KB for a watcher, after them": (resident_kb(system) - empty_kb) / WATCHERS,
+            "KB sent for a change": sent / CHANGES / 1000,
+            "median ms until all have it": 1000 * statistics.median(delays),
+            "answers too_busy": system.too_busy,
+        }
+        for task in tasks:
+            task.cancel()
+    return figures
+
+
+def test_a_change_reaches_many_watchers(tmp_path_factory):
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    results = {}
+    for start in (Etcd, Tiebeam):
+        with contextlib.ExitStack() as stack:
+            system = start(stack, tmp_path_factory.mktemp("c"))
+            results[system.name] = asyncio.run(measure(system))
+    theirs, ours = results.values()
+    title = f"{WATCHERS} watchers, three nodes together"
+    print(f"\n{title:38}", *(f"{name:>12}" for name in [*results, "ratio"]))
+    for name, figure in ours.items():
+        ratio = f"{figure / theirs[name]:12.2f}" if theirs[name] > 0 else ""
+        print(f"{name:38} {theirs[name]:12.1f} {figure:12.1f} {ratio}")
+    assert not ours["answers too_busy"]
