@@ -105,6 +105,20 @@ def test_a_rollback_that_waits_keeps_later_changes(cluster, admin, gate):
     newcomer.login()
 
 
+def test_a_rollback_that_waits_keeps_a_later_key_of_a_new_map(cluster, admin, gate):
+    good = change(admin, "app/shop/port").revision
+    hold(cluster, gate, "shop_renumber")
+    values = {"app/shop/port": "bad", "app/fresh/earlier": 1}
+    earlier = cluster.start("cluster_apply", definition={"values": values})
+    job = cluster.start("config_rollback", revision=good)
+    admin.config_set("app/fresh/later", 2)
+    gate.open()
+    assert cluster.result(earlier).check().revision
+    warnings = cluster.result(job).check().warnings
+    assert admin.config_get("app").get("fresh") == {"later": 2}
+    assert "app/fresh/later: was changed while" in str(warnings)
+
+
 @pytest.mark.parametrize("path", ["app/shop", None])
 def test_a_rollback_follows_an_earlier_job_on_its_path(cluster, admin, gate, path):
     good = admin.config_set("app/shop", {"port": f"before {path}"}).revision
