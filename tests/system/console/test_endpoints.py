@@ -205,6 +205,19 @@ def test_a_start_is_bound_to_its_preview_and_can_be_repeated(cluster, follower, 
     assert cluster.client.config_get(path) == 1
 
 
+def test_a_change_of_a_numbers_type_outdates_a_preview(cluster, follower):
+    both, path = session(follower), "app/ratio"
+    old, new = (cluster.client.config_set(path, value).revision for value in (1, 1.0))
+    assert new > old
+
+    def run(base):
+        kwargs = {"params": {"path": path, "value": 2}, "base_revision": base}
+        return call(follower, both, "job_exec", "config_set", kwargs).json()
+
+    assert f"{path} has changed since revision {old}" in str(run(old).get("error"))
+    assert run(new)["result"]["result_name"] == "OK"
+
+
 def test_the_root_leads_only_browsers_to_the_console(follower):
     led = ask(follower, "GET", "/", {"Accept": "text/html,*/*;q=0.8"})
     assert led.is_redirect and led.headers["location"] == "console/"
