@@ -7,7 +7,7 @@ use super::{db_set, hold};
 use crate::framework::params::params;
 use crate::shared::backup_store_lookup::remote_volume_operation;
 use crate::shared::data_volume_access::VolumeRequester;
-use crate::shared::database_handle::{DatabaseHandle, database_accepts_writes, declined_to_failed};
+use crate::shared::database_handle::{DatabaseHandle, declined_to_failed};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -305,7 +305,7 @@ async fn db_restore(run: Run) -> Result<Value, JobError> {
     seed.switch_to_new_data_directory(&database, restored.timeline, backup.version).await?;
     let start = json!({"set": {"running": true, "stop_immediately": null}});
     db_set::run_db_set_job(&database, "start", start).await.map_err(declined_to_failed)?;
-    let health = database.wait_until("started", database_accepts_writes).await?;
+    let health = database.wait_for_new_primary().await?;
     database_lookup::warn_about_offline_nodes(&run, &health);
     let end_of_backup = || backup.confirmed_us.map(|time_us| Time(time_us).to_rfc3339());
     Ok(json!({"until": restored.last_commit.or_else(end_of_backup)}))

@@ -75,6 +75,18 @@ impl<'a> DatabaseHandle<'a> {
         problems.join(". ")
     }
 
+    /// Waits for the first start on new data, which may have left no room for writes.
+    pub(crate) async fn wait_for_new_primary(&self) -> Result<Health, JobError> {
+        let health = self.wait_until("started", has_serving_primary).await?;
+        if health.is_primary_disk_full() {
+            let (name, why) = (&self.name, self.describe_health(&health));
+            return Err(JobError::Failed(format!(
+                "{name} has its new data, but is read-only until you free some space: {why}"
+            )));
+        }
+        Ok(health)
+    }
+
     /// Polls the database's health until `is_done` returns true. `goal` is a phrase such as
     /// "started" for the timeout message "NAME has not started".
     pub(crate) async fn wait_until(
