@@ -27,8 +27,11 @@ pub(crate) struct KnownClusterNodes {
 #[derive(Debug, Default)]
 struct DiscoveredNodeAddresses {
     master: Option<NodeAddress>,
-    /// The node that answers `values`, and the revision of its last answer.
-    reader: Option<NodeAddress>,
+    /// The nodes that did not serve `values`. The latest comes last.
+    left: Vec<NodeAddress>,
+    /// Replaces the configured order for `values`.
+    preferred: Vec<NodeAddress>,
+    /// The revision of the last answer to `values`.
     read_revision: u64,
     /// The last node that gave no answer. To connect to it again may take seconds.
     failed: Option<NodeAddress>,
@@ -61,21 +64,29 @@ impl KnownClusterNodes {
         order
     }
 
-    /// The order for `values`. A watcher stays on its node, so that not all end up on the master.
+    /// The order for `values`. It ignores the master, or all watchers would end up there.
     pub(crate) fn reader_order(&self) -> Vec<NodeAddress> {
         let mut order = self.failover_order();
         let state = self.state.lock();
-        order.sort_by_key(|it| {
-            let is = |node: &Option<NodeAddress>| node.as_ref() == Some(it);
-            (is(&state.failed), !is(&state.reader))
+        order.sort_by_cached_key(|node| {
+            let mut all = state.preferred.iter().chain(&self.configured).chain(&state.discovered);
+            let known = all.position(|it| it == node);
+            (state.left.iter().position(|it| it == node), known.unwrap_or(usize::MAX))
         });
         order
     }
 
+    pub(crate) fn leave_reader(&self, node: &NodeAddress) {
+        let left = &mut self.state.lock().left;
+        left.retain(|it| it != node);
+        left.push(node.clone());
+    }
+
     #[cfg(feature = "cli")]
     pub(crate) fn choose_random_reader(&self) {
-        let random = usize::from(uuid::Uuid::now_v7().as_u128() as u16);
-        self.state.lock().reader = self.configured.get(random % self.configured.len()).cloned();
+        let mut order = self.configured.clone();
+        order.sort_by_cached_key(|_| uuid::Uuid::now_v7().as_u128() as u16);
+        self.state.lock().preferred = order;
     }
 
     /// Records a node's answer to `values`, unless it is stale and older than the last one.
@@ -87,19 +98,15 @@ impl KnownClusterNodes {
             return false;
         }
         state.read_revision = revision;
-        state.failed.take_if(|failed| failed == node);
-        if is_stale {
-            // Another node may be on the majority's side.
-            state.failed = Some(node.clone());
-        } else {
+        if !is_stale {
             state.master.get_or_insert_with(|| node.clone());
-            state.reader = Some(node.clone());
         }
         true
     }
 
     /// Records that a node gave no answer.
     pub(crate) fn record_failure(&self, node: NodeAddress) {
+        self.leave_reader(&node);
         let mut state = self.state.lock();
         state.master.take_if(|master| *master == node);
         state.failed = Some(node);
@@ -144,6 +151,17 @@ impl KnownClusterNodes {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn a_reader_ignores_the_master_and_does_not_return_to_a_node_that_it_has_left() {
+        let [a, b, c] = ["a:1", "b:1", "c:1"].map(|it| NodeAddress::parse(it).expect("an address"));
+        let roster = KnownClusterNodes::new(vec![a.clone(), b.clone(), c.clone()], false);
+        roster.set_master(Some(c.clone()));
+        roster.record_failure(a.clone());
+        assert_eq!(roster.reader_order()[0], b);
+        roster.leave_reader(&b);
+        assert_eq!(roster.reader_order(), [c, a, b]);
+    }
 
     #[test]
     fn master_is_tried_first_and_discovered_nodes_last() {

@@ -264,7 +264,7 @@ impl RetryingRpcSender {
             // Stays true if every node's certificate is rejected. A retry cannot fix that.
             let mut all_untrusted = true;
             for member in self.nodes_for(call) {
-                match self.send_with_redirects(member, call, &body).await {
+                match self.send_to(member, call, &body).await {
                     Ok(value) => return Ok(value),
                     Err(CallRetryAction::Next { error, pause }) => {
                         failing_since.get_or_insert_with(|| self.start_of_retries(call, &error));
@@ -326,6 +326,20 @@ impl RetryingRpcSender {
             return now.checked_add(patience).unwrap_or(now);
         }
         now
+    }
+
+    async fn send_to(
+        &self,
+        node: NodeAddress,
+        call: &OutgoingRpcCall<'_>,
+        body: &[u8],
+    ) -> Result<Value, CallRetryAction> {
+        let sent = self.send_with_redirects(node.clone(), call, body).await;
+        // After a stale answer, another node may be on the majority's side.
+        if call.method == values::METHOD && !sent.as_ref().is_ok_and(|it| it["stale"] != true) {
+            self.roster.leave_reader(&node);
+        }
+        sent
     }
 
     /// Sends the call to one node and follows its redirects.

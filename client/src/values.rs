@@ -2,7 +2,7 @@
 
 use crate::config_values::type_error;
 use crate::event_stream::POLL;
-use crate::{Client, Error, Outcome, ResultObject, StartOptions};
+use crate::{Client, Error, ErrorCode, Outcome, ResultObject, StartOptions};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
@@ -67,8 +67,16 @@ impl Values {
 
 impl Client {
     async fn call_values(&self, query: Value, wait: Duration) -> Result<Values, Error> {
-        let answer =
-            self.call_long_poll(METHOD, json!([query, wait.as_secs()]), true, wait).await?;
+        let mut nodes_left = self.caller.roster.reader_order().len();
+        let is_of_one_node = |error: &Error| {
+            matches!(error.code(), Some(ErrorCode::TooBusy | ErrorCode::UnknownMethod))
+        };
+        let answer = loop {
+            match self.call_long_poll(METHOD, json!([query, wait.as_secs()]), true, wait).await {
+                Err(error) if nodes_left > 1 && is_of_one_node(&error) => nodes_left -= 1,
+                answer => break answer?,
+            }
+        };
         let values: Values =
             serde_json::from_value(answer).map_err(type_error::<Values>(METHOD))?;
         Ok(Values { allows_stale: query["stale"] == true, ..values })

@@ -456,3 +456,28 @@ def test_steps_show_no_secrets() -> None:
     assert "secret" not in repr(request)
     assert "secret" not in repr(Call("user_login", ["admin", "secret"]))
     assert "Basic" not in repr(request)
+
+
+def values() -> Call:
+    return Call("values", [{"paths": ["app"]}, 0], Resend.FREELY)
+
+
+def test_a_watcher_does_not_follow_other_calls_to_the_master() -> None:
+    bench = Bench()
+    bench.begin(read())
+    bench.finish(ok(bench.answer(to(B))))
+    assert bench.begin(values()).url == f"{A}/"
+
+
+@pytest.mark.parametrize("code", [-32006, -32601], ids=["full", "old"])
+def test_a_watcher_leaves_a_node_that_cannot_serve_it(code: int) -> None:
+    bench = Bench()
+    second = bench.answer(refusal(bench.begin(values()), code, retryable=code == -32006))
+    bench.finish(ok(second, {"revision": 1, "stale": False}))
+    assert [second.url, bench.begin(values()).url, bench.pauses] == [f"{B}/", f"{B}/", []]
+
+
+def test_a_watcher_leaves_a_node_after_a_stale_answer() -> None:
+    bench = Bench()
+    bench.finish(ok(bench.begin(values()), {"revision": 1, "stale": True}))
+    assert bench.begin(values()).url == f"{B}/"

@@ -11,7 +11,6 @@ import dataclasses
 import hashlib
 import json
 import math
-import random
 from collections.abc import Callable, Mapping, Sequence
 from typing import IO, TYPE_CHECKING, Any, TypedDict
 
@@ -407,7 +406,7 @@ class Calls(HistoryCalls):
             result = yield from self.config_set(path, new, expect_revision=revision, **options)
             if result.name != "CONFLICT":
                 break
-            yield Pause(random.random() * attempt * _UPDATE_PAUSE_STEP_S)
+            yield Pause(self.protocol.jitter() * attempt * _UPDATE_PAUSE_STEP_S)
         return result.check() if check else result
 
     def wait_for_rollouts(self, job_id: str, **options: Unpack[ExecOptions]) -> Steps[JobResult]:

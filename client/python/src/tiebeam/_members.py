@@ -27,6 +27,7 @@ class Members:
         self._failed: str | None = None
         self._learned: tuple[str, ...] = ()
         self._due_at: float | None = None
+        self._left: tuple[str, ...] = ()
 
     def __repr__(self) -> str:
         return f"Members({list(self._urls)!r})"
@@ -45,6 +46,18 @@ class Members:
             first = () if self._master is None else (self._master,)
             urls = dict.fromkeys((*first, *self._urls, *self._learned))
             return sorted(urls, key=lambda url: url == self._failed)
+
+    def in_reader_order(self) -> list[str]:
+        """The order for `values`. It ignores the master, or all watchers would end up there."""
+        with LOCK:
+            places = {url: place for place, url in enumerate(self._left)}
+            urls = dict.fromkeys((*self._urls, *self._learned))
+            return sorted(urls, key=lambda url: places.get(url, -1))
+
+    def leave_reader(self, url: str) -> None:
+        """Asks this member last for `values` from now on."""
+        with LOCK:
+            self._left = (*(other for other in self._left if other != url), url)
 
     def has_other_than(self, url: str) -> bool:
         """Whether a call may reach another node. One name can stand for several."""

@@ -203,7 +203,7 @@ class Protocol:
         self.members = Members(target.urls)
         self.clock = ClusterClock()
         self._monotonic = monotonic
-        self._jitter = jitter
+        self.jitter = jitter
         self._call_ids = itertools.count(1)
         self._values_revision = 0
 
@@ -216,29 +216,36 @@ class Protocol:
         budget_s = self.target.timeout_s if call.budget_s is None else call.budget_s
         deadline = self._monotonic() + budget_s
         attempts: dict[str, _FailedAttempt] = {}
+        is_for_any_node = call.method == "values"
+        order = self.members.in_reader_order if is_for_any_node else self.members.in_order
         for round_number in itertools.count():
-            for url in self.members.in_order():
+            for url in order():
                 asked_at, was_patient = self._monotonic(), call.is_patient
                 outcome = yield from self._try_node(call, url, deadline)
                 if isinstance(outcome, _Answer):
-                    is_stale = call.method == "values" and outcome.value["stale"]
+                    is_stale = is_for_any_node and outcome.value["stale"]
                     if call.login and not call.ends_login and not is_stale:
                         yield from self._discover_nodes()
                     return outcome.value
                 # Time spent in the requested long poll does not count against the deadline. A node
                 # that is cut off ends the poll with a refusal. Only the first round allows for
                 # that, because a node that forwards calls also takes seconds for each refusal.
+                may_end_poll = is_for_any_node or outcome.refusal is not None
                 if call.is_patient and not was_patient:
                     deadline += call.wait_s + FIRST_ATTEMPT_S
-                elif outcome.sent or (outcome.refusal is not None and round_number == 0):
+                elif outcome.sent or (may_end_poll and round_number == 0):
                     deadline += min(self._monotonic() - asked_at, max(call.wait_s, call.work_s))
                 attempts.pop(outcome.url, None)
                 attempts[outcome.url] = outcome
-                if outcome.refusal is not None or self._monotonic() >= deadline:
+                if is_for_any_node:
+                    self.members.leave_reader(url)
+                is_final = outcome.refusal is not None and not is_for_any_node
+                if is_final or self._monotonic() >= deadline:
                     break
             pause_s = self._pause_s(round_number, attempts)
             all_untrusted = all(attempt.certificate for attempt in attempts.values())
-            if all_untrusted or self._monotonic() + pause_s >= deadline:
+            all_old = all(isinstance(it.refusal, errors.UnknownMethod) for it in attempts.values())
+            if all_untrusted or all_old or self._monotonic() + pause_s >= deadline:
                 raise _final_error(call, list(attempts.values()))
             yield Pause(pause_s)
         raise AssertionError("the rounds never end by themselves")
@@ -290,7 +297,8 @@ class Protocol:
                     raise _final_error(call, [_FailedAttempt(member, why)])
                 raise errors.TooBusy(why)
             else:
-                self.members.prefer(member)
+                if call.method != "values":
+                    self.members.prefer(member)
                 return self._handle_reply(call, member, reply, call_id)
         return _FailedAttempt(url, f"more than {HOPS_MAX} redirects")
 
@@ -382,6 +390,8 @@ class Protocol:
                 _count_lost_master(call, errors.MemberFailure(member, error.name))
                 # A follower before 0.1.5 does not know that a poll with a filter can be repeated.
                 error.retryable |= call.method == "events" and call.resend is Resend.FREELY
+            if isinstance(error, errors.UnknownMethod) and call.method == "values":
+                return _FailedAttempt(member, error.name, refusal=error)
             # The node reports in `retryable` whether a retry is safe.
             if isinstance(error, errors.RpcError) and error.retryable:
                 return _FailedAttempt(member, error.name, _retry_after_s(reply), refusal=error)
@@ -401,7 +411,7 @@ class Protocol:
         """Only a stale answer can be too old, because a restore lowers the revision."""
         if values["stale"]:
             # Another node may be on the majority's side.
-            self.members.avoid(member)
+            self.members.leave_reader(member)
             if values["revision"] < self._values_revision:
                 return _FailedAttempt(member, "no master, and older values", masterless=True)
         self._values_revision = values["revision"]
@@ -410,7 +420,7 @@ class Protocol:
     def _pause_s(self, round_number: int, attempts: dict[str, _FailedAttempt]) -> float:
         """Exponential backoff, with half of it randomized to avoid a thundering herd."""
         longest_s = min(PAUSE_FIRST_S * 2.0 ** min(round_number, 16), PAUSE_MAX_S)
-        pause_s = longest_s * (0.5 + self._jitter() / 2)
+        pause_s = longest_s * (0.5 + self.jitter() / 2)
         # Obey `Retry-After` only if all nodes sent it, because another node may have a master.
         retry_after_s = min((attempt.pause_s for attempt in attempts.values()), default=0.0)
         return max(pause_s, retry_after_s)

@@ -433,12 +433,15 @@ async fn run_rpc_message(
     let facts =
         request_facts(message.protocol_name(), parts, peer, node_id, caller.as_deref(), bytes);
     let context = Arc::new(DispatchContext::new(connection, caller, Arc::new(facts)));
+    let is_watch = message.single_call().is_some_and(|(method, _)| method == "values");
     let (mut answer, common_error) = message.run(Arc::clone(&context)).await;
     if let Some(error) = context.sign_on_error.get() {
         return http_response::login_failure(error);
     }
     context.charge_response_memory(answer.body_mut());
     match common_error {
+        // A redirect would gather all watchers on the master.
+        Some(ErrorCode::NoMaster) if is_watch => http_response::no_master(),
         // This node may have lost its leadership after the earlier routing check. `NoMaster`
         // guarantees that the call proposed nothing to raft, so the client can safely repeat it on
         // the new master.

@@ -141,13 +141,14 @@ impl Watch<'_> {
     /// path, and no event up to it is missing in the result.
     pub(super) async fn wait(
         &self,
-        until: Instant,
+        mut until: Instant,
         cursors: &mut [(u64, u32)],
     ) -> Result<Option<Reading>, RpcError> {
         let Watch { engine, call, consistency, .. } = *self;
         let needs_master = consistency == Consistency::Master;
         let needs_majority = consistency != Consistency::Stale;
         let begun = Instant::now();
+        let may_become_stale = !needs_majority && !*engine.cluster.isolated.borrow();
         let mut role = engine.role.clone();
         let watch = async {
             let mut slot = None;
@@ -175,6 +176,8 @@ impl Watch<'_> {
                         return Err(ProposeError::NotMaster.to_rpc_error(true));
                     }
                     () = tokio::time::sleep_until(until) => {}
+                    // The stale answer sends the client to another node.
+                    () = isolation::wait(engine), if may_become_stale => until = Instant::now(),
                     _ = select_all(changes) => {}
                 }
             }
