@@ -215,6 +215,8 @@ fn limits() -> BTreeMap<&'static str, String> {
         ("WAITING_PER_USER_MAX", limits::WAITING_PER_USER_MAX.to_string()),
         ("WAITING_PER_NODE_MAX", limits::WAITING_PER_NODE_MAX.to_string()),
         ("WATCHERS_MAX", limits::WATCHERS_MAX.to_string()),
+        ("VALUES_PATHS_MAX", limits::VALUES_PATHS_MAX.to_string()),
+        ("CHANGE_PATHS_MAX", limits::CHANGE_PATHS_MAX.to_string()),
         ("WAIT_SECONDS", format!("{longest}, {default}")),
         ("REQUEST_ID_CHARS_MAX", limits::REQUEST_ID_CHARS_MAX.to_string()),
         ("REASON_BYTES_MAX", format_bytes(limits::REASON_BYTES_MAX)),

@@ -167,8 +167,7 @@ impl DaemonStartupBuilder {
         let auth = new_authenticator(&identity, &keys, &applied, &members, &observations)?;
         let jobs_waiting = parts.metrics.jobs_waiting.clone();
         let job_files = spawn_job_file_writer(&data, &settings, &history, &jobs_waiting)?;
-        let metrics = parts.metrics.clone();
-        let raft = parts.queue.0.clone();
+        let (metrics, raft) = (parts.metrics.clone(), parts.queue.0.clone());
         let stamp = parts.stamp.clone();
         let volatile = ReadJobResultCache::new(identity.node_id, recovered.last_known_term());
         let replica = recovered.spawn_threads(&settings, parts).map_err(DaemonRunError::Replica)?;

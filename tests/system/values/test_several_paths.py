@@ -116,6 +116,14 @@ def test_a_bad_or_forbidden_path_fails_the_call_and_is_named(service, client):
         client.values([service.path, "app//bad"])
 
 
+def test_paths_that_overlap_cannot_multiply_an_answer(admin):
+    nested = ["app/deep" + "/x" * depth for depth in range(25)]
+    admin.config_set(nested[-1], {str(key): "v" * 50_000 for key in range(8)})
+    with pytest.raises(tiebeam.TooLarge, match="repeat"):
+        admin.values(nested)
+    admin.config_delete(nested[0])
+
+
 def test_bad_arguments_are_named(service):
     many = [f"{service.path}/{number}" for number in range(257)]
     assert len(service.connect().values(paths=many[1:]).result()["paths"]) == 256

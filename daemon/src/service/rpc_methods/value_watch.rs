@@ -21,6 +21,9 @@ use tiebeam_proto::{ErrorCode, Outcome, RpcError};
 use tiebeamd_front::service_trait::RpcCallContext;
 use tokio::time::Instant;
 
+/// Only paths that overlap can exceed this.
+const ANSWER_BYTES_MAX: usize = 2 * tiebeam_proto::limits::CONFIG_LIMITS.1;
+
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Consistency {
     /// Only the master answers.
@@ -83,6 +86,11 @@ impl Watch<'_> {
     }
 
     async fn read(&self, state: &Arc<State>) -> Result<Vec<Entry>, RpcError> {
+        let nodes = self.paths.iter().filter_map(|(path, _)| state.config.get(path));
+        if nodes.map(|node| node.size_bytes()).sum::<usize>() > ANSWER_BYTES_MAX {
+            let text = "the paths repeat too much: leave out those that lie below another one";
+            return Err(RpcError::new(ErrorCode::TooLarge, text).field("paths"));
+        }
         let mut entries = Vec::with_capacity(self.paths.len());
         for (path, known) in &self.paths {
             let shared = self.engine.value_digests.shared(state, path, self.form);

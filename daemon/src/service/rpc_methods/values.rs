@@ -69,10 +69,10 @@ fn deny(watch: &Watch<'_>, path: &ConfigPath, error: RpcError) -> RpcError {
     let details = AccessDetails { path: Some(path.as_str()), ..AccessDetails::of_call(call) };
     let source = format_request_source(call.source);
     watch.engine.auth.audit_denial(caller_name(call), &source, "config_get", details);
-    let hint = error.hint.unwrap_or_default();
+    let hint = error.hint.map(|hint| format!("; {hint}")).unwrap_or_default();
     RpcError::new(error.code, format!("{path}: {}", error.message))
         .field("paths")
-        .hint(format!("the user needs a permit for config_get on {path}; {hint}"))
+        .hint(format!("the user needs a permit for config_get on {path}{hint}"))
 }
 
 fn answer(watch: &Watch<'_>, names: &[&str], reading: Reading) -> Value {
