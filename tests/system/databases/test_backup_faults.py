@@ -1,13 +1,12 @@
 """A store that is damaged, full or hanging. The database goes on."""
 
-import os
 import re
-import subprocess
 
 import pytest
 
-from lab.cluster import lacking, need, wait_for
+from lab.cluster import wait_for
 from lab.databases import Writers
+from lab.small_disks import disks_of, leave_free, mount
 
 
 def failure(result):
@@ -38,17 +37,12 @@ def test_a_damaged_file_fails_the_restore_and_leaves_the_old_data(make_site, kin
 
 
 @pytest.mark.long
-def test_a_full_store_fails_the_backup_and_a_long_outage_is_a_named_gap(make_site):
-    if os.geteuid():
-        lacking("root, who may mount a file system")
+def test_a_full_store_fails_the_backup_and_a_short_disk_then_makes_a_named_gap(make_site):
+    def prepare(site, stack):
+        disks_of(2048)(site, stack)
+        mount(stack, site.disks / "depot", 64)
 
-    def mount(site, stack):
-        folder = site.disks / "depot"
-        folder.mkdir()
-        subprocess.run([need("mount"), "-t", "tmpfs", "-o", "size=64M", "none", folder], check=True)
-        stack.callback(subprocess.run, [need("umount"), "--lazy", folder], check=True)
-
-    site = make_site(prepare=mount)
+    site = make_site(prepare=prepare)
     filler = site.add_directory_store() / "filler"
     shop = site.create(params="-wal_keep_size=64MB")
     shop.wait_complete()
@@ -62,12 +56,19 @@ def test_a_full_store_fails_the_backup_and_a_long_outage_is_a_named_gap(make_sit
         info = shop.wait("a problem", lambda info: "wait for depot" in info["info"])
         assert "No space left on device" in info["info"]
         print(info["info"])
-        shop.write_wal(80)
+        shop.switch_wal(5)
+        primary = shop.primary()
+        shop.superuser("checkpoint")
+        leave_free(site.disk(primary), 400)
+        first = shop.unarchived(primary)[0]
+        wait_for("archived WAL goes", lambda: shop.segments(primary)[0] == first)
+        assert "gap" not in shop.info()["info"]
+        leave_free(site.disk(primary), 300)
         info = shop.wait("a gap", lambda info: "the WAL archive has a gap" in info["info"])
         print(info["info"])
-        status = shop.folder(shop.primary()) / "data/pg_wal/archive_status"
-        wait_for("the primary drops the waiting WAL", lambda: not list(status.glob("*.ready")))
+        wait_for("the primary drops the waiting WAL", lambda: first not in shop.segments(primary))
         filler.unlink()
+        leave_free(site.disk(primary), 1024)
         writers.wait_for_commit()
         shop.back_up(level=1)
         shop.wait("a whole archive", lambda info: "WAL archive" not in info["info"])

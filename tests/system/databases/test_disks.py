@@ -11,6 +11,9 @@ from lab.cluster import PASSWORD, lacking, need, wait_for
 from lab.databases import Writers, processes_in, send
 from lab.folders import disk_folder
 
+# A new database stays below 256 MiB with this, even when it has given up its kept WAL.
+NEARLY_FULL = 150 << 20
+
 
 def run(*argv):
     subprocess.run([need(argv[0]), *argv[1:]], check=True, timeout=60)
@@ -58,7 +61,7 @@ def test_a_primary_on_a_nearly_full_disk_switches_over_once(site):
     old, *_ = database.wait_complete()
     timeline = database.instance(old)["timeline"]
     with Writers(database) as writers:
-        leave_free(site.disk(old) / "filler", 200 << 20)
+        leave_free(site.disk(old) / "filler", NEARLY_FULL)
         new = database.primary(other_than=old)
         writers.wait_for_commit()
     assert not writers.lost()
@@ -71,7 +74,7 @@ def test_a_nearly_full_disk_makes_a_lone_primary_read_only(site):
     [old, *_] = site.nodes
     database = site.create(nodes=[old], redundancy=1)
     filler = site.disk(old) / "filler"
-    leave_free(filler, 200 << 20)
+    leave_free(filler, NEARLY_FULL)
     # The agent reports the disk first, and makes the primary read-only in its next step.
     words = "below 256 MiB the primary is read-only"
     database.wait("read-only", lambda info: info["state"] == "startup" and words in info["info"])

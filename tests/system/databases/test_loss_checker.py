@@ -8,12 +8,14 @@ import statistics
 import time
 from collections import Counter
 
+import psycopg
 import pytest
 
 from lab.cluster import QUICK_ELECTIONS, wait_for
 from lab.databases import Writers, send
 from lab.long_queries import UNLIMITED_DELAY, LongQueries
 from lab.seeds import SEED
+from lab.small_disks import disks_of, leave_free
 
 FAULTS = {
     "kill the node": lambda db, node: db.site.kill_node(node),
@@ -177,6 +179,48 @@ def test_the_checker_finds_a_loss_with_redundancy_1_and_force(make_site):
     lost = writers.lost()
     print(f"{len(writers.acknowledged)} commits acknowledged, {len(lost)} lost")
     assert lost
+
+
+@pytest.mark.long
+def test_no_commit_is_lost_with_a_full_standby_ended_writers_and_a_failover(make_site):
+    site = make_site(prepare=disks_of(2048))
+    database = site.create(nodes=site.nodes[:2], strict=True)
+    old, new = database.wait_complete()
+
+    def fill_standby():
+        leave_free(site.disk(new), 0)
+        database.switch_wal(node=old)
+        return not database.titled(new, "walreceiver")
+
+    with Writers(database, pinned=[old, new]) as writers:
+        wait_for("some commits", lambda: len(writers.acknowledged) > 500)
+        with contextlib.closing(database.connect()) as session:
+            session.execute("begin; insert into numbers values (1)")
+            wait_for("the standby takes no WAL", fill_standby, pause=1)
+            # This is more than the standby can make room for.
+            database.switch_wal(10, old)
+            wait_for("commits wait for it", lambda: database.titled(old, "waiting for"))
+
+            def fill_primary():
+                leave_free(site.disk(old), 64)
+                return session.info.backend_pid not in database.processes(old)
+
+            wait_for("the open transaction is ended", fill_primary, pause=1)
+            with pytest.raises(psycopg.OperationalError):
+                session.execute("commit")
+        database.wait_for_repair("ended the sessions that were writing")
+        visible = database.numbers(old)
+        site.kill_node(old)
+        for node in (old, new):
+            leave_free(site.disk(node), 1024)
+        database.wait("the standby wins", lambda info: info["primary"] == new.name)
+        site.start_nodes()
+        writers.wait_for_commit()
+    lost = writers.lost()
+    print(f"{len(writers.acknowledged)} commits acknowledged, {len(lost)} lost")
+    assert not lost
+    # A cancelled commit would have been visible, although no standby had it.
+    assert visible <= database.numbers()
 
 
 def own_memory_bytes(pid):

@@ -129,23 +129,12 @@ def test_a_damaged_backup_warns_and_the_last_good_one_stays_with_its_wal(single)
     database.wait("no damage", lambda info: "checksum" not in info["info"])
 
 
-def next_segments(database, count):
-    database.superuser(
-        "select pg_logical_emit_message(true, '', '');select pg_switch_wal();" * count
-    )
-
-
-def wait_until_archived(database, node):
-    status = database.folder(node) / "data/pg_wal/archive_status"
-    wait_for("all WAL is archived", lambda: not list(status.glob("*.ready")))
-
-
 def test_a_switchover_does_not_archive_the_retained_wal_again(create, site, store):
     database = create("requeued", nodes=site.nodes[:2])
     old, new = database.wait_complete()
     database.back_up()
-    next_segments(database, 8)
-    wait_until_archived(database, old)
+    database.switch_wal(8)
+    database.wait_until_archived(old)
     # Nothing is archived while pgBackRest cannot read this file, but the archive can be listed.
     [info] = store.glob("*/archive/requeued-*/")
     files = list(info.glob("archive.info*"))
@@ -158,7 +147,7 @@ def test_a_switchover_does_not_archive_the_retained_wal_again(create, site, stor
     wait_for("a short queue", lambda: not archived & {file.stem for file in status.glob("*.ready")})
     for file in files:
         os.rename(f"{file}.away", file)
-    wait_until_archived(database, new)
+    database.wait_until_archived(new)
 
 
 def test_a_standby_that_was_away_for_long_fetches_its_wal_from_the_archive(create, site, store):
@@ -170,8 +159,8 @@ def test_a_standby_that_was_away_for_long_fetches_its_wal_from_the_archive(creat
     needed = database.superuser("select pg_walfile_name(pg_current_wal_lsn() + 1)")
     site.kill_node(standby)
     database.insert(1, 100)
-    next_segments(database, 4)
-    wait_until_archived(database, primary)
+    database.switch_wal(4)
+    database.wait_until_archived(primary)
     database.superuser("checkpoint")
     assert not (database.folder(primary) / "data/pg_wal" / needed).exists()
     (archived,) = store.glob(f"**/behind*/**/{needed}-*")

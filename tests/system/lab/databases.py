@@ -149,16 +149,21 @@ class Site:
         return self.disks / node.name
 
     def create(self, name="shop", redundancy=2, nodes=None, **more):
-        """Creates a database with the table `numbers`, on a volume of its own."""
+        """Creates a database with the table `numbers`, by default on a volume of its own."""
         database = self.create_empty(name, redundancy, nodes, **more)
         database.sql("create table numbers (n bigint primary key)")
         return database
 
-    def create_empty(self, name="shop", redundancy=2, nodes=None, **more):
+    def create_volume(self, name, redundancy, nodes=None, size="512 MiB"):
         ids = [node.id for node in nodes or self.nodes]
-        volume = {"type": "data", "disk": "disk1", "size": "512 MiB", "redundancy": redundancy}
+        volume = {"type": "data", "disk": "disk1", "size": size, "redundancy": redundancy}
         self.cluster.output("st_volume_create", volume, name=name, nodes=ids)
-        params = {"db_name": name, "data_volume_name": name, "mem_size": "64 MiB"}
+
+    def create_empty(self, name="shop", redundancy=2, nodes=None, volume=None, **more):
+        ids = [node.id for node in nodes or self.nodes]
+        if not volume:
+            self.create_volume(name, redundancy, nodes)
+        params = {"db_name": name, "data_volume_name": volume or name, "mem_size": "64 MiB"}
         params |= {"nodes": ids, "num_active_nodes": len(ids), "password": PASSWORD}
         return Database(self, name, self.cluster.output("db_create", params | more))
 
@@ -229,7 +234,7 @@ class Database:
         return next(one for one in self.info()["instances"] if one["node"] == node.id)
 
     def folder(self, node):
-        return next((self.site.disk(node) / self.name).iterdir())
+        return next(self.site.disk(node).glob(f"*/{self.name}-*"))
 
     def agent_log(self, node):
         return (self.folder(node) / "log/agent.log").read_text()
@@ -249,7 +254,7 @@ class Database:
         return info
 
     def report(self, info):
-        logs = self.site.disks.glob(f"*/{self.name}/*/log/agent.log")
+        logs = self.site.disks.glob(f"*/*/{self.name}-*/log/agent.log")
         tails = [f"{log}\n" + "\n".join(log.read_text().splitlines()[-12:]) for log in logs]
         return "\n".join([str(info), *tails])
 
@@ -364,6 +369,33 @@ class Database:
         for _ in range(megabytes):
             self.sql(f"select pg_logical_emit_message(true, 'test', ({text}))")
 
+    def create_bulk(self, megabytes):
+        """Creates the table `bulk`, in which each row fills a page."""
+        self.sql("create table bulk (page text); alter table bulk alter page set storage plain")
+        rows = f"generate_series(1, {128 * megabytes})"
+        self.sql(f"insert into bulk select repeat('x', 8000) from {rows}")
+
+    def switch_wal(self, count=1, node=None):
+        """Finishes this many nearly empty segments, without waiting for a standby."""
+        switch = "select pg_logical_emit_message(false, '', ''); select pg_switch_wal();"
+        self.superuser(switch * count, node)
+
+    def segments(self, node):
+        return sorted(file.name for file in self.folder(node).glob("data/pg_wal/" + "?" * 24))
+
+    def unarchived(self, node):
+        status = self.folder(node) / "data/pg_wal/archive_status"
+        return sorted(file.stem for file in status.glob("*.ready"))
+
+    def wait_until_archived(self, node):
+        wait_for("all WAL is archived", lambda: not self.unarchived(node))
+
+    def takes_writes(self):
+        with contextlib.suppress(psycopg.OperationalError, psycopg.errors.ReadOnlySqlTransaction):
+            self.sql("create temporary table probe ()")
+            return True
+        return False
+
     def numbers(self, node=None):
         return {row[0] for row in self.sql("select n from numbers", node)}
 
@@ -412,6 +444,7 @@ class Writers:
     def __init__(self, database, pinned=()):
         self.database = database
         self.acknowledged = set()
+        self.errors = []
         self.times = []
         self.times_by_number = {}
         self._numbers = itertools.count(time.time_ns())
@@ -432,11 +465,21 @@ class Writers:
         for thread in self._threads:
             thread.join(0 if failure else PATIENCE)
 
+    @contextlib.contextmanager
+    def _noting_errors(self):
+        try:
+            yield
+        except psycopg.errors.ConnectionTimeout:
+            # A slow login on a busy machine is no refusal.
+            pass
+        except psycopg.Error as error:
+            self.errors.append(str(error))
+
     def _write(self, node):
         options = {"options": "-c default_transaction_read_only=off"} if node else {}
         options["connect_timeout"] = 2
         while not self._stop.wait(0.2 if node else 0.02):
-            with contextlib.suppress(psycopg.Error), self.database.connect(node, **options) as own:
+            with self._noting_errors(), self.database.connect(node, **options) as own:
                 warnings = []
                 own.add_notice_handler(warnings.append)
                 while not warnings and not self._stop.wait(0.01):
