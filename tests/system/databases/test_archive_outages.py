@@ -1,0 +1,140 @@
+"""WAL that has not reached the store is kept, and its lack is never silent."""
+
+import contextlib
+
+import pytest
+
+from lab.cluster import wait_for
+from lab.small_disks import LITTLE_WAL, disks_of, leave_free, mount
+
+pytestmark = pytest.mark.long
+
+
+@contextlib.contextmanager
+def away(store):
+    store.chmod(0)
+    try:
+        yield
+    finally:
+        store.chmod(0o777)
+
+
+def warning(result, words):
+    found = [text for text in result.check().warnings if words in text]
+    assert found, result.warnings
+    return found[0]
+
+
+def test_a_stop_and_a_restore_warn_of_commits_that_the_archive_lacks(make_site):
+    site = make_site(1)
+    store = site.add_directory_store()
+    shop = site.create(redundancy=1)
+    rescue = site.create_empty("rescue", redundancy=1, auto_start=False)
+    latest = {"time": "latest", "from": "shop"}
+    missing = "the newest commits of shop may be missing"
+
+    def stop_with_unsent_rows(first, last):
+        shop.wait_until_archived(site.nodes[0])
+        with away(store):
+            shop.insert(first, last)
+            return warning(shop.exec("db_stop"), "a restore may lack the newest commits")
+
+    shop.back_up()
+    print("db_stop:", stop_with_unsent_rows(1, 20))
+    print("problem:", shop.wait_for_problem("had not reached depot"))
+    print("db_restore of a copy:", warning(rescue.exec("db_restore", **latest), missing))
+    assert not rescue.numbers()
+
+    shop.exec("db_start").check()
+    shop.wait_until_archived(site.nodes[0])
+    for database in (shop, rescue):
+        assert not database.exec("db_stop").check().warnings
+    assert missing not in str(rescue.exec("db_restore", **latest).check().warnings)
+    assert len(rescue.numbers()) == 20
+
+    shop.exec("db_start").check()
+    stop_with_unsent_rows(21, 40)
+    print("db_restore in place:", warning(shop.exec("db_restore", time="latest"), missing))
+    assert len(shop.numbers()) == 20
+
+
+def write_and_checkpoint(database, number, nodes):
+    """Finishes a segment with one row, and lets PostgreSQL remove the WAL that it does not keep."""
+    database.insert(number, number)
+    database.switch_wal()
+    for node in nodes:
+        database.superuser("checkpoint", node)
+
+
+def test_an_archive_outlasts_an_outage_and_a_failover_with_wal_keep_size_0(make_site):
+    site = make_site()
+    store = site.add_directory_store()
+    shop = site.create(nodes=site.nodes[:2], params=LITTLE_WAL)
+    old, new = shop.wait_complete()
+    shop.back_up()
+    shop.wait_until_archived(old)
+    with away(store):
+        for number in range(8):
+            write_and_checkpoint(shop, number, [old, new])
+        shop.wait_for_problem("wait for depot")
+        site.kill_node(old)
+        shop.primary(other_than=old)
+    shop.wait_until_archived(new)
+    site.start_nodes()
+    shop.wait_complete()
+    assert "gap" not in shop.info()["info"]
+    assert site.cluster.client.config_get("databases/shop")["parameters"]["wal_keep_size"] == "0"
+    shop.exec("db_stop").check()
+    shop.exec("db_restore", time="latest").check()
+    assert shop.numbers() == set(range(8))
+
+
+def test_a_new_primary_that_gave_up_unarchived_wal_reports_the_gap(make_site):
+    site = make_site(prepare=disks_of(2048))
+    store = site.add_directory_store()
+    shop = site.create(nodes=site.nodes[:2])
+    old, new = shop.wait_complete()
+    shop.back_up()
+    shop.wait_until_archived(old)
+    with away(store):
+        for number in range(4):
+            write_and_checkpoint(shop, number, [old, new])
+        first = shop.unarchived(old)[0]
+        shop.wait_for_problem("wait for depot")
+        leave_free(site.disk(new), 400)
+        wait_for("archived WAL goes", lambda: "removed the WAL up to" in shop.agent_log(new))
+        assert first in shop.segments(new)
+        leave_free(site.disk(new), 200)
+        print(shop.wait_for_problem(f"on {new.name}, WAL that may not be archived was removed"))
+        wait_for("the other WAL goes", lambda: first not in shop.segments(new))
+        leave_free(site.disk(new), 1024)
+        site.kill_node(old)
+        shop.primary(other_than=old)
+    print(shop.wait_for_problem("the WAL archive has a gap"))
+    assert shop.numbers() == set(range(4))
+    shop.back_up()
+    shop.wait("a whole archive", lambda info: "archive" not in info["info"])
+
+
+def test_expired_backups_make_room_in_a_full_store_but_the_last_one_stays(make_site):
+    site = make_site(1, prepare=lambda site, stack: mount(stack, site.disks / "depot", 256))
+    store = site.add_directory_store()
+    shop = site.create(redundancy=1)
+    # A later backup fits in the place of the first. That must not expire before the second has
+    # ended, so a slow machine needs a longer life.
+    for life in ("10s", "30s", "80s"):
+        shop.sql("create table noise as select gen_random_uuid() from generate_series(1, 500000)")
+        shop.back_up(expire=life)
+        shop.sql("drop table noise")
+        shop.back_up(expire="1s")
+        if len(shop.backups()) == 2:
+            break
+    wait_for("both expire", lambda: all(one["expired"] for one in shop.backups()), pause=1)
+    shop.wait_until_archived(site.nodes[0])
+    leave_free(store, 0)
+    newest = shop.back_up(expire="1s")
+
+    wait_for("it expires", lambda: shop.backups()[-1]["expired"])
+    leave_free(store, 1)
+    assert shop.exec("db_backup_start", backup_volume_name="depot", level=0).name == "FAILED"
+    assert [backup["id"] for backup in shop.backups() if backup["usable"]] == [newest]
