@@ -1,10 +1,13 @@
 """Restores from a real S3 server, by pgBackRest."""
 
 import itertools
+import os
 import time
 from datetime import UTC, datetime, timedelta
 
-from lab.cluster import wait_for
+import pytest
+
+from lab.cluster import lacking, wait_for
 from lab.databases import Writers
 from lab.s3 import SECRET_KEY
 
@@ -114,3 +117,37 @@ def test_a_full_configuration_stops_no_first_backup(make_site):
     database.back_up()
     nightly = {"backup_name": "nightly", "backup_volume_name": "depot", "level": 0, "hour": 2}
     database.exec("db_backup_add_schedule", **nightly).check()
+
+
+@pytest.mark.long
+@pytest.mark.released
+def test_a_backup_of_the_last_release_is_restored(make_site, bucket):
+    def use_release(site, _):
+        site.nodes[0].program = os.environ.get("TIEBEAM_OLDER") or lacking("TIEBEAM_OLDER")
+
+    older = make_site(1, prepare=use_release)
+    older.cluster.output("remote_volume_add", bucket.volume("depot"))
+    shop = older.create(redundancy=1)
+    shop.back_up()
+    shop.insert(1, 100)
+    backup = shop.back_up(level=1)
+    shop.insert(101, 200)
+    moment = next_whole_second()
+    shop.switch_wal(8)
+    shop.insert(201, 300)
+    shop.wait_until_archived(older.nodes[0])
+    shop.exec("db_stop").check()
+    older.kill_node(*older.nodes)
+
+    site = make_site(1)
+    site.cluster.output("remote_volume_add", bucket.volume("depot"))
+    copy = site.create("copy", redundancy=1)
+    for target, rows in [
+        ({"backup_id": backup}, 100),
+        ({"from": "shop", "time": moment}, 200),
+        ({"from": "shop", "time": "latest"}, 300),
+    ]:
+        copy.exec("db_stop").check()
+        copy.exec("db_restore", **target).check()
+        assert copy.numbers() == set(range(1, rows + 1))
+        print(f"{target}: {rows} of {rows} rows")
