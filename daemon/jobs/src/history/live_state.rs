@@ -62,7 +62,11 @@ fn device(run: &Run, name: &str, row: &Value) -> Option<Vec<String>> {
     let is_fault = |(check, cell): (&String, &Value)| {
         // Many networks drop pings, so those count only for a device that gives no other sign.
         let counts = check != "echo" || !["up", "partly"].contains(&word);
-        counts && ["bad", "changed", "failed", "refused", "silent"].iter().any(|it| cell == it)
+        // Other checks may take longer than this probe waits, and still be healthy.
+        let is_quick = ["power", "echo"].contains(&check.as_str()) || check.starts_with("port:");
+        counts
+            && (["bad", "changed", "failed", "refused"].iter().any(|it| cell == it)
+                || is_quick && cell == "silent")
     };
     let has_fault = row["bad"].is_u64() || row.as_object()?.iter().any(is_fault);
     let why = row["why"].as_str().filter(|_| word != "off");

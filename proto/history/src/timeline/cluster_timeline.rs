@@ -2,32 +2,68 @@
 //! reached files, machines or databases.
 
 use super::answer::Answer;
-use super::faults;
 use super::notable::Notable;
 use super::order::{Facts, Rank, Symptom};
+use super::problem::Problem;
 use super::query::{HistoryTimelineReport, TimelineQuery};
 use super::record::Record;
 use super::source::TimelineError;
 use super::timeline_scan::{HistoryTimelineScanResult, TimelineRowInclusion};
+use super::{faults, wording};
 use tiebeam_proto::phrases::{PART_OF, PROBLEM_NOW};
-use tiebeam_proto::timeline::answers;
 use tiebeam_proto::timeline::outages::outages;
+use tiebeam_proto::timeline::{Placed, answers};
 
 const PROBLEMS_MAX: usize = 3;
 
+/// Events follow a problem with a delay, and may lie before the period. This drops the events of
+/// problems that are over, and returns sentences on the problems that have no event.
+fn compare_with_present_problems(
+    question: &TimelineQuery<'_>,
+    placed: &mut Vec<Placed>,
+) -> Vec<String> {
+    let is_present = question.sees_all && question.until.is_none();
+    let Some(cluster) = question.source.live_cluster().filter(|_| is_present) else {
+        return Vec::new();
+    };
+    let mut problems = cluster.problems();
+    if problems.iter().any(|it| it.key == Problem::NO_MASTER) {
+        return Vec::new();
+    }
+    // The master does not know the problems that another node sees by itself.
+    placed.retain(|event| {
+        let is_of_master = event.seen.is("problem")
+            && matches!(event.seen.reason.as_deref(), Some("rollout" | "database" | "feed"));
+        !is_of_master || problems.iter().any(|it| it.is_told_by(&event.seen))
+    });
+    problems.retain(|problem| {
+        let last = placed.iter().rfind(|event| problem.is_told_by(&event.seen));
+        // An outage has its own sentence.
+        problem.key != "silent" && last.is_none_or(|event| event.seen.is("solved"))
+    });
+    let named = problems.iter().take(PROBLEMS_MAX);
+    let mut sentences = Vec::from_iter(named.map(|it| format!("{PROBLEM_NOW}: {}.", it.text)));
+    if let more @ 1.. = problems.len().saturating_sub(PROBLEMS_MAX) {
+        sentences.push(format!("`tiebeam status` has {}.", wording::count(more, "more problem")));
+    }
+    sentences
+}
+
 pub(super) fn build(question: &TimelineQuery<'_>) -> Result<HistoryTimelineReport, TimelineError> {
     let mut notable = Notable::default();
-    let HistoryTimelineScanResult { placed, mut answer } = HistoryTimelineScanResult::scan_history(
-        question,
-        question.start_time(),
-        question.until,
-        |seen, canonical| {
-            notable.add(seen, canonical);
-            let is_child = seen.reason.as_ref().is_some_and(|reason| reason.contains(PART_OF))
-                && Record::read(canonical).parent.is_some();
-            if is_child { TimelineRowInclusion::Shown } else { TimelineRowInclusion::Counted }
-        },
-    )?;
+    let HistoryTimelineScanResult { mut placed, mut answer } =
+        HistoryTimelineScanResult::scan_history(
+            question,
+            question.start_time(),
+            question.until,
+            |seen, canonical| {
+                notable.add(seen, canonical);
+                let is_child = seen.reason.as_ref().is_some_and(|reason| reason.contains(PART_OF))
+                    && Record::read(canonical).parent.is_some();
+                if is_child { TimelineRowInclusion::Shown } else { TimelineRowInclusion::Counted }
+            },
+        )?;
+    let unreported = compare_with_present_problems(question, &mut placed);
     let mut sentences = answers::incidents(&placed, &question.names);
     sentences.extend(faults::without_master(&placed));
     if question.sees_all {
@@ -42,19 +78,7 @@ pub(super) fn build(question: &TimelineQuery<'_>) -> Result<HistoryTimelineRepor
         sentences.extend(lasting.iter().map(|it| format!("{}.", it.text(&question.names))));
     }
     answer.needs_counts = true;
-    if let Some(cluster) = question.source.live_cluster()
-        && question.sees_all
-        && question.until.is_none()
-    {
-        // These began before the period, or are too young for an event.
-        let mut problems = cluster.problems();
-        problems.retain(|it| {
-            it.subject.is_some() && !sentences.iter().any(|said| said.contains(&it.text))
-        });
-        sentences.extend(
-            problems.iter().take(PROBLEMS_MAX).map(|it| format!("{PROBLEM_NOW}: {}.", it.text)),
-        );
-    }
+    sentences.extend(unreported);
     let mut facts = Facts::default();
     facts.symptoms.extend(sentences.into_iter().map(|text| Symptom::Said(text, None)));
     facts.symptoms.extend(faults::new_master(question, &placed, None)?);

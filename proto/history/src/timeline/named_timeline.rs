@@ -22,6 +22,12 @@ const NAMED_MAX: usize = 3;
 const PAIRS: [(&str, &str); 2] =
     [("problem", "solved"), ("database_unprotected", "database_protected")];
 
+/// Each node reports its own drift, while a new master ends the problems of an old one.
+fn event_key(event: &Record) -> (Option<&str>, Option<u32>) {
+    let reason = event.reason.as_deref();
+    (reason, event.node.filter(|_| reason == Some("drift")))
+}
+
 /// The newest record of each sort, newest first. A thousand good runs thus hide no failure.
 #[derive(Default)]
 pub(super) struct Recent {
@@ -32,7 +38,7 @@ pub(super) struct Recent {
 impl Recent {
     fn add(&mut self, record: &Record) {
         let name = match &record.event {
-            Some(event) => format!("{event} {}", record.reason.as_deref().unwrap_or_default()),
+            Some(event) => format!("{event} {:?}", event_key(record)),
             None => record.audit.as_ref().unwrap_or(&record.name).clone(),
         };
         let has_missed = record.cause.missed.is_some();
@@ -58,7 +64,8 @@ impl Recent {
             let is_first = event.is("database_primary") && event.other.is_none();
             return (!is_first).then(|| Symptom::Event(event.clone()));
         };
-        let is_end = |it: &Record| it.is(end) && it.at() >= event.at() && it.reason == event.reason;
+        let is_end =
+            |it: &Record| it.is(end) && it.at() >= event.at() && event_key(it) == event_key(event);
         (name == begin)
             .then(|| Symptom::Problem(event.clone(), self.newest(is_end).map(|it| it.at())))
     }

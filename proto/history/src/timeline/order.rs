@@ -2,13 +2,14 @@
 //! other changes. A kind's report only gathers the [`Facts`].
 
 use super::answer::Answer;
-use super::query::HistoryTimelineReport;
+use super::query::{HistoryTimelineReport, TimelineQuery};
 use super::record::Record;
 use super::source::TimelineError;
-use super::state::LastChange;
+use super::state::{LastChange, takes_away};
 use super::subject::Subject;
 use super::{faults, wording};
 use std::cmp::Reverse;
+use tiebeam_proto::record::Change;
 use tiebeam_proto::time::Time;
 
 /// A job or an outage that ended this long before an event may still have caused it.
@@ -174,7 +175,12 @@ impl Answer<'_> {
             }
             Symptom::Refusal(access) => {
                 let fields = self.refusal(&access)?;
-                self.suspects(deeds, |job| job.at() <= access.at() && job.is_named_in(fields))
+                let is_loss = |it: &Change| takes_away(it) && it.value != Some(true.into());
+                self.suspects(deeds, |job| {
+                    job.at() <= access.at()
+                        && job.is_named_in(fields)
+                        && job.change.iter().any(is_loss)
+                })
             }
             Symptom::Missed(run) => self.missed_runs(&run),
             Symptom::Loss(grant, end) => self.tell_change(&grant, &end),
@@ -189,7 +195,7 @@ impl Answer<'_> {
             self.say(format!("{database} last got a primary at {at}: {detail}."));
         } else if self.sentences.last().is_some_and(|last| last.contains(text)) {
             self.say(format!("That problem was reported at {at}."));
-        } else if !self.mentions(text) {
+        } else if !self.mentions(if event.is("database_unprotected") { detail } else { text }) {
             self.say(format!("At {at}, the cluster reported: {text}."));
         }
         let nodes = match event.other {
@@ -217,7 +223,8 @@ impl Answer<'_> {
         Ok(if self.missing_approval(access)? { "" } else { fields })
     }
 
-    /// A denial's record does not have its reason, so the present rules give it.
+    /// A denial's record does not have its reason, so the present rules give it, if they
+    /// were the same then.
     pub fn missing_approval(&mut self, access: &Record) -> Result<bool, TimelineError> {
         let question = self.question;
         let user = access.user.as_deref().unwrap_or_default();
@@ -225,6 +232,12 @@ impl Answer<'_> {
         let (job, path) = (words.next().unwrap_or_default(), words.next());
         if !question.source.live_cluster().is_some_and(|it| it.needs_approval(user, job, path)) {
             return Ok(false);
+        }
+        let now = TimelineQuery { until: None, ..question.clone() };
+        for path in ["settings/approvals", &format!("users/{user}")] {
+            if now.last_change(path, Some(access.at()))?.is_some() {
+                return Ok(false);
+            }
         }
         let rule = question.last_change("settings/approvals", None)?;
         self.say(format!("{user} may run {job}, but that call needs an approval."));

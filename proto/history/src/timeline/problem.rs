@@ -3,6 +3,7 @@
 use super::kinds::Kind;
 use super::subject::Subject;
 use serde_json::{Value, json};
+use tiebeam_proto::timeline::Seen;
 
 #[derive(Clone)]
 #[non_exhaustive]
@@ -33,6 +34,14 @@ impl Problem {
         self.subject
             .as_ref()
             .is_some_and(|own| own.kind == subject.kind && own.name == subject.name)
+    }
+
+    /// Whether the record is this problem's event `problem` or `solved`.
+    pub(super) fn is_told_by(&self, event: &Seen) -> bool {
+        let subject = self.subject.as_ref().map(|it| (it.kind.name, it.name.as_str()));
+        (event.is("problem") || event.is("solved"))
+            && event.reason.as_deref() == Some(self.key)
+            && event.problem_subject() == subject
     }
 
     /// The health report that callers get.

@@ -3,6 +3,7 @@
 use crate::cause::Cause;
 use serde::Deserialize;
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::ops::Deref;
 use tiebeam_proto::record::RequestFacts;
 use tiebeam_proto::time::Time;
@@ -170,7 +171,7 @@ impl Record {
             && (&self.name, self.outcome, &self.parameters)
                 == (&other.name, other.outcome, &other.parameters)
             && if self.is_rollout() {
-                error_words(self).eq(error_words(other))
+                error_words(self) == error_words(other)
             } else {
                 self.result.result_desc == other.result.result_desc
                     && last_words(self) == last_words(other)
@@ -227,7 +228,7 @@ impl Record {
 }
 
 /// The words of a rollout's error, which quotes a program's log, without times and process ids.
-fn error_words(job: &Seen) -> impl Iterator<Item = &str> {
+fn error_words(job: &Seen) -> BTreeSet<&str> {
     let is_stamp = |word: &str| {
         word.as_bytes().windows(3).any(|it| {
             let is_joint = it[0].is_ascii_digit() && b":#/".contains(&it[1]) || it[1] == b'[';
@@ -235,7 +236,9 @@ fn error_words(job: &Seen) -> impl Iterator<Item = &str> {
         })
     };
     let error = job.result.result_desc.as_deref().unwrap_or_default();
-    error.split_whitespace().filter(move |word| !is_stamp(word))
+    // The same error may list other nodes.
+    let parts = error.split("; node ").map(|it| it.split_once(": ").map_or(it, |(_, rest)| rest));
+    parts.flat_map(str::split_whitespace).filter(|word| !is_stamp(word)).collect()
 }
 
 /// What the first failed command has printed last, without its times and process ids.

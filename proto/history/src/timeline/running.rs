@@ -9,6 +9,7 @@ use super::subject::Subject;
 use super::{kinds, node_timeline, wording};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow::Continue;
+use tiebeam_proto::path::overlap;
 use tiebeam_proto::time::Time;
 
 const NAMED_MAX: usize = 5;
@@ -44,11 +45,14 @@ pub(super) fn describe(
     let mut answer = Answer::new(question);
     answer
         .say_all(cluster.into_iter().flat_map(|it| it.describe_unfinished(about, question.until)));
-    let has_runs = about.is_none_or(|it| ![&kinds::PATH, &kinds::JOB].contains(&it.kind));
+    let has_runs = about.is_none_or(|it| *it.kind != kinds::JOB);
     let (Some(end), true) = (question.until, has_runs) else { return Ok((answer.sentences, None)) };
     let (mut jobs, coverage) = question.running_at(end, |job| match about {
         Some(it) if *it.kind == kinds::NODE => node_timeline::is_involved(question, it, job),
         Some(it) if *it.kind == kinds::USER => job.user.as_ref() == Some(&it.name),
+        Some(it) if *it.kind == kinds::PATH => {
+            job.cause.uses.keys().any(|used| overlap(used, &it.name))
+        }
         Some(it) => it.is_concerned(job),
         None => true,
     })?;

@@ -42,7 +42,7 @@ fn expiry_of(job: &Record) -> Option<Time> {
 }
 
 /// Whether the change replaces a value, or removes an item of a list.
-fn takes_away(change: &Change) -> bool {
+pub(super) fn takes_away(change: &Change) -> bool {
     match (&change.old, &change.value) {
         (Some(Value::Array(old)), Some(Value::Array(new))) => {
             old.iter().any(|item| !new.contains(item))
