@@ -285,6 +285,10 @@ fn a_closed_output_pipe_does_not_change_the_exit_status() {
 #[test]
 fn an_import_with_an_empty_config_log_does_not_conflict() {
     let cluster = cluster("import", |request| {
+        // Only a daemon without `values` is asked for its log.
+        if request.method() == "values" {
+            return Reply::Error(json!({"code": -32601, "message": "unknown method"}));
+        }
         let diff = json!([{"op": "replace", "path": "app/web/port", "old": 80, "value": 81}]);
         let mut planned = result(0, "OK", Value::Null);
         planned["result_plan"] = json!({"diff": diff});
