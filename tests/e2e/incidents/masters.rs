@@ -20,7 +20,8 @@ fn a_job_that_spans_a_handover_is_reported_with_both_masters() {
     let new = [node_name(second), "master", &format!("{} handed over", node_name(first))];
     let answer = wait_for_facts(&cluster, json!({"since": since}), &[&new]);
     answer.assert_in_order(&[&new, &["admin", "command_run", &id, node_name(third)]]);
-    answer.assert_first_line(&["actions"]);
+    answer.assert_first_line(&[node_name(first), "handed over to", node_name(second)]);
+    answer.assert_any_line(&["actions"]);
     let row = answer.single_row(&["admin", "command_run"]).to_string();
     assert!(
         row.contains(node_name(first)) && row.contains(node_name(second)),

@@ -27,7 +27,8 @@ from lab.site import open_site
 from lab.templates import Template
 
 ALL_CLEARS = "nothing happened|nothing was changed|had no outage|no job changed"
-OBSERVED = r", as probed at |problem now: power: |^The files of the template \S+ are "
+OBSERVED = r", as probed at |problem now: power: |remembers no action"
+OBSERVED += r"|^The files of the template \S+ are "
 CAUSE_HEADERS = ("tiebeam-trigger", "tiebeam-missed", "tiebeam-uses")
 TICK = {"cron": "* * * * * *", "job": "config_set", "params": {"path": "app/tick", "value": 1}}
 
@@ -277,7 +278,7 @@ def test_the_answer_about_a_user_begins_with_a_lost_right(cluster, alice):
     with pytest.raises(tiebeam.Forbidden):
         robot.config_set("app/release", 1)
     wait_for("the denial", lambda: "1 refused" in told(cluster, "robot", None))
-    assert_names(told(cluster, "robot", 2), "permit", "alice", change)
+    assert_names(told(cluster, "robot", 3), "denied", "permit", "alice", change)
 
 
 def test_a_failed_run_names_what_changed_before_its_schedule(cluster, alice):
@@ -357,8 +358,9 @@ def things(site, cluster, alice, bob):
 @pytest.mark.parametrize("word", ["kept", "gone"])
 def test_the_first_sentence_says_who_made_or_deleted_a_thing_and_why(cluster, things, word, kind):
     thing = things[word, kind]
-    # A template's rollout comes before the change that started it.
-    lines = 2 if (word, kind) == ("kept", "template") else 1
+    # A template's rollout comes before the change that started it, and a volume's database before
+    # the volume's creation.
+    lines = {("kept", "template"): 2, ("kept", "volume"): FIRST_LINES}.get((word, kind), 1)
     first = recorded(ask(cluster.client, f"{kind}:{thing.name}"), lines)
     assert_names(first, *thing.facts)
     assert times_in(first), first
