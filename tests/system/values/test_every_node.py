@@ -262,7 +262,12 @@ def test_the_first_stale_read_after_a_restart_has_the_whole_log(cluster):
         assert service.get(service.path, learner).json() == "one"
         cluster.network.isolate(learner)
         restart_alone(learner)
-        answer = service.get(f"{service.path}?stale", learner).raise_for_status()
+
+        def answer_after_replay():
+            answer = service.get(f"{service.path}?stale", learner)
+            return answer.status_code != 503 and answer.raise_for_status()
+
+        answer = wait_for("an answer", answer_after_replay)
         assert (answer.json(), answer.headers["tiebeam-stale"]) == ("one", "true")
 
 
