@@ -3,7 +3,7 @@
     tests/system/run databases/test_backup_speed.py -m bench -n 0 -s
 
 Both sides use zstd, bundles and one process for each core. A restore keeps the old data, and
-ends when PostgreSQL takes writes.
+ends when PostgreSQL takes writes. It stops at the backup's end, or replays the WAL of `CHANGE`.
 """
 
 import os
@@ -21,6 +21,8 @@ ROUNDS = 3
 FILL = """create table filler as
     select n, md5(n::text) || repeat(md5((-n)::text), 14) as text
     from generate_series(1, 2000000) n"""
+# About 500 MB of WAL.
+CHANGE = "create table later as select * from filler limit 900000"
 
 
 def as_postgres(*argv):
@@ -72,26 +74,38 @@ class ByHand:
     def pgbackrest(self, *argv):
         as_postgres("pgbackrest", f"--config={self.folder}/conf", "--stanza=hand", *argv)
 
-    def restore(self):
-        self.pgbackrest("restore", "--type=immediate", "--target-action=promote")
+    def restore(self, replays):
+        target = [] if replays else ["--type=immediate", "--target-action=promote"]
+        self.pgbackrest("restore", *target)
         self.pg_ctl("start")
+        # Sessions would take processor time from the replay.
+        wait_for("the replay", lambda: not (self.data / "recovery.signal").exists(), pause=0.01)
         wait_for("writes", lambda: self.sql("select pg_is_in_recovery()") == "f", pause=0.01)
 
-    def time_round(self):
+    def time_round(self, replays):
         backup = seconds(lambda: self.pgbackrest("backup", "--type=full"))
+        if replays:
+            self.sql(CHANGE)
         self.pg_ctl("stop")
         old = self.data.rename(self.folder / "old")
-        restore = seconds(self.restore)
+        restore = seconds(lambda: self.restore(replays))
+        if replays:
+            self.sql("drop table later")
         shutil.rmtree(old)
         return backup, restore
 
 
-def time_round(shop, node):
+def time_round(shop, node, replays):
     # Each backup follows a restore, so it also begins a new archive.
     backup = seconds(shop.back_up)
-    newest = shop.backups()[-1]["id"]
+    target = {"time": "latest"} if replays else {"backup_id": shop.backups()[-1]["id"]}
+    if replays:
+        shop.sql(CHANGE)
+        shop.wait_until_archived(node)
     shop.exec("db_stop").check()
-    restore = seconds(lambda: shop.exec("db_restore", backup_id=newest).check())
+    restore = seconds(lambda: shop.exec("db_restore", **target).check())
+    if replays:
+        shop.sql("drop table later")
     for old in shop.folder(node).glob("obsolete-*"):
         shutil.rmtree(old)
     return backup, restore
@@ -99,7 +113,8 @@ def time_round(shop, node):
 
 @pytest.mark.bench
 @pytest.mark.timeout(1800)
-def test_backup_and_restore_beside_pgbackrest_by_hand(make_site):
+@pytest.mark.parametrize("replays", [False, True], ids=["backup_id", "latest"])
+def test_backup_and_restore_beside_pgbackrest_by_hand(make_site, replays):
     if os.geteuid():
         lacking("root, who may run PostgreSQL as its user")
     site = make_site(1)
@@ -108,13 +123,16 @@ def test_backup_and_restore_beside_pgbackrest_by_hand(make_site):
     shop.sql(FILL)
     hand = ByHand(site.disks / "hand")
     size = int(shop.sql("select pg_database_size('shop')")[0][0])
-    rounds = [(*time_round(shop, site.nodes[0]), *hand.time_round()) for _ in range(ROUNDS)]
+    rounds = [
+        (*time_round(shop, site.nodes[0], replays), *hand.time_round(replays))
+        for _ in range(ROUNDS)
+    ]
     backup, restore, hand_backup, hand_restore = map(statistics.median, zip(*rounds, strict=True))
     assert shop.sql("select count(*) from filler") == [(2_000_000,)]
     assert hand.sql("select count(*) from filler") == "2000000"
     print(f"\n{size / 1e9:.2f} GB, medians of {ROUNDS} rounds")
     for name, own, other in [
         ("backup", backup, hand_backup),
-        ("restore", restore, hand_restore),
+        ("restore with WAL" if replays else "restore", restore, hand_restore),
     ]:
         print(f"{name}: {own:.2f} s, by hand {other:.2f} s, ratio {own / other:.2f}")
