@@ -268,6 +268,25 @@ class BuiltInJobs(Generic[R]):
         Args:
             path: the path to show, such as app/web, or an empty string for everything
         """
+    def config_change(
+        self, *,
+        set: Mapping[str, Any] | None = ...,
+        delete: Sequence[Any] | None = ...,
+        expect: Mapping[str, Any] | None = ...,
+    ) -> R:
+        """
+        Set and delete several values in one revision. Makes all of these changes below `app`, or
+        none. The job ends in `conflict` if a path of `expect` has another revision, and names each
+        such path. Written paths may not overlap. Schemas check only the result. One permit must
+        allow `config_set` for the paths of `set`, `config_delete` for `delete`, and `config_get`
+        for `expect`. Returns the diff.
+
+        Args:
+            set: the new value of each path
+            delete: the paths to delete
+            expect: for each path, the expected revision of the last change at or below it, or 0 if
+                the path must not exist
+        """
     def config_confirm(
         self, *,
         job_id: str,
