@@ -160,6 +160,8 @@ def test_waiting_calls_end_on_a_former_master_and_clients_move_on(cluster, clien
     assert in_batch["error"]["data"]["name"] == seen.pop("websocket") == "no_master"
     assert seen.pop("job_wait")["result"] is False
     assert seen.pop("job_exec")["result"]["result_code"] == 5
-    assert seen == dict.fromkeys(["subscription", "filter", "path", "value"], 503)
+    # This call ends with the leadership. A master that is removed may know its successor by then.
+    assert seen.pop("value") in ((503, 302) if fault is remove else (503,))
+    assert seen == dict.fromkeys(["subscription", "filter", "path"], 503)
     gate.open()
     waiters.release_and_check(clients.python(cluster.master_among(others)))
