@@ -58,7 +58,11 @@ impl PostgresAgent {
     pub(super) fn track_backlog(&mut self, input: &DesiredState, seen: &PostgresAgentObservation) {
         if input.archive.is_none() {
             // A restore moves the positions back.
-            let _ = std::fs::remove_file(self.directory.root.join(FILE));
+            let path = self.directory.root.join(FILE);
+            // On a frozen file system, even the removal of an absent file blocks.
+            if path.exists() {
+                let _ = std::fs::remove_file(path);
+            }
             self.backlog = Backlog::default();
             self.primary_check.first_unarchived = None;
             return;
