@@ -2,6 +2,8 @@
 //! thread, so that a hung daemon cannot block the agent.
 
 use std::io::{BufRead, Write};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 use tiebeam_databases::agent_protocol::{DesiredState, PostgresInstanceStatus};
@@ -14,6 +16,8 @@ pub(crate) struct PostgresAgentStdioChannels {
     pub input: DesiredState,
     pub received: Instant,
     pub is_daemon_gone: bool,
+    /// Follows the daemon even while the agent takes no input.
+    pub has_other_primary: Arc<AtomicBool>,
     inputs: Receiver<(DesiredState, Instant)>,
     statuses: SyncSender<PostgresInstanceStatus>,
     last_status: Option<(PostgresInstanceStatus, Instant)>,
@@ -24,10 +28,15 @@ impl PostgresAgentStdioChannels {
     /// desired state.
     pub(crate) fn open() -> Result<PostgresAgentStdioChannels, String> {
         let (sender, inputs) = sync_channel(64);
+        let has_other_primary = Arc::new(AtomicBool::new(false));
+        let shared = has_other_primary.clone();
         std::thread::spawn(move || {
             for line in std::io::stdin().lock().lines().map_while(Result::ok) {
-                let Ok(input) = serde_json::from_str(&line) else { return };
-                let _ = sender.send((input, Instant::now()));
+                let Ok(input) = serde_json::from_str::<DesiredState>(&line) else { return };
+                let is_other = input.spec.failover.primary.is_some_and(|it| it != input.spec.node);
+                shared.store(is_other, Ordering::Relaxed);
+                // A full queue must not stop this thread. The daemon repeats its input.
+                let _ = sender.try_send((input, Instant::now()));
             }
         });
         let (statuses, receiver) = sync_channel::<PostgresInstanceStatus>(4);
@@ -45,6 +54,7 @@ impl PostgresAgentStdioChannels {
             input,
             received,
             is_daemon_gone: false,
+            has_other_primary,
             inputs,
             statuses,
             last_status,

@@ -21,6 +21,7 @@ struct PostgresDiskCheckResult {
     free_and_total: Option<[u64; 2]>,
 }
 
+#[derive(Clone)]
 pub(crate) struct PostgresDiskHealthMonitor(Arc<Mutex<PostgresDiskCheckResult>>);
 
 /// The bytes of a file system that are free for ordinary users, and its size.

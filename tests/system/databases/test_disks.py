@@ -8,7 +8,7 @@ import psycopg
 import pytest
 
 from lab.cluster import PASSWORD, lacking, need, wait_for
-from lab.databases import Writers, processes_in, send
+from lab.databases import Writers, paused, processes_in, send
 from lab.folders import disk_folder
 
 # A new database stays below 256 MiB with this, even when it has given up its kept WAL.
@@ -48,6 +48,28 @@ def test_a_hung_disk_under_the_primary_leads_to_a_failover(site):
             run("fsfreeze", "--unfreeze", site.disk(old))
         database.wait_complete()
     assert not writers.lost()
+
+
+@pytest.mark.long
+def test_a_deposed_primary_is_killed_while_its_agent_is_blocked_on_the_disk(site):
+    database = site.create()
+    old, *_ = database.wait_complete()
+    database.insert(1, 3)
+    postmaster, ballast = database.postmaster(old), database.folder(old) / "ballast"
+    wait_for("the ballast", ballast.exists)
+    run("sync", "--file-system", ballast)
+    # The agent will make the file again, and block in that write.
+    with paused(database.processes(old, "agent")):
+        ballast.unlink()
+        run("fsfreeze", "--freeze", site.disk(old))
+    try:
+        database.primary(other_than=old)
+        wait_for("the old primary's end", lambda: postmaster not in database.processes(old))
+        database.sql("insert into numbers values (4)")
+    finally:
+        run("fsfreeze", "--unfreeze", site.disk(old))
+    database.wait_complete()
+    assert database.numbers() == {1, 2, 3, 4}
 
 
 def leave_free(filler, size):

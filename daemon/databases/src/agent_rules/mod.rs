@@ -255,7 +255,7 @@ impl PostgresAgentStateMachine {
         self.expects_server = false;
     }
 
-    fn may_have_been_promoted(&self, seen: &PostgresAgentObservation) -> bool {
+    pub fn may_have_been_promoted(&self, seen: &PostgresAgentObservation) -> bool {
         let has_left_recovery = seen.last_poll_result().is_some_and(|poll| !poll.in_recovery);
         !seen.is_stopped() && (self.metadata.is_promoted || has_left_recovery)
     }

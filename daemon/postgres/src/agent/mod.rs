@@ -11,6 +11,7 @@ mod catalog_guard;
 mod certificate;
 mod connection_probe;
 mod disk_guard;
+mod fence;
 mod file_guard;
 mod polling;
 mod program_guard;
@@ -31,6 +32,8 @@ use nix::sys::signal::Signal;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::Child;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tiebeam_core::database_failover::WalPosition;
 use tiebeam_databases::agent_protocol::{
@@ -64,6 +67,7 @@ struct PostgresAgent {
     saved_metadata: PostgresAgentDurableState,
     server: PostmasterProcess,
     session: Option<PsqlSession>,
+    runs_as_primary: Arc<AtomicBool>,
     login: polling::Login,
     probe: connection_probe::ConnectionProbe,
     files: file_guard::FileGuard,
@@ -134,6 +138,7 @@ pub(crate) fn run_agent() -> Result<(), String> {
             return Ok(());
         }
     };
+    agent.start_fence(pipes.has_other_primary.clone());
     let mut changed = Instant::now();
     while !pipes.is_daemon_gone || agent.server.running_pid().is_some() {
         if agent.step(&mut pipes) {
@@ -175,6 +180,7 @@ impl PostgresAgent {
             saved_metadata: metadata,
             server: PostmasterProcess::adopt(&directory.data),
             session: None,
+            runs_as_primary: Arc::default(),
             login: polling::Login::default(),
             probe: connection_probe::ConnectionProbe::default(),
             files: file_guard::FileGuard::default(),
@@ -221,6 +227,7 @@ impl PostgresAgent {
         self.repairs.forget_until(input.recorded_repair_us);
         self.guard_files(&input);
         let mut seen = self.observe(&input, pipes.received);
+        self.runs_as_primary.store(self.rules.may_have_been_promoted(&seen), Ordering::Relaxed);
         self.track_backlog(&input, &seen);
         self.guard_disk(&input, &mut seen);
         let input = self.with_own_parameters(input);
