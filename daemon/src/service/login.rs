@@ -22,7 +22,8 @@ const REPLAY_WAIT: std::time::Duration = std::time::Duration::from_secs(3);
 /// Returns whether this node has all the users and tokens that it had before its start.
 async fn wait_for_replay(engine: &Engine) -> bool {
     let index = engine.metrics.commit_at_start.load(std::sync::atomic::Ordering::Relaxed);
-    tokio::time::timeout(REPLAY_WAIT, engine.applied.wait_for_index(index)).await.is_ok()
+    let wait = || Box::pin(tokio::time::timeout(REPLAY_WAIT, engine.applied.wait_for_index(index)));
+    engine.applied.state().applied >= index || wait().await.is_ok()
 }
 
 pub(super) async fn authenticate(
@@ -32,7 +33,7 @@ pub(super) async fn authenticate(
 ) -> Result<AuthenticatedLogin, LoginError> {
     let is_stored =
         matches!(credentials, RequestCredentials::Basic { .. } | RequestCredentials::Bearer(_));
-    let mut may_lack_login = is_stored && !Box::pin(wait_for_replay(engine)).await;
+    let mut may_lack_login = is_stored && !wait_for_replay(engine).await;
     let mut token_id = None;
     match &credentials {
         RequestCredentials::Basic { user, password } => {
