@@ -159,7 +159,7 @@ impl StandbyResync<'_> {
         command.arg("--target-pgdata").arg(&self.directory.data);
         command.args(["--no-ensure-shutdown", "--progress"]);
         // The primary's agent removes no WAL while it sees this name.
-        command.env("PGAPPNAME", "pg_rewind");
+        command.env("PGAPPNAME", REWIND);
         command.args(["--source-server", &prepare_primary_conninfo(self.directory, self.input)?]);
         // If the database starts to elect a new primary, let `pg_rewind` continue, and abort it
         // only once that primary is elected. Aborting is costly, because the standby then needs a

@@ -4,7 +4,7 @@ use super::config_delete;
 use crate::shared::app_config_writes::{
     may_be_secret, may_record, refuse_sealed_secret_key, write_value_sealing_secrets,
 };
-use crate::shared::change_paths::Args;
+use crate::shared::change_paths::{self, Args};
 use crate::shared::config_path_permits::{change_permits, revealable_paths};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -19,7 +19,7 @@ use tiebeam_proto::{ErrorCode, RpcError};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
-        name: "config_change",
+        name: change_paths::JOB,
         group: "configuration",
         summary: "Set and delete several values in one revision",
         description: "Makes all of these changes below `app`, or none. The job ends in `conflict` \

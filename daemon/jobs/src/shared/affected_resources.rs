@@ -74,7 +74,8 @@ impl AffectedResources {
 
 /// The parameters of `config_change` may be hidden as a secret, so its locks name its paths.
 fn first_changed_lock(record: &JobRecord) -> Option<String> {
-    let mut locks = record.scheduling.locks.iter().filter(|_| &*record.name == "config_change");
+    let mut locks =
+        record.scheduling.locks.iter().filter(|_| &*record.name == super::change_paths::JOB);
     locks.find_map(|lock| lock.strip_prefix("write ")).map(str::to_owned)
 }
 
