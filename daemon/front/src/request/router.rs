@@ -362,7 +362,7 @@ async fn handle_rpc(
     run_rpc_message(connection, &parts, message, class, caller, bytes).await
 }
 
-/// A node that is cut off may not know a new token, so its caller should try another node.
+/// A node that is cut off may not know a new password, so its caller should try another node.
 fn may_lack_login(connection: &AcceptedHttpConnection, message: &RpcRequest) -> bool {
     let service = &connection.shared.service;
     message.single_call().is_some_and(|(method, params)| service.needs_majority(method, params))

@@ -125,6 +125,8 @@ fn may_run(session: &mut CliSession, job: &str, path: &str) -> Result<bool, CliE
 }
 
 /// The revision of the last change at or below a path, or null if the caller cannot learn it.
+/// Call this before computing the diff that the user confirms, and pass it as `expect_revision`.
+/// The job then fails with a conflict if the path has changed since that diff.
 pub(super) fn last_change_revision(
     session: &mut CliSession,
     path: &str,
