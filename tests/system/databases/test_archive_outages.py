@@ -138,3 +138,16 @@ def test_expired_backups_make_room_in_a_full_store_but_the_last_one_stays(make_s
     leave_free(store, 1)
     assert shop.exec("db_backup_start", backup_volume_name="depot", level=0).name == "FAILED"
     assert [backup["id"] for backup in shop.backups() if backup["usable"]] == [newest]
+
+
+def test_a_restore_makes_a_standby_forget_the_position_of_the_old_archive(make_site):
+    site = make_site()
+    site.add_directory_store()
+    shop = site.create()
+    _, standby, *_ = shop.wait_complete()
+    shop.back_up()
+    position = shop.folder(standby) / "first-unarchived"
+    wait_for("the position", position.exists)
+    shop.exec("db_stop").check()
+    shop.exec("db_restore", time="latest").check()
+    wait_for("no position", lambda: not position.exists())

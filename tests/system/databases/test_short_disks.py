@@ -107,6 +107,28 @@ def test_a_restore_without_room_names_the_disk_and_harms_no_neighbour(make_site)
 
 
 @pytest.mark.long
+def test_a_restore_that_leaves_no_room_to_write_says_so_and_keeps_its_data(make_site):
+    site = make_site(1, prepare=disks_of(2048))
+    [node] = site.nodes
+    site.add_directory_store()
+    shop = site.create(redundancy=1, params=LITTLE_WAL)
+    shop.back_up()
+    shop.create_bulk(300)
+    shop.insert(1, 3)
+    # The old data must have no WAL that it could give up for the restore.
+    shop.wait_until_archived(node)
+    shop.superuser("checkpoint")
+    shop.exec("db_stop").check()
+    leave_free(site.disk(node), 480)
+    result = shop.exec("db_restore", time="latest")
+    assert result.name == "FAILED"
+    assert "has its new data, but is read-only" in result.description
+    leave_free(site.disk(node), 1024)
+    shop.primary()
+    assert shop.numbers() == {1, 2, 3}
+
+
+@pytest.mark.long
 def test_a_copy_that_fits_only_once_replaces_the_old_data_and_harms_no_neighbour(make_site):
     site = make_site(prepare=disks_of(2048))
     shop = site.create(nodes=site.nodes[:2], params=LITTLE_WAL)

@@ -153,6 +153,13 @@ def test_a_secret_stays_a_hash_and_its_change_wakes(cluster, admin):
         assert secret not in str(shown) + service.get(f"{path}?raw").text
 
 
+def test_config_update_keeps_a_secret_of_which_it_sees_only_the_hash(cluster, admin, service):
+    cluster.output("config_schema_set", path=service.path, schema=VAULT)
+    service.set({"pw": "swordfish", "port": 1})
+    admin.config_update(service.path, lambda old: old | {"port": 2})
+    assert admin.config_get(service.path, reveal=True) == {"pw": "swordfish", "port": 2}
+
+
 def test_each_section_is_shown_as_config_get_shows_it(admin, service):
     paths = ["", *admin.config_get(""), "users/admin", f"users/{service.name}"]
     assert values_of(admin.values(paths)) == {path: admin.config_get(path) for path in paths}
