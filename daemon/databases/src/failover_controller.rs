@@ -12,6 +12,7 @@ use crate::agent_protocol::{
 use crate::config::ResolvedDatabase;
 use crate::disk_space::FREE_BYTES_MIN;
 use crate::health::{Health, RunState};
+use crate::wal_archive_state::SEGMENT_BYTES;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::database_failover::{
     DatabaseFailoverState, DatabaseFailoverStep, FailoverElectionQuorum,
@@ -24,8 +25,11 @@ const OPTIONAL_REPORT_WAIT_MS: u64 = 10_000;
 const STANDBY_TIMEOUT_MS: u64 = 5_000;
 /// A standby becomes synchronous when it is less than this far behind.
 const LAG_BYTES_MAX: u64 = 16 << 20;
-/// A primary is replaced when it has been read-only for lack of disk space for this long.
+/// A read-only primary is replaced when its disk has lacked space for this long.
 const FULL_DISK_TIMEOUT_MS: u64 = 5_000;
+/// The free space at which a full disk has recovered. With less, each removed WAL segment lets the
+/// primary write, and each new one makes it read-only again.
+const RECOVERED_BYTES: u64 = FREE_BYTES_MIN + 2 * SEGMENT_BYTES;
 /// The free disk space that a standby needs to replace a primary whose disk is full.
 const ROOMY_BYTES: u64 = 3 * FREE_BYTES_MIN;
 
@@ -88,9 +92,15 @@ impl DatabaseFailoverController {
         if set != state.synchronous {
             return Some(DatabaseFailoverStep::Synchronous { generation, set });
         }
-        let is_full = state.writable && status.is_disk_full();
-        self.disk_full_since_ms = self.disk_full_since_ms.or(Some(now_ms)).filter(|_| is_full);
-        self.disk_full_since_ms.filter(|since_ms| now_ms - since_ms >= FULL_DISK_TIMEOUT_MS)?;
+        if !state.writable || status.disk_bytes.is_none_or(|[free, _]| free >= RECOVERED_BYTES) {
+            self.disk_full_since_ms = None;
+            return None;
+        }
+        if !status.is_disk_full()
+            || now_ms - *self.disk_full_since_ms.get_or_insert(now_ms) < FULL_DISK_TIMEOUT_MS
+        {
+            return None;
+        }
         step_to_leave_full_disk(database, instances, status, &node_name(primary))
     }
 
@@ -255,4 +265,50 @@ fn step_to_end_election(
     let reports = reported.iter().filter_map(|(node, status)| Some((*node, status.report?)));
     let (highest_base, _) = newest;
     is_complete.then(|| DatabaseFailoverStep::Elected { reports: reports.collect(), highest_base })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The second at which the master asks for a switchover, given the primary's free MiB in each.
+    fn switchover_second(free_mib: &[u64]) -> Option<u64> {
+        let mut state = DatabaseFailoverState::for_new_database(11, 1, "11.1", 0);
+        (state.primary, state.writable) = (Some(11), true);
+        let epoch = state.epoch;
+        let mut database = ResolvedDatabase { failover: Some(state), ..Default::default() };
+        (database.config.running, database.config.active) = (true, vec![11, 12]);
+        let instance = |role, free_mib: u64| ObservedPostgresInstance {
+            is_offline: false,
+            status: Some(PostgresInstanceStatus {
+                epoch,
+                role,
+                disk_bytes: Some([free_mib << 20, 1 << 30]),
+                standbys: [(12, 0)].into(),
+                ..Default::default()
+            }),
+        };
+        let mut controller = DatabaseFailoverController::default();
+        (0..).zip(free_mib).find_map(|(second, free)| {
+            let primary = instance(PostgresInstanceRole::Primary, *free);
+            let instances = [(11, primary), (12, instance(PostgresInstanceRole::Standby, 800))];
+            let name = |node| format!("n{node}");
+            let step = controller.next_step(&database, &instances.into(), second * 1000, &name)?;
+            assert!(matches!(step, DatabaseFailoverStep::Restart { prefer: Some(12), .. }));
+            Some(second)
+        })
+    }
+
+    #[test]
+    fn a_primary_leaves_a_disk_that_stays_full_or_is_full_again_and_again() {
+        for (free_mib, expected) in [
+            ([245, 245, 245, 245, 245, 245, 245], Some(5)),
+            ([245, 261, 245, 277, 245, 261, 245], Some(6)),
+            ([245, 261, 261, 261, 261, 261, 261], None),
+            ([261, 261, 261, 261, 261, 261, 245], None),
+            ([245, 245, 245, 288, 245, 245, 245], None),
+        ] {
+            assert_eq!(switchover_second(&free_mib), expected, "{free_mib:?}");
+        }
+    }
 }
