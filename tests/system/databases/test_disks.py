@@ -10,9 +10,7 @@ import pytest
 from lab.cluster import PASSWORD, lacking, need, wait_for
 from lab.databases import Writers, paused, processes_in, send
 from lab.folders import disk_folder
-
-# A new database stays below 256 MiB with this, even when it has given up its kept WAL.
-NEARLY_FULL = 150 << 20
+from lab.small_disks import READ_ONLY_BELOW
 
 
 def run(*argv):
@@ -78,12 +76,18 @@ def leave_free(filler, size):
     subprocess.run(["fallocate", "-l", str(disk.f_bavail * disk.f_frsize - size), filler])
 
 
+def nearly_full(database, node):
+    """The free bytes with which a primary stays read-only, even if it gives up all its WAL."""
+    return (READ_ONLY_BELOW - 16 * (len(database.segments(node)) + 1)) << 20
+
+
 def test_a_primary_on_a_nearly_full_disk_switches_over_once(site):
     database = site.create()
     old, *_ = database.wait_complete()
     timeline = database.instance(old)["timeline"]
+    database.switch_wal()
     with Writers(database) as writers:
-        leave_free(site.disk(old) / "filler", NEARLY_FULL)
+        leave_free(site.disk(old) / "filler", nearly_full(database, old))
         new = database.primary(other_than=old)
         writers.wait_for_commit()
     assert not writers.lost()
@@ -96,7 +100,7 @@ def test_a_nearly_full_disk_makes_a_lone_primary_read_only(site):
     [old, *_] = site.nodes
     database = site.create(nodes=[old], redundancy=1)
     filler = site.disk(old) / "filler"
-    leave_free(filler, NEARLY_FULL)
+    leave_free(filler, nearly_full(database, old))
     # The agent reports the disk first, and makes the primary read-only in its next step.
     words = "below 256 MiB the primary is read-only"
     database.wait("read-only", lambda info: info["state"] == "startup" and words in info["info"])
