@@ -18,7 +18,7 @@ CHECKOUT = Path(__file__).parents[3]
 
 @pytest.fixture(scope="module")
 def database(site):
-    site.create("archive", redundancy=1, nodes=site.nodes[2:])
+    site.create("orders", redundancy=1, nodes=site.nodes[2:])
     return site.create()
 
 
@@ -79,7 +79,7 @@ def test_only_the_primary_answers_200(site, database):
 def test_haproxy_table_history_and_metrics_follow_a_failover(site, database, tmp_path):
     cluster = site.cluster
     old, *standbys = database.wait_complete()
-    row = ["archive", "running", "n13", "0 of 0", "no", "-", "never", "-", "-"]
+    row = ["orders", "running", "n13", "0 of 0", "no", "-", "never", "-", "-"]
     assert table(cluster)[0] == row
     assert table(cluster)[1][:5] == ["shop", "running", old.name, "2 of 2", "ready"]
     before = metrics(cluster, old)
@@ -108,7 +108,7 @@ def test_haproxy_table_history_and_metrics_follow_a_failover(site, database, tmp
     history = cluster.cli("what-happened", "shop").stdout
     print(history)
     assert f"{new.name} takes writes after" in history and "db_create" in history
-    assert "archive" not in history and "db_set" not in history
+    assert "orders" not in history and "db_set" not in history
 
 
 def test_the_events_are_for_exadbadm_and_other_users_jobs_are_not(site, database):
