@@ -179,6 +179,7 @@ def test_verify_full_works_and_a_renewal_ends_no_session(shop, site, tmp_path):
     wait_for("no problem", lambda: "databases.certificate" not in site.problems())
 
 
+@pytest.mark.long
 def test_a_wrong_key_and_ed25519_keep_the_old_certificate_and_are_a_problem(shop, site, tmp_path):
     shop.exec("db_configure", access=[OWNER_RULE]).check()
     good = install(site, tmp_path)

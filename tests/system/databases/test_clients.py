@@ -41,6 +41,7 @@ def test_a_lock_on_a_standby_does_not_hold_up_a_switchover(create, site):
     assert database.primary() is standby
 
 
+@pytest.mark.long
 def test_a_lagging_replay_is_shown_and_an_election_waits_for_it_without_force(create, site):
     database = create("lagging")
     primary, slow, _ = database.wait_complete()

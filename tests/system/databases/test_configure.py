@@ -131,6 +131,7 @@ def test_with_redundancy_1_a_primary_that_does_not_start_fails_its_switchover_at
     assert database.primary() is site.nodes[1]
 
 
+@pytest.mark.long
 def test_the_password_survives_a_switchover_and_a_reset_and_the_port_changes(site):
     database = site.create("moved", nodes=site.nodes[:2])
     password = "it's a \\ canary"

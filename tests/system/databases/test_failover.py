@@ -82,6 +82,7 @@ def test_a_cut_off_primary_acknowledges_nothing_stops_and_rejoins_by_rewind(make
     wait_for(why, lambda: any(event[2].startswith(why) for event in database.events()))
 
 
+@pytest.mark.long
 def test_two_nodes_fail_over_both_ways_and_go_on_alone(make_site):
     site = make_site()
     database = site.create(nodes=site.nodes[:2])

@@ -118,6 +118,7 @@ def test_no_commit_is_lost_under_writers(begin, site):
     assert not source.sql("select from pg_roles where rolname in ('tiebeam', 'admin')")
 
 
+@pytest.mark.long
 def test_a_killed_source_never_finishes_and_still_starts(begin):
     moving = begin("crash", initdb=["--data-checksums"])
     with Writers(moving.database) as writers:
@@ -169,6 +170,7 @@ def test_a_wrong_password_authority_or_rule_of_the_source_is_named(copied, site)
     assert "no pg_hba.conf entry for replication" in result.description
 
 
+@pytest.mark.long
 def test_abort_drops_the_slot_and_the_copy_and_another_source_is_declined(begin, copied):
     moving = begin("regret", initdb=["--data-checksums"])
     result = moving.call(finish=True, timeout=3)

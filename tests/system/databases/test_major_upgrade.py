@@ -62,6 +62,7 @@ def test_an_upgrade_keeps_every_acknowledged_commit(programs, make_site):
     assert "only by db_restore" in shop.refusal("db_configure", version=OLD)
 
 
+@pytest.mark.long
 def test_an_old_pgbackrest_is_named_before_an_upgrade_and_by_a_backup(programs, make_site):
     site = make_site(1, prepare=lambda site, _: site.use_programs([postgres_programs(), *programs]))
     site.add_directory_store()

@@ -45,6 +45,7 @@ def test_an_emptied_instance_is_never_elected_and_force_keeps_the_losers_folder(
     wait_for("a problem", lambda: f"{database.folder(old)}/obsolete-" in site.problems())
 
 
+@pytest.mark.long
 def test_a_stale_instance_is_never_elected(make_site, tmp_path):
     site = make_site()
     database = site.create(nodes=site.nodes[:2])

@@ -82,6 +82,7 @@ def test_node_restart_switches_over_first_or_is_declined(make_site):
     assert database.primary() is not site.nodes[0] and not writers.lost()
 
 
+@pytest.mark.long
 def test_node_remove_is_declined_and_with_force_switches_over_first(make_site):
     site = make_site()
     database = site.create()
@@ -94,6 +95,7 @@ def test_node_remove_is_declined_and_with_force_switches_over_first(make_site):
     assert database.wait("no problem", lambda info: not info["problems"])["failover_ready"]
 
 
+@pytest.mark.long
 def test_a_reboot_and_a_firmware_update_switch_over_first_or_are_declined(make_site, tmp_path):
     def serve_images(site, _):
         for node in site.nodes:

@@ -89,6 +89,7 @@ def test_a_restore_takes_prepared_transactions_and_other_names(single):
     target.connect(dbname="old").close()
 
 
+@pytest.mark.long
 def test_a_restore_to_just_before_drop_database_has_that_database(single):
     source = single("dropper", params="autovacuum=off")
     source.sql("create database crm")
@@ -103,6 +104,7 @@ def test_a_restore_to_just_before_drop_database_has_that_database(single):
     assert target.superuser("select count(*) from leads", database="crm") == "2"
 
 
+@pytest.mark.long
 def test_a_damaged_backup_warns_and_the_last_good_one_stays_with_its_wal(single):
     database = single("damaged", params="autovacuum=off")
     database.insert(1, 5000)
@@ -150,6 +152,7 @@ def test_a_switchover_does_not_archive_the_retained_wal_again(create, site, stor
     database.wait_until_archived(new)
 
 
+@pytest.mark.long
 def test_a_standby_that_was_away_for_long_fetches_its_wal_from_the_archive(create, site, store):
     params = "wal_keep_size=16MB min_wal_size=32MB max_wal_size=32MB"
     database = create("behind", nodes=site.nodes[:2], params=params)

@@ -75,6 +75,7 @@ def test_exact_groups_knows_a_device_by_its_alias(cluster, run_import):
     assert members(cluster, "staging") == ["w1"]
 
 
+@pytest.mark.long
 def test_a_group_may_span_the_pieces_of_a_large_file(cluster, run_import):
     run_import(FIRST + "[staging]\nw4\n[retired]\nw3\n")
     names = [f"big{number:03}" for number in range(600)]

@@ -92,6 +92,7 @@ def test_an_upload_outlives_another_node_even_the_master(cluster, bucket, point)
     assert len(cluster.output("what_happened", about=f"file:{bucket}/x")["rows"]) == 2
 
 
+@pytest.mark.long
 def test_a_node_that_was_off_and_a_late_joiner_get_every_file(make_cluster):
     cluster = make_cluster(3, settings=file_settings)
     add_bucket(cluster, "b")

@@ -495,6 +495,7 @@ def told_by(path, about, lines=FIRST_LINES):
     return said(json.loads(ended.stdout), lines).replace("the bundle's period", "the last hour")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_bundle_knows_each_kind(cluster, things, bundle, kind):
     for about in (f"{kind}:{things['kept', kind].name}", things["gone", kind].name):
@@ -519,6 +520,7 @@ def test_the_released_verify_accepts_a_bundle_with_causes(bundle, release):
     assert report.items() <= json.loads(verify(bundle.path, bundle.known, "-j").stdout).items()
 
 
+@pytest.mark.long
 def test_each_answer_that_spans_a_restore_names_it_and_the_lost_time(make_cluster, tmp_path):
     cluster = make_cluster()
     node, archive = cluster.nodes[0], tmp_path / "backup.tar"

@@ -249,12 +249,14 @@ def test_a_search_for_a_path_equals_a_plain_filter(cluster, lines):
     assert not any(compare(cluster, lines, [("path", path)]) for path in ["app/we", "app/port"])
 
 
+@pytest.mark.long
 def test_combined_keys_equal_a_plain_filter(cluster, lines):
     dice = random.Random(SEED)
     hits = [compare(cluster, lines, random_question(dice, lines)) for _ in range(30)]
     assert sum(map(bool, hits)) > len(hits) / 3
 
 
+@pytest.mark.long
 def test_counts_equal_a_plain_filter(cluster, lines):
     dice = random.Random(SEED)
     jobs = [line for line in lines if line["type"] == "job"]

@@ -110,6 +110,7 @@ def admin(shared_cluster):
     return Rpc(shared_cluster)
 
 
+@pytest.mark.long
 def test_the_deferred_jobs_of_a_user_are_limited_in_bytes_and_number(make_cluster):
     cluster = make_cluster()
     eve = new_user(cluster, "eve")

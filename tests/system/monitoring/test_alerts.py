@@ -4,6 +4,7 @@ import json
 import re
 from pathlib import Path
 
+import pytest
 import yaml
 
 from lab.cluster import need
@@ -110,6 +111,7 @@ def test_no_rule_fires_in_a_healthy_cluster(tmp_path):
     assert "SUCCESS" in promtool(tmp_path, RULES, case(None, []))
 
 
+@pytest.mark.long
 def test_each_rule_fires_on_the_trouble_of_its_first_metric(tmp_path):
     groups = yaml.safe_load(RULES.read_text())["groups"]
     rules = [rule for group in groups for rule in group["rules"]]

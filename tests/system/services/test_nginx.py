@@ -115,6 +115,7 @@ def test_a_node_that_was_off_catches_up(cluster):
     wait_for_text(cluster, 8000, "late")
 
 
+@pytest.mark.long
 def test_drift_is_shown_and_overwritten_only_on_request(cluster):
     node = cluster.nodes[1]
     edited = site_file(node).read_text() + "# by hand\n"

@@ -174,6 +174,7 @@ def test_a_distant_directory_serves_64_mapped_groups(cluster, slapd):
         )
 
 
+@pytest.mark.long
 @pytest.mark.timed
 def test_local_users_work_while_the_directory_hangs_under_200_logins(cluster, slapd):
     cluster.output("user_ldap_set", slapd.settings(recheck_s=5))

@@ -165,6 +165,7 @@ def test_a_bad_action_is_refused_by_name(fas, body, word):
     assert word in fas.refusal("POST", "/actions", 400, json=body)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("body", "word"),
     [

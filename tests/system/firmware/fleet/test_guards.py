@@ -71,6 +71,7 @@ WORK = [
 ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("begin", WORK)
 def test_a_write_of_another_tool_delays_off_but_not_on(fleet, cluster, begin):
     bmc = fleet.site.machine(kind=Idrac)
