@@ -240,6 +240,8 @@ pub struct RpcCallContext {
     /// Cancelled when this node drains, or on `/ws` when the session's login is revoked. A waiting
     /// call then returns immediately.
     pub stop: CancellationToken,
+    /// If this is given, the method may leave its result here as JSON, and return null.
+    pub encoded_result: Option<Arc<std::sync::OnceLock<String>>>,
 }
 
 impl RpcCallContext {

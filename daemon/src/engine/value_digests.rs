@@ -1,17 +1,32 @@
-//! The digests of watched values at one revision, so that many watchers of a path hash it once.
+//! The digests and the JSON of watched values at one revision, so that many watchers of a path hash
+//! and encode it once.
 
 use parking_lot::Mutex;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use tiebeam_core::config::validation::{has_secret_mark, overlapping_schemas};
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_proto::canonical;
 use tiebeam_proto::limits::WATCHERS_MAX;
 
-#[derive(Default)]
-pub struct ValueDigests(Mutex<(u64, [ByPath; 2])>);
+const JSON_BYTES_MAX: usize = 32 << 20;
 
-type ByPath = BTreeMap<ConfigPath, Option<String>>;
+#[derive(Default)]
+pub struct ValueDigests(Mutex<Cache>);
+
+#[derive(Default)]
+struct Cache {
+    revision: u64,
+    by_form: [BTreeMap<ConfigPath, Option<Arc<Encoded>>>; 2],
+    json_bytes: usize,
+}
+
+pub struct Encoded {
+    pub digest: String,
+    /// `None` for an absent value.
+    pub json: Option<String>,
+}
 
 /// The bytes of which a digest is taken.
 #[derive(Clone, Copy)]
@@ -23,38 +38,39 @@ pub enum Form {
 }
 
 impl Form {
-    pub fn digest(self, value: Option<&Value>) -> String {
-        match self {
-            Form::Canonical => canonical::hex(&canonical::digest(value.unwrap_or(&Value::Null))),
-            Form::Exact => {
-                let json = value.map(Value::to_string).unwrap_or_default();
-                Form::Canonical.digest(Some(&json.into()))
-            }
-        }
+    pub fn encode(self, value: Option<&Value>) -> Encoded {
+        let json = value.map(Value::to_string);
+        let digest = match self {
+            Form::Canonical => canonical::digest(value.unwrap_or(&Value::Null)),
+            Form::Exact => canonical::digest(&json.as_deref().unwrap_or_default().into()),
+        };
+        Encoded { digest: canonical::hex(&digest), json }
     }
 }
 
 impl ValueDigests {
-    /// The digest of the value at `path`. Returns `None` if there is no value, or if a schema has
-    /// secrets there, because callers may then see different values.
-    pub fn shared(&self, state: &State, path: &ConfigPath, form: Form) -> Option<String> {
-        let node = state.config.get(path)?;
-        if let (revision, known) = &*self.0.lock()
+    /// Returns `None` if there is no value at `path`, or if a schema has secrets there, because
+    /// callers may then see different values.
+    pub fn shared(&self, state: &State, path: &ConfigPath, form: Form) -> Option<Arc<Encoded>> {
+        if let Cache { revision, by_form, .. } = &*self.0.lock()
             && *revision == state.revision
-            && let Some(found) = known[form as usize].get(path)
+            && let Some(found) = by_form[form as usize].get(path)
         {
             return found.clone();
         }
+        let node = state.config.get(path)?;
         let schemas = overlapping_schemas(&state.config, path);
         let is_public = !schemas.iter().any(|(_, schema)| has_secret_mark(schema));
-        let found = is_public.then(|| form.digest(Some(&node.to_redacted_value())));
-        let (revision, known) = &mut *self.0.lock();
-        if std::mem::replace(revision, state.revision) != state.revision
-            || known[form as usize].len() >= WATCHERS_MAX
+        let found = is_public.then(|| Arc::new(form.encode(Some(&node.to_redacted_value()))));
+        let cache = &mut *self.0.lock();
+        if cache.revision != state.revision
+            || cache.by_form[form as usize].len() >= WATCHERS_MAX
+            || cache.json_bytes > JSON_BYTES_MAX
         {
-            *known = Default::default();
+            *cache = Cache { revision: state.revision, ..Cache::default() };
         }
-        known[form as usize].insert(path.clone(), found.clone());
+        cache.json_bytes += found.iter().flat_map(|it| &it.json).map(String::len).sum::<usize>();
+        cache.by_form[form as usize].insert(path.clone(), found.clone());
         found
     }
 }

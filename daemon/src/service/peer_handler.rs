@@ -215,6 +215,7 @@ async fn run_forwarded_call(
         facts: Arc::new(facts),
         source: source.map_or(LoginSourceAddress::Unix, LoginSourceAddress::Address),
         stop,
+        encoded_result: None,
     };
     crate::service::rpc_methods::dispatch_call(engine.clone(), call, &method, params).await
 }

@@ -133,11 +133,27 @@ impl DispatchContext {
         if method == MULTICALL {
             self.multicall(&params).await
         } else {
-            self.call_single(method, params).await
+            self.call_single(method, params, None).await
         }
     }
 
-    async fn call_single(&self, method: &str, params: Params) -> Result<Value, RpcError> {
+    /// Calls a method that may encode its own result, and returns that JSON.
+    pub(super) async fn call_encoded(
+        &self,
+        method: &str,
+        params: Params,
+    ) -> Result<String, RpcError> {
+        let encoded = Arc::new(OnceLock::new());
+        let result = self.call_single(method, params, Some(&encoded)).await?;
+        Ok(Arc::unwrap_or_clone(encoded).into_inner().unwrap_or_else(|| result.to_string()))
+    }
+
+    async fn call_single(
+        &self,
+        method: &str,
+        params: Params,
+        encoded: Option<&Arc<OnceLock<String>>>,
+    ) -> Result<Value, RpcError> {
         let open_calls = &self.shared.admission.open_calls;
         open_calls.check_user_limit(self.user_name())?;
         if let Some(answer) = self.call_builtin(method, &params) {
@@ -153,6 +169,7 @@ impl DispatchContext {
             facts: Arc::clone(&self.facts),
             source: self.source,
             stop: self.stop.clone(),
+            encoded_result: encoded.cloned(),
         };
         let bytes = match &params {
             Params::Positional(list) => list.iter().map(weight).sum(),
@@ -167,7 +184,7 @@ impl DispatchContext {
             }
         })?;
         drop(parameters);
-        let bytes = weight(&answer);
+        let bytes = encoded.and_then(|it| it.get()).map_or_else(|| weight(&answer), String::len);
         // Check the user's memory limit again before keeping a large response. The check at the
         // start of the call is not enough: the calls of a batch run concurrently, so they all pass
         // it before any of their responses is counted.
@@ -233,7 +250,7 @@ impl DispatchContext {
             Value::Array(list) => Params::Positional(list.clone()),
             _ => return wrong("the params of a call in system.multicall are a list"),
         };
-        self.call_single(method, params).await
+        self.call_single(method, params, None).await
     }
 
     /// Handles the built-in methods other than multicall. Returns `None` for any other method.

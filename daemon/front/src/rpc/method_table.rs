@@ -109,6 +109,17 @@ impl MethodTable {
         let Some(MethodCallback::Async(callback)) = self.calls.method(method) else {
             return error_reply(id, &unknown_method_error(method));
         };
+        // One change wakes thousands of these calls. They share the JSON of its value, which
+        // jsonrpsee would parse again for each.
+        if method == "values" {
+            return match Box::pin(context.call_encoded(method, params)).await {
+                Ok(result) => {
+                    let head = format!(r#"{{"jsonrpc":"2.0","id":{id},"result":"#);
+                    SerializedResponse { json: [&head, &result, "}"].concat(), code: None }
+                }
+                Err(error) => error_reply(id, &error),
+            };
+        }
         let raw = RawParams::new(None);
         let extensions = build_call_extensions(context, params);
         let response =

@@ -6,7 +6,7 @@ use crate::background::isolation;
 use crate::engine::Engine;
 use crate::engine::config_read_permission::authorize_config_read_at;
 use crate::engine::event_subscriptions::{SubscriptionFilter, format_cursor};
-use crate::engine::value_digests::Form;
+use crate::engine::value_digests::{Encoded, Form};
 use crate::pipeline::environment::JobExecutionIdentity;
 use crate::pipeline::job_function_runner::run_job_function;
 use crate::pipeline::submit::find_job_definition;
@@ -46,10 +46,17 @@ pub(super) struct Watch<'a> {
 }
 
 pub(super) struct Entry {
-    pub digest: String,
+    pub encoded: Arc<Encoded>,
     pub is_changed: bool,
+    /// The value as this caller sees it, if others may see another.
+    own: Option<Value>,
+}
+
+impl Entry {
     /// `None` if the path is absent or unchanged.
-    pub value: Option<Value>,
+    pub fn into_value(self, state: &State, path: &ConfigPath) -> Option<Value> {
+        self.is_changed.then(|| self.own.or_else(|| state.config.redacted_value(path)))?
+    }
 }
 
 pub(super) struct Reading {
@@ -98,11 +105,8 @@ impl Watch<'_> {
             if shared.is_none() && state.config.get(path).is_some() {
                 own = Some(Box::pin(self.read_as_caller(state.clone(), path)).await?);
             }
-            let digest = shared.unwrap_or_else(|| self.form.digest(own.as_ref()));
-            let is_changed = *known != Some(&digest);
-            let value =
-                if is_changed { own.or_else(|| state.config.redacted_value(path)) } else { None };
-            entries.push(Entry { digest, is_changed, value });
+            let encoded = shared.unwrap_or_else(|| Arc::new(self.form.encode(own.as_ref())));
+            entries.push(Entry { is_changed: *known != Some(&encoded.digest), encoded, own });
         }
         Ok(entries)
     }
@@ -225,11 +229,13 @@ pub(super) async fn wait(
         deny: |_, _, error| error,
     };
     let mut cursors = [engine.applied.newest_event_cursor()];
-    let entry = watch.wait(until, &mut cursors).await?.and_then(|mut it| it.entries.pop());
+    let reading = watch.wait(until, &mut cursors).await?;
     let mut answer = json!([{"cursor": format_cursor(cursors[0]), "digest": known}]);
-    if let Some(Entry { digest, is_changed: true, value }) = entry {
-        answer[0]["digest"] = digest.into();
-        answer[0]["value"] = value.unwrap_or_default();
+    if let Some(Reading { state, mut entries, .. }) = reading
+        && let Some(entry) = entries.pop().filter(|it| it.is_changed)
+    {
+        answer[0]["digest"] = entry.encoded.digest.as_str().into();
+        answer[0]["value"] = entry.into_value(&state, &watch.paths[0].0).unwrap_or_default();
     }
     Ok(answer)
 }

@@ -9,6 +9,7 @@ use crate::engine::value_digests::Form;
 use crate::engine::{Engine, login_validity};
 use crate::pipeline::submit::format_request_source;
 use serde_json::{Map, Value, json};
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::ConfigPath;
@@ -75,18 +76,39 @@ fn deny(watch: &Watch<'_>, path: &ConfigPath, error: RpcError) -> RpcError {
         .hint(format!("the user needs a permit for config_get on {path}{hint}"))
 }
 
+/// The answer without `paths`.
+fn head(reading: &Reading) -> Value {
+    json!({"revision": reading.state.revision, "stale": reading.is_stale})
+}
+
+/// The JSON of [`answer`], which copies each value's shared text and builds no tree.
+fn encoded_answer(watch: &Watch<'_>, names: &[&str], reading: &Reading) -> String {
+    let mut parts: Vec<Cow<'_, str>> = vec![r#"{"paths":{"#.into()];
+    for ((name, (path, _)), entry) in names.iter().zip(&watch.paths).zip(&reading.entries) {
+        let comma = if parts.len() > 1 { "," } else { "" };
+        let (name, digest) = (json!(name), &entry.encoded.digest);
+        let revision = reading.state.config.revision_at(path).unwrap_or(0);
+        parts.push(format!(r#"{comma}{name}:{{"digest":"{digest}","revision":{revision}"#).into());
+        if let Some(json) = entry.encoded.json.as_deref().filter(|_| entry.is_changed) {
+            parts.extend([r#","value":"#.into(), json.into()]);
+        }
+        parts.push("}".into());
+    }
+    parts.push(head(reading).to_string().replacen('{', "},", 1).into());
+    parts.concat()
+}
+
 fn answer(watch: &Watch<'_>, names: &[&str], reading: Reading) -> Value {
-    let Reading { state, is_stale, entries } = reading;
+    let mut answer = head(&reading);
+    let Reading { state, entries, .. } = reading;
     let mut paths = Map::new();
     for ((name, (path, _)), entry) in names.iter().zip(&watch.paths).zip(entries) {
         let mut fields = Map::new();
-        fields.insert("digest".into(), entry.digest.into());
+        fields.insert("digest".into(), entry.encoded.digest.as_str().into());
         fields.insert("revision".into(), state.config.revision_at(path).unwrap_or(0).into());
-        fields.extend(entry.value.map(|value| ("value".into(), value)));
+        fields.extend(entry.into_value(&state, path).map(|value| ("value".into(), value)));
         paths.insert((*name).to_owned(), fields.into());
     }
-    // The macro would copy the values.
-    let mut answer = json!({"revision": state.revision, "stale": is_stale});
     answer["paths"] = paths.into();
     answer
 }
@@ -116,5 +138,8 @@ async fn values(
         return Err(RpcError::new(ErrorCode::LoginRequired, "the login has ended"));
     }
     let stopping = || RpcError::new(ErrorCode::NoMaster, "this node stops").hint("call another");
-    Ok(answer(&watch, &names, reading.ok_or_else(stopping)?))
+    let reading = reading.ok_or_else(stopping)?;
+    let Some(result) = &call.encoded_result else { return Ok(answer(&watch, &names, reading)) };
+    result.get_or_init(|| encoded_answer(&watch, &names, &reading));
+    Ok(Value::Null)
 }
