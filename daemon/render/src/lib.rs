@@ -80,7 +80,9 @@ fn run_step(request: &RenderInput) -> Result<TemplateRolloutStepResult, String> 
     if request.step == TemplateRolloutStep::Diff {
         // A dry run takes no lock, so that it does not wait for a rollout's commands.
         let record = install_record::read(&request.record_folder).map_err(unreadable)?;
-        return Ok(plan::Plan::new(request, &record)?.report_with_diff(&record));
+        return Ok(
+            plan::Plan::new(request, &record)?.report_with_diff(&record, request.is_standalone)
+        );
     }
     let folder = LockedRecords::lock(&request.record_folder).map_err(unreadable)?;
     let mut rollout = install::Installer::new(request, folder)?;

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use tiebeam_proto::rollout::{TemplateRolloutStep, TemplateRolloutStepResult};
 
+/// The limit for a node's diff, which goes into the job's record.
 const DIFF_CHARS_MAX: usize = 12_000;
 
 /// The present and the wanted version of a file. `None` stands for an absent file.
@@ -72,6 +73,17 @@ impl FileChange {
         }
         text
     }
+}
+
+/// Keeps whole lines up to `chars_max`, and says how many follow.
+fn cut(path: &Path, diff: String, chars_max: usize) -> String {
+    let Some((end, _)) = diff.char_indices().nth(chars_max) else { return diff };
+    let (kept, rest) = diff.split_at(diff[..end].rfind('\n').map_or(0, |at| at + 1));
+    format!(
+        "{kept}… {} more lines of the diff of {} are left out\n",
+        rest.lines().count(),
+        path.display()
+    )
 }
 
 /// Gives a rendered text its owner, mode and attributes. A file with a secret inherits nothing,
@@ -218,10 +230,18 @@ impl Plan {
         report
     }
 
-    pub fn report_with_diff(&self, record: &InstallRecord) -> TemplateRolloutStepResult {
+    pub fn report_with_diff(
+        &self,
+        record: &InstallRecord,
+        is_whole: bool,
+    ) -> TemplateRolloutStepResult {
         let mut report = self.report(record);
-        let diff = String::from_iter(self.changes().map(FileChange::describe));
-        report.diff = diff.chars().take(DIFF_CHARS_MAX).collect();
+        let share = DIFF_CHARS_MAX / self.changes().count().max(1);
+        let diffs = Vec::from_iter(self.changes().map(|file| (file, file.describe())));
+        let fits = diffs.iter().map(|(_, it)| it.chars().count()).sum::<usize>() <= DIFF_CHARS_MAX;
+        for (file, diff) in diffs {
+            report.diff += &if is_whole || fits { diff } else { cut(&file.path, diff, share) };
+        }
         report.error.clone_from(&self.refusal);
         report
     }
