@@ -8,6 +8,7 @@ use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
+use tiebeam_proto::path::escape;
 use tiebeam_proto::yaml::{self, YamlError};
 
 /// Merge a file below `app`: show the diff, ask, then apply exactly that diff
@@ -41,6 +42,9 @@ impl ConfigImportCommand {
         if let Ok(text) = yaml::decode(&content) {
             session.print_warnings(super::ambiguous_number_warnings(&text));
         }
+        let mut expressions = Vec::new();
+        find_expressions(&path, &value, &mut expressions);
+        session.print_warnings(expressions);
         if !left_out.is_empty() {
             session.print_note_to_stderr(&format!("not imported: {}", left_out.join(", ")));
         }
@@ -67,6 +71,26 @@ impl ConfigImportCommand {
                 ("nulls", nulls),
             ])
         })
+    }
+}
+
+/// The variables of an Ansible role often refer to each other, and only Ansible resolves that.
+fn find_expressions(path: &str, value: &Value, warnings: &mut Vec<String>) {
+    match value {
+        Value::String(text) if text.split_once("{{").is_some_and(|it| it.1.contains("}}")) => {
+            warnings.push(format!("{path} has `{{{{ … }}}}`, which stays text in a rendered file"));
+        }
+        Value::Array(items) => {
+            for (at, item) in items.iter().enumerate() {
+                find_expressions(&format!("{path}/{at}"), item, warnings);
+            }
+        }
+        Value::Object(members) => {
+            for (key, member) in members {
+                find_expressions(&format!("{path}/{}", escape(key)), member, warnings);
+            }
+        }
+        _ => {}
     }
 }
 
