@@ -286,6 +286,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Sign-on by {{ $labels.source }} has a problem. Run tiebeam status."
+      - alert: TiebeamServersGone
+        expr: max by (job) (tiebeam_templates_mostly_gone) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Most servers of a template no longer report. Run tiebeam template servers, and check their token."
       - alert: TiebeamFeedStuck
         expr: max by (job, feed) (tiebeam_feed_stuck) == 1
         labels: {severity: warning}

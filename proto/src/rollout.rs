@@ -2,6 +2,7 @@
 //! step.
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 /// A step that a node performs in the rollout of a config file template.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,6 +41,31 @@ pub struct TemplateRolloutStepResult {
     /// Warnings for the job's caller. They never quote a configuration value.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// Whether the new files stay after the failure, because they have worked before and the old
+    /// ones cannot be loaded either.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_new_files: bool,
+}
+
+/// The default time for each of a template's commands, in seconds.
+pub const COMMAND_TIMEOUT_S: u64 = 60;
+/// The largest `timeout_s` of a template.
+pub const COMMAND_TIMEOUT_S_MAX: u64 = 600;
+
+/// The limit for the names of the host and the template in a server's report.
+pub const REPORT_NAME_BYTES_MAX: usize = 255;
+/// The limit for the error in a server's report.
+pub const REPORT_ERROR_BYTES_MAX: usize = 200;
+
+/// Identifies the values that a server has tried. `digests` are those of `values`, in the order of
+/// the paths. A release counts too, because it gives held servers something new to try.
+pub fn values_version(
+    digests: impl Iterator<Item = impl AsRef<[u8]>>,
+    released: Option<u64>,
+) -> String {
+    let hash = digests.fold(Sha256::new(), Digest::chain_update);
+    let release = released.map(|revision| revision.to_string()).unwrap_or_default();
+    crate::canonical::hex(&hash.chain_update(release).finalize())
 }
 
 /// The prefix of the heading line that precedes each command's output in a rollout step's log. The

@@ -1,5 +1,6 @@
 //! Templates, from which the nodes render files.
 
+use crate::State;
 use crate::config::path::ConfigPath;
 use crate::config::tree::ConfigTree;
 use crate::job::path_lock::PathLock;
@@ -71,6 +72,16 @@ impl Template {
     pub fn depends_on_path(&self, changed: &ConfigPath) -> bool {
         self.input_config_paths().any(|own| own.covers(changed) || changed.covers(&own))
     }
+}
+
+/// The last `template_release`, as `{incarnation, count}`.
+pub const RELEASE: [&str; 2] = ["cluster", "servers_released"];
+
+/// The revision of the last `template_release`, unless a restore has come since.
+pub fn last_release(state: &State) -> Option<u64> {
+    let entry = state.config.get_by_segments(&RELEASE)?;
+    (entry.to_redacted_value()["incarnation"] == state.cluster.incarnation)
+        .then(|| entry.revision())
 }
 
 pub fn rollout_lock(template: &str) -> PathLock {

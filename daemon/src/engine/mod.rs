@@ -32,6 +32,7 @@ pub mod propose_to_master;
 pub mod proposed_job_locks;
 pub mod record_lookup;
 pub mod replicated_user_directory;
+pub mod server_reports;
 pub mod shared_read_index;
 pub mod sign_on;
 pub mod support_bundle_header;
@@ -122,6 +123,7 @@ pub struct Engine {
     pub wait_limits: Arc<JobWaiterLimiter>,
     pub path_watchers: path_watchers::PathWatchers,
     pub value_digests: value_digests::ValueDigests,
+    pub server_reports: server_reports::ServerReports,
     pub shared_read_index: shared_read_index::SharedReadIndex,
     /// Caches the number of the first job that each account owns. Earlier jobs with the same user
     /// name belong to a deleted account.

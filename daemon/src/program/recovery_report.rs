@@ -39,6 +39,10 @@ pub(super) fn print(before: &State, after: &State) {
     for name in &after.recovery.held_templates {
         println!("template {name} is held: tiebeam exec template_apply name: {name}");
     }
+    println!("servers with `tiebeam render` keep files that differ: tiebeam template release");
+    println!(
+        "  versions before 0.1.5 take the old values at once: stop them before the first start"
+    );
     for name in &after.recovery.paused_schedules {
         println!("schedule {name} is paused: tiebeam exec schedule_resume name: {name}");
     }

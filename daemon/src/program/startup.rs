@@ -165,10 +165,9 @@ impl DaemonStartupBuilder {
             .map_err(DaemonRunError::Certificates)?;
         let observations = Arc::new(AuditEventSpool::open(&data));
         let auth = new_authenticator(&identity, &keys, &applied, &members, &observations)?;
-        let jobs_waiting = parts.metrics.jobs_waiting.clone();
+        let (jobs_waiting, stamp) = (parts.metrics.jobs_waiting.clone(), parts.stamp.clone());
         let job_files = spawn_job_file_writer(&data, &settings, &history, &jobs_waiting)?;
         let (metrics, raft) = (parts.metrics.clone(), parts.queue.0.clone());
-        let stamp = parts.stamp.clone();
         let volatile = ReadJobResultCache::new(identity.node_id, recovered.last_known_term());
         let replica = recovered.spawn_threads(&settings, parts).map_err(DaemonRunError::Replica)?;
         let inbox = Box::new(replica.request_sender());
@@ -204,6 +203,7 @@ impl DaemonStartupBuilder {
             wait_limits: Default::default(),
             path_watchers: Default::default(),
             value_digests: Default::default(),
+            server_reports: Default::default(),
             shared_read_index: Default::default(),
             first_jobs: Default::default(),
             checkpoints: Default::default(),

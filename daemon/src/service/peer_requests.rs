@@ -13,6 +13,7 @@ use crate::features::databases::failover::StatusRequest;
 use crate::features::devices::request_deadline::TimeLeftRequest;
 use crate::features::files::fetch::HasAllFilesRequest;
 use crate::features::plugins::UserRequest;
+use crate::features::templates::servers::ReportsRequest;
 use crate::pipeline::crash_guard::DeathsRequest;
 use crate::pipeline::daemon_restart_request::RestartRequest;
 use crate::pipeline::live_command_output::CommandOutputTailRequest;
@@ -26,7 +27,7 @@ use tiebeam_jobs::framework::environment::NodeWork;
 
 type Handler = for<'a> fn(&'a Arc<Engine>, &'a str) -> BoxFuture<'a, Result<Vec<u8>, Refusal>>;
 
-static ROUTES: [(Route, Handler); 16] = [
+static ROUTES: [(Route, Handler); 17] = [
     row::<FactsRequest>(),
     row::<DebugRequest>(),
     row::<CommandOutputTailRequest>(),
@@ -36,6 +37,7 @@ static ROUTES: [(Route, Handler); 16] = [
     row::<StatusRequest>(),
     row::<NodeRequest>(),
     row::<NodeWork>(),
+    row::<ReportsRequest>(),
     row::<TimeLeftRequest>(),
     row::<HistoryCheckpointSignRequest>(),
     row::<HasAllFilesRequest>(),
@@ -93,7 +95,8 @@ mod tests {
         };
         assert_eq!(
             names(Method::GET, false),
-            "facts debug database-statuses time-left has-all-files plugin-user deaths"
+            "facts debug database-statuses server-reports time-left has-all-files plugin-user \
+             deaths"
         );
         assert_eq!(names(Method::POST, false), "output user-sync");
         assert_eq!(

@@ -31,6 +31,7 @@ pub mod status;
 pub mod subcommand_trait;
 pub mod template;
 mod template_includes;
+mod template_servers;
 pub mod verify;
 pub mod wait;
 pub mod web_console;

@@ -4,6 +4,7 @@ use super::config::set::render_change_diff;
 use super::config::{ConfigWriteCliArgs, run_job};
 use super::subcommand_trait::RunnableSubcommand;
 use super::template_includes::Includes;
+use super::template_servers::ServersCommand;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff::render_rollout_preview;
 use crate::cli::output::exit_status::CliExitStatus;
@@ -18,8 +19,8 @@ pub(super) const STRING_POINTERS: [&str; 4] = ["/files", "/check", "/reload", "/
 
 /// Render the configuration into files on the nodes
 ///
-/// `tiebeam template list`, `apply` and `remove` run the jobs template_list, template_apply and
-/// template_remove.
+/// `tiebeam template list`, `apply`, `release` and `remove` run the jobs template_list,
+/// template_apply, template_release and template_remove.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "template", verbatim_doc_comment)]
 pub struct ConfigFileTemplateCommand {
@@ -40,6 +41,7 @@ enum ConfigFileTemplateSubcommand {
         #[arg(long, conflicts_with = "wait")]
         dry_run: bool,
     },
+    Servers(ServersCommand),
 }
 
 pub(super) fn read_bytes(path: &Path) -> Result<Vec<u8>, CliError> {
@@ -129,7 +131,12 @@ fn print_preview(
 
 impl RunnableSubcommand for ConfigFileTemplateCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
-        let ConfigFileTemplateSubcommand::Set { file, options, dry_run } = self.below;
+        let (file, options, dry_run) = match self.below {
+            ConfigFileTemplateSubcommand::Set { file, options, dry_run } => {
+                (file, options, dry_run)
+            }
+            ConfigFileTemplateSubcommand::Servers(command) => return command.run(session),
+        };
         let params = read_template(&file)?;
         let result = run_job(session, "template_set", params, &options.start_options(dry_run))?;
         if dry_run {

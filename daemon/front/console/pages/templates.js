@@ -72,12 +72,47 @@ const COLUMNS = [
   { head: ACTIONS, cell: (row) => rowActions(actions(row)) },
 ];
 
+/** In the order of the table. */
+const SERVER_TONES = { failing: "bad", gone: "doubtful", behind: "doubtful", current: "good" };
+const HOSTS_SHOWN = 20;
+
+/** @param {string[]} hosts */
+const hostList = (hosts) =>
+  escapeInvisible(hosts.slice(0, HOSTS_SHOWN).join(", ")) +
+  (hosts.length > HOSTS_SHOWN ? ` and ${hosts.length - HOSTS_SHOWN} more` : "");
+
+/** @type {import("../view/widgets.js").Column[]} */
+const SERVER_COLUMNS = [
+  { head: "Template", cell: (row) => escapeInvisible(row.template) },
+  { head: "State", cell: (row) => badge(row.state, row.tone) },
+  { head: "Count", cell: (row) => row.hosts.length },
+  { head: "Hosts", cell: (row) => hostList(row.hosts) },
+  { head: "Error", cell: (row) => escapeInvisible(row.error ?? "") },
+];
+
+/** One row for the servers with the same template, state and error. @param {any[]} servers */
+function foldServers(servers) {
+  const groups = new Map();
+  for (const [word, tone] of Object.entries(SERVER_TONES)) {
+    for (const server of servers.filter((it) => it.state === word)) {
+      const key = JSON.stringify([server.template, word, server.error]);
+      if (!groups.has(key)) groups.set(key, { ...server, tone, hosts: [] });
+      groups.get(key).hosts.push(server.host);
+    }
+  }
+  return [...groups.values()];
+}
+
 export const templates = () =>
   plainPage("Templates", async () => {
-    const all = await readOrThrow("template_list");
+    const [all, servers] = await Promise.all([
+      readOrThrow("template_list"),
+      readIfAllowed("template_servers"),
+    ]);
     const empty = "No templates. A template renders the configuration into files on the nodes.";
     return html`${pageActions([["Add a template", "template_set", {}]])}
-    ${card("", table(COLUMNS, all, empty))}`;
+    ${card("", table(COLUMNS, all, empty))}
+    ${servers?.length ? card("Servers", table(SERVER_COLUMNS, foldServers(servers), "")) : null}`;
   });
 
 /** @param {[string, any]} file */

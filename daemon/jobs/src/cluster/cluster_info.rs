@@ -77,6 +77,13 @@ async fn cluster_info(run: Run) -> Result<Value, JobError> {
 /// Everybody can read a node's problems, so only this job names stopped schedules and permits.
 fn health(run: &Run) -> Value {
     let mut problems = run.cluster().problems();
+    if run.state().can_cancel_any_job(run.caller()) {
+        for problem in &mut problems {
+            if let Some(text) = problem.private_text.take() {
+                problem.text = text;
+            }
+        }
+    }
     if run.state().can_see_all_jobs(run.caller())
         && let Some(at) = problems.iter().position(|problem| problem.key == "sign_on")
     {

@@ -491,6 +491,8 @@ pub trait Cluster: Send + Sync {
     /// `None` if the node does not answer.
     async fn preview_rollout(&self, node: u32, work: NodeWork)
     -> Option<TemplateRolloutStepResult>;
+    /// Asks the online nodes for their watchers' reports.
+    async fn survey_servers(&self) -> std::sync::Arc<super::servers::Survey>;
     /// Sends a test message through a feed.
     async fn test_feed(&self, name: String) -> Result<(), String>;
     /// Asks each LDAP server for its groups and for this login name. Returns a row for each server.

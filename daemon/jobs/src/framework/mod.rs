@@ -6,3 +6,4 @@ pub mod environment;
 pub mod error;
 pub(crate) mod execution;
 pub(crate) mod params;
+pub mod servers;

@@ -1,8 +1,10 @@
 //! Asks a feature's own list how a thing is now, so that `what_happened` agrees with that list.
 
 use crate::Run;
+use crate::framework::servers::ServerState;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use tiebeam_core::feature_level;
 use tiebeam_core::job::call_validation::check_params;
 use tiebeam_history::timeline::Subject;
 use tiebeam_proto::Outcome;
@@ -24,8 +26,8 @@ async fn read(run: &Run, job: &str, params: Value) -> Option<Value> {
     (job.run)(run.fork(run.caller(), params, (*state).clone())).await.ok()
 }
 
-/// Observes the device and the database that `about` may mean. Only the scan of the history decides
-/// what it means, and that scan cannot wait for other machines.
+/// Observes the device, the database or the path that `about` may mean. Only the scan of the
+/// history decides what it means, and that scan cannot wait for other machines.
 pub(super) async fn observe(run: &Run, about: &str) -> States {
     let state = run.state();
     let named = |prefix: &str, section: &str| {
@@ -46,7 +48,23 @@ pub(super) async fn observe(run: &Run, about: &str) -> States {
         let info = read(run, "db_info", json!({"db_name": name})).await;
         states.extend(info.map(|info| (format!("database:{name}"), database(name, &info))));
     }
+    let path = about.strip_prefix("path:").unwrap_or(about).trim_matches('/');
+    if (path == "app" || path.contains('/')) && state.feature_level >= feature_level::QUEUES {
+        let rows = read(run, "template_servers", json!({"path": path})).await;
+        states
+            .extend(rows.and_then(|it| servers(&it)).map(|it| (format!("path:{path}"), vec![it])));
+    }
     states
+}
+
+fn servers(rows: &Value) -> Option<String> {
+    let rows = rows.as_array().filter(|rows| !rows.is_empty())?;
+    let counts = ServerState::ALL.into_iter().filter_map(|state| {
+        let count = rows.iter().filter(|row| row["state"] == state.name()).count();
+        (count > 0).then(|| format!("{count} {}", state.name()))
+    });
+    let counts = Vec::from_iter(counts).join(", ");
+    Some(format!("Servers that read it: {counts}. `tiebeam template servers` lists them."))
 }
 
 fn device(run: &Run, name: &str, row: &Value) -> Option<Vec<String>> {

@@ -10,6 +10,7 @@ pub mod inputs;
 mod step;
 pub(crate) mod template_apply;
 pub(crate) mod template_list;
+pub(crate) mod template_servers;
 pub(crate) mod template_set;
 pub(crate) mod template_wait;
 

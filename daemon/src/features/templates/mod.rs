@@ -5,6 +5,7 @@ pub mod drift;
 pub mod preview;
 mod problems;
 pub(crate) mod rollout;
+pub(crate) mod servers;
 
 use super::{AddProblem, DueJobs, Feature, Task};
 use crate::engine::Engine;
@@ -17,11 +18,14 @@ pub struct Templates;
 
 impl Feature for Templates {
     fn tasks(&self, engine: &Arc<Engine>) -> Vec<Task> {
-        vec![("drift-scan", Box::pin(drift::run_drift_scan(engine.clone())))]
+        vec![
+            ("drift-scan", Box::pin(drift::run_drift_scan(engine.clone()))),
+            ("server-survey", Box::pin(servers::run_surveys(engine.clone()))),
+        ]
     }
 
     fn problems(&self, _: &Engine, state: &State, add: AddProblem<'_>) {
-        problems::rollout_problems(state).into_iter().for_each(add);
+        problems::rollout_problems(state).into_iter().chain(servers::problems()).for_each(add);
     }
 
     fn local_problems(&self, _: &Engine, add: AddProblem<'_>) {
@@ -34,6 +38,7 @@ impl Feature for Templates {
         let drifted = drift::drifted_files().values().map(Vec::len).sum();
         let help = "Managed files of this node that somebody has changed";
         gauges.count("managed_files_drifted", help, drifted);
+        servers::metrics(gauges);
     }
 
     fn due_jobs(&self) -> Option<DueJobs> {

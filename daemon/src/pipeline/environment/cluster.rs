@@ -98,6 +98,10 @@ impl Cluster for DaemonJobEnvironment {
         self.engine.request(node, RestartRequest { ending }, RESPONSE_TIMEOUT).await.ok()
     }
 
+    async fn survey_servers(&self) -> std::sync::Arc<tiebeam_jobs::framework::servers::Survey> {
+        crate::features::templates::servers::survey(&self.engine).await
+    }
+
     async fn preview_rollout(
         &self,
         node: u32,

@@ -40,6 +40,8 @@ pub(super) struct Watch<'a> {
     /// Each path, with the digest that the caller knows. There is at least one.
     pub paths: Vec<(ConfigPath, Option<&'a str>)>,
     pub form: Form,
+    /// Runs each time that the caller is found to have the right to all paths.
+    pub on_allowed: &'a (dyn Fn() + Sync),
     pub consistency: Consistency,
     /// Makes the call's error for a path that the caller may not read.
     pub deny: fn(&Watch<'_>, &ConfigPath, RpcError) -> RpcError,
@@ -87,9 +89,13 @@ impl Watch<'_> {
 
     fn first_denial(&self, state: &State) -> Option<(&ConfigPath, RpcError)> {
         let user = caller_name(self.call);
-        self.paths.iter().find_map(|(path, _)| {
+        let denial = self.paths.iter().find_map(|(path, _)| {
             Some((path, authorize_config_read_at(self.engine, state, user, path, false).err()?))
-        })
+        });
+        if denial.is_none() {
+            (self.on_allowed)();
+        }
+        denial
     }
 
     async fn read(&self, state: &Arc<State>) -> Result<Vec<Entry>, RpcError> {
@@ -225,6 +231,7 @@ pub(super) async fn wait(
         call,
         paths: vec![(path, Some(known))],
         form: Form::Canonical,
+        on_allowed: &|| (),
         consistency: Consistency::Master,
         deny: |_, _, error| error,
     };

@@ -8,12 +8,17 @@ use crate::engine::event_subscriptions::POLL_S;
 use crate::engine::value_digests::Form;
 use crate::engine::{Engine, login_validity};
 use crate::pipeline::submit::format_request_source;
+use parking_lot::Mutex;
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::ConfigPath;
+use tiebeam_core::templates::last_release;
+use tiebeam_jobs::framework::servers::{Report, Watcher};
 use tiebeam_proto::limits::VALUES_PATHS_MAX;
+use tiebeam_proto::rollout::{REPORT_ERROR_BYTES_MAX, REPORT_NAME_BYTES_MAX};
 use tiebeam_proto::{ErrorCode, RpcError};
 use tiebeamd_front::service_trait::{RpcCallContext, RpcMethodPlacement, WebSocketLoginValidity};
 use tokio::time::Instant;
@@ -37,12 +42,13 @@ fn invalid(field: &str, text: impl Into<String>) -> RpcError {
 /// Checks the query's form, and returns its paths as the caller has spelt them.
 fn path_names(query: &Value) -> Result<Vec<&str>, RpcError> {
     let members = query.as_object().ok_or_else(|| invalid("query", "give a map with `paths`"))?;
-    if let Some(key) = members.keys().find(|it| !["paths", "known", "stale"].contains(&it.as_str()))
+    if let Some(key) =
+        members.keys().find(|it| !["paths", "known", "stale", "report"].contains(&it.as_str()))
     {
         let key = tiebeam_proto::error::shown(key);
         return Err(invalid(
             &key,
-            format!("there is no `{key}`: give `paths`, `known` or `stale`"),
+            format!("there is no `{key}`: give `paths`, `known`, `stale` or `report`"),
         ));
     }
     if !matches!(query["stale"], Value::Null | Value::Bool(_)) {
@@ -65,6 +71,31 @@ fn path_names(query: &Value) -> Result<Vec<&str>, RpcError> {
     }
 }
 
+fn parse_report(given: &Value) -> Result<Option<Report>, RpcError> {
+    let report = Option::<Report>::deserialize(given).map_err(|_| {
+        let form = "give `host` and `template`, and perhaps the strings `tried` and `error`, the \
+                    whole numbers `failing_s` and `silent_s`, and `held`";
+        invalid("report", form)
+    })?;
+    let Some(Report { host, template, tried, error, .. }) = &report else { return Ok(None) };
+    for (key, text, bytes_max) in [
+        ("host", Some(host), REPORT_NAME_BYTES_MAX),
+        ("template", Some(template), REPORT_NAME_BYTES_MAX),
+        ("tried", tried.as_ref(), 64),
+        ("error", error.as_ref(), REPORT_ERROR_BYTES_MAX),
+    ] {
+        if text
+            .is_some_and(|it| !(1..=bytes_max).contains(&it.len()) || it.contains(char::is_control))
+        {
+            return Err(invalid(
+                "report",
+                format!("`{key}` must be one line of 1 to {bytes_max} bytes"),
+            ));
+        }
+    }
+    Ok(report)
+}
+
 fn deny(watch: &Watch<'_>, path: &ConfigPath, error: RpcError) -> RpcError {
     let call = watch.call;
     let details = AccessDetails { path: Some(path.as_str()), ..AccessDetails::of_call(call) };
@@ -78,7 +109,13 @@ fn deny(watch: &Watch<'_>, path: &ConfigPath, error: RpcError) -> RpcError {
 
 /// The answer without `paths`.
 fn head(reading: &Reading) -> Value {
-    json!({"revision": reading.state.revision, "stale": reading.is_stale})
+    let state = &reading.state;
+    let mut head = json!({"revision": state.revision, "stale": reading.is_stale});
+    head["incarnation"] = state.cluster.incarnation.into();
+    if let Some(revision) = last_release(state) {
+        head["released"] = revision.into();
+    }
+    head
 }
 
 /// The JSON of [`answer`], which copies each value's shared text and builds no tree.
@@ -130,7 +167,22 @@ async fn values(
     let wait = Duration::from_secs_f64(arguments.seconds_or_default(1, 30, POLL_S)?);
     let is_stale = query["stale"] == true && engine.settings.load().allows_stale_reads();
     let consistency = if is_stale { Consistency::Stale } else { Consistency::Linearizable };
-    let watch = Watch { engine: &engine, call: &call, paths, form: Form::Exact, consistency, deny };
+    let watcher = Mutex::new(parse_report(&query["report"])?.map(|report| Watcher {
+        user: caller_name(&call).to_owned(),
+        paths: paths.iter().map(|(path, _)| path.as_str().to_owned()).collect(),
+        report,
+    }));
+    let on_allowed =
+        &|| watcher.lock().take().into_iter().for_each(|it| engine.server_reports.insert(it));
+    let watch = Watch {
+        engine: &engine,
+        call: &call,
+        paths,
+        form: Form::Exact,
+        on_allowed,
+        consistency,
+        deny,
+    };
     let reading = watch.wait(Instant::now() + wait, &mut vec![(0, 0); names.len()]).await?;
     // The login was checked before the read index, and so on an older State.
     let login = call.caller.as_ref().map(|caller| login_validity::login_status(&engine, caller));

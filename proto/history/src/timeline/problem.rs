@@ -13,6 +13,8 @@ pub struct Problem {
     /// The fault and its remedy. Every user can read it.
     pub text: String,
     pub subject: Option<Subject>,
+    /// Replaces the text for administrators. The history and the feeds never get it.
+    pub private_text: Option<String>,
 }
 
 impl Problem {
@@ -20,7 +22,7 @@ impl Problem {
     pub const NO_MASTER: &'static str = "no_master";
 
     pub fn new(key: &'static str, text: String) -> Problem {
-        Problem { key, text, subject: None }
+        Problem { key, text, subject: None, private_text: None }
     }
 
     /// An event stores only the key and the text, so the text must have `KIND NAME`, and the key
@@ -28,6 +30,11 @@ impl Problem {
     #[must_use]
     pub fn about(self, kind: &'static Kind, name: impl ToString) -> Problem {
         Problem { subject: Some(Subject::new(kind, name)), ..self }
+    }
+
+    #[must_use]
+    pub fn for_administrators(self, text: String) -> Problem {
+        Problem { private_text: Some(text), ..self }
     }
 
     pub fn is_about(&self, subject: &Subject) -> bool {

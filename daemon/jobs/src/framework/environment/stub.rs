@@ -201,6 +201,9 @@ stub! {
     {
         None
     }
+    async fn survey_servers(&self) -> std::sync::Arc<crate::framework::servers::Survey> {
+        Default::default()
+    }
     async fn test_feed(&self, name: String) -> Result<(), String> {
         Err(not_provided_error("test_feed").to_string())
     }

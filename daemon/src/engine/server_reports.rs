@@ -1,0 +1,106 @@
+//! The newest report of each watcher that has called this node. Reports are kept only in memory.
+
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tiebeam_jobs::framework::servers::Watcher;
+
+const PER_USER_MAX: usize = 10_000;
+const TOTAL_MAX: usize = 50_000;
+/// A report counts once more for each so many bytes that its paths take.
+const PATH_BYTES_PER_REPORT: usize = 1024;
+const KEPT_FOR: Duration = Duration::from_hours(24);
+
+pub struct ServerReports {
+    pub since: Instant,
+    by_user: Mutex<HashMap<String, OfUser>>,
+}
+
+#[derive(Default)]
+struct OfUser {
+    /// By host and template.
+    reports: HashMap<(String, String), (Arc<Watcher>, Instant)>,
+    weight: usize,
+}
+
+fn weight(watcher: &Watcher) -> usize {
+    let bytes: usize = watcher.paths.iter().map(|path| size_of::<String>() + path.len()).sum();
+    1 + bytes / PATH_BYTES_PER_REPORT
+}
+
+impl OfUser {
+    fn drop_where(&mut self, is_old: impl Fn(Instant) -> bool) {
+        let dropped = self.reports.extract_if(|_, (_, seen)| is_old(*seen));
+        self.weight -= dropped.map(|(_, (watcher, _))| weight(&watcher)).sum::<usize>();
+    }
+
+    fn drop_oldest(&mut self) {
+        let oldest = self.reports.values().map(|(_, seen)| *seen).min();
+        self.drop_where(|seen| Some(seen) == oldest);
+    }
+}
+
+impl Default for ServerReports {
+    fn default() -> ServerReports {
+        ServerReports { since: Instant::now(), by_user: Mutex::default() }
+    }
+}
+
+impl ServerReports {
+    pub fn insert(&self, watcher: Watcher) {
+        let key = (watcher.report.host.clone(), watcher.report.template.clone());
+        let added = weight(&watcher);
+        let by_user = &mut *self.by_user.lock();
+        let own = by_user.entry(watcher.user.clone()).or_default();
+        let old = own.reports.insert(key, (Arc::new(watcher), Instant::now()));
+        let removed = old.map_or(0, |(watcher, _)| weight(&watcher));
+        own.weight = own.weight + added - removed;
+        while own.weight > PER_USER_MAX {
+            own.drop_oldest();
+        }
+        while added > removed
+            && by_user.values().map(|it| it.weight).sum::<usize>() > TOTAL_MAX
+            && let Some(largest) = by_user.values_mut().max_by_key(|it| it.weight)
+        {
+            largest.drop_oldest();
+        }
+    }
+
+    /// Each report with its age in milliseconds, which does not depend on a node's wall clock.
+    pub fn list(&self) -> Vec<(Arc<Watcher>, u64)> {
+        let by_user = &mut *self.by_user.lock();
+        let now = Instant::now();
+        by_user.values_mut().for_each(|own| own.drop_where(|seen| now - seen > KEPT_FOR));
+        by_user.retain(|_, own| own.weight > 0);
+        let all = by_user.values().flat_map(|own| own.reports.values());
+        all.map(|(watcher, seen)| (watcher.clone(), (now - *seen).as_millis() as u64)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tiebeam_jobs::framework::servers::Report;
+
+    #[test]
+    fn limits_drop_the_oldest_of_the_user_who_has_most() {
+        let reports = ServerReports::default();
+        let paths = vec!["p".repeat(99 * PATH_BYTES_PER_REPORT)];
+        let add = |user: &str, hosts: usize| {
+            for host in 0..hosts {
+                let report = Report { host: host.to_string(), ..Report::default() };
+                reports.insert(Watcher { user: user.to_owned(), paths: paths.clone(), report });
+            }
+        };
+        let has = |user: &str, host: &str| {
+            reports.list().iter().any(|(it, _)| it.user == user && it.report.host == host)
+        };
+        add("modest", 1);
+        add("a", PER_USER_MAX / 100 + 1);
+        assert_eq!((has("a", "0"), has("a", "1")), (false, true));
+        ["b", "c", "d", "e", "f"].into_iter().for_each(|user| add(user, 100));
+        assert_eq!(reports.list().len(), TOTAL_MAX / 100);
+        assert_eq!((has("modest", "0"), has("a", "1"), has("f", "99")), (true, false, true));
+    }
+}

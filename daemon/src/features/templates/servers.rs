@@ -1,0 +1,172 @@
+//! Collects the watchers' reports from all nodes, for `template_servers`, problems and metrics.
+
+use crate::engine::Engine;
+use crate::engine::gauges::Gauges;
+use crate::engine::peer_request::{PeerRequest, Refusal, Route};
+use crate::engine::value_digests::Form;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tiebeam_core::templates::last_release;
+use tiebeam_core::{ConfigPath, State, feature_level};
+use tiebeam_history::timeline::Problem;
+use tiebeam_jobs::framework::servers::{Server, ServerState, Survey, Watcher};
+use tiebeam_proto::rollout::values_version;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// A watcher notices a frozen node within 30 s, and pauses for up to 10 s before it calls another.
+const COMEBACK_S: u64 = 45;
+const PROBLEM_AFTER_S: u64 = 60;
+/// Any user can report any number of templates.
+const PROBLEMS_MAX: usize = 20;
+
+/// The master's last survey.
+static LAST: Mutex<Option<Arc<Survey>>> = Mutex::new(None);
+static OFFLINE_SINCE: Mutex<BTreeMap<u32, Instant>> = Mutex::new(BTreeMap::new());
+
+#[derive(Serialize, Deserialize)]
+pub struct ReportsRequest;
+
+#[derive(Serialize, Deserialize)]
+pub struct Reports {
+    uptime_s: u64,
+    reports: Vec<(Arc<Watcher>, u64)>,
+}
+
+impl PeerRequest for ReportsRequest {
+    const ROUTE: Route = Route::get("server-reports");
+    type Response = Reports;
+
+    async fn serve(self, engine: &Arc<Engine>) -> Result<Reports, Refusal> {
+        let own = &engine.server_reports;
+        Ok(Reports { uptime_s: own.since.elapsed().as_secs(), reports: own.list() })
+    }
+}
+
+/// Keeps each watcher's newest report, and compares it with the values in `state`.
+fn judge(state: &State, mut reports: Vec<(Arc<Watcher>, u64)>) -> Vec<Server> {
+    fn key(watcher: &Watcher) -> [&str; 3] {
+        [&watcher.report.template, &watcher.report.host, &watcher.user]
+    }
+    reports.sort_unstable_by(|one, other| (key(&one.0), one.1).cmp(&(key(&other.0), other.1)));
+    reports.dedup_by(|one, other| key(&one.0) == key(&other.0));
+    let mut digests = BTreeMap::new();
+    for path in reports.iter().flat_map(|(watcher, _)| &watcher.paths) {
+        digests.entry(path).or_insert_with(|| {
+            let value = state.config.redacted_value(&ConfigPath::from_unchecked(path));
+            Form::Exact.encode(value.as_ref()).digest
+        });
+    }
+    let released = last_release(state);
+    let mut versions = BTreeMap::new();
+    let servers = reports.iter().map(|(watcher, age_ms)| {
+        let version = || values_version(watcher.paths.iter().map(|path| &digests[path]), released);
+        Server::new(
+            watcher.clone(),
+            *age_ms,
+            versions.entry(&watcher.paths).or_insert_with(version),
+        )
+    });
+    servers.collect()
+}
+
+pub(crate) async fn survey(engine: &Arc<Engine>) -> Arc<Survey> {
+    let nodes = Vec::from_iter(engine.applied.state().members.keys().copied());
+    let asked = nodes.iter().map(|node| engine.request_if_online(*node, ReportsRequest, TIMEOUT));
+    let answers = join_all(asked).await;
+    let mut survey = Survey::default();
+    let mut reports = Vec::new();
+    OFFLINE_SINCE.lock().retain(|node, _| !engine.is_online(*node));
+    for (node, answer) in nodes.into_iter().zip(answers) {
+        let settled_s = match &answer {
+            Some(answer) => answer.uptime_s,
+            // The watchers of a node that is online have no reason to leave it.
+            None if engine.is_online(node) => 0,
+            None => {
+                OFFLINE_SINCE.lock().entry(node).or_insert_with(Instant::now).elapsed().as_secs()
+            }
+        };
+        survey.unknown_for_s = survey.unknown_for_s.max(COMEBACK_S.saturating_sub(settled_s));
+        survey.silent_nodes.extend(answer.is_none().then_some(node));
+        reports.extend(answer.into_iter().flat_map(|answer| answer.reports));
+    }
+    survey.servers = judge(&engine.applied.state(), reports);
+    LAST.lock().insert(Arc::new(survey)).clone()
+}
+
+pub(super) async fn run_surveys(engine: Arc<Engine>) {
+    while engine.wait_for_next_poll(INTERVAL).await {
+        if engine.is_master() && engine.applied.state().feature_level >= feature_level::QUEUES {
+            engine.stop.run_until_cancelled(survey(&engine)).await;
+        } else {
+            *LAST.lock() = None;
+            OFFLINE_SINCE.lock().clear();
+        }
+    }
+}
+
+fn by_template(survey: &Survey) -> impl Iterator<Item = &[Server]> {
+    survey
+        .servers
+        .chunk_by(|one, other| one.watcher.report.template == other.watcher.report.template)
+}
+
+fn is_held(server: &&Server) -> bool {
+    server.state != ServerState::Gone && server.watcher.report.held == Some(true)
+}
+
+/// A server that is behind counts too, or values that change often would hide its failures.
+fn keeps_failing(server: &&Server) -> bool {
+    let report = &server.watcher.report;
+    let failing_s = u64::from(report.failing_s.unwrap_or(0)) + server.age_ms / 1000;
+    server.state != ServerState::Gone
+        && report.error.is_some()
+        && failing_s > PROBLEM_AFTER_S
+        && !is_held(server)
+}
+
+fn count_servers(count: usize) -> String {
+    format!("{count} server{}", if count == 1 { "" } else { "s" })
+}
+
+pub(super) fn problems() -> Vec<Problem> {
+    let survey = LAST.lock().clone().unwrap_or_default();
+    let failing = by_template(&survey).filter_map(|servers| {
+        let count = servers.iter().filter(keeps_failing).count();
+        let text = |template: &str| {
+            let servers = count_servers(count);
+            format!("{template} fails on {servers}: see `tiebeam template servers`")
+        };
+        let named = format!("the template {}", servers[0].watcher.report.template);
+        (count > 0)
+            .then(|| Problem::new("servers", text("a template")).for_administrators(text(&named)))
+    });
+    let mut problems = Vec::from_iter(failing.take(PROBLEMS_MAX));
+    if let count @ 1.. = survey.servers.iter().filter(is_held).count() {
+        let text = format!(
+            "the files of {} are held after a restore. Set the values that have changed since the \
+             backup, and then run `tiebeam template release`",
+            count_servers(count)
+        );
+        problems.push(Problem::new("servers_held", text));
+    }
+    problems
+}
+
+/// The labels have no template's name, because the group `monitor` may not list templates.
+pub(super) fn metrics(gauges: &mut Gauges) {
+    let survey = LAST.lock().clone().unwrap_or_default();
+    let count = |servers: &[Server], state| servers.iter().filter(|it| it.state == state).count();
+    for state in ServerState::ALL {
+        let help = "Servers that run tiebeam render, as the master knows them";
+        let labels = [("state", state.name())];
+        gauges.set("template_servers", help, &labels, count(&survey.servers, state) as u64);
+    }
+    let deserted = by_template(&survey).filter(|all| 2 * count(all, ServerState::Gone) > all.len());
+    let help = "Templates of which over half of the servers are gone";
+    gauges.count("templates_mostly_gone", help, deserted.count());
+}
