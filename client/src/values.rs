@@ -23,6 +23,11 @@ pub struct Values {
     pub stale: bool,
     /// The paths as they were asked for.
     pub paths: BTreeMap<String, ValueEntry>,
+    /// The cluster's incarnation, which each restore or recovery raises.
+    #[serde(default)]
+    pub incarnation: u32,
+    /// The revision of this incarnation's last `template_release`.
+    pub released: Option<u64>,
     #[serde(skip)]
     allows_stale: bool,
 }
@@ -60,7 +65,7 @@ impl Values {
         value.map_err(type_error::<T>(path))
     }
 
-    fn digests(&self) -> BTreeMap<&str, &str> {
+    pub(crate) fn digests(&self) -> BTreeMap<&str, &str> {
         self.paths.iter().map(|(path, entry)| (path.as_str(), entry.digest.as_str())).collect()
     }
 }
@@ -107,7 +112,7 @@ impl Client {
     /// As [`Client::values`].
     pub async fn next_values(&self, known: &Values) -> Result<Values, Error> {
         loop {
-            let values = self.poll_values(known, POLL).await?;
+            let values = self.poll_values(known, POLL, None).await?;
             if values.digests() != known.digests() {
                 return Ok(values);
             }
@@ -118,9 +123,14 @@ impl Client {
         &self,
         known: &Values,
         wait: Duration,
+        report: Option<Value>,
     ) -> Result<Values, Error> {
         let paths = Vec::from_iter(known.paths.keys());
-        let query = json!({"paths": paths, "known": known.digests(), "stale": known.allows_stale});
+        let mut query =
+            json!({"paths": paths, "known": known.digests(), "stale": known.allows_stale});
+        if let Some(report) = report {
+            query["report"] = report;
+        }
         let mut values = self.call_values(query, wait).await?;
         for (path, entry) in &mut values.paths {
             if let Some(old) = known.paths.get(path).filter(|old| old.digest == entry.digest) {

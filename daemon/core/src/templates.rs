@@ -41,6 +41,9 @@ pub struct Template {
     /// upgrade changes no file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub edition: Option<u8>,
+    /// The time for each command. From feature level 22 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout_s: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -14,7 +14,6 @@ use std::sync::mpsc;
 use std::time::{Duration, Instant};
 use tiebeam_os::switch_user;
 
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 const REACH_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -62,6 +61,7 @@ impl Hook {
         name: &str,
         staged: &Path,
         private_log: Option<&Path>,
+        timeout_s: u64,
     ) -> Result<(), String> {
         // A closed log must not end the step between its rename and its check.
         let _ = writeln!(std::io::stdout(), "{}{name}", tiebeam_proto::rollout::HEADING_PREFIX);
@@ -73,10 +73,10 @@ impl Hook {
             command = Command::new("/proc/self/exe");
             command.args([super::SUBCOMMAND, AS_USER, &serde_json::json!(hook).to_string()]);
         }
-        let Some(log) = private_log else { return run_with_timeout(name, command) };
+        let Some(log) = private_log else { return run_with_timeout(name, command, timeout_s) };
         let output = PrivateOutput::capture(&mut command)
             .map_err(|error| format!("`{name}` cannot start: {error}"))?;
-        let ended = run_with_timeout(name, command);
+        let ended = run_with_timeout(name, command, timeout_s);
         let output = output.finish();
         ended.map_err(|why| match super::private_output::save(&output, log) {
             Ok(()) => format!("{why}; its output may quote a secret, and is in {}", log.display()),
@@ -85,7 +85,7 @@ impl Hook {
     }
 }
 
-fn run_with_timeout(name: &str, mut command: Command) -> Result<(), String> {
+fn run_with_timeout(name: &str, mut command: Command, timeout_s: u64) -> Result<(), String> {
     let spawned = command.stdin(Stdio::null()).process_group(0).spawn();
     let program = command.get_program();
     let mut child =
@@ -93,9 +93,9 @@ fn run_with_timeout(name: &str, mut command: Command) -> Result<(), String> {
     let group = Pid::from_raw(child.id().cast_signed());
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || sender.send(child.wait()));
-    let Ok(Ok(status)) = receiver.recv_timeout(COMMAND_TIMEOUT) else {
+    let Ok(Ok(status)) = receiver.recv_timeout(Duration::from_secs(timeout_s)) else {
         let _ = killpg(group, Signal::SIGKILL);
-        return Err(format!("`{name}` did not end within 60 s"));
+        return Err(format!("`{name}` did not end within {timeout_s} s (`timeout_s`)"));
     };
     match status.code() {
         Some(0) => Ok(()),

@@ -4,21 +4,23 @@
 //! any point, each file is therefore complete, is recognized as written by this node, and can be
 //! restored.
 
-use super::RenderInput;
 use super::hook_commands::Hook;
 use super::install_record::{
-    self, Failure, InstallRecord, LockedRecords, UndoRecord, read_saved_version,
+    self, Failure, InstallRecord, LockedRecords, UndoRecord, digest, read_saved_version,
 };
 use super::plan::{FileChange, Plan, facts_of};
+use super::server::{Mode, Refusal};
+use super::service_lock::ServiceLock;
 use super::target_file_io::{
     self, FileVersion, prefix_error_with_path, remove_file, remove_staged_files,
     rename_staged_file, stage_file, staged_path, staged_path_with_suffix,
 };
+use super::{RenderInput, Report};
 use std::io;
 use std::path::{Path, PathBuf};
 use tiebeam_os::crash_point::crash_point;
 use tiebeam_os::durable_file::{ensure_dir, replace_atomically};
-use tiebeam_proto::rollout::TemplateRolloutStepResult;
+use tiebeam_proto::rollout::{COMMAND_TIMEOUT_S, TemplateRolloutStepResult};
 
 /// The folder beside `replaced-files` for the output of failed commands that may quote a secret.
 const OUTPUT_FOLDER: &str = "template-output";
@@ -26,17 +28,36 @@ const OUTPUT_FOLDER: &str = "template-output";
 pub(crate) struct Installer<'a> {
     request: &'a RenderInput,
     folder: LockedRecords,
+    lock: ServiceLock,
     record: InstallRecord,
     /// Whether the service that uses the template's files may have loaded their new versions. If
     /// so, restoring the old files must also run the template's `reload` command.
     has_reloaded: bool,
 }
 
+/// The part of an installation that has failed, with its error.
+enum Fault {
+    Check(String),
+    /// `reload` or `verify`, so the new files have reached the service.
+    Service(String),
+    Other(String),
+}
+
+impl From<String> for Fault {
+    fn from(why: String) -> Fault {
+        Fault::Other(why)
+    }
+}
+
 impl<'a> Installer<'a> {
-    pub fn new(request: &'a RenderInput, folder: LockedRecords) -> Result<Installer<'a>, String> {
+    pub fn new(
+        request: &'a RenderInput,
+        lock: ServiceLock,
+        folder: LockedRecords,
+    ) -> Result<Installer<'a>, String> {
         let record = install_record::read(&request.record_folder)
             .map_err(prefix_error_with_path(&request.record_folder))?;
-        Ok(Installer { request, folder, has_reloaded: record.is_reload_due, record })
+        Ok(Installer { request, folder, lock, has_reloaded: record.is_reload_due, record })
     }
 
     fn save_record(&self) -> Result<(), String> {
@@ -56,7 +77,13 @@ impl<'a> Installer<'a> {
         let is_private = had_secret
             || self.record.may_have_secret()
             || self.request.siblings.iter().any(has_secret);
-        command.run(name, staged, is_private.then_some(&log))
+        let timeout_s = self.request.timeout_s.unwrap_or(COMMAND_TIMEOUT_S);
+        command.run(name, staged, is_private.then_some(&log), timeout_s)
+    }
+
+    fn run_service_hook(&self, name: &str, command: Option<&Hook>) -> Result<(), String> {
+        let command = command.filter(|_| self.request.server.mode != Mode::BeforeStart);
+        self.lock.while_reloading(|| self.run_hook(name, command, Path::new("")))
     }
 
     pub fn prepare(&self) -> Result<TemplateRolloutStepResult, String> {
@@ -128,10 +155,7 @@ impl<'a> Installer<'a> {
         self.save_record()
     }
 
-    fn write_and_reload(&mut self, plan: &Plan) -> Result<(), String> {
-        let request = self.request;
-        let early_check =
-            request.check.as_ref().filter(|check| check.has_staged_file_placeholder());
+    fn write_files(&self, plan: &Plan, early_check: Option<&Hook>) -> Result<(), Fault> {
         let staged = if early_check.is_some() { staged_path_with_suffix } else { staged_path };
         for file in &plan.files {
             remove_staged_files(&file.path).map_err(prefix_error_with_path(&file.path))?;
@@ -142,7 +166,7 @@ impl<'a> Installer<'a> {
             crash_point("render.staged");
         }
         if let Some(file) = plan.changes().find(|file| plan.own.contains_key(&file.path)) {
-            self.run_hook("check", early_check, &staged(&file.path))?;
+            self.run_hook("check", early_check, &staged(&file.path)).map_err(Fault::Check)?;
         }
         for file in plan.changes() {
             let replaced = match file.new {
@@ -152,39 +176,139 @@ impl<'a> Installer<'a> {
             replaced.map_err(prefix_error_with_path(&file.path))?;
             crash_point("render.renamed");
         }
-        let none = Path::new("");
-        self.run_hook("check", request.check.as_ref().filter(|_| early_check.is_none()), none)?;
-        crash_point("render.checked");
-        self.has_reloaded = true;
-        self.run_hook("reload", request.reload.as_ref(), none)?;
-        crash_point("render.reloaded");
-        self.run_hook("verify", request.verify.as_ref(), none)?;
-        request.peers.check()
+        Ok(())
     }
 
-    /// Restores the old files after a failed installation, and returns the whole error.
-    fn restore_after(&mut self, why: String) -> String {
+    fn write_and_reload(&mut self, plan: &Plan) -> Result<(), Fault> {
+        let request = self.request;
+        let early_check =
+            request.check.as_ref().filter(|check| check.has_staged_file_placeholder());
+        self.write_files(plan, early_check)?;
+        let late_check = request.check.as_ref().filter(|_| early_check.is_none());
+        self.run_hook("check", late_check, Path::new("")).map_err(Fault::Check)?;
+        crash_point("render.checked");
+        self.has_reloaded = true;
+        self.run_service_hook("reload", request.reload.as_ref()).map_err(Fault::Service)?;
+        crash_point("render.reloaded");
+        self.run_service_hook("verify", request.verify.as_ref()).map_err(Fault::Service)?;
+        Ok(request.peers.check()?)
+    }
+
+    /// Restores the old files after a failed installation.
+    fn restore_after(&mut self, plan: &Plan, fault: &Fault) -> Report {
+        let (Fault::Check(why) | Fault::Service(why) | Fault::Other(why)) = fault;
+        let has_reached_service = matches!(fault, Fault::Service(_));
         // A step without files only retracts. Its old files are those of the reverted change, so
         // neither this job nor a later one may restore them.
         if self.request.files.is_empty() {
             self.record.undo = None;
             let _ = self.save_record();
-            return why;
+            return Report::failure(why.clone());
         }
         self.record.last_failure =
             Some(Failure { job: self.request.job.clone(), error: why.clone() });
         // A full disk must not prevent the restore.
         let _ = self.save_record();
-        match self.restore() {
-            Ok(()) if self.request.is_standalone => format!("{why}; the old files are in place"),
-            Ok(()) => why,
-            Err(also) => format!("{why}, and the old files may not be in use: {also}"),
+        let mut report = match self.restore() {
+            Ok(()) if self.request.is_standalone => {
+                if has_reached_service && self.request.server.mode == Mode::Watch {
+                    self.count_try(plan, why);
+                }
+                Report::failure(format!("{why}; the old files are in place"))
+            }
+            Ok(()) => Report::failure(why.clone()),
+            Err(Fault::Service(also)) if has_reached_service => {
+                self.keep_if_proven(plan, why, &also)
+            }
+            Err(Fault::Check(also) | Fault::Service(also) | Fault::Other(also)) => {
+                Report::failure(format!("{why}, and the old files may not be in use: {also}"))
+            }
+        };
+        report.cause = (!matches!(fault, Fault::Other(_))).then(|| why.clone());
+        report
+    }
+
+    /// Blames the new files only if the service works with the old ones.
+    fn count_try(&mut self, plan: &Plan, why: &str) {
+        if self.run_service_hook("verify", self.request.verify.as_ref()).is_ok() {
+            self.record.prove_own();
+            self.record.server.count_failure(self.attempt(plan), why.to_owned());
+            let _ = self.save_record();
         }
     }
 
-    pub fn install(&mut self) -> Result<TemplateRolloutStepResult, String> {
+    /// A service that loads neither set of files may be down because of the old one. If the new
+    /// set has worked here before, it stays, so that the service can be started.
+    fn keep_if_proven(&mut self, plan: &Plan, why: &str, also: &str) -> Report {
+        // The restore may have gone back further than the plan, to before an interrupted step.
+        let is_kept = self.record.proven.contains(&digest(&plan.own))
+            && Plan::new(self.request, &self.record)
+                .is_ok_and(|it| self.write_files(&it, None).is_ok());
+        if !is_kept {
+            let remedy = match self.request.is_standalone {
+                true => "write the new ones with `tiebeam render --no-reload`",
+                false => "use a `reload` that starts it, such as `systemctl reload-or-restart`",
+            };
+            return Report::failure(format!(
+                "{why}, and the old files may not be in use: {also}. If the service is down and \
+                 cannot start with them, {remedy}"
+            ));
+        }
+        self.adopt(plan);
+        self.record.undo = None;
+        let _ = self.save_record();
+        let mut report = Report::failure(format!(
+            "{why}. The old files cannot be loaded either, so the new ones stay, which have worked \
+             here before. Start the service, and try again"
+        ));
+        report.result.keeps_new_files = true;
+        report
+    }
+
+    fn adopt(&mut self, plan: &Plan) {
+        self.record.replace_own(plan.own.clone());
+        self.record.originals.clone_from(&plan.originals);
+        self.record.has_secret = Some(plan.has_secret);
+    }
+
+    fn attempt(&self, plan: &Plan) -> String {
+        digest(&(&plan.own, &self.request.server.template))
+    }
+
+    /// Applies a server's rules. Returns the report if the step ends here.
+    fn refusal(&mut self, plan: &Plan) -> Option<Report> {
+        let request = &self.request.server;
+        let before = self.record.server.clone();
+        let replaces_files = plan.changes().any(|file| file.old.is_some());
+        let admitted = self.record.server.admit(request, &self.attempt(plan), replaces_files);
+        if self.record.server != before {
+            // A full disk must not fail a run that changes no file.
+            let _ = self.save_record();
+        }
+        let refusal = admitted.err()?;
+        let (cause, remedy) = self.record.server.explain(refusal);
+        let text = format!("{cause}. {remedy}");
+        Some(match request.mode {
+            Mode::BeforeStart if refusal != Refusal::Outdated => Report::skipped(text),
+            _ => Report {
+                refusal: Some(refusal),
+                cause: Some(cause.to_owned()),
+                ..Report::failure(text)
+            },
+        })
+    }
+
+    pub fn install(&mut self) -> Result<Report, String> {
         let plan = Plan::new(self.request, &self.record)?;
         let mut report = plan.report(&self.record);
+        if self.request.is_standalone {
+            if let Some(refusal) = self.refusal(&plan) {
+                return Ok(refusal);
+            }
+            if !report.needs_install && self.record.has_secret == Some(plan.has_secret) {
+                return Ok(report.into());
+            }
+        }
         self.save_old_files(&plan)?;
         let forced = plan.changes().filter(|it| it.needs_backup && plan.own.contains_key(&it.path));
         report.warnings.extend(forced.map(|FileChange { path, .. }| {
@@ -197,11 +321,17 @@ impl<'a> Installer<'a> {
         if report.is_changed {
             self.record_undo_state(&plan)?;
             crash_point("render.recorded");
-            self.write_and_reload(&plan).map_err(|why| self.restore_after(why))?;
+            if let Err(fault) = self.write_and_reload(&plan) {
+                return Ok(self.restore_after(&plan, &fault));
+            }
         }
-        self.record.replace_own(plan.own);
-        self.record.originals = plan.originals;
-        self.record.has_secret = Some(plan.has_secret);
+        self.adopt(&plan);
+        let has_reloaded =
+            self.request.reload.is_some() && self.request.server.mode != Mode::BeforeStart;
+        if report.is_changed && has_reloaded {
+            self.record.prove_own();
+        }
+        self.record.server.forget_failures();
         self.record.last_failure = None;
         self.record.is_reload_due = false;
         self.save_record()?;
@@ -210,7 +340,7 @@ impl<'a> Installer<'a> {
         // nothing. An earlier process for the same job may have installed them and been killed
         // before it could report that.
         report.is_changed = self.was_installed_by_current_job();
-        Ok(report)
+        Ok(report.into())
     }
 
     fn was_installed_by_current_job(&self) -> bool {
@@ -228,10 +358,10 @@ impl<'a> Installer<'a> {
         self.record.is_reload_due = true;
         self.has_reloaded = true;
         self.save_record()?;
-        self.restore()
+        self.restore().map_err(|(Fault::Check(why) | Fault::Service(why) | Fault::Other(why))| why)
     }
 
-    fn restore(&mut self) -> Result<(), String> {
+    fn restore(&mut self) -> Result<(), Fault> {
         let Some(undo) = self.record.undo.clone() else { return Ok(()) };
         for (path, old) in &undo.files {
             let found = target_file_io::read_file(path).ok();
@@ -258,16 +388,15 @@ impl<'a> Installer<'a> {
             crash_point("render.restored");
         }
         let reload = self.request.reload.as_ref().filter(|_| self.has_reloaded);
-        self.run_hook("reload", reload, Path::new(""))?;
+        self.run_service_hook("reload", reload).map_err(Fault::Service)?;
         self.record = InstallRecord {
             own: undo.own,
             originals: undo.originals,
             has_secret: undo.has_secret,
-            last_failure: self.record.last_failure.take(),
-            former: std::mem::take(&mut self.record.former),
             is_reload_due: false,
             undo: None,
+            ..std::mem::take(&mut self.record)
         };
-        self.save_record()
+        Ok(self.save_record()?)
     }
 }

@@ -1,6 +1,7 @@
 //! This node's record of a template's files and their previous versions: `<data>/templates/NAME`.
 
 use super::render::READABLE_BY_OTHERS;
+use super::server;
 use super::target_file_io::{FileVersion, Fingerprint, Xattrs, read_file};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -8,10 +9,12 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use tiebeam_os::durable_file::{ensure_dir, replace_atomically};
+use tiebeam_proto::canonical;
 
 /// The folder in the data directory that has one folder for each template.
 pub const FOLDER: &str = "templates";
 const RECORD_FILE: &str = "record.json";
+const PROVEN_MAX: usize = 32;
 
 /// For each managed file, the versions that this node expects on disk. Any other version counts as
 /// drift. `None` stands for an absent file.
@@ -33,6 +36,9 @@ pub(crate) struct InstallRecord {
     pub last_failure: Option<Failure>,
     /// The files that have left the template. They cannot drift, and need no `force` to come back.
     pub former: OwnVersions,
+    /// The digests of the sets of files that have passed `reload` and `verify` here, oldest first.
+    pub proven: Vec<String>,
+    pub server: server::Record,
 }
 
 /// What was at a path when the template took it over.
@@ -52,7 +58,18 @@ pub(crate) struct Failure {
     pub error: String,
 }
 
+pub(crate) fn digest(value: &impl Serialize) -> String {
+    canonical::hex(&canonical::digest(&serde_json::json!(value)))
+}
+
 impl InstallRecord {
+    pub fn prove_own(&mut self) {
+        let files = digest(&self.own);
+        self.proven.retain(|it| *it != files);
+        self.proven.push(files);
+        self.proven.drain(..self.proven.len().saturating_sub(PROVEN_MAX));
+    }
+
     pub fn replace_own(&mut self, own: OwnVersions) {
         self.former.append(&mut self.own);
         self.former.retain(|path, _| !own.contains_key(path) && path.exists());
@@ -107,12 +124,17 @@ pub struct LockedRecords {
     _lock: File,
 }
 
+/// Creates the folder and its parent if they are missing.
+pub(crate) fn open_folder(path: &Path) -> io::Result<File> {
+    for folder in path.parent().into_iter().chain([path]) {
+        ensure_dir(folder, 0o700).map_err(|error| error.source)?;
+    }
+    File::open(path)
+}
+
 impl LockedRecords {
     pub(crate) fn lock(path: &Path) -> io::Result<LockedRecords> {
-        for folder in path.parent().into_iter().chain([path]) {
-            ensure_dir(folder, 0o700).map_err(|error| error.source)?;
-        }
-        let lock = File::open(path)?;
+        let lock = open_folder(path)?;
         lock.lock()?;
         Ok(LockedRecords { path: path.to_owned(), _lock: lock })
     }

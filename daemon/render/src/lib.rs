@@ -16,13 +16,15 @@ pub mod install_record;
 mod plan;
 mod private_output;
 mod render;
+pub mod server;
+mod service_lock;
 pub mod standalone;
 mod target_file_io;
 
-use install_record::LockedRecords;
 use nix::sys::resource::{Resource, setrlimit};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use service_lock::ServiceLock;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -73,25 +75,64 @@ pub struct RenderInput {
     /// Whether `tiebeam render` asks, whose errors name other remedies.
     #[serde(default)]
     pub is_standalone: bool,
+    #[serde(default)]
+    pub server: server::Request,
+    /// The time for each command.
+    #[serde(default)]
+    pub timeout_s: Option<u64>,
 }
 
-fn run_step(request: &RenderInput) -> Result<TemplateRolloutStepResult, String> {
+/// A step's result, with what only `tiebeam render` needs.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Report {
+    #[serde(flatten)]
+    pub result: TemplateRolloutStepResult,
+    pub refusal: Option<server::Refusal>,
+    /// The failed command or the refusal, without any text of a file.
+    pub cause: Option<String>,
+}
+
+impl From<TemplateRolloutStepResult> for Report {
+    fn from(result: TemplateRolloutStepResult) -> Report {
+        Report { result, ..Report::default() }
+    }
+}
+
+impl Report {
+    fn failure(error: String) -> Report {
+        let mut report = Report::default();
+        report.result.error = Some(error);
+        report
+    }
+
+    fn skipped(warning: String) -> Report {
+        let mut report = Report::default();
+        report.result.warnings.push(warning);
+        report
+    }
+}
+
+fn run_step(request: &RenderInput) -> Result<Report, String> {
     let unreadable = |error| format!("the record in {}: {error}", request.record_folder.display());
     if request.step == TemplateRolloutStep::Diff {
         // A dry run takes no lock, so that it does not wait for a rollout's commands.
         let record = install_record::read(&request.record_folder).map_err(unreadable)?;
-        return Ok(
-            plan::Plan::new(request, &record)?.report_with_diff(&record, request.is_standalone)
-        );
+        return Ok(plan::Plan::new(request, &record)?
+            .report_with_diff(&record, request.is_standalone)
+            .into());
     }
-    let folder = LockedRecords::lock(&request.record_folder).map_err(unreadable)?;
-    let mut rollout = install::Installer::new(request, folder)?;
+    let Some((lock, folder)) = ServiceLock::acquire(request).map_err(unreadable)? else {
+        return Ok(Report::skipped(
+            "another run reloads the service, so its files stay".to_owned(),
+        ));
+    };
+    let mut rollout = install::Installer::new(request, lock, folder)?;
     match request.step {
         TemplateRolloutStep::Restore => {
-            rollout.undo_install_by_current_job().map(|()| TemplateRolloutStepResult::default())
+            rollout.undo_install_by_current_job().map(|()| Report::default())
         }
         TemplateRolloutStep::Install => rollout.install(),
-        _ => rollout.prepare(),
+        _ => rollout.prepare().map(Report::from),
     }
 }
 
@@ -106,14 +147,11 @@ pub fn main() -> ExitCode {
         eprintln!("tiebeamd: only the daemon starts `render`");
         return ExitCode::FAILURE;
     };
-    let report = run_step(&request).unwrap_or_else(|error| {
-        let mut report = TemplateRolloutStepResult::default();
-        report.error = Some(error);
-        report
-    });
+    let report = run_step(&request).unwrap_or_else(Report::failure);
     if request.is_standalone {
         return standalone::send_report(&report);
     }
+    let report = report.result;
     let Some(result_path) = &request.result_path else {
         println!("{}", serde_json::json!(report));
         return ExitCode::SUCCESS;

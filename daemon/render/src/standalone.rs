@@ -5,14 +5,13 @@
 //! because a service that `reload` starts would keep a pipe on standard output open.
 
 use crate::hook_commands::AS_USER;
-use crate::{Hook, RenderInput, SUBCOMMAND};
+use crate::{Hook, RenderInput, Report, SUBCOMMAND};
 use nix::unistd::{Uid, User};
 use std::io::{self, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Command, ExitCode};
-use tiebeam_proto::rollout::TemplateRolloutStepResult;
 
 const STEP: &str = "--step";
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -41,7 +40,7 @@ pub fn hook(argv: Vec<String>, user: Option<&str>) -> Result<Option<Hook>, Strin
 ///
 /// # Errors
 /// The process could not start, or has died.
-pub fn run(request: &RenderInput) -> io::Result<TemplateRolloutStepResult> {
+pub fn run(request: &RenderInput) -> io::Result<Report> {
     let (mut socket, other_end) = UnixStream::pair()?;
     let mut child = Command::new("/proc/self/exe")
         .arg0("tiebeam")
@@ -62,7 +61,7 @@ pub fn run(request: &RenderInput) -> io::Result<TemplateRolloutStepResult> {
     })
 }
 
-pub(crate) fn send_report(report: &TemplateRolloutStepResult) -> ExitCode {
+pub(crate) fn send_report(report: &Report) -> ExitCode {
     let socket = io::stdin().as_fd().try_clone_to_owned().map(UnixStream::from);
     let json = serde_json::json!(report).to_string();
     let sent = socket.and_then(|mut socket| socket.write_all(json.as_bytes()));

@@ -9,16 +9,16 @@ use serde_json::Value;
 use std::time::Duration;
 use tiebeam_core::device_action_state::DeviceCommandExecutionFlags;
 use tiebeam_core::feature_level::SITE_SAFETY;
+use tiebeam_core::templates::find_template;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::CommandRecord;
-use tiebeam_proto::rollout::{TemplateRolloutStep, TemplateRolloutStepResult};
+use tiebeam_proto::rollout::{COMMAND_TIMEOUT_S, TemplateRolloutStep, TemplateRolloutStepResult};
 
 const PREPARE_TIMEOUT_S: u64 = 30;
-/// Timeout in seconds for installing a template's files on one node. It covers four commands of 60
-/// s each, 30 s to reach the other nodes, and a margin. The timeout must not interrupt a node that
-/// is restoring its old files after a failed command.
-const INSTALL_TIMEOUT_S: u64 = 330;
-const RESTORE_TIMEOUT_S: u64 = 90;
+/// The time for an installation beside its four commands: 30 s to reach the other nodes, and a
+/// margin. The timeout must not interrupt a node that restores its old files.
+const INSTALL_MARGIN_S: u64 = 90;
+const RESTORE_MARGIN_S: u64 = 30;
 /// The wait for an offline node whose files are untouched. A new master needs a moment to hear it.
 const SHORT_WAIT: Duration = Duration::from_secs(2);
 /// The wait for an offline node with new files. It covers a restart of the daemon or the network,
@@ -37,14 +37,17 @@ pub(super) struct Failure {
     pub is_interrupted: bool,
     /// Whether the node is offline and the step has touched no file, so that the rollout can go on.
     pub is_left_out: bool,
+    pub keeps_new_files: bool,
 }
 
 pub(super) type StepResult = Result<TemplateRolloutStepResult, Failure>;
 
 fn request(run: &Run, node: u32, step: TemplateRolloutStep, key: &str) -> CommandRequest {
+    let template = find_template(&run.state().config, name_param(run.params()));
+    let command_s = template.and_then(|it| it.timeout_s).unwrap_or(COMMAND_TIMEOUT_S);
     let (timeout_s, wait) = match step {
-        TemplateRolloutStep::Install => (INSTALL_TIMEOUT_S, &INSTALL_WAIT),
-        TemplateRolloutStep::Restore => (RESTORE_TIMEOUT_S, &RESTORE_WAIT),
+        TemplateRolloutStep::Install => (4 * command_s + INSTALL_MARGIN_S, &INSTALL_WAIT),
+        TemplateRolloutStep::Restore => (command_s + RESTORE_MARGIN_S, &RESTORE_WAIT),
         _ => (PREPARE_TIMEOUT_S, &PREPARE_WAIT),
     };
     let name = name_param(run.params()).to_owned();
@@ -94,7 +97,13 @@ async fn run_once(run: &Run, node: u32, step: TemplateRolloutStep, label: &str) 
     };
     let is_left_out = may_skip && is_untouched;
     let Ok(record) = ended else {
-        return Err(Failure { outcome, error, is_interrupted: false, is_left_out });
+        return Err(Failure {
+            outcome,
+            error,
+            is_interrupted: false,
+            is_left_out,
+            keeps_new_files: false,
+        });
     };
     let written = run.environment().commands().command_program_result(&key).await;
     let written = written.ok().and_then(|result| result.output);
@@ -107,15 +116,22 @@ async fn run_once(run: &Run, node: u32, step: TemplateRolloutStep, label: &str) 
     // Rust aborts a process that gets no memory, so that process cannot write a report.
     if report.is_none() && only_renders && record.output.contains("memory allocation of") {
         let error = "rendering needs more than 256 MiB of memory".to_owned();
-        return Err(Failure { outcome, error, is_interrupted, is_left_out });
+        return Err(Failure {
+            outcome,
+            error,
+            is_interrupted,
+            is_left_out,
+            keeps_new_files: false,
+        });
     }
     let words = match &report {
         Some(report) => report.output_of_failed_command(&record.output),
         None => failed_command_last_line(&record),
     };
+    let keeps_new_files = report.as_ref().is_some_and(|report| report.keeps_new_files);
     let error = report.and_then(|report| report.error).unwrap_or(error);
     let error = words.map_or(error.clone(), |words| format!("{error}: {words}"));
-    Err(Failure { outcome, error, is_interrupted, is_left_out })
+    Err(Failure { outcome, error, is_interrupted, is_left_out, keeps_new_files })
 }
 
 /// Runs a step, and retries once if it was interrupted, for example by a power loss.

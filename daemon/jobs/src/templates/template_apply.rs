@@ -261,6 +261,10 @@ async fn roll_out(
             }
             _ => false,
         };
+        // The old files may be why a service is down, so the other nodes must not get them back.
+        if !may_go_on && results.failures.iter().all(|(_, it)| it.keeps_new_files) {
+            return;
+        }
         if !may_go_on {
             return restore_old_files(run, &changed, results).await;
         }

@@ -14,12 +14,13 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::config::path::path;
-use tiebeam_core::feature_level::{LIFECYCLE, SITE_SAFETY};
+use tiebeam_core::feature_level::{LIFECYCLE, QUEUES, SITE_SAFETY};
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::templates::{NodeConfigFileTemplate, SECTION, Template};
 use tiebeam_core::{ConfigPath, State};
+use tiebeam_proto::rollout::COMMAND_TIMEOUT_S_MAX;
 use tiebeam_proto::{Kind, RpcError};
 
 const FILES_MAX: usize = 16;
@@ -50,6 +51,8 @@ params! { struct SetArgs<'a> {
     auto: bool = optional(Bool), default true;
     /// false: an undefined value in a filter, list or map only warns (default: true)
     strict: bool = optional(Bool), default true;
+    /// the seconds that each command may take (default: 60)
+    timeout_s: Option<u64> = optional(Int).with_range(1, COMMAND_TIMEOUT_S_MAX.cast_signed());
 }}
 
 pub(crate) static SET: Job = Job {
@@ -58,7 +61,7 @@ pub(crate) static SET: Job = Job {
         summary: "Create or replace a template, from which nodes render files",
         description: "`tiebeam template set FILE` runs this job. A text is Jinja, and sees `node` \
             and what `reads` names. Paths and commands may have `{node}`, the node's name. The \
-            commands run under the node settings `exec`, for 60 s each, and the files must lie \
+            commands run under the node settings `exec`, and the files must lie \
             below `files.allow`. Returns the diff. The plan of a dry run has `rollout`, with each \
             node's diff or error.",
         params: SetArgs::PARAMS,
@@ -155,6 +158,7 @@ pub(crate) fn parse_template(params: &Params) -> Result<Template, RpcError> {
         auto: args.auto,
         strict: args.strict,
         edition: None,
+        timeout_s: args.timeout_s,
     };
     if template.files.len() > 1 && template.check.iter().any(|word| word.contains("{staged}")) {
         return Err(RpcError::invalid("check", "`{staged}` needs a template with one file"));
@@ -169,7 +173,16 @@ fn check_template(state: &State, params: &Params) -> Result<(Template, Vec<Strin
     let mut template = parse_template(params)?;
     template.strict &= state.feature_level >= SITE_SAFETY;
     template.edition = (state.feature_level >= LIFECYCLE).then_some(2);
+    if template.timeout_s.is_some() && state.feature_level < QUEUES {
+        return Err(RpcError::invalid("timeout_s", "it needs this version on all nodes"));
+    }
     let mut warnings = Vec::new();
+    for path in template.reads.iter().filter(|path| path.contains("{node}")) {
+        warnings.push(format!(
+            "`{{node}}` is not replaced in `reads`: read the parent of {path}, and select \
+             `[node.name]` in the text"
+        ));
+    }
     for (path, file) in &template.files {
         let found = tiebeam_jinja::check(&file.text, dialect(state, &template));
         let found = found.map_err(|why| RpcError::invalid("files", format!("{path}: {why}")))?;

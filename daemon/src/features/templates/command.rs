@@ -145,6 +145,8 @@ pub(crate) fn preview_input(
         unreported_job: work.unreported_job,
         siblings: work.siblings,
         is_standalone: false,
+        server: Default::default(),
+        timeout_s: template.timeout_s,
     })
 }
 

@@ -1,5 +1,8 @@
 //! `tiebeam render`: keeps a template's files up to date on a server that is not a node.
 
+mod report;
+mod step;
+mod systemd;
 mod template;
 mod values;
 mod watch;
@@ -7,15 +10,14 @@ mod watch;
 use super::subcommand_trait::RunnableSubcommand;
 use crate::cli::args::time_parsing::parse_seconds;
 use crate::cli::output::cli_error::CliError;
-use crate::cli::output::config_diff::render_unified;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::time::Duration;
 use template::Template;
-use tiebeam_proto::rollout::TemplateRolloutStep;
-use values::{Masked, Secrets, Snapshot};
+use tiebeam_render::server::Refusal;
+use values::{Secrets, Snapshot};
 
 /// Render a template's files on this server, which need not be a node
 ///
@@ -29,7 +31,7 @@ pub struct RenderCommand {
     /// YAML with `reads`, `files`, and perhaps `check`, `reload` and `verify`
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Keep running, render after each change, and retry after each error
+    /// Keep running, render after each change, and report to the cluster
     #[arg(long)]
     watch: bool,
     /// Only print the diff
@@ -41,7 +43,7 @@ pub struct RenderCommand {
     /// After a change, wait for a random time up to this, so that servers reload one by one
     #[arg(long, value_name = "TIME", value_parser = parse_seconds, requires = "watch")]
     splay: Option<Duration>,
-    /// Overwrite files that somebody else has written, and keep copies
+    /// Overwrite files that somebody else has written, and keep copies; end a hold after a restore
     #[arg(long)]
     force: bool,
     /// Skip `reload` and `verify`, because the service has yet to start
@@ -51,6 +53,12 @@ pub struct RenderCommand {
     /// ~/.local/state/tiebeam-render)
     #[arg(long, value_name = "DIR")]
     state: Option<PathBuf>,
+    /// Give the texts a local value as `node.KEY`; the key `name` replaces the host's name
+    #[arg(long, value_name = "KEY=VALUE")]
+    var: Vec<String>,
+    /// Only check the template's keys and syntax, without the cluster
+    #[arg(long, conflicts_with_all = ["watch", "dry_run"])]
+    validate: bool,
 }
 
 impl RenderCommand {
@@ -77,55 +85,34 @@ impl RenderCommand {
         }
         Ok(path)
     }
-}
 
-fn install(
-    session: &CliSession,
-    template: &mut Template,
-    [masked, plain]: [&Masked; 2],
-) -> Result<(), CliError> {
-    let failed = |message| CliError::Failed { message, hint: None };
-    let request = &mut template.request;
-    request.job = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S.%6fZ").to_string();
-    request.masked_values = values::variables(&request.values["node"], masked);
-    request.values = values::variables(&request.values["node"], plain);
-    // A check of this template may quote the secret in a file of any other on this server.
-    let others = request.record_folder.parent().and_then(|all| all.read_dir().ok());
-    let others = others.into_iter().flatten().flatten();
-    request.siblings = others.filter_map(|it| it.file_name().into_string().ok()).collect();
-    let report = tiebeam_render::standalone::run(request)
-        .map_err(|why| failed(format!("the renderer has failed: {why}")))?;
-    session.print_warnings(report.warnings);
-    let paths = Vec::from_iter(request.files.iter().map(|file| file.path.to_string_lossy()));
-    let result = if report.is_changed { "changed" } else { "unchanged" };
-    let screen = &session.screen;
-    session.print_result(&match request.step {
-        TemplateRolloutStep::Diff if !screen.json => render_unified(&report.diff, "", screen),
-        _ if report.error.is_some() => String::new(),
-        _ if screen.json => {
-            format!(
-                "{}\n",
-                serde_json::json!({"result": result, "files": paths, "diff": report.diff})
-            )
+    async fn once(&self, session: &CliSession, template: &Template) -> Result<(), CliError> {
+        let mut request = step::request(self, template)?;
+        let client = session.long_lived_client()?;
+        let mut snapshot = Snapshot::new(&template.reads);
+        let mut secrets = Secrets::default();
+        loop {
+            snapshot.refresh(&client).await?;
+            let plain = secrets.reveal(&client, &snapshot.masked).await?;
+            step::set_values(&mut request, template, &snapshot, &plain);
+            let report = step::run(request).await?;
+            if report.refusal != Some(Refusal::Outdated) {
+                return step::conclude(self, session, (template, &snapshot.masked), report.result);
+            }
+            request = step::request(self, template)?;
+            request.server.is_reread = true;
         }
-        _ => format!("{result}: {}\n", screen.escape_text(&paths.join(", "))),
-    })?;
-    let absent = masked.iter().find(|(_, value)| value.is_none());
-    let hint = absent.map(|(path, _)| format!("the cluster has nothing at {path}"));
-    report.error.map_or(Ok(()), |message| Err(CliError::Failed { message, hint }))
+    }
 }
 
 impl RunnableSubcommand for RenderCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
-        let mut template = Template::read(&self.file, &self.state_directory()?)?;
-        session.print_warnings(std::mem::take(&mut template.warnings));
-        template.request.force = self.force;
-        if self.dry_run {
-            template.request.step = TemplateRolloutStep::Diff;
+        let template = Template::read(&self)?;
+        step::warn(&template.warnings);
+        if self.validate {
+            return Ok(CliExitStatus::Ok);
         }
-        if self.no_reload {
-            (template.request.reload, template.request.verify) = (None, None);
-        }
+        self.state_directory()?;
         // A core dump would have the secrets.
         let none = rustix::process::Rlimit { current: Some(0), maximum: Some(0) };
         let _ = rustix::process::setrlimit(rustix::process::Resource::Core, none);
@@ -134,14 +121,9 @@ impl RunnableSubcommand for RenderCommand {
             runtime.map_err(|source| CliError::Terminal { what: "start a runtime", source })?;
         runtime.block_on(async {
             if self.watch {
-                match watch::for_ever(&self, session, template).await {}
+                match watch::for_ever(&self, session, template).await? {}
             }
-            let client = session.long_lived_client()?;
-            let mut snapshot = Snapshot::new(&template.reads);
-            snapshot.refresh(&client).await?;
-            let masked = snapshot.masked;
-            let plain = Secrets::default().reveal(&client, &masked).await?;
-            install(session, &mut template, [&masked, &plain]).map(|()| CliExitStatus::Ok)
+            self.once(session, &template).await.map(|()| CliExitStatus::Ok)
         })
     }
 }

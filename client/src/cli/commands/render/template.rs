@@ -1,5 +1,6 @@
-//! Reads a template on the server's own disk into the renderer's request.
+//! Reads a template on the server's own disk, and makes the renderer's requests from it.
 
+use super::RenderCommand;
 use crate::cli::commands::template::read_template;
 use crate::cli::output::cli_error::CliError;
 use serde::Deserialize;
@@ -8,10 +9,12 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 use tiebeam_proto::canonical;
-use tiebeam_proto::rollout::TemplateRolloutStep;
-use tiebeam_render::{Dialect, FileSpec, RenderInput, install_record, standalone};
+use tiebeam_proto::path::escape;
+use tiebeam_proto::rollout::{COMMAND_TIMEOUT_S_MAX, TemplateRolloutStep};
+use tiebeam_render::{Dialect, FileSpec, RenderInput, install_record, server, standalone};
 
-const KEYS: [&str; 8] = ["name", "reads", "files", "check", "reload", "verify", "user", "strict"];
+const KEYS: [&str; 9] =
+    ["name", "reads", "files", "check", "reload", "verify", "user", "strict", "timeout_s"];
 /// These steer a rollout to nodes. They are accepted, so that one file serves both.
 const IGNORED_KEYS: [&str; 3] = ["nodes", "batch", "auto"];
 
@@ -24,23 +27,40 @@ struct File {
     mode: Option<String>,
 }
 
+impl File {
+    fn mode_bits(&self) -> Option<u32> {
+        u32::from_str_radix(self.mode.as_ref()?, 8).ok().filter(|bits| *bits <= 0o777)
+    }
+}
+
 pub(super) struct Template {
     /// No path lies below another.
     pub reads: Vec<String>,
-    /// Its values have only `node`.
-    pub request: RenderInput,
+    /// Its `name`, or else the stem of its file.
+    pub name: String,
+    /// The variable `node`.
+    pub node: Value,
     pub warnings: Vec<String>,
+    files: Vec<(PathBuf, File)>,
+    /// `check`, `reload` and `verify`.
+    commands: [Vec<String>; 3],
+    user: Option<String>,
+    timeout_s: Option<u64>,
+    dialect: Dialect,
+    record_name: String,
+    digest: String,
 }
 
 fn field<T: DeserializeOwned>(fields: &Value, key: &str, form: &str) -> Result<Option<T>, String> {
     Option::deserialize(&fields[key]).map_err(|_| format!("`{key}` must be {form}"))
 }
 
-fn parse_reads(fields: &Value) -> Result<Vec<String>, String> {
+fn parse_reads(fields: &Value, host: &str) -> Result<Vec<String>, String> {
     let given: Vec<String> = match fields["reads"].as_str() {
         Some(one) => vec![one.to_owned()],
         None => field(fields, "reads", "a list of paths")?.unwrap_or_default(),
     };
+    let given = Vec::from_iter(given.iter().map(|path| path.replace("{node}", &escape(host))));
     let mut given = Vec::from_iter(given.iter().map(|path| path.trim_matches('/')));
     given.sort_unstable();
     let mut reads: Vec<String> = Vec::new();
@@ -55,7 +75,7 @@ fn parse_reads(fields: &Value) -> Result<Vec<String>, String> {
     Ok(reads)
 }
 
-fn parse_file(name: &str, given: &Value) -> Result<FileSpec, String> {
+fn parse_file(name: &str, given: &Value) -> Result<(PathBuf, File), String> {
     let path = PathBuf::from(name);
     if !path.is_absolute()
         || name.ends_with('/')
@@ -63,12 +83,11 @@ fn parse_file(name: &str, given: &Value) -> Result<FileSpec, String> {
     {
         return Err("give an absolute path without `..` and a final `/`".to_owned());
     }
-    let File { text, owner, group, mode } =
-        File::deserialize(given).map_err(|it| it.to_string())?;
-    let bits = |mode: String| u32::from_str_radix(&mode, 8).ok().filter(|bits| *bits <= 0o777);
-    let mode = mode.map(|it| bits(it).ok_or("`mode` is octal, from 0000 to 0777")).transpose()?;
-    FileSpec::new(path, text, [owner.as_deref(), group.as_deref()], mode)
-        .map_err(|why| format!("this server has {why}"))
+    let file = File::deserialize(given).map_err(|it| it.to_string())?;
+    if file.mode.is_some() && file.mode_bits().is_none() {
+        return Err("`mode` is octal, from 0000 to 0777".to_owned());
+    }
+    Ok((path, file))
 }
 
 /// The name of the directory that remembers what this template has written.
@@ -87,32 +106,59 @@ fn record_name(fields: &Value, file: &Path) -> Result<String, String> {
     }
 }
 
-fn parse(fields: &Value, file: &Path, state: &Path) -> Result<Template, String> {
+/// The variable `node`: the host's name, and what `--var` gives.
+fn local_values(variables: &[String]) -> Result<Value, CliError> {
+    let mut node = json!({"name": rustix::system::uname().nodename().to_string_lossy()});
+    for variable in variables {
+        let unusable = |why| CliError::usage(format!("--var {variable}: {why}"));
+        let pair = variable.split_once('=').filter(|(key, _)| !key.split('.').any(str::is_empty));
+        let (key, value) = pair.ok_or_else(|| unusable("give KEY=VALUE, such as rack=7"))?;
+        let place = key.split('.').try_fold(&mut node, |parent, name| {
+            if parent.is_string() { None } else { Some(&mut parent[name]) }
+        });
+        let place = place.filter(|it| !it.is_object());
+        *place.ok_or_else(|| unusable("a key cannot have both a value and keys below it"))? =
+            value.into();
+    }
+    match node["name"] == "" {
+        true => Err(CliError::usage("the host has no name: give one with --var name=NAME")),
+        false => Ok(node),
+    }
+}
+
+fn parse_timeout(fields: &Value) -> Result<Option<u64>, String> {
+    let form = format!("a whole number from 1 to {COMMAND_TIMEOUT_S_MAX}");
+    match field(fields, "timeout_s", &form)? {
+        given @ (None | Some(1..=COMMAND_TIMEOUT_S_MAX)) => Ok(given),
+        _ => Err(format!("`timeout_s` must be {form}")),
+    }
+}
+
+fn parse(fields: &Value, file: &Path, node: Value) -> Result<Template, String> {
     let mut keys = fields.as_object().into_iter().flat_map(|map| map.keys()).map(String::as_str);
     if let Some(key) = keys.find(|key| !KEYS.contains(key) && !IGNORED_KEYS.contains(key)) {
         return Err(format!("there is no key `{key}`; there are {}", KEYS.join(", ")));
     }
-    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let host = node["name"].as_str().unwrap_or_default().to_owned();
     let user = field::<String>(fields, "user", "a user's name")?;
-    let hook = |key: &str| {
+    let command = |key: &str| {
         let argv = field::<Vec<String>>(fields, key, "a list: the program, then its arguments")?;
-        let argv = argv.iter().flatten().map(|word| word.replace("{node}", &host)).collect();
-        standalone::hook(argv, user.as_deref()).map_err(|why| format!("this server has {why}"))
+        Ok::<_, String>(argv.iter().flatten().map(|word| word.replace("{node}", &host)).collect())
     };
     let is_strict = field(fields, "strict", "true or false")?.unwrap_or(true);
     let dialect = if is_strict { Dialect::Strict2 } else { Dialect::Lenient2 };
-    let mut files: Vec<FileSpec> = Vec::new();
+    let mut files: Vec<(PathBuf, File)> = Vec::new();
     let mut warnings = Vec::new();
     let given = fields["files"].as_object().filter(|files| !files.is_empty());
     for (path, given) in given.ok_or("`files` must be a map with at least one path")? {
         let located = |text: String| format!("{path}: {text}");
-        let file = parse_file(&path.replace("{node}", &host), given).map_err(located)?;
-        if files.iter().any(|other| other.path == file.path) {
+        let (path, file) = parse_file(&path.replace("{node}", &host), given).map_err(located)?;
+        if files.iter().any(|(other, _)| *other == path) {
             return Err(located("`files` has it twice".to_owned()));
         }
         let found = tiebeam_render::check_syntax(&file.text, dialect).map_err(located)?;
         warnings.extend(found.into_iter().map(located));
-        files.push(file);
+        files.push((path, file));
     }
     if files.len() > 1 && fields["check"].to_string().contains("{staged}") {
         return Err("`{staged}` in `check` needs a template with one file".to_owned());
@@ -124,34 +170,71 @@ fn parse(fields: &Value, file: &Path, state: &Path) -> Result<Template, String> 
             "`{{staged}}` works only in `check`; give `{key}` the file's own path"
         ));
     }
-    let request = RenderInput {
-        job: String::new(),
-        step: TemplateRolloutStep::Install,
-        force: false,
+    let stem = file.file_stem().unwrap_or_default().to_string_lossy();
+    Ok(Template {
+        commands: [command("check")?, command("reload")?, command("verify")?],
+        record_name: record_name(fields, file)?,
+        reads: parse_reads(fields, &host)?,
+        name: fields["name"].as_str().unwrap_or(&stem).to_owned(),
+        timeout_s: parse_timeout(fields)?,
+        digest: canonical::hex(&canonical::digest(fields)),
+        node,
+        warnings,
         files,
-        values: json!({"node": {"name": host}}),
-        masked_values: Value::Null,
-        check: hook("check")?,
-        reload: hook("reload")?,
-        verify: hook("verify")?,
-        peers: Default::default(),
-        record_folder: state.join(install_record::FOLDER).join(record_name(fields, file)?),
-        replaced_folder: state.join("replaced-files"),
-        result_path: None,
+        user,
         dialect,
-        // With revision 0, an existing file would not keep its owner and mode.
-        revision: 1,
-        retracted: BTreeMap::new(),
-        unreported_job: None,
-        siblings: Vec::new(),
-        is_standalone: true,
-    };
-    Ok(Template { reads: parse_reads(fields)?, request, warnings })
+    })
 }
 
 impl Template {
-    pub fn read(file: &Path, state: &Path) -> Result<Template, CliError> {
-        parse(&read_template(file)?, file, state)
+    /// Looks up no account, because the directory of users may not answer yet.
+    pub fn read(options: &RenderCommand) -> Result<Template, CliError> {
+        let file = &options.file;
+        parse(&read_template(file)?, file, local_values(&options.var)?)
             .map_err(|why| CliError::usage(format!("{}: {why}", file.display())))
+    }
+
+    pub fn paths(&self) -> Vec<String> {
+        self.files.iter().map(|(path, _)| path.display().to_string()).collect()
+    }
+
+    /// A request without values. The error names an unknown account.
+    pub fn request(&self, state: &Path) -> Result<RenderInput, String> {
+        let spec = |(path, file): &(PathBuf, File)| {
+            let accounts = [&file.owner, &file.group].map(Option::as_deref);
+            FileSpec::new(path.clone(), file.text.clone(), accounts, file.mode_bits())
+                .map_err(|why| format!("{}: this server has {why}", path.display()))
+        };
+        let [check, reload, verify] = self.commands.clone().map(|argv| {
+            standalone::hook(argv, self.user.as_deref())
+                .map_err(|why| format!("this server has {why}"))
+        });
+        let records = state.join(install_record::FOLDER);
+        // A check of this template may quote the secret in a file of any other on this server.
+        let others = records.read_dir().into_iter().flatten().flatten();
+        Ok(RenderInput {
+            job: jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S.%6fZ").to_string(),
+            step: TemplateRolloutStep::Install,
+            force: false,
+            files: self.files.iter().map(spec).collect::<Result<_, _>>()?,
+            values: Value::Null,
+            masked_values: Value::Null,
+            check: check?,
+            reload: reload?,
+            verify: verify?,
+            peers: Default::default(),
+            record_folder: records.join(&self.record_name),
+            replaced_folder: state.join("replaced-files"),
+            result_path: None,
+            dialect: self.dialect,
+            // With revision 0, an existing file would not keep its owner and mode.
+            revision: 1,
+            retracted: BTreeMap::new(),
+            unreported_job: None,
+            siblings: others.filter_map(|it| it.file_name().into_string().ok()).collect(),
+            is_standalone: true,
+            server: server::Request { template: self.digest.clone(), ..Default::default() },
+            timeout_s: self.timeout_s,
+        })
     }
 }

@@ -1,7 +1,9 @@
 //! Fetches and watches the values that a template reads.
 
+use super::report::Report;
 use crate::cli::output::cli_error::CliError;
 use crate::config_reveal_and_watch::MISSING_PATH;
+use crate::event_stream::POLL;
 use crate::{Client, Error, ErrorCode, StartOptions, Values};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -10,6 +12,8 @@ use tiebeam_proto::RpcError;
 use tiebeam_proto::limits::VALUES_PATHS_MAX;
 use tiebeam_proto::path::{escape, unescape};
 use tiebeam_proto::record::is_hidden_secret;
+use tiebeam_proto::rollout::values_version;
+use tiebeam_render::server::Origin;
 
 /// Values that change all the time must still be rendered.
 const PASSES_MAX: usize = 5;
@@ -62,17 +66,38 @@ pub(super) struct Snapshot {
     pub masked: Masked,
     /// `None` before the first read, and with a daemon that lacks `values`.
     known: Option<Values>,
+    pub report: Report,
 }
 
 impl Snapshot {
     pub fn new(paths: &[String]) -> Snapshot {
-        Snapshot { paths: paths.to_vec(), masked: Masked::new(), known: None }
+        Snapshot {
+            paths: paths.to_vec(),
+            masked: Masked::new(),
+            known: None,
+            report: Report::default(),
+        }
+    }
+
+    pub fn set_paths(&mut self, paths: &[String]) {
+        if self.paths != paths {
+            (self.paths, self.known) = (paths.to_vec(), None);
+        }
+    }
+
+    pub fn origin(&self) -> Option<Origin> {
+        let Values { incarnation, revision, released, .. } = *self.known.as_ref()?;
+        Some(Origin { incarnation, revision, released })
+    }
+
+    pub fn version(&self) -> Option<String> {
+        self.known.as_ref().map(|it| values_version(it.digests().into_values(), it.released))
     }
 
     /// Reads the newest values. Only those that have changed are transferred.
     pub async fn refresh(&mut self, client: &Client) -> Result<(), Error> {
         let answer = match &self.known {
-            Some(known) => client.poll_values(known, Duration::ZERO).await,
+            Some(known) => client.poll_values(known, Duration::ZERO, self.report.to_json()).await,
             None if (1..=VALUES_PATHS_MAX).contains(&self.paths.len()) => {
                 client.values(&Vec::from_iter(self.paths.iter().map(String::as_str))).await
             }
@@ -81,14 +106,27 @@ impl Snapshot {
         self.store(client, answer).await
     }
 
-    /// Waits until a value differs, and takes the new values. Dropping the future loses nothing.
+    /// Waits until a value differs, or the cluster has been restored or has released its servers.
+    /// Dropping the future loses nothing.
     pub async fn next(&mut self, client: &Client) -> Result<(), Error> {
-        let Some(known) = &self.known else {
-            changed(client, &self.masked).await?;
-            return self.refresh(client).await;
-        };
-        let answer = client.next_values(known).await;
-        self.store(client, answer).await
+        while let Some(known) = &self.known {
+            let (version, origin) = (self.version(), self.origin());
+            let answer = client.poll_values(known, POLL, self.report.to_json()).await;
+            self.store(client, answer).await?;
+            if self.version() != version || self.is_restored_since(origin) {
+                return Ok(());
+            }
+        }
+        changed(client, &self.masked).await?;
+        self.refresh(client).await
+    }
+
+    pub fn is_restored_since(&self, earlier: Option<Origin>) -> bool {
+        match (self.origin(), earlier) {
+            (Some(now), Some(earlier)) => !now.continues(&earlier),
+            // A cluster that has just been upgraded tells its origin for the first time.
+            (now, _) => now.is_some(),
+        }
     }
 
     async fn store(&mut self, client: &Client, answer: Result<Values, Error>) -> Result<(), Error> {

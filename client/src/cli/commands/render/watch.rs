@@ -1,22 +1,28 @@
 //! The loop of `tiebeam render --watch`.
 
+use super::systemd::{self, Priority};
 use super::template::Template;
 use super::values::{Masked, Secrets, Snapshot};
-use super::{RenderCommand, install};
+use super::{RenderCommand, step};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
-use crate::cli::output::output_settings::{OutputSettings, print_stderr};
+use crate::cli::output::output_settings::OutputSettings;
 use crate::cli::session::CliSession;
 use crate::values::random_part_of;
 use crate::{Client, Error, ErrorCode};
 use std::convert::Infallible;
 use std::time::Duration;
+use tiebeam_render::Report;
+use tiebeam_render::server::{Mode, Origin, Refusal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const RECONNECT_PAUSE_MAX: Duration = Duration::from_secs(10);
-/// Each new try of a bad value may reload the service twice, so those tries become rare.
+/// Each new try may reload the service twice, so those tries become rare.
 const RETRY_PAUSES: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(600)];
+/// A step that is refused runs no command. It is repeated to notice a release or a run by hand.
+const REFUSED_PAUSE: Duration = Duration::from_secs(10);
 const SETTLE_FACTOR: u32 = 5;
 
 struct Watcher<'a> {
@@ -26,7 +32,16 @@ struct Watcher<'a> {
     secrets: Secrets,
     snapshot: Snapshot,
     /// The values of the last installation, whatever its outcome.
-    tried: Option<Masked>,
+    tried: Option<(Masked, Option<Origin>)>,
+    /// The reason why the last step touched no file. It is logged once.
+    refusal: Option<Refusal>,
+    /// The last step's outcome, for systemd.
+    status: String,
+    hangups: Signal,
+    /// Whether a reload of the unit has asked for another try.
+    tries_again: bool,
+    /// `--force` ends a hold only at the start, so that it does not disable holds for good.
+    ends_hold: bool,
     /// When a failed installation is repeated, and the pause before that.
     retry: Option<(Instant, Duration)>,
     /// The error that has interrupted the watch. It is logged once.
@@ -48,6 +63,39 @@ impl Watcher<'_> {
         })
     }
 
+    /// Goes on calling the cluster during `work`, so that it knows this server even after a node
+    /// is lost.
+    async fn reporting<T>(&mut self, client: &Client, work: impl Future<Output = T>) -> T {
+        let calls = async {
+            loop {
+                sleep(FIRST_PAUSE).await;
+                let _ = self.snapshot.next(client).await;
+            }
+        };
+        tokio::select! {
+            result = work => result,
+            never = calls => never,
+        }
+    }
+
+    fn read_template(&mut self) -> Result<(), CliError> {
+        self.template = Template::read(self.options)?;
+        step::warn(&self.template.warnings);
+        self.snapshot.set_paths(&self.template.reads);
+        self.snapshot.report.set_names(&self.template);
+        Ok(())
+    }
+
+    fn reload(&mut self) {
+        match self.read_template() {
+            Ok(()) => (self.tried, self.tries_again) = (None, true),
+            Err(error) => {
+                systemd::log(Priority::Error, &self.describe(&error));
+                step::warn(&["the watcher goes on with the template that it had".to_owned()]);
+            }
+        }
+    }
+
     /// Waits for `--settle` and `--splay`, and takes the newest values.
     async fn delay(&mut self, client: &Client) -> Result<(), Error> {
         if let Some(quiet) = self.options.settle {
@@ -63,7 +111,7 @@ impl Watcher<'_> {
             }
         }
         let Some(splay) = self.options.splay else { return Ok(()) };
-        sleep(random_part_of(splay)).await;
+        self.reporting(client, sleep(random_part_of(splay))).await;
         self.snapshot.refresh(client).await
     }
 
@@ -71,9 +119,18 @@ impl Watcher<'_> {
     async fn wait(&mut self, client: &Client) -> Result<(), Error> {
         let probation = self.is_refused.then(|| Instant::now() + 2 * FIRST_PAUSE);
         let end = self.retry.map(|(at, _)| at).into_iter().chain(probation).min();
-        let watched = match end {
-            Some(end) => timeout_at(end, self.snapshot.next(client)).await.ok(),
-            None => Some(self.snapshot.next(client).await),
+        let next = async {
+            match end {
+                Some(end) => timeout_at(end, self.snapshot.next(client)).await.ok(),
+                None => Some(self.snapshot.next(client).await),
+            }
+        };
+        let watched = tokio::select! {
+            watched = next => watched,
+            _ = self.hangups.recv() => {
+                self.reload();
+                return Ok(());
+            }
         };
         self.is_refused = watched.as_ref().is_some_and(lacks_place);
         match watched {
@@ -82,34 +139,124 @@ impl Watcher<'_> {
         }
     }
 
+    async fn reveal(&mut self, client: &Client) -> Result<Masked, CliError> {
+        let plain = self.secrets.reveal(client, &self.snapshot.masked).await;
+        if let Err(CliError::Call(error)) = &plain
+            && error.code() == Some(ErrorCode::Forbidden)
+        {
+            self.snapshot.report.tried = self.snapshot.version();
+            self.snapshot.report.set_error(Some("its permit lacks `reveal: true`"));
+            self.tried = None;
+        }
+        plain
+    }
+
+    async fn step(
+        &mut self,
+        client: &Client,
+        plain: &Masked,
+        is_reread: bool,
+    ) -> Result<Report, CliError> {
+        let mut request = step::request(self.options, &self.template)?;
+        step::set_values(&mut request, &self.template, &self.snapshot, plain);
+        request.server.mode = Mode::Watch;
+        request.server.is_reread = is_reread;
+        request.server.ends_hold = self.ends_hold;
+        request.server.tries_again = self.tries_again;
+        self.reporting(client, step::run(request)).await
+    }
+
+    /// Logs a step's outcome, puts it into the report, and plans the next try.
+    fn conclude(&mut self, ended: Result<Report, CliError>, masked: &Masked, is_new: bool) {
+        let (refusal, cause) =
+            ended.as_ref().map_or((None, None), |it| (it.refusal, it.cause.clone()));
+        let ended = ended.and_then(|report| {
+            step::conclude(self.options, self.session, (&self.template, masked), report.result)
+        });
+        let cause =
+            cause.as_deref().unwrap_or("the files cannot be rendered or written; see its log");
+        self.snapshot.report.set_error(ended.is_err().then_some(cause));
+        self.snapshot.report.is_held = refusal == Some(Refusal::Held);
+        let is_repeated = std::mem::replace(&mut self.refusal, refusal) == refusal && !is_new;
+        let last_retry = self.retry.take().filter(|_| !is_new);
+        (self.tries_again, self.ends_hold) = (false, false);
+        self.status = "the files are up to date".to_owned();
+        if let Err(error) = ended {
+            self.status = self.describe(&error);
+            if refusal.is_none() || !is_repeated {
+                systemd::log(Priority::Error, &self.status);
+            }
+            let [first, longest] = RETRY_PAUSES;
+            let pause = last_retry.map_or(first, |it| longest.min(2 * it.1));
+            let pause = refusal.map_or(pause, |_| REFUSED_PAUSE);
+            self.retry = Some((Instant::now() + pause, pause));
+        }
+        systemd::set_status(&self.status);
+    }
+
+    /// The error is one of the cluster. A failed step is logged and retried.
+    async fn install(&mut self, client: &Client, is_new: bool) -> Result<(), CliError> {
+        for is_reread in [false, true] {
+            let plain = self.reveal(client).await?;
+            // The snapshot moves on during the step.
+            let tried = (self.snapshot.masked.clone(), self.snapshot.origin());
+            let version = self.snapshot.version();
+            let mut ended = self.step(client, &plain, is_reread).await;
+            if ended.as_ref().is_ok_and(|report| report.refusal == Some(Refusal::Outdated)) {
+                let Err(error) = self.read_template() else {
+                    self.snapshot.refresh(client).await?;
+                    continue;
+                };
+                ended = Err(error);
+            }
+            self.conclude(ended, &tried.0, is_new);
+            self.tried = Some(tried);
+            self.snapshot.report.tried = version;
+            break;
+        }
+        Ok(())
+    }
+
+    /// Whether the files may change, as they do on all servers at once.
+    fn has_change(&self) -> bool {
+        let release = |origin: Option<Origin>| origin.and_then(|it| it.released);
+        self.tried.as_ref().is_some_and(|(masked, origin)| {
+            *masked != self.snapshot.masked || release(self.snapshot.origin()) > release(*origin)
+        })
+    }
+
+    fn has_news(&self) -> bool {
+        self.has_change()
+            || self.tried.as_ref().is_none_or(|it| self.snapshot.is_restored_since(it.1))
+    }
+
     async fn round(&mut self, client: &Client) -> Result<(), CliError> {
         let was_interrupted = self.outage.is_some();
         if self.tried.is_none() || was_interrupted {
             self.snapshot.refresh(client).await?;
         }
-        if self.tried.as_ref().is_some_and(|tried| *tried != self.snapshot.masked) {
+        if self.has_change() {
             self.delay(client).await?;
         }
-        let masked = self.snapshot.masked.clone();
-        let plain = self.secrets.reveal(client, &masked).await?;
+        self.reveal(client).await?;
         if !self.is_refused && self.outage.take().is_some() {
             self.session.print_note_to_stderr("the values can be read again");
+            systemd::set_status(&self.status);
         }
-        let is_new = self.tried.as_ref() != Some(&masked);
-        if is_new || self.retry.is_some_and(|(at, _)| at <= Instant::now()) {
-            let [first, longest] = RETRY_PAUSES;
-            let pause =
-                self.retry.take().filter(|_| !is_new).map_or(first, |it| longest.min(2 * it.1));
-            if let Err(error) = install(self.session, &mut self.template, [&masked, &plain]) {
-                print_stderr(&self.describe(&error));
-                self.retry = Some((Instant::now() + pause, pause));
+        if self.has_news() {
+            // If a revert comes during the step, this server must not pass as current.
+            self.snapshot.report.tried = None;
+            self.install(client, true).await?;
+        } else if self.retry.is_some_and(|(at, _)| at <= Instant::now()) {
+            self.install(client, false).await?;
+        } else {
+            self.snapshot.report.tried = self.snapshot.version();
+            if !was_interrupted {
+                // A node that lags behind reports a difference again and again.
+                sleep(FIRST_PAUSE).await;
             }
-        } else if !was_interrupted {
-            // A node that lags behind reports a difference again and again.
-            sleep(FIRST_PAUSE).await;
         }
-        self.tried = Some(masked);
-        Ok(self.wait(client).await?)
+        if self.has_news() { Ok(()) } else { Ok(self.wait(client).await?) }
     }
 }
 
@@ -117,7 +264,9 @@ pub(super) async fn for_ever(
     options: &RenderCommand,
     session: &CliSession,
     template: Template,
-) -> Infallible {
+) -> Result<Infallible, CliError> {
+    let hangups = signal(SignalKind::hangup())
+        .map_err(|source| CliError::Terminal { what: "handle SIGHUP", source })?;
     let secrets = Secrets::default();
     let mut watcher = Watcher {
         options,
@@ -129,7 +278,15 @@ pub(super) async fn for_ever(
         tried: None,
         retry: None,
         outage: None,
+        refusal: None,
+        status: "waiting for the first values".to_owned(),
+        hangups,
+        tries_again: false,
+        ends_hold: options.force,
     };
+    watcher.snapshot.report.set_names(&watcher.template);
+    systemd::set_status(&watcher.status);
+    systemd::notify_ready();
     // The client that has last worked knows the addresses of all nodes. A new one reads the token
     // and the CA certificate anew. While the cluster cannot be reached, the two take turns.
     let mut proven: Option<Client> = None;
@@ -155,9 +312,12 @@ pub(super) async fn for_ever(
         wants_new = !wants_new;
         let text = watcher.describe(&error);
         if watcher.outage.replace(text.clone()).as_ref() != Some(&text) {
-            print_stderr(&text);
+            systemd::log(Priority::Error, &text);
+            systemd::set_status(&text);
         }
-        sleep(pause / 2 + random_part_of(pause / 2)).await;
+        if timeout(pause / 2 + random_part_of(pause / 2), watcher.hangups.recv()).await.is_ok() {
+            watcher.reload();
+        }
         pause = RECONNECT_PAUSE_MAX.min(2 * pause);
     }
 }

@@ -1,0 +1,83 @@
+//! One run of the renderer, with and without `--watch`.
+
+use super::RenderCommand;
+use super::systemd::{self, Priority};
+use super::template::Template;
+use super::values::{Masked, Snapshot, variables};
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::config_diff::render_unified;
+use crate::cli::output::output_settings::{OutputSettings, render_warning_line};
+use crate::cli::session::CliSession;
+use tiebeam_proto::rollout::{TemplateRolloutStep, TemplateRolloutStepResult};
+use tiebeam_render::server::Mode;
+use tiebeam_render::{RenderInput, Report, standalone};
+
+pub(super) fn request(
+    options: &RenderCommand,
+    template: &Template,
+) -> Result<RenderInput, CliError> {
+    let mut request = template
+        .request(&options.state_directory()?)
+        .map_err(|why| CliError::usage(format!("{}: {why}", options.file.display())))?;
+    request.force = options.force;
+    request.server.ends_hold = options.force;
+    request.server.tries_again = options.force;
+    if options.dry_run {
+        request.step = TemplateRolloutStep::Diff;
+    }
+    if options.no_reload {
+        request.server.mode = Mode::BeforeStart;
+    }
+    Ok(request)
+}
+
+pub(super) fn set_values(
+    request: &mut RenderInput,
+    template: &Template,
+    snapshot: &Snapshot,
+    plain: &Masked,
+) {
+    request.masked_values = variables(&template.node, &snapshot.masked);
+    request.values = variables(&template.node, plain);
+    request.server.origin = snapshot.origin();
+}
+
+pub(super) async fn run(request: RenderInput) -> Result<Report, CliError> {
+    let ended = tokio::task::spawn_blocking(move || standalone::run(&request)).await;
+    ended.unwrap_or_else(|panic| Err(panic.into())).map_err(|why| CliError::Failed {
+        message: format!("the renderer has failed: {why}"),
+        hint: None,
+    })
+}
+
+pub(super) fn warn(warnings: &[String]) {
+    let screen = OutputSettings::for_stderr(false);
+    warnings
+        .iter()
+        .for_each(|it| systemd::log(Priority::Warning, &render_warning_line(it, &screen)));
+}
+
+/// Prints the result, and returns its error.
+pub(super) fn conclude(
+    options: &RenderCommand,
+    session: &CliSession,
+    (template, masked): (&Template, &Masked),
+    report: TemplateRolloutStepResult,
+) -> Result<(), CliError> {
+    warn(&report.warnings);
+    let paths = template.paths();
+    let result = if report.is_changed { "changed" } else { "unchanged" };
+    let screen = &session.screen;
+    session.print_result(&match screen.json {
+        false if options.dry_run => render_unified(&report.diff, "", screen),
+        _ if report.error.is_some() => String::new(),
+        true => format!(
+            "{}\n",
+            serde_json::json!({"result": result, "files": paths, "diff": report.diff})
+        ),
+        false => format!("{result}: {}\n", screen.escape_text(&paths.join(", "))),
+    })?;
+    let absent = masked.iter().find(|(_, value)| value.is_none());
+    let hint = absent.map(|(path, _)| format!("the cluster has nothing at {path}"));
+    report.error.map_or(Ok(()), |message| Err(CliError::Failed { message, hint }))
+}

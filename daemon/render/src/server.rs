@@ -1,0 +1,144 @@
+//! The rules that only `tiebeam render` needs, because on a node the master decides: when to give
+//! up a value, and when to hold the files after a restore of the cluster.
+
+use serde::{Deserialize, Serialize};
+
+const TRIES_MAX: u32 = 2;
+
+#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Mode {
+    #[default]
+    Once,
+    /// `--no-reload`. The service waits for this run, so the run leaves files alone without
+    /// failing.
+    BeforeStart,
+    Watch,
+}
+
+/// The place of some values in the cluster's history.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Origin {
+    pub incarnation: u32,
+    pub revision: u64,
+    /// The revision of this incarnation's last `template_release`.
+    pub released: Option<u64>,
+}
+
+impl Origin {
+    /// Whether no restore lies between the two.
+    pub fn continues(&self, earlier: &Origin) -> bool {
+        self.incarnation == earlier.incarnation && self.revision >= earlier.revision
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Request {
+    pub mode: Mode,
+    /// The digest of the template.
+    pub template: String,
+    /// `None` if the cluster does not tell it.
+    pub origin: Option<Origin>,
+    /// Whether template and values were read again after [`Refusal::Outdated`].
+    pub is_reread: bool,
+    pub ends_hold: bool,
+    pub tries_again: bool,
+}
+
+/// The reason why a step has touched no file.
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Refusal {
+    /// Another run has used another template or newer values.
+    Outdated,
+    Held,
+    GivenUp,
+}
+
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Record {
+    template: Option<String>,
+    origin: Option<Origin>,
+    is_held: bool,
+    failed: Option<FailedTries>,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+struct FailedTries {
+    /// The digest of the files and of the template.
+    attempt: String,
+    count: u32,
+    error: String,
+}
+
+impl Record {
+    fn is_newer_than(&self, request: &Request) -> bool {
+        let has_other_template = self.template.as_ref().is_some_and(|it| *it != request.template);
+        let origins = request.origin.zip(self.origin);
+        request.mode == Mode::Watch && has_other_template
+            || origins.is_some_and(|(now, last)| !now.continues(&last))
+    }
+
+    fn follow(&mut self, now: Origin, replaces_files: bool) {
+        let last = self.origin.get_or_insert(now);
+        let known_release = last.released.filter(|_| last.incarnation == now.incarnation);
+        let is_restored = !now.continues(last);
+        self.is_held = (self.is_held || is_restored) && now.released <= known_release;
+        // A higher revision alone is no reason to write the record.
+        if is_restored || replaces_files || now.released != last.released {
+            *last = now;
+        }
+    }
+
+    /// Takes note of a request, and decides whether its files may be installed.
+    pub fn admit(
+        &mut self,
+        request: &Request,
+        attempt: &str,
+        replaces_files: bool,
+    ) -> Result<(), Refusal> {
+        if !request.is_reread && self.is_newer_than(request) {
+            return Err(Refusal::Outdated);
+        }
+        self.template = Some(request.template.clone());
+        if let Some(origin) = request.origin {
+            self.follow(origin, replaces_files);
+        }
+        self.is_held &= replaces_files && !request.ends_hold;
+        self.failed.take_if(|failed| failed.attempt != attempt);
+        let is_wanted = request.mode == Mode::Once || request.tries_again;
+        match &self.failed {
+            _ if self.is_held => Err(Refusal::Held),
+            Some(failed) if failed.count >= TRIES_MAX && !is_wanted => Err(Refusal::GivenUp),
+            _ => Ok(()),
+        }
+    }
+
+    pub fn count_failure(&mut self, attempt: String, error: String) {
+        let count = self.failed.as_ref().map_or(1, |failed| failed.count + 1);
+        self.failed = Some(FailedTries { attempt, count, error });
+    }
+
+    pub fn forget_failures(&mut self) {
+        self.failed = None;
+    }
+
+    /// The cause of a refusal, and the way out.
+    pub fn explain(&self, refusal: Refusal) -> (&str, &'static str) {
+        match refusal {
+            Refusal::Outdated => ("another run has used newer inputs", "Try again"),
+            Refusal::Held => (
+                "the files are held, because the cluster was restored",
+                "Set the newer values again. To take the restored ones, run `tiebeam render` with \
+                 --force here, or `tiebeam template release` for all servers",
+            ),
+            Refusal::GivenUp => (
+                self.failed.as_ref().map_or("", |failed| &failed.error),
+                "These files have failed twice, so the old ones stay until a value changes. \
+                 Reload the unit to try again",
+            ),
+        }
+    }
+}
