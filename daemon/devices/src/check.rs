@@ -116,6 +116,14 @@ pub fn sanitize_line(text: &str) -> String {
     printable_chars(text).take(TEXT_CHARS_MAX).collect()
 }
 
+/// The end of a text, with `…` in place of the rest. It begins with a whole line if one fits.
+pub fn tail(text: &str, bytes_max: usize) -> String {
+    let Some(start @ 1..) = text.len().checked_sub(bytes_max) else { return text.to_owned() };
+    let end = &text[text.ceil_char_boundary(start)..];
+    let line_start = end.find('\n').filter(|at| *at < bytes_max / 2).unwrap_or(0);
+    format!("…{}", &end[line_start..])
+}
+
 /// The characters of the trimmed string, with control characters replaced by spaces.
 pub fn printable_chars(text: &str) -> impl Iterator<Item = char> {
     text.trim().chars().map(|c| if c.is_control() { ' ' } else { c })

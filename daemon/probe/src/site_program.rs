@@ -1,6 +1,6 @@
 //! Runs a site-defined program, on the node or on the device.
 
-use crate::subprocess::{self, OUTPUT_BYTES_MAX, SubprocessOutput};
+use crate::subprocess::{self, GAP, OUTPUT_BYTES_MAX, SubprocessOutput};
 use crate::{credential_lookup, ssh};
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -77,9 +77,13 @@ async fn run_locally(
     });
     command.stdin(subprocess::create_memory_file(&format!("{input}\n"))?);
     let ended = subprocess::run_with_limits(command, limit, OUTPUT_BYTES_MAX).await?;
-    Ok(SubprocessOutput {
-        output: login.mask_secret(&ended.output),
-        errors: login.mask_secret(&ended.errors),
-        ..ended
-    })
+    // A gap may cut through the secret, and no mask finds a part of it.
+    let margin = json!(login.secret).to_string().len();
+    let mask = |text: &str| {
+        let text = login.mask_secret(text);
+        let Some((before, after)) = text.find(GAP).zip(text.rfind(GAP)) else { return text };
+        let head = &text[..text.floor_char_boundary(before.saturating_sub(margin))];
+        [head, &text[text.ceil_char_boundary(after + GAP.len() + margin)..]].join(GAP)
+    };
+    Ok(SubprocessOutput { output: mask(&ended.output), errors: mask(&ended.errors), ..ended })
 }

@@ -14,6 +14,10 @@ use tokio::process::Command;
 
 /// Maximum bytes of a program's output that are captured per device.
 pub const OUTPUT_BYTES_MAX: u64 = 64 << 10;
+/// The part of that limit which is kept for the end, where a program says why it has failed.
+const TAIL_BYTES: usize = 16 << 10;
+/// Stands for the middle of an output that exceeds its limit.
+pub const GAP: &str = "\n[some output is left out]\n";
 /// Time to wait for remaining output after the program exits. A grandchild may keep the pipes open.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
@@ -79,10 +83,10 @@ pub async fn run_with_limits(
         })?;
         let mut group =
             ProcessGroupGuard(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
-        let mut output = Vec::new();
-        let mut errors = Vec::new();
-        let out = capture_pipe(child.stdout.take(), &mut output, bytes_max);
-        let err = capture_pipe(child.stderr.take(), &mut errors, OUTPUT_BYTES_MAX);
+        let mut output = Capture::new(bytes_max);
+        let mut errors = Capture::new(OUTPUT_BYTES_MAX);
+        let out = output.read(child.stdout.take());
+        let err = errors.read(child.stderr.take());
         let exit = tokio::time::timeout(limit, async {
             tokio::select! {
                 biased;
@@ -97,25 +101,42 @@ pub async fn run_with_limits(
         let exit = exit.await;
         // Do not kill the group once the child is reaped, because its pid may be reused.
         group.0.take_if(|_| child.id().is_none());
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         Ok(SubprocessOutput {
             timed_out: exit.is_err(),
             status: exit.ok().and_then(|exit| exit.ok()?.code()),
-            output: text(&output),
-            errors: text(&errors),
+            output: output.into_text(),
+            errors: errors.into_text(),
         })
     })
     .await
 }
 
-/// Reads a pipe to EOF and stores the first `bytes_max` bytes in `captured`.
-async fn capture_pipe(
-    pipe: Option<impl AsyncRead + Unpin>,
-    captured: &mut Vec<u8>,
-    bytes_max: u64,
-) {
-    let Some(mut pipe) = pipe else { return };
-    let mut beginning = (&mut pipe).take(bytes_max);
-    while beginning.read_buf(captured).await.is_ok_and(|count| count > 0) {}
-    let _ = tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await;
+/// The beginning and the end of what a pipe has carried.
+struct Capture {
+    bytes: Vec<u8>,
+    head_bytes: usize,
+    has_gap: bool,
+}
+
+impl Capture {
+    fn new(bytes_max: u64) -> Capture {
+        Capture { bytes: Vec::new(), head_bytes: bytes_max as usize - TAIL_BYTES, has_gap: false }
+    }
+
+    async fn read(&mut self, pipe: Option<impl AsyncRead + Unpin>) {
+        let Some(mut pipe) = pipe else { return };
+        while pipe.read_buf(&mut self.bytes).await.is_ok_and(|count| count > 0) {
+            if self.bytes.len() > self.head_bytes + TAIL_BYTES {
+                self.bytes.drain(self.head_bytes..self.bytes.len() - TAIL_BYTES);
+                self.has_gap = true;
+            }
+        }
+    }
+
+    fn into_text(mut self) -> String {
+        if self.has_gap {
+            self.bytes[self.head_bytes..][..GAP.len()].copy_from_slice(GAP.as_bytes());
+        }
+        String::from_utf8_lossy(&self.bytes).into_owned()
+    }
 }

@@ -13,6 +13,8 @@ const LEADING: [&str; 10] =
 const RECORD_LEADING: [&str; 6] = ["path", "device", "job", "name", "time", "revision"];
 /// Columns that released versions lack. They come last, so that the others keep their places.
 const TRAILING: [&str; 1] = ["may_still_run"];
+/// The same for the rows of child jobs. The result of one device has always had the last two.
+const CHILD_TRAILING: [&str; 3] = ["may_still_run", "attempts", "output"];
 /// The maximum length of a table cell if the user has not chosen a format with `--output`. A result
 /// with a longer cell is printed as YAML instead.
 const CELL_CHARS_MAX: usize = 200;
@@ -100,9 +102,12 @@ impl TabularOutput {
         let keys =
             BTreeSet::from_iter(rows.iter().filter_map(Value::as_object).flat_map(Map::keys));
         let mut columns = Vec::from_iter(keys.into_iter().cloned());
+        let has_children =
+            rows.iter().any(|row| row["job"].is_string() && row["result"].is_string());
+        let trailing: &[&str] = if has_children { &CHILD_TRAILING } else { &TRAILING };
         columns.sort_by_key(|key| {
             let place = |names: &[&str]| names.iter().position(|name| name == key);
-            (place(&TRAILING), place(leading).unwrap_or(leading.len()))
+            (place(trailing), place(leading).unwrap_or(leading.len()))
         });
         let cells = rows
             .iter()

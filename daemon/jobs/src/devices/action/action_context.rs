@@ -27,6 +27,8 @@ const CONTACT_WAIT_S: u64 = 3;
 const POLL_MS_MIN: u64 = 500;
 /// Number of trailing lines of a command's output that a request's summary message includes.
 const MESSAGE_LINES: usize = 8;
+/// Leaves room for a prefix within the 500 characters of a device's error.
+const MESSAGE_BYTES: usize = 450;
 /// The key under which a job memoizes the error with which it aborts. If a new master runs the job
 /// function again, the job must end with that error instead of resuming its work.
 pub(crate) const GAVE_UP_KEY: &str = "gave-up";
@@ -95,8 +97,14 @@ impl DeviceRequestResult {
             _ => DeviceRequestDeliveryStatus::Partial,
         };
         let lines = Vec::from_iter(record.output.lines().chain(record.evidence.as_deref()));
-        let message =
-            check::sanitize_line(&lines[lines.len().saturating_sub(MESSAGE_LINES)..].join("; "));
+        let (left_out, last) = lines.split_at(lines.len().saturating_sub(MESSAGE_LINES));
+        let message = check::sanitize_line(&match last {
+            [only] => (*only).to_owned(),
+            _ => {
+                let mark = if left_out.is_empty() { "" } else { "…\n" };
+                check::tail(&[mark, &last.join("\n")].concat(), MESSAGE_BYTES).replace('\n', "; ")
+            }
+        });
         let message = match sent {
             DeviceRequestDeliveryStatus::NotSent => {
                 format!("node {} sent nothing: {message}", record.node)

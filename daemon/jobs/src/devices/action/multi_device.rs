@@ -29,6 +29,8 @@ const LARGE_RESTART_LIMIT: (usize, usize) = (10, 5);
 /// Maximum number of child job failures that the parent job lists in its error. The same limit
 /// applies to the child jobs' warnings.
 const REPORTED_MAX: usize = 5;
+/// The room for the outputs or attempts of all devices together.
+const DETAIL_BYTES_MAX: usize = 128 << 10;
 
 /// A child job's result. The parent job memoizes it, because the history may prune the child's
 /// record before a new master reads that record.
@@ -40,12 +42,18 @@ struct DeviceChildJobResult {
 }
 
 impl DeviceChildJobResult {
-    fn from_record(name: &str, record: &JobRecord) -> DeviceChildJobResult {
+    fn from_record(name: &str, record: &JobRecord, bytes_max: usize) -> DeviceChildJobResult {
         let outcome = record.outcome.unwrap_or(Outcome::Indeterminate);
         let mut output = json!({"result": outcome.name(), "job": record.job});
         let own = record.result.result_output.as_ref().map_or(&Value::Null, |all| &all[name]);
         for key in ["result", "by", "may_still_run"].into_iter().filter(|key| !own[key].is_null()) {
             output[key] = own[key].clone();
+        }
+        if let Some(text) = own["output"].as_str().filter(|text| !text.is_empty()) {
+            output["output"] = check::tail(text, bytes_max).into();
+        }
+        if own["attempts"].is_array() && own["attempts"].to_string().len() <= bytes_max {
+            output["attempts"] = own["attempts"].clone();
         }
         if let Some(why) = &record.result.result_desc {
             output["error"] =
@@ -176,7 +184,9 @@ impl Rollout for MultiDeviceActionRunner<'_> {
             child_options: ChildJobOptions::default(),
         };
         match self.run.environment().run_child(child).await {
-            Ok(record) => Ok(DeviceChildJobResult::from_record(name, &record)),
+            Ok(record) => {
+                Ok(DeviceChildJobResult::from_record(name, &record, DETAIL_BYTES_MAX / self.count))
+            }
             // After a change of the master, the error is not the child's result.
             Err(error) if self.run.raft_term() != self.term => Err(error),
             Err(error) => {

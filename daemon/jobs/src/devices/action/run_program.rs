@@ -7,11 +7,15 @@ use super::{host_key, preconditions};
 use crate::JobError;
 use serde_json::json;
 use tiebeam_core::device_action_state::DeviceCommandExecutionFlags;
+use tiebeam_devices::check;
 use tiebeam_devices::probe_action_request::DeviceActionRequest;
+use tiebeam_devices::site_program::SiteProgramRunLocation;
 
 /// Number of trailing bytes of the program's output that the job's result includes. The command's
 /// record in the job history holds more.
 const OUTPUT_BYTES: usize = 2000;
+/// A timeline shows only the beginning of a longer error, and the cause is at its end.
+const ERROR_BYTES: usize = 200;
 
 /// Performs `device_run` on one device.
 pub(super) async fn run_device_program(
@@ -22,6 +26,7 @@ pub(super) async fn run_device_program(
     let program = machine.registry.find_device_action_program("program", name)?;
     let words = program.bind(SharedArgs::read(machine.run.params()).with)?;
     let rekeys = program.rekeys && machine.device.target.ssh.is_some();
+    let is_on_device = program.on == SiteProgramRunLocation::Device;
     let mut boot = None;
     if rekeys {
         boot = machine.memoize("sight", machine.probe_status()).await?.boot;
@@ -34,18 +39,26 @@ pub(super) async fn run_device_program(
     );
     let answer = machine
         .send_at_most_once("run", request, preconditions::prepare_send_and_choose_node(machine))
-        .await?;
-    let start = answer.output.floor_char_boundary(answer.output.len().saturating_sub(OUTPUT_BYTES));
+        .await;
+    // A cancel ends only the ssh connection.
+    let was_cut =
+        answer.as_ref().map_or(true, |it| it.sent == DeviceRequestDeliveryStatus::Partial);
+    job_output.may_still_run = is_on_device
+        && was_cut
+        && machine.run.stop_reason().is_some()
+        && machine.current_job()?.has_logged_device_request();
+    let answer = answer?;
     job_output.by = Some(json!(name));
-    job_output.output = Some(answer.output[start..].to_owned());
-    job_output.may_still_run =
+    job_output.output = Some(check::tail(&answer.output, OUTPUT_BYTES));
+    job_output.may_still_run |=
         answer.output.trim_end().ends_with(tiebeam_proto::phrases::MAY_STILL_RUN);
     match answer.sent {
         DeviceRequestDeliveryStatus::Complete if rekeys => repin_host_key(machine, boot).await,
         DeviceRequestDeliveryStatus::Complete => Ok(()),
         DeviceRequestDeliveryStatus::InDoubt => Err(JobError::Indeterminate(answer.message)),
-        DeviceRequestDeliveryStatus::NotSent | DeviceRequestDeliveryStatus::Partial => {
-            Err(JobError::Failed(answer.message))
+        DeviceRequestDeliveryStatus::NotSent => Err(JobError::Failed(answer.message)),
+        DeviceRequestDeliveryStatus::Partial => {
+            Err(JobError::Failed(check::tail(&answer.message, ERROR_BYTES)))
         }
     }
 }
