@@ -32,6 +32,12 @@ pub fn is_in_service(state: &str) -> bool {
         .contains(&strip_state_flags(state))
 }
 
+/// Whether Slurm has a node back after a resume. It sets `*` at a resume, until slurmd answers.
+pub fn has_returned(state: &str) -> bool {
+    let is_reserved = ["maint", "blocked"].contains(&strip_state_flags(state));
+    (is_in_service(state) || is_reserved) && !is_not_responding(state)
+}
+
 /// Whether the node definitely gets no new job. States such as `reboot` and `maint` do not show
 /// whether it is drained.
 pub fn is_out_of_service(state: &str) -> bool {

@@ -86,11 +86,24 @@ pub async fn drain_or_resume(
     node: &str,
     our_reason: &str,
 ) -> DeviceActionCompletedResult {
-    let found = query_nodes().await?.remove(node);
-    let found = found.ok_or_else(|| FailureKind::Failed.into_failure("Slurm has no such node"))?;
+    let query = async || {
+        let found = query_nodes().await?.remove(node);
+        found.ok_or_else(|| FailureKind::Failed.into_failure("Slurm has no such node"))
+    };
+    let reason_arg = format!("Reason={our_reason}");
+    let mut found = query().await?;
+    // Slurm may not have noticed the restart of a node that was not drained. Only a drain and a
+    // resume make it ask slurmd.
+    if change == SlurmDrainRequest::Resume
+        && found.value_of_check(&CheckKind::Reason).is_null()
+        && found.value_of_check(&CheckKind::Slurm) == "idle"
+    {
+        action_deadline::ensure_time_left(4 * TIMEOUT.as_secs())?;
+        run_scontrol_update(node, &["State=DRAIN", &reason_arg]).await;
+        found = query().await?;
+    }
     let state = found.value_of_check(&CheckKind::Slurm).as_str().unwrap_or_default();
     let reason = found.value_of_check(&CheckKind::Reason).as_str();
-    let reason_arg = format!("Reason={our_reason}");
     let same_reason = format!("Reason={}", reason.unwrap_or_default());
     let is_ours = |reason: &str| {
         slurm_node_state::parse_drain_job_id(reason)

@@ -11,7 +11,8 @@ use super::{baseline, preconditions};
 use crate::devices::action::action_context::{DeviceActionContext, EXTERNAL_POLICY};
 use crate::devices::action::action_params::DeviceActionParams;
 use crate::devices::action::poll_timer::PollTimer;
-use crate::devices::action::{quorum_guard, slurm_drain, vcenter};
+use crate::devices::action::slurm_resume::{self, Demand};
+use crate::devices::action::{quorum_guard, vcenter};
 use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -88,7 +89,7 @@ async fn device_return(run: Run) -> Result<Value, JobError> {
     }
     let mut undone: Vec<&EvacuationStep> = Vec::new();
     for step in &hold.undo {
-        match Box::pin(undo_evacuation_step(&machine, *step)).await {
+        match Box::pin(undo_evacuation_step(&machine, hold, *step)).await {
             Err(JobError::Failed(why)) if call.is_forced => run.warn(why),
             ended => undone.extend(ended?.then_some(step)),
         }
@@ -187,6 +188,7 @@ fn is_node_offline(machine: &DeviceActionContext<'_>) -> bool {
 /// because the machine has since been taken out of service for another reason.
 async fn undo_evacuation_step(
     machine: &DeviceActionContext<'_>,
+    hold: &Hold,
     step: EvacuationStep,
 ) -> Result<bool, JobError> {
     match (step, &machine.device.entry) {
@@ -195,7 +197,13 @@ async fn undo_evacuation_step(
             Ok(true)
         }
         (EvacuationStep::Scheduler, entry) if entry.scheduler.is_some() => {
-            slurm_drain::resume_in_slurm(machine).await
+            let is_awaited = !machine.call.is_forced && hold.was.as_deref() != Some("off");
+            // The rollout decides whether somebody else's reason is a failure.
+            slurm_resume::resume(
+                machine,
+                if is_awaited { Demand::UnlessDrained } else { Demand::Nothing },
+            )
+            .await
         }
         (EvacuationStep::Node, entry) if entry.node.is_some() => {
             let flag_path = entry.node.map(|node| State::node_path(node).child("suspended"));

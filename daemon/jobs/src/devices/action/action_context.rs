@@ -1,6 +1,6 @@
 //! A job's handle to one device. It polls the device, and sends each request at most once.
 
-use super::action_params::DeviceActionParams;
+use super::action_params::{DeviceActionParams, SharedArgs};
 use crate::devices::probe_requests;
 use crate::{CommandRequest, JobError, Run};
 use serde::Serialize;
@@ -157,6 +157,10 @@ impl<'a> DeviceActionContext<'a> {
     /// Whether each node that may take this job over knows the steps of feature level 21.
     pub fn is_cluster_upgraded(&self) -> bool {
         self.run.state().feature_level >= tiebeam_core::feature_level::LIFECYCLE
+    }
+
+    pub fn resumes_in_slurm(&self) -> bool {
+        SharedArgs::read(self.run.params()).resume && self.device.entry.scheduler.is_some()
     }
 
     /// The device's canonical name in the registry.

@@ -71,6 +71,17 @@ pub(super) async fn drain_if_requested(
     Ok(resumes)
 }
 
+/// Whether the host is in a maintenance mode that this job has not begun.
+pub(super) async fn was_out(machine: &DeviceActionContext<'_>) -> Result<bool, JobError> {
+    if machine.current_job()?.command_by_key(ENTER).is_some() {
+        return Ok(false);
+    }
+    Ok(vcenter::poll_host(machine)
+        .await?
+        .and_then(Result::ok)
+        .is_some_and(|host| !host.is_in_service()))
+}
+
 async fn drain(machine: &DeviceActionContext<'_>) -> Result<(), JobError> {
     let began_s = slurm_drain::begin_drain(machine).await?;
     let decide = async {

@@ -23,10 +23,12 @@ mod network_boot;
 pub(crate) mod poll_timer;
 pub(crate) mod preconditions;
 pub(crate) mod quorum_guard;
+mod restart_baseline;
 mod restart_escalation;
 mod run_program;
 mod set_power;
 pub(crate) mod slurm_drain;
+pub(crate) mod slurm_resume;
 pub(crate) mod vcenter;
 
 pub(crate) use preconditions::restart_limit_reason;
@@ -37,6 +39,7 @@ use action_context::DeviceActionContext;
 use action_params::{DeviceActionParams, ParsedDeviceAction};
 use action_result::DeviceActionOutput;
 use serde_json::{Value, json};
+use slurm_resume::{Demand, Standing};
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_proto::Outcome;
 
@@ -97,6 +100,7 @@ async fn run_single_device_action(
 ) -> Result<(), JobError> {
     preconditions::check_preconditions_once(machine).await?;
     let mut resumes_host = false;
+    let mut standing = Standing::default();
     let acted = async {
         slurm_drain::drain_if_requested(machine).await?;
         resumes_host = Box::pin(maintenance_mode::drain_if_requested(machine)).await?;
@@ -105,7 +109,8 @@ async fn run_single_device_action(
                 set_power::set_power(machine, *to, job_output).await
             }
             ParsedDeviceAction::Restart(_) => {
-                restart_escalation::restart_device(machine, job_output).await
+                standing = restart_escalation::restart_device(machine, job_output).await?;
+                Ok(())
             }
             ParsedDeviceAction::Run(name) => {
                 run_program::run_device_program(machine, name, job_output).await
@@ -124,5 +129,10 @@ async fn run_single_device_action(
     if resumes_host {
         Box::pin(maintenance_mode::resume(machine)).await?;
     }
-    slurm_drain::resume_in_slurm_if_requested(machine).await
+    if machine.resumes_in_slurm() {
+        let demand =
+            if standing == Standing::NotOurs { Demand::UnlessDrained } else { Demand::InService };
+        Box::pin(slurm_resume::resume(machine, demand)).await?;
+    }
+    Ok(())
 }

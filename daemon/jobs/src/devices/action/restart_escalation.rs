@@ -7,20 +7,18 @@ use super::action_context::{
 };
 use super::action_result::DeviceActionOutput;
 use super::network_boot::NetworkBoot;
-use super::{
-    action_params, boot_wait, host_key, preconditions, quorum_guard, run_program, set_power,
-};
+use super::restart_baseline::{Before, verify_checks, wait_until_back};
+use super::slurm_resume::Standing;
+use super::{boot_wait, host_key, preconditions, quorum_guard, run_program, set_power};
 use crate::JobError;
 use futures_util::future::try_join;
-use serde::{Deserialize, Serialize};
 use serde_json::json;
-use tiebeam_devices::check::kind::CheckKind;
 use tiebeam_devices::polled_machine_status::{self, MachinePowerAndBootStatus};
 use tiebeam_devices::probe_action_request::{BmcPowerAction, DeviceActionRequest};
 use tiebeam_devices::probe_protocol::BmcComputerSystem;
 use tiebeam_devices::reboot_escalation_step::RebootEscalationStep;
 use tiebeam_devices::restart_detection::{DeviceRestartOutcome, DeviceRestartTracker};
-use tiebeam_devices::signs_of_life::{Sign, Signs};
+use tiebeam_devices::signs_of_life::Sign;
 
 /// An escalation step whose request may have reached the machine.
 struct AttemptedRebootEscalationStep {
@@ -37,18 +35,6 @@ struct AttemptedRebootEscalationStep {
 /// The outcome of a restart attempt, the status that it is based on, and the cluster time of that
 /// status.
 type RestartOutcomeAndStatus = (DeviceRestartOutcome, MachinePowerAndBootStatus, u64);
-
-/// The machine before the first request. An older version has recorded only the status.
-#[derive(Serialize, Deserialize)]
-struct Before {
-    #[serde(flatten)]
-    status: MachinePowerAndBootStatus,
-    #[serde(default)]
-    signs: Signs,
-    /// The device's own checks that passed.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    checks: Vec<CheckKind>,
-}
 
 struct RebootEscalationRunner<'a> {
     machine: &'a DeviceActionContext<'a>,
@@ -69,14 +55,13 @@ struct RebootEscalationRunner<'a> {
 pub(super) async fn restart_device(
     machine: &DeviceActionContext<'_>,
     job_output: &mut DeviceActionOutput,
-) -> Result<(), JobError> {
+) -> Result<Standing, JobError> {
     let before = async {
         let system = prepare_outage(machine).await?;
         let (status, checks) = try_join(probe(machine), boot_wait::passing_checks(machine)).await?;
-        let signs = boot_wait::read_signs(machine, &status, &system).await?;
-        Ok(Before { status, signs, checks })
+        Before::new(machine, status, &system, checks).await
     };
-    let Before { status, mut signs, checks } = machine.memoize("sight", before).await?;
+    let Before { status, mut signs, checks, standing } = machine.memoize("sight", before).await?;
     let mut escalation = RebootEscalationRunner {
         machine,
         job_output,
@@ -112,59 +97,7 @@ pub(super) async fn restart_device(
         Box::pin(run_program::repin_host_key(machine, None)).await?;
     }
     let device = host_key::device_with(machine.device, status.host_key.as_ref());
-    Box::pin(verify_checks(&machine.with_device(&device), &checks)).await
-}
-
-/// A reinstalled machine lacks its services until it is configured. So its own checks only warn,
-/// unless it is to take work at once.
-async fn verify_checks(
-    machine: &DeviceActionContext<'_>,
-    before: &[CheckKind],
-) -> Result<(), JobError> {
-    let args = action_params::SharedArgs::read(machine.run.params());
-    let only_warns = machine.call.boots_network && !args.resume;
-    let awaited = if only_warns { &[] } else { before };
-    if let Some(why) = boot_wait::wait_for_checks(machine, awaited, &args.require.to_vec()).await? {
-        let stays = if args.resume { ". It is not resumed" } else { "" };
-        return Err(JobError::Failed(format!("it has restarted, but after up_s {why}{stays}")));
-    }
-    // A check that failed before stops nothing, but a repeated reboot must not look like a cure.
-    let mut others = tiebeam_devices::own_checks::of(&machine.device.entry);
-    others.retain(|check| !awaited.contains(check));
-    if let Some(why) = boot_wait::failing_check(machine, &others, &[]).await? {
-        machine.warn(format!("it is up, but {why}"));
-    }
-    Ok(())
-}
-
-/// Waits for the signs of life that `status`, the last poll of the restart, does not show. A harder
-/// restart would not help a machine that boots, so there is no escalation from here.
-async fn wait_until_back(
-    machine: &DeviceActionContext<'_>,
-    before: &Signs,
-    status: &MachinePowerAndBootStatus,
-    job_output: &mut DeviceActionOutput,
-) -> Result<(), JobError> {
-    if !status.is_responsive() && !before.shows_boot() && !before.has(Sign::Vcenter) {
-        machine.warn("only the power shows that it is up; give it `ssh` or a check `port:N`");
-    }
-    let shown = Signs::from_polls(Some(status), &BmcComputerSystem::default());
-    if before.first_missing(&shown).is_none() {
-        return Ok(());
-    }
-    let began_s = machine.now_s();
-    let wait = async {
-        let missing = boot_wait::wait_for_signs(machine, before).await?;
-        Ok((missing, machine.now_s().saturating_sub(began_s)))
-    };
-    let up_after_s = job_output.up_after_s.take();
-    let (missing, waited_s) = machine.memoize("back", wait).await?;
-    if let Some(sign) = missing {
-        let why = sign.absence();
-        return Err(JobError::Failed(format!("it has restarted, but after up_s {why}")));
-    }
-    job_output.up_after_s = up_after_s.map(|seconds| seconds + waited_s);
-    Ok(())
+    Box::pin(verify_checks(&machine.with_device(&device), &checks)).await.map(|()| standing)
 }
 
 /// Waits until the BMC is idle, and prepares the cluster for the outage if the machine is one of

@@ -1,4 +1,4 @@
-//! Drains a machine in Slurm before an action, and resumes it afterwards.
+//! Drains a machine in Slurm before an action. `slurm_resume` brings it back.
 
 use super::action_context::{
     DeviceActionContext, DeviceRequestDeliveryStatus, DeviceRequestResult, EXTERNAL_POLICY,
@@ -22,10 +22,12 @@ use tiebeam_devices::slurm_node_state;
 const POLL_TIMEOUT_S: u64 = 20;
 /// Maximum age in seconds of a cached `sinfo` result. The cache lets the child jobs of a
 /// multi-device action share one query.
-const CACHE_AGE_S: u64 = 2;
+pub(super) const CACHE_AGE_S: u64 = 2;
 /// Maximum attempts for a drain request that is not confirmed. Repeating such a request is
 /// harmless.
 const ATTEMPTS_MAX: u32 = 3;
+/// The key of the machine's status before the job's first request to Slurm.
+pub(super) const FIRST_STATUS_KEY: &str = "seat";
 
 /// A device's status in Slurm.
 #[derive(Serialize, Deserialize)]
@@ -115,7 +117,7 @@ pub(crate) async fn send_drain_request(
             .await
             .map_err(|failure| JobError::Failed(failure.why))
     };
-    let DeviceSlurmStatus { member, node, .. } = machine.memoize("seat", first).await?;
+    let DeviceSlurmStatus { member, node, .. } = machine.memoize(FIRST_STATUS_KEY, first).await?;
     let step = DeviceActionRequest::Slurm {
         change,
         node,
@@ -246,31 +248,4 @@ pub(crate) async fn revert_drain(
         machine.run.warn(format!("{} is still drained: {}", machine.name(), answer.message));
     }
     Ok(())
-}
-
-/// If the `resume` parameter is set, resumes the machine in Slurm once it is up again.
-pub(crate) async fn resume_in_slurm_if_requested(
-    machine: &DeviceActionContext<'_>,
-) -> Result<(), JobError> {
-    if action_params::SharedArgs::read(machine.run.params()).resume
-        && machine.device.entry.scheduler.is_some()
-    {
-        resume_in_slurm(machine).await?;
-    }
-    Ok(())
-}
-
-/// Clears the drain that this cluster set. Warns and returns false if another drain reason keeps
-/// the machine drained.
-pub(crate) async fn resume_in_slurm(machine: &DeviceActionContext<'_>) -> Result<bool, JobError> {
-    let DeviceRequestResult { sent, message: said, .. } =
-        send_drain_request(machine, "resume", SlurmDrainRequest::Resume).await?;
-    if sent != DeviceRequestDeliveryStatus::Complete {
-        return Err(JobError::Failed(format!("it is up, but not resumed: {said}")));
-    }
-    let still_drained = said.starts_with(tiebeam_devices::probe_action_request::REASON_KEPT);
-    if still_drained {
-        machine.run.warn(format!("{} is not resumed. {said}", machine.name()));
-    }
-    Ok(!still_drained)
 }

@@ -1,0 +1,143 @@
+//! Returns a machine to Slurm after a reboot or a firmware update, and observes that Slurm has it.
+
+use super::action_context::{DeviceActionContext, DeviceRequestDeliveryStatus};
+use super::slurm_drain::{
+    CACHE_AGE_S, DeviceSlurmStatus, FIRST_STATUS_KEY, query_slurm_status, send_drain_request,
+};
+use crate::JobError;
+use serde::{Deserialize, Serialize};
+use tiebeam_devices::probe_action_request::{REASON_KEPT, SlurmDrainRequest};
+use tiebeam_devices::slurm_node_state::{has_returned, is_restart_drain_reason};
+
+/// How Slurm had a machine before its restart.
+#[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Standing {
+    /// Slurm was not asked, or somebody else keeps the machine out.
+    #[default]
+    NotOurs,
+    InService,
+    /// Out of service for a reason that a resume lifts, such as an earlier job's drain.
+    Out,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Demand {
+    /// The machine is off, or the return is forced.
+    Nothing,
+    /// Somebody else's reason only gives a warning.
+    UnlessDrained,
+    InService,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Verdict {
+    InService,
+    Drained {
+        state: String,
+        reason: String,
+    },
+    /// Slurm has set the node down, because slurmd started after the resume.
+    Surprised(String),
+    Absent(String),
+}
+
+fn lasting_reason(status: &DeviceSlurmStatus) -> Option<&String> {
+    status.foreign_reason.as_ref().filter(|reason| !is_restart_drain_reason(reason))
+}
+
+/// Call this just before the restart. A machine of which Slurm tells nothing counts as out.
+pub(super) async fn standing(machine: &DeviceActionContext<'_>) -> Standing {
+    let now = query_slurm_status(machine, CACHE_AGE_S).await.ok();
+    if now.as_ref().and_then(lasting_reason).is_some() {
+        return Standing::NotOurs;
+    }
+    let before_drain = machine.run.environment().recorded_value(FIRST_STATUS_KEY);
+    match before_drain.and_then(|it| DeviceSlurmStatus::deserialize(it).ok()).or(now) {
+        Some(status) if has_returned(&status.state) => Standing::InService,
+        _ => Standing::Out,
+    }
+}
+
+fn describe(status: &DeviceSlurmStatus) -> String {
+    let reason = status.foreign_reason.iter().map(|reason| format!(" ({reason})"));
+    format!("Slurm has it as {}{}", status.state, String::from_iter(reason))
+}
+
+async fn observe(machine: &DeviceActionContext<'_>, demand: Demand) -> Result<Verdict, JobError> {
+    // The flags of power saving hide `*`. The hold of an update must end all the same.
+    let is_back = |state: &str| {
+        has_returned(state) && (demand != Demand::InService || !state.ends_with(['~', '#', '%']))
+    };
+    let began_s = machine.now_s();
+    loop {
+        let waited_s = machine.now_s().saturating_sub(began_s);
+        let is_late = waited_s > machine.device.entry.boot_timeout_s();
+        // A cached answer must not predate the resume, or decide a failure.
+        let max_age_s = if is_late || waited_s <= CACHE_AGE_S { 0 } else { CACHE_AGE_S };
+        let why = match query_slurm_status(machine, max_age_s).await {
+            Ok(status) if is_back(&status.state) => return Ok(Verdict::InService),
+            Ok(status) => match lasting_reason(&status).cloned() {
+                Some(reason) => return Ok(Verdict::Drained { state: status.state, reason }),
+                None if status.foreign_reason.is_some() || status.state == "down" => {
+                    return Ok(Verdict::Surprised(describe(&status)));
+                }
+                None => describe(&status),
+            },
+            Err(failure) => failure.why,
+        };
+        machine.ensure_not_stopped()?;
+        if is_late {
+            return Ok(Verdict::Absent(why));
+        }
+        machine.run.environment().report_progress(99, &format!("{}: {why}", machine.name()));
+        machine.backoff(began_s).await?;
+    }
+}
+
+async fn resume_once(
+    machine: &DeviceActionContext<'_>,
+    key: &str,
+    demand: Demand,
+) -> Result<Verdict, JobError> {
+    let answer = send_drain_request(machine, key, SlurmDrainRequest::Resume).await?;
+    if answer.sent != DeviceRequestDeliveryStatus::Complete {
+        let status = query_slurm_status(machine, 0).await;
+        let state = status.map(|it| format!("{}; ", describe(&it))).unwrap_or_default();
+        return Err(JobError::Failed(format!(
+            "it is up, but not resumed: {state}{}",
+            answer.message
+        )));
+    }
+    Ok(match answer.message.strip_prefix(REASON_KEPT) {
+        _ if demand != Demand::Nothing => {
+            machine.memoize(&format!("{key}-verdict"), observe(machine, demand)).await?
+        }
+        Some(reason) => Verdict::Drained { state: String::new(), reason: reason.to_owned() },
+        None => Verdict::InService,
+    })
+}
+
+/// Lifts the drain, and waits up to `up_s` until Slurm has the machine in service. Returns false if
+/// somebody else's reason keeps it drained, and `demand` allows that.
+pub(crate) async fn resume(
+    machine: &DeviceActionContext<'_>,
+    demand: Demand,
+) -> Result<bool, JobError> {
+    let mut verdict = resume_once(machine, "resume", demand).await?;
+    if matches!(verdict, Verdict::Surprised(_)) {
+        verdict = resume_once(machine, "resume-again", demand).await?;
+    }
+    let why = match verdict {
+        Verdict::InService => return Ok(true),
+        Verdict::Drained { reason, .. } if demand != Demand::InService => {
+            machine.run.warn(format!("{} is not resumed. {REASON_KEPT}{reason}", machine.name()));
+            return Ok(false);
+        }
+        Verdict::Drained { state, reason } => format!("Slurm has it as {state} ({reason})"),
+        Verdict::Surprised(why) => why,
+        Verdict::Absent(why) => format!("after up_s {why}; check its slurmd"),
+    };
+    Err(JobError::Failed(format!("it is up, but {why}")))
+}
