@@ -51,7 +51,13 @@ pub enum DeviceActionRequest {
     /// Powers the device off, confirms the power state within `down_s` seconds, then powers it on
     /// and confirms again. Switches the PDU outlets in `feeds`, or uses the BMC if `feeds` is
     /// empty.
-    Cycle { down_s: u64, feeds: Vec<ResolvedPduOutlet> },
+    Cycle {
+        down_s: u64,
+        feeds: Vec<ResolvedPduOutlet>,
+        /// Whether the BMC asks the system to shut down. From feature level 22 on.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        gentle: bool,
+    },
     /// Switches outlets on.
     Feed(Vec<ResolvedPduOutlet>),
     /// Runs a site-defined program. `words` holds additional values for the placeholders in its

@@ -18,8 +18,11 @@ impl RebootEscalationStep {
         device: &Device,
         status: &MachinePowerAndBootStatus,
     ) -> Result<DeviceActionRequest, String> {
-        let cycle =
-            |feeds| DeviceActionRequest::Cycle { down_s: device.entry.shutdown_timeout_s(), feeds };
+        let cycle = |feeds| DeviceActionRequest::Cycle {
+            down_s: device.entry.shutdown_timeout_s(),
+            feeds,
+            gentle: *self == RebootEscalationStep::Shutdown,
+        };
         let program = |name: &str| match registry.find_device_action_program("ladder", name) {
             Ok(_) => registry.program_step("ladder", name).map_err(|error| error.message),
             Err(_) => Err(format!("there is no program {name} that runs as an action")),
@@ -30,9 +33,12 @@ impl RebootEscalationStep {
                 .clone()
                 .map(|()| DeviceActionRequest::Ssh)
                 .map_err(|failure| failure.why),
-            RebootEscalationStep::Reset | RebootEscalationStep::Cycle => {
+            RebootEscalationStep::Shutdown
+            | RebootEscalationStep::Reset
+            | RebootEscalationStep::Cycle => {
                 match status.power.as_deref().map_err(|failure| &failure.why)? {
                     _ if *self == RebootEscalationStep::Cycle => Ok(cycle(Vec::new())),
+                    "on" if *self == RebootEscalationStep::Shutdown => Ok(cycle(Vec::new())),
                     // Use a power cycle instead of a reset. The machine does not respond and has no
                     // SSH or port check, so nothing would show whether a reset took effect. A power
                     // cycle can be confirmed from the power state that the BMC reports.
@@ -54,7 +60,12 @@ impl RebootEscalationStep {
     /// Describes the step for a dry run.
     pub fn describe_for_dry_run(&self, device: &Device) -> String {
         match (self, &device.target.bmc) {
-            (RebootEscalationStep::Reset | RebootEscalationStep::Cycle, Some(bmc)) => {
+            (
+                RebootEscalationStep::Shutdown
+                | RebootEscalationStep::Reset
+                | RebootEscalationStep::Cycle,
+                Some(bmc),
+            ) => {
                 format!("{self} by {}", bmc.kind.as_str())
             }
             (RebootEscalationStep::Outlet, _) => {

@@ -12,6 +12,7 @@ pub(crate) const NOTIFY_PROGRAM: &str = "tell";
 #[serde(try_from = "String")]
 pub enum RebootEscalationStep {
     Ssh,
+    Shutdown,
     Reset,
     Cycle,
     Outlet,
@@ -20,8 +21,9 @@ pub enum RebootEscalationStep {
 }
 
 /// The default reboot escalation steps, for a device that configures none.
-pub const DEFAULT_LADDER: [RebootEscalationStep; 5] = [
+pub const DEFAULT_LADDER: [RebootEscalationStep; 6] = [
     RebootEscalationStep::Ssh,
+    RebootEscalationStep::Shutdown,
     RebootEscalationStep::Reset,
     RebootEscalationStep::Cycle,
     RebootEscalationStep::Outlet,
@@ -37,7 +39,9 @@ impl TryFrom<String> for RebootEscalationStep {
             .map(|name| RebootEscalationStep::Program(name.to_owned()));
         let known =
             program.or_else(|| DEFAULT_LADDER.into_iter().find(|rung| rung.to_string() == name));
-        known.ok_or("an escalation step is ssh, reset, cycle, outlet, program:NAME or tell")
+        known.ok_or(
+            "an escalation step is ssh, shutdown, reset, cycle, outlet, program:NAME or tell",
+        )
     }
 }
 
@@ -45,6 +49,7 @@ impl fmt::Display for RebootEscalationStep {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             RebootEscalationStep::Ssh => out.write_str("ssh"),
+            RebootEscalationStep::Shutdown => out.write_str("shutdown"),
             RebootEscalationStep::Reset => out.write_str("reset"),
             RebootEscalationStep::Cycle => out.write_str("cycle"),
             RebootEscalationStep::Outlet => out.write_str("outlet"),

@@ -40,8 +40,8 @@ async fn execute_request() -> DeviceActionCompletedResult {
             ));
             Ok(true)
         }
-        DeviceActionRequest::Cycle { down_s, feeds } => {
-            MachinePowerController { act: &act, feeds }.power_cycle(*down_s).await
+        DeviceActionRequest::Cycle { down_s, feeds, gentle } => {
+            MachinePowerController { act: &act, feeds }.power_cycle(*down_s, *gentle).await
         }
         DeviceActionRequest::Feed(feeds) => {
             Ok(MachinePowerController { act: &act, feeds }.power_on().await)

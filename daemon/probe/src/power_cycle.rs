@@ -39,13 +39,17 @@ pub struct MachinePowerController<'a> {
 
 impl MachinePowerController<'_> {
     /// Power-cycles the machine. Returns true if the power was confirmed off and then on.
-    pub async fn power_cycle(&self, down_s: u64) -> DeviceActionCompletedResult {
+    pub async fn power_cycle(&self, down_s: u64, is_gentle: bool) -> DeviceActionCompletedResult {
         // Read the power state first and fail early. With an unreadable outlet, the later power-on
         // could never be confirmed.
         let mut is_off = self.has_power_state(BmcPowerAction::Off).await?;
         if !is_off {
-            self.send_power_request(BmcPowerAction::Off, down_s + POWER_ON_RESERVE_S).await?;
+            let off = if is_gentle { BmcPowerAction::SoftOff } else { BmcPowerAction::Off };
+            self.send_power_request(off, down_s + POWER_ON_RESERVE_S).await?;
             is_off = self.wait_for_power(BmcPowerAction::Off, down_s).await;
+            if is_gentle && !is_off {
+                return Ok(false);
+            }
             let pause_s = if self.feeds.is_empty() { PAUSE_S.0 } else { PAUSE_S.1 };
             sleep(Duration::from_secs(if is_off { pause_s } else { 0 })).await;
         }

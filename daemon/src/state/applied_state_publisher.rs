@@ -361,6 +361,7 @@ mod tests {
         Job {
             start: None,
             is_account_deleted: false,
+            level: None,
             controls: None,
             sequence,
             record: serde_json::from_value(record).unwrap(),

@@ -158,7 +158,7 @@ fn containers_are_drained_rebooted_and_resumed_while_a_user_works() {
     println!("meanwhile: {}", meanwhile.0.row("n0002"));
     meanwhile.0.assert_cells("n0002", json!({"state": "up", "jobs": 1}));
     assert_mentions(&meanwhile.0.row("n0002")["reason"], "tiebeam job 11.");
-    assert_eq!((meanwhile.1, boot_counts(&machines)), (vec![2, 1, 1], vec![2, 2, 2]));
+    assert_eq!((meanwhile.1, boot_counts(&machines)), (vec![2, 1, 2], vec![2, 2, 2]));
     assert_eq!(slurm.jobs(), ["COMPLETED"]);
     for name in ["n0001", "n0002", "n0003"] {
         slurm.wait_for(name, "idle");

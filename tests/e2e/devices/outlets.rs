@@ -80,14 +80,16 @@ fn reboot_fails_if_every_rung_fails_even_if_notification_succeeds() {
     let output = &cluster.result(&id)["result_output"]["m1"];
     println!("device_reboot: {output:#}");
     assert_fields(output, json!({"result": "failed"}));
-    for (at, rung) in ["ssh", "reset", "cycle", "outlet", "tell"].into_iter().enumerate() {
+    for (at, rung) in
+        ["ssh", "shutdown", "reset", "cycle", "outlet", "tell"].into_iter().enumerate()
+    {
         assert_mentions(&output["attempts"][at], rung);
     }
     let record = call_on_job(&cluster, "job_info", &id);
     assert_fields(&record, json!({"outcome": "failed"}));
     assert_mentions(&record, "ticket for m1");
     assert_eq!(machine.requests(), 1);
-    assert_eq!(machine.bmc.state().resets, ["ForceRestart", "ForceOff", "On"]);
+    assert_eq!(machine.bmc.state().resets, ["GracefulShutdown", "ForceRestart", "ForceOff", "On"]);
     let last = pdus.switches(1).into_iter().rfind(|switch| switch.starts_with("pdu7"));
     assert_eq!(last.as_deref(), Some("pdu7:1 on"), "the feed that did go off is back");
 }

@@ -115,6 +115,12 @@ impl State {
             self.requests.insert(&submission.user, key, id, clock, wall);
         }
         let mut job = Job::from_submission(submission, sequence, self.clock_us);
+        if self.feature_level >= crate::feature_level::QUEUES
+            && job.record.kind == tiebeam_proto::Kind::Act
+        {
+            let parent = job.record.part_of().and_then(|(parent, _)| self.live_job(parent));
+            job.level = parent.map_or(Some(self.feature_level), |parent| parent.level);
+        }
         self.mark_saved_plan_used(&mut job);
         if let Some(plugin) = submission.controls.as_ref().and_then(|them| them.plugin.as_ref()) {
             job.set_result_plan_field("plugin", serde_json::json!(plugin));

@@ -52,6 +52,10 @@ pub struct Job {
     /// Whether the account that started the job was deleted. Its name may have been reused since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_account_deleted: bool,
+    /// The feature level at the submission of an action, from level 22 on. It decides on the
+    /// action's steps, which must not change when a new master replays them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub level: Option<u32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub controls: Option<Arc<ChangeControl>>,
 }
@@ -165,6 +169,7 @@ impl Job {
             recorded: OrdMap::new(),
             start: s.start,
             is_account_deleted: false,
+            level: None,
             controls: s.controls,
         }
     }

@@ -9,7 +9,7 @@ use tiebeam_core::job::declaration::Declaration;
 
 params! { struct Args<'a> {
     devices: Strings<'a> = DEVICES;
-    /// the escalation steps to try, from ssh, reset, cycle, outlet, program:NAME and tell
+    /// the escalation steps to try, from ssh, shutdown, reset, cycle, outlet, program:NAME and tell
     ladder: Option<Strings<'a>> = optional(Lines);
     /// drain it in Slurm or vCenter first, and wait for its jobs or VMs (default: false)
     drain: Option<bool> = optional(Bool);
@@ -33,7 +33,7 @@ pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "device_reboot",
         group: "devices",
-        summary: "Restart devices by ssh, escalating to reset, cycle or outlets",
+        summary: "Restart devices by ssh, escalating to shutdown, reset, cycle or outlets",
         description: "Succeeds once probes have seen the machine go down and come back, and \
             each of its own checks that passed before passes again. A device \
             is declined if it is held, is in use or was restarted too often. With several \

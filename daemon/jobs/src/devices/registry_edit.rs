@@ -122,6 +122,11 @@ pub(crate) fn validate_edit(registry: &DeviceRegistry, state: &State) -> Result<
     {
         return Err(RpcError::not_in_this_version("params"));
     }
+    let ladders = registry.devices.values().chain(registry.profiles.values());
+    let mut steps = ladders.filter_map(|entry| entry["ladder"].as_array()).flatten();
+    if state.feature_level < feature_level::QUEUES && steps.any(|step| step == "shutdown") {
+        return Err(RpcError::not_in_this_version("ladder"));
+    }
     for (pointer, level) in NEWER_FIELDS {
         let mut entries = registry.devices.values().chain(registry.profiles.values());
         if state.feature_level < level && entries.any(|entry| entry.pointer(pointer).is_some()) {

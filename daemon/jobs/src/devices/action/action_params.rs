@@ -367,6 +367,12 @@ fn check_devices_support_action(
         return Err(error.hint(format!("set it by device_set, or add `!{}`", target.name)));
     }
     match &call.verb {
+        ParsedDeviceAction::Restart(Some(rungs))
+            if rungs.contains(&RebootEscalationStep::Shutdown)
+                && state.feature_level < feature_level::QUEUES =>
+        {
+            Err(RpcError::not_in_this_version("ladder"))
+        }
         ParsedDeviceAction::Restart(Some(rungs)) => registry.validate_escalation_steps(rungs),
         ParsedDeviceAction::Run(program) => {
             let program = registry.find_device_action_program("program", program)?;

@@ -13,7 +13,9 @@ use tiebeam_devices::probe_protocol::{BmcComputerSystem, DeviceProbeOperation};
 use tiebeam_devices::signs_of_life::{Sign, Signs};
 
 /// `None` if the device has no vCenter, or that cannot be asked.
-async fn is_connected(machine: &DeviceActionContext<'_>) -> Result<Option<bool>, JobError> {
+pub(super) async fn is_connected(
+    machine: &DeviceActionContext<'_>,
+) -> Result<Option<bool>, JobError> {
     Ok(vcenter::poll_host(machine).await?.and_then(Result::ok).map(|host| host.is_connected))
 }
 

@@ -3,7 +3,7 @@
 
 use super::action_context::DeviceActionContext;
 use super::action_params::{DeviceActionParams, ParsedDeviceAction};
-use super::{action_params, multi_device, preconditions, quorum_guard};
+use super::{action_params, gentle_step, multi_device, preconditions, quorum_guard};
 use crate::{JobError, Run};
 use futures_util::future::{join_all, try_join};
 use serde_json::{Map, Value};
@@ -59,7 +59,11 @@ async fn describe_planned_steps(machine: &DeviceActionContext<'_>) -> Result<Str
         }
         ParsedDeviceAction::SetPower(_) => format!("{} by its BMC", call.verb_name),
         ParsedDeviceAction::Run(program) => format!("run {program}"),
-        ParsedDeviceAction::Restart(_) => describe_escalation_steps(machine, &status),
+        ParsedDeviceAction::Restart(_) => {
+            let is_gentle = gentle_step::has_own_ladder(machine)
+                || gentle_step::is_due(machine, &status).await?;
+            describe_escalation_steps(machine, &status, is_gentle)
+        }
     };
     let primaries = quorum_guard::check_databases_stay_writable(machine).await?;
     let steps = [
@@ -77,6 +81,7 @@ async fn describe_planned_steps(machine: &DeviceActionContext<'_>) -> Result<Str
 fn describe_escalation_steps(
     DeviceActionContext { registry, call, device, .. }: &DeviceActionContext<'_>,
     status: &MachinePowerAndBootStatus,
+    is_gentle: bool,
 ) -> String {
     let mut then = "";
     let describe =
@@ -88,5 +93,7 @@ fn describe_escalation_steps(
             ),
             Err(why) => format!("{rung} left out ({why})"),
         };
-    Vec::from_iter(call.escalation_steps(device).into_iter().map(describe)).join("; ")
+    let mut steps = call.escalation_steps(device);
+    steps.retain(|step| is_gentle || *step != RebootEscalationStep::Shutdown);
+    Vec::from_iter(steps.into_iter().map(describe)).join("; ")
 }

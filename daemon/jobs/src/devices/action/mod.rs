@@ -16,6 +16,7 @@ mod action_result;
 pub(crate) mod boot_wait;
 pub(crate) mod child_jobs;
 mod dry_run;
+pub(crate) mod gentle_step;
 mod host_key;
 mod maintenance_mode;
 pub(crate) mod multi_device;

@@ -180,6 +180,13 @@ async fn jobs_or_users(machine: &DeviceActionContext<'_>) -> Result<Option<Strin
         let count = report.value_of_check(&check).as_u64().filter(|count| *count > 0)?;
         Some(format!("it is in use: {check} {count}"))
     };
+    if let Some(Err(failure)) = report.cells.get(&CheckKind::Users)
+        && device.target.ssh.is_some()
+        && report.state == Some(Liveness::Partly)
+        && !failure.is_closed()
+    {
+        machine.warn(format!("its users could not be counted: {}", failure.why));
+    }
     let is_up = report.state == Some(Liveness::Up);
     let without_slurm =
         |why: &str| match has_scheduler && !report.value_of_check(&CheckKind::Jobs).is_u64() {

@@ -9,7 +9,9 @@ use super::action_result::DeviceActionOutput;
 use super::network_boot::NetworkBoot;
 use super::restart_baseline::{Before, verify_checks, wait_until_back};
 use super::slurm_resume::Standing;
-use super::{boot_wait, host_key, preconditions, quorum_guard, run_program, set_power};
+use super::{
+    boot_wait, gentle_step, host_key, preconditions, quorum_guard, run_program, set_power,
+};
 use crate::JobError;
 use futures_util::future::try_join;
 use serde_json::json;
@@ -30,6 +32,8 @@ struct AttemptedRebootEscalationStep {
     sent: DeviceRequestDeliveryStatus,
     /// The cluster time, in seconds, of the log entry that started the restart request.
     began_s: u64,
+    /// Whether an unheeded shutdown, of this step or an earlier one, may still switch it off.
+    may_go_off: bool,
 }
 
 /// The outcome of a restart attempt, the status that it is based on, and the cluster time of that
@@ -49,6 +53,10 @@ struct RebootEscalationRunner<'a> {
     network_boot: NetworkBoot,
     /// Whether a network boot may have begun. A further step would interrupt its installer.
     may_be_installing: bool,
+    /// Whether a running system was found when the step `shutdown` was due.
+    is_running: bool,
+    /// Whether the system has not yet obeyed a shutdown.
+    may_go_off: bool,
 }
 
 /// Performs `device_reboot`, and `device_power` with reset or cycle.
@@ -71,8 +79,15 @@ pub(super) async fn restart_device(
         is_left_off: false,
         network_boot: NetworkBoot::default(),
         may_be_installing: false,
+        is_running: false,
+        may_go_off: false,
     };
     let mut ended = escalation.try_all_steps().await;
+    if let Err(error) = &ended
+        && escalation.may_go_off
+    {
+        Box::pin(escalation.cover_late_shutdown(error)).await;
+    }
     if ended.is_err() && escalation.is_left_off {
         escalation.job_output.result = Some("left off".to_owned());
     }
@@ -115,6 +130,25 @@ async fn probe(machine: &DeviceActionContext<'_>) -> Result<MachinePowerAndBootS
     host_key::retry_with_new(machine, MachinePowerAndBootStatus::from_report(&report)).await
 }
 
+fn failure_of(
+    machine: &DeviceActionContext<'_>,
+    verdict: DeviceRestartOutcome,
+    status: &MachinePowerAndBootStatus,
+) -> Option<String> {
+    let entry = &machine.device.entry;
+    Some(match (verdict, &status.login) {
+        (DeviceRestartOutcome::Up, _) => return None,
+        (DeviceRestartOutcome::Off, _) => "the power stays off".to_owned(),
+        (DeviceRestartOutcome::NotDown, _) => {
+            format!("not down within {} s", entry.shutdown_timeout_s())
+        }
+        (DeviceRestartOutcome::NotUp, Err(failure)) if status.is_ssh_login_or_key_rejected() => {
+            format!("it answers, but {}", failure.why)
+        }
+        (DeviceRestartOutcome::NotUp, _) => format!("not up within {} s", entry.boot_timeout_s()),
+    })
+}
+
 impl RebootEscalationRunner<'_> {
     async fn try_all_steps(&mut self) -> Result<(), JobError> {
         let rungs = self.machine.call.escalation_steps(self.machine.device);
@@ -128,6 +162,9 @@ impl RebootEscalationRunner<'_> {
             } else {
                 rung.to_string()
             };
+            if *rung == RebootEscalationStep::Shutdown && !self.takes_gentle_step().await? {
+                continue;
+            }
             if self.has_previous_step_worked(&key).await?
                 || Box::pin(self.try_step(rung, key)).await?
             {
@@ -135,7 +172,8 @@ impl RebootEscalationRunner<'_> {
             }
             if self.may_be_installing
                 || self.network_boot.owes_power_on
-                || self.last.is_some() && self.status.is_ssh_login_or_key_rejected()
+                || self.last.as_ref().is_some_and(|last| !last.is_unheeded_shutdown())
+                    && self.status.is_ssh_login_or_key_rejected()
             {
                 break;
             }
@@ -154,6 +192,41 @@ impl RebootEscalationRunner<'_> {
         })
     }
 
+    async fn takes_gentle_step(&mut self) -> Result<bool, JobError> {
+        let machine = self.machine;
+        if gentle_step::is_known(machine.run) {
+            self.is_running =
+                machine.memoize("running", gentle_step::is_due(machine, &self.status)).await?;
+        }
+        Ok(self.is_running || gentle_step::has_own_ladder(machine))
+    }
+
+    /// A stopped job cannot poll, so it switches the power on without knowing whether it is off.
+    async fn cover_late_shutdown(&mut self, error: &JobError) {
+        self.machine.warn("it was asked to shut down; if it does that later, it stays off");
+        if self.machine.give_up(error).await.is_ok() {
+            let on = DeviceActionRequest::Power(BmcPowerAction::On);
+            let was_left_off = self.is_left_off;
+            let _ = self.restore_power("shutdown-late-on", on).await;
+            self.is_left_off = was_left_off;
+        }
+    }
+
+    /// Whoever lists only hard steps knows that they are hard.
+    fn warn_if_hard(&self, rung: &RebootEscalationStep) {
+        use RebootEscalationStep::{Cycle, Outlet, Reset, Shutdown, Ssh};
+        let steps = self.machine.call.escalation_steps(self.machine.device);
+        let is_first =
+            self.last.as_ref().is_none_or(|it| it.rung == Ssh || it.is_unheeded_shutdown());
+        if matches!(rung, Reset | Cycle | Outlet)
+            && steps.iter().any(|step| matches!(step, Ssh | Shutdown))
+            && (self.status.is_up() || self.is_running && is_first)
+            && !self.status.has_power_state("off")
+        {
+            self.machine.warn("its running system was reset, because no gentler step worked");
+        }
+    }
+
     /// Polls the machine once more before a more forceful restart method is tried. Returns true if
     /// the previous method has restarted the machine after all.
     async fn has_previous_step_worked(&mut self, key: &str) -> Result<bool, JobError> {
@@ -166,6 +239,8 @@ impl RebootEscalationRunner<'_> {
         let (status, at_s) = machine.memoize(&format!("{key}-sight"), poll).await?;
         let is_back = last.rebuild_restart_tracker(machine, at_s).process_poll(&status, 0)
             == Some(DeviceRestartOutcome::Up);
+        // A slow login that works at last is no restart.
+        let is_back = is_back && (!last.is_unheeded_shutdown() || last.before.boot.is_some());
         if is_back {
             *self.job_output = last.success_output(machine, at_s);
         }
@@ -207,34 +282,32 @@ impl RebootEscalationRunner<'_> {
             return Ok(self.record_failure(rung, &answer.message));
         }
         self.network_boot.owes_power_on = false;
+        self.warn_if_hard(rung);
+        self.may_go_off |= *rung == RebootEscalationStep::Shutdown && answer.has_stayed_on();
         let expires_us =
             machine.current_job()?.command_by_key(&key).map_or(0, |command| command.deadline_us);
         let began_s = (expires_us / 1_000_000).saturating_sub(step.time_limit_s());
         let rung = rung.clone();
         let before = self.status.clone();
-        let attempt =
-            AttemptedRebootEscalationStep { rung, key, before, step, sent: answer.sent, began_s };
-        let (verdict, status, at_s) = self.watch_and_restore_power(&attempt).await?;
-        let entry = &machine.device.entry;
-        let why = match (verdict, &status.login) {
-            (DeviceRestartOutcome::Up, _) => {
-                *self.job_output = attempt.success_output(machine, at_s);
-                self.status = status;
-                return Ok(true);
-            }
-            (DeviceRestartOutcome::Off, _) => "the power stays off".to_owned(),
-            (DeviceRestartOutcome::NotDown, _) => {
-                format!("not down within {} s", entry.shutdown_timeout_s())
-            }
-            (DeviceRestartOutcome::NotUp, Err(failure))
-                if status.is_ssh_login_or_key_rejected() =>
-            {
-                format!("it answers, but {}", failure.why)
-            }
-            (DeviceRestartOutcome::NotUp, _) => {
-                format!("not up within {} s", entry.boot_timeout_s())
-            }
+        let attempt = AttemptedRebootEscalationStep {
+            rung,
+            key,
+            before,
+            step,
+            sent: answer.sent,
+            began_s,
+            may_go_off: self.may_go_off,
         };
+        let (verdict, status, at_s) = self.watch_and_restore_power(&attempt).await?;
+        self.may_go_off &= verdict == DeviceRestartOutcome::NotDown;
+        let Some(why) = failure_of(machine, verdict, &status) else {
+            *self.job_output = attempt.success_output(machine, at_s);
+            self.status = status;
+            return Ok(true);
+        };
+        if attempt.rung == RebootEscalationStep::Ssh && verdict == DeviceRestartOutcome::NotDown {
+            machine.warn(format!("its reboot command did not work ({})", answer.message));
+        }
         self.record_failure(&attempt.rung, &format!("{why} ({})", answer.message));
         self.may_be_installing =
             machine.call.boots_network && verdict == DeviceRestartOutcome::NotUp;
@@ -256,10 +329,18 @@ impl RebootEscalationRunner<'_> {
     ) -> Result<RestartOutcomeAndStatus, JobError> {
         let machine = self.machine;
         let key = &attempt.key;
-        let DeviceActionRequest::Cycle { feeds, .. } = &attempt.step else {
-            return attempt.poll_until_outcome(machine, 1).await;
+        let feeds = match &attempt.step {
+            // The request itself has waited for `down_s`.
+            _ if attempt.is_unheeded_shutdown() => {
+                return Ok((DeviceRestartOutcome::NotDown, self.status.clone(), machine.now_s()));
+            }
+            DeviceActionRequest::Cycle { feeds, .. } => {
+                self.is_left_off = attempt.sent != DeviceRequestDeliveryStatus::Complete;
+                feeds
+            }
+            _ if attempt.may_go_off => &Vec::new(),
+            _ => return attempt.poll_until_outcome(machine, 1).await,
         };
-        self.is_left_off = attempt.sent != DeviceRequestDeliveryStatus::Complete;
         if self.is_left_off && !feeds.is_empty() {
             let feed = DeviceActionRequest::Feed(feeds.clone());
             self.restore_power(&format!("{key}-feed"), feed).await?;
@@ -323,6 +404,10 @@ impl RebootEscalationRunner<'_> {
 }
 
 impl AttemptedRebootEscalationStep {
+    fn is_unheeded_shutdown(&self) -> bool {
+        self.may_go_off && self.rung == RebootEscalationStep::Shutdown
+    }
+
     fn first_seen_down_key(&self) -> String {
         format!("{}-down", self.key)
     }
@@ -339,7 +424,8 @@ impl AttemptedRebootEscalationStep {
         since_s: u64,
     ) -> DeviceRestartTracker<'a> {
         let mut watch = DeviceRestartTracker::new(machine.device, &self.before);
-        watch.has_cut_power = matches!(self.step, DeviceActionRequest::Cycle { .. });
+        watch.has_cut_power =
+            self.may_go_off || matches!(self.step, DeviceActionRequest::Cycle { .. });
         watch.down_after_s =
             self.recorded_first_seen_down_s(machine).map(|down_s| down_s.saturating_sub(since_s));
         watch

@@ -9,7 +9,7 @@ use crate::JobError;
 use crate::devices::action::action_context::{
     DEVICE_POLICY, DeviceActionContext, DeviceRequestDeliveryStatus, DeviceRequestResult,
 };
-use crate::devices::action::{preconditions as acts, quorum_guard};
+use crate::devices::action::{gentle_step, preconditions as acts, quorum_guard};
 use tiebeam_devices::firmware::bmc_inventory::FirmwarePollDepth;
 use tiebeam_devices::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use tiebeam_devices::firmware::flash_outcome::{AGREEING_POLLS, ObservedFirmwareVersion};
@@ -308,6 +308,10 @@ async fn shut_down_or_reboot(
                 answer = send_with_retry(operation, "restart-again", step.clone()).await?;
                 is_down = machine.memoize("down-again", wait_until_down(operation, boot)).await?;
             }
+            if !is_down && boot.is_some() && Box::pin(shut_down_instead(operation, &answer)).await?
+            {
+                return Ok(true);
+            }
             match is_down {
                 true => Ok(boot.is_none()),
                 false if boot.is_none() && is_http_4xx_response(&answer) => {
@@ -322,6 +326,29 @@ async fn shut_down_or_reboot(
             }
         }
     }
+}
+
+/// Takes the gentle step of a reboot after the command over ssh has had no effect. Returns whether
+/// the machine is off. Its power returns by a request of its own, so that a cancel can withdraw
+/// the image before.
+async fn shut_down_instead(
+    operation: &mut FirmwareFlashState<'_>,
+    by_ssh: &DeviceRequestResult,
+) -> Result<bool, JobError> {
+    let machine = operation.machine;
+    let is_due = async {
+        let status = machine.probe_status().await?;
+        Ok(gentle_step::is_due(machine, &status).await? && is_bmc_idle(operation).await?)
+    };
+    if !machine.memoize("running", is_due).await? {
+        return Ok(false);
+    }
+    machine.warn(format!("its reboot command did not work ({})", by_ssh.message));
+    let request = DeviceActionRequest::Power(BmcPowerAction::SoftOff);
+    let answer = send_with_retry(operation, "shutdown", request).await?;
+    operation.may_be_off = answer.sent != DeviceRequestDeliveryStatus::NotSent;
+    Ok(operation.may_be_off
+        && machine.memoize("shut-down", wait_until_down(operation, None)).await?)
 }
 
 /// Whether no BMC task is running. Check this before repeating a restart request: the machine may

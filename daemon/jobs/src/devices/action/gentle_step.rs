@@ -1,0 +1,51 @@
+//! Decides whether the BMC asks a system to shut down, after its reboot by ssh has not worked.
+//! Reboots and firmware updates share that rule.
+
+use super::action_context::DeviceActionContext;
+use super::action_params::ParsedDeviceAction;
+use super::boot_wait;
+use crate::{JobError, Run};
+use tiebeam_core::feature_level;
+use tiebeam_devices::check::kind::CheckKind;
+use tiebeam_devices::polled_machine_status::MachinePowerAndBootStatus;
+use tiebeam_devices::probe_protocol::DeviceProbeOperation;
+
+const SSH_PORT: u16 = 22;
+
+/// Whether the job was submitted when all nodes knew the step.
+pub(crate) fn is_known(run: &Run) -> bool {
+    run.environment().own_job().is_some_and(|job| job.level >= Some(feature_level::QUEUES))
+}
+
+/// Whether sshd, a port or vCenter shows a running system. A hung kernel may still answer pings.
+async fn is_running(
+    machine: &DeviceActionContext<'_>,
+    status: &MachinePowerAndBootStatus,
+) -> Result<bool, JobError> {
+    if status.is_up() || status.is_ssh_login_or_key_rejected() {
+        return Ok(true);
+    }
+    let target = &machine.device.target;
+    if status.is_responsive() && target.ssh.is_some() {
+        let ports = target.ports.iter().copied().chain([target.address.port.unwrap_or(SSH_PORT)]);
+        let checks = Vec::from_iter(ports.map(CheckKind::Port));
+        let report = machine.probe_once(DeviceProbeOperation::Checks, &checks).await?;
+        if checks.iter().any(|check| !report.value_of_check(check).is_null()) {
+            return Ok(true);
+        }
+    }
+    Ok(boot_wait::is_connected(machine).await? == Some(true))
+}
+
+/// A hung machine must not wait for a shutdown that it cannot perform.
+pub(crate) async fn is_due(
+    machine: &DeviceActionContext<'_>,
+    status: &MachinePowerAndBootStatus,
+) -> Result<bool, JobError> {
+    Ok(is_known(machine.run) && status.has_power_state("on") && is_running(machine, status).await?)
+}
+
+/// Whether the call or the device lists the steps. Such a ladder is followed as it is.
+pub(super) fn has_own_ladder(machine: &DeviceActionContext<'_>) -> bool {
+    machine.call.verb != ParsedDeviceAction::Restart(None) || machine.device.entry.ladder.is_some()
+}
