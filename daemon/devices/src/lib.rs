@@ -36,6 +36,7 @@ pub mod selector;
 pub mod signs_of_life;
 pub mod site_program;
 pub mod slurm_node_state;
+pub mod slurm_power_saving;
 pub mod status_report;
 pub mod vcenter;
 

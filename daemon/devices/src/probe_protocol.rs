@@ -71,6 +71,10 @@ pub struct DevicePollRequest {
     /// the check `jobs`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub counts_jobs: bool,
+    /// Whether [`DeviceProbeOperation::Slurm`] instead lists the nodes that Slurm switches off
+    /// while they are drained, each with the detail `suspend_s`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reads_power_saving: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

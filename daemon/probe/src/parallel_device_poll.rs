@@ -29,6 +29,9 @@ pub async fn run_probe_request(
     };
     let scope = Arc::new(DevicePollContext { survey, grants, fresh });
     if scope.survey.question == DeviceProbeOperation::Slurm {
+        if scope.survey.reads_power_saving {
+            return scope.with_deadline(slurm::query_power_saving()).await;
+        }
         if scope.survey.counts_jobs {
             return scope
                 .with_deadline(SLURM.get_or_compute("jobs", fresh, slurm::query_nodes_with_jobs()))

@@ -10,7 +10,7 @@ use tiebeam_devices::check::kind::CheckKind;
 use tiebeam_devices::check::{self, Failure, FailureKind};
 use tiebeam_devices::probe_action_request::{NOT_RESPONDING, REASON_KEPT, SlurmDrainRequest};
 use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollResult};
-use tiebeam_devices::{hostlist, slurm_node_state};
+use tiebeam_devices::{hostlist, slurm_node_state, slurm_power_saving};
 
 /// The timeout of a Slurm command. Without a controller, Slurm's programs retry for minutes.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -65,6 +65,17 @@ pub async fn query_nodes_with_jobs() -> DevicePollResult {
         report.cells.insert(CheckKind::Jobs, count.map_err(Failure::clone));
     }
     Ok(nodes)
+}
+
+pub async fn query_power_saving() -> DevicePollResult {
+    let config = run_slurm_command("scontrol", &["show", "config"]).await?;
+    let partitions =
+        run_slurm_command("scontrol", &["--all", "--oneliner", "show", "partition"]).await?;
+    let report = |(node, seconds)| {
+        let details = [("suspend_s".to_owned(), json!(seconds))].into_iter().collect();
+        (node, DeviceCheckReport { details, ..DeviceCheckReport::default() })
+    };
+    Ok(slurm_power_saving::suspend_times(&config, &partitions).into_iter().map(report).collect())
 }
 
 async fn count_jobs_per_node() -> Result<BTreeMap<String, u64>, Failure> {

@@ -65,7 +65,7 @@ pub(crate) async fn send_probe_and_return_node_id(
     Err(first_failure.unwrap_or_else(no_node_online_failure))
 }
 
-fn group_by_proxy_nodes<'a>(
+pub(crate) fn group_by_proxy_nodes<'a>(
     devices: impl Iterator<Item = &'a Device>,
 ) -> BTreeMap<Vec<String>, Vec<&'a Device>> {
     let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();

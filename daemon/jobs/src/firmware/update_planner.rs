@@ -7,6 +7,7 @@ use super::plan_rows::{
 };
 use super::shared_job_params::{self, WEEK_S};
 use super::{device_filter, firmware_update, image_and_plan_lookup, image_replicas, preconditions};
+use crate::devices::action::slurm_survey;
 use crate::devices::{access_rights, probe_requests, required_checks, shared_params};
 use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::{JobError, Run};
@@ -93,6 +94,9 @@ pub async fn build_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
     warn_of_bmc_clock_and_key_change(run, &devices, &statuses, &all);
     warn_of_undeclared_restarts(run, &images, &devices, &statuses, &all);
     Box::pin(warn_of_active_users(run, &registry, (&devices, &images), &all)).await;
+    let is_ready = |one: &&Device| all[&one.target.name].iter().any(FirmwarePlanRow::is_ready);
+    let ready = Vec::from_iter(devices.iter().filter(is_ready).cloned());
+    Box::pin(slurm_survey::warn_of_power_saving(run, &ready)).await;
     plan_rows::check_output_size(build_plan_report(run, &all))
 }
 

@@ -30,6 +30,7 @@ mod run_program;
 mod set_power;
 pub(crate) mod slurm_drain;
 pub(crate) mod slurm_resume;
+pub(crate) mod slurm_survey;
 pub(crate) mod vcenter;
 
 pub(crate) use preconditions::restart_limit_reason;

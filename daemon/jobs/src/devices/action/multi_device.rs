@@ -1,9 +1,9 @@
 //! Runs a device action on many devices, with one child job each and a limit on concurrency.
 //! Devices that are cluster nodes go last.
 
-use super::action_params;
 use super::action_params::{DURATION_MAX_S, DeviceActionParams};
 use super::child_jobs::{Rollout, Window};
+use super::{action_params, gentle_step, slurm_survey};
 use crate::framework::environment::{ChildJobOptions, ChildJobRequest};
 use crate::shared::node_batches::BatchLimits;
 use crate::{JobError, Run};
@@ -106,7 +106,10 @@ pub(crate) async fn run_on_many_devices(
     let names =
         |devices: Vec<Device>| Vec::from_iter(devices.into_iter().map(|one| one.target.name));
     let order = async {
-        let (others, members) = split_off_cluster_node_devices(run, call, select_devices()?);
+        let (mut others, members) = split_off_cluster_node_devices(run, call, select_devices()?);
+        if args.drain && gentle_step::is_known(run) {
+            Box::pin(slurm_survey::sort_idle_first(run, &mut others)).await;
+        }
         // Two names of one machine would decline each other if they ran at once.
         let state = run.state();
         let doubled = BTreeSet::from_iter(duplicates::find_all(&state.config).concat());

@@ -19,7 +19,7 @@ use tiebeam_devices::probe_protocol::{DevicePollRequest, DeviceProbeOperation};
 use tiebeam_devices::slurm_node_state;
 
 /// Timeout in seconds for one `sinfo` and one `squeue` together.
-const POLL_TIMEOUT_S: u64 = 20;
+pub(super) const POLL_TIMEOUT_S: u64 = 20;
 /// Maximum age in seconds of a cached `sinfo` result. The cache lets the child jobs of a
 /// multi-device action share one query.
 pub(super) const CACHE_AGE_S: u64 = 2;
