@@ -9,6 +9,22 @@ use tiebeam_proto::RpcError;
 
 /// The selector for devices whose Slurm node has a reason set for being drained or down.
 pub const SINFO: &str = "group:sinfo";
+
+/// The job of a selector `failed:JOB`. Admission replaces that selector by names.
+pub fn failed_job(item: &str) -> Option<&str> {
+    item.strip_prefix('!').unwrap_or(item).strip_prefix("failed:").filter(|it| !it.contains('='))
+}
+
+/// # Errors
+/// One of the selectors is `failed:JOB`, which would outlast the record of that job.
+pub fn refuse_failed(field: &str, lists: &[String]) -> Result<(), RpcError> {
+    if split_selectors(lists).all(|item| failed_job(item).is_none()) {
+        return Ok(());
+    }
+    let why = "`failed:JOB` cannot be stored in a permit, a schedule or a definition";
+    Err(RpcError::invalid(field, why).hint("give the names; device_list shows them"))
+}
+
 /// The maximum number of selectors per call. It is limited because each one may scan all devices.
 const SELECTORS_MAX: usize = 256;
 
@@ -77,6 +93,7 @@ impl<'a> Resolver<'a> {
     /// # Errors
     /// A selector is malformed or matches nothing.
     pub fn select_device_names(&self, lists: &[String]) -> Result<BTreeSet<String>, RpcError> {
+        refuse_failed(self.field, lists)?;
         if split_selectors(lists).all(|item| item.starts_with('!')) {
             return Err(RpcError::invalid(self.field, "name some devices, or begin with `all`"));
         }

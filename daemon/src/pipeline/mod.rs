@@ -10,6 +10,7 @@ pub mod command_agent;
 pub mod crash_guard;
 pub mod daemon_restart_request;
 pub mod environment;
+mod failed_devices;
 pub mod job_function_runner;
 pub mod job_result_visibility;
 mod job_stop;

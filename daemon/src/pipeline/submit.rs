@@ -302,8 +302,9 @@ pub(super) fn admit_job_call(
     check_integer_range(&kwargs.params)?;
     let declaration = &job.declaration;
     let user = submitter.user.clone();
+    let mut caller = submitter.call_context(engine)?;
+    super::failed_devices::resolve(engine, &mut caller, declaration, &mut kwargs.params)?;
     let plan = saved_plan_lookup::resolve_saved_plan(engine, &user, declaration, &mut kwargs)?;
-    let caller = submitter.call_context(engine)?;
     let state = engine.applied.state();
     let digest = |call: &Value| {
         engine.keys.cluster.keyed_digest(&zeroize::Zeroizing::new(canonical::to_vec(call)))

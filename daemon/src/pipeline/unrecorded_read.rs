@@ -36,10 +36,9 @@ pub async fn run_unrecorded_read(
     let job_call_admission::AdmittedJobCall { user, params, nonce, request, kwargs, .. } =
         admitted.call;
     (job.declaration.state_check)(&state, calling_user_and_time(engine, &user), &params)?;
-    let facts = if kwargs.dry_run {
-        JobExecutionIdentity { is_unrecorded: true, ..JobExecutionIdentity::new(nonce, &request) }
-    } else {
-        JobExecutionIdentity { nonce, ..JobExecutionIdentity::default() }
+    let facts = JobExecutionIdentity {
+        is_unrecorded: kwargs.dry_run,
+        ..JobExecutionIdentity::new(nonce, &request)
     };
     let plan = job_function_runner::run_job_function(
         engine,

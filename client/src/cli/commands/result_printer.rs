@@ -3,8 +3,10 @@
 //! Standard output gets `result_output` (or a dry run's plan) and nothing else, so that it can be
 //! read by programs; warnings, lagging nodes and a job's error go to standard error.
 
+use crate::cli::args::example_command_line::format_exec_command;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff;
+use crate::cli::output::device_results;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::list_formats::{CliOutputFormat, render_tabular_job_output};
 use crate::cli::output::output_settings::print_stderr;
@@ -75,6 +77,9 @@ pub fn print_job_result(
     result: &ResultObject,
     session: &mut CliSession,
 ) -> Result<CliExitStatus, CliError> {
+    if let Some(status) = print_device_results(result, session)? {
+        return Ok(status);
+    }
     let is_table = session.options.output == Some(CliOutputFormat::Table);
     let aligned =
         OutputSettings { terminal: session.screen.terminal || is_table, ..session.screen };
@@ -98,6 +103,36 @@ pub fn print_job_result(
         print_stderr(&render_ok_or_truncation_note(result, shown.is_empty(), session));
     }
     Ok(CliExitStatus::from_result_code(result.result_code))
+}
+
+/// Folds the result of many devices on a terminal, and ends with the command that repeats the
+/// failures. Returns `None` if it has printed nothing.
+fn print_device_results(
+    result: &ResultObject,
+    session: &mut CliSession,
+) -> Result<Option<CliExitStatus>, CliError> {
+    let screen = session.screen;
+    let is_for_people = screen.terminal && !screen.json && session.options.output.is_none();
+    let output = result.result_output.as_ref().filter(|_| is_for_people);
+    let Some(text) = output.and_then(|it| device_results::render(it, &screen)) else {
+        return Ok(None);
+    };
+    let job = &result.result_jobid;
+    let mut info = session.client().ok().and_then(|it| it.info(job).ok()).unwrap_or_default();
+    let Some(failed) = info["failed_devices"].as_u64() else { return Ok(None) };
+    session.print_result(&text)?;
+    let rows = output.and_then(Value::as_object).into_iter().flat_map(|rows| rows.values());
+    let bad = rows.clone().filter(|row| row["result"] != "ok").count();
+    let mut short = result.clone();
+    short.result_desc = format!("{bad} of {} devices did not succeed", rows.count());
+    print_stderr(&render_warnings_and_error(&short, &OutputSettings::for_stderr(false)));
+    if failed > 0 {
+        info["parameters"]["devices"] = format!("failed:{job}").into();
+        let words = info["name"].as_str().unwrap_or_default().replace('_', " ");
+        let command = format_exec_command(&words, &info["parameters"]);
+        session.print_note_to_stderr(&format!("repeat with: {command}"));
+    }
+    Ok(Some(CliExitStatus::from_result_code(result.result_code)))
 }
 
 /// Extra notes for a terminal: a confirmation if a job succeeded without output, or the commands

@@ -6,6 +6,7 @@ pub mod child_jobs;
 pub mod cli_error;
 pub mod config_diff;
 pub mod ctrl_c_handler;
+pub mod device_results;
 pub mod exit_status;
 pub(crate) mod job_info;
 pub mod job_status;

@@ -3,16 +3,10 @@
 import { call } from "../api.js";
 import { isMap } from "./json.js";
 
-const FIRMWARE_FAILURES = ["failed", "declined", "not_run", "unknown"];
-
-/** A failed firmware update needs a new plan. @param {any} info @param {any[]} rows */
-async function firmwareRetryParams({ parameters }, rows) {
-  const failed = rows.filter((row) => FIRMWARE_FAILURES.includes(row.result));
-  if (!failed.length) return null;
+/** The master decides which devices have failed. A firmware update needs a new plan. @param {any} info */
+async function deviceRetryParams({ job, parameters }) {
   const plan = parameters.plan && (await call("job_info", [parameters.plan]).catch(() => null));
-  const devices = [...new Set(failed.map((row) => row.devices))].join();
-  if (parameters.plan) return { ...plan?.parameters, devices };
-  return { ...parameters, devices };
+  return { ...(parameters.plan ? plan?.parameters : parameters), devices: `failed:${job}` };
 }
 
 /**
@@ -22,15 +16,11 @@ async function firmwareRetryParams({ parameters }, rows) {
 export async function retryParams(info, schemas) {
   const output = info.result.result_output;
   if (info.outcome === "ok" || info.mode === "dry_run" || !isMap(output)) return null;
-  if (info.name === "firmware_update") return firmwareRetryParams(info, output.rows ?? []);
-  const param = ["devices", "nodes", "nids"].find((name) => name in schemas);
   const results = Object.entries(output);
-  if (!param || results.length < 2 || !results.every(([, one]) => one?.result)) return null;
-  // A device's child job that ended ok may have another word as its result, such as `left off`.
-  /** @param {any} one */
-  const hasFailed = (one) =>
-    param === "devices" ? one.error || one.result === "not_run" : one.result !== "ok";
-  const failed = results.filter(([, one]) => hasFailed(one)).map(([name]) => name);
-  if (!failed.length) return null;
-  return { ...info.parameters, [param]: param === "devices" ? failed.join() : failed.map(Number) };
+  if (results.length < 2) return null;
+  if (info.failed_devices) return deviceRetryParams(info);
+  const param = ["nodes", "nids"].find((name) => name in schemas);
+  if (!param || !results.every(([, one]) => one?.result)) return null;
+  const failed = results.filter(([, one]) => one.result !== "ok").map(([id]) => Number(id));
+  return failed.length ? { ...info.parameters, [param]: failed } : null;
 }

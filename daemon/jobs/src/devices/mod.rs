@@ -21,6 +21,7 @@ pub mod device_set;
 pub mod device_status;
 pub mod device_trust;
 pub mod device_undefine;
+pub mod failed_selector;
 pub mod permit_issue;
 pub mod permit_list;
 pub mod permit_revoke;

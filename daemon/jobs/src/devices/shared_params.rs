@@ -17,7 +17,7 @@ pub(crate) const DEVICES: Param = Param::mandatory(
     "devices",
     ParamType::Lines,
     "the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`, `maker=GIGA*`, \
-        `!not-these`",
+        `failed:JOB`, `!not-these`",
 );
 /// `devices` as an optional parameter, whose default is all devices.
 pub(crate) const DEVICES_OR_ALL: Param = Param { mandatory: false, ..DEVICES };

@@ -13,6 +13,7 @@ use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::job::deferred::START_WINDOW_S;
 use tiebeam_core::schedules::SECTION;
 use tiebeam_devices::network_address::is_valid_identifier;
+use tiebeam_devices::selector;
 use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, RpcError};
 
@@ -77,6 +78,10 @@ fn parse_scheduled_job(
     }
     let given = args.params.cloned().unwrap_or_default();
     let mut checked = check_params(&job.declaration, &given).map_err(wrap_as_params_field_error)?;
+    if let Some(devices) = checked.get("devices").filter(|_| job.declaration.plugin.is_none()) {
+        let lists = Vec::from_iter(selector::json_array_strings(devices).map(str::to_owned));
+        selector::refuse_failed("params", &lists)?;
+    }
     // Each run takes the defaults of the plug-in's version at that time.
     checked.retain(|name, _| given.contains_key(name));
     if json!(checked).to_string().len() > PARAMS_BYTES_MAX {

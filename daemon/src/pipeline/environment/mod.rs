@@ -35,6 +35,7 @@ pub struct JobExecutionIdentity {
     /// Only a job that may write needs to know this.
     pub has_api_token: bool,
     pub is_unrecorded: bool,
+    pub admission_warning: Option<String>,
     /// A random value of this job. The job's record shows each secret as a salted hash, and the
     /// salts are derived from this value.
     pub nonce: String,
@@ -51,7 +52,14 @@ impl JobExecutionIdentity {
         request: &tiebeam_proto::record::RequestFacts,
     ) -> JobExecutionIdentity {
         let has_api_token = tiebeam_core::access::api_tokens::is_behind(request);
-        JobExecutionIdentity { has_api_token, is_unrecorded: false, nonce, live: None }
+        let admission_warning = request.headers.get(super::failed_devices::WARNING_HEADER).cloned();
+        JobExecutionIdentity {
+            has_api_token,
+            is_unrecorded: false,
+            admission_warning,
+            nonce,
+            live: None,
+        }
     }
 }
 

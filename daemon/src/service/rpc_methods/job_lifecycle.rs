@@ -428,6 +428,9 @@ async fn job_info(
         let approvers = tiebeam_jobs::shared::approvals::group(&state.config);
         info["open_plan"] = json!({"approvers": approvers, "approved_by": plan.approved_by});
     }
+    if let Ok(found) = tiebeam_jobs::failed_selector::Failures::of(&record) {
+        info["failed_devices"] = found.failed.len().into();
+    }
     child_job_fields::add_parent_fields(&mut info, &record);
     affected_resources::add_subject_fields(&mut info, &record);
     affected_resources::mark_automatic(&mut info, &record);

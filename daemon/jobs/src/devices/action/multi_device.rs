@@ -4,6 +4,7 @@
 use super::action_params::{DURATION_MAX_S, DeviceActionParams};
 use super::child_jobs::{Rollout, Window};
 use super::{action_params, gentle_step, slurm_survey};
+use crate::devices::failed_selector::Failures;
 use crate::framework::environment::{ChildJobOptions, ChildJobRequest};
 use crate::shared::node_batches::BatchLimits;
 use crate::{JobError, Run};
@@ -162,6 +163,9 @@ impl<'a> MultiDeviceActionRunner<'a> {
         };
         let mut lines = Vec::from_iter(bad.iter().take(REPORTED_MAX).map(line));
         lines.extend((not_run > 0).then(|| format!("{not_run} were not begun")));
+        if !Failures::of_action(&output).failed.is_empty() {
+            lines.push(format!("repeat it with `devices: failed:{}`", self.run.job_id()));
+        }
         let text = format!(
             "{} of {} devices did not succeed: {}",
             bad.len() + not_run,
