@@ -55,8 +55,13 @@ impl<'a> Installer<'a> {
         lock: ServiceLock,
         folder: LockedRecords,
     ) -> Result<Installer<'a>, String> {
-        let record = install_record::read(&request.record_folder)
+        let mut record = install_record::read(&request.record_folder)
             .map_err(prefix_error_with_path(&request.record_folder))?;
+        // An older version has kept no digests. On a node, a finished installation has passed.
+        let has_passed = record.undo.is_some() && !record.is_reload_due && request.reload.is_some();
+        if has_passed && record.proven.is_empty() && !request.is_standalone {
+            record.prove_own();
+        }
         Ok(Installer { request, folder, lock, has_reloaded: record.is_reload_due, record })
     }
 
@@ -211,10 +216,15 @@ impl<'a> Installer<'a> {
         let _ = self.save_record();
         let mut report = match self.restore() {
             Ok(()) if self.request.is_standalone => {
-                if has_reached_service && self.request.server.mode == Mode::Watch {
-                    self.count_try(plan, why);
-                }
-                Report::failure(format!("{why}; the old files are in place"))
+                let is_down = has_reached_service
+                    && self.request.server.mode == Mode::Watch
+                    && !self.count_try(plan, why);
+                let more = if is_down {
+                    format!(", and fail `verify` too. {}", self.way_out())
+                } else {
+                    String::new()
+                };
+                Report::failure(format!("{why}; the old files are in place{more}"))
             }
             Ok(()) => Report::failure(why.clone()),
             Err(Fault::Service(also)) if has_reached_service => {
@@ -228,13 +238,23 @@ impl<'a> Installer<'a> {
         report
     }
 
-    /// Blames the new files only if the service works with the old ones.
-    fn count_try(&mut self, plan: &Plan, why: &str) {
-        if self.run_service_hook("verify", self.request.verify.as_ref()).is_ok() {
+    /// Blames the new files only if the service works with the old ones, and says whether it does.
+    fn count_try(&mut self, plan: &Plan, why: &str) -> bool {
+        let works = self.run_service_hook("verify", self.request.verify.as_ref()).is_ok();
+        if works {
             self.record.prove_own();
             self.record.server.count_failure(self.attempt(plan), why.to_owned());
             let _ = self.save_record();
         }
+        works
+    }
+
+    fn way_out(&self) -> String {
+        let remedy = match self.request.is_standalone {
+            true => "write the new ones with `tiebeam render --no-reload`",
+            false => "use a `reload` that starts it, such as `systemctl reload-or-restart`",
+        };
+        format!("If the service is down and cannot start with them, {remedy}")
     }
 
     /// A service that loads neither set of files may be down because of the old one. If the new
@@ -245,13 +265,9 @@ impl<'a> Installer<'a> {
             && Plan::new(self.request, &self.record)
                 .is_ok_and(|it| self.write_files(&it, None).is_ok());
         if !is_kept {
-            let remedy = match self.request.is_standalone {
-                true => "write the new ones with `tiebeam render --no-reload`",
-                false => "use a `reload` that starts it, such as `systemctl reload-or-restart`",
-            };
+            let remedy = self.way_out();
             return Report::failure(format!(
-                "{why}, and the old files may not be in use: {also}. If the service is down and \
-                 cannot start with them, {remedy}"
+                "{why}, and the old files may not be in use: {also}. {remedy}"
             ));
         }
         self.adopt(plan);
@@ -286,6 +302,13 @@ impl<'a> Installer<'a> {
             let _ = self.save_record();
         }
         let refusal = admitted.err()?;
+        // The files of an interrupted step must not stay for good.
+        if refusal != Refusal::Outdated
+            && self.record.is_reload_due
+            && let Err(Fault::Check(why) | Fault::Service(why) | Fault::Other(why)) = self.restore()
+        {
+            return Some(Report::failure(format!("the old files may not be in use: {why}")));
+        }
         let (cause, remedy) = self.record.server.explain(refusal);
         let text = format!("{cause}. {remedy}");
         Some(match request.mode {

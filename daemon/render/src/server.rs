@@ -84,8 +84,8 @@ impl Record {
     fn follow(&mut self, now: Origin, replaces_files: bool) {
         let last = self.origin.get_or_insert(now);
         let known_release = last.released.filter(|_| last.incarnation == now.incarnation);
-        let is_restored = !now.continues(last);
-        self.is_held = (self.is_held || is_restored) && now.released <= known_release;
+        let is_restored = self.is_held || !now.continues(last);
+        self.is_held = is_restored && now.released <= known_release;
         // A higher revision alone is no reason to write the record.
         if is_restored || replaces_files || now.released != last.released {
             *last = now;
@@ -109,9 +109,11 @@ impl Record {
         self.is_held &= replaces_files && !request.ends_hold;
         self.failed.take_if(|failed| failed.attempt != attempt);
         let is_wanted = request.mode == Mode::Once || request.tries_again;
+        // Without `verify`, a second try could not fail.
+        let tries_max = if request.mode == Mode::BeforeStart { 1 } else { TRIES_MAX };
         match &self.failed {
             _ if self.is_held => Err(Refusal::Held),
-            Some(failed) if failed.count >= TRIES_MAX && !is_wanted => Err(Refusal::GivenUp),
+            Some(failed) if failed.count >= tries_max && !is_wanted => Err(Refusal::GivenUp),
             _ => Ok(()),
         }
     }
@@ -136,7 +138,7 @@ impl Record {
             ),
             Refusal::GivenUp => (
                 self.failed.as_ref().map_or("", |failed| &failed.error),
-                "These files have failed twice, so the old ones stay until a value changes. \
+                "These files have failed here, so the old ones stay until a value changes. \
                  Reload the unit to try again",
             ),
         }

@@ -59,12 +59,16 @@ pub struct Survey {
 }
 
 const DEFAULT_SILENT_S: u32 = 90;
+/// The last report of a revoked token must not count for long.
+const SILENT_S_MAX: u32 = 3600;
 
 impl Server {
     /// `present` is the version that the watcher's values have now.
     pub fn new(watcher: Arc<Watcher>, age_ms: u64, present: &str) -> Server {
         let report = &watcher.report;
-        let state = if age_ms > 1000 * u64::from(report.silent_s.unwrap_or(DEFAULT_SILENT_S)) {
+        let state = if age_ms
+            > 1000 * u64::from(report.silent_s.unwrap_or(DEFAULT_SILENT_S).min(SILENT_S_MAX))
+        {
             ServerState::Gone
         } else if report.tried.as_deref() != Some(present) {
             ServerState::Behind

@@ -103,10 +103,8 @@ impl RenderCommand {
             request.server.is_reread = true;
         }
     }
-}
 
-impl RunnableSubcommand for RenderCommand {
-    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+    fn render(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let template = Template::read(&self)?;
         step::warn(&template.warnings);
         if self.validate {
@@ -125,5 +123,11 @@ impl RunnableSubcommand for RenderCommand {
             }
             self.once(session, &template).await.map(|()| CliExitStatus::Ok)
         })
+    }
+}
+
+impl RunnableSubcommand for RenderCommand {
+    fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+        self.render(session).inspect_err(|_| systemd::announce(systemd::Priority::Error))
     }
 }

@@ -25,6 +25,13 @@ fn logs_to_journal() -> bool {
     stream.is_ok_and(|stream| std::env::var("JOURNAL_STREAM") == Ok(stream))
 }
 
+/// Gives the next line, which somebody else prints, its priority.
+pub(super) fn announce(priority: Priority) {
+    if logs_to_journal() {
+        print_stderr(&format!("<{}>", priority as u8));
+    }
+}
+
 pub(super) fn log(priority: Priority, text: &str) {
     let prefix = if logs_to_journal() { format!("<{}>", priority as u8) } else { String::new() };
     text.lines().for_each(|line| print_stderr(&format!("{prefix}{line}\n")));

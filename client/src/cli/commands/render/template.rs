@@ -109,7 +109,8 @@ fn record_name(fields: &Value, file: &Path) -> Result<String, String> {
 /// The variable `node`: the host's name, and what `--var` gives.
 fn local_values(variables: &[String]) -> Result<Value, CliError> {
     let mut node = json!({"name": rustix::system::uname().nodename().to_string_lossy()});
-    for variable in variables {
+    let inherited = std::env::var("TIEBEAM_RENDER_VARS").unwrap_or_default();
+    for variable in inherited.split_whitespace().chain(variables.iter().map(String::as_str)) {
         let unusable = |why| CliError::usage(format!("--var {variable}: {why}"));
         let pair = variable.split_once('=').filter(|(key, _)| !key.split('.').any(str::is_empty));
         let (key, value) = pair.ok_or_else(|| unusable("give KEY=VALUE, such as rack=7"))?;
