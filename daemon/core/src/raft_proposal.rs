@@ -221,6 +221,8 @@ pub enum PlannedStateWrite {
     /// Writes nothing. It describes other writes outside the configuration as a line of the diff,
     /// so that a plan shows and binds them. From feature level 20 on.
     Shown { change: Box<tiebeam_proto::record::Change> },
+    /// Requests an approval of a saved plan, or rejects it. From feature level 22 on.
+    MarkPlan { plan: String, mark: crate::saved_plans::PlanMark },
     /// Writes an approver's name on a saved plan. From feature level 21 on.
     Approve { plan: String, by: String },
 }

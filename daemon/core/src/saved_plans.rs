@@ -6,6 +6,7 @@
 
 use crate::config::path::ConfigPath;
 use crate::config::sections::DEFINITIONS;
+use crate::config::validation::Violation;
 use crate::job::live::{Job, parse_job_id};
 use crate::raft_proposal::JobSubmission;
 use crate::replicated_state::State;
@@ -20,6 +21,10 @@ use tiebeam_proto::{ErrorCode, RpcError, canonical};
 
 /// A plan can be applied for 24 hours.
 pub const LIFETIME_US: u64 = crate::device_action_state::DAY_US;
+/// A request for an approval can lengthen that to a week.
+pub const REQUEST_LIFETIME_US: u64 = 7 * LIFETIME_US;
+/// An ended request stays this long, so that people can still ask what became of it.
+const REMEMBERED_US: u64 = 30 * LIFETIME_US;
 /// A user has this many plans at most. The oldest one is dropped first.
 pub const PLANS_PER_USER_MAX: usize = 1_000;
 
@@ -41,6 +46,39 @@ pub struct SavedDryRunPlan {
     /// From feature level 21 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub approved_by: Option<String>,
+    /// Whether its user has asked for an approval. From feature level 22 on, as are the next two.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_requested: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rejection: Option<Rejection>,
+    /// Only a plan that is requested, approved or rejected has its id here.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rejection {
+    pub by: String,
+    pub reason: Option<String>,
+}
+
+impl std::fmt::Display for Rejection {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(out, "was rejected by {}", self.by)?;
+        self.reason.iter().try_for_each(|reason| write!(out, ": {reason}"))
+    }
+}
+
+/// What a job writes on an open plan.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PlanMark {
+    Approval(String),
+    /// The plan lasts at least this long from now, unless it is approved already.
+    Request {
+        lasts_us: u64,
+    },
+    Rejection(Rejection),
 }
 
 /// The plan that a submission applies.
@@ -195,24 +233,66 @@ impl State {
             let text = format!("the plan {id} was already used by job {job}");
             return Err(RpcError::new(ErrorCode::Conflict, text).field("plan").hint("plan again"));
         }
+        if let Some(rejection) = &saved.rejection {
+            let text = format!("the plan {id} {rejection}");
+            return Err(RpcError::new(ErrorCode::Conflict, text).field("plan").hint("plan again"));
+        }
         if controls.call_digest.as_ref() != Some(&saved.call_digest) {
             return Err(plan_mismatch_error(id, "other parameters or another `confirm_within_s`"));
         }
         Ok(())
     }
 
-    /// The plan with this id, if it is neither used nor expired.
-    pub fn open_plan(&self, id: &str) -> Option<&SavedDryRunPlan> {
-        let plan = self.plans.get(&parse_job_id(id)?.1)?;
-        (plan.used_by.is_none() && self.is_saved_plan_unexpired(plan)).then_some(plan)
+    pub fn saved_plan(&self, id: &str) -> Option<&SavedDryRunPlan> {
+        self.plans.get(&parse_job_id(id)?.1)
     }
 
-    /// The first approver stays on the plan.
-    pub(crate) fn approve_plan(&mut self, id: &str, user: &str) {
-        if let Some(plan) = parse_job_id(id).and_then(|(_, sequence)| self.plans.get_mut(&sequence))
-        {
-            plan.approved_by.get_or_insert_with(|| user.to_owned());
+    pub fn is_plan_open(&self, plan: &SavedDryRunPlan) -> bool {
+        plan.used_by.is_none() && plan.rejection.is_none() && self.is_saved_plan_unexpired(plan)
+    }
+
+    /// The plan with this id, unless it is used, rejected or expired.
+    pub fn open_plan(&self, id: &str) -> Option<&SavedDryRunPlan> {
+        self.saved_plan(id).filter(|plan| self.is_plan_open(plan))
+    }
+
+    pub(crate) fn stage_plan_mark(
+        &self,
+        id: &str,
+        mark: PlanMark,
+    ) -> Result<Option<(String, PlanMark)>, Violation> {
+        let why = match self.saved_plan(id) {
+            Some(plan) if self.is_plan_open(plan) => return Ok(Some((id.to_owned(), mark))),
+            Some(SavedDryRunPlan { rejection: Some(it), .. }) => it.to_string(),
+            _ => "is used or expired".to_owned(),
+        };
+        Err(Violation { at: id.to_owned(), why })
+    }
+
+    pub(crate) fn mark_plan(&mut self, id: &str, mark: &PlanMark) {
+        let Some((_, sequence)) = parse_job_id(id) else { return };
+        let Some(mut plan) = self.plans.get(&sequence).cloned() else { return };
+        match mark {
+            // The first approver stays on the plan.
+            PlanMark::Approval(user) => plan.approved_by = plan.approved_by.or(Some(user.clone())),
+            PlanMark::Rejection(rejection) => plan.rejection = Some(rejection.clone()),
+            PlanMark::Request { lasts_us } => {
+                let end_us = self.clock_us.saturating_add(*lasts_us);
+                if plan.approved_by.is_none() && end_us > plan.expires_us {
+                    (plan.expires_us, plan.until) = (end_us, self.wall_clock_expiry(*lasts_us));
+                }
+                plan.is_requested = true;
+            }
         }
+        if self.feature_level >= crate::feature_level::QUEUES {
+            plan.id = Some(id.to_owned());
+        }
+        self.plans.insert(sequence, plan);
+    }
+
+    fn is_plan_kept(&self, plan: &SavedDryRunPlan) -> bool {
+        self.is_saved_plan_unexpired(plan)
+            || plan.id.is_some() && self.clock_us < plan.expires_us.saturating_add(REMEMBERED_US)
     }
 
     fn is_saved_plan_unexpired(&self, plan: &SavedDryRunPlan) -> bool {
@@ -236,8 +316,11 @@ impl State {
     pub(crate) fn save_dry_run_plan(&mut self, job: &mut Job, call_digest: String) {
         let user = job.record.user.clone();
         let own = self.plans.iter().rev().filter(|(_, plan)| plan.user == user);
-        let surplus = own.skip(PLANS_PER_USER_MAX - 1);
-        let expired = self.plans.iter().filter(|(_, plan)| !self.is_saved_plan_unexpired(plan));
+        // The dry runs of a pipeline must not push out a request.
+        let mut own = Vec::from_iter(own);
+        own.sort_by_key(|(_, plan)| plan.id.is_none() || !self.is_plan_open(plan));
+        let surplus = own.into_iter().skip(PLANS_PER_USER_MAX - 1);
+        let expired = self.plans.iter().filter(|(_, plan)| !self.is_plan_kept(plan));
         for sequence in Vec::from_iter(surplus.chain(expired).map(|(sequence, _)| *sequence)) {
             self.plans.remove(&sequence);
         }
@@ -248,6 +331,9 @@ impl State {
             until: self.wall_clock_expiry(LIFETIME_US),
             used_by: None,
             approved_by: None,
+            is_requested: false,
+            rejection: None,
+            id: None,
         };
         self.plans.insert(job.sequence, plan);
         job.set_result_plan_field("plan", json!(job.record.job));

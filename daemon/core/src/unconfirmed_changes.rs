@@ -158,6 +158,7 @@ pub fn find_irreversible_effect(
         PlannedStateWrite::LockRelease { .. }
         | PlannedStateWrite::DropRetractions { .. }
         | PlannedStateWrite::Approve { .. }
+        | PlannedStateWrite::MarkPlan { .. }
         | PlannedStateWrite::CancelTokenJobs { .. }
         | PlannedStateWrite::ClockAccept { .. }
         | PlannedStateWrite::ResolveUnconfirmed { .. } => Some("this job"),

@@ -10,6 +10,9 @@ use tiebeam_core::{State, bucket_files, feature_level};
 /// Every public job, sorted by name.
 pub static JOBS: &[&Job] = &[
     &crate::jobs::approval_grant::JOB,
+    &crate::jobs::approval_requests::LIST,
+    &crate::jobs::approval_requests::REJECT_JOB,
+    &crate::jobs::approval_requests::REQUEST_JOB,
     &crate::files::bucket_jobs::ADD,
     &crate::files::bucket_jobs::DELETE,
     &crate::files::bucket_jobs::MODIFY,

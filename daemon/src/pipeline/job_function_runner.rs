@@ -27,11 +27,13 @@ pub async fn run_job_function(
     tiebeamd_host::crash_point(&format!("plan.{}", job.declaration.name));
     let JobExecutionIdentity { has_api_token, is_unrecorded, .. } = facts;
     let admission_warning = facts.admission_warning.clone();
+    let reason = facts.reason.as_deref().map(Arc::from);
     let mut environment = DaemonJobEnvironment::new(engine.clone(), facts);
     environment.is_dry_run = dry_run;
     let mut run = Run::new(user.to_owned(), params.clone(), state, Arc::new(environment));
     run.has_api_token = has_api_token;
     run.is_unrecorded = is_unrecorded;
+    run.reason = reason;
     admission_warning.into_iter().for_each(|warning| run.warn(warning));
     for warning in
         tiebeam_core::job::call_validation::non_string_value_warnings(&job.declaration, params)

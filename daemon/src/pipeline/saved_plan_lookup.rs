@@ -34,6 +34,7 @@ pub(super) fn resolve_saved_plan(
     let record = saved_plan_records::find_plan(&environment, &id)
         .filter(|record| engine.job_visibility_for_user(user).owns_job(&record.user, &record.job))
         .ok_or_else(|| unknown_plan_error(&id))?;
+    kwargs.reason = kwargs.reason.take().or_else(|| record.reason.clone());
     if !saved_plan_records::is_firmware_plan(&record) {
         let plan = complete_call_from_saved_plan(declaration, kwargs, &record)?;
         keep_stored_number_types(&engine.applied.state(), &record, &mut kwargs.params);

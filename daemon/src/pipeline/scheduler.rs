@@ -188,12 +188,10 @@ async fn run_job_function_to_plan(
     drop(latest);
     let (give_up, given_up) = watch::channel(false);
     let nonce = job.record.nonce.clone().unwrap_or_else(|| fresh_nonce(engine));
+    let id = job.record.job.to_string();
     let facts = JobExecutionIdentity {
-        live: Some(RunningJobHandle {
-            sequence: job.sequence,
-            id: job.record.job.to_string(),
-            given_up,
-        }),
+        live: Some(RunningJobHandle { sequence: job.sequence, id, given_up }),
+        reason: job.record.reason.clone(),
         ..JobExecutionIdentity::new(nonce, &job.record.request)
     };
     let dry_run = job.record.mode == tiebeam_proto::record::Mode::DryRun;

@@ -443,7 +443,8 @@ async fn run_single_entry_job(
         let plan = match attempts.replans_exhausted_result(state.revision) {
             Some(ended) => ended,
             None => {
-                let facts = JobExecutionIdentity::new(call.nonce.clone(), &call.request);
+                let mut facts = JobExecutionIdentity::new(call.nonce.clone(), &call.request);
+                facts.reason.clone_from(&call.kwargs.reason);
                 let view = state.clone();
                 let dry_run = call.kwargs.dry_run;
                 job_function_runner::run_job_function(

@@ -14,6 +14,7 @@ use crate::node_anomaly_notices::NodeClockSkewStatus;
 use crate::raft_proposal::{ConfigReadSetEntry, PlannedStateWrite};
 use crate::replicated_state::{State, UserPasswordCredential};
 use crate::rollouts::Retraction;
+use crate::saved_plans::PlanMark;
 use crate::{config, feature_level};
 use imbl::OrdMap;
 use std::collections::BTreeSet;
@@ -34,8 +35,7 @@ pub(crate) struct StagedStateChanges {
     pub accounts: AccountDiff,
     /// The id of the job whose unconfirmed change is confirmed or reverted.
     pub resolved: Option<String>,
-    /// A plan's id, and its approver.
-    pub approval: Option<[String; 2]>,
+    pub plan_mark: Option<(String, PlanMark)>,
     pub file_change: Option<BucketFileChange>,
     pub retractions: OrdMap<String, Vec<Retraction>>,
 }
@@ -96,7 +96,7 @@ impl State {
             api_tokens: self.api_tokens.clone(),
             accounts: AccountDiff::default(),
             resolved: None,
-            approval: None,
+            plan_mark: None,
             file_change: None,
             retractions: self.retractions.clone(),
         }
@@ -163,10 +163,8 @@ impl State {
             }
             PlannedStateWrite::Remove { path } => {
                 let at = parsed(path)?;
-                pending.config = pending
-                    .config
-                    .without_path(&at, revision)
-                    .map_err(|error| refused(path, error.to_string()))?;
+                let rest = pending.config.without_path(&at, revision);
+                pending.config = rest.map_err(|error| refused(path, error.to_string()))?;
                 touched.insert(at);
             }
             PlannedStateWrite::Credential { user, hash, one_time } => {
@@ -200,8 +198,10 @@ impl State {
             PlannedStateWrite::ApiTokenRevoke { id } => drop(pending.api_tokens.remove(&**id)),
             PlannedStateWrite::ResolveUnconfirmed { job } => pending.resolved = Some(job.clone()),
             PlannedStateWrite::Approve { plan, by } => {
-                self.open_plan(plan).ok_or_else(|| refused(plan, "is used or expired".into()))?;
-                pending.approval = Some([plan.clone(), by.clone()]);
+                pending.plan_mark = self.stage_plan_mark(plan, PlanMark::Approval(by.clone()))?;
+            }
+            PlannedStateWrite::MarkPlan { plan, mark } => {
+                pending.plan_mark = self.stage_plan_mark(plan, mark.clone())?;
             }
             PlannedStateWrite::File { change } => self.stage_bucket_file_change(change, pending)?,
             PlannedStateWrite::Retract { template, retraction } => {
@@ -281,8 +281,8 @@ impl State {
         if let Some((_, sequence)) = pending.resolved.as_deref().and_then(parse_job_id) {
             self.unconfirmed.remove(&sequence);
         }
-        if let Some([plan, user]) = &pending.approval {
-            self.approve_plan(plan, user);
+        if let Some((plan, mark)) = &pending.plan_mark {
+            self.mark_plan(plan, mark);
         }
         self.credentials = pending.credentials.clone();
         self.join_tokens = pending.join_tokens.clone();

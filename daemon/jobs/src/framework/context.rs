@@ -31,6 +31,8 @@ pub struct Run {
     pub has_api_token: bool,
     /// Whether this is a dry run that leaves no record.
     pub is_unrecorded: bool,
+    /// The reason that the call has given.
+    pub reason: Option<Arc<str>>,
 }
 
 struct Shared {
@@ -57,6 +59,7 @@ impl Run {
         Run {
             has_api_token: false,
             is_unrecorded: false,
+            reason: None,
             shared: Arc::new(Shared {
                 caller,
                 params,

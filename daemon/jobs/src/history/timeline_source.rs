@@ -3,6 +3,7 @@
 
 use super::reader::{ConfigChangeQuery, JobHistoryReader};
 use super::{live_condition, live_job_summary, live_state};
+use crate::shared::plan_state;
 use crate::{JobError, Run};
 use serde_json::Value;
 use std::sync::Arc;
@@ -191,6 +192,16 @@ impl TimelineLiveStateSource for JobHistoryTimelineSource<'_> {
 
     fn describe_state(&self, subject: &Subject) -> Vec<String> {
         match subject.kind.name {
+            "job"
+                if self
+                    .run
+                    .history()
+                    .job_record(&subject.name)
+                    .is_some_and(|it| plan_state::is_plan(&it)) =>
+            {
+                let id = &subject.name;
+                vec![format!("The plan {id} {}.", plan_state::describe(&self.state, id).1)]
+            }
             "template" => Vec::from_iter(live_state::template(self.run, subject)),
             _ => self.observed.get(&subject.to_string()).cloned().unwrap_or_default(),
         }

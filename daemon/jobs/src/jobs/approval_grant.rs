@@ -2,9 +2,10 @@
 
 use crate::framework::params::params;
 use crate::shared::approvals::{self, GRANT};
-use crate::shared::saved_plan_records;
+use crate::shared::{plan_state, saved_plan_records};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
+use std::sync::Arc;
 use tiebeam_core::access::api_tokens;
 use tiebeam_core::access::user_name_reuse::Visibility;
 use tiebeam_core::config::path::path;
@@ -49,10 +50,29 @@ fn unknown_plan(id: &str) -> RpcError {
         .hint("a plan lasts 24 hours, or until it is applied; an approver is in exaadm or auditor")
 }
 
-fn find_plan<'a>(state: &'a State, user: &str, id: &str) -> Result<&'a SavedDryRunPlan, RpcError> {
+pub(super) fn find_plan<'a>(
+    state: &'a State,
+    user: &str,
+    id: &str,
+) -> Result<&'a SavedDryRunPlan, RpcError> {
     let is_visible =
         |plan: &&SavedDryRunPlan| Visibility::new(state, user, 0).can_see_job(&plan.user, id);
-    state.open_plan(id).filter(is_visible).ok_or_else(|| unknown_plan(id))
+    let plan = state.saved_plan(id).filter(is_visible).ok_or_else(|| unknown_plan(id))?;
+    match state.is_plan_open(plan) {
+        true => Ok(plan),
+        false if *plan.user == *user => {
+            Err(unknown_plan(id).hint(format!("see `tiebeam show {id}`")))
+        }
+        false => Err(unknown_plan(id).hint(format!("it {}", plan_state::describe(state, id).1))),
+    }
+}
+
+/// State knows a plan only by its number, and not by its whole id or by its user's account.
+pub(super) fn find_record(run: &Run, id: &str) -> Result<Arc<JobRecord>, RpcError> {
+    let record = run.history().job_record(id).filter(|record| *record.job == *id);
+    record
+        .filter(|it| run.caller_job_visibility().can_see_job(&it.user, id))
+        .ok_or_else(|| unknown_plan(id))
 }
 
 /// Why the caller may not be the second person.
@@ -93,8 +113,7 @@ fn approval_grant(run: &Run) -> Result<Value, JobError> {
     run.depend_on(&path(&["users", run.caller()]));
     run.depend_on(&path(&["settings", approvals::SECTION]));
     let plan = find_plan(&state, run.caller(), id)?;
-    let record = run.history().job_record(id).filter(|record| *record.job == *id);
-    if let Some(why) = objection(run, &*record.ok_or_else(|| unknown_plan(id))?) {
+    if let Some(why) = objection(run, &*find_record(run, id)?) {
         return Err(JobError::Declined(why));
     }
     run.add_state_write(PlannedStateWrite::Approve { plan: id.into(), by: run.caller().into() });

@@ -1,8 +1,8 @@
 //! The two-person rule: which calls need an approved plan. Each call does unless it is listed here,
 //! so a new job is covered by default.
 
-use super::change_paths;
 use super::saved_plan_records::{FIRMWARE_UPDATE, applies_firmware_plan};
+use super::{change_paths, plan_state};
 use serde_json::Value;
 use tiebeam_core::config::general_settings::Setting;
 use tiebeam_core::job::call_validation::CallOptions;
@@ -13,6 +13,8 @@ use tiebeam_proto::time::Time;
 use tiebeam_proto::{ErrorCode, Kind, RpcError};
 
 pub const GRANT: &str = "approval_grant";
+pub const REQUEST: &str = "approval_request";
+pub const REJECT: &str = "approval_reject";
 pub(crate) const SECTION: &str = "approvals";
 /// The jobs of the other groups can make an approver, or change the rule.
 const FREE_GROUPS: [&str; 6] = ["database", "devices", "files", "firmware", "nodes", "storage"];
@@ -41,7 +43,8 @@ fn is_free(config: &ConfigTree, job: &Declaration, user: &str, params: &Params) 
     };
     match job.name {
         _ if job.kind == Kind::Read => true,
-        GRANT | "token_revoke" | "permit_revoke" | "config_confirm" | "config_revert" => true,
+        GRANT | REQUEST | REJECT => true,
+        "token_revoke" | "permit_revoke" | "config_confirm" | "config_revert" => true,
         "user_passwd" | "token_create" => text("username").is_none_or(|name| name == user),
         FIRMWARE_UPDATE if !applies_firmware_plan(params) => true,
         "config_set" | "config_merge" | "config_delete" => {
@@ -72,7 +75,9 @@ pub fn check_call(
         return Ok(());
     }
     let hint = match options.plan.as_deref().map(|id| (id, state.open_plan(id))) {
-        Some((id, None)) => format!("the plan {id} is used or has expired; plan again"),
+        Some((id, None)) => {
+            format!("the plan {id} {}; plan again", plan_state::describe(state, id).1)
+        }
         Some((id, Some(plan))) if plan.approved_by.is_none() => {
             format!("ask an approver to run `tiebeam approve {id}`, and then apply that plan")
         }
@@ -91,7 +96,7 @@ pub fn check_call(
             )
         }
         None if ["template_set", "plugin_add"].contains(&job.name) => {
-            "run it with --dry-run, and give the plan's id to an approver".to_owned()
+            "run it with --dry-run, which says how to ask for one".to_owned()
         }
         None if job.name == "file_put" => {
             "an upload cannot name a plan: add file_put to the setting `approvals.free_jobs`"
@@ -103,13 +108,10 @@ pub fn check_call(
                 "run `tiebeam plan {FIRMWARE_UPDATE} plan: {id}`, and give its id to an approver"
             )
         }
-        None => format!(
-            "run it with `tiebeam plan {}`, and give the plan's id to an approver",
-            job.name
-        ),
+        None => format!("run it with `tiebeam plan {}`, which asks for one", job.name),
     };
     let text = format!("this needs an approval by the group {group}");
-    Err(RpcError::new(ErrorCode::Forbidden, text).hint(hint))
+    Err(RpcError::new(ErrorCode::Forbidden, text).field("plan").hint(hint))
 }
 
 /// Checks the new value of one of the rule's settings against the cluster.

@@ -8,6 +8,7 @@ use tiebeam_core::public_url::WebConsolePublicUrl;
 use tiebeam_devices::check::sanitize_line;
 use tiebeam_history::cause::{Cause, Trigger};
 use tiebeam_jobs::shared::affected_resources::{AffectedResources, is_firmware_plan};
+use tiebeam_jobs::shared::approvals;
 use tiebeam_proto::Outcome;
 use tiebeam_proto::checkpoint::SignedCheckpoint;
 use tiebeam_proto::record::JobRecord;
@@ -42,7 +43,10 @@ impl Notification {
         // message id includes the cluster's incarnation number, which rises with each restore.
         let incarnation = engine.applied.state().cluster.incarnation;
         let id = if incarnation > 1 { format!("{incarnation}-{id}") } else { id };
-        let page = data["job"].as_str().map_or("history".to_owned(), |job| format!("jobs/{job}"));
+        let page = data["plan"]["id"]
+            .as_str()
+            .or(data["job"].as_str())
+            .map_or("history".to_owned(), |job| format!("jobs/{job}"));
         let base = match WebConsolePublicUrl::from_config(&engine.applied.state().config) {
             Some(public) => public.base,
             None => format!("https://{}", engine.settings.load().advertised_address()),
@@ -120,6 +124,7 @@ impl Notification {
         for (key, text) in [("cause", describe_cause(engine, &cause)), ("token", cause.token)] {
             text.into_iter().for_each(|text| data[key] = json!(text));
         }
+        add_approval(engine, record, &mut data);
         let outcome = record.outcome.map_or("", Outcome::name);
         let ending = if is_firmware_plan(record) { "planned" } else { outcome };
         let title_end = format!("by {}: {ending}", record.user);
@@ -171,8 +176,14 @@ impl Notification {
     /// The human-readable text of the notification, with `quote` applied to each detail that a user
     /// or a program wrote.
     pub fn text_with_quoted_details(&self, quote: impl Fn(String) -> String) -> String {
-        let details =
-            [("", "error"), ("", "text"), ("Reason: ", "reason"), ("Cause: ", "cause")].into_iter();
+        let details = [
+            ("", "error"),
+            ("", "text"),
+            ("Reason: ", "reason"),
+            ("Cause: ", "cause"),
+            ("", "approval"),
+        ]
+        .into_iter();
         let details = details.filter_map(|(label, key)| {
             Some(format!("\n{label}{}", quote(sanitize_line(self.data[key].as_str()?))))
         });
@@ -202,6 +213,32 @@ impl Notification {
             }
         }
         join_values(&self.data)
+    }
+}
+
+/// Names the plan of a request or a decision, and the second person of a change. The plan's
+/// parameters and diff stay behind the link, which needs a login.
+fn add_approval(engine: &Engine, record: &JobRecord, data: &mut Value) {
+    let result = &record.result;
+    if let Some(plan) = &result.result_plan
+        && let Some((id, by)) = plan["plan"].as_str().zip(plan["approved_by"].as_str())
+    {
+        data["approved_by"] = json!(by);
+        data["approval"] = json!(format!("{by} has approved it as plan {id}"));
+    }
+    let deed = match &*record.name {
+        approvals::REQUEST => "asks for an approval of",
+        approvals::GRANT => "has approved",
+        approvals::REJECT => "has rejected",
+        _ => return,
+    };
+    let output = result.result_output.as_ref().filter(|_| record.outcome == Some(Outcome::Ok));
+    if let Some((plan, _)) = output.and_then(|it| engine.job_record(it["plan"].as_str()?).ok()?) {
+        let JobRecord { job, user, name, reason, .. } = &*plan;
+        let why = reason.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+        data["plan"] = json!({"id": job, "user": user, "name": name, "reason": reason});
+        data["approval"] =
+            json!(format!("{} {deed} plan {job}, {name} by {user}{why}", record.user));
     }
 }
 

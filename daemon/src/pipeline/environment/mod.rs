@@ -36,6 +36,7 @@ pub struct JobExecutionIdentity {
     pub has_api_token: bool,
     pub is_unrecorded: bool,
     pub admission_warning: Option<String>,
+    pub reason: Option<String>,
     /// A random value of this job. The job's record shows each secret as a salted hash, and the
     /// salts are derived from this value.
     pub nonce: String,
@@ -57,6 +58,7 @@ impl JobExecutionIdentity {
             has_api_token,
             is_unrecorded: false,
             admission_warning,
+            reason: None,
             nonce,
             live: None,
         }

@@ -30,7 +30,10 @@ pub(super) fn build(
     let worked = last_success(question, &job)?;
     let mut answer = Answer::new(question);
     let deed = capitalise(&job.sentence(&question.names, ""));
+    let cluster = question.source.live_cluster().filter(|_| question.until.is_none());
+    let of_plan = cluster.map(|it| it.describe_state(subject).concat()).unwrap_or_default();
     answer.say(match &worked {
+        _ if !of_plan.is_empty() => format!("{of_plan} {deed}"),
         Some(it) => {
             let id = it.job.as_deref().unwrap_or_default();
             format!("{deed} It worked last at {} (job {id}).", it.at())
