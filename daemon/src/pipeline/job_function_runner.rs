@@ -25,7 +25,7 @@ pub async fn run_job_function(
 ) -> JobFunctionResult {
     #[cfg(feature = "crash-points")]
     tiebeamd_host::crash_point(&format!("plan.{}", job.declaration.name));
-    let JobExecutionIdentity { has_api_token, is_unrecorded, .. } = facts;
+    let JobExecutionIdentity { has_api_token, is_unrecorded, exemption, .. } = facts;
     let admission_warning = facts.admission_warning.clone();
     let reason = facts.reason.as_deref().map(Arc::from);
     let mut environment = DaemonJobEnvironment::new(engine.clone(), facts);
@@ -34,6 +34,7 @@ pub async fn run_job_function(
     run.has_api_token = has_api_token;
     run.is_unrecorded = is_unrecorded;
     run.reason = reason;
+    run.exemption = exemption;
     admission_warning.into_iter().for_each(|warning| run.warn(warning));
     for warning in
         tiebeam_core::job::call_validation::non_string_value_warnings(&job.declaration, params)

@@ -3,6 +3,7 @@
 //! runs the commands on every node.
 
 pub mod admission_limits;
+pub mod approval;
 mod base_revision_check;
 mod call_locks;
 pub(crate) mod child_job;

@@ -6,7 +6,7 @@
 //! [`tiebeam_executor::job_call_admission`] makes these decisions. After the checks, the work runs
 //! in its own task, so a client that disconnects does not interrupt it.
 
-use super::{admission_limits, call_locks, job_function_runner, saved_plan_lookup};
+use super::{admission_limits, approval, call_locks, job_function_runner, saved_plan_lookup};
 use crate::auth::AccessDetails;
 use crate::engine::Engine;
 use crate::engine::config_read_permission::denial;
@@ -33,7 +33,7 @@ use tiebeam_proto::nearest::nearest;
 use tiebeam_proto::record::{JobRecord, RequestFacts};
 use tiebeam_proto::{ErrorCode, RpcError, canonical, report};
 use tiebeamd_front::bucket_request_types::FILES_PROTOCOL;
-use tiebeamd_front::service_trait::{AuthMethod, LoginSourceAddress, RpcCallContext};
+use tiebeamd_front::service_trait::{LoginSourceAddress, RpcCallContext};
 
 /// A call that passed admission, with its job definition.
 pub(super) struct AdmittedJobSubmission {
@@ -73,40 +73,14 @@ pub async fn start_job_by_name(
     let admitted = find_job_definition(engine, name).and_then(|job| {
         let is_upload = name == "file_put" && call.facts.protocol == FILES_PROTOCOL;
         let job = if is_upload { &tiebeam_jobs::FILE_UPLOAD } else { job };
-        let admitted = admit_client_call(engine, call, job, kwargs)?;
-        check_approval(engine, call, &admitted.call).map(|()| admitted)
+        let mut admitted = admit_client_call(engine, call, job, kwargs)?;
+        approval::check(engine, call, &mut admitted.call).map(|()| admitted)
     });
     let started = match admitted {
         Ok(admitted) => start_admitted_job(engine, admitted).await,
         Err(error) => Err(error),
     };
     started.map_err(|error| RpcError { request_id: error.request_id.clone().or(key), ..error })
-}
-
-fn check_approval(
-    engine: &Engine,
-    context: &RpcCallContext,
-    call: &job_call_admission::AdmittedJobCall,
-) -> Result<(), RpcError> {
-    let state = engine.applied.state();
-    let job = (call.declaration, &call.params);
-    let Err(refusal) = approvals::check_call(&state, job, &call.kwargs, &call.user, call.submitted)
-    else {
-        return Ok(());
-    };
-    let is_local =
-        context.caller.as_ref().is_some_and(|it| matches!(it.via, AuthMethod::Unix { .. }));
-    // The retry of a call that has become a job starts nothing.
-    if is_local && call.user == "root" || call.existing_job_id(&state).is_some() {
-        return Ok(());
-    }
-    let path = call.params.get("path").filter(|_| call.declaration.plugin.is_none());
-    JobCallOrigin::from_call(context)?.audit_denial(
-        engine,
-        call.declaration.name,
-        path.and_then(Value::as_str),
-    );
-    Err(refusal)
 }
 
 /// Starts a job that is not in the catalogue that clients see. It needs no approval.
@@ -165,7 +139,9 @@ pub async fn start_child(
         facts: Arc::new(facts),
         child_options: child_options.clone(),
     };
-    start_admitted_job(engine, admit_job_call(engine, &submitter, job, kwargs)?).await
+    let mut admitted = admit_job_call(engine, &submitter, job, kwargs)?;
+    approval::inherit(parent, &mut admitted.call);
+    start_admitted_job(engine, admitted).await
 }
 
 /// Starts a job for one of the daemon's background controllers. The job runs as root, because root
@@ -261,7 +237,7 @@ impl JobCallOrigin {
         origin
     }
 
-    fn audit_denial(&self, engine: &Engine, job: &str, path: Option<&str>) {
+    pub(super) fn audit_denial(&self, engine: &Engine, job: &str, path: Option<&str>) {
         let token = Cause::read(&self.facts.headers).token;
         let details = AccessDetails { token: token.as_deref(), path };
         engine.auth.audit_denial(&self.user, &self.source, job, details);

@@ -17,6 +17,7 @@ fn issue_command(permit: &Permit, now: Time) -> String {
         ("devices", list(&permit.devices)),
         ("paths", list(&permit.paths)),
         ("reveal", permit.reveal.then(|| "true".to_owned())),
+        ("free", permit.free.then(|| "true".to_owned())),
         ("bytes_max", permit.bytes_max.map(|bytes| bytes.to_string())),
         ("uses", permit.uses.map(|uses| uses.to_string())),
         ("ttl_s", permit.until.map(|until| ((until.0 - now.0) / 1_000_000).max(1).to_string())),

@@ -10,6 +10,43 @@ use tiebeam_proto::time::Time;
 const TRIGGER: &str = "tiebeam-trigger";
 const MISSED: &str = "tiebeam-missed";
 const USES: &str = "tiebeam-uses";
+const EXEMPT: &str = "tiebeam-exempt";
+
+/// Why a job has run under the two-person rule without an approval.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Exemption {
+    /// A permit with `free: true`. The job has no other right.
+    Permit(u64),
+    /// Root on a node's socket.
+    Root,
+    /// The setting `approvals.free_jobs`.
+    FreeJob,
+}
+
+impl Exemption {
+    pub fn read(headers: &BTreeMap<String, String>) -> Option<Exemption> {
+        let text = headers.get(EXEMPT)?;
+        let permit = text.strip_prefix("permit ").and_then(|id| id.parse().ok());
+        let mut others = [Exemption::Root, Exemption::FreeJob].into_iter();
+        permit.map(Exemption::Permit).or(others.find(|it| it.to_string() == *text))
+    }
+
+    pub fn write(self, headers: &mut BTreeMap<String, String>) {
+        headers.insert(EXEMPT.to_owned(), self.to_string());
+    }
+}
+
+/// Records store these words.
+impl fmt::Display for Exemption {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Exemption::Permit(id) => write!(out, "permit {id}"),
+            Exemption::Root => out.write_str("root on a node"),
+            Exemption::FreeJob => out.write_str("approvals.free_jobs"),
+        }
+    }
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -37,6 +74,7 @@ pub struct Cause {
     pub uses: BTreeMap<String, String>,
     /// The name of the caller's API token.
     pub token: Option<String>,
+    pub exemption: Option<Exemption>,
 }
 
 impl Trigger {
@@ -101,13 +139,14 @@ impl Cause {
         let token = header("authorization").split_once(" (token ");
         Cause {
             triggers: header(TRIGGER).split(", ").filter_map(Trigger::parse).collect(),
+            exemption: Exemption::read(headers),
             missed: Missed::parse(header(MISSED)),
             uses: serde_json::from_str(header(USES)).unwrap_or_default(),
             token: token.and_then(|(_, name)| name.strip_suffix(')')).map(str::to_owned),
         }
     }
 
-    /// Leaves out the token, which the login has written.
+    /// Leaves out the token and the exemption, which the login and the admission write.
     pub fn write(&self, headers: &mut BTreeMap<String, String>) {
         if !self.triggers.is_empty() {
             let texts = Vec::from_iter(self.triggers.iter().map(Trigger::to_string));

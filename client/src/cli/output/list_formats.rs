@@ -13,6 +13,7 @@ const LEADING: [&str; 10] =
 const RECORD_LEADING: [&str; 6] = ["path", "device", "job", "name", "time", "revision"];
 /// Columns that released versions lack. They come last, so that the others keep their places.
 const TRAILING: [&str; 1] = ["may_still_run"];
+const PERMIT_TRAILING: [&str; 1] = ["free"];
 /// The same for the rows of child jobs. The result of one device has always had the last two.
 const CHILD_TRAILING: [&str; 3] = ["may_still_run", "attempts", "output"];
 /// The maximum length of a table cell if the user has not chosen a format with `--output`. A result
@@ -104,7 +105,13 @@ impl TabularOutput {
         let mut columns = Vec::from_iter(keys.into_iter().cloned());
         let has_children =
             rows.iter().any(|row| row["job"].is_string() && row["result"].is_string());
-        let trailing: &[&str] = if has_children { &CHILD_TRAILING } else { &TRAILING };
+        let trailing: &[&str] = if has_children {
+            &CHILD_TRAILING
+        } else if columns.iter().any(|it| it == "permit") {
+            &PERMIT_TRAILING
+        } else {
+            &TRAILING
+        };
         columns.sort_by_key(|key| {
             let place = |names: &[&str]| names.iter().position(|name| name == key);
             (place(trailing), place(leading).unwrap_or(leading.len()))

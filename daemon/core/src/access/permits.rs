@@ -33,6 +33,9 @@ pub struct Permit {
     /// Whether the holder may read the secrets at those paths.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub reveal: bool,
+    /// Whether the calls that it covers need no approval. From feature level 22 on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub free: bool,
     /// The user who issued the permit.
     pub by: String,
     /// The permit's expiry in microseconds of cluster time, the monotonic clock that the raft log

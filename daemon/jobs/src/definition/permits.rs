@@ -27,6 +27,9 @@ fn entry(permit: &Permit) -> (String, Value) {
     if permit.reveal {
         fields["reveal"] = json!(true);
     }
+    if permit.free {
+        fields["free"] = json!(true);
+    }
     if let Some(bytes) = permit.bytes_max {
         fields["bytes_max"] = json!(bytes);
     }

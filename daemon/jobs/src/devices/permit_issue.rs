@@ -39,6 +39,8 @@ params! { struct Args<'a> {
     uses: Option<u64> = optional(Int).with_range(1, 1_000_000);
     /// the size to which the holder may grow all `paths` together (default: no limit)
     bytes_max: Option<u64> = optional(Int).with_minimum(1);
+    /// the calls that it covers need no approval (default: false)
+    free: bool = optional(Bool);
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -124,8 +126,12 @@ fn parse_permit(state: &State, caller: Caller<'_>, params: &Params) -> Result<Pe
         expires_us: args.ttl_s.map(|seconds| seconds * 1_000_000),
         uses: args.uses,
         bytes_max: args.bytes_max,
+        free: args.free,
         ..Permit::default()
     };
+    if permit.free && state.feature_level < feature_level::QUEUES {
+        return Err(RpcError::not_in_this_version("free"));
+    }
     if state.config.get_by_segments(&permit.holder_config_path()).is_none() {
         return Err(RpcError::invalid("to", "name a user, or group:g; see user_list, group_list"));
     }
@@ -188,6 +194,9 @@ async fn permit_issue(run: Run) -> Result<Value, JobError> {
     permit.until =
         permit.expires_us.map(|us| Time(run.clock().now().0.saturating_add_unsigned(us)));
     permit.created = (state.feature_level >= feature_level::SITE_SAFETY).then(|| run.clock().now());
+    if permit.free {
+        run.warn(crate::shared::free_permits::describe(&permit));
+    }
     let id = state.permits.last + 1;
     let output = permit_to_json((&id, &permit));
     run.add_state_write(PlannedStateWrite::Permit { id, permit: Box::new(permit) });

@@ -24,7 +24,7 @@ pub(crate) static JOB: Job = Job {
 
 /// Formats a permit for a job's result.
 pub(crate) fn permit_to_json(
-    (id, Permit { to, may, devices, paths, reveal, by, until, uses, bytes_max, .. }): (
+    (id, Permit { to, may, devices, paths, reveal, by, until, uses, bytes_max, free, .. }): (
         &u64,
         &Permit,
     ),
@@ -36,6 +36,9 @@ pub(crate) fn permit_to_json(
     if !paths.is_empty() {
         permit["paths"] = json!(paths);
         permit["reveal"] = json!(reveal);
+    }
+    if *free {
+        permit["free"] = json!(true);
     }
     if let Some(bytes) = bytes_max {
         permit["bytes_max"] = json!(bytes);

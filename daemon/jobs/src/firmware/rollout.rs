@@ -105,14 +105,14 @@ type FirmwareResultsByMachine = BTreeMap<String, MachineFirmwareUpdateResult>;
 /// The ids of the caller's permits (delegated rights) that cover an update of all these devices.
 /// Returns `None` if the caller needs no permit.
 pub fn caller_permits(run: &Run, devices: &[&String]) -> Option<Vec<u64>> {
-    let state = Some(run.environment().latest_state())
-        .filter(|state| !state.may_issue_permits(run.caller()))?;
+    let state = Some(run.environment().latest_state()).filter(|state| run.needs_permit(state))?;
     let registry = match devices {
         [only] => DeviceRegistry::from_config_for_device(&state.config, only),
         _ => DeviceRegistry::from_config(&state.config),
     };
     let rights = CallerDevicePermits::for_caller(&state, run.caller_and_time(), &registry);
-    Some(rights.covering_permits(("firmware_update", ""), devices))
+    let permits = rights.covering_permits(("firmware_update", ""), devices).into_iter();
+    Some(permits.filter(|id| run.may_use_permit(*id)).collect())
 }
 
 /// Waits for child jobs that are still running after their parent update was cancelled.

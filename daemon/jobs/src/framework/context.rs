@@ -31,6 +31,7 @@ pub struct Run {
     pub has_api_token: bool,
     /// Whether this is a dry run that leaves no record.
     pub is_unrecorded: bool,
+    pub exemption: Option<tiebeam_history::cause::Exemption>,
     /// The reason that the call has given.
     pub reason: Option<Arc<str>>,
 }
@@ -59,6 +60,7 @@ impl Run {
         Run {
             has_api_token: false,
             is_unrecorded: false,
+            exemption: None,
             reason: None,
             shared: Arc::new(Shared {
                 caller,

@@ -3,8 +3,8 @@
 
 use crate::shared::template_changes::preview::preview_rollouts;
 use crate::shared::{
-    approvals, config_path_permits, leavers, plugin_job_execution, secret_warnings, sign_on,
-    token_rule,
+    approvals, config_path_permits, free_permits, leavers, plugin_job_execution, secret_warnings,
+    sign_on, token_rule,
 };
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -79,6 +79,9 @@ pub(crate) fn review_changes(job: &Job, run: &Run) -> Result<(), JobError> {
     }
     if (has_changed("settings") || has_changed("users")) && !is_revert() {
         approvals::review_writes(run)?;
+    }
+    if ["devices", "profiles", "programs", "users"].into_iter().any(has_changed) && !is_revert() {
+        free_permits::review_writes(run)?;
     }
     if has_changed("app") {
         config_path_permits::check_size_limits(run, job.declaration.name)?;

@@ -82,6 +82,9 @@ fn parse_scheduled_job(
         let lists = Vec::from_iter(selector::json_array_strings(devices).map(str::to_owned));
         selector::refuse_failed("params", &lists)?;
     }
+    if crate::shared::free_permits::issues_one(name, &checked) {
+        return Err(RpcError::invalid("params", "a schedule cannot issue permits with `free`"));
+    }
     // Each run takes the defaults of the plug-in's version at that time.
     checked.retain(|name, _| given.contains_key(name));
     if json!(checked).to_string().len() > PARAMS_BYTES_MAX {

@@ -2,7 +2,7 @@
 //! so a new job is covered by default.
 
 use super::saved_plan_records::{FIRMWARE_UPDATE, applies_firmware_plan};
-use super::{change_paths, plan_state};
+use super::{change_paths, free_permits, plan_state};
 use serde_json::Value;
 use tiebeam_core::config::general_settings::Setting;
 use tiebeam_core::job::call_validation::CallOptions;
@@ -35,7 +35,11 @@ fn strings(list: &Value) -> impl Iterator<Item = &str> {
     list.as_array().into_iter().flatten().filter_map(Value::as_str)
 }
 
-fn is_free(config: &ConfigTree, job: &Declaration, user: &str, params: &Params) -> bool {
+pub fn is_free_job(config: &ConfigTree, name: &str) -> bool {
+    strings(&setting(config, "free_jobs")).any(|free| free == name)
+}
+
+pub fn is_free(config: &ConfigTree, job: &Declaration, user: &str, params: &Params) -> bool {
     let text = |name: &str| params.get(name).and_then(Value::as_str);
     let is_free_path = |path: &ConfigPath| {
         strings(&setting(config, "free_paths"))
@@ -54,7 +58,7 @@ fn is_free(config: &ConfigTree, job: &Declaration, user: &str, params: &Params) 
             let written = change_paths::Args::read(params).written();
             !written.is_empty() && written.iter().all(is_free_path)
         }
-        name => strings(&setting(config, "free_jobs")).any(|free| free == name),
+        name => is_free_job(config, name) && !free_permits::issues_one(name, params),
     }
 }
 
@@ -123,15 +127,18 @@ pub(crate) fn check_setting(state: &State, key: &str, value: &Value) -> Result<(
     let has_group =
         |name: &&str| name.is_empty() || state.config.get_by_segments(&["groups", name]).is_some();
     let is_in_app = |path: &&str| ConfigPath::parse(path).is_ok_and(|it| it.section() == "app");
-    let job_fault =
-        |name: &str| match crate::find_available_job(state, name).map(|it| &it.declaration) {
-            None => Some(format!("there is no job {name:?}")),
-            Some(job) if job.plugin.is_some() || FREE_GROUPS.contains(&job.group) => None,
-            Some(_) => Some(format!(
-                "{name} cannot be free; only the jobs of plug-ins and of the groups {} can",
-                FREE_GROUPS.join(", ")
-            )),
-        };
+    let job_fault = |name: &str| match crate::find_available_job(state, name)
+        .map(|it| &it.declaration)
+    {
+        None => Some(format!("there is no job {name:?}")),
+        Some(job) if job.plugin.is_some() || FREE_GROUPS.contains(&job.group) => None,
+        Some(_) if name == "schedule_pause" && state.feature_level >= feature_level::QUEUES => None,
+        Some(_) => Some(format!(
+            "{name} cannot be free; only schedule_pause, and the jobs of plug-ins and of the \
+                 groups {} can",
+            FREE_GROUPS.join(", ")
+        )),
+    };
     let fault = match key {
         "group" => value
             .as_str()

@@ -118,10 +118,11 @@ pub(crate) fn definition_permits(
 /// another one. Returns `None` for an administrator, who needs no permit.
 pub(crate) fn permitted_paths(run: &Run, job: &str) -> Option<BTreeSet<ConfigPath>> {
     let state = run.state();
-    if state.may_issue_permits(run.caller()) {
+    if !run.needs_permit(&state) {
         return None;
     }
     let permits = caller_permits_for_job(job, &state, run.caller_and_time());
+    let permits = permits.filter(|(id, _)| run.may_use_permit(**id));
     let paths = permits.flat_map(|(_, permit)| paths_of_permit(permit)).collect();
     Some(without_descendants(&paths))
 }
@@ -170,13 +171,14 @@ fn check_size_limit(run: &Run, id: u64, permit: &Permit) -> Result<(), JobError>
 /// Checks that each change of a holder's job has a permit with room for it.
 pub(crate) fn check_size_limits(run: &Run, job: &str) -> Result<(), JobError> {
     let state = run.state();
-    if state.may_issue_permits(run.caller()) {
+    if !run.needs_permit(&state) {
         return Ok(());
     }
     let caller = run.caller_and_time();
     let whole = (job == change_paths::JOB).then(|| change_permits(&state, caller, run.params()));
     let permits =
         caller_permits_for_job(if whole.is_some() { "config_set" } else { job }, &state, caller)
+            .filter(|(id, _)| run.may_use_permit(**id))
             .filter(|(id, _)| whole.as_ref().is_none_or(|whole| whole.permits.contains(id)));
     let (fitting, full): (Vec<_>, Vec<_>) = permits
         .map(|(id, permit)| (permit, check_size_limit(run, *id, permit)))

@@ -105,7 +105,7 @@ fn declined_deferred_jobs(before: &State, after: &State, user: &str) -> Vec<Stri
 fn is_issued_anew(run: &Run, old: &Permit) -> bool {
     let rights = |it: &Permit| {
         let lists = [&it.may, &it.paths, &it.devices].map(|list| BTreeSet::from_iter(list.clone()));
-        (it.to.clone(), lists, it.reveal)
+        (it.to.clone(), lists, it.reveal, it.free)
     };
     run.has_write(|write| match write {
         PlannedStateWrite::Permit { permit, .. } => rights(permit) == rights(old),

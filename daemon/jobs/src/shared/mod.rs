@@ -10,6 +10,7 @@ pub(crate) mod config_path_permits;
 pub(crate) mod data_volume_access;
 pub(crate) mod database_handle;
 pub(crate) mod database_switchover;
+pub mod free_permits;
 pub mod future_job_names;
 pub(crate) mod job_summary;
 pub(crate) mod leavers;

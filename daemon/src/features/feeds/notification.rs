@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tiebeam_core::public_url::WebConsolePublicUrl;
 use tiebeam_devices::check::sanitize_line;
-use tiebeam_history::cause::{Cause, Trigger};
+use tiebeam_history::cause::{Cause, Exemption, Trigger};
 use tiebeam_jobs::shared::affected_resources::{AffectedResources, is_firmware_plan};
 use tiebeam_jobs::shared::approvals;
 use tiebeam_proto::Outcome;
@@ -225,6 +225,10 @@ fn add_approval(engine: &Engine, record: &JobRecord, data: &mut Value) {
     {
         data["approved_by"] = json!(by);
         data["approval"] = json!(format!("{by} has approved it as plan {id}"));
+    }
+    if let Some(exemption) = Exemption::read(&record.request.headers) {
+        data["exempt"] = json!(exemption.to_string());
+        data["approval"] = json!(format!("It ran without an approval: {exemption}"));
     }
     let deed = match &*record.name {
         approvals::REQUEST => "asks for an approval of",

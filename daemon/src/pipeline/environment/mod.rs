@@ -22,6 +22,7 @@ use tiebeam_core::State;
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::raft_proposal::{AcquireJobLockProposal, Body};
 use tiebeam_executor::node_command_next_step::recorded_value;
+use tiebeam_history::cause::Exemption;
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::framework::environment::{
     ChildJobRequest, Clock, Cluster, Commands, Databases, Devices, Files, History, JobEnvironment,
@@ -36,6 +37,7 @@ pub struct JobExecutionIdentity {
     pub has_api_token: bool,
     pub is_unrecorded: bool,
     pub admission_warning: Option<String>,
+    pub exemption: Option<Exemption>,
     pub reason: Option<String>,
     /// A random value of this job. The job's record shows each secret as a salted hash, and the
     /// salts are derived from this value.
@@ -58,6 +60,7 @@ impl JobExecutionIdentity {
             has_api_token,
             is_unrecorded: false,
             admission_warning,
+            exemption: Exemption::read(&request.headers),
             reason: None,
             nonce,
             live: None,

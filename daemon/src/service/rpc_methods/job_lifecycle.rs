@@ -424,10 +424,7 @@ async fn job_info(
             info["rows"] = json!(rows);
         }
     }
-    if let Some(plan) = state.open_plan(id) {
-        let approvers = tiebeam_jobs::shared::approvals::group(&state.config);
-        info["open_plan"] = json!({"approvers": approvers, "approved_by": plan.approved_by});
-    }
+    crate::pipeline::approval::add_plan_fields(&engine, &mut info, &record);
     if let Ok(found) = tiebeam_jobs::failed_selector::Failures::of(&record) {
         info["failed_devices"] = found.failed.len().into();
     }

@@ -64,6 +64,7 @@ impl Record {
             self.cause.token.as_ref().map(|name| format!("token {name}")),
             self.permit.as_ref().map(|id| format!("permit {id}")),
             self.approver.as_ref().map(|user| format!("approved by {user}")),
+            self.cause.exemption.map(|_| "without an approval".to_owned()),
             deferral.filter(|_| !self.is_automatic).map(|time| format!("submitted at {time}")),
         ];
         let notes = Vec::from_iter(notes.into_iter().flatten()).join(", ");

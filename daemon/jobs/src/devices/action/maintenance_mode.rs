@@ -25,11 +25,12 @@ fn is_allowed(machine: &DeviceActionContext<'_>) -> bool {
     let has_grant = || {
         let registry = DeviceRegistry::from_config_for_device(&state.config, machine.name());
         let rights = CallerDevicePermits::for_caller(&state, run.caller_and_time(), &registry);
-        !rights.granting_permits(&[MAINTENANCE_GRANT], &[&device.target.name]).is_empty()
+        let permits = rights.granting_permits(&[MAINTENANCE_GRANT], &[&device.target.name]);
+        permits.into_iter().any(|id| run.may_use_permit(id))
     };
     device.entry.host.is_some()
         && state.feature_level >= feature_level::SITE_SAFETY
-        && (state.may_issue_permits(run.caller()) || has_grant())
+        && (!run.needs_permit(&state) || has_grant())
 }
 
 async fn poll_or_warn(machine: &DeviceActionContext<'_>) -> Result<Option<VcenterHost>, JobError> {

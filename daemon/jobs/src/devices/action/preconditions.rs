@@ -125,7 +125,7 @@ pub(crate) fn check_permit_covers_device(
 ) -> Result<(), JobError> {
     let state = machine.run.environment().latest_state();
     let caller = machine.run.caller_and_time();
-    if state.may_issue_permits(caller.user) || machine.current_job()?.has_logged_device_request() {
+    if !machine.run.needs_permit(&state) || machine.current_job()?.has_logged_device_request() {
         return Ok(());
     }
     let rights = CallerDevicePermits::for_caller(
@@ -133,7 +133,8 @@ pub(crate) fn check_permit_covers_device(
         caller,
         &DeviceRegistry::from_config_for_device(&state.config, &machine.device.target.name),
     );
-    let permits = machine.call.covering_permits(&rights, std::slice::from_ref(machine.device));
+    let mut permits = machine.call.covering_permits(&rights, std::slice::from_ref(machine.device));
+    permits.retain(|id| machine.run.may_use_permit(*id));
     decline_if(permits.is_empty().then(|| "no valid permit covers it any more".to_owned()))
 }
 

@@ -1,0 +1,102 @@
+//! Applies the two-person rule to a call, and notes in its record if it goes without an approval.
+
+use super::environment::{DaemonJobEnvironment, JobExecutionIdentity};
+use super::submit::{JobCallOrigin, calling_user_and_time};
+use crate::engine::Engine;
+use serde_json::{Value, json};
+use std::sync::Arc;
+use tiebeam_core::job::declaration::{Declaration, Params};
+use tiebeam_executor::job_call_admission::AdmittedJobCall;
+use tiebeam_history::cause::Exemption;
+use tiebeam_jobs::shared::saved_plan_records::FIRMWARE_UPDATE;
+use tiebeam_jobs::shared::{approvals, free_permits, plan_state};
+use tiebeam_proto::RpcError;
+use tiebeam_proto::record::JobRecord;
+use tiebeamd_front::service_trait::{AuthMethod, RpcCallContext};
+
+fn free_permit(engine: &Arc<Engine>, user: &str, call: (&Declaration, &Params)) -> Option<u64> {
+    let history = DaemonJobEnvironment::new(engine.clone(), JobExecutionIdentity::default());
+    free_permits::covering(
+        &engine.applied.state(),
+        &history,
+        calling_user_and_time(engine, user),
+        call,
+    )
+}
+
+/// A permit becomes the call's only right. State checks that right at the submission, at the start
+/// and before the first request to a device.
+fn exempt(call: &mut AdmittedJobCall, exemption: Exemption) {
+    exemption.write(&mut Arc::make_mut(&mut call.request).headers);
+    if let Exemption::Permit(id) = exemption {
+        let needs = Arc::make_mut(&mut call.needs);
+        needs.users.clear();
+        needs.groups.clear();
+        needs.scope.get_or_insert_default().permits.retain(|it| *it == id);
+    }
+}
+
+pub(super) fn inherit(parent: &JobRecord, child: &mut AdmittedJobCall) {
+    Exemption::read(&parent.request.headers).into_iter().for_each(|it| exempt(child, it));
+}
+
+pub(super) fn check(
+    engine: &Arc<Engine>,
+    context: &RpcCallContext,
+    call: &mut AdmittedJobCall,
+) -> Result<(), RpcError> {
+    let state = engine.applied.state();
+    if approvals::group(&state.config).is_none() || call.kwargs.dry_run {
+        return Ok(());
+    }
+    let job = (call.declaration, &call.params);
+    let plan = call.kwargs.plan.as_deref().and_then(|id| state.open_plan(id));
+    let is_local =
+        context.caller.as_ref().is_some_and(|it| matches!(it.via, AuthMethod::Unix { .. }));
+    let exemption =
+        match approvals::check_call(&state, job, &call.kwargs, &call.user, call.submitted) {
+            Ok(()) if plan.is_some_and(|plan| plan.approved_by.is_some()) => return Ok(()),
+            Ok(()) if !approvals::is_free_job(&state.config, job.0.name) => return Ok(()),
+            _ if is_local && call.user == "root" => Exemption::Root,
+            Ok(()) => Exemption::FreeJob,
+            // The retry of a call that has become a job starts nothing.
+            Err(_) if call.existing_job_id(&state).is_some() => return Ok(()),
+            Err(refusal) => {
+                let Some(id) = free_permit(engine, &call.user, job) else {
+                    let path = call.params.get("path").filter(|_| job.0.plugin.is_none());
+                    JobCallOrigin::from_call(context)?.audit_denial(
+                        engine,
+                        job.0.name,
+                        path.and_then(Value::as_str),
+                    );
+                    return Err(refusal);
+                };
+                Exemption::Permit(id)
+            }
+        };
+    exempt(call, exemption);
+    Ok(())
+}
+
+/// Adds `plan_state` and `open_plan` to the `job_info` of a plan.
+pub fn add_plan_fields(engine: &Arc<Engine>, info: &mut Value, record: &JobRecord) {
+    let state = engine.applied.state();
+    if plan_state::is_plan(record) {
+        let (word, text) = plan_state::describe(&state, &record.job);
+        info["plan_state"] = json!({"state": word, "text": text});
+    }
+    let Some(plan) = state.open_plan(&record.job) else { return };
+    let approvers = approvals::group(&state.config);
+    let is_free = approvers.is_none()
+        || tiebeam_jobs::find_available_job(&state, &record.name).is_some_and(|job| {
+            let (job, params) = (&job.declaration, &*record.parameters);
+            // Only a running update finds out whether a permit has all its devices.
+            approvals::is_free(&state.config, job, &record.user, params)
+                || job.name != FIRMWARE_UPDATE
+                    && free_permit(engine, &record.user, (job, params)).is_some()
+        });
+    info["open_plan"] = json!({
+        "approvers": approvers, "approved_by": plan.approved_by, "free": is_free,
+        "expires": plan.until, "stale": plan_state::stale_path(&state, record),
+    });
+}
