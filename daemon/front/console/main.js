@@ -18,6 +18,7 @@ import { access } from "./pages/access.js";
 import { nodes } from "./pages/nodes.js";
 import { files, plugins } from "./pages/files.js";
 import { node } from "./pages/node.js";
+import { approvals } from "./pages/approvals.js";
 import { schedule, schedules } from "./pages/schedules.js";
 import { template, templates } from "./pages/templates.js";
 import { start } from "./pages/start.js";
@@ -52,6 +53,7 @@ const PAGES = new Map(
     "config/": config,
     history: timeline,
     access,
+    approvals,
     permits: access,
     files,
     plugins,

@@ -13,8 +13,10 @@ use tiebeam_proto::nearest::nearest;
 
 /// The parameters of built-in jobs that have the name of one of the command line's own flags. Such
 /// a flag often fails before the cluster can be asked for the declaration.
-const CLASHES: [(&str, &[&str]); 10] = [
+const CLASHES: [(&str, &[&str]); 12] = [
     ("approval_grant", &["plan"]),
+    ("approval_reject", &["plan"]),
+    ("approval_request", &["plan"]),
     ("cert_update", &["ca", "cert", "key"]),
     ("command_run", &["user"]),
     ("credential_set", &["user"]),

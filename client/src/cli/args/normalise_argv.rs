@@ -56,6 +56,7 @@ pub fn normalise_arguments(
     {
         "get".clone_into(verb);
     }
+    name_planned_value(&mut words, at);
     join_noun_and_verb(&mut words, at, root);
     // Every job name contains an underscore, and no command name does.
     let is_job = |word: &String| word.contains('_') && root.find_subcommand(word).is_none();
@@ -92,6 +93,17 @@ pub fn normalise_arguments(
     Ok(words)
 }
 
+/// In `plan config set PATH '{port: 443}'` the map is the value, as it is without `plan`.
+fn name_planned_value(words: &mut Vec<String>, at: usize) {
+    if let Some([plan, noun, verb, path, value]) = words.get(at..at + 5)
+        && [plan, noun, verb] == ["plan", "config", "set"]
+        && path.split('/').next() == Some("app")
+        && value.starts_with('{')
+    {
+        words.insert(at + 4, "value:".to_owned());
+    }
+}
+
 /// Turns `node list` into `node_list`. A mistyped command is left to clap, which suggests one.
 fn join_noun_and_verb(words: &mut Vec<String>, at: usize, root: &clap::Command) {
     let Some([noun, verb]) = words.get(at..at + 2) else { return };
@@ -105,6 +117,8 @@ fn join_noun_and_verb(words: &mut Vec<String>, at: usize, root: &clap::Command) 
     // Such a word may begin a job name: `device status` means the job `device_status`.
     let is_command = nearest(noun, commands)
         .is_some_and(|command| command == noun || !command.starts_with(noun.as_str()));
+    // The jobs `approval_…` are no typing errors of `approve`.
+    let is_command = is_command && noun != "approval";
     // For the commands in `COMMANDS_WITH_JOBS`, a verb that is not a subcommand names a job. For
     // example, `bucket add` runs the job `bucket_add`.
     let group = root.find_subcommand(noun).filter(|_| COMMANDS_WITH_JOBS.contains(&noun.as_str()));

@@ -13,7 +13,8 @@ use tiebeam_proto::record::is_hidden_secret;
 
 /// Review another user's plan, and allow that user to apply it
 ///
-/// You must be in the group that the setting approvals.group names.
+/// You must be in the group that the setting approvals.group names. `tiebeam approval list` shows
+/// the requests, and `tiebeam approval reject ID --reason WHY` ends one.
 #[derive(clap::Parser, Clone, Debug)]
 #[command(name = "approve", verbatim_doc_comment)]
 pub struct ApproveCommand {
@@ -28,18 +29,32 @@ pub struct ApproveCommand {
     yes: bool,
 }
 
+const MEMBER_LINES_MAX: usize = 10;
+
+fn shorten(members: &mut Value, screen: &OutputSettings) {
+    for value in members.as_object_mut().into_iter().flat_map(|it| it.values_mut()) {
+        let lines = screen.render_value(value).lines().count();
+        if lines > MEMBER_LINES_MAX {
+            *value = format!("({lines} lines, which tiebeam file shows)").into();
+        }
+    }
+}
+
 fn render_request(record: &Value, screen: &OutputSettings) -> String {
     let [user, name] = ["user", "name"].map(|key| screen.render_inline(&record[key]));
     let reason = record["reason"].as_str().unwrap_or("no reason is given");
     let mut text =
         format!("{user} wants to run {name}: {}\n", screen.escape_to_single_line(reason));
     let result = &record["result"];
-    for part in
-        [&record["parameters"], &result["result_output"]].into_iter().filter(|it| !it.is_null())
-    {
+    let plan = &result["result_plan"];
+    let mut parts = [record["parameters"].clone(), result["result_output"].clone()];
+    // The diff of these jobs has all that their long parts would change, and the plan binds it.
+    if plan["diff"].get(0).is_some() && (name == "cluster_apply" || name.starts_with("config_")) {
+        parts.iter_mut().for_each(|part| shorten(part, screen));
+    }
+    for part in parts.iter().filter(|it| !it.is_null()) {
         text.extend(screen.render_value(part).lines().map(|line| format!("  {line}\n")));
     }
-    let plan = &result["result_plan"];
     text.extend(plan["diff"].is_array().then(|| render_dry_run_plan(plan, screen)));
     let window = plan["confirm_within_s"].as_u64();
     text.extend(
@@ -51,7 +66,12 @@ fn render_request(record: &Value, screen: &OutputSettings) -> String {
         parameters.filter(|(_, value)| is_hidden_secret(value) || value["secret"] == "withheld");
     let withheld =
         withheld.map(|(name, _)| format!("`{name}` is withheld, so you cannot review it"));
-    let warnings = warnings.map(|it| screen.render_inline(it)).chain(withheld);
+    let stale = record["open_plan"]["stale"].as_str();
+    let stale =
+        stale.map(|path| format!("the plan is stale: {path} has changed since it was made"));
+    let expiry = record["open_plan"]["expires"].as_str();
+    text.extend(expiry.map(|it| format!("it can be applied until {}\n", screen.format_time(it))));
+    let warnings = warnings.map(|it| screen.render_inline(it)).chain(withheld).chain(stale);
     text + &String::from_iter(warnings.map(|it| render_warning_line(&it, screen)))
 }
 
@@ -67,6 +87,8 @@ impl RunnableSubcommand for ApproveCommand {
             print_stderr(&render_request(&record, &screen));
         }
         if is_plan && !self.yes && !prompt::ask_confirmation("Approve this?")? {
+            let command = format!("tiebeam approval reject {} --reason WHY", self.plan);
+            session.print_note_to_stderr(&format!("it stays open; to end it: {command}"));
             return Ok(CliExitStatus::JobFailed);
         }
         // Only what was shown is approved, even if a running dry run has just become a plan.

@@ -4,6 +4,7 @@
 //! in chunks. Every chunk has a dry run before the first is imported, so that bad input registers
 //! nothing.
 
+use super::next_step::{self, Intent};
 use super::result_printer;
 use crate::cli::args::file_placeholders;
 use crate::cli::output::cli_error::CliError;
@@ -90,7 +91,9 @@ impl DeviceImportArgs {
             let params = self.job_params(&text, self.format.as_deref());
             let result =
                 session.client()?.exec("device_import", params, &self.start_options(false))?;
-            return result_printer::print_job_result(&result, session);
+            let status = result_printer::print_job_result(&result, session)?;
+            next_step::print(session, &result, Intent::Preview, false);
+            return Ok(status);
         }
         let (inventory, groups) =
             tiebeam_inventory::parse_with_groups(self.format.as_deref(), &text).map_err(

@@ -1,6 +1,7 @@
 //! `tiebeam exec`: runs a job, waits for it and prints its output. `confd_client` does the same.
 
 use super::exec_and_start_args::JobInvocationArgs;
+use super::next_step::{self, Intent};
 use super::subcommand_trait::RunnableSubcommand;
 use super::{help, result_printer};
 use crate::cli::output::cli_error::CliError;
@@ -60,7 +61,9 @@ impl RunnableSubcommand for ExecJobCommand {
             _ => {}
         }
         let result = run_and_wait(&self.invocation, session)?;
-        result_printer::print_job_result(&result, session)
+        let status = result_printer::print_job_result(&result, session)?;
+        next_step::print(session, &result, Intent::Preview, false);
+        Ok(status)
     }
 }
 

@@ -19,6 +19,7 @@ pub mod history;
 pub mod list_available_jobs;
 pub mod login;
 pub mod man_pages;
+mod next_step;
 pub mod plan_and_apply;
 pub mod plugin;
 pub mod print_job_file;

@@ -3,19 +3,19 @@
 use super::config::ConfigWriteCliArgs;
 use super::exec::run_and_wait;
 use super::exec_and_start_args::JobInvocationArgs;
+use super::next_step::{self, Intent};
 use super::result_printer::print_job_result;
 use super::subcommand_trait::RunnableSubcommand;
 use crate::cli::args::time_parsing;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
-use crate::cli::output::progress_bar::is_stderr_interactive;
 use crate::cli::session::CliSession;
 use std::time::Duration;
 
 /// Show what a job would do, and save that as a plan
 ///
 /// Takes the same arguments as `exec`. A change shows its diff, and an action shows its targets.
-/// You can apply the plan once, within 24 hours.
+/// You can apply the plan once, within 24 hours. If it needs an approval, this asks for one.
 ///
 ///   tiebeam plan config_set path: app/web/port value: 8080
 ///   tiebeam apply 11.57
@@ -26,36 +26,16 @@ pub struct PlanJobCommand {
     invocation: JobInvocationArgs,
 }
 
-/// Returns whether the two-person rule is on.
-pub(super) fn print_approval_note(session: &mut CliSession, id: &str) -> bool {
-    let info = session.client().ok().and_then(|client| client.info(id).ok()).unwrap_or_default();
-    let Some(group) = info["open_plan"]["approvers"].as_str() else { return false };
-    session
-        .print_note_to_stderr(&format!("unless it is free, ask {group} for: tiebeam approve {id}"));
-    true
-}
-
-/// Says how to go on after a `--dry-run`. A script that needs no approval gets no new output.
-pub(super) fn print_next_step(session: &mut CliSession, id: &str) {
-    if print_approval_note(session, id) || is_stderr_interactive() {
-        session.print_note_to_stderr(&format!("apply with: tiebeam apply {id}"));
-    }
-}
-
 impl RunnableSubcommand for PlanJobCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let invocation = JobInvocationArgs { dry_run: true, ..self.invocation };
         let result = run_and_wait(&invocation, session)?;
         let status = print_job_result(&result, session)?;
-        match result.result_plan.as_ref().and_then(|plan| plan["plan"].as_str()) {
-            Some(id) => {
-                print_approval_note(session, id);
-                session.print_note_to_stderr(&format!("apply with: tiebeam apply {id}"));
-            }
-            None if result.result_code != 0 => {}
-            None if invocation.volatile => session.print_note_to_stderr("--volatile saves no plan"),
-            None => session
-                .print_note_to_stderr("no plan is saved: the job only reads, or a node is older"),
+        if !next_step::print(session, &result, Intent::Request, true) && result.result_code == 0 {
+            session.print_note_to_stderr(match invocation.volatile {
+                true => "--volatile saves no plan",
+                false => "no plan is saved: the job only reads, or a node is older",
+            });
         }
         Ok(status)
     }
@@ -93,10 +73,17 @@ pub struct ApplyPlanCommand {
     /// Wait for the rollouts of the templates that the change concerns, and fail with them
     #[arg(long)]
     wait: bool,
+    /// Ask for an approval, and wait for it; the exit status is 1 after a no, and 5 after TIME
+    #[arg(long, value_name = "TIME", value_parser = time_parsing::parse_seconds)]
+    wait_for_approval: Option<Duration>,
 }
 
 impl RunnableSubcommand for ApplyPlanCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+        match next_step::wait_for_approval(session, &self.plan, self.wait_for_approval)? {
+            CliExitStatus::Ok => {}
+            undecided => return Ok(undecided),
+        }
         let record = session.client()?.info(&self.plan)?;
         let text = |key: &str| record[key].as_str().map(str::to_owned);
         let invocation = JobInvocationArgs {

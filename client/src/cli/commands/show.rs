@@ -184,6 +184,10 @@ fn render_header(info: &Value, screen: &OutputSettings) -> String {
         .as_str()
         .or(info["open_plan"]["approved_by"].as_str());
     line("approved", approver.map(|user| shown(format!("by {user}"))).unwrap_or_default());
+    line("exempt", cause.exemption.map(|it| format!("no approval, by {it}")).unwrap_or_default());
+    let fate =
+        info["plan_state"]["text"].as_str().filter(|_| info["plan_state"]["state"] != "open");
+    line("this plan", fate.map(|text| shown(text.to_owned())).unwrap_or_default());
     for trigger in &cause.triggers {
         line("trigger", shown(trigger.to_string()));
     }

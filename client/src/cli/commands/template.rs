@@ -2,12 +2,14 @@
 
 use super::config::set::render_change_diff;
 use super::config::{ConfigWriteCliArgs, run_job};
+use super::next_step::{self, Intent};
 use super::subcommand_trait::RunnableSubcommand;
 use super::template_includes::Includes;
 use super::template_servers::ServersCommand;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff::render_rollout_preview;
 use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::progress_bar::is_stderr_interactive;
 use crate::cli::session::CliSession;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -123,8 +125,13 @@ fn print_preview(
     }
     session.print_result(&if screen.json { screen.render_value(plan) } else { text })?;
     let has_failed = nodes.values().any(|node| node["result"] == "failed");
-    if !has_failed && !screen.json {
-        super::plan_and_apply::print_next_step(session, &result.result_jobid);
+    if !has_failed {
+        next_step::print(
+            session,
+            result,
+            Intent::Preview,
+            is_stderr_interactive() && !session.screen.json,
+        );
     }
     Ok(if has_failed { CliExitStatus::JobFailed } else { CliExitStatus::Ok })
 }

@@ -257,7 +257,7 @@ class Form {
         ${planView(this.preview)}
         <p>
           <button class="primary" @click=${() => this.attempt(() => this.run())}>Start</button>
-          ${plan.plan && html`<small>If it needs an approval, send the link of <a href=${pageUrl(`jobs/${plan.plan}`)} target="_blank">plan ${plan.plan}</a>.</small>`}
+          ${plan.plan && html`<small>If it needs an approval, ask for one on the page of <a href=${pageUrl(`jobs/${plan.plan}`)} target="_blank">plan ${plan.plan}</a>.</small>`}
         </p>`,
     );
   }

@@ -16,7 +16,7 @@ const GROUPS = {
   "": { "": "Overview" },
   Cluster: { nodes: "Nodes", databases: "Databases", devices: "Devices", firmware: "Firmware" },
   Configuration: { config: "Values", templates: "Templates", files: "Files" },
-  Activity: { jobs: "Jobs", schedules: "Schedules", history: "History" },
+  Activity: { jobs: "Jobs", approvals: "Approvals", schedules: "Schedules", history: "History" },
   Settings: { access: "Access", feeds: "Feeds", plugins: "Plug-ins" },
 };
 

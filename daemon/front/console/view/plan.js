@@ -5,7 +5,7 @@ import { Refusal, call } from "../api.js";
 import { html } from "../lib/lit-html.js";
 import { session } from "../session.js";
 import { diff, renderedDiff } from "./diff.js";
-import { isSecret } from "./json.js";
+import { escapeInvisible, isSecret } from "./json.js";
 import { isByNode } from "./node-steps.js";
 import { renderValue } from "./value.js";
 import { definitionList, notice } from "./widgets.js";
@@ -40,11 +40,15 @@ const withheld = (info) =>
   Object.keys(info.parameters).filter((name) => isSecret(info.parameters[name]));
 
 /** @param {any} info */
-function planState({ job, user, result, open_plan }) {
+function planState({ job, user, result, open_plan, plan_state }) {
   if (result.result_plan?.plan !== job) return null;
-  if (!open_plan) return notice("", "This plan has been applied, or has expired.");
-  const { approvers, approved_by } = open_plan;
+  if (!open_plan) {
+    const text = escapeInvisible(plan_state?.text ?? "is used or has expired");
+    return notice(plan_state?.state === "rejected" ? "bad" : "", `This plan ${text}.`);
+  }
+  const { approvers, approved_by, free } = open_plan;
   if (approved_by) return notice("good", `Approved by ${approved_by}. ${user} can now apply it.`);
+  if (free && plan_state.state === "open") return null;
   return approvers && notice("doubtful", `Nobody of the group ${approvers} has approved it yet.`);
 }
 
@@ -59,10 +63,10 @@ export class PlanButtons {
     this.refresh = refresh;
   }
 
-  /** @param {any} info */
-  async #approve({ job: plan }) {
+  /** @param {string} job @param {any} info */
+  async #mark(job, { job: plan }) {
     const result = await call("job_exec", [
-      "approval_grant",
+      job,
       { params: { plan }, request_id: crypto.randomUUID() },
     ]);
     if (result.result_code !== 0) throw new Refusal(result.result_desc);
@@ -90,9 +94,21 @@ export class PlanButtons {
   /** @param {any} info @param {object} inputs the plan's parameters for a form */
   button(info, inputs) {
     if (!info.open_plan) return null;
-    const { approvers, approved_by } = info.open_plan;
-    if (info.user !== session()?.user)
-      return approvers && !approved_by ? this.#button("Approve", () => this.#approve(info)) : null;
+    const form = pageUrl("start/approval_reject", { plan: info.job });
+    const end = info.user === session()?.user ? "Withdraw" : "Reject";
+    return html`${this.#nextStep(info, inputs)}
+    ${info.open_plan.approvers && html`<a class="button" href=${form}>${end}</a>`}`;
+  }
+
+  /** @param {any} info @param {object} inputs */
+  #nextStep(info, inputs) {
+    const { approvers, approved_by, free } = info.open_plan;
+    if (info.user !== session()?.user) {
+      const approve = () => this.#mark("approval_grant", info);
+      return approvers && !approved_by ? this.#button("Approve", approve) : null;
+    }
+    if (!free && info.plan_state?.state === "open")
+      return this.#button("Ask for an approval", () => this.#mark("approval_request", info));
     const form = pageUrl(`start/${info.name}`, {
       ...inputs,
       "-plan": info.job,
@@ -106,7 +122,9 @@ export class PlanButtons {
   /** @param {any} info */
   notices(info) {
     const unseen = info.mode === "dry_run" && info.user !== session()?.user ? withheld(info) : [];
+    const stale = info.open_plan?.stale;
     return html`<div aria-live="polite">${planState(info)} ${this.#message}</div>
+      ${stale && notice("bad", `This plan is stale: ${escapeInvisible(stale)} has changed since.`)}
       ${unseen.map((name) => notice("doubtful", `\`${name}\` is withheld, so you cannot review it.`))}`;
   }
 }

@@ -32,6 +32,8 @@ const WORDS = new Map(
 const TITLES = new Map(
   Object.entries({
     approval_grant: "Approve a plan",
+    approval_reject: "Reject a plan",
+    approval_request: "Ask for an approval",
     cluster_apply: "Apply a definition",
     command_run: "Run a command",
     config_delete: "Delete",

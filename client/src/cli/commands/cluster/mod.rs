@@ -4,8 +4,10 @@ mod files;
 mod unread;
 
 use super::config::{ConfigWriteCliArgs, print_new_revision};
+use super::next_step::{self, Intent};
 use super::subcommand_trait::RunnableSubcommand;
 use crate::StartOptions;
+use crate::cli::args::time_parsing;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff::render_config_diff;
 use crate::cli::output::exit_status::CliExitStatus;
@@ -15,6 +17,7 @@ use crate::cli::session::CliSession;
 use files::Definition;
 use serde_json::{Value, json};
 use std::path::PathBuf;
+use std::time::Duration;
 use tiebeam_proto::ResultObject;
 
 /// Keep the cluster's definition in files
@@ -62,6 +65,10 @@ enum Below {
         /// Apply the plan that --dry-run has made of the same files, without a question
         #[arg(long, value_name = "ID", conflicts_with = "dry_run")]
         plan: Option<String>,
+        /// Ask for an approval, and wait for it; the exit status is 1 after a no, and 5 after TIME
+        #[arg(long, value_name = "TIME", value_parser = time_parsing::parse_seconds)]
+        #[arg(conflicts_with = "dry_run")]
+        wait_for_approval: Option<Duration>,
     },
 }
 
@@ -196,6 +203,7 @@ fn apply(
     call: &Call,
     options: &ConfigWriteCliArgs,
     (yes, dry_run): (bool, bool),
+    patience: Option<Duration>,
 ) -> Result<CliExitStatus, CliError> {
     let planned = call.run(session, "cluster_apply", &options.start_options(true))?;
     let all = &planned.result_plan.as_ref().unwrap_or(&Value::Null)["diff"];
@@ -211,7 +219,9 @@ fn apply(
         session.print_result(&render_changes(changes, &session.screen))?;
         if is_empty(all) {
             session.print_note_to_stderr("nothing to change");
-        } else if !session.screen.json {
+        } else if next_step::note_approval(session, &planned.result_jobid, Intent::Preview)
+            || !session.screen.json
+        {
             let id = &planned.result_jobid;
             session
                 .print_note_to_stderr(&format!("to apply this, replace --dry-run by --plan {id}"));
@@ -224,7 +234,7 @@ fn apply(
             return Ok(CliExitStatus::JobFailed);
         }
     }
-    apply_plan(session, call, options, &planned, yes)
+    apply_plan(session, call, options, &planned, yes, patience)
 }
 
 fn apply_plan(
@@ -233,10 +243,22 @@ fn apply_plan(
     options: &ConfigWriteCliArgs,
     planned: &ResultObject,
     prints_changes: bool,
+    patience: Option<Duration>,
 ) -> Result<CliExitStatus, CliError> {
-    let plan = Some(planned.result_jobid.clone());
+    let id = &planned.result_jobid;
+    match next_step::wait_for_approval(session, id, patience)? {
+        CliExitStatus::Ok => {}
+        undecided => return Ok(undecided),
+    }
+    let plan = Some(id.clone());
     let start = StartOptions { plan, ..options.start_options(false) };
-    let mut result = call.run(session, "cluster_apply", &start)?;
+    let mut result = call.run(session, "cluster_apply", &start).inspect_err(|error| {
+        if next_step::is_refused_by_rule(error)
+            && next_step::note_approval(session, id, Intent::Request)
+        {
+            session.print_note_to_stderr(&format!("then repeat this command with --plan {id}"));
+        }
+    })?;
     result.result_warnings.retain(|warning| !planned.result_warnings.contains(warning));
     let notes = super::result_printer::render_warnings_and_error;
     print_stderr(&notes(&result, &OutputSettings::for_stderr(false)));
@@ -259,16 +281,16 @@ impl RunnableSubcommand for ClusterCommand {
                 let call = Call::read(&sources, session)?;
                 diff(session, &call, check_templates)
             }
-            Below::Apply { sources, mut options, plan: Some(id), .. } => {
+            Below::Apply { sources, mut options, plan: Some(id), wait_for_approval, .. } => {
                 let call = Call::read(&sources, session)?;
                 let client = session.client()?;
                 let reason = client.info(&id)?["reason"].as_str().map(str::to_owned);
                 options.reason = options.reason.or(reason);
-                apply_plan(session, &call, &options, &client.result(&id)?, true)
+                apply_plan(session, &call, &options, &client.result(&id)?, true, wait_for_approval)
             }
-            Below::Apply { sources, options, yes, dry_run, plan: None } => {
+            Below::Apply { sources, options, yes, dry_run, plan: None, wait_for_approval } => {
                 let call = Call::read(&sources, session)?;
-                apply(session, &call, &options, (yes, dry_run))
+                apply(session, &call, &options, (yes, dry_run), wait_for_approval)
             }
         }
     }

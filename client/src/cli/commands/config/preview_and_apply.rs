@@ -7,6 +7,7 @@ use super::{
 };
 use crate::ErrorCode;
 use crate::StartOptions;
+use crate::cli::commands::next_step;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff;
 use crate::cli::output::exit_status::CliExitStatus;
@@ -111,7 +112,26 @@ fn apply_change(
     params: Value,
     options: &ConfigWriteCliArgs,
 ) -> Result<CliExitStatus, CliError> {
-    let result = run_job(session, job, params, &options.start_options(false))?;
+    let start = options.start_options(false);
+    let mut ended = run_job(session, job, params.clone(), &start);
+    // A plan keeps no secret, so only the same command can apply an import that has one. The
+    // cluster refuses a plan of another user or with other parameters, and leaves it unused.
+    if ended.as_ref().is_err_and(next_step::is_refused_by_rule) {
+        let tries = next_step::approved_plans(session, job).into_iter().map(|plan| {
+            run_job(
+                session,
+                job,
+                params.clone(),
+                &StartOptions { plan: Some(plan), ..start.clone() },
+            )
+        });
+        let mut fitting = tries.filter(
+            |it| !matches!(it, Err(CliError::Call(error)) if error.field() == Some("plan")),
+        );
+        ended = fitting.next().unwrap_or(ended);
+    }
+    let result = ended
+        .map_err(|error| next_step::request_if_refused(session, error, (job, params), &start))?;
     session.print_result(&set::render_change_diff(&result, &session.screen))?;
     print_new_revision(session, &result);
     options.wait_for_rollouts(session, &result)

@@ -3,6 +3,7 @@
 use super::{params_without_nulls, print_new_revision, run_job};
 use crate::cli::args::file_placeholders::{self, CachingArgumentFileReader};
 use crate::cli::args::job_params;
+use crate::cli::commands::next_step::{self, Intent};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff;
 use crate::cli::output::exit_status::CliExitStatus;
@@ -67,7 +68,9 @@ impl ConfigSetCommand {
         }
         let result = result?;
         session.print_result(&render_change_diff(&result, &session.screen))?;
-        if !self.dry_run {
+        if self.dry_run {
+            next_step::print(session, &result, Intent::Preview, false);
+        } else {
             print_new_revision(session, &result);
         }
         self.options.wait_for_rollouts(session, &result)

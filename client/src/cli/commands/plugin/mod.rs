@@ -4,11 +4,13 @@ mod read_and_pack;
 mod scaffold;
 mod trial_run;
 
+use super::next_step::{self, Intent};
 use super::result_printer;
 use super::subcommand_trait::RunnableSubcommand;
 use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::progress_bar::is_stderr_interactive;
 use crate::cli::output::sizes_and_transfer_bar::TransferProgressBar;
 use crate::cli::session::CliSession;
 use read_and_pack::PluginFolder;
@@ -118,8 +120,11 @@ fn add(
     drop(bar);
     let result = client.exec("plugin_add", json!({"file": file}), options)?;
     let status = result_printer::print_job_result(&result, session)?;
-    if options.dry_run && result.result_code == 0 && !session.screen.json {
-        super::plan_and_apply::print_next_step(session, &result.result_jobid);
-    }
+    next_step::print(
+        session,
+        &result,
+        Intent::Preview,
+        is_stderr_interactive() && !session.screen.json,
+    );
     Ok(status)
 }

@@ -1,0 +1,31 @@
+// The open requests for an approval. A decision is made on the plan's page, which has the diff.
+
+import { pageUrl } from "../address.js";
+import { readOrThrow } from "../api.js";
+import { html } from "../lib/lit-html.js";
+import { escapeInvisible } from "../view/json.js";
+import { time, withZone } from "../view/time.js";
+import { ACTIONS, badge, card, jobLink, plainPage, table } from "../view/widgets.js";
+
+/** @type {import("../view/widgets.js").Column[]} */
+const COLUMNS = [
+  { head: "Plan", cell: (row) => jobLink(row.plan) },
+  { head: "User", cell: (row) => row.user },
+  { head: "Job", cell: (row) => html`<code>${row.name}</code>` },
+  { head: "Reason", cell: (row) => escapeInvisible(row.reason ?? ""), wide: true },
+  {
+    head: "State",
+    cell: ({ approved_by }) =>
+      approved_by ? badge(`approved by ${approved_by}`, "good") : badge("waiting", "doubtful"),
+  },
+  { head: withZone("Expires"), cell: (row) => row.expires && time(row.expires), wide: true },
+  {
+    head: ACTIONS,
+    cell: (row) => html`<a class="button" href=${pageUrl(`jobs/${row.plan}`)}>Review</a>`,
+  },
+];
+
+export const approvals = () =>
+  plainPage("Approvals", async () =>
+    card("", table(COLUMNS, await readOrThrow("approval_list"), "No request is open.")),
+  );
