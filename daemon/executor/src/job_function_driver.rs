@@ -107,6 +107,8 @@ pub struct JobFunctionDriver<F = NoFaults> {
     /// Whether a device request may have been in progress when the current grace period began. If
     /// so, the job function gets another grace period to stop.
     had_requests: bool,
+    /// The number of requests that undo a step, at the last extension of the grace period.
+    restores: usize,
 }
 
 impl<F: FaultInjector> JobFunctionDriver<F> {
@@ -136,6 +138,7 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
             attempts: 0,
             stop: None,
             had_requests: job.needs.scope.is_some() || job.is_firmware_job(),
+            restores: 0,
         }
     }
 
@@ -189,7 +192,12 @@ impl<F: FaultInjector> JobFunctionDriver<F> {
         let Some((_, since_us)) = &mut self.stop else { return false };
         let has_requests =
             crate::device_request_expiry::has_pending_device_requests(state, self.job.sequence);
-        let extends = std::mem::replace(&mut self.had_requests, has_requests) || has_requests;
+        // A short request may have come and gone between two calls.
+        let commands = state.jobs.get(&self.job.sequence).into_iter().flat_map(|job| &job.commands);
+        let restores = commands.filter(|it| it.terms.restores && it.terms.expires).count();
+        let has_restored = std::mem::replace(&mut self.restores, restores) < restores;
+        let extends =
+            std::mem::replace(&mut self.had_requests, has_requests) || has_requests || has_restored;
         if extends {
             (*since_us, self.abandon_at_us) = (now_us, u64::MAX);
         }

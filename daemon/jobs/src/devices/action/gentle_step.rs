@@ -1,16 +1,20 @@
 //! Decides whether the BMC asks a system to shut down, after its reboot by ssh has not worked.
 //! Reboots and firmware updates share that rule.
 
-use super::action_context::DeviceActionContext;
+use super::action_context::{DeviceActionContext, RESTORE_POLICY};
 use super::action_params::ParsedDeviceAction;
 use super::boot_wait;
 use crate::{JobError, Run};
 use tiebeam_core::feature_level;
 use tiebeam_devices::check::kind::CheckKind;
 use tiebeam_devices::polled_machine_status::MachinePowerAndBootStatus;
+use tiebeam_devices::probe_action_request::{BmcPowerAction, DeviceActionRequest};
 use tiebeam_devices::probe_protocol::DeviceProbeOperation;
 
 const SSH_PORT: u16 = 22;
+/// A stopped job is abandoned if it sends nothing for 11 s.
+const LATE_ON_EVERY_S: u64 = 8;
+const LATE_ONS_MAX: u64 = 30;
 
 /// Whether the job was submitted when all nodes knew the step.
 pub(crate) fn is_known(run: &Run) -> bool {
@@ -48,4 +52,25 @@ pub(crate) async fn is_due(
 /// Whether the call or the device lists the steps. Such a ladder is followed as it is.
 pub(super) fn has_own_ladder(machine: &DeviceActionContext<'_>) -> bool {
     machine.call.verb != ParsedDeviceAction::Restart(None) || machine.device.entry.ladder.is_some()
+}
+
+/// Ends a job whose shutdown the system may still obey. A stopped job cannot poll, so it switches
+/// the power on for another `down_s`, without knowing whether it is off.
+pub(super) async fn cover_late_shutdown(
+    machine: &DeviceActionContext<'_>,
+    error: &JobError,
+) -> Result<(), JobError> {
+    machine.warn("it was asked to shut down; if it does that later, it stays off");
+    machine.give_up(error).await?;
+    let down_s = machine.device.entry.shutdown_timeout_s();
+    let repeats = down_s.div_ceil(LATE_ON_EVERY_S);
+    for nth in 0..=repeats.min(LATE_ONS_MAX) {
+        let key = format!("shutdown-late-on-{nth}");
+        if nth > 0 && machine.current_job()?.command_by_key(&key).is_none() {
+            machine.run.clock().sleep_despite_stop(1000 * LATE_ON_EVERY_S.min(down_s)).await;
+        }
+        let request = (DeviceActionRequest::Power(BmcPowerAction::On), RESTORE_POLICY);
+        machine.send_at_most_once(&key, request, machine.choose_sender_node()).await?;
+    }
+    Ok(())
 }

@@ -83,16 +83,11 @@ pub(super) async fn restart_device(
         may_go_off: false,
     };
     let mut ended = escalation.try_all_steps().await;
-    if let Err(error) = &ended
-        && escalation.may_go_off
-    {
-        Box::pin(escalation.cover_late_shutdown(error)).await;
-    }
     if ended.is_err() && escalation.is_left_off {
         escalation.job_output.result = Some("left off".to_owned());
     }
     escalation.job_output.attempts = escalation.failures;
-    let RebootEscalationRunner { status, network_boot, .. } = escalation;
+    let RebootEscalationRunner { status, network_boot, may_go_off, .. } = escalation;
     if machine.call.boots_network {
         // Another system runs now, so only the BMC's signs must return.
         signs.0.retain(|sign| *sign <= Sign::NoSelfTest);
@@ -102,6 +97,9 @@ pub(super) async fn restart_device(
     }
     let has_booted = ended.as_ref().map(|()| status.is_up() || status.has_new_host_key());
     Box::pin(network_boot.finish(machine, has_booted)).await?;
+    if let Some(error) = ended.as_ref().err().filter(|_| may_go_off) {
+        let _ = Box::pin(gentle_step::cover_late_shutdown(machine, error)).await;
+    }
     if !Box::pin(network_boot.restore_power(machine)).await {
         job_output.result = Some("left off".to_owned());
     }
@@ -201,17 +199,6 @@ impl RebootEscalationRunner<'_> {
         Ok(self.is_running || gentle_step::has_own_ladder(machine))
     }
 
-    /// A stopped job cannot poll, so it switches the power on without knowing whether it is off.
-    async fn cover_late_shutdown(&mut self, error: &JobError) {
-        self.machine.warn("it was asked to shut down; if it does that later, it stays off");
-        if self.machine.give_up(error).await.is_ok() {
-            let on = DeviceActionRequest::Power(BmcPowerAction::On);
-            let was_left_off = self.is_left_off;
-            let _ = self.restore_power("shutdown-late-on", on).await;
-            self.is_left_off = was_left_off;
-        }
-    }
-
     /// Whoever lists only hard steps knows that they are hard.
     fn warn_if_hard(&self, rung: &RebootEscalationStep) {
         use RebootEscalationStep::{Cycle, Outlet, Reset, Shutdown, Ssh};
@@ -236,11 +223,20 @@ impl RebootEscalationRunner<'_> {
             prepare_outage(machine).await?;
             Ok((probe(machine).await?, machine.now_s()))
         };
-        let (status, at_s) = machine.memoize(&format!("{key}-sight"), poll).await?;
+        let (mut status, mut at_s) = machine.memoize(&format!("{key}-sight"), poll).await?;
+        let has_obeyed =
+            last.is_unheeded_shutdown() && self.may_go_off && status.has_power_state("off");
+        if has_obeyed {
+            machine.memoize_cluster_time(&last.first_seen_down_key()).await?;
+            set_power::power_back_on(machine, &last.key).await?;
+            (_, status, at_s) = Box::pin(last.poll_until_outcome(machine, 2)).await?;
+            (self.may_go_off, self.is_left_off) = (false, status.has_power_state("off"));
+        }
         let is_back = last.rebuild_restart_tracker(machine, at_s).process_poll(&status, 0)
             == Some(DeviceRestartOutcome::Up);
         // A slow login that works at last is no restart.
-        let is_back = is_back && (!last.is_unheeded_shutdown() || last.before.boot.is_some());
+        let is_back =
+            is_back && (has_obeyed || !last.is_unheeded_shutdown() || last.before.boot.is_some());
         if is_back {
             *self.job_output = last.success_output(machine, at_s);
         }
