@@ -105,7 +105,8 @@ impl<'a> Resolver<'a> {
                 && self.canonical_name(item).is_none()
         };
         let items = Vec::from_iter(split_selectors(lists).filter(|item| !is_skipped(item)));
-        if items.iter().filter(|item| self.canonical_name(item).is_none()).count() > SELECTORS_MAX {
+        let is_name = |item: &str| self.canonical_name(item.trim_start_matches('!')).is_some();
+        if items.iter().filter(|item| !is_name(item)).count() > SELECTORS_MAX {
             let why = format!("give {SELECTORS_MAX} ranges, groups, labels or new names at most");
             return Err(RpcError::invalid(self.field, why));
         }

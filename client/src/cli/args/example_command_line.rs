@@ -55,7 +55,7 @@ fn is_shell_safe(letter: char) -> bool {
     letter.is_ascii_alphanumeric() || "_-./:@%=".contains(letter)
 }
 
-fn shell_quote(word: &str) -> String {
+pub(crate) fn shell_quote(word: &str) -> String {
     if word.chars().all(is_shell_safe) {
         return word.to_owned();
     }

@@ -3,7 +3,7 @@
 //! Standard output gets `result_output` (or a dry run's plan) and nothing else, so that it can be
 //! read by programs; warnings, lagging nodes and a job's error go to standard error.
 
-use crate::cli::args::example_command_line::format_exec_command;
+use crate::cli::args::example_command_line::{format_exec_command, shell_quote};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff;
 use crate::cli::output::device_results;
@@ -129,7 +129,13 @@ fn print_device_results(
     if failed > 0 {
         info["parameters"]["devices"] = format!("failed:{job}").into();
         let words = info["name"].as_str().unwrap_or_default().replace('_', " ");
-        let command = format_exec_command(&words, &info["parameters"]);
+        if let Some(batch) =
+            info["parameters"]["batch"].as_str().and_then(|it| it.parse::<u64>().ok())
+        {
+            info["parameters"]["batch"] = batch.into();
+        }
+        let mut command = format_exec_command(&words, &info["parameters"]);
+        command.extend(info["reason"].as_str().map(|it| format!(" --reason {}", shell_quote(it))));
         session.print_note_to_stderr(&format!("repeat with: {command}"));
     }
     Ok(Some(CliExitStatus::from_result_code(result.result_code)))
