@@ -46,7 +46,10 @@ pub(super) fn check(
     call: &mut AdmittedJobCall,
 ) -> Result<(), RpcError> {
     let state = engine.applied.state();
-    if approvals::group(&state.config).is_none() || call.kwargs.dry_run {
+    if approvals::group(&state.config).is_none()
+        || call.kwargs.dry_run
+        || call.declaration.kind == tiebeam_proto::Kind::Read
+    {
         return Ok(());
     }
     let job = (call.declaration, &call.params);
@@ -87,14 +90,16 @@ pub fn add_plan_fields(engine: &Arc<Engine>, info: &mut Value, record: &JobRecor
     }
     let Some(plan) = state.open_plan(&record.job) else { return };
     let approvers = approvals::group(&state.config);
+    let widens = record.result.result_plan.as_ref().is_some_and(|it| it["widens_permit"] == true);
     let is_free = approvers.is_none()
-        || tiebeam_jobs::find_available_job(&state, &record.name).is_some_and(|job| {
-            let (job, params) = (&job.declaration, &*record.parameters);
-            // Only a running update finds out whether a permit has all its devices.
-            approvals::is_free(&state.config, job, &record.user, params)
-                || job.name != FIRMWARE_UPDATE
-                    && free_permit(engine, &record.user, (job, params)).is_some()
-        });
+        || !widens
+            && tiebeam_jobs::find_available_job(&state, &record.name).is_some_and(|job| {
+                let (job, params) = (&job.declaration, &*record.parameters);
+                // Only a running update finds out whether a permit has all its devices.
+                approvals::is_free(&state.config, job, &record.user, params)
+                    || job.name != FIRMWARE_UPDATE
+                        && free_permit(engine, &record.user, (job, params)).is_some()
+            });
     info["open_plan"] = json!({
         "approvers": approvers, "approved_by": plan.approved_by, "free": is_free,
         "expires": plan.until, "stale": plan_state::stale_path(&state, record),

@@ -25,7 +25,8 @@ const permitTable = (all, denial) =>
         head: "May",
         cell: (row) =>
           html`${row.may.join(", ")} <small>on</small> ${(row.paths ?? row.devices).join(", ")}
-            ${row.reveal ? html`<small>with secrets</small>` : null}`,
+            ${row.reveal ? html`<small>with secrets</small>` : null}
+            ${row.free ? html`<small>without an approval</small>` : null}`,
       },
       { head: withZone("Until"), cell: (row) => time(row.until) ?? "no expiry", wide: true },
       { head: "Uses left", cell: (row) => row.uses ?? "any", wide: true },

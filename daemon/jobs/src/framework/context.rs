@@ -90,6 +90,14 @@ impl Run {
         self.shared.draft.lock().writes().iter().any(is_wanted)
     }
 
+    pub(crate) fn issued_permits(&self) -> Vec<tiebeam_core::access::permits::Permit> {
+        let permit = |write: &PlannedStateWrite| match write {
+            PlannedStateWrite::Permit { permit, .. } => Some((**permit).clone()),
+            _ => None,
+        };
+        self.shared.draft.lock().writes().iter().filter_map(permit).collect()
+    }
+
     /// Checks the writes so far, as the end of a job does.
     pub(crate) fn validate_writes(&self) -> Result<(), JobError> {
         Ok(self.shared.draft.lock().validate_writes()?)

@@ -40,7 +40,11 @@ pub async fn run_job_and_build_commit_plan(
         if run.is_unrecorded {
             rollout = None;
         }
+        let widens_permit = dry_run && !free_permits::widenings(&run).is_empty();
         let mut plan = run.into_plan(result, dry_run);
+        if let Some(preview) = plan.dry_run.as_mut().filter(|_| widens_permit) {
+            preview["widens_permit"] = true.into();
+        }
         if let Some((preview, rollout)) = plan.dry_run.as_mut().zip(rollout) {
             preview["rollout"] = rollout;
         }
@@ -80,7 +84,7 @@ pub(crate) fn review_changes(job: &Job, run: &Run) -> Result<(), JobError> {
     if (has_changed("settings") || has_changed("users")) && !is_revert() {
         approvals::review_writes(run)?;
     }
-    if ["devices", "profiles", "programs", "users"].into_iter().any(has_changed) && !is_revert() {
+    if job.declaration.kind != Kind::Read && !is_revert() {
         free_permits::review_writes(run)?;
     }
     if has_changed("app") {

@@ -5,21 +5,35 @@ use super::template_changes::with_config;
 use crate::framework::environment::History;
 use crate::framework::error::list_some;
 use crate::{JobError, Run};
-use serde_json::json;
+use serde_json::{Value, json};
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use tiebeam_core::State;
 use tiebeam_core::access::permits::Permit;
 use tiebeam_core::job::declaration::{Caller, Declaration, Params};
+use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_devices::registry::DeviceRegistry;
 use tiebeam_devices::selector::Resolver;
 use tiebeam_history::cause::Exemption;
+use tiebeam_proto::canonical;
 use tiebeam_proto::path::covers;
+use tiebeam_proto::record::{Change, ChangeOp};
+
+/// The sections that decide what a permit reaches.
+const SECTIONS: [&str; 4] = ["devices", "profiles", "programs", "users"];
 
 pub(crate) fn issues_one(job: &str, params: &Params) -> bool {
-    job == "permit_issue" && params.get("free").is_some_and(|free| free != false)
+    let is_set = |free: Option<&Value>| free.is_some_and(|it| it != false && !it.is_null());
+    let mut defined =
+        params.get("definition").and_then(|it| it["permits"].as_array()).into_iter().flatten();
+    match job {
+        "permit_issue" => is_set(params.get("free")),
+        "cluster_apply" => defined.any(|permit| is_set(permit.get("free"))),
+        _ => false,
+    }
 }
 
-/// A free permit that covers the whole call. One without `uses` is preferred.
+/// A free permit that covers the whole call. The one with the widest limits is preferred.
 pub fn covering(
     state: &State,
     history: &dyn History,
@@ -38,7 +52,8 @@ pub fn covering(
             && scope.permits.contains(id)
             && changes.all(|change| permit.paths.iter().any(|path| covers(path, &change.path)))
     });
-    own.min_by_key(|(_, permit)| permit.uses.is_some()).map(|(id, _)| *id)
+    own.min_by_key(|(_, permit)| (permit.uses.is_some(), permit.bytes_max.map(Reverse)))
+        .map(|(id, _)| *id)
 }
 
 impl Run {
@@ -84,15 +99,11 @@ fn reach(state: &State, registry: &DeviceRegistry, permit: &Permit) -> BTreeSet<
     resolver.skips_unknown = true;
     let mut steps = BTreeSet::new();
     for name in resolver.select_device_names(&permit.devices).unwrap_or_default() {
-        let ladder = registry
-            .resolve_device(&name)
-            .map(|it| it.entry.escalation_steps())
-            .unwrap_or_default();
-        let ladder = Vec::from_iter(ladder.iter().map(ToString::to_string));
-        all.insert((
-            format!("device {name}"),
-            json!([registry.wiring_digest(&name).ok(), ladder]).to_string(),
-        ));
+        let entry = registry.resolve_device(&name).unwrap_or_default().entry;
+        let ladder = Vec::from_iter(entry.escalation_steps().iter().map(ToString::to_string));
+        let links = json!([entry.scheduler.is_some(), entry.also, entry.host, entry.node]);
+        let meaning = json!([registry.wiring_digest(&name).ok(), ladder, links]);
+        all.insert((format!("device {name}"), meaning.to_string()));
         steps.extend(ladder.iter().map(|step| step.trim_start_matches("program:").to_owned()));
     }
     let runs = |program: &String| {
@@ -106,33 +117,74 @@ fn reach(state: &State, registry: &DeviceRegistry, permit: &Permit) -> BTreeSet<
     all
 }
 
-/// Declines a free job that widens a free permit. Any other job warns, so that its approver knows.
-pub(crate) fn review_writes(run: &Run) -> Result<(), JobError> {
+/// One sentence for each free permit that the job's changes widen.
+pub(crate) fn widenings(run: &Run) -> Vec<String> {
     let before = run.state();
-    let now = run.caller_and_time().now;
-    let free =
-        Vec::from_iter(before.permits.issued.iter().filter(|(_, it)| it.free && it.is_valid(now)));
-    if free.is_empty() {
-        return Ok(());
+    let config = run.config();
+    let has_changed = |section: &str| {
+        let [old, new] = [&before.config, &config]
+            .map(|it| it.get_by_segments(&[section]).map(std::sync::Arc::as_ptr));
+        old != new
+    };
+    let mut free = before
+        .permits
+        .issued
+        .iter()
+        .filter(|(_, it)| it.free && it.is_valid(run.caller_and_time().now))
+        .peekable();
+    if !SECTIONS.into_iter().any(has_changed) || free.peek().is_none() {
+        return Vec::new();
     }
-    let after = with_config(&before, run.config());
+    let after = with_config(&before, config);
     let [old, new] = [&before.config, &after.config].map(DeviceRegistry::from_config);
-    for (id, permit) in free {
+    let sentences = free.filter_map(|(id, permit)| {
         let gained = &reach(&after, &new, permit) - &reach(&before, &old, permit);
         let names = Vec::from_iter(gained.into_iter().map(|(name, _)| name));
-        if names.is_empty() {
-            continue;
+        (!names.is_empty()).then(|| {
+            format!(
+                "this widens permit {id}, with which {} needs no approval; new or changed: {}",
+                permit.to,
+                list_some(&names, 10)
+            )
+        })
+    });
+    sentences.collect()
+}
+
+/// Puts the reach of each new permit for devices into the diff. Otherwise a free job could widen
+/// it between its approval and its issue.
+fn bind_reach(run: &Run) -> Result<(), JobError> {
+    let issued = run.issued_permits().into_iter().filter(|it| it.free && it.paths.is_empty());
+    for (at, permit) in issued.enumerate() {
+        let state = with_config(&run.state(), run.config());
+        // A revert is free, and cannot be declined.
+        let pending = state.unconfirmed.values().find(|change| {
+            change.paths.iter().any(|it| SECTIONS.iter().any(|section| covers(section, &it.path)))
+        });
+        if let Some(change) = pending {
+            return Err(JobError::Declined(format!(
+                "the revert of job {} could widen a free permit; confirm or revert it first",
+                change.job
+            )));
         }
-        let text = format!(
-            "this widens permit {id}, with which {} needs no approval; new or changed: {}",
-            permit.to,
-            list_some(&names, 10)
-        );
+        let all = reach(&state, &DeviceRegistry::from_config(&state.config), &permit);
+        let names = list_some(&Vec::from_iter(all.iter().map(|(name, _)| name)), 20);
+        let digest = canonical::hex(&canonical::digest(&json!(all))[..16]);
+        let value = Some(json!({"to": permit.to, "reaches": names, "digest": digest}));
+        let change =
+            Change { op: ChangeOp::Add, path: format!("permits/free:{at}"), old: None, value };
+        run.add_state_write(PlannedStateWrite::Shown { change: Box::new(change) });
+    }
+    Ok(())
+}
+
+/// Declines a free job that widens a free permit. Any other job warns, so that its approver knows.
+pub(crate) fn review_writes(run: &Run) -> Result<(), JobError> {
+    for text in widenings(run) {
         if run.exemption == Some(Exemption::FreeJob) {
-            let remedy = "Plan it, and ask for an approval with approval_request";
-            return Err(JobError::Declined(format!("{text}. {remedy}")));
+            return Err(JobError::Declined(format!("{text}. Plan it, and ask for an approval")));
         }
         run.warn_once(text);
     }
-    Ok(())
+    bind_reach(run)
 }
