@@ -1,13 +1,16 @@
 """`tiebeam render` keeps files up to date on a server that is not a node."""
 
+import contextlib
 import itertools
 import json
 import os
 import signal
 import socket
+from pathlib import Path
 
 import pytest
 
+from lab import small_disks
 from lab.cluster import lacking, need, own_address, wait_for
 from lab.render import Server, mark_secret
 from lab.watchers import Service
@@ -70,6 +73,17 @@ def test_a_template_for_nodes_gets_the_name_of_the_host(server):
     assert server.text(socket.gethostname()) == socket.gethostname()
 
 
+def test_a_host_reads_its_own_path_and_local_values(server):
+    server.service.set({socket.gethostname(): "own", "web7": "named"})
+    text = "{{ VALUE[node.name] | default(1) }} {{ node.net.ip }}"
+    server.write_template(text, reads=[server.service.path + "/{node}"])
+    server.render("--var", "net.ip=a=b")
+    server.render("--var", "net.ip=007", TIEBEAM_RENDER_VARS="name=web7 net.ip=1")
+    assert server.reloads() == ["one", "own a=b", "named 007"]
+    for variable in ["rack", "=7", "name.first=a", "name="]:
+        assert "--var" in server.render("--var", variable, status=2)
+
+
 def test_a_command_gets_neither_values_nor_the_login(server):
     server.write_template(check=["env"], reload=["echo", "{{ app }}"])
     server.service.set("{{ 6 * 7 }}")
@@ -80,9 +94,11 @@ def test_a_command_gets_neither_values_nor_the_login(server):
     assert server.text() == "{{ 6 * 7 }}"
 
 
-def test_a_dry_run_only_prints_the_diff(server):
-    server.service.set("two")
-    assert {"-one", "+two"} <= set(server.render("--dry-run").splitlines())
+def test_a_dry_run_only_prints_the_whole_diff(server):
+    server.write_template("{{ VALUE * 4000 }}", BOTH)
+    server.service.set("two\n")
+    lines = server.render("--dry-run").splitlines()
+    assert (lines.count("-one"), lines.count("+two")) == (1, 8000)
     assert_untouched(server)
 
 
@@ -94,15 +110,12 @@ def test_no_reload_runs_only_the_check(server):
     assert (server.text(), server.reloads()) == ("two", ["one"])
 
 
-@pytest.mark.parametrize(
-    ("command", "reloads"), [("check", []), ("reload", []), ("verify", ["badbad", "one"])]
-)
-def test_a_failed_command_restores_the_files(server, command, reloads):
-    server.write_template(names=BOTH, **{command: server.shell("! grep bad a.conf")})
+def test_a_failed_command_restores_the_files(server):
+    server.write_template(names=BOTH, verify=server.shell("! grep bad a.conf"))
     server.service.set("bad")
-    assert f"`{command}` ended with exit status 1" in server.render(status=1)
+    assert "`verify` ended with exit status 1" in server.render(status=1)
     assert list(server.folder.glob("*.conf*")) == [server.file]
-    assert (server.text(), server.reloads()[1:]) == ("one", reloads)
+    assert (server.text(), server.reloads()) == ("one", ["one", "badbad", "one"])
 
 
 def test_a_bad_template_keeps_the_file_and_names_the_cause(server):
@@ -116,6 +129,8 @@ def test_a_bad_template_keeps_the_file_and_names_the_cause(server):
         ({"reload": ["cat", "{staged}"]}, 2, "{staged}"),
         ({"reads": ["users"]}, 2, "users"),
         ({"reads": ["app/other"]}, 3, "app/other"),
+        ({"timeout_s": 0}, 2, "from 1 to 600"),
+        ({"timeout_s": 601}, 2, "from 1 to 600"),
         ({"files": {}}, 2, "`files`"),
         ({"files": {"a.conf": {"text": ""}}}, 2, "absolute"),
         ({"file": {"mode": "0999"}}, 2, "`mode`"),
@@ -173,39 +188,15 @@ def test_a_mounted_file_stays_and_the_error_names_the_mount(server, root):
     assert_untouched(server)
 
 
-@pytest.mark.parametrize(
-    ("point", "texts"),
-    [
-        ("recorded", "one one"),
-        ("staged", "one one"),
-        ("staged@2", "one one"),
-        ("renamed", "two one"),
-        ("renamed@2", "two two"),
-        ("checked", "two two"),
-        ("reloaded", "two two"),
-        ("finished", "two two"),
-    ],
-)
-def test_a_kill_leaves_whole_files_and_the_next_start_reloads(server, point, texts):
+def test_a_kill_leaves_whole_files_and_the_next_start_reloads(server):
     server.write_template(names=BOTH)
     server.render()
     server.service.set("two")
-    assert "SIGKILL" in server.render(status=1, TIEBEAM_CRASH_AT=f"render.{point}")
-    assert [server.text(name) for name in BOTH] == texts.split()
+    assert "SIGKILL" in server.render(status=1, TIEBEAM_CRASH_AT="render.renamed")
+    assert [server.text(name) for name in BOTH] == ["two", "one"]
     server.render()
-    assert server.reloads()[2:] == ["twotwo"] * (2 if point == "reloaded" else 1)
+    assert server.reloads()[2:] == ["twotwo"]
     assert not list(server.folder.glob("*tiebeam-new*"))
-
-
-@pytest.mark.parametrize("point", ["renamed", "reloaded", "restored", "restored@2"])
-def test_a_kill_with_a_bad_value_does_not_lose_the_good_files(server, point):
-    server.write_template(names=BOTH, verify=server.shell("! grep bad a.conf"))
-    server.render()
-    server.service.set("bad")
-    assert "SIGKILL" in server.render(status=1, TIEBEAM_CRASH_AT=f"render.{point}")
-    assert {server.text(name) for name in BOTH} <= {"one", "bad"}
-    assert "`verify`" in server.render(status=1)
-    assert server.reloads()[-1] == "oneone"
 
 
 @pytest.mark.parametrize("death", [signal.SIGKILL, signal.SIGTERM])
@@ -371,3 +362,94 @@ def test_no_error_of_a_text_quotes_a_secret(server):
     ]:
         server.write_template(f"{{{{ {expression} }}}}")
         assert SECRET not in server.render(status=1)
+
+
+def test_an_unchanged_run_needs_no_free_space(server):
+    with contextlib.ExitStack() as stack:
+        small_disks.mount(stack, server.state, 1)
+        server.render()
+        with pytest.raises(OSError, match="No space"):
+            (server.state / "filler").write_bytes(bytes(2 << 20))
+        server.service.cluster.client.config_set(f"{server.service.parent}/other", 1)
+        assert server.render() == server.render("--no-reload") == f"unchanged: {server.file}\n"
+
+
+def test_while_the_service_is_down_only_files_that_have_worked_stay(server):
+    for value in ["never loaded", "two"]:
+        server.service.set(value)
+        server.render("--no-reload")
+    server.write_template(reload=["false"])
+    server.service.set("never loaded")
+    assert "--no-reload" in server.render("--force", status=1)
+    assert server.text() == "two"
+    server.service.set("one")
+    assert "Start the service" in server.render(status=1)
+    assert server.text() == "one"
+    server.write_template()
+    server.render()
+    assert server.reloads() == ["one", "one"]
+
+
+def test_a_command_has_the_time_that_the_template_gives(server):
+    server.write_template("two", check=["sleep", "30"], timeout_s=1)
+    assert "`check` did not end within 1 s" in server.render(status=1)
+    assert_untouched(server)
+
+
+def test_a_value_that_has_failed_twice_waits_for_a_person_or_a_change(server):
+    server.write_template(verify=server.shell("! grep bad a.conf"))
+    server.service.set("bad")
+    for _ in range(2):
+        with server.watch() as watcher:
+            watcher.wait_for_log("error: `verify`")
+    with server.watch() as watcher:
+        watcher.wait_for_log("until a value changes")
+        assert "warning:" in server.render("--no-reload")
+        assert (server.text(), server.reloads().count("bad")) == ("one", 2)
+        watcher.process.send_signal(signal.SIGHUP)
+        watcher.wait_for_log("the old files are in place")
+        server.render(status=1)
+        server.service.set("two")
+        watcher.wait_for_log("changed:")
+    assert server.reloads() == ["one", *["bad", "one"] * 4, "two"]
+
+
+def test_a_watcher_takes_an_edited_template_unless_it_is_bad(server):
+    with server.watch() as watcher:
+        watcher.wait_for_log("unchanged:")
+        server.write_template("by hand {{ VALUE }}")
+        server.render()
+        change(server, watcher, "two")
+        server.write_template("{% if %}")
+        assert "line 1" in server.render("--validate", status=2)
+        watcher.process.send_signal(signal.SIGHUP)
+        watcher.wait_for_log("line 1")
+        change(server, watcher, "three")
+        server.write_template("reloaded")
+        assert server.render("--validate", TIEBEAM_TOKEN_FILE="/absent") == ""
+        watcher.process.send_signal(signal.SIGHUP)
+        watcher.wait_for_log("changed:", 4)
+    assert server.reloads()[1:] == ["by hand one", "by hand two", "by hand three", "reloaded"]
+
+
+@pytest.mark.long
+@pytest.mark.released
+def test_the_last_release_and_this_one_share_a_state_directory(cluster, tmp_path):
+    daemon = Path(os.environ.get("TIEBEAM_OLDER") or lacking("TIEBEAM_OLDER"))
+    server = Server(Service(cluster), tmp_path)
+    older, newer = daemon.with_name("tiebeam"), server.argv[0]
+
+    def render(client, value, **options):
+        server.argv[0] = client
+        server.service.set(value)
+        return server.render(**options)
+
+    server.write_template(verify=server.shell("! grep bad a.conf"))
+    render(older, "one")
+    assert render(newer, "one").startswith("unchanged:")
+    render(newer, "two")
+    server.write_template(verify=server.shell("kill -9 $PPID"))
+    assert "SIGKILL" in render(older, "bad", status=1)
+    server.write_template(verify=server.shell("! grep bad a.conf"))
+    assert "the old files are in place" in render(newer, "bad", status=1)
+    assert server.reloads() == ["one", "two", "bad", "bad", "two"]

@@ -55,6 +55,10 @@ class Shop:
         nginx = self.folder / "bin/nginx"
         nginx.write_text(f'#!/bin/sh\nexec {need("nginx")} -c {root}/nginx.conf -e stderr "$@"')
         nginx.chmod(0o755)
+        # `install/test_render_unit.py` has the real one.
+        systemctl = self.folder / "bin/systemctl"
+        systemctl.write_text('#!/bin/sh\nexec "$2" -s reload')
+        systemctl.chmod(0o755)
         stack.enter_context(serving([nginx], root / "nginx.log", (self.host, 8000)))
         pid = root / "nginx.pid"
         wait_for("nginx has a pid", lambda: pid.exists() and pid.read_text())
@@ -64,7 +68,7 @@ class Shop:
         for node in self.cluster.nodes:
             text = text.replace(f"10.0.0.{node.id}", node.host)
         text = re.sub(r"(--settle|--splay) \d+s", r"\1 0s", text)
-        return text.replace("listen ", f"listen {self.host}:")
+        return text.replace("listen ", f"listen {self.host}:").replace("localhost", self.host)
 
     def block(self, language):
         return re.search(

@@ -1,13 +1,17 @@
 """Rollouts through kills, cancels and a firewall; their secrets; and what a node refuses."""
 
 import contextlib
+import re
 import secrets
 import stat
+from pathlib import Path
 
 import pytest
 import tiebeam
 
-from lab.cluster import Cluster, need, wait_for
+from lab.cluster import Cluster, need, program, wait_for
+from lab.folders import CHECKOUT
+from lab.neighbour import printed_by
 from lab.network import private_network
 from lab.nginx import allow_templates, last_rollout, results, rollout_after
 
@@ -123,6 +127,73 @@ def test_a_dry_run_shows_the_diff_and_writes_nothing(cluster):
     assert content(cluster.nodes[1], "dry.a") == "old on n12\n"
 
 
+def test_a_long_diff_names_each_file_and_its_cut(cluster):
+    set_pair(cluster, "long", "{{ app.value * 4000 }}", nodes=11)
+    cluster.client.config_set("app/value", "backend\n")
+    planned = cluster.client.exec("template_apply", {"name": "long"}, dry_run=True)
+    diff = planned.output["11"]["diff"]
+    cuts = re.findall(r"^\+backend\n… (\d+) more lines .*/(long\.[ab]) ", diff, re.M)
+    assert [name for _, name in cuts] == ["long.a", "long.b"]
+    # A new file has one more line, with its owner and mode.
+    assert diff.count("+backend\n") + sum(int(count) for count, _ in cuts) == 2 * 4001
+
+
+def test_an_undo_reaches_the_files_of_a_service_that_is_down(cluster):
+    down = cluster.nodes[1].folder / "down"
+    set_pair(cluster, "down", reload=["/bin/sh", "-c", f"! [ -e {cluster.folder}/{{node}}/down ]"])
+    for value in ["good", "bad"]:
+        apply(cluster, "down", value).check()
+    down.touch()
+    assert "reload-or-restart" in apply(cluster, "down", "new", force=True).description
+    assert [content(node, "down.a") for node in cluster.nodes] == ["bad"] * 3
+    for first in ["changed", "unchanged"]:
+        assert results(apply(cluster, "down", "good")) == [first, "failed", "not_run"]
+        assert [content(node, "down.a") for node in cluster.nodes] == ["good", "good", "bad"]
+    down.unlink()
+    assert results(apply(cluster, "down", "good")) == ["unchanged", "changed", "changed"]
+
+
+def test_a_command_has_the_time_that_the_template_gives(cluster):
+    set_pair(cluster, "slow", nodes=11, check=["/bin/sh", "-c", "sleep 30"], timeout_s=1)
+    assert "`check` did not end within 1 s" in apply(cluster, "slow", "x").description
+
+
+def test_the_name_of_the_node_in_reads_gets_a_warning(cluster):
+    files = {f"{cluster.folder}/{{node}}/etc/own": {"text": "x"}}
+    spec = {"name": "own", "files": files, "reads": ["app/hosts/{node}"], "auto": False}
+    assert "app/hosts/{node}" in str(cluster.exec("template_set", spec).check().warnings)
+
+
+ROLE = """home: /srv/shop
+port: 80
+logs: "{{ home }}/log"
+sites: [{root: "{{ logs }}/a"}, "{{"]
+"""
+
+
+def test_an_import_warns_of_each_variable_that_refers_to_another(cluster, tmp_path):
+    (tmp_path / "main.yml").write_text(ROLE)
+    ended = cluster.cli("config", "import", tmp_path / "main.yml", "--path", "app/role", "--yes")
+    assert re.findall(r"warning: (\S+)", ended.stderr) == ["app/role/logs", "app/role/sites/0/root"]
+    assert cluster.client.config_get("app/role/logs") == "{{ home }}/log"
+
+
+@pytest.mark.long
+def test_the_manual_resolves_the_variables_of_a_role(cluster, tmp_path):
+    (tmp_path / "defaults").mkdir()
+    (tmp_path / "defaults/main.yml").write_text(ROLE.replace(', "{{"', ""))
+    page = (CHECKOUT / "daemon/docs/jinja.md").read_text()
+    script = re.search(r"```sh\n(ansible .*?)\n```", page, re.S)[1] + " --yes"
+    search = f"{program('tiebeam').parent}:{Path(need('ansible')).parent}:/usr/bin:/bin"
+    environment = cluster.cli_environment() | {"PATH": search, "LC_ALL": "C.UTF-8"}
+    environment["ANSIBLE_REMOTE_TEMP"] = str(tmp_path)
+    printed_by("sh", "-ec", script, env=environment, cwd=tmp_path, input="")
+    resolved = {"logs": "/srv/shop/log", "sites": [{"root": "/srv/shop/log/a"}]}
+    assert (
+        cluster.client.config_get("app/postgresql") == {"home": "/srv/shop", "port": 80} | resolved
+    )
+
+
 def test_a_secret_reaches_only_its_file(cluster):
     secret, node = secrets.token_hex(12), cluster.nodes[0]
     cluster.output("config_schema_set", path="app/key", schema={"secret": True})
@@ -172,6 +243,7 @@ def test_a_node_refuses_what_it_does_not_allow(cluster):
         {"files": {"relative": {"text": ""}}},
         {"files": {f"{etc}/../x": {"text": ""}}},
         {"files": {"/x": {"text": "", "mode": "rw"}}},
+        {"files": {"/x": {"text": ""}}, "timeout_s": 601},
         {"files": {"/x": {"text": ""}}, "reads": ["credentials"]},
     ]:
         with pytest.raises(tiebeam.InvalidParameter):
@@ -185,9 +257,11 @@ UNBOUNDED = {
 }
 
 
-@pytest.mark.parametrize("text", UNBOUNDED.values(), ids=UNBOUNDED)
-def test_a_text_without_bounds_fails_the_job(cluster, text):
-    set_pair(cluster, "huge", text, nodes="n11")
+@pytest.mark.parametrize(
+    "kind", ["list", "text", pytest.param("expression", marks=pytest.mark.long)]
+)
+def test_a_text_without_bounds_fails_the_job(cluster, kind):
+    set_pair(cluster, "huge", UNBOUNDED[kind], nodes="n11")
     assert cluster.exec("template_apply", name="huge").name == "FAILED"
 
 
