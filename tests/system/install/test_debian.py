@@ -104,10 +104,13 @@ def test_the_unit_renders_each_change_and_fails_without_a_template(machines):
         echo '{settings}' > render.env
         echo '{json.dumps(template)}' > render/shop.yaml
         systemctl enable --now tiebeam-render@shop
-        systemctl start tiebeam-render@absent || true""")
+        ! systemctl start tiebeam-render@absent""")
     wait_for("the file", lambda: server.run("cat /srv/shop || true") == "8080")
     server.run("tiebeam config set app/shop/port 8081")
     wait_for("the change", lambda: server.run("cat /srv/shop") == "8081")
+    server.run("sed -i 's/}}\"/}}!\"/' /etc/tiebeam/render/shop.yaml")
+    server.run("systemctl reload tiebeam-render@shop")
+    wait_for("the new text", lambda: server.run("cat /srv/shop") == "8081!")
     state = "systemctl show --value --property ActiveState tiebeam-render@absent"
     wait_for("the failure", lambda: server.run(state) == "failed")
     server.run("systemctl reset-failed; rm -r /etc/tiebeam")
