@@ -23,6 +23,8 @@ const RECONNECT_PAUSE_MAX: Duration = Duration::from_secs(10);
 const RETRY_PAUSES: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs(600)];
 /// A step that is refused runs no command. It is repeated to notice a release or a run by hand.
 const REFUSED_PAUSE: Duration = Duration::from_secs(10);
+/// A try may start the service three times, and systemd allows five starts in 10 s.
+const PAUSE_AFTER_COMMAND: Duration = Duration::from_secs(12);
 const SETTLE_FACTOR: u32 = 5;
 
 struct Watcher<'a> {
@@ -173,6 +175,7 @@ impl Watcher<'_> {
         let ended = ended.and_then(|report| {
             step::conclude(self.options, self.session, (&self.template, masked), report.result)
         });
+        let has_run_command = cause.is_some();
         let cause =
             cause.as_deref().unwrap_or("the files cannot be rendered or written; see its log");
         self.snapshot.report.set_error(ended.is_err().then_some(cause));
@@ -187,6 +190,7 @@ impl Watcher<'_> {
                 systemd::log(Priority::Error, &self.status);
             }
             let [first, longest] = RETRY_PAUSES;
+            let first = if has_run_command { PAUSE_AFTER_COMMAND } else { first };
             let pause = last_retry.map_or(first, |it| longest.min(2 * it.1));
             let pause = refusal.map_or(pause, |_| REFUSED_PAUSE);
             self.retry = Some((Instant::now() + pause, pause));
