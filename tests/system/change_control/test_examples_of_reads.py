@@ -13,6 +13,8 @@ from lab.cluster import PATIENCE, Cluster, lacking, need, own_address
 from lab.outputs import compare, holds
 from lab.plugins import EXAMPLES, open_cluster
 from lab.restore import back_up
+from lab.servers import report
+from lab.watchers import Service
 
 IN_THE_FIRST_RECORD = 100
 UNIT = "tiebeam-test-none"
@@ -90,6 +92,7 @@ def test_an_allowed_plugin_and_a_corrupt_history(tmp_path):
 
 @holds("cluster_export", "cluster_apply permits", "feed_list", "permit_issue paths")
 @holds("schedule_list", "schedule_times", "template_list", "template_wait")
+@holds("template_servers", "template_servers coverage")
 def test_each_section_of_a_definition(make_cluster, tmp_path):
     cluster = make_cluster(settings={"files.allow": tmp_path})
     examples = Examples(cluster)
@@ -113,3 +116,7 @@ def test_each_section_of_a_definition(make_cluster, tmp_path):
     examples.run("schedule_add", cron="* * * * * *", job="node_info", params={"nid": 11})
     examples.read("schedule_list", lambda it: it[0]["last"], details=True)
     examples.read_each("schedule_times template_list feed_list cluster_export")
+    with Service(cluster, paths=["app/shop"]) as service:
+        report(service, "web07", paths=["app/shop"], template="shop", error="verify failed")
+    examples.read("template_servers", until=bool)
+    examples.read("template_servers coverage", coverage=True)

@@ -74,6 +74,7 @@ SERIES = {
     "feed_failing": (0, 1),
     "feed_stuck": (0, 1),
     "sign_on_failing": (0, 1),
+    "templates_mostly_gone": (0, 1),
 }
 MASTER_ONLY = ("wanted", "writable", "failover_ready", "archive_failing", "backup_end_seconds")
 

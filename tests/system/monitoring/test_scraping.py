@@ -7,6 +7,8 @@ import yaml
 
 from lab.cluster import wait_for
 from lab.prometheus import FILES, dashboard_queries, open_prometheus, series
+from lab.servers import report
+from lab.watchers import Service
 
 # These metrics exist only with databases, devices or feeds. Their tests check them.
 CONDITIONAL = re.compile(r"tiebeam_(database_|devices\b|device_down|firmware_failed|feed_|sign_on)")
@@ -16,6 +18,8 @@ CONDITIONAL = re.compile(r"tiebeam_(database_|devices\b|device_down|firmware_fai
 def cluster(make_module_cluster):
     cluster = make_module_cluster(3, settings={"disk.reserve_bytes": "1MiB"})
     cluster.user("prometheus", "monitor")
+    with Service(cluster) as service:
+        report(service, "web07", template="shop", silent_s=1)
     return cluster
 
 
@@ -55,6 +59,10 @@ def test_every_rule_runs_on_metrics_that_exist(ask):
     wait_for("each rule has run", lambda: "unknown" not in health())
     assert health() == ["ok"] * len(queries)
     print(f"{len(queries)} rules run on {len(selectors)} metrics")
+
+
+def test_silent_servers_raise_an_alert(ask):
+    assert series(ask, 'ALERTS{alertname="TiebeamServersGone"}')
 
 
 def test_a_dead_node_raises_an_alert(cluster, ask):
