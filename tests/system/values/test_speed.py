@@ -3,10 +3,13 @@
 Each watcher has three paths, a TLS connection of its own to one of the nodes, and the token of a
 user who may read only those paths. One key of a subtree of 5 KB changes. Tiebeam's watchers repeat
 `values` with its longest wait. etcd's read the three prefixes, and watch them on one gRPC stream.
+
+The second test measures what the reports of `tiebeam render` add, and the time to list them.
 """
 
 import asyncio
 import contextlib
+import itertools
 import json
 import os
 import re
@@ -20,6 +23,7 @@ import pytest
 
 from lab.cluster import PASSWORD, PATIENCE, PORT, Cluster, need, own_address
 from lab.neighbour import certificate, printed_by, serving
+from lab.servers import SILENT_S, tried
 from lab.watchers import POLL_S, Service, digests
 from limits.load import cpu_s
 from values.http2 import Connection, tls_context, varint
@@ -27,6 +31,7 @@ from values.http2 import Connection, tls_context, varint
 pytestmark = [pytest.mark.bench, pytest.mark.timeout(3600)]
 WATCHERS = int(os.environ.get("TIEBEAM_WATCHERS", 5000))
 CHANGES = 20
+REPORT_ROUNDS = 4
 IDLE_S = 10
 # Fewer than a node allows one address at a time.
 HANDSHAKES = 12
@@ -44,36 +49,47 @@ def marker(number):
 class Tiebeam:
     name = "Tiebeam"
     too_busy = 0
+    # For each change. The next wait has one. A splay or a slow command adds a call for another.
+    reports = 0
 
     def __init__(self, stack, folder):
-        self._cluster = stack.enter_context(Cluster(folder, 3))
-        self.nodes = self._cluster.nodes
-        self._tls = tls_context(self._cluster.ca_file)
+        self.cluster = stack.enter_context(Cluster(folder, 3))
+        self.nodes = self.cluster.nodes
+        self._hosts = itertools.count()
+        self._tls = tls_context(self.cluster.ca_file)
 
     async def fill(self):
-        self._token = Service(self._cluster, paths=list(TREES)).token
-        self._cluster.client.config_change(set=TREES)
-        self._cluster.output("node_wait_ready", nids="all")
+        self._token = Service(self.cluster, paths=list(TREES)).token
+        self.cluster.client.config_change(set=TREES)
+        self.cluster.output("node_wait_ready", nids="all")
 
     async def put(self, key, value):
-        await asyncio.to_thread(self._cluster.client.config_set, key, value)
+        await asyncio.to_thread(self.cluster.client.config_set, key, value)
 
     def connect(self, node):
         headers = {"content-type": "application/json", "authorization": f"Bearer {self._token}"}
         return Connection(node.host, PORT, headers).open(self._tls)
 
+    async def _values(self, connection, query, seconds):
+        call = {"jsonrpc": "2.0", "id": 1, "method": "values", "params": [query, seconds]}
+        while b"too_busy" in (answer := await connection.post("/", json.dumps(call).encode())):
+            self.too_busy += 1
+            await asyncio.sleep(0.5)
+        assert b'"result"' in answer, answer
+        return answer
+
     async def watch(self, connection):
         """Yields once it has the values, and then each answer with a change."""
         query = {"paths": list(TREES)}
+        report = {"host": f"web{next(self._hosts):04}", "template": "shop", "silent_s": SILENT_S}
         while True:
-            call = {"jsonrpc": "2.0", "id": 1, "method": "values", "params": [query, POLL_S]}
-            answer = await connection.post("/", json.dumps(call).encode())
-            if b"too_busy" in answer:
-                self.too_busy += 1
-                await asyncio.sleep(0.5)
-                continue
-            assert b'"result"' in answer, answer
-            query["known"] = digests(json.loads(answer)["result"])
+            answer = await self._values(connection, query, POLL_S)
+            result = json.loads(answer)["result"]
+            query = {"paths": list(TREES), "known": digests(result)}
+            if self.reports > 1:
+                await self._values(connection, query | {"report": report}, 0)
+            if self.reports:
+                query["report"] = report | {"tried": tried(result)}
             if b'"value"' in answer:
                 yield answer
 
@@ -185,53 +201,76 @@ def used_s(system):
     return sum(map(cpu_s, system.nodes))
 
 
-async def measure(system):
-    answers, handshakes, connections = asyncio.Queue(), asyncio.Semaphore(HANDSHAKES), []
+class Crowd:
+    """The watchers of one system."""
 
-    async def watch(node):
-        async with handshakes:
-            connection = await system.connect(node)
-            connections.append(connection)
-            changes = system.watch(connection)
-            answers.put_nowait(await anext(changes))
+    def __init__(self, system):
+        self._system, self._answers, self._changes = system, asyncio.Queue(), itertools.count()
+        self._handshakes = asyncio.Semaphore(HANDSHAKES)
+        self.connections = []
+
+    async def _watch(self, node):
+        async with self._handshakes:
+            connection = await self._system.connect(node)
+            self.connections.append(connection)
+            changes = self._system.watch(connection)
+            self._answers.put_nowait(await anext(changes))
         with contextlib.closing(connection):
             async for answer in changes:
-                answers.put_nowait(answer)
+                self._answers.put_nowait(answer)
 
-    async def all_have(text):
+    async def _all_have(self, text):
         async with asyncio.timeout(5 * PATIENCE):
             for _ in range(WATCHERS):
-                assert text.encode() in await answers.get()
+                assert text.encode() in await self._answers.get()
 
-    async def change(number):
-        began = time.monotonic()
-        await system.put("app/shop/key00", marker(number))
-        await all_have(marker(number))
+    @contextlib.asynccontextmanager
+    async def watching(self):
+        nodes, began = self._system.nodes, time.monotonic()
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(self._watch(nodes[at % 3])) for at in range(WATCHERS)]
+            await self._all_have("")
+            print(f"\n{self._system.name}: all watch after {time.monotonic() - began:.1f} s")
+            await asyncio.sleep(2)
+            yield
+            for task in tasks:
+                task.cancel()
+
+    async def change(self):
+        """Returns the time until all have it."""
+        began, text = time.monotonic(), marker(next(self._changes))
+        await self._system.put("app/shop/key00", text)
+        await self._all_have(text)
         seconds = time.monotonic() - began
         # The nodes still read the watchers' next calls, which belong to this change.
         await asyncio.sleep(1)
         return seconds
 
+
+async def idle_share(system):
+    before_s = used_s(system)
+    await asyncio.sleep(IDLE_S)
+    return (used_s(system) - before_s) / IDLE_S
+
+
+async def measure(system):
+    crowd = Crowd(system)
+
     def counters():
-        return used_s(system), time.monotonic(), sum(it.received_bytes for it in connections)
+        return used_s(system), time.monotonic(), sum(it.received_bytes for it in crowd.connections)
 
     await asyncio.wait_for(system.fill(), PATIENCE)
     await asyncio.sleep(IDLE_S)
     empty_kb = resident_kb(system)
-    async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(watch(system.nodes[at % 3])) for at in range(WATCHERS)]
-        await all_have("")
-        await asyncio.sleep(2)
-        waiting_kb, before_s = resident_kb(system), used_s(system)
-        await asyncio.sleep(IDLE_S)
-        idle = (used_s(system) - before_s) / IDLE_S
-        await change(0)
+    async with crowd.watching():
+        waiting_kb, idle = resident_kb(system), await idle_share(system)
+        await crowd.change()
         pids = ",".join(str(node.process.pid) for node in system.nodes)
         print(f"\n{system.name}: the changes begin, in the processes {pids}", flush=True)
         before = counters()
-        delays = [await change(1 + number) for number in range(CHANGES)]
+        delays = [await crowd.change() for _ in range(CHANGES)]
         busy_s, seconds, sent = (new - old for old, new in zip(before, counters(), strict=True))
-        figures = {
+        return {
             "CPU ms for a change, less idle use": 1000 * (busy_s - idle * seconds) / CHANGES,
             "CPU ms for an idle second": 1000 * idle,
             "KB for a watcher, before the changes": (waiting_kb - empty_kb) / WATCHERS,
@@ -240,14 +279,17 @@ async def measure(system):
             "median ms until all have it": 1000 * statistics.median(delays),
             "answers too_busy": system.too_busy,
         }
-        for task in tasks:
-            task.cancel()
-    return figures
+
+
+@pytest.fixture(autouse=True)
+def _room_for_connections(monkeypatch):
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    # asyncio fills a buffer of 256 KiB for each connection, which is 1.3 GB for 5,000.
+    monkeypatch.setattr("asyncio.sslproto.SSLProtocol.max_size", 16 << 10)
 
 
 def test_a_change_reaches_many_watchers(tmp_path_factory):
-    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     results = {}
     for start in (Etcd, Tiebeam):
         with contextlib.ExitStack() as stack:
@@ -260,3 +302,36 @@ def test_a_change_reaches_many_watchers(tmp_path_factory):
         ratio = f"{figure / theirs[name]:12.2f}" if theirs[name] > 0 else ""
         print(f"{name:38} {theirs[name]:12.1f} {figure:12.1f} {ratio}")
     assert not ours["answers too_busy"]
+
+
+async def measure_reports(system):
+    crowd, used, listings = Crowd(system), {0: [], 1: [], 2: []}, []
+    await system.fill()
+    async with crowd.watching():
+        idle_before = await idle_share(system)
+        system.reports = 1
+        await crowd.change()
+        # From now on the master collects the reports every 5 s.
+        idle = await idle_share(system)
+        for _ in range(5):
+            began = time.monotonic()
+            ended = await asyncio.to_thread(system.cluster.cli, "template", "servers")
+            listings.append(round(time.monotonic() - began, 2))
+            assert re.search(rf"current\s+{WATCHERS}\s", ended.stdout), ended
+        # The cases take turns, so that other load meets them alike.
+        for reports in [*used] * REPORT_ROUNDS:
+            system.reports, before_s, began = reports, used_s(system), time.monotonic()
+            await crowd.change()
+            used[reports].append(used_s(system) - before_s - idle * (time.monotonic() - began))
+    print(f"seconds for `tiebeam template servers` with {WATCHERS} servers: {sorted(listings)}")
+    print(f"CPU ms for an idle second: {1000 * idle_before:.0f}, with reports {1000 * idle:.0f}")
+    for reports, times in used.items():
+        mean, each = 1000 * statistics.mean(times), [round(1000 * it) for it in times]
+        print(f"CPU ms for a change with {reports} reports of each server: {mean:.0f} {each}")
+
+
+def test_what_the_reports_of_servers_add(tmp_path_factory):
+    with contextlib.ExitStack() as stack:
+        system = Tiebeam(stack, tmp_path_factory.mktemp("c"))
+        asyncio.run(measure_reports(system))
+    assert not system.too_busy
