@@ -82,6 +82,7 @@ def test_a_holder_of_a_permit_learns_only_the_outcome(site, cluster):
         client.wait_for_rollouts(foreign.job_id)
 
 
+@pytest.mark.long
 def test_the_nodes_that_are_behind_are_named(site, cluster):
     assert "only by `template_apply" in str(site.wait(site.set(auto=False)).check().warnings)
     assert site.row()["stale"] == [11, 12]

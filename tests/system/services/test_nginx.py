@@ -105,6 +105,7 @@ def test_a_thousand_changes_end_in_the_last_value(cluster):
     assert count < 500
 
 
+@pytest.mark.long
 def test_a_node_that_was_off_catches_up(cluster):
     absent = next(node for node in cluster.nodes if node is not cluster.master())
     absent.stop()

@@ -109,6 +109,7 @@ def test_a_revert_takes_back_a_file_and_a_node_that_were_gained(site):
     assert site.texts("loaded") == ["one", "", None]
 
 
+@pytest.mark.long
 def test_a_revert_reaches_a_node_that_was_off(site, cluster):
     change = site.install(confirm_within_s=3600)
     cluster.node(13).stop()
@@ -189,6 +190,7 @@ def test_a_node_that_starts_without_its_file_gets_it(site, cluster):
     wait_for("the file", lambda: site.text(13) == "one")
 
 
+@pytest.mark.long
 def test_a_former_node_drops_its_record(site, cluster):
     site.install()
     site.install(nodes=11)

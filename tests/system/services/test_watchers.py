@@ -133,6 +133,7 @@ def test_a_secret_stays_hidden_and_its_change_wakes(cluster, below):
         assert secret not in json.dumps([old, new])
 
 
+@pytest.mark.long
 def test_a_user_with_1100_watchers_still_reads(cluster, service):
     service.set(1)
     position = service.position("since")
