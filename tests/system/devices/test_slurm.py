@@ -6,9 +6,8 @@ import signal
 
 import pytest
 
-from lab.cluster import need, wait_for
+from lab.cluster import wait_for
 from lab.devices import register, status
-from lab.neighbour import printed_by
 from lab.site import open_site
 from lab.slurm import open_slurm
 from lab.sshd import open_sshd, write_script
@@ -36,15 +35,8 @@ class Batch:
         self.slurm = slurm
         self.released = slurm.folder / "released"
 
-    def run(self, program, *arguments):
-        environment = os.environ | self.slurm.environment
-        return printed_by(need(program), *arguments, env=environment).strip()
-
-    def word(self, node):
-        return self.run("sinfo", "--noheader", "--format=%T", f"--nodes={node}")
-
     def job_state(self, node):
-        return self.run("squeue", "--noheader", "--format=%T", f"--name={node}")
+        return self.slurm.run("squeue", "--noheader", "--format=%T", f"--name={node}")
 
     def wait_for_job(self, node, state):
         wait_for(f"a job is {state} on {node}", lambda: self.job_state(node) == state, pause=0.3)
@@ -54,16 +46,9 @@ class Batch:
         started = self.slurm.folder / f"started-{node}"
         options = ["--parsable", "--no-requeue", "--chdir=/", "--output=/dev/null"]
         script = f"touch {started}; exec sleep 600"
-        job = self.run("sbatch", *options, "-J", node, "-w", node, "--wrap", script)
+        job = self.slurm.run("sbatch", *options, "-J", node, "-w", node, "--wrap", script)
         wait_for(f"the job on {node}", started.exists)
         return job
-
-    def reconfigure(self, old, new):
-        file = self.slurm.folder / "slurm.conf"
-        text = file.read_text()
-        assert old in text
-        file.write_text(text.replace(old, new))
-        self.run("scontrol", "reconfigure")
 
     @contextlib.contextmanager
     def frozen(self, daemon):
@@ -78,8 +63,8 @@ class Batch:
     def end_jobs(self):
         """A step outlives its slurmd, so the jobs must end before Slurm does."""
         self.released.touch()
-        self.run("scancel", "--partition=batch")
-        wait_for("no jobs", lambda: not self.run("squeue", "--noheader"), pause=0.3)
+        self.slurm.run("scancel", "--partition=batch")
+        wait_for("no jobs", lambda: not self.slurm.run("squeue", "--noheader"), pause=0.3)
 
 
 @pytest.fixture(scope="module")
@@ -90,13 +75,13 @@ def batch(tmp_path_factory):
         write_script(epilog, EPILOG.format(released=batch.released))
         # With `config_overrides`, no node ever becomes `inval`.
         settings = f"Epilog={epilog}\nRebootProgram=/bin/true"
-        batch.reconfigure("SlurmdParameters=config_overrides", settings)
+        slurm.reconfigure("SlurmdParameters=config_overrides", settings)
         try:
             jobs = {node: batch.submit(node) for node in NODES if node != "idle"}
-            batch.reconfigure("NodeName=inval ", "NodeName=inval RealMemory=900000000 ")
+            slurm.reconfigure("NodeName=inval ", "NodeName=inval RealMemory=900000000 ")
             slurm.wait_for("inval", "inval")
-            batch.run("scontrol", "suspend", jobs["suspended"])
-            batch.run("scancel", jobs["completing"])
+            slurm.run("scontrol", "suspend", jobs["suspended"])
+            slurm.run("scancel", jobs["completing"])
             batch.wait_for_job("suspended", "SUSPENDED")
             batch.wait_for_job("completing", "COMPLETING")
             yield batch
@@ -148,13 +133,16 @@ def act(cluster, device, name, **more):
     return "in use" if result.name == "DECLINED" and "in use" in result.description else result.name
 
 
-def test_a_node_with_a_job_is_spared_unless_the_call_says_busy(cluster, batch, machine):
+@pytest.mark.parametrize(
+    "nodes", [BUSY[:2], pytest.param(BUSY[2:], marks=pytest.mark.long)], ids="-".join
+)
+def test_a_node_with_a_job_is_spared_unless_the_call_says_busy(cluster, batch, machine, nodes):
     wrong = []
-    for node in BUSY:
+    for node in nodes:
         for login in (True, False):
             machine(node, login)
             assert (status(cluster, node, "ssh")["ssh"] == "ok") == login
-            word = batch.word(node)
+            word = batch.slurm.word(node)
             job_state = batch.job_state(node)
             assert job_state == ("RUNNING" if node == "inval" else node.upper())
 
@@ -196,8 +184,8 @@ def test_a_device_without_a_scheduler_and_without_a_login_is_switched_off(site):
 def test_a_node_that_does_not_respond_is_only_spared_while_its_login_works(cluster, batch, machine):
     host = machine("hung")
     with batch.frozen("hung"):
-        batch.run("scontrol", "update", "NodeName=hung", "State=NoResp")
-        assert (batch.word("hung"), batch.job_state("hung")) == ("allocated*", "RUNNING")
+        batch.slurm.run("scontrol", "update", "NodeName=hung", "State=NoResp")
+        assert (batch.slurm.word("hung"), batch.job_state("hung")) == ("allocated*", "RUNNING")
         assert (act(cluster, "hung", "off"), host.resets) == ("in use", [])
         host.up = False
         assert (act(cluster, "hung", "reset"), host.resets) == ("OK", ["ForceRestart"])
@@ -264,12 +252,12 @@ def test_a_drain_waits_for_a_job_that_sinfo_does_not_show(cluster, machine, node
 
 def test_a_node_that_only_has_a_reason_is_drained(cluster, batch, machine):
     host = machine("rebooting")
-    batch.run("scontrol", "reboot", "reason=new microcode", "rebooting")
-    assert batch.word("rebooting") == "allocated@"
+    batch.slurm.run("scontrol", "reboot", "reason=new microcode", "rebooting")
+    assert batch.slurm.word("rebooting") == "allocated@"
     job = cluster.start("device_reboot", devices="rebooting", drain=True, drain_s=600)
 
     def is_draining():
-        return batch.word("rebooting").startswith("draining")
+        return batch.slurm.word("rebooting").startswith("draining")
 
     try:
         wait_for("a drain, or the job's end", lambda: is_draining() or cluster.client.wait(job, 1))
@@ -278,7 +266,7 @@ def test_a_node_that_only_has_a_reason_is_drained(cluster, batch, machine):
     finally:
         cluster.client.cancel(job)
         cluster.result(job)
-        batch.run("scontrol", "cancel_reboot", "rebooting")
+        batch.slurm.run("scontrol", "cancel_reboot", "rebooting")
     assert not host.resets
 
 

@@ -39,67 +39,89 @@ def _reserved_port(stack):
 
 
 @contextlib.contextmanager
-def open_slurm(folder, names):
+def open_slurm(folder, names, settings=""):
+    """`settings` are further lines of slurm.conf."""
     if subprocess.run([*AS_LOCALHOST, "true"], capture_output=True).returncode:
         lacking("the right to make namespaces")
-    slurm = Slurm(folder)
     with contextlib.ExitStack() as stack:
-
-        def start(name, place, program, *arguments):
-            argv, log = [*AS_LOCALHOST, need(program), *arguments], folder / f"{name}.log"
-            stack.enter_context(serving(argv, log, place, env=os.environ | slurm.environment))
-
         port, ports = _reserved_port(stack), {name: _reserved_port(stack) for name in names}
+        slurm = Slurm(folder, stack, ports)
         text = "".join(f"NodeName={name} NodeAddr={HOST} Port={ports[name]}\n" for name in names)
         text += CONFIGURATION.format(host=HOST, port=port, folder=folder)
-        (folder / "slurm.conf").write_text(text)
+        (folder / "slurm.conf").write_text(f"{text}{settings}\n")
         # With version 2 of control groups, `slurmd` would ask systemd for one.
         (folder / "cgroup.conf").write_text("CgroupPlugin=cgroup/v1\n")
         printed_by(need("mungekey"), "--keyfile", folder / "munge.key-file")
         kinds = ("key-file", "socket", "pid-file", "seed-file")
         files = [f"--{kind}={folder}/munge.{kind}" for kind in kinds]
-        start("munged", f"{folder}/munge.socket", "munged", "--foreground", "--force", *files)
-        start("slurmctld", (HOST, port), "slurmctld", "-D", "-c")
+        slurm.start("munged", f"{folder}/munge.socket", "munged", "--foreground", "--force", *files)
+        slurm.start("slurmctld", (HOST, port), "slurmctld", "-D", "-c")
         for name in names:
-            start(name, (HOST, ports[name]), "slurmd", "-D", "-N", name)
+            slurm.start_slurmd(name)
         for name in names:
             slurm.wait_for(name, "idle")
         yield slurm
 
 
 class Slurm:
-    def __init__(self, folder):
+    def __init__(self, folder, stack, ports):
         self.folder = folder
         self.environment = {"SLURM_CONF": str(folder / "slurm.conf")}
+        self._stack = stack
+        self._ports = ports
+        self._daemons = {}
 
-    def _run(self, program, *arguments):
+    def start(self, name, place, program, *arguments):
+        argv, log = [*AS_LOCALHOST, need(program), *arguments], self.folder / f"{name}.log"
+        daemon = self._daemons[name] = self._stack.enter_context(contextlib.ExitStack())
+        daemon.enter_context(serving(argv, log, place, env=os.environ | self.environment))
+
+    def start_slurmd(self, name):
+        self.start(name, (HOST, self._ports[name]), "slurmd", "-D", "-N", name)
+
+    def kill(self, name):
+        """Ends `slurmctld`, or a node's slurmd."""
+        self._daemons[name].close()
+
+    def run(self, program, *arguments):
         return printed_by(need(program), *arguments, env=os.environ | self.environment).strip()
+
+    def reconfigure(self, old, new):
+        file = self.folder / "slurm.conf"
+        text = file.read_text()
+        assert old in text
+        file.write_text(text.replace(old, new))
+        self.run("scontrol", "reconfigure")
+
+    def word(self, name):
+        """The state with its suffix."""
+        return self.run("sinfo", "-h", "-o", "%T", "-n", name)
 
     def state(self, name):
         # A star marks a machine that was not heard since it was resumed.
-        return self._run("sinfo", "-h", "-o", "%T", "-n", name).rstrip("*")
+        return self.word(name).rstrip("*")
 
     def reason(self, name):
-        return self._run("sinfo", "-h", "-o", "%E", "-n", name)
+        return self.run("sinfo", "-h", "-o", "%E", "-n", name)
 
     def wait_for(self, name, state):
         wait_for(f"{name} is {state}", lambda: self.state(name) == state, pause=0.3)
 
     def drain(self, name, reason):
-        self._run("scontrol", "update", f"nodename={name}", "state=drain", f"reason={reason}")
+        self.run("scontrol", "update", f"nodename={name}", "state=drain", f"reason={reason}")
 
     def down(self, name, reason):
-        self._run("scontrol", "update", f"nodename={name}", "state=down", f"reason={reason}")
+        self.run("scontrol", "update", f"nodename={name}", "state=down", f"reason={reason}")
 
     @contextlib.contextmanager
     def occupied(self, name):
         """A batch job runs on the machine inside the `with`."""
         sign = self.folder / f"job-on-{name}"
         script = f"touch {sign}; while [ -e {sign} ]; do sleep 0.3; done"
-        self._run("sbatch", "-w", name, "--chdir=/", "--output=/dev/null", "--wrap", script)
+        self.run("sbatch", "-w", name, "--chdir=/", "--output=/dev/null", "--wrap", script)
         try:
             wait_for("the batch job runs", sign.exists)
             yield
         finally:
             sign.unlink(missing_ok=True)
-            wait_for("its end", lambda: not self._run("squeue", "-hw", name), pause=0.3)
+            wait_for("its end", lambda: not self.run("squeue", "-hw", name), pause=0.3)
