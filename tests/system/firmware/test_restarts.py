@@ -24,7 +24,7 @@ REPIN = {"repin": "after_update"}
         ({}, ["ssh"], 0),
         ({"component": "bmc"}, [], 1),
         ({"restart": "none"}, [], 0),
-        ({"restart": "cold"}, COLD, 0),
+        pytest.param({"restart": "cold"}, COLD, 0, marks=pytest.mark.long),
     ],
     ids=["bios", "bmc", "none", "cold"],
 )
@@ -93,19 +93,28 @@ def test_the_boot_id_says_that_a_machine_restarted_not_its_bmc(site):
     assert (flash.host.resets, flash.host.boots) == (["ssh"], 1)
 
 
-@pytest.mark.parametrize(("kind", "limit"), [("ssh", "down_s"), ("GracefulShutdown", "up_s")])
-def test_a_machine_that_does_not_go_down_is_not_forced_and_ends_unknown(site, kind, limit):
-    flash = Flash(site, "BIOS", machine={"ssh": kind == "ssh"}, device={limit: 2}, restart="none")
-    flash.host.ignores = {kind}
+@pytest.mark.parametrize("kind", ["ssh", pytest.param("GracefulShutdown", marks=pytest.mark.long)])
+def test_a_machine_that_does_not_go_down_is_not_forced_and_ends_unknown(site, kind):
+    limits = {"down_s": 1, "up_s": 2}
+    flash = Flash(site, "BIOS", machine={"ssh": kind == "ssh"}, device=limits, restart="none")
+    flash.host.ignores = {"ssh", "GracefulShutdown"}
     flash.start().ends("unknown", writes=1)
     # A system without a login may have missed the first request while it booted.
-    assert flash.host.resets == [kind] * (1 if kind == "ssh" else 2)
+    assert flash.host.resets == [kind, "GracefulShutdown"]
+
+
+@pytest.mark.long
+def test_a_machine_whose_reboot_command_does_nothing_is_shut_down(site):
+    flash = Flash(site, "BIOS", machine=LOGIN, device={"down_s": 1})
+    flash.host.ignores = {"ssh"}
+    flash.start().ends("updated", writes=1)
+    assert flash.host.resets == ["ssh", "GracefulShutdown", "On"]
 
 
 @pytest.mark.long
 def test_a_withdrawn_image_does_not_make_a_late_reboot_definite(site):
-    flash = Flash(site, "BIOS", machine=LOGIN, device={"down_s": 2}, pending=True)
-    flash.host.ignores = {"ssh"}
+    flash = Flash(site, "BIOS", machine=LOGIN, device={"down_s": 2, "up_s": 2}, pending=True)
+    flash.host.ignores = {"ssh", "GracefulShutdown"}
     flash.start().ends("unknown", writes=0, saying="deleted")
 
 

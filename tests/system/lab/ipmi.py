@@ -27,6 +27,7 @@ if [ "$1" = get ]; then echo "$2:$(cat "$2")"; exit; fi
 if [ -e "$2.refused" ]; then exit 1; fi
 echo "$3" >"$2"
 echo "$2 $3" >>changes
+if [ "$2" = shutdown ]; then echo 0 >power; fi
 """
 SETTINGS = """\
 name "bmc"

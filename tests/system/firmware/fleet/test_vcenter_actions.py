@@ -153,6 +153,16 @@ def test_maintenance_needs_an_express_permit(cluster, vcenter, esx):
     assert vcenter.host(esx.name) == RESUMED
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("connected", [True, False])
+def test_a_host_is_shut_down_if_vcenter_reaches_it(cluster, vcenter, make_esx, connected):
+    esx = make_esx(ssh=False, down_s=60 if connected else 1)
+    vcenter.host(esx.name, connected=connected)
+    cluster.exec("device_reboot", devices=esx.name)
+    assert esx.host.resets[0] == ("GracefulShutdown" if connected else "ForceRestart")
+    assert esx.host.power == "On"
+
+
 def boot_without_vcenter(vcenter, esx, start):
     booting, job = esx.gate("post"), start()
     booting.wait()

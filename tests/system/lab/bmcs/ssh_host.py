@@ -22,6 +22,9 @@ class SshHost(Host):
         self.at_boot = []
         # Counts those that have reached sshd.
         self.connections = 0
+        self.denies_login = False
+        # A login then runs no command, as with a home directory that does not respond.
+        self.stalls_login = False
         self._sshd_options = ["-h", bmc.farm.folder / "host-key"]
 
     def install(self, accepts_login=True):
@@ -70,6 +73,10 @@ class SshHost(Host):
                         line.setblocking(True)
                         self.connections += 1
                         argv = [*sshd, *self._sshd_options]
+                        if self.denies_login:
+                            argv.append("-oDenyUsers *")
+                        if self.stalls_login:
+                            argv.append("-oForceCommand while echo >&2; do sleep 1; done")
                         logins.append(subprocess.Popen(argv, stdin=line, stdout=line))
         finally:
             for login in logins:

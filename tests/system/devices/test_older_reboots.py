@@ -1,0 +1,61 @@
+"""A reboot that was submitted below feature level 22 keeps its steps and its order."""
+
+import os
+
+import pytest
+import tiebeam
+
+from lab.cluster import lacking, program, wait_for
+from lab.site import open_site
+from lab.slurm import open_slurm
+
+pytestmark = [pytest.mark.long, pytest.mark.released]
+NAMES = ["c1", "c2"]
+
+
+@pytest.fixture
+def slurm(tmp_path_factory):
+    with open_slurm(tmp_path_factory.mktemp("slurm"), NAMES) as slurm:
+        yield slurm
+
+
+@pytest.fixture
+def site(tmp_path_factory, slurm, monkeypatch):
+    """Two nodes of the last release."""
+    older = os.environ.get("TIEBEAM_OLDER") or lacking("TIEBEAM_OLDER")
+    monkeypatch.setenv("TIEBEAM_BIN_DIR", os.path.dirname(older))
+    with open_site(tmp_path_factory.mktemp("s"), 2, environment=slurm.environment) as site:
+        monkeypatch.undo()
+        yield site
+
+
+def upgrade(cluster, node):
+    node.program = program("tiebeamd")
+    node.restart()
+    cluster.output("node_wait_ready", nids="all")
+
+
+def test_a_rollout_keeps_its_ways_when_the_level_rises(site, slurm):
+    cluster = site.cluster
+    first, second = cluster.nodes
+    busy, idle = (
+        site.machine(name, {"scheduler": "slurm", "down_s": 1}, ssh=True) for name in NAMES
+    )
+    busy.host.ignores = idle.host.ignores = {"ssh"}
+    upgrade(cluster, first)
+    cluster.output("master_change", nids=[first.id])
+    assert cluster.output("cluster_info")["feature_level"] == 21
+    for job in ("device_set", "device_reboot"):
+        with pytest.raises(tiebeam.InvalidParameter, match="ladder"):
+            cluster.output(job, devices=idle.name, ladder=["shutdown"])
+    with slurm.occupied(busy.name):
+        job = cluster.start("device_reboot", devices=NAMES, drain=True, resume=True, batch=1)
+        slurm.wait_for(busy.name, "draining")
+        upgrade(cluster, second)
+        wait_for("the new level", lambda: cluster.output("cluster_info")["feature_level"] > 21)
+        cluster.master().restart()
+        assert not idle.host.resets
+    cluster.result(job).check()
+    assert busy.host.resets == idle.host.resets == ["ssh", "ForceRestart"]
+    cluster.output("device_reboot", devices=idle.name)
+    assert idle.host.resets[2:4] == ["ssh", "GracefulShutdown"]
