@@ -169,8 +169,11 @@ def test_retry_failed_plans_the_failed_machine_again(page):
     visit(page, "jobs?outcome=failed")
     row(page, "firmware_update").get_by_role("link").first.click()
     expect(page.locator("h1")).to_contain_text("Update firmware web-03")
+    job = shown_job(page, "failed")
     button(page, "Retry failed").click()
-    expect(field(page, "devices")).to_have_value("web-03")
+    expect(field(page, "devices")).to_have_value(f"failed:{job}")
+    button(page, "Preview").click()
+    expect(page.locator("main")).to_contain_text("web-03")
 
 
 @pytest.mark.long

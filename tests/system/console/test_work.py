@@ -110,6 +110,21 @@ def test_retry_failed_takes_only_the_failed_nodes(page, cluster, tmp_path):
     assert json.loads(field(page, "nodes").input_value()) == failed
 
 
+@pytest.mark.long
+def test_retry_failed_leaves_out_a_device_with_an_unknown_outcome(page, site, cluster):
+    names = [site.machine(name, ssh=True).name for name in ("exit0", "exit1", "exit255")]
+    # With 255, ssh reports a lost connection.
+    argv = ["/bin/sh", "-c", "exit $(echo $0 | tr -d a-z)", "{name}"]
+    program = {"on": "device", "acts": True, "argv": argv}
+    cluster.output("device_define", {"what": "program", "name": "exit", "as": program})
+    visit(page, f"jobs/{cluster.exec('device_run', devices=names, program='exit').job_id}")
+    button(page, "Retry failed").click()
+    again = preview_and_start(page, "failed")
+    expect(page.locator("main")).to_contain_text("exit255: left out")
+    assert list(cluster.result(again).output) == ["exit1"]
+    cluster.output("device_remove", devices=names)
+
+
 def test_a_form_offers_the_words_of_an_enum(page):
     visit(page, "start/feed_set")
     words = ["default", "webhook", "slack", "teams", "mail", "lines"]

@@ -1,6 +1,7 @@
 """Many targets and many machines: their order, their results, and who hears of the end."""
 
 import pytest
+import tiebeam
 
 from lab.bmcs import Script
 from lab.cluster import wait_for
@@ -247,3 +248,17 @@ def test_after_an_unknown_end_no_blade_of_that_bmc_is_updated_for_a_while(fleet,
     cluster.output("device_set", devices=fleet.devices, look_s=0.05)
     wait_for("an update", lambda: fleet.update(devices=neighbour).ok, pause=0.5)
     assert bmc.versions["Node1.Fan"] == "2.0"
+
+
+@pytest.mark.long
+def test_failed_selects_the_machines_that_an_update_has_left(fleet):
+    _, bad, following = fleet.machines(3)
+    bad.script.fails = "The signature is wrong."
+    failed = f"failed:{fleet.update().job_id}"
+    fleet.wait_returned()
+    bad.script.fails = None
+    plan = fleet.plan(devices=failed)["plan"]
+    rows = unfolded(fleet.cluster.output("firmware_update", plan=plan))
+    assert rows == {(bmc.name, "PSU"): "updated" for bmc in (bad, following)}
+    with pytest.raises(tiebeam.InvalidParameter):
+        fleet.plan(devices=f"{fleet.devices},!failed:{plan}")
