@@ -28,6 +28,7 @@ def test_a_late_login_is_silent_and_starts_no_pause(cluster, bmc, delay_s):
     assert status(cluster, device, "power")["power"] == "on"
 
 
+@pytest.mark.long
 def test_answer_s_gives_a_slow_login_its_time(cluster, bmc):
     device = register(cluster, bmc, bmc={"answer_s": 30})
     bmc.delay_s = lambda packet: 3.5 if is_rakp_1(packet) else 0
@@ -65,6 +66,7 @@ def test_the_other_suite_is_tried_after_the_pinned_one(cluster, bmc, answers):
     assert row["power"] == "on", row
 
 
+@pytest.mark.long
 def test_trust_pins_suite_3_if_17_gets_no_answer(cluster, bmc):
     bmc.loses = proposes_suite_17
     device = register(cluster, bmc)

@@ -39,7 +39,11 @@ def find_no_boot_disk(bmc):
 
 @pytest.mark.parametrize(
     "params",
-    [{}, pytest.param({"require": ["health"]}, marks=pytest.mark.long), {"unhealthy": True}],
+    [
+        {},
+        pytest.param({"require": ["health"]}, marks=pytest.mark.long),
+        pytest.param({"unhealthy": True}, marks=pytest.mark.long),
+    ],
     ids=str,
 )
 def test_an_image_that_ruins_the_health_stops_at_the_first_machine(fleet, cluster, params):

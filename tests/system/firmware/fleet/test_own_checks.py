@@ -67,7 +67,12 @@ def waits(fleet, job, host):
 
 
 @pytest.mark.parametrize(
-    "rollout", ["reboot", "reinstall", pytest.param("bios", marks=pytest.mark.long)]
+    "rollout",
+    [
+        "reboot",
+        pytest.param("reinstall", marks=pytest.mark.long),
+        pytest.param("bios", marks=pytest.mark.long),
+    ],
 )
 def test_a_broken_check_stops_at_the_first_machine(fleet, cluster, slurm, tmp_path, rollout):
     names = [f"{rollout}{number}" for number in range(3)]
