@@ -3,19 +3,29 @@
 //! State, admission, the job functions and the executor are the daemon's real code. There is one
 //! State and no raft. `master` and `world` simulate the daemon's drivers, `member` the agents and
 //! probes, `machine` the hardware, and `callers` the users. `ledger` checks the invariants.
+//! `machines_property` runs another workload in the same simulation.
 
 mod callers;
 mod clock;
 mod command_digest;
 mod ledger;
 mod machine;
+mod machines_property;
 mod master;
 mod member;
+mod promises;
+mod quirks;
 mod setup;
 mod site;
+mod slurm;
 mod world;
 
+use callers::{END_US, kwargs};
+use clock::SECOND;
 use ledger::Counts;
+use machine::{Phase, VOTERS};
+use quirks::Quirks;
+use serde_json::json;
 use site::{ActFault, Sim};
 
 /// Events that must occur, so that a run cannot pass by declining everything.
@@ -35,6 +45,7 @@ const REQUIRED_EVENTS: &[&str] = &[
     "ok by cycle",
     "ok by outlet",
     "ok by reset",
+    "ok by shutdown",
     "ok by ssh",
     "ok device_power",
     "ok device_run",
@@ -80,10 +91,31 @@ fn a_hundred_thousand_acts_keep_the_majority() {
     run_seeds_until(|acts| acts >= 100_000);
 }
 
+async fn cancel_cycle_at_failover(sim: Sim) {
+    let call = kwargs(json!({"devices": "d2", "to": "cycle"}));
+    sim.site().start("admin", "device_power", call).unwrap();
+    let job = *sim.site().state.jobs.keys().next().unwrap();
+    assert!(sim.wait_until(END_US, |site| site.machines["d2"].phase == Phase::Off).await);
+    sim.wait_until(END_US, |site| site.state.jobs[&job].unfinished_commands().count() == 0).await;
+    {
+        let mut site = sim.site();
+        site.cancel(job, false);
+        site.elect();
+        site.master = VOTERS[0];
+        site.no_contact_until_us = site.now_us() + SECOND;
+    }
+    assert!(sim.wait_until(END_US, |site| site.state.jobs.is_empty()).await);
+}
+
 /// The job ends at a new master, which has not yet heard from the nodes that reach the machine.
 #[test]
 fn a_cancelled_cycle_switches_the_power_on_after_a_failover() {
-    let counts = run_seed(425_111_190, None).unwrap_or_else(|trace| panic!("{trace}"));
+    let sim = Sim::new(setup::state(), 0, None);
+    sim.site().machine("d2").quirks = Some(Quirks { breaks_cycle: true, ..Quirks::default() });
+    sim.run(cancel_cycle_at_failover(sim.clone()));
+    assert_ne!(sim.site().machine("d2").phase, Phase::Off);
+    let ledger = std::mem::take(&mut sim.site().ledger);
+    let counts = ledger.close().unwrap_or_else(|trace| panic!("{trace}"));
     assert!(counts.contains_key("switched on after a cancel"), "{counts:?}");
 }
 

@@ -12,7 +12,7 @@ use tiebeam_core::job::call_validation::CallOptions;
 /// voters for a quarter of an hour.
 const EVENTS: usize = 30;
 /// Timeout for the last jobs. It is far above their run time and far below their deadline.
-const END_US: u64 = 7200 * SECOND;
+pub const END_US: u64 = 7200 * SECOND;
 
 pub fn kwargs(params: Value) -> CallOptions {
     CallOptions { params: serde_json::from_value(params).unwrap(), ..CallOptions::default() }
@@ -125,7 +125,8 @@ fn random_reboot_params(site: &mut SimulatedSite) -> Value {
             json!({"drain": true, "drain_s": site.pick(&[10, 200]), "resume": !site.one_in(4)});
     }
     if site.one_in(3) {
-        let ladders = ["ssh", "outlet,tell", "cycle,outlet", "program:kick,ssh,tell"];
+        let ladders =
+            ["ssh", "outlet,tell", "cycle,outlet", "shutdown,reset", "program:kick,ssh,tell"];
         params["ladder"] = json!([site.pick(&ladders)]);
     }
     params

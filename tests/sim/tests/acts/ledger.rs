@@ -31,6 +31,7 @@ pub type Counts = BTreeMap<String, u64>;
 pub struct Ledger {
     /// The first invariant that did not hold.
     pub broken: Option<String>,
+    pub broken_promises: BTreeSet<&'static str>,
     pub history: BTreeMap<u64, Arc<JobRecord>>,
     counts: Counts,
     trace: Vec<(u64, String)>,
@@ -47,9 +48,12 @@ pub struct Ledger {
 
 impl Ledger {
     pub fn close(self) -> Result<Counts, String> {
-        let Some(broken) = self.broken else { return Ok(self.counts) };
+        if self.broken.is_some() { Err(self.story()) } else { Ok(self.counts) }
+    }
+
+    pub fn story(&self) -> String {
         let line = |(at_us, what): &(u64, String)| format!("{:8.2} {what}\n", *at_us as f64 / 1e6);
-        Err(self.trace.iter().map(line).chain([broken]).collect())
+        self.trace.iter().map(line).chain(self.broken.clone()).collect()
     }
 }
 
@@ -121,13 +125,16 @@ impl SimulatedSite {
             return self.require(is_dry, format_args!("the dry run {id} did something"));
         }
         let Some(aim) = job.direct_device_action() else { return };
+        self.end_visit(&aim.device, job, record);
         let output = record.result.result_output.as_ref();
         let device_result = output.map_or(&Value::Null, |all| &all[&aim.device]);
         let machine = &self.machines[aim.device.as_str()];
-        let warns = record.result.result_warnings.iter().any(|one| one.contains("still drained"));
-        let drains = machine.drain == Some(format!("{DRAIN_REASON_PREFIX}{id}")) && !warns;
-        let hides_cut =
-            machine.cut_by == Some(job.sequence) && device_result["result"] != "left off";
+        let warns = |text: &str| record.result.result_warnings.iter().any(|it| it.contains(text));
+        let drains =
+            machine.drain == Some(format!("{DRAIN_REASON_PREFIX}{id}")) && !warns("still drained");
+        let goes_off = machine.asked_by == Some(job.sequence) && !warns("stays off");
+        let hides_cut = (goes_off || machine.cut_by == Some(job.sequence))
+            && device_result["result"] != "left off";
         self.require(
             job.has_logged_device_request() || !drains,
             format_args!("job {id} leaves its drain"),
@@ -170,7 +177,8 @@ impl SimulatedSite {
         let outcome = record.outcome.unwrap();
         let why = record.result.result_desc.as_deref();
         let why = why.unwrap_or_default();
-        self.trace(format!("job {} ends {} {why}", record.job, outcome.name()));
+        let warnings = &record.result.result_warnings;
+        self.trace(format!("job {} ends {} {why} {warnings:?}", record.job, outcome.name()));
         if record.kind == tiebeam_proto::Kind::Act && record.mode != Mode::DryRun {
             self.count(&format!("ended {}", outcome.name()));
             let rule =

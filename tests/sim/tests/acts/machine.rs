@@ -1,6 +1,8 @@
 //! Simulated hardware: shutdowns, boots and probe results.
 
 use super::clock::SECOND;
+use super::promises::Visit;
+use super::quirks::Quirks;
 use super::site::{ActFault, SimulatedSite};
 use serde_json::{Value, json};
 use tiebeam_devices::check::kind::CheckKind;
@@ -19,6 +21,8 @@ pub const DEVICES: [&str; 6] = ["n11", "n12", "n13", "d1", "d2", "d3"];
 pub enum Phase {
     #[default]
     Up,
+    /// Late in a shutdown: the power is on, and nothing answers.
+    Stopping,
     Booting,
     Hung,
     Off,
@@ -29,6 +33,10 @@ pub enum Phase {
 #[derive(Default)]
 pub struct Machine {
     pub phase: Phase,
+    /// Time at which the phase began.
+    pub since_us: u64,
+    /// The phase that follows `Stopping`.
+    after_stop: Phase,
     /// Time and target phase of the next automatic transition.
     next: Option<(u64, Phase)>,
     /// Incremented at the start and at the end of a boot, because a machine without ssh may count
@@ -38,10 +46,17 @@ pub struct Machine {
     noticed_us: u64,
     /// The drain reason in Slurm, if the machine is drained.
     pub drain: Option<String>,
+    /// Whether Slurm waits for an answer of slurmd, and shows `*`.
+    pub is_silent: bool,
     /// Time until which Slurm runs jobs on the machine.
     pub busy_until_us: u64,
     /// The job whose power cycle cut the power, while it is still off.
     pub cut_by: Option<u64>,
+    /// The job whose gentle step switches it off, or has done so.
+    pub asked_by: Option<u64>,
+    /// A machine without quirks fails at random.
+    pub quirks: Option<Quirks>,
+    pub visit: Option<Visit>,
 }
 
 impl SimulatedSite {
@@ -75,24 +90,50 @@ impl SimulatedSite {
         self.now_us() + SECOND + self.dice.below(most_s * SECOND)
     }
 
-    /// Schedules a shutdown. The machine responds normally until the shutdown completes.
-    pub fn shut_down(&mut self, name: &str, then: Phase) {
-        let at_us = self.random_end_us();
+    /// Schedules a shutdown. A machine without quirks responds normally until that completes.
+    /// Returns whether the machine obeys.
+    pub fn shut_down(&mut self, name: &str, then: Phase) -> bool {
+        let quirks = self.machines[name].quirks;
+        let next = match quirks {
+            Some(quirks) => (self.now_us() + quirks.lingers_s * SECOND, Phase::Stopping),
+            None => (self.random_end_us(), then),
+        };
         let machine = self.machine(name);
-        if machine.phase == Phase::Up {
-            machine.next.get_or_insert((at_us, then));
+        let obeys = machine.phase == Phase::Up && machine.next.is_none();
+        if obeys {
+            (machine.next, machine.after_stop) = (Some(next), then);
+        }
+        obeys
+    }
+
+    fn transition_after(&mut self, name: &str, phase: Phase) -> Option<(u64, Phase)> {
+        let now_us = self.now_us();
+        let Machine { quirks, after_stop, .. } = self.machines[name];
+        match (phase, quirks) {
+            (Phase::Booting, None) => {
+                Some((self.random_end_us(), if self.one_in(20) { Phase::Hung } else { Phase::Up }))
+            }
+            // Without a boot id, only a long silence shows a restart.
+            (Phase::Booting, Some(_)) => Some((now_us + 60 * SECOND, Phase::Up)),
+            (Phase::Stopping, Some(quirks)) => {
+                quirks.stops_s.map(|stops_s| (now_us + stops_s * SECOND, after_stop))
+            }
+            _ => None,
         }
     }
 
     /// Changes a machine's phase. All transitions go through this function.
     pub fn set_phase(&mut self, name: &str, phase: Phase) {
         self.trace(format!("{name} is {phase:?}"));
-        let booted = (self.random_end_us(), if self.one_in(20) { Phase::Hung } else { Phase::Up });
-        let noticed_us = self.now_us() + self.dice.below(2 * SECOND);
+        let next = self.transition_after(name, phase);
+        let now_us = self.now_us();
+        let noticed_us = now_us + self.dice.below(2 * SECOND);
         let machine = self.machine(name);
         let was_up = std::mem::replace(&mut machine.phase, phase) == Phase::Up;
-        machine.next = (phase == Phase::Booting).then_some(booted);
+        (machine.next, machine.since_us) = (next, now_us);
         machine.cut_by.take_if(|_| phase == Phase::Booting);
+        let hangs = phase == Phase::Hung || phase == Phase::Stopping && next.is_none();
+        machine.asked_by.take_if(|_| phase == Phase::Booting || hangs);
         machine.boots += u64::from(matches!(phase, Phase::Booting | Phase::Up));
         if was_up != (phase == Phase::Up) {
             machine.noticed_us = noticed_us;
@@ -120,6 +161,7 @@ impl SimulatedSite {
         while let Some((name, phase)) = self.machines.iter().find_map(due) {
             self.set_phase(name, phase);
         }
+        self.machines.values_mut().for_each(|machine| machine.update_slurm(now_us));
     }
 
     pub fn are_machines_at_rest(&self) -> bool {
@@ -138,24 +180,11 @@ impl SimulatedSite {
             .collect())
     }
 
-    fn slurm_report(&self, name: &str) -> DeviceCheckReport {
-        let machine = &self.machines[name];
-        let word = match (self.now_us() < machine.busy_until_us, machine.drain.is_some()) {
-            (true, true) => "draining",
-            (true, false) => "allocated",
-            (false, true) => "drained",
-            (false, false) => "idle",
-        };
-        let cells =
-            [(CheckKind::Slurm, Ok(json!(word))), (CheckKind::Reason, Ok(json!(machine.drain)))];
-        DeviceCheckReport { cells: cells.into(), ..DeviceCheckReport::default() }
-    }
-
     fn probe_device(&self, target: &Target, checks: &[CheckKind]) -> DeviceCheckReport {
         let state = match self.machines[target.name.as_str()].phase {
             Phase::Up if target.has_liveness_check() => Liveness::Up,
             Phase::Up => Liveness::Partly,
-            Phase::Booting | Phase::Hung => Liveness::Hung,
+            Phase::Stopping | Phase::Booting | Phase::Hung => Liveness::Hung,
             Phase::Off => Liveness::Off,
             Phase::Unpowered => Liveness::Unknown,
         };
@@ -173,6 +202,11 @@ impl SimulatedSite {
             }
             (CheckKind::Power, Phase::Off) => Ok(json!("off")),
             (CheckKind::Power, _) => Ok(json!("on")),
+            (CheckKind::Port(_), Phase::Up) => Ok(json!("ok")),
+            (CheckKind::Mount(_), _) if machine.passes_check(self.now_us()) => Ok(json!("ok")),
+            (CheckKind::Port(_) | CheckKind::Mount(_), _) => {
+                Err(FailureKind::Silent.into_failure("no answer"))
+            }
             _ if target.ssh.is_none() => Ok(Value::Null),
             (CheckKind::Ssh | CheckKind::Boot, Phase::Up) => Ok(json!(boot.to_string())),
             (CheckKind::Ssh | CheckKind::Boot, _) => {

@@ -74,6 +74,7 @@ impl SimulatedSite {
         let aim = call.needs.scope.as_ref().and_then(|scope| scope.aim.as_ref());
         if let Some(aim) = aim.filter(|_| !call.kwargs.dry_run) {
             self.ledger.boots.insert(started.id.clone(), self.machines[aim.device.as_str()].boots);
+            self.begin_visit(&aim.device, &json!(call.params));
             self.count("act");
         }
         Ok(started.id)

@@ -1,0 +1,77 @@
+//! Simulates Slurm's controller, and the probe's rules for drains.
+
+use super::machine::{Machine, Phase};
+use super::site::{ActFault, SimulatedSite};
+use serde_json::json;
+use tiebeam_devices::check::kind::CheckKind;
+use tiebeam_devices::probe_action_request::{NOT_RESPONDING, REASON_KEPT, SlurmDrainRequest};
+use tiebeam_devices::probe_protocol::DeviceCheckReport;
+use tiebeam_devices::slurm_node_state::is_restart_drain_reason;
+
+const LOW_MEMORY: &str = "Low RealMemory";
+
+impl Machine {
+    pub fn is_in_service(&self, now_us: u64) -> bool {
+        self.drain.is_none() && self.runs_slurmd(now_us)
+    }
+
+    /// Sets the reasons that do not come from a job.
+    pub fn update_slurm(&mut self, now_us: u64) {
+        let answers = self.runs_slurmd(now_us);
+        let Some(quirks) = self.quirks else {
+            self.is_silent &= !answers;
+            return;
+        };
+        // After a resume, Slurm waits for longer than a boot takes.
+        let is_awaited = self.is_silent && self.phase == Phase::Booting;
+        self.is_silent = !answers;
+        if self.phase == Phase::Booting && quirks.is_drained_at_boot {
+            self.drain = Some("NHC: no InfiniBand".to_owned());
+        } else if self.phase != Phase::Up && !is_awaited {
+            self.drain.get_or_insert_with(|| NOT_RESPONDING.to_owned());
+        } else if answers && self.boots > 0 && quirks.loses_memory {
+            self.drain = Some(LOW_MEMORY.to_owned());
+        }
+    }
+}
+
+impl SimulatedSite {
+    pub fn slurm_report(&self, name: &str) -> DeviceCheckReport {
+        let machine = &self.machines[name];
+        let word = match (self.now_us() < machine.busy_until_us, machine.drain.as_deref()) {
+            (_, Some(NOT_RESPONDING)) => "down",
+            (_, Some(LOW_MEMORY)) => "inval",
+            (true, Some(_)) => "draining",
+            (true, None) => "allocated",
+            (false, Some(_)) => "drained",
+            (false, None) => "idle",
+        };
+        let state = format!("{word}{}", if machine.is_silent { "*" } else { "" });
+        let cells =
+            [(CheckKind::Slurm, Ok(json!(state))), (CheckKind::Reason, Ok(json!(machine.drain)))];
+        DeviceCheckReport { cells: cells.into(), ..DeviceCheckReport::default() }
+    }
+
+    /// Returns the probe's output.
+    pub fn change_drain(&mut self, name: &str, change: SlurmDrainRequest, ours: &str) -> String {
+        let reason = self.machines[name].drain.clone();
+        match (change, reason.as_deref()) {
+            (SlurmDrainRequest::Drain, None | Some(NOT_RESPONDING)) => {
+                self.machine(name).drain = Some(ours.to_owned());
+            }
+            (SlurmDrainRequest::Undrain, _) if self.plant == Some(ActFault::NoUndrain) => {}
+            (SlurmDrainRequest::Undrain, Some(reason)) if reason == ours => {
+                self.machine(name).drain = None;
+                self.count("drain taken back");
+            }
+            (SlurmDrainRequest::Resume, Some(reason)) if is_restart_drain_reason(reason) => {
+                self.check_resume(name);
+                self.machine(name).drain = None;
+                self.machine(name).is_silent = true;
+            }
+            (_, Some(reason)) => return format!("{REASON_KEPT}{reason}"),
+            (_, None) => {}
+        }
+        String::new()
+    }
+}
