@@ -177,6 +177,7 @@ mod tests {
             missed: Missed::of((5..).map(Time)),
             uses: [("app/a, \"b\"".into(), "revision 3".into())].into(),
             token: None,
+            exemption: None,
         };
         let mut headers = BTreeMap::new();
         cause.write(&mut headers);
