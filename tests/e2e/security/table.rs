@@ -120,8 +120,13 @@ enum JobAccess {
     OrSelf(&'static str),
 }
 
-const JOBS: [(&str, JobAccess); 175] = [
+const JOBS_ON_A_PLAN: [&str; 3] = ["approval_grant", "approval_reject", "approval_request"];
+
+const JOBS: [(&str, JobAccess); 180] = [
     ("approval_grant", JobAccess::Everybody),
+    ("approval_list", JobAccess::Everybody),
+    ("approval_reject", JobAccess::Everybody),
+    ("approval_request", JobAccess::Everybody),
     ("bucket_add", JobAccess::OrGroups(&["exabfsadm"])),
     ("bucket_delete", JobAccess::OrGroups(&["exabfsadm"])),
     ("bucket_modify", JobAccess::OrGroups(&["exabfsadm"])),
@@ -275,7 +280,9 @@ const JOBS: [(&str, JobAccess); 175] = [
     ("st_volume_list", JobAccess::OrGroups(&["exastoradm", "exadbadm"])),
     ("template_apply", JobAccess::Administrators),
     ("template_list", JobAccess::Administrators),
+    ("template_release", JobAccess::Administrators),
     ("template_remove", JobAccess::Administrators),
+    ("template_servers", JobAccess::Administrators),
     ("template_set", JobAccess::Administrators),
     ("template_wait", JobAccess::Everybody),
     ("token_create", JobAccess::OrSelf("username")),
@@ -431,7 +438,7 @@ fn example_params(name: &str, who: JobAccess, user: &str) -> Value {
         params["params"] = json!({});
     }
     // The example's id may be one of this test's dry runs.
-    if name == "approval_grant" {
+    if JOBS_ON_A_PLAN.contains(&name) {
         params["plan"] = json!("11.999999");
     }
     params
@@ -471,7 +478,7 @@ fn jobs_column(person: &TestPrincipal) -> (Vec<String>, Vec<AccessMismatch>) {
         for about_self in [true, false] {
             let about = if about_self { person.user } else { "u_other" };
             let kwargs = kwargs(name, &example_params(name, who, about));
-            let must = if name == "approval_grant" {
+            let must = if JOBS_ON_A_PLAN.contains(&name) {
                 AccessResult::Hidden
             } else if can_run(who, person, about_self) {
                 AccessResult::Ran

@@ -81,13 +81,19 @@ def test_confirmations(examples, cluster):
         examples.change(job)
 
 
-@covers("approval_grant")
+@covers("approval_request", "approval_grant", "approval_reject")
+@holds("approval_list")
 def test_an_approval(make_cluster):
     cluster = make_cluster()
     ann = cluster.user("ann", "exaadm")
     cluster.output("general_settings", changes={"approvals": {"group": "exaadm"}})
-    plan = ann.exec("config_set", {"path": "app/port", "value": 443}, dry_run=True).job_id
-    examples = Examples(cluster, coverage)
+    value = {"path": "app/port", "value": 443}
+    plan, own = (it.exec("config_set", value, dry_run=True).job_id for it in (ann, cluster.client))
+    examples = Examples(cluster, coverage, lambda: cluster.output("approval_list"))
+    examples.override("approval_request", "approval_reject", plan=own)
+    examples.change("approval_request")
+    examples.read("approval_list")
+    examples.change("approval_reject")
     examples.override("approval_grant", plan=plan)
     examples.change("approval_grant", lambda _: ann.exec("config_set", plan=plan).revision)
 
@@ -155,11 +161,12 @@ def test_plugins(examples, cluster):
     examples.run("plugin_remove")
 
 
-@covers("template_set", "template_remove", "token_create", "token_revoke")
+@covers("template_set", "template_remove", "template_release", "token_create", "token_revoke")
 @holds("token_list")
 def test_templates_and_tokens(examples, cluster):
     examples.override("template_set", auto=False)
     change_each(examples, "template_set template_remove")
+    examples.change("template_release")
     examples.override("token_create", "token_revoke", username="admin")
     examples.observe = lambda: cluster.output("token_list")
     examples.change("token_create")

@@ -29,7 +29,7 @@ SIDEBAR = [
     "Overview",
     "Cluster Nodes Databases Devices Firmware",
     "Configuration Values Templates Files",
-    "Activity Jobs Schedules History",
+    "Activity Jobs Approvals Schedules History",
     "Settings Access Feeds Plug-ins",
 ]
 

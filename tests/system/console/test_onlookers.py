@@ -13,7 +13,7 @@ from lab.templates import Template
 
 pytestmark = pytest.mark.long
 PATHS = [
-    *("", "nodes", "jobs/{rollout}", "jobs/{waiting}"),
+    *("", "nodes", "jobs/{rollout}", "jobs/{waiting}", "approvals"),
     *("nodes/n11", "databases", "devices", "devices/spare", "firmware", "config/app", "files"),
     *("templates", "templates/motd", "schedules", "schedules/nightly", "jobs", "jobs/{plan}"),
     *("history", "access", "feeds", "plugins", "start", "start/template_set?-edit=motd"),

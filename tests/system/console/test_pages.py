@@ -11,6 +11,7 @@ import pytest
 from playwright.sync_api import expect
 
 from lab.browser import (
+    MARKUP,
     Profile,
     button,
     card,
@@ -27,6 +28,8 @@ from lab.browser import (
 )
 from lab.buckets import add_bucket
 from lab.cluster import PASSWORD, wait_for
+from lab.servers import report
+from lab.watchers import Service
 
 # The address of each page, and a text that comes with its last values.
 PAGES = {
@@ -53,6 +56,7 @@ PAGES = {
     "nodes": ("nodes", "Add a node"),
     "schedules": ("schedules", "nightly"),
     "templates": ("templates", "motd"),
+    "approvals": ("approvals", "No request is open"),
     "feeds": ("feeds", "No feeds"),
     "plugins": ("plugins", "No plug-ins"),
     "databases": ("databases", "No databases"),
@@ -95,6 +99,11 @@ def add_entries(cluster):
     path = f"{cluster.folder}/etc/message_of_the_day.d/50_greeting_with_the_name_of_this_node"
     files = {path: {"text": "This is {{ node.name }}.\n"}}
     cluster.output("template_set", name="motd", files=files, auto=False)
+    with Service(cluster) as service:
+        for number in range(1, 7):
+            fields = {2: {"error": "verify ended with status 1"}, 6: {"tried": None}}
+            report(service, f"shop{number:02}", template="shop", **fields.get(number, {}))
+        report(service, MARKUP, template=MARKUP, error=MARKUP)
 
 
 @pytest.fixture(scope="module")
@@ -159,6 +168,16 @@ def test_the_longest_user_name_fits_a_phone(profile, cluster):
     page.set_viewport_size({"width": 390, "height": 720})
     expect(page.locator("header")).to_contain_text(name)
     assert page.evaluate("document.documentElement.scrollWidth") == 390
+
+
+def test_the_page_of_templates_lists_servers_as_text(page):
+    visit(page, "templates")
+    servers = card(page, "Servers")
+    expect(row(servers, "shop02")).to_contain_text(re.compile("failing.*verify ended", re.S))
+    expect(row(servers, "shop06")).to_contain_text("behind")
+    expect(row(servers, "current").get_by_role("cell", name="4", exact=True)).to_be_visible()
+    expect(row(servers, MARKUP)).to_be_visible()
+    expect(servers.locator("img")).to_have_count(0)
 
 
 def test_a_device_shows_its_newest_events(page, site):
