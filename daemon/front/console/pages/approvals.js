@@ -10,7 +10,7 @@ import { ACTIONS, badge, card, jobLink, plainPage, table } from "../view/widgets
 /** @type {import("../view/widgets.js").Column[]} */
 const COLUMNS = [
   { head: "Plan", cell: (row) => jobLink(row.plan) },
-  { head: "User", cell: (row) => row.user },
+  { head: "User", cell: (row) => row.user, wide: true },
   { head: "Job", cell: (row) => html`<code>${row.name}</code>` },
   { head: "Reason", cell: (row) => escapeInvisible(row.reason ?? ""), wide: true },
   {
@@ -22,6 +22,7 @@ const COLUMNS = [
   {
     head: ACTIONS,
     cell: (row) => html`<a class="button" href=${pageUrl(`jobs/${row.plan}`)}>Review</a>`,
+    wide: true,
   },
 ];
 

@@ -216,7 +216,7 @@ export function job({ rest: id, draw, refresh }) {
       content = html`${title(info)}
         <div class="actions">${actions} ${historyButton(id)}</div>
         <p class="cause">${cause ?? origin(info)}</p>
-        ${card("", [stepper(info), wait, report && html`<p class="progress"><strong>${Math.round(info.progress.percent ?? 0)} %</strong> ${report}</p>`])}
+        ${info.plan_state ? null : card("", [stepper(info), wait, report && html`<p class="progress"><strong>${Math.round(info.progress.percent ?? 0)} %</strong> ${report}</p>`])}
         ${plan.notices(info)} ${messages(info, result)} ${childJobs(info, children)}
         ${await steps.view(info, result.result_output)} ${effects(info, result)} ${cards}
         ${folded("Parameters", renderValue(info.parameters), info.mode === "dry_run")}

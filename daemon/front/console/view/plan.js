@@ -7,6 +7,7 @@ import { session } from "../session.js";
 import { diff, renderedDiff } from "./diff.js";
 import { escapeInvisible, isSecret } from "./json.js";
 import { isByNode } from "./node-steps.js";
+import { exactTime } from "./time.js";
 import { renderValue } from "./value.js";
 import { definitionList, notice } from "./widgets.js";
 import { nodeNames } from "./words.js";
@@ -122,8 +123,9 @@ export class PlanButtons {
   /** @param {any} info */
   notices(info) {
     const unseen = info.mode === "dry_run" && info.user !== session()?.user ? withheld(info) : [];
-    const stale = info.open_plan?.stale;
+    const { stale, expires } = info.open_plan ?? {};
     return html`<div aria-live="polite">${planState(info)} ${this.#message}</div>
+      ${expires && html`<p>It can be applied until ${exactTime(expires)}.</p>`}
       ${stale && notice("bad", `This plan is stale: ${escapeInvisible(stale)} has changed since.`)}
       ${unseen.map((name) => notice("doubtful", `\`${name}\` is withheld, so you cannot review it.`))}`;
   }
