@@ -236,7 +236,7 @@ def test_the_timeline_tells_what_still_runs_and_on_a_phone_who_did_what(page, da
     expect(page.locator(".notice")).to_contain_text(
         re.compile(f"firmware_update has been running .*job {day['update']}")
     )
-    expect(row(page, "permit_issue")).to_contain_text("group:web")
+    expect(row(page, "permit_issue").filter(has_text="bob")).to_contain_text("group:web")
     page.set_viewport_size({"width": 390, "height": 720})
     assert "alice" in row(page, "before the sale").inner_text()
     page.set_viewport_size({"width": 1280, "height": 720})
