@@ -10,12 +10,14 @@ import tiebeam
 from lab import buckets, plugins
 from lab.approvals import (
     Rule,
+    ask,
     assert_refused,
     call_as_root,
     grant,
     in_hours,
     new_value,
     plan,
+    reject,
     request,
     settings,
 )
@@ -160,6 +162,48 @@ def test_by_a_parameter_that_is_in_no_diff(rule, admin, job, params, other):
         admin.exec(job, params | other, plan=rule.approved(job, params))
 
 
+def test_by_a_request_or_a_rejection(rule, admin, chief):
+    planned = plan(chief, "config_set", new_value())
+    for call in ask, reject:
+        with pytest.raises(tiebeam.Declined, match="only"):
+            call(admin, planned)
+    ask(chief, planned)
+    assert_refused(chief, "config_set", plan=planned)
+    grant(rule.lea, planned)
+    with pytest.raises(tiebeam.Declined, match="approved already"):
+        ask(chief, planned, ttl_s=604_800)
+    with pytest.raises(tiebeam.TiebeamError, match="confirm"):
+        reject(chief, planned, confirm_within_s=600)
+
+
+def test_by_a_free_permit(rule, admin):
+    """`test_free_permits.py` has the further ways."""
+    setting = rule.run("general_settings", settings(free_paths=["app/test", "app/more"]))
+    other, own = rule.run("config_set", new_value()), {"path": "app/own/a", "value": 1}
+    schedule = {"name": "own", "cron": "@yearly", "job": "config_set", "params": own}
+    wider = {"to": "admin", "may": ["config_set"], "paths": ["app"], "free": True}
+    with rule.free_permit("config_set", "config_undo", paths=["app/own"], bytes_max=999) as permit:
+        admin.config_set("app/own", {})
+        change = admin.exec("config_set", own)
+        assert admin.info(change.job_id)["right"] == f"permit {permit}"
+        for job, params in [
+            ("config_set", new_value()),
+            ("config_delete", {"path": "app/own"}),
+            ("config_change", {"set": {"app/own/a": 2, "app/owner": 2}}),
+            ("config_undo", {"revision": setting.revision}),
+            ("config_undo", {"revision": other.revision}),
+            ("config_rollback", {"revision": other.revision}),
+            ("cluster_apply", {"definition": {"values": {"app/own/a": 2}}}),
+            ("schedule_add", schedule),
+            ("permit_issue", wider),
+        ]:
+            assert_refused(admin, job, params)
+        with pytest.raises(tiebeam.Declined, match="bytes_max"):
+            admin.config_set("app/own/a", "x" * 1000)
+        admin.exec("config_undo", {"revision": change.revision})
+    assert_refused(admin, "config_set", own)
+
+
 def test_by_using_an_approval_twice(cluster, rule):
     call = request("job_start", "node_token", {"plan": rule.approved("node_token", {})})
 
@@ -174,13 +218,15 @@ def test_by_using_an_approval_twice(cluster, rule):
 def test_by_hiding_a_part_from_the_approver(cluster, admin):
     padded = "true" + " " * 3000 + "; the-end"
     command = {"argv": ["/bin/sh", "-c", padded]}
+    long_command = {"argv": ["/bin/sh", *["x"] * 200, "the-end"]}
     schedule = {"name": "a", "cron": "@yearly", "job": "command_run"}
     for job, params in [
         ("command_run", command),
-        ("command_run", {"argv": ["/bin/sh", *["x"] * 200, "the-end"]}),
+        ("command_run", long_command),
         ("config_set", {"path": "app/prod/rows", "value": [{"a": "x"}, {"a": padded}]}),
         ("config_set", {"path": "app/prod/text", "value": "x\n" * 20_000 + "the-end\x1b[2K"}),
         ("schedule_add", schedule | {"params": command | {"stdin": "x"}}),
+        ("schedule_add", schedule | {"params": long_command | {"stdin": "x"}}),
     ]:
         shown = cluster.cli("approve", plan(admin, job, params), "--yes", user="lea").stderr
         assert "the-end" in shown and "\x1b[2K" not in shown, job

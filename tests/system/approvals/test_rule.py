@@ -10,27 +10,22 @@ import tiebeam
 from lab.approvals import (
     REFUSAL,
     Rule,
+    ask,
     assert_refused,
     call_as_root,
     grant,
     in_hours,
+    listed,
     new_value,
     plan,
+    plan_in,
     settings,
+    shell_of,
 )
 from lab.cluster import PASSWORD, lacking, wait_for
 from lab.plugins import EXAMPLES
 from lab.records import wait_for_record
-from lab.shell import Shell
 from sign_on.logins import with_token
-
-
-def shell_of(cluster, user="admin"):
-    return Shell(cluster.cli_environment(user), terminal=True)
-
-
-def plan_in(printed):
-    return re.search(r"(?:tiebeam apply|--plan) (\d+\.\d+)", printed)[1]
 
 
 def test_the_walk_of_the_manual(cluster, admin):
@@ -38,15 +33,42 @@ def test_the_walk_of_the_manual(cluster, admin):
     refused = cluster.cli("config", "set", "app/prod/port", 443, check=False)
     assert refused.returncode and REFUSAL in refused.stderr
     assert "`tiebeam plan config_set`" in refused.stderr
-    planned = plan_in(ann("plan config_set path: app/prod/port value: 443 --reason 'CHG 812'"))
+    planned = plan_in(ann("plan config set app/prod/port 443 --reason 'CHG 812'"))
     shown = lea(f"approve {planned}", 1, typed="n\n")
     assert "admin wants to run config_set: CHG 812" in shown
     assert "~ app/prod/port: 80 → 443" in shown
+    assert f"tiebeam approval reject {planned}" in shown
+    assert planned in lea("approval list")
     assert "--yes" in lea(f"approve {planned}", 2)
     assert f"tiebeam approve {planned}" in assert_refused(admin, "config_set", plan=planned)
     lea(f"approve {planned}", typed="y\n")
     ann(f"apply {planned}")
     assert admin.config_get("app/prod/port") == 443
+
+
+def test_a_request_reaches_the_feed_and_the_list(rule, admin):
+    with rule.feed() as receiver:
+        planned = plan(admin, "config_set", new_value(), reason="CHG 812")
+        assert planned not in listed(rule.lea)
+        jobs = [ask(admin, planned)]
+        facts = {"user": "admin", "name": "config_set", "reason": "CHG 812"}
+        assert listed(rule.lea)[planned].items() >= (facts | {"state": "waiting"}).items()
+        jobs += [grant(rule.lea, planned), admin.exec("config_set", plan=planned)]
+        asked, granted, applied = (receiver.about(job.job_id)["data"] for job in jobs)
+    assert asked["plan"] == granted["plan"] == facts | {"id": planned}
+    assert f"jobs/{planned}" in str(asked) and granted["user"] == "lea"
+    assert applied.items() >= (facts | {"approved_by": "lea"}).items()
+    assert planned not in listed(rule.lea)
+
+
+def test_an_approver_takes_an_approval_back(cluster, rule, admin):
+    planned = rule.approved("config_set", new_value())
+    shell_of(cluster, "lea")(f"approval reject {planned} --reason 'wrong port'")
+    assert "rejected by lea: wrong port" in shell_of(cluster)(f"apply {planned}", 3)
+    assert planned not in listed(admin)
+    for call, client in (ask, admin), (grant, rule.lea):
+        with pytest.raises(tiebeam.UnknownJobId):
+            call(client, planned)
 
 
 def test_the_record_names_the_approver(cluster, rule):
@@ -79,7 +101,8 @@ def test_alone_only_the_examples_of_the_exceptions_pass(cluster, admin):
                 (refused if REFUSAL in str(error) else passed).add(job.name)
     print(f"{len(refused)} jobs refused; passed: {sorted(passed)}")
     free = "approval_grant config_confirm config_revert file_delete file_put firmware_update"
-    assert passed == {*free.split(), "permit_revoke", "token_revoke"}
+    free += " approval_reject approval_request permit_revoke token_revoke"
+    assert passed == set(free.split())
     assert cluster.output("cluster_info")["revision"] == revision
 
 
@@ -152,10 +175,10 @@ def test_a_bad_setting_is_refused(admin, key, value):
         plan(admin, "cluster_apply", {"definition": {"settings": {"approvals": {key: value}}}})
 
 
-def test_only_the_jobs_of_six_groups_can_be_free(admin):
+def test_only_the_jobs_of_six_groups_and_a_pause_can_be_free(admin):
     groups = {"database", "devices", "files", "firmware", "nodes", "storage"}
     jobs = set(admin.job_list())
-    free = {job for job in jobs if admin.job_desc(job).group in groups}
+    free = {job for job in jobs if admin.job_desc(job).group in groups} | {"schedule_pause"}
     plan(admin, "general_settings", settings(free_jobs=sorted(free)))
     for job in jobs - free:
         with pytest.raises(tiebeam.InvalidParameter, match="cannot be free"):
@@ -279,7 +302,11 @@ def test_root_repairs_a_rule_without_approvers(make_cluster):
 def test_an_approval_expires_with_its_plan(make_cluster):
     library = next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"), None)
     cluster = make_cluster()
-    planned = Rule(cluster).turn_on().approved("config_set", new_value())
+    rule = Rule(cluster).turn_on()
+    planned = rule.approved("config_set", new_value())
+    for_sunday = plan(cluster.client, "config_set", new_value())
+    ask(cluster.client, for_sunday, ttl_s=3 * 86_400)
+    grant(rule.lea, for_sunday)
     node = cluster.master()
     node.environment |= {"LD_PRELOAD": library or lacking("libfaketime"), "FAKETIME": "+25h"}
     node.environment |= {"FAKETIME_DONT_FAKE_MONOTONIC": 1}
@@ -288,8 +315,16 @@ def test_an_approval_expires_with_its_plan(make_cluster):
         grant(cluster.connect("lea"), planned)
     with pytest.raises(tiebeam.RpcError, match="expired|24 hours"):
         cluster.connect().exec("config_set", plan=planned)
+    admin, shell = cluster.connect(), shell_of(cluster)
+    # A new plan clears away the old ones.
+    plan(admin, "config_set", new_value())
+    assert list(listed(admin)) == [for_sunday]
+    for line, status in ("show", 0), ("what-happened", 0), ("apply --wait-for-approval 1h", 1):
+        assert "has expired unused" in shell(f"{line} {planned}", status)
+    admin.exec("config_set", plan=for_sunday)
 
 
+@pytest.mark.long
 def test_an_approved_template_rolls_out_free_values(make_cluster, tmp_path):
     cluster, motd = make_cluster(settings={"files.allow": tmp_path}), tmp_path / "motd"
     Rule(cluster).turn_on(free_paths=["app/test"])

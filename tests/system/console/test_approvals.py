@@ -5,7 +5,7 @@ import contextlib
 import pytest
 from playwright.sync_api import expect
 
-from lab.approvals import REFUSAL, Rule, new_value, plan
+from lab.approvals import REFUSAL, Rule, ask, new_value, plan
 from lab.browser import (
     MARKUP,
     Profile,
@@ -13,6 +13,7 @@ from lab.browser import (
     card,
     fill,
     findings,
+    row,
     shown_job,
     unreached_by_tab,
     visit,
@@ -57,6 +58,7 @@ def test_a_change_is_planned_approved_and_applied(page, lea, cluster):
     page.once("dialog", lambda question: question.accept())
     planned = page.locator("#answer").get_by_role("link", name="plan").inner_text().split()[-1]
     visit(page, f"jobs/{planned}")
+    button(page, "Ask for an approval").click()
     button(page, "Apply").click()
     expect(page.locator(".notice.bad")).to_contain_text(REFUSAL)
     expect(button(page, "Approve")).to_have_count(0)
@@ -73,8 +75,41 @@ def test_a_change_is_planned_approved_and_applied(page, lea, cluster):
     shown_job(page, "ok")
     assert cluster.client.config_get("app/port") == 443
     page.go_back()
-    expect(page.locator("main .notice")).to_contain_text("has been applied")
+    expect(page.locator("main .notice")).to_contain_text("was used by job")
     expect(button(page, "Apply")).to_have_count(0)
+
+
+@pytest.mark.long
+def test_an_approver_finds_a_request_and_rejects_it(page, lea, cluster, rule, node_modules):
+    admin, port = cluster.client, {"path": "app/shop/port", "value": 443}
+    rule.run("config_set", port, value=80)
+    ask(admin, planned := plan(admin, "config_set", port, reason="CHG 812: serve the shop by TLS"))
+    ask(admin, marked := plan(admin, "config_set", new_value(), reason=MARKUP), ttl_s=604_800)
+    rule.approved("group_create", {"groupname": "webops", "groupid": 3200}, reason="a new team")
+    visit(lea, "approvals")
+    expect(row(lea, MARKUP)).to_contain_text("waiting")
+    expect(row(lea, "group_create")).to_contain_text("approved")
+    size = lea.viewport_size
+    assert not (found := findings(lea, "requests", node_modules)), found
+    lea.set_viewport_size(size)
+    row(lea, "CHG 812").get_by_role("link", name="Review").click()
+    expect(lea.locator(".change")).to_have_text("app/shop/port 80 → 443")
+    assert not (found := findings(lea, "requested", node_modules)), found
+    lea.set_viewport_size(size)
+
+    rule.run("config_set", port, value=81)
+    lea.reload()
+    expect(lea.locator(".notice.bad")).to_contain_text("stale: app/shop/port")
+    lea.get_by_role("link", name="Reject").click()
+    lea.get_by_label("Reason").fill(MARKUP)
+    button(lea, "Preview").click()
+    button(lea, "Start").click()
+    shown_job(lea, "ok")
+    visit(page, f"jobs/{planned}")
+    expect(page.locator(".notice.bad")).to_contain_text(f"rejected by lea: {MARKUP}")
+    expect(button(page, "Apply")).to_have_count(0)
+    visit(page, f"jobs/{marked}")
+    expect(page.get_by_role("link", name="Withdraw")).to_be_visible()
 
 
 @pytest.mark.long

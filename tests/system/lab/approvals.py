@@ -1,7 +1,9 @@
 """A cluster with the two-person rule. `admin` asks, and the auditor `lea` approves."""
 
+import contextlib
 import itertools
 import os
+import re
 from datetime import UTC, datetime, timedelta
 
 import httpx
@@ -9,6 +11,8 @@ import pytest
 import tiebeam
 
 from .cluster import PASSWORD, PATIENCE, lacking
+from .receiver import Receiver
+from .shell import Shell
 
 REFUSAL = "this needs an approval by the group leads"
 _numbers = itertools.count(5000)
@@ -48,6 +52,33 @@ class Rule:
         options = {"plan": self.approved(job, params, by)} if self.is_on else {}
         return (by or self.cluster.client).exec(job, params, timeout=PATIENCE, **options)
 
+    @contextlib.contextmanager
+    def free_jobs(self, *jobs):
+        self.turn_on(free_jobs=jobs)
+        try:
+            yield
+        finally:
+            self.turn_on(free_jobs=None)
+
+    @contextlib.contextmanager
+    def free_permit(self, *may, **params):
+        """Yields the number of a permit that `admin` holds until the block ends."""
+        permit = self.run("permit_issue", params, to="admin", may=may, free=True).output["permit"]
+        try:
+            yield permit
+        finally:
+            self.cluster.output("permit_revoke", permit=permit)
+
+    @contextlib.contextmanager
+    def feed(self, **params):
+        """Yields the receiver of a feed with the default filter."""
+        with Receiver() as receiver:
+            self.run("feed_set", params, name="team", to=receiver.url)
+            try:
+                yield receiver
+            finally:
+                self.run("feed_remove", name="team")
+
 
 def settings(**values):
     return {"changes": {"approvals": values}}
@@ -68,6 +99,31 @@ def plan(client, job, params, **options):
 
 def grant(client, planned, **options):
     return client.exec("approval_grant", {"plan": planned}, timeout=PATIENCE, **options)
+
+
+def ask(client, planned, **params):
+    return client.exec("approval_request", {"plan": planned} | params, timeout=PATIENCE)
+
+
+def reject(client, planned, **options):
+    return client.exec("approval_reject", {"plan": planned}, timeout=PATIENCE, **options)
+
+
+def listed(client):
+    """The open requests by their plans."""
+    return {row["plan"]: row for row in client.exec("approval_list").output}
+
+
+def state_of(client, planned):
+    return client.info(planned)["plan_state"]["state"]
+
+
+def shell_of(cluster, user="admin"):
+    return Shell(cluster.cli_environment(user), terminal=True)
+
+
+def plan_in(printed):
+    return re.search(r"(?:tiebeam apply|--plan) (\d+\.\d+)", printed)[1]
 
 
 def assert_refused(client, job, params=None, **options):

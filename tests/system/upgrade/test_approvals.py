@@ -1,4 +1,4 @@
-"""The two-person rule beside release 9cf14916, which lacks it."""
+"""The two-person rule beside release 9cf14916, which lacks it, and beside the last release."""
 
 import contextlib
 import statistics
@@ -6,7 +6,7 @@ import statistics
 import pytest
 import tiebeam
 
-from lab.approvals import Rule, assert_refused, new_value, settings
+from lab.approvals import Rule, ask, assert_refused, new_value, plan, plan_in, reject, settings
 from lab.cluster import Cluster, program, wait_for
 from limits.scaling_meter import Meter
 
@@ -39,6 +39,39 @@ def test_the_settings_need_the_new_version_on_all_nodes(level_20, tmp_path):
         rule.turn_on()
         assert_refused(admin, "config_set", new_value())
         rule.run("config_set", new_value())
+
+
+@pytest.mark.long
+@pytest.mark.released
+def test_an_upgrade_frees_nothing_and_keeps_the_plans(older, tmp_path):
+    cluster = Cluster(tmp_path, 2)
+    first, last = cluster.nodes
+    first.program = last.program = older
+    permit = {"to": "admin", "may": ["config_set"], "paths": ["app"]}
+    with cluster:
+        rule, admin = Rule(cluster), cluster.client
+        rule.turn_on(free_jobs=["permit_issue"])
+        admin.exec("permit_issue", permit)
+        kept, mistaken = (rule.approved("config_set", new_value()) for _ in range(2))
+        printed = cluster.cli("plan", "config", "set", "app/port", 1).stderr
+        assert "ask leads for" in printed
+        first.program = last.program = program("tiebeamd")
+        first.restart()
+        cluster.output("node_wait_ready", nids="all")
+        rule.run("master_change", nids=[first.id])
+        assert not {"approval_request", "approval_reject"} & set(admin.job_list())
+        with pytest.raises(tiebeam.RpcError, match="free"):
+            plan(admin, "permit_issue", permit | {"free": True})
+        with pytest.raises(tiebeam.InvalidParameter, match="cannot be free"):
+            plan(admin, "general_settings", settings(free_jobs=["schedule_pause"]))
+        last.restart()
+        wait_for("the new level", lambda: cluster.output("cluster_info")["feature_level"] > 21)
+        assert_refused(admin, "config_set", new_value())
+        assert_refused(admin, "permit_issue", permit | {"free": True})
+        ask(admin, plan_in(printed))
+        reject(rule.lea, mistaken)
+        assert_refused(admin, "config_set", plan=mistaken)
+        admin.exec("config_set", plan=kept)
 
 
 def seconds_per_change(programs, tmp_path_factory):
