@@ -29,6 +29,40 @@ class BuiltInJobs(Generic[R]):
         Args:
             plan: the id of the dry run
         """
+    def approval_list(
+        self,
+    ) -> R:
+        """
+        List the open requests for an approval. Returns `[{plan, user, name, reason, state,
+        approved_by, expires}]`, oldest first. `state` is waiting or approved. You see the plans
+        whose jobs you may see.
+        """
+    def approval_reject(
+        self, *,
+        plan: str,
+    ) -> R:
+        """
+        Reject a plan, or withdraw your own. An approver or the plan's user ends it, also after its
+        approval. The plan keeps your name and this call's reason. Returns `{plan, user,
+        rejected_by}`.
+
+        Args:
+            plan: the id of the dry run
+        """
+    def approval_request(
+        self, *,
+        plan: str,
+        ttl_s: int | str | None = ...,
+    ) -> R:
+        """
+        Ask for an approval of your plan. `tiebeam plan` runs this job. Feeds send the request with
+        a link to the plan, and approval_list shows it. `ttl_s` only lengthens a plan's life, and
+        only before its approval. Returns `{plan, approvers, expires}`.
+
+        Args:
+            plan: the id of your dry run
+            ttl_s: let the plan last this many seconds from its dry run (default: 24 hours)
+        """
     def bucket_add(
         self, *,
         bucket_name: str,
@@ -1211,7 +1245,7 @@ class BuiltInJobs(Generic[R]):
 
         Args:
             devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,
-                `maker=GIGA*`, `!not-these`
+                `maker=GIGA*`, `failed:JOB`, `!not-these`
             why: the explanation shown to users whose jobs are declined
             strict: also block your own actions and updates, until device_release (default: false)
         """
@@ -1254,7 +1288,7 @@ class BuiltInJobs(Generic[R]):
 
         Args:
             devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,
-                `maker=GIGA*`, `!not-these`
+                `maker=GIGA*`, `failed:JOB`, `!not-these`
             by: list by device or by group (default: device) ["device", "group"]
             details: add each device's `labels` (default: false)
         """
@@ -1276,7 +1310,7 @@ class BuiltInJobs(Generic[R]):
 
         Args:
             devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,
-                `maker=GIGA*`, `!not-these`
+                `maker=GIGA*`, `failed:JOB`, `!not-these`
             to: the power action: on, off, soft_off, reset or cycle ["on", "off", "soft_off",
                 "reset", "cycle"]
             batch: how many devices to handle at once, at most 200: a number or "5%" (default: 50)
@@ -1302,18 +1336,18 @@ class BuiltInJobs(Generic[R]):
         require: Sequence[Any] | None = ...,
     ) -> R:
         """
-        Restart devices by ssh, escalating to reset, cycle or outlets. Succeeds once probes have
-        seen the machine go down and come back, and each of its own checks that passed before passes
-        again. A device is declined if it is held, is in use or was restarted too often. With
-        several devices, each gets its own child job. Cluster nodes are restarted last, and never so
-        that the cluster loses its majority. A dry run reports what would be tried. Returns
-        `{device: {result, by, down_after_s, up_after_s, attempts}}`.
+        Restart devices by ssh, escalating to shutdown, reset, cycle or outlets. Succeeds once
+        probes have seen the machine go down and come back, and each of its own checks that passed
+        before passes again. A device is declined if it is held, is in use or was restarted too
+        often. With several devices, each gets its own child job. Cluster nodes are restarted last,
+        and never so that the cluster loses its majority. A dry run reports what would be tried.
+        Returns `{device: {result, by, down_after_s, up_after_s, attempts}}`.
 
         Args:
             devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,
-                `maker=GIGA*`, `!not-these`
-            ladder: the escalation steps to try, from ssh, reset, cycle, outlet, program:NAME and
-                tell
+                `maker=GIGA*`, `failed:JOB`, `!not-these`
+            ladder: the escalation steps to try, from ssh, shutdown, reset, cycle, outlet,
+                program:NAME and tell
             drain: drain it in Slurm or vCenter first, and wait for its jobs or VMs (default: false)
             drain_s: seconds that a drain may take (default: 14 days)
             resume: resume the machine in Slurm or vCenter once it is up (default: false)
@@ -1338,7 +1372,7 @@ class BuiltInJobs(Generic[R]):
 
         Args:
             devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,
-                `maker=GIGA*`, `!not-these`
+                `maker=GIGA*`, `failed:JOB`, `!not-these`
         """
     def device_remove(
         self, *,
@@ -1350,7 +1384,7 @@ class BuiltInJobs(Generic[R]):
 
         Args:
             devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,
-                `maker=GIGA*`, `!not-these`
+                `maker=GIGA*`, `failed:JOB`, `!not-these`
         """
     def device_return(
         self, *,
@@ -1385,7 +1419,7 @@ class BuiltInJobs(Generic[R]):
 
         Args:
             devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,
-                `maker=GIGA*`, `!not-these`
+                `maker=GIGA*`, `failed:JOB`, `!not-these`
             program: the name of the program
             with_: the values for the program's `params`, such as {version: "2.4"}
             batch: how many devices to handle at once, at most 200: a number or "5%" (default: 50)
@@ -1429,7 +1463,7 @@ class BuiltInJobs(Generic[R]):
 
         Args:
             devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,
-                `maker=GIGA*`, `!not-these`
+                `maker=GIGA*`, `failed:JOB`, `!not-these`
             profile: a profile stored with device_define
             address: the host name or IP address, which may contain {name} and {label:x}
             bmc: the BMC settings: {kind, address, credential, system, authority, answer_s}
@@ -1471,7 +1505,7 @@ class BuiltInJobs(Generic[R]):
 
         Args:
             devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,
-                `maker=GIGA*`, `!not-these`
+                `maker=GIGA*`, `failed:JOB`, `!not-these`
             checks: the checks to run: state, echo, port:N, bmc, power, health, ssh, boot, uptime,
                 load, users, jobs, df:PATH, mount:PATH, slurm, reason, since or a program (default:
                 all)
@@ -1494,7 +1528,7 @@ class BuiltInJobs(Generic[R]):
 
         Args:
             devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,
-                `maker=GIGA*`, `!not-these`
+                `maker=GIGA*`, `failed:JOB`, `!not-these`
             replace: also accept keys and machines that have changed (default: false)
         """
     def device_undefine(
@@ -1846,7 +1880,7 @@ class BuiltInJobs(Generic[R]):
         Args:
             name: a name for the new snapshot
             devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,
-                `maker=GIGA*`, `!not-these`
+                `maker=GIGA*`, `failed:JOB`, `!not-these`
             expires_in_s: seconds until the snapshot is deleted (default: never)
             targets: the firmware targets, such as BIOS or NIC* (default: all)
             filter: only the devices that match all of {groups, partitions, types, maker, model}
@@ -1875,7 +1909,7 @@ class BuiltInJobs(Generic[R]):
 
         Args:
             devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,
-                `maker=GIGA*`, `!not-these`
+                `maker=GIGA*`, `failed:JOB`, `!not-these`
             targets: the firmware targets, such as BIOS or NIC* (default: all)
             tag: use the images with this tag (default: `default`)
         """
@@ -1914,7 +1948,7 @@ class BuiltInJobs(Generic[R]):
 
         Args:
             devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,
-                `maker=GIGA*`, `!not-these`
+                `maker=GIGA*`, `failed:JOB`, `!not-these`
             snapshot: plan a rollback to this firmware snapshot
             plan: apply the plan that this job created
             targets: the firmware targets, such as BIOS or NIC* (default: all)
@@ -2382,6 +2416,7 @@ class BuiltInJobs(Generic[R]):
         ttl_s: int | str | None = ...,
         uses: int | str | None = ...,
         bytes_max: int | str | None = ...,
+        free: bool | None = ...,
     ) -> R:
         """
         Allow a user or group to run certain jobs on certain devices or paths. The holder logs in
@@ -2396,13 +2431,14 @@ class BuiltInJobs(Generic[R]):
                 config_set, config_merge, config_delete, config_log, config_diff, config_blame,
                 config_undo; for the path app: cluster_export, cluster_diff
             devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,
-                `maker=GIGA*`, `!not-these`
+                `maker=GIGA*`, `failed:JOB`, `!not-these`
             paths: paths below `app`, in place of `devices`
             reveal: let config_get return the secrets at `paths` (default: false)
             ttl_s: seconds for which the permit is valid (default: until it is revoked)
             uses: how many devices the holder may run actions on (default: no limit)
             bytes_max: the size to which the holder may grow all `paths` together (default: no
                 limit)
+            free: the calls that it covers need no approval (default: false)
         """
     def permit_list(
         self,
@@ -2968,6 +3004,15 @@ class BuiltInJobs(Generic[R]):
         brought the present text and values. `config_get path: templates/NAME` shows a whole
         template.
         """
+    def template_release(
+        self,
+    ) -> R:
+        """
+        Let all servers take the cluster's values after a restore. After a restore or recovery,
+        `tiebeam render` keeps files that differ, because they may be newer than the values. This
+        job ends that hold, also for servers that are off now. Set the newer values first. For
+        nodes, run template_apply.
+        """
     def template_remove(
         self, *,
         name: str,
@@ -2978,6 +3023,24 @@ class BuiltInJobs(Generic[R]):
 
         Args:
             name: the template's name
+        """
+    def template_servers(
+        self, *,
+        name: str | None = ...,
+        path: str | None = ...,
+        coverage: bool | None = ...,
+    ) -> R:
+        """
+        List the servers that run `tiebeam render --watch`, and their states. Returns `[{template,
+        host, user, state, error, seen}]`. `state` is current, behind, failing or gone. Each row is
+        its user's own claim. The nodes keep the reports in memory, so servers may be missing for 45
+        s after a node is lost or has started.
+
+        Args:
+            name: only the servers of this template
+            path: only the servers that read this path, or one above or below it
+            coverage: return `{servers, unknown_for_s}`: servers may be missing for that long
+                (default: false)
         """
     def template_set(
         self, *,
@@ -2992,13 +3055,14 @@ class BuiltInJobs(Generic[R]):
         batch: int | str | None = ...,
         auto: bool | None = ...,
         strict: bool | None = ...,
+        timeout_s: int | str | None = ...,
     ) -> R:
         """
         Create or replace a template, from which nodes render files. `tiebeam template set FILE`
         runs this job. A text is Jinja, and sees `node` and what `reads` names. Paths and commands
-        may have `{node}`, the node's name. The commands run under the node settings `exec`, for 60
-        s each, and the files must lie below `files.allow`. Returns the diff. The plan of a dry run
-        has `rollout`, with each node's diff or error.
+        may have `{node}`, the node's name. The commands run under the node settings `exec`, and the
+        files must lie below `files.allow`. Returns the diff. The plan of a dry run has `rollout`,
+        with each node's diff or error.
 
         Args:
             name: the template's name
@@ -3013,6 +3077,7 @@ class BuiltInJobs(Generic[R]):
             batch: how many nodes change at once (default: 1)
             auto: roll out after each change of the values (default: true)
             strict: false: an undefined value in a filter, list or map only warns (default: true)
+            timeout_s: the seconds that each command may take (default: 60)
         """
     def template_wait(
         self, *,
