@@ -22,6 +22,7 @@ pub struct Visit {
     is_gentle: bool,
     was_sick_in_service: bool,
     had_foreign_reason: bool,
+    has_sent: bool,
     pressed_us: Option<u64>,
     has_hit_running_system: bool,
     has_failed: bool,
@@ -59,6 +60,13 @@ impl SimulatedSite {
         let machine = self.machine(&act.target.name);
         let (Some(mut visit), Some(quirks)) = (machine.visit, machine.quirks) else { return };
         let shows_life = machine.phase == Phase::Up && act.target.has_liveness_check();
+        // A reason that comes during the drain is also one from before the restart.
+        if !matches!(act.to, DeviceActionRequest::Slurm { .. })
+            && !std::mem::replace(&mut visit.has_sent, true)
+        {
+            visit.had_foreign_reason |=
+                machine.drain.as_deref().is_some_and(|it| !is_restart_drain_reason(it));
+        }
         match act.to {
             DeviceActionRequest::Cycle { gentle: true, .. } => {
                 self.promise(shows_life, "a machine without a sign of life gets the gentle step");
@@ -126,7 +134,13 @@ impl SimulatedSite {
                 "a running system is reset without a warning",
             );
         }
-        if quirks.recovers() && record.outcome == Some(Outcome::Failed) && job.cancel.is_none() {
+        // If only the power shows a boot, that boot and slurmd's start share one `up_s`.
+        let is_too_slow = warns("only the power shows") && quirks.slurmd_s >= Some(100);
+        if quirks.recovers()
+            && !is_too_slow
+            && record.outcome == Some(Outcome::Failed)
+            && job.cancel.is_none()
+        {
             self.promise(false, "a machine that recovers in time fails");
         }
         if visit.pressed_us.is_some() && job.cancel.is_some() {
