@@ -219,12 +219,10 @@ impl<'a> Installer<'a> {
                 let is_down = has_reached_service
                     && self.request.server.mode == Mode::Watch
                     && !self.count_try(plan, why);
-                let more = if is_down {
-                    format!(", and fail `verify` too. {}", self.way_out())
-                } else {
-                    String::new()
-                };
-                Report::failure(format!("{why}; the old files are in place{more}"))
+                match is_down {
+                    true => self.choose_after_failed_verify(plan, why),
+                    false => Report::failure(format!("{why}; the old files are in place")),
+                }
             }
             Ok(()) => Report::failure(why.clone()),
             Err(Fault::Service(also)) if has_reached_service => {
@@ -247,6 +245,24 @@ impl<'a> Installer<'a> {
             let _ = self.save_record();
         }
         works
+    }
+
+    /// Two templates that `--no-reload` has given bad files would fail each other's `verify` for
+    /// ever. So files that have worked here win over files that never have.
+    fn choose_after_failed_verify(&mut self, plan: &Plan, why: &str) -> Report {
+        let is_proven = |files| self.record.proven.contains(&digest(files));
+        if is_proven(&plan.own)
+            && !is_proven(&self.record.own)
+            && let Ok(again) = Plan::new(self.request, &self.record)
+            && self.save_old_files(&again).is_ok()
+            && self.record_undo_state(&again).is_ok()
+        {
+            return self.keep_if_proven(&again, why, "they fail `verify`");
+        }
+        let remedy = self.way_out();
+        Report::failure(format!(
+            "{why}; the old files are in place, and fail `verify` too. {remedy}"
+        ))
     }
 
     fn way_out(&self) -> String {

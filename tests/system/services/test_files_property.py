@@ -306,3 +306,15 @@ def test_the_good_files_come_back_and_a_bad_value_is_given_up(tmp_path, place, p
             print("\n".join(case.story))
             raise
         shutil.rmtree(case.folder)
+
+
+def test_two_templates_come_back_from_a_start_with_bad_values(tmp_path):
+    (tmp_path / "state").mkdir()
+    case = Case(tmp_path, "server", 0)
+    case.verb, case.renders_before_start = "reload", True
+    for template in case.templates:
+        case.set_new(template, ["good"])
+        case.run(template)
+        case.set_new(template, ["wrong"])
+    case.restart(None)
+    case.recover()
