@@ -9,6 +9,7 @@ use std::fs;
 use std::time::Duration;
 
 pub(crate) const MEASURE_INTERVAL: Duration = Duration::from_millis(200);
+const PASSES_MAX: usize = 4;
 
 /// The name of a file in `/proc/PID`, and the names of its fields for anonymous, shared and swapped
 /// memory. Memory-mapped files are not counted, because the kernel can evict their pages.
@@ -39,7 +40,13 @@ pub(crate) fn describe_exceeded_limit(sandbox: &SandboxSpec, pids: &[i32]) -> Op
         return None;
     }
     let proportional = |pid: &i32| memory_kib(*pid, PROPORTIONAL).or_else(|| resident(pid));
-    let used_mib = pids.iter().filter_map(proportional).sum::<u64>() >> 10;
+    // If a process forks or ends during a pass, the shares of one page add up to more than one.
+    let mut used_mib = u64::MAX;
+    for _ in 0..PASSES_MAX {
+        if used_mib > *memory_mib {
+            used_mib = used_mib.min(pids.iter().filter_map(proportional).sum::<u64>() >> 10);
+        }
+    }
     (used_mib > *memory_mib)
         .then(|| format!("it used {used_mib} MiB, and `memory_mib` is {memory_mib}"))
 }
