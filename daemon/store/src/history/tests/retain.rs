@@ -8,11 +8,14 @@ use serde_json::json;
 fn history_with_floor() -> (ScratchFolder, Vec<Archived>, u64) {
     let (folder, records) = sealed_history(800);
     let thread = spawn(&folder);
+    // If the newest segment is full, its index may be written at this moment.
+    eventually("the size is that of the files, and needs no floor", || {
+        let bytes = thread.history.disk_bytes();
+        let files = ["seg", "idx"].iter().flat_map(|kind| segment_files(&folder, kind));
+        let on_disk: u64 = files.map(|path| std::fs::metadata(path).unwrap().len()).sum();
+        bytes == on_disk && thread.history.retention_floor_for_size_limit(bytes).is_none()
+    });
     let bytes = thread.history.disk_bytes();
-    let files = ["seg", "idx"].iter().flat_map(|kind| segment_files(&folder, kind));
-    let on_disk: u64 = files.map(|path| std::fs::metadata(path).unwrap().len()).sum();
-    assert_eq!(bytes, on_disk);
-    assert_eq!(thread.history.retention_floor_for_size_limit(bytes), None);
     let (floor, previous) = thread.history.retention_floor_for_size_limit(bytes / 2).unwrap();
     assert!((200..700).contains(&floor), "{floor}");
     let link = &records[floor as usize - 1].link;
