@@ -1,22 +1,26 @@
 //! `config_schema_set`: sets the JSON Schema of a path below `app`.
 
 use crate::framework::error::invalid_param;
-use crate::framework::params::params;
+use crate::framework::params::{Strings, params};
 use crate::shared::app_config_writes::{check_app_path, child_path};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config::path::path;
 use tiebeam_core::config::tree::sealed_secret_digest;
+use tiebeam_core::feature_level::QUEUES;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::{ConfigPath, ConfigTree, config};
 use tiebeam_proto::RpcError;
+use tiebeam_proto::limits::CONFIG_LIMITS;
 
 params! { struct Args<'a> {
     /// the path that the schema applies to, below `app`, such as app/web
     path: ConfigPath = mandatory(Path);
     /// a JSON Schema, or null to remove the current one
-    schema: Option<&'a Value> = mandatory(Object);
+    schema: Option<&'a Value> = mandatory(Object).with_alternative_params(&["secrets"]);
+    /// paths at or below `path` to mark as secret; the present schemas keep their other rules
+    secrets: Strings<'a> = optional(Lines);
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -38,19 +42,39 @@ pub(crate) static JOB: Job = Job {
             r#"{"path": "app/web", "schema": {"type": "object", "properties":
                 {"port": {"type": "integer"}, "password": {"type": "string", "secret": true}}}}"#,
             r#"{"path": "app/web", "schema": null}"#,
+            r#"{"path": "app/web", "secrets": ["app/web/token"]}"#,
         ],
         locks: |_, params| {
             let covered = Args::read(params).path;
             vec![PathLock::read(covered.as_str()), PathLock::write("schemas")]
         },
         precheck: check_params,
+        // An older master would find no `schema`, and remove the present one.
+        state_check: |state, _, params| {
+            if params.contains_key("secrets") && state.feature_level < QUEUES {
+                return Err(RpcError::not_in_this_version("secrets"));
+            }
+            Ok(())
+        },
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(config_schema_set(run)),
 };
 
+fn secret_paths(params: &Params) -> Result<Vec<ConfigPath>, RpcError> {
+    let Args { path, secrets, .. } = Args::read(params);
+    let parse = |text: &String| match ConfigPath::parse(text) {
+        Ok(secret) if path.covers(&secret) && secret.depth() <= CONFIG_LIMITS.2 => Ok(secret),
+        _ => {
+            Err(RpcError::invalid("secrets", format!("give whole paths, such as {path}/password")))
+        }
+    };
+    secrets.to_vec().iter().map(parse).collect()
+}
+
 fn check_params(params: &Params) -> Result<(), RpcError> {
     check_app_path(params)?;
+    secret_paths(params)?;
     match Args::read(params).schema {
         Some(Value::Null | Value::Bool(_) | Value::Object(_)) | None => Ok(()),
         Some(_) => Err(invalid_param("schema", "`schema` must be a JSON Schema (a map) or null")),
@@ -59,16 +83,27 @@ fn check_params(params: &Params) -> Result<(), RpcError> {
 
 async fn config_schema_set(run: Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
-    let covered = args.path;
+    if let Some(schema) = args.schema {
+        store(&run, args.path, schema.clone())?;
+    } else {
+        run.depend_on(&path(&["schemas"]));
+        let secrets = secret_paths(run.params())?;
+        for (covered, schema) in super::secret_marks::schemas_with(&run, &args.path, &secrets)? {
+            store(&run, covered, schema)?;
+        }
+    }
+    Ok(json!(run.config_changes()))
+}
+
+fn store(run: &Run, covered: ConfigPath, wanted: Value) -> Result<(), JobError> {
     let schema_path = child_path(&path(&["schemas"]), covered.as_str())?;
-    let wanted = args.schema.cloned().unwrap_or(Value::Null);
     if wanted.is_null() {
         if run.has_config_path(&schema_path) {
             run.remove_config(&schema_path)?;
         } else {
             run.warn(format!("there was no schema for {covered}"));
         }
-        return Ok(json!(run.config_changes()));
+        return Ok(());
     }
     config::validation::check_schema_limits(&covered, &wanted)
         .and_then(|()| config::validation::check_schema(&covered, &wanted))
@@ -89,7 +124,7 @@ async fn config_schema_set(run: Run) -> Result<Value, JobError> {
         }
     }
     run.set_config(&schema_path, Value::String(wanted.to_string()))?;
-    Ok(json!(run.config_changes()))
+    Ok(())
 }
 
 /// The config paths that currently hold a plaintext value although the schema `wanted` marks them

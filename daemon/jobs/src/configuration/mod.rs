@@ -19,4 +19,5 @@ pub mod locks;
 mod old_secrets;
 mod rollback_rules;
 mod rollback_writes;
+mod secret_marks;
 pub mod settings_list;

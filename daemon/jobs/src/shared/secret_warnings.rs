@@ -8,10 +8,12 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use tiebeam_core::config::path::path;
 use tiebeam_core::config::validation::{PathSchema, overlapping_schemas};
+use tiebeam_core::feature_level::QUEUES;
 use tiebeam_core::saved_plans::is_redacted_secret;
 use tiebeam_core::{ConfigPath, config};
 pub(crate) use tiebeam_proto::likely_secrets::has_private_key;
 use tiebeam_proto::likely_secrets::looks_secret;
+use tiebeam_proto::path::covers;
 
 const UNMARKED_NAMED_MAX: usize = 5;
 const LOST_NAMED_MAX: usize = 100;
@@ -38,7 +40,7 @@ fn is_declared_open((covered, schema): &PathSchema, at: &ConfigPath) -> bool {
     covered.covers(at) && parts.any(|part| part["secret"] == false)
 }
 
-pub(crate) fn warn_of_unmarked_secrets(run: &Run) {
+pub(crate) fn unmarked_secrets(run: &Run) -> Vec<ConfigPath> {
     let config = run.config();
     let app = path(&["app"]);
     let mut suspects = Vec::new();
@@ -51,12 +53,29 @@ pub(crate) fn warn_of_unmarked_secrets(run: &Run) {
         }
     }
     suspects.retain(|at| !run.schemas(at).iter().any(|schema| is_declared_open(schema, at)));
+    suspects
+}
+
+/// Says how to mark these paths, of which there is at least one.
+fn marking_advice(run: &Run, secrets: &[ConfigPath]) -> String {
+    if run.state().feature_level < QUEUES {
+        return "mark its path by config_schema_set with `secret: true`".to_owned();
+    }
+    let secrets = Vec::from_iter(secrets.iter().take(LOST_NAMED_MAX).map(ConfigPath::as_str));
+    let mut above = secrets[0].rmatch_indices('/').map(|(at, _)| &secrets[0][..at]);
+    let common = above.find(|above| secrets.iter().all(|it| covers(above, it))).unwrap_or("app");
+    let params = json!({"path": common, "secrets": secrets}).to_string().replace('\'', r"'\''");
+    format!("mark it with: tiebeam config_schema_set -A '{params}'")
+}
+
+pub(crate) fn warn_of_unmarked_secrets(run: &Run) {
+    let suspects = unmarked_secrets(run);
     if !suspects.is_empty() && run.is_unrecorded {
         run.warn(format!(
-            "this looks like a secret, and the history would keep it in clear: {}. Before you go \
-             on, mark its path by config_schema_set with `secret: true`. `secret: false` ends this \
-             warning",
-            list_some(&suspects, LOST_NAMED_MAX)
+            "this looks like a secret, and the history would keep it in clear: {}. `secret: false` \
+             in the schema turns this warning off. Before you go on, {}",
+            list_some(&suspects, LOST_NAMED_MAX),
+            marking_advice(run, &suspects)
         ));
     } else if !suspects.is_empty() {
         run.warn(format!(

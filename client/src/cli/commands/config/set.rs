@@ -1,6 +1,7 @@
 //! `tiebeam config set`: sets one value below `app`.
 
 use super::{params_without_nulls, print_new_revision, run_job};
+use crate::StartOptions;
 use crate::cli::args::file_placeholders::{self, CachingArgumentFileReader};
 use crate::cli::args::job_params;
 use crate::cli::commands::next_step::{self, Intent};
@@ -18,6 +19,7 @@ use tiebeam_proto::ResultObject;
 /// file's content.
 ///
 ///   tiebeam config set app/limits/connections 500 --reason 'ticket 4711'
+///   tiebeam config set app/shop/password '{< FILE}' --secret
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
 pub struct ConfigSetCommand {
@@ -35,9 +37,20 @@ pub struct ConfigSetCommand {
     /// Only show the diff
     #[arg(long, conflicts_with = "wait")]
     dry_run: bool,
+    /// Mark the path as a secret first, so that the value is stored encrypted
+    #[arg(long, conflicts_with = "dry_run")]
+    secret: bool,
 }
 
 impl ConfigSetCommand {
+    fn mark_as_secret(&self, session: &mut CliSession) -> Result<(), CliError> {
+        let parent = self.path.rsplit_once('/').map_or(&*self.path, |(parent, _)| parent);
+        let params = json!({"path": parent, "secrets": [self.path]});
+        // A revert of the mark would let the next value be stored in clear.
+        let options = StartOptions { confirm_within: None, ..self.options.start_options(false) };
+        run_job(session, "config_schema_set", params, &options).map(drop)
+    }
+
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let given = job_params::parse_value("VALUE", &self.value)?;
         let warnings = given.ambiguous_number_warnings(&[]);
@@ -54,6 +67,9 @@ impl ConfigSetCommand {
         // Set `value` directly, because null is a valid value and `params_without_nulls` drops
         // nulls.
         params["value"] = value.transpose()?.unwrap_or_default();
+        if self.secret && !super::preview::is_marked(session, &params)? {
+            self.mark_as_secret(session)?;
+        }
         let options = self.options.start_options(self.dry_run);
         let value = params["value"].clone();
         let result = run_job(session, "config_set", params, &options);

@@ -1,0 +1,74 @@
+//! Adds `secret: true` to the schemas of some paths, and keeps all their other rules.
+
+use crate::{JobError, Run};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use tiebeam_core::ConfigPath;
+use tiebeam_core::config::validation::is_secret;
+
+/// Returns the schemas to store. Every schema above a secret gets its mark, because one without it
+/// would check the secret's hash. A secret that has no schema gets one at `fallback`.
+pub(super) fn schemas_with(
+    run: &Run,
+    fallback: &ConfigPath,
+    secrets: &[ConfigPath],
+) -> Result<BTreeMap<ConfigPath, Value>, JobError> {
+    let mut changed = BTreeMap::new();
+    for secret in secrets {
+        let mut above = run.schemas(secret);
+        above.retain(|(at, _)| at.covers(secret));
+        if above.is_empty() {
+            above.push((fallback.clone(), json!({}).into()));
+        }
+        for (at, present) in above {
+            let schema = changed.entry(at.clone()).or_insert_with(|| Value::clone(&present));
+            mark(schema, secret.segments().skip(at.depth())).ok_or_else(|| {
+                JobError::Failed(format!(
+                    "the schema of {at} does not allow {secret}: add that key with `schema`"
+                ))
+            })?;
+        }
+    }
+    Ok(changed)
+}
+
+fn mark(schema: &mut Value, mut names: impl Iterator<Item = impl AsRef<str>>) -> Option<()> {
+    if is_secret(schema) {
+        return Some(());
+    }
+    if *schema == true {
+        *schema = json!({});
+    }
+    let rules = schema.as_object_mut()?;
+    let Some(name) = names.next() else {
+        rules.insert("secret".to_owned(), json!(true));
+        return Some(());
+    };
+    // `additionalProperties` skips a key of `properties`, so the key takes those rules along.
+    let inherited = rules.get("additionalProperties").cloned().unwrap_or(json!({}));
+    let properties = rules.entry("properties").or_insert(json!({})).as_object_mut()?;
+    mark(properties.entry(name.as_ref()).or_insert(inherited), names)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mark_keeps_the_other_rules() {
+        let text = json!({"type": "string"});
+        let marked = json!({"key": {"type": "string", "secret": true}});
+        for (mut schema, expected) in [
+            (json!(true), Some(json!({"properties": {"key": {"secret": true}}}))),
+            (json!({"properties": {"key": text}}), Some(json!({"properties": marked}))),
+            (
+                json!({"additionalProperties": text}),
+                Some(json!({"additionalProperties": text, "properties": marked})),
+            ),
+            (json!({"secret": true}), Some(json!({"secret": true}))),
+            (json!({"additionalProperties": false}), None),
+        ] {
+            assert_eq!(mark(&mut schema, ["key"].iter()).map(|()| schema), expected);
+        }
+    }
+}
