@@ -31,6 +31,13 @@ fn is_name_of_secret(key: &str) -> bool {
         || ENDINGS.iter().any(|ending| joined.ends_with(ending))
 }
 
+fn is_url_with_password(text: &str) -> bool {
+    let is_end = |letter: char| letter == '/' || letter.is_whitespace();
+    let authority = text.split_once("://").and_then(|(_, rest)| rest.split(is_end).next());
+    let login = authority.and_then(|it| it.rsplit_once('@')?.0.split_once(':'));
+    login.is_some_and(|(_, password)| !password.is_empty() && !password.starts_with("${"))
+}
+
 /// Whether a text has a private key in PEM form.
 pub fn has_private_key(text: &str) -> bool {
     text.contains("-----BEGIN ") && text.contains("PRIVATE KEY-----")
@@ -39,7 +46,9 @@ pub fn has_private_key(text: &str) -> bool {
 /// Whether the value at this key is a likely secret in clear, or has one.
 pub fn looks_secret(key: &str, value: &Value) -> bool {
     match value {
-        Value::String(text) if !text.is_empty() => is_name_of_secret(key) || has_private_key(text),
+        Value::String(text) if !text.is_empty() => {
+            is_name_of_secret(key) || has_private_key(text) || is_url_with_password(text)
+        }
         Value::Array(items) => items.iter().any(|item| looks_secret(key, item)),
         Value::Object(members) if !is_hidden_secret(value) => {
             members.iter().any(|(key, member)| looks_secret(key, member))
@@ -51,6 +60,19 @@ pub fn looks_secret(key: &str, value: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_url_is_a_secret_only_with_a_password() {
+        for (url, expected) in [
+            ("postgres://shop:hunter2@db:5432/shop", true),
+            ("redis://:hunter2@cache", true),
+            ("postgres://shop@db:5432/shop", false),
+            ("postgres://shop:${PASSWORD}@db/shop", false),
+            ("https://example.org:8443/@ann", false),
+        ] {
+            assert_eq!(looks_secret("DATABASE_URL", &url.into()), expected, "{url}");
+        }
+    }
     use serde_json::json;
 
     #[test]
