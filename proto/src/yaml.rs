@@ -170,8 +170,24 @@ pub fn read(text: &str) -> Result<Option<Node>, YamlError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     match json_parser::is_json(text) {
         true => json_parser::parse_json_node(text).map(Some),
-        false => node_builder::parse_yaml_document(text),
+        false => node_builder::parse_yaml_document(text, None),
     }
+}
+
+/// The number of documents that begin before the first syntax error.
+pub fn count_documents(text: &str) -> usize {
+    node_builder::count_documents(text.strip_prefix('\u{feff}').unwrap_or(text))
+}
+
+/// Parses one of several documents. They are numbered from 1.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_document(text: &str, number: usize) -> Result<Option<Node>, YamlError> {
+    if number == 1 && count_documents(text) == 1 {
+        return read(text);
+    }
+    node_builder::parse_yaml_document(text.strip_prefix('\u{feff}').unwrap_or(text), Some(number))
 }
 
 /// Parses one value as typed on the command line or in the console. Input that starts with a

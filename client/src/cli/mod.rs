@@ -11,6 +11,7 @@
 
 pub mod args;
 pub mod commands;
+pub mod import;
 pub mod output;
 pub mod session;
 

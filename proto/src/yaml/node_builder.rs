@@ -13,8 +13,17 @@ use std::collections::{BTreeMap, BTreeSet};
 /// This many nested anchors may surround a document of the largest size.
 const ANCHOR_COPIES: usize = 4;
 
-/// Reads one document; `None` if there is nothing in it.
-pub(super) fn parse_yaml_document(text: &str) -> Result<Option<Node>, YamlError> {
+pub(super) fn count_documents(text: &str) -> usize {
+    let mut parser = Parser::new_from_str(text);
+    let events = std::iter::from_fn(|| parser.next_event()?.ok());
+    events.filter(|(event, _)| matches!(event, Event::DocumentStart(..))).count()
+}
+
+/// Reads the document with this number, or else the only one; `None` if there is nothing in it.
+pub(super) fn parse_yaml_document(
+    text: &str,
+    number: Option<usize>,
+) -> Result<Option<Node>, YamlError> {
     let events = Parser::new_from_str(text);
     // For an input above 1 MiB, raise the limit on the number of values in proportion to the
     // input's size. A remote client cannot use this to exhaust memory, because request bodies are
@@ -27,13 +36,17 @@ pub(super) fn parse_yaml_document(text: &str) -> Result<Option<Node>, YamlError>
         budget: left,
         anchor_budget: ANCHOR_COPIES * left,
     };
+    let mut begun = 0;
     loop {
         match reader.next_event()? {
-            (Event::StreamStart | Event::DocumentStart(..), _) => {}
+            (Event::DocumentStart(..), _) => begun += 1,
             (Event::StreamEnd, _) => return Ok(None),
+            _ if begun != number.unwrap_or(1) => {}
             (event, span) => {
                 let node = reader.read_node(event, span, 0)?;
-                reader.expect_end()?;
+                if number.is_none() {
+                    reader.expect_end()?;
+                }
                 return Ok(Some(node).filter(|node| !is_empty_document(node, text)));
             }
         }

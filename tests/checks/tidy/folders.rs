@@ -22,7 +22,7 @@ const DAEMON_LAYERS: [&str; 11] = [
     "program",
 ];
 /// The CLI's modules, lowest layer first.
-const CLI_LAYERS: [&str; 4] = ["output", "args", "session", "commands"];
+const CLI_LAYERS: [&str; 5] = ["import", "output", "args", "session", "commands"];
 /// Two daemon modules that must not import each other.
 const INDEPENDENT: [&str; 2] = ["auth", "state"];
 

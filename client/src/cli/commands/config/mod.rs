@@ -7,6 +7,7 @@ pub mod diff;
 pub mod edit;
 pub mod get;
 pub mod import;
+mod import_file;
 pub mod log;
 mod preview;
 mod preview_and_apply;

@@ -35,6 +35,24 @@ pub(super) struct PreviewedConfigChange<'a> {
 }
 
 impl PreviewedConfigChange<'_> {
+    /// A plan is a record, so a preview without a record looks for likely secrets first.
+    pub(super) fn save_plan(
+        self,
+        session: &mut CliSession,
+        params: Value,
+    ) -> Result<CliExitStatus, CliError> {
+        let shown = preview::fetch(session, self.job, params.clone())?;
+        session.print_warnings(shown.result_warnings.clone());
+        session.print_result(&set::render_change_diff(&shown, &session.screen))?;
+        let has_secret = shown.result_plan.is_some_and(|plan| plan["likely_secret"] == true);
+        if has_secret && !self.yes && !prompt::ask_confirmation("Save a plan with it in clear?")? {
+            return Ok(CliExitStatus::JobFailed);
+        }
+        let plan = session.client()?.run(self.job, params, &self.options.start_options(true))?;
+        next_step::print(session, &plan, next_step::Intent::Preview, true);
+        Ok(CliExitStatus::Ok)
+    }
+
     /// Shows the diff, asks for confirmation, and applies the change unless the path has changed
     /// meanwhile. `params` builds the job's parameters from the value for `expect_revision`.
     pub(super) fn confirm_and_run(

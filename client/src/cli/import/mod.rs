@@ -1,0 +1,142 @@
+//! Reads other tools' files of settings, for `tiebeam config import`. It does no I/O.
+
+mod dotenv;
+mod exports;
+mod properties;
+mod toml_file;
+
+use serde_json::{Map, Value};
+use std::path::Path;
+use tiebeam_proto::limits::CONFIG_LIMITS;
+use tiebeam_proto::path::escape;
+use tiebeam_proto::yaml;
+
+/// A format other than YAML and JSON.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Format {
+    /// The output of `consul kv export`
+    Consul,
+    /// The output of `etcdctl get --prefix -w json`
+    Etcd,
+    /// A .env file, as python-dotenv reads it
+    Env,
+    /// A .properties file, as Java reads it
+    Properties,
+    /// A TOML file, whose values keep their types
+    Toml,
+}
+
+/// The content of a file.
+#[derive(Debug, Default, PartialEq)]
+pub struct Settings {
+    /// The map to merge.
+    pub values: Map<String, Value>,
+    /// What the import drops.
+    pub warnings: Vec<String>,
+    /// Each key that cannot be stored, with the cause.
+    refused: Vec<String>,
+}
+
+impl Format {
+    /// The word for `--format`.
+    pub fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+
+    /// The format that a file's name suggests, also for `.env.production` and `shop.toml.example`.
+    pub fn of_name(file: &Path) -> Option<Format> {
+        let name = file.file_name()?.to_string_lossy().to_lowercase();
+        let found = name.split_once('.')?.1.rsplit('.').find_map(|extension| match extension {
+            "env" => Some(Some(Format::Env)),
+            "properties" => Some(Some(Format::Properties)),
+            "toml" => Some(Some(Format::Toml)),
+            "yaml" | "yml" | "json" => Some(None),
+            _ => None,
+        });
+        found.flatten()
+    }
+
+    /// The format of an export.
+    pub fn of_export(bytes: &[u8]) -> Option<Format> {
+        let json: Value = serde_json::from_str(&decode(Format::Etcd, bytes).ok()?).ok()?;
+        let has = |names: [&str; 2]| names.iter().all(|name| json[0].get(name).is_some());
+        if json["header"].get("cluster_id").is_some() {
+            Some(Format::Etcd)
+        } else {
+            (has(["key", "value"]) || has(["Key", "Value"])).then_some(Format::Consul)
+        }
+    }
+
+    /// The format of a text, if it leaves no doubt. Any text is a valid `.properties` file.
+    pub fn of_text(bytes: &[u8]) -> Option<Format> {
+        let is_capital = |it: char| it.is_ascii_uppercase() || it.is_ascii_digit() || it == '_';
+        let is_variable =
+            |(key, value): (&String, &Value)| value.is_string() && key.chars().all(is_capital);
+        match read(Format::Env, bytes) {
+            Ok(Settings { values, .. }) if values.iter().all(is_variable) => Some(Format::Env),
+            _ if bytes.starts_with(b"[") || bytes.windows(2).any(|pair| pair == b"\n[") => {
+                read(Format::Toml, bytes).is_ok().then_some(Format::Toml)
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Settings {
+    /// The last assignment wins, as in python-dotenv and Java.
+    fn assign(&mut self, line: usize, key: String, value: Value) {
+        if self.values.get(&key).is_some_and(|earlier| *earlier != value) {
+            self.warnings.push(format!("line {line} replaces an earlier value of {key}"));
+        }
+        self.values.insert(key, value);
+    }
+}
+
+fn decode(format: Format, bytes: &[u8]) -> Result<String, String> {
+    let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+    let text = match yaml::decode(bytes) {
+        Ok(text) => text,
+        Err(_) if format == Format::Properties => bytes.iter().copied().map(char::from).collect(),
+        Err(error) => return Err(error.to_string()),
+    };
+    let text = text.strip_prefix('\u{feff}').unwrap_or(&text).replace("\r\n", "\n");
+    Ok(if format == Format::Toml { text } else { text.replace('\r', "\n") })
+}
+
+/// The cluster would name only the first of these keys.
+fn find_unfit(above: &str, values: &Map<String, Value>, refused: &mut Vec<String>) {
+    let bytes_max = CONFIG_LIMITS.0;
+    for (key, value) in values {
+        let path = format!("{above}{}", escape(key));
+        if key.is_empty() || key.contains(char::is_control) {
+            refused.push(format!("{path:?} has an empty name or a control character"));
+        } else if let Value::Object(below) = value {
+            find_unfit(&format!("{path}/"), below, refused);
+        } else if value.to_string().len() > bytes_max {
+            refused.push(format!("{path} is larger than {} KiB", bytes_max >> 10));
+        }
+    }
+}
+
+/// Reads a whole file, and expands no variable in it.
+///
+/// # Errors
+/// The line and cause of a syntax error, or all keys that cannot be stored.
+pub fn read(format: Format, bytes: &[u8]) -> Result<Settings, String> {
+    let text = decode(format, bytes)?;
+    let mut settings = match format {
+        Format::Consul => exports::consul(&text)?,
+        Format::Etcd => exports::etcd(&text)?,
+        Format::Env => dotenv::read(&text)?,
+        Format::Properties => properties::read(&text)?,
+        Format::Toml => toml_file::read(&text)?,
+    };
+    find_unfit("", &settings.values, &mut settings.refused);
+    if !settings.refused.is_empty() {
+        return Err(format!("change or remove these keys: {}", settings.refused.join("; ")));
+    }
+    if settings.values.is_empty() {
+        return Err("it has no keys, so there is nothing to import".to_owned());
+    }
+    Ok(settings)
+}
