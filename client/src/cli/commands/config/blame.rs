@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 #[derive(clap::Args, Clone, Debug)]
 pub struct ConfigBlameCommand {
     /// The path, e.g. users/alice (default: everything)
-    #[arg(value_name = "PATH")]
+    #[arg(value_name = "PATH", value_parser = super::parse_read_path)]
     path: Option<String>,
 }
 

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 #[command(verbatim_doc_comment)]
 pub struct ConfigGetCommand {
     /// The path to print, e.g. users/alice (default: everything)
-    #[arg(value_name = "PATH")]
+    #[arg(value_name = "PATH", value_parser = super::parse_read_path)]
     path: Option<String>,
     /// Print it as it was at this revision
     #[arg(long, value_name = "NUMBER")]

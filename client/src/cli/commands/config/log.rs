@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 #[derive(clap::Args, Clone, Debug)]
 pub struct ConfigLogCommand {
     /// Only revisions that changed something at this path
-    #[arg(value_name = "PATH")]
+    #[arg(value_name = "PATH", value_parser = super::parse_read_path)]
     path: Option<String>,
     /// The earliest revision, or a time: 2h, yesterday, "2026-12-22 14:30", or RFC 3339
     #[arg(long, value_name = "REVISION|TIME")]

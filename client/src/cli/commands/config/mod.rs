@@ -8,6 +8,7 @@ pub mod edit;
 pub mod get;
 pub mod import;
 mod import_file;
+mod keys;
 pub mod log;
 mod preview;
 mod preview_and_apply;
@@ -42,6 +43,7 @@ pub struct ConfigCommand {
 #[derive(clap::Subcommand, Clone, Debug)]
 enum ConfigSubcommand {
     Get(get::ConfigGetCommand),
+    Keys(keys::Command),
     Set(set::ConfigSetCommand),
     Edit(edit::ConfigEditCommand),
     Delete(delete::ConfigDeleteCommand),
@@ -98,6 +100,7 @@ impl RunnableSubcommand for ConfigCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         match self.below {
             ConfigSubcommand::Get(command) => command.run(session),
+            ConfigSubcommand::Keys(command) => command.run(session),
             ConfigSubcommand::Set(command) => command.run(session),
             ConfigSubcommand::Edit(command) => command.run(session),
             ConfigSubcommand::Delete(command) => command.run(session),
@@ -110,6 +113,12 @@ impl RunnableSubcommand for ConfigCommand {
             ConfigSubcommand::Import(command) => command.run(session),
         }
     }
+}
+
+/// Drops the final `/` that `config keys` prints. Commands that write do not, because `app/$NAME`
+/// with an empty variable would then mean all of `app`.
+fn parse_read_path(text: &str) -> Result<String, std::convert::Infallible> {
+    Ok(text.strip_suffix('/').unwrap_or(text).to_owned())
 }
 
 /// Runs a job and prints its warnings on standard error. Any outcome other than ok is an error.
