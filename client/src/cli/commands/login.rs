@@ -8,7 +8,7 @@ use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::output_settings::OutputSettings;
 use crate::cli::output::prompt;
 use crate::cli::session::CliSession;
-use crate::cli::session::node_address_cache;
+use crate::cli::session::{node_address_cache, private_file};
 use crate::connection_target::{
     self, ClientConfigFile, ClientConnectionSettingSources, ClusterConnectionTarget,
 };
@@ -16,8 +16,7 @@ use crate::{Error, Login, Secret, StartOptions, blocking};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
-use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tiebeam_proto::{jobfile, sign_on};
@@ -226,22 +225,10 @@ fn save_login(
             }
             _ => {}
         }
-        write_private_file(&file, &text).map_err(failed(&file))?;
+        private_file::write(&file, &text).map_err(failed(&file))?;
     }
-    write_private_file(&token_file, token.expose()).map_err(failed(&token_file))?;
+    private_file::write(&token_file, token.expose()).map_err(failed(&token_file))?;
     Ok(file)
-}
-
-/// Atomically replaces a file with one that only its owner can read.
-fn write_private_file(path: &Path, text: &str) -> std::io::Result<()> {
-    let mut name = path.as_os_str().to_owned();
-    name.push(format!(".{}", std::process::id()));
-    let temp_path = PathBuf::from(name);
-    let mut file =
-        std::fs::File::options().write(true).create_new(true).mode(0o600).open(&temp_path)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    std::fs::rename(&temp_path, path)
 }
 
 /// Renders `{user, expires, file}` as a sentence.
@@ -257,20 +244,4 @@ pub fn render_login_message(reply: &Value, screen: &OutputSettings) -> String {
         until.push_str(&format!(" {}", screen.time_zone_name()));
     }
     format!("logged in as {} until {until}, kept in {}\n", text("user"), text("file"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::os::unix::fs::PermissionsExt;
-
-    #[test]
-    fn saved_token_is_readable_by_owner_only() {
-        let path = std::env::temp_dir().join(format!("tiebeam-token-{}", std::process::id()));
-        write_private_file(&path, "one").unwrap();
-        write_private_file(&path, "two").unwrap();
-        assert_eq!(std::fs::read_to_string(&path).unwrap(), "two");
-        assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        std::fs::remove_file(&path).unwrap();
-    }
 }

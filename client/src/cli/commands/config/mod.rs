@@ -5,6 +5,7 @@ pub mod blame;
 pub mod delete;
 pub mod diff;
 pub mod edit;
+mod env;
 pub mod get;
 pub mod import;
 mod import_file;
@@ -54,6 +55,8 @@ enum ConfigSubcommand {
     Rollback(rollback::ConfigRollbackCommand),
     Undo(undo::ConfigUndoCommand),
     Import(import::ConfigImportCommand),
+    #[command(aliases = ["exec", "run"])]
+    Env(env::Command),
 }
 
 /// The options of every subcommand that writes.
@@ -111,6 +114,7 @@ impl RunnableSubcommand for ConfigCommand {
             ConfigSubcommand::Rollback(command) => command.run(session),
             ConfigSubcommand::Undo(command) => command.run(session),
             ConfigSubcommand::Import(command) => command.run(session),
+            ConfigSubcommand::Env(command) => command.run(session),
         }
     }
 }

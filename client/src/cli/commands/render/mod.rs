@@ -1,10 +1,11 @@
 //! `tiebeam render`: keeps a template's files up to date on a server that is not a node.
 
+pub(super) mod cache;
 mod report;
 mod step;
 mod systemd;
 mod template;
-mod values;
+pub(super) mod values;
 mod watch;
 
 use super::subcommand_trait::RunnableSubcommand;
@@ -17,7 +18,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use template::Template;
 use tiebeam_render::server::Refusal;
-use values::{Secrets, Snapshot};
+use values::{Reading, Secrets, Snapshot};
 
 /// Render a template's files on this server, which need not be a node
 ///
@@ -59,6 +60,9 @@ pub struct RenderCommand {
     /// Only check the template's keys and syntax, without the cluster
     #[arg(long, conflicts_with_all = ["watch", "dry_run"])]
     validate: bool,
+    /// Keep the values in this file, with secrets in clear, and use them while the cluster is off
+    #[arg(long, value_name = "FILE", conflicts_with = "dry_run")]
+    cache: Option<PathBuf>,
 }
 
 impl RenderCommand {
@@ -86,18 +90,36 @@ impl RenderCommand {
         Ok(path)
     }
 
+    async fn read(
+        &self,
+        client: &crate::Client,
+        template: &Template,
+        snapshot: &mut Snapshot,
+        secrets: &mut Secrets,
+    ) -> Result<Reading, CliError> {
+        let read = async {
+            snapshot.refresh(client).await?;
+            secrets.reveal(client, snapshot).await
+        };
+        cache::or_cached(self.cache.as_deref(), &template.reads, read).await
+    }
+
     async fn once(&self, session: &CliSession, template: &Template) -> Result<(), CliError> {
         let mut request = step::request(self, template)?;
         let client = session.long_lived_client()?;
         let mut snapshot = Snapshot::new(&template.reads);
         let mut secrets = Secrets::default();
         loop {
-            snapshot.refresh(&client).await?;
-            let plain = secrets.reveal(&client, &snapshot.masked).await?;
-            step::set_values(&mut request, template, &snapshot, &plain);
+            let reading = self.read(&client, template, &mut snapshot, &mut secrets).await?;
+            cache::store(self.cache.as_deref(), &reading);
+            step::set_values(&mut request, template, &reading);
+            request.server.is_reread &= !reading.is_cached;
             let report = step::run(request).await?;
             if report.refusal != Some(Refusal::Outdated) {
-                return step::conclude(self, session, (template, &snapshot.masked), report.result);
+                return step::conclude(self, session, (template, &reading.masked), report.result);
+            }
+            if reading.is_cached {
+                return step::keep_newer_files(template);
             }
             request = step::request(self, template)?;
             request.server.is_reread = true;
@@ -114,16 +136,23 @@ impl RenderCommand {
         // A core dump would have the secrets.
         let none = rustix::process::Rlimit { current: Some(0), maximum: Some(0) };
         let _ = rustix::process::setrlimit(rustix::process::Resource::Core, none);
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime =
-            runtime.map_err(|source| CliError::Terminal { what: "start a runtime", source })?;
-        runtime.block_on(async {
+        block_on(async {
             if self.watch {
                 match watch::for_ever(&self, session, template).await? {}
             }
             self.once(session, &template).await.map(|()| CliExitStatus::Ok)
         })
     }
+}
+
+/// Runs `work` to its end, and does not wait for a name lookup that hangs.
+pub(super) fn block_on<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime =
+        runtime.map_err(|source| CliError::Terminal { what: "start a runtime", source })?;
+    let ended = runtime.block_on(work);
+    runtime.shutdown_background();
+    ended
 }
 
 impl RunnableSubcommand for RenderCommand {

@@ -3,7 +3,7 @@
 use super::RenderCommand;
 use super::systemd::{self, Priority};
 use super::template::Template;
-use super::values::{Masked, Snapshot, variables};
+use super::values::{Masked, Reading, variables};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff::render_unified;
 use crate::cli::output::output_settings::{OutputSettings, render_warning_line};
@@ -31,15 +31,10 @@ pub(super) fn request(
     Ok(request)
 }
 
-pub(super) fn set_values(
-    request: &mut RenderInput,
-    template: &Template,
-    snapshot: &Snapshot,
-    plain: &Masked,
-) {
-    request.masked_values = variables(&template.node, &snapshot.masked);
-    request.values = variables(&template.node, plain);
-    request.server.origin = snapshot.origin();
+pub(super) fn set_values(request: &mut RenderInput, template: &Template, reading: &Reading) {
+    request.masked_values = variables(&template.node, &reading.masked);
+    request.values = variables(&template.node, &reading.plain);
+    request.server.origin = reading.origin;
 }
 
 pub(super) async fn run(request: RenderInput) -> Result<Report, CliError> {
@@ -80,4 +75,15 @@ pub(super) fn conclude(
     let absent = masked.iter().find(|(_, value)| value.is_none());
     let hint = absent.map(|(path, _)| format!("the cluster has nothing at {path}"));
     report.error.map_or(Ok(()), |message| Err(CliError::Failed { message, hint }))
+}
+
+/// Ends a run whose cache is older than the last installation.
+pub(super) fn keep_newer_files(template: &Template) -> Result<(), CliError> {
+    if let Some(path) = template.paths().iter().find(|it| !std::path::Path::new(it).exists()) {
+        let message = format!("{path} is missing, and the cache is older than the last run");
+        let hint = Some("give every run of this template the same --cache".to_owned());
+        return Err(CliError::Failed { message, hint });
+    }
+    warn(&["the files are newer than the cache, so they stay".to_owned()]);
+    Ok(())
 }

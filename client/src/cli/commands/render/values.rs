@@ -19,7 +19,16 @@ use tiebeam_render::server::Origin;
 const PASSES_MAX: usize = 5;
 
 /// The value at each path, with hashes in place of secrets. `None` if there is nothing.
-pub(super) type Masked = BTreeMap<String, Option<Value>>;
+pub(crate) type Masked = BTreeMap<String, Option<Value>>;
+
+/// Values that are ready for use.
+pub(crate) struct Reading {
+    pub masked: Masked,
+    /// The same values, with the secrets below `app` in clear.
+    pub plain: Masked,
+    pub origin: Option<Origin>,
+    pub is_cached: bool,
+}
 
 /// A JSON pointer below a path, and the hash that stands there.
 type Hashes = Vec<(String, Value)>;
@@ -27,7 +36,7 @@ type Hashes = Vec<(String, Value)>;
 /// The last reveal of each path. Each reveal adds two records to the history, so it is repeated
 /// only if a secret has changed.
 #[derive(Default)]
-pub(super) struct Secrets(BTreeMap<String, (Hashes, Value)>);
+pub(crate) struct Secrets(BTreeMap<String, (Hashes, Value)>);
 
 async fn get(client: &Client, path: &str) -> Result<Option<Value>, Error> {
     match client.run("config_get", json!({"path": path}), &StartOptions::volatile()).await {
@@ -61,12 +70,12 @@ fn explain_login(error: Error) -> Error {
 }
 
 /// The values of a template's paths, all of one revision.
-pub(super) struct Snapshot {
+pub(crate) struct Snapshot {
     paths: Vec<String>,
     pub masked: Masked,
     /// `None` before the first read, and with a daemon that lacks `values`.
     known: Option<Values>,
-    pub report: Report,
+    pub(super) report: Report,
 }
 
 impl Snapshot {
@@ -191,9 +200,12 @@ fn hashes(value: &Value, pointer: &str) -> Hashes {
 }
 
 impl Secrets {
-    /// The same values, with the secrets below `app` in clear.
-    pub async fn reveal(&mut self, client: &Client, masked: &Masked) -> Result<Masked, CliError> {
-        let mut values = masked.clone();
+    pub async fn reveal(
+        &mut self,
+        client: &Client,
+        snapshot: &Snapshot,
+    ) -> Result<Reading, CliError> {
+        let mut values = snapshot.masked.clone();
         for (path, value) in values.iter_mut().filter(|(path, _)| path.starts_with("app")) {
             let Some(value) = value else { continue };
             let wanted = hashes(value, "");
@@ -215,7 +227,8 @@ impl Secrets {
                 }
             }
         }
-        Ok(values)
+        let masked = snapshot.masked.clone();
+        Ok(Reading { masked, plain: values, origin: snapshot.origin(), is_cached: false })
     }
 }
 

@@ -2,8 +2,8 @@
 
 use super::systemd::{self, Priority};
 use super::template::Template;
-use super::values::{Masked, Secrets, Snapshot};
-use super::{RenderCommand, step};
+use super::values::{Masked, Reading, Secrets, Snapshot};
+use super::{RenderCommand, cache, step};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::output_settings::OutputSettings;
@@ -141,8 +141,8 @@ impl Watcher<'_> {
         }
     }
 
-    async fn reveal(&mut self, client: &Client) -> Result<Masked, CliError> {
-        let plain = self.secrets.reveal(client, &self.snapshot.masked).await;
+    async fn reveal(&mut self, client: &Client) -> Result<Reading, CliError> {
+        let plain = self.secrets.reveal(client, &self.snapshot).await;
         if let Err(CliError::Call(error)) = &plain
             && error.code() == Some(ErrorCode::Forbidden)
         {
@@ -156,11 +156,11 @@ impl Watcher<'_> {
     async fn step(
         &mut self,
         client: &Client,
-        plain: &Masked,
+        reading: &Reading,
         is_reread: bool,
     ) -> Result<Report, CliError> {
         let mut request = step::request(self.options, &self.template)?;
-        step::set_values(&mut request, &self.template, &self.snapshot, plain);
+        step::set_values(&mut request, &self.template, reading);
         request.server.mode = Mode::Watch;
         request.server.is_reread = is_reread;
         request.server.ends_hold = self.ends_hold;
@@ -201,11 +201,10 @@ impl Watcher<'_> {
     /// The error is one of the cluster. A failed step is logged and retried.
     async fn install(&mut self, client: &Client, is_new: bool) -> Result<(), CliError> {
         for is_reread in [false, true] {
-            let plain = self.reveal(client).await?;
+            let reading = self.reveal(client).await?;
             // The snapshot moves on during the step.
-            let tried = (self.snapshot.masked.clone(), self.snapshot.origin());
             let version = self.snapshot.version();
-            let mut ended = self.step(client, &plain, is_reread).await;
+            let mut ended = self.step(client, &reading, is_reread).await;
             if ended.as_ref().is_ok_and(|report| report.refusal == Some(Refusal::Outdated)) {
                 let Err(error) = self.read_template() else {
                     self.snapshot.refresh(client).await?;
@@ -213,12 +212,25 @@ impl Watcher<'_> {
                 };
                 ended = Err(error);
             }
-            self.conclude(ended, &tried.0, is_new);
-            self.tried = Some(tried);
+            self.conclude(ended, &reading.masked, is_new);
+            self.tried = Some((reading.masked, reading.origin));
             self.snapshot.report.tried = version;
             break;
         }
         Ok(())
+    }
+
+    /// Installs the cached values if the cluster is off. The first round reports any other error.
+    async fn start_from_cache(&mut self) -> Result<(), CliError> {
+        let Ok(client) = self.session.long_lived_client() else { return Ok(()) };
+        let read =
+            self.options.read(&client, &self.template, &mut self.snapshot, &mut self.secrets);
+        let Ok(reading @ Reading { is_cached: true, .. }) = read.await else { return Ok(()) };
+        let report = self.step(&client, &reading, false).await?;
+        if report.refusal == Some(Refusal::Outdated) {
+            return step::keep_newer_files(&self.template);
+        }
+        step::conclude(self.options, self.session, (&self.template, &reading.masked), report.result)
     }
 
     /// Whether the files may change, as they do on all servers at once.
@@ -242,7 +254,7 @@ impl Watcher<'_> {
         if self.has_change() {
             self.delay(client).await?;
         }
-        self.reveal(client).await?;
+        cache::store(self.options.cache.as_deref(), &self.reveal(client).await?);
         if !self.is_refused && self.outage.take().is_some() {
             self.session.print_note_to_stderr("the values can be read again");
             systemd::set_status(&self.status);
@@ -271,13 +283,12 @@ pub(super) async fn for_ever(
 ) -> Result<Infallible, CliError> {
     let hangups = signal(SignalKind::hangup())
         .map_err(|source| CliError::Terminal { what: "handle SIGHUP", source })?;
-    let secrets = Secrets::default();
     let mut watcher = Watcher {
         options,
         session,
         snapshot: Snapshot::new(&template.reads),
         template,
-        secrets,
+        secrets: Secrets::default(),
         is_refused: false,
         tried: None,
         retry: None,
@@ -291,6 +302,11 @@ pub(super) async fn for_ever(
     watcher.snapshot.report.set_names(&watcher.template);
     systemd::set_status(&watcher.status);
     systemd::notify_ready();
+    if options.cache.is_some()
+        && let Err(error) = watcher.start_from_cache().await
+    {
+        systemd::log(Priority::Error, &watcher.describe(&error));
+    }
     // The client that has last worked knows the addresses of all nodes. A new one reads the token
     // and the CA certificate anew. While the cluster cannot be reached, the two take turns.
     let mut proven: Option<Client> = None;
@@ -310,6 +326,7 @@ pub(super) async fn for_ever(
             },
             Err(error) => error,
         };
+        cache::discard_if_refused(options.cache.as_deref(), &error);
         if error.exit_status() != CliExitStatus::Unreachable {
             proven = None;
         }

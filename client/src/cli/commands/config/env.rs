@@ -1,0 +1,146 @@
+//! `tiebeam config env`: starts a program with values as its environment variables.
+
+use crate::cli::commands::render::values::{Masked, Reading, Secrets, Snapshot};
+use crate::cli::commands::render::{block_on, cache};
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::session::CliSession;
+use crate::config_reveal_and_watch::MISSING_PATH;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use tiebeam_proto::path::{escape, unescape};
+use tiebeam_proto::record::is_hidden_secret;
+
+/// Start a program with values as its environment variables
+///
+/// The key `redis/max-idle` becomes REDIS_MAX_IDLE. Secrets are revealed. A later path overrides
+/// an earlier one, and both override inherited variables.
+///
+///   tiebeam config env app/common app/shop --cache /var/lib/shop/values -- /usr/bin/shop
+#[derive(clap::Args, Clone, Debug)]
+#[command(verbatim_doc_comment)]
+pub struct Command {
+    /// The paths, which are all read at one revision
+    #[arg(value_name = "PATH", required = true, value_parser = parse_path)]
+    paths: Vec<String>,
+    /// Put this before each name, e.g. SHOP_
+    #[arg(long, value_name = "TEXT", value_parser = parse_prefix)]
+    prefix: Option<String>,
+    /// Keep the values in this file, with secrets in clear, and use them while the cluster is off
+    #[arg(long, value_name = "FILE")]
+    cache: Option<PathBuf>,
+    /// The program and its arguments; no shell is involved
+    #[arg(last = true, required = true, value_name = "PROGRAM")]
+    program: Vec<OsString>,
+}
+
+/// Each variable's name, with the path of its key and its value.
+type Variables = BTreeMap<String, (String, String)>;
+
+/// A final `/` is refused, because `app/$NAME` with an empty variable would reveal all of `app`.
+fn parse_path(text: &str) -> Result<String, &'static str> {
+    match text.trim_start_matches('/') {
+        path if path.is_empty() || path.ends_with('/') => Err("give a path without a final `/`"),
+        path => Ok(path.to_owned()),
+    }
+}
+
+fn parse_prefix(text: &str) -> Result<String, &'static str> {
+    match text.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_') {
+        true => Ok(text.to_owned()),
+        false => Err("give only letters, digits and `_`"),
+    }
+}
+
+fn refusal(message: String, hint: &str) -> CliError {
+    CliError::Failed { message, hint: Some(hint.to_owned()) }
+}
+
+fn collect(path: String, before: &str, value: &Value, all: &mut Variables) -> Result<(), CliError> {
+    let key = unescape(path.rsplit('/').next().unwrap_or_default()).to_ascii_uppercase();
+    let name = format!("{before}{}", key.replace(|it: char| !it.is_ascii_alphanumeric(), "_"));
+    let text = match value {
+        Value::Null => return Ok(()),
+        _ if is_hidden_secret(value) => {
+            let message = format!("the secret at {path} cannot be revealed");
+            return Err(refusal(message, "only secrets below `app` can"));
+        }
+        Value::Object(_) => return collect_members(&path, &format!("{name}_"), value, all),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    };
+    if name == "PATH" || name.starts_with("LD_") || name.starts_with("TIEBEAM_") {
+        let message = format!("{path} would set {name}, which is reserved");
+        return Err(refusal(message, "rename the key, or give a --prefix"));
+    }
+    if text.contains('\0') {
+        return Err(refusal(format!("{path} contains a NUL byte"), "store it as base64"));
+    }
+    match all.insert(name.clone(), (path.clone(), text)) {
+        Some((other, _)) => {
+            Err(refusal(format!("{other} and {path} both set {name}"), "rename one"))
+        }
+        None => Ok(()),
+    }
+}
+
+fn collect_members(
+    path: &str,
+    before: &str,
+    map: &Value,
+    all: &mut Variables,
+) -> Result<(), CliError> {
+    let mut members = map.as_object().into_iter().flatten();
+    members.try_for_each(|(key, it)| collect(format!("{path}/{}", escape(key)), before, it, all))
+}
+
+fn check_present(values: &Masked) -> Result<(), CliError> {
+    match values.iter().find(|(_, value)| value.is_none()) {
+        Some((path, _)) => {
+            Err(refusal(format!("{MISSING_PATH}{path}"), "`tiebeam config keys` lists the paths"))
+        }
+        None => Ok(()),
+    }
+}
+
+impl Command {
+    async fn read(&self, session: &CliSession) -> Result<Reading, CliError> {
+        let client = session.long_lived_client()?;
+        let mut snapshot = Snapshot::new(&self.paths);
+        snapshot.refresh(&client).await?;
+        check_present(&snapshot.masked).inspect_err(|_| cache::discard(self.cache.as_deref()))?;
+        Secrets::default().reveal(&client, &snapshot).await
+    }
+
+    fn variables(&self, values: &Masked) -> Result<Variables, CliError> {
+        check_present(values)?;
+        let prefix = self.prefix.as_deref().unwrap_or_default();
+        let mut all = Variables::new();
+        for (path, value) in
+            self.paths.iter().filter_map(|it| Some((it, values.get(it)?.as_ref()?)))
+        {
+            let mut own = Variables::new();
+            match value.is_object() && !is_hidden_secret(value) {
+                true => collect_members(path, prefix, value, &mut own)?,
+                false => collect(path.clone(), prefix, value, &mut own)?,
+            }
+            all.extend(own);
+        }
+        Ok(all)
+    }
+
+    pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+        let file = self.cache.as_deref();
+        let reading = block_on(cache::or_cached(file, &self.paths, self.read(session)))?;
+        let variables = self.variables(&reading.plain)?;
+        cache::store(file, &reading);
+        let source = std::process::Command::new(&self.program[0])
+            .args(&self.program[1..])
+            .envs(variables.into_iter().map(|(name, (_, value))| (name, value)))
+            .exec();
+        Err(CliError::File { what: "run", path: self.program[0].clone().into(), source })
+    }
+}

@@ -1,0 +1,34 @@
+//! Writes files that contain secrets.
+
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+/// Atomically replaces a file with one that only its owner can read.
+pub(crate) fn write(path: &Path, text: &str) -> std::io::Result<()> {
+    // A process id repeats in containers, where a file left by a crash would block every write.
+    let mut staged = path.as_os_str().to_owned();
+    staged.push(format!(".{}", uuid::Uuid::now_v7().simple()));
+    let mut file =
+        std::fs::File::options().write(true).create_new(true).mode(0o600).open(&staged)?;
+    file.write_all(text.as_bytes())
+        .and_then(|()| file.sync_all())
+        .and_then(|()| std::fs::rename(&staged, path))
+        .inspect_err(|_| drop(std::fs::remove_file(&staged)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn saved_token_is_readable_by_owner_only() {
+        let path = std::env::temp_dir().join(format!("tiebeam-token-{}", std::process::id()));
+        write(&path, "one").unwrap();
+        write(&path, "two").unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "two");
+        assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        std::fs::remove_file(&path).unwrap();
+    }
+}
