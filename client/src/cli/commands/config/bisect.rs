@@ -1,8 +1,8 @@
 //! `tiebeam config bisect`: finds the first revision that a test program rejects.
 
 use super::edit::write_temp_file;
-use super::{params_without_nulls, run_job};
-use crate::cli::args::time_parsing::parse_time;
+use super::params_without_nulls;
+use super::revision::{Revision, revision_of};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::output_settings::OutputSettings;
@@ -15,11 +15,8 @@ use std::ops::RangeInclusive;
 use std::process::{Command, Stdio};
 use tiebeam_proto::jobfile;
 use tiebeam_proto::record::Change;
-use tiebeam_proto::time::Time;
 use tiebeam_proto::timeline::narrow_changes_to_path;
 
-/// The most entries that one `config_log` returns.
-const LOG_PAGE: usize = 1000;
 /// The exit status by which the program says that it cannot judge, as with `git bisect run`.
 const SKIP_STATUS: i32 = 125;
 
@@ -34,11 +31,11 @@ const SKIP_STATUS: i32 = 125;
 #[command(verbatim_doc_comment)]
 pub struct ConfigBisectCommand {
     /// A revision or a time at which the program accepts the configuration
-    #[arg(long, value_name = "REVISION|TIME", value_parser = ConfigBisectBound::parse)]
-    good: ConfigBisectBound,
+    #[arg(long, value_name = "REVISION|TIME", value_parser = Revision::parse)]
+    good: Revision,
     /// A later revision or time at which the program rejects it (default: the newest revision)
-    #[arg(long, value_name = "REVISION|TIME", value_parser = ConfigBisectBound::parse)]
-    bad: Option<ConfigBisectBound>,
+    #[arg(long, value_name = "REVISION|TIME", value_parser = Revision::parse)]
+    bad: Option<Revision>,
     /// Try only revisions that changed this path (default: everything)
     #[arg(long, value_name = "PATH")]
     path: Option<String>,
@@ -47,44 +44,11 @@ pub struct ConfigBisectCommand {
     program: Vec<OsString>,
 }
 
-/// The good or the bad end of the range to bisect.
-#[derive(Clone, Copy, Debug)]
-enum ConfigBisectBound {
-    Revision(u64),
-    Time(Time),
-}
-
-impl ConfigBisectBound {
-    fn parse(text: &str) -> Result<ConfigBisectBound, String> {
-        let time = || Time::parse(&parse_time(text).ok()?).map(ConfigBisectBound::Time);
-        let bound = text.parse().ok().map(ConfigBisectBound::Revision).or_else(time);
-        bound.ok_or_else(|| "write a revision, or a time such as 2h or yesterday".to_owned())
-    }
-
-    /// Whether this bound lies before the given entry of `config_log`.
-    fn is_before(self, entry: &Value) -> bool {
-        match self {
-            ConfigBisectBound::Revision(revision) => revision_of(entry) > revision,
-            ConfigBisectBound::Time(time) => {
-                entry["time"].as_str().and_then(Time::parse) > Some(time)
-            }
-        }
-    }
-
-    fn revision(self) -> Option<u64> {
-        if let ConfigBisectBound::Revision(revision) = self { Some(revision) } else { None }
-    }
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ConfigBisectVerdict {
     Good,
     Bad,
     Skip,
-}
-
-fn revision_of(entry: &Value) -> u64 {
-    entry["revision"].as_u64().unwrap_or(0)
 }
 
 /// Options for a read that leaves no history record. A bisection makes many reads, which would
@@ -104,8 +68,8 @@ impl ConfigBisectCommand {
             let text = "nothing was changed there between --good and --bad".to_owned();
             return Err(failed(text, "`tiebeam config log PATH` lists the changes"));
         };
-        let good = self.good.revision().unwrap_or(before);
-        let bad = self.bad.and_then(ConfigBisectBound::revision).unwrap_or(newest);
+        let good = self.good.number().unwrap_or(before);
+        let bad = self.bad.and_then(Revision::number).unwrap_or(newest);
         if self.judge(session, bad)? != ConfigBisectVerdict::Bad {
             return Err(failed(
                 format!("revision {bad} is not bad"),
@@ -129,32 +93,9 @@ impl ConfigBisectCommand {
     /// The last revision that changed the path up to `--good`, and the later changes up to `--bad`,
     /// oldest first.
     fn list_changes(&self, session: &mut CliSession) -> Result<(u64, Vec<Value>), CliError> {
-        let mut changes: Vec<Value> = Vec::new();
-        let mut before =
-            self.bad.and_then(ConfigBisectBound::revision).map(|bad| bad.saturating_add(1));
-        let good = 'pages: loop {
-            let params = params_without_nulls([
-                ("path", json!(self.path)),
-                ("before", json!(before)),
-                ("limit", json!(LOG_PAGE)),
-            ]);
-            let page = run_job(session, "config_log", params, &volatile())?.result_output;
-            let page: Vec<Value> =
-                page.and_then(|page| page.as_array().cloned()).unwrap_or_default();
-            if page.is_empty() {
-                break 1;
-            }
-            for entry in page {
-                let revision = revision_of(&entry);
-                before = Some(revision);
-                if revision <= 1 || !self.good.is_before(&entry) {
-                    break 'pages revision;
-                }
-                if !self.bad.is_some_and(|bad| bad.is_before(&entry)) {
-                    changes.push(entry);
-                }
-            }
-        };
+        let before = self.bad.and_then(Revision::number).map(|bad| bad.saturating_add(1));
+        let (good, mut changes) = self.good.split_log(session, self.path.as_deref(), before)?;
+        changes.retain(|entry| !self.bad.is_some_and(|bad| bad.is_before(entry)));
         changes.reverse();
         Ok((good, changes))
     }

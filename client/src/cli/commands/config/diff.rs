@@ -1,5 +1,6 @@
 //! `tiebeam config diff`: shows the difference between two revisions.
 
+use super::revision::Revision;
 use super::{params_without_nulls, run_job, set};
 use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
@@ -13,21 +14,22 @@ use serde_json::{Value, json};
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
 pub struct ConfigDiffCommand {
-    /// The older revision
-    #[arg(value_name = "FROM")]
-    from: Option<u64>,
+    /// The older revision, or a time such as 10m or yesterday
+    #[arg(value_name = "FROM", value_parser = Revision::parse)]
+    from: Option<Revision>,
     /// The newer revision (default: the current one)
-    #[arg(value_name = "TO")]
-    to: Option<u64>,
+    #[arg(value_name = "TO", value_parser = Revision::parse)]
+    to: Option<Revision>,
 }
 
 impl ConfigDiffCommand {
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let from = match self.from {
-            Some(from) => json!(from),
+            Some(from) => json!(from.resolve(session, None)?),
             None => previous_revision(session)?,
         };
-        let params = params_without_nulls([("from", from), ("to", json!(self.to))]);
+        let to = self.to.map(|to| to.resolve(session, None)).transpose()?;
+        let params = params_without_nulls([("from", from), ("to", json!(to))]);
         let result = run_job(session, "config_diff", params, &StartOptions::default())?;
         session.print(&set::render_change_diff(&result, &session.screen))?;
         Ok(CliExitStatus::Ok)

@@ -1,5 +1,6 @@
 //! `tiebeam config get`: prints the tree or a subtree, now or at a revision.
 
+use super::revision::Revision;
 use super::{params_without_nulls, run_job};
 use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
@@ -17,9 +18,9 @@ pub struct ConfigGetCommand {
     /// The path to print, e.g. users/alice (default: everything)
     #[arg(value_name = "PATH", value_parser = super::parse_read_path)]
     path: Option<String>,
-    /// Print it as it was at this revision
-    #[arg(long, value_name = "NUMBER")]
-    revision: Option<u64>,
+    /// Print it as it was at this revision (see `config log`), or at a time such as 2h
+    #[arg(long, value_name = "REVISION|TIME", value_parser = Revision::parse)]
+    revision: Option<Revision>,
     /// Print the secrets below `app` in plain text; this access is recorded in the history
     #[arg(long, conflicts_with = "revision")]
     reveal: bool,
@@ -62,8 +63,10 @@ impl ConfigGetCommand {
             session.print_value(&if self.reveal { client.config_reveal(path)? } else { value })?;
             return Ok(CliExitStatus::Ok);
         }
+        let revision =
+            self.revision.map(|it| it.resolve(session, self.path.as_deref())).transpose()?;
         let params =
-            params_without_nulls([("path", json!(self.path)), ("revision", json!(self.revision))]);
+            params_without_nulls([("path", json!(self.path)), ("revision", json!(revision))]);
         let result = run_job(session, "config_get", params, &StartOptions::default())?;
         session.print_value(&result.result_output.unwrap_or_default())?;
         Ok(CliExitStatus::Ok)

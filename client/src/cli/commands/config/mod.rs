@@ -13,6 +13,7 @@ mod keys;
 pub mod log;
 mod preview;
 mod preview_and_apply;
+mod revision;
 pub mod rollback;
 pub mod set;
 pub mod undo;

@@ -2,6 +2,7 @@
 
 use super::params_without_nulls;
 use super::preview_and_apply::confirm_and_run_without_revision;
+use super::revision::Revision;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
@@ -16,9 +17,9 @@ use serde_json::json;
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
 pub struct ConfigRollbackCommand {
-    /// The revision to restore
-    #[arg(value_name = "REVISION")]
-    revision: u64,
+    /// The revision to restore, or a time such as 2h
+    #[arg(value_name = "REVISION", value_parser = Revision::parse)]
+    revision: Revision,
     /// Restore only this path
     #[arg(value_name = "PATH")]
     path: Option<String>,
@@ -31,8 +32,9 @@ pub struct ConfigRollbackCommand {
 
 impl ConfigRollbackCommand {
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+        let revision = self.revision.resolve(session, self.path.as_deref())?;
         let params =
-            params_without_nulls([("revision", json!(self.revision)), ("path", json!(self.path))]);
+            params_without_nulls([("revision", json!(revision)), ("path", json!(self.path))]);
         let question = (!self.yes).then_some("Roll back?");
         confirm_and_run_without_revision(
             session,

@@ -1,0 +1,78 @@
+//! A revision, named by its number or by a time.
+
+use super::{params_without_nulls, run_job};
+use crate::StartOptions;
+use crate::cli::args::time_parsing::parse_time;
+use crate::cli::output::cli_error::CliError;
+use crate::cli::session::CliSession;
+use serde_json::{Value, json};
+use tiebeam_proto::time::Time;
+
+/// The most entries that one `config_log` returns.
+const LOG_PAGE: usize = 1000;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Revision {
+    Number(u64),
+    Time(Time),
+}
+
+pub(super) fn revision_of(entry: &Value) -> u64 {
+    entry["revision"].as_u64().unwrap_or(0)
+}
+
+impl Revision {
+    pub fn parse(text: &str) -> Result<Revision, String> {
+        let time = || Time::parse(&parse_time(text).ok()?).map(Revision::Time);
+        let parsed = text.parse().ok().map(Revision::Number).or_else(time);
+        parsed.ok_or_else(|| "write a revision, or a time such as 2h or yesterday".to_owned())
+    }
+
+    /// Whether this lies before the given entry of `config_log`.
+    pub fn is_before(self, entry: &Value) -> bool {
+        match self {
+            Revision::Number(number) => revision_of(entry) > number,
+            Revision::Time(time) => entry["time"].as_str().and_then(Time::parse) > Some(time),
+        }
+    }
+
+    pub fn number(self) -> Option<u64> {
+        if let Revision::Number(number) = self { Some(number) } else { None }
+    }
+
+    /// Returns the last revision up to this one that changed `path`, and the later changes that
+    /// lie before `before`, newest first.
+    pub fn split_log(
+        self,
+        session: &mut CliSession,
+        path: Option<&str>,
+        mut before: Option<u64>,
+    ) -> Result<(u64, Vec<Value>), CliError> {
+        let mut later = Vec::new();
+        loop {
+            let params = params_without_nulls([
+                ("path", json!(path)),
+                ("before", json!(before)),
+                ("limit", json!(LOG_PAGE)),
+            ]);
+            let page = run_job(session, "config_log", params, &StartOptions::volatile())?;
+            let page = match page.result_output {
+                Some(Value::Array(page)) if !page.is_empty() => page,
+                _ => return Ok((1, later)),
+            };
+            for entry in page {
+                let revision = revision_of(&entry);
+                if revision <= 1 || !self.is_before(&entry) {
+                    return Ok((revision, later));
+                }
+                before = Some(revision);
+                later.push(entry);
+            }
+        }
+    }
+
+    /// The number of a revision in which `path` has its value of that time.
+    pub fn resolve(self, session: &mut CliSession, path: Option<&str>) -> Result<u64, CliError> {
+        self.number().map_or_else(|| Ok(self.split_log(session, path, None)?.0), Ok)
+    }
+}
