@@ -20,6 +20,9 @@ pub struct ConfigLogCommand {
     /// The maximum number of revisions
     #[arg(long, short = 'n', value_name = "NUMBER")]
     limit: Option<u64>,
+    /// Also show the old and the new values
+    #[arg(long)]
+    values: bool,
 }
 
 impl ConfigLogCommand {
@@ -34,6 +37,7 @@ impl ConfigLogCommand {
             ("path", json!(self.path)),
             ("since", json!(since)),
             ("limit", json!(self.limit)),
+            ("values", json!(self.values.then_some(true))),
         ]);
         let result = run_job(session, "config_log", params, &StartOptions::default())?;
         session.print(&render_revision_table(

@@ -50,6 +50,7 @@ enum ConfigSubcommand {
     Edit(edit::ConfigEditCommand),
     Delete(delete::ConfigDeleteCommand),
     Diff(diff::ConfigDiffCommand),
+    #[command(alias = "history")]
     Log(log::ConfigLogCommand),
     Blame(blame::ConfigBlameCommand),
     Bisect(bisect::ConfigBisectCommand),

@@ -7,7 +7,7 @@ use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
 use serde_json::json;
 
-/// Undo one change and keep later changes
+/// Undo one change, by default the last, and keep later changes
 ///
 /// Shows the diff and asks for confirmation. If one of its paths has changed since, nothing is
 /// done. Passwords, keys, tokens and enabled logins are never restored; warnings say what was left
@@ -15,13 +15,14 @@ use serde_json::json;
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
 pub struct ConfigUndoCommand {
-    /// The id of the job that made the change (e.g. 11.982), or its revision (e.g. 41)
+    /// The id of the job that made the change (e.g. 11.982), its revision (e.g. 41), or `last`
     #[arg(value_name = "JOB|REVISION")]
-    change: String,
+    change: Option<String>,
     #[command(flatten)]
     options: super::ConfigWriteCliArgs,
     /// Do not ask for confirmation
-    #[arg(long, short)]
+    // An empty variable in a script must not undo whatever came last.
+    #[arg(long, short, requires = "change")]
     yes: bool,
     /// Fail and change nothing if a part of the change cannot be undone
     #[arg(long)]
@@ -30,9 +31,9 @@ pub struct ConfigUndoCommand {
 
 impl ConfigUndoCommand {
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
-        let revision = match self.change.parse::<u64>() {
-            Ok(revision) => revision,
-            Err(_) => fetch_job_revision(session, &self.change)?,
+        let revision = match self.change.as_deref() {
+            None | Some("last") => fetch_last_revision(session)?,
+            Some(change) => change.parse().or_else(|_| fetch_job_revision(session, change))?,
         };
         let question = (!self.yes).then_some("Undo it?");
         let params = params_without_nulls([
@@ -41,6 +42,17 @@ impl ConfigUndoCommand {
         ]);
         confirm_and_run_without_revision(session, "config_undo", params, question, &self.options)
     }
+}
+
+fn fetch_last_revision(session: &mut CliSession) -> Result<u64, CliError> {
+    let params = json!({"limit": 1, "bookkeeping": false});
+    let log = super::run_job(session, "config_log", params, &crate::StartOptions::volatile())?;
+    let last = &log.result_output.unwrap_or_default()[0];
+    let revision = last["revision"].as_u64().filter(|revision| *revision > 1);
+    let revision = revision.ok_or_else(|| CliError::usage("nothing has changed yet"))?;
+    let user = last["user"].as_str().unwrap_or_default();
+    session.print_note_to_stderr(&format!("the last change is revision {revision}, by {user}"));
+    Ok(revision)
 }
 
 fn fetch_job_revision(session: &mut CliSession, job: &str) -> Result<u64, CliError> {
