@@ -109,6 +109,13 @@ pub fn parse(
             }
             _ => return Err(CliError::usage(format!("`--{flag}` needs a value"))),
         };
+        if declared.types == ["object"]
+            && value.contains('=')
+            && let Some(serde_json::Value::String(earlier)) = params.get(name).map(|it| &it.value)
+        {
+            params.insert(name.clone(), parse_value(name, &[format!("{earlier},{value}")])?);
+            continue;
+        }
         merge_params(
             &mut params,
             [(name.clone(), parse_value(name, &[value.to_owned()])?)].into(),

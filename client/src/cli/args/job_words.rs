@@ -76,12 +76,15 @@ pub fn schema(job: &JobDescription) -> &Value {
     job.details.get(9).unwrap_or(&Value::Null)
 }
 
-/// The parameters that bare words stand for: the required ones, or else the first one of a read.
+/// The parameters that bare words stand for: the required ones, or else the first one of a read
+/// or of `master_change`. Other jobs that act must not take a stray word as an optional parameter.
 pub fn positional(job: &JobDescription) -> Vec<&str> {
     let all = schema(job)["x-order"].as_array().into_iter().flatten().filter_map(Value::as_str);
     let is_required = |name: &&str| job.parameters.get(*name).is_some_and(|it| it.mandatory);
     match Vec::from_iter(all.clone().filter(is_required)) {
-        none if none.is_empty() && job.kind == "read" => all.take(1).collect(),
+        none if none.is_empty() && (job.kind == "read" || job.name == "master_change") => {
+            all.take(1).collect()
+        }
         required => required,
     }
 }

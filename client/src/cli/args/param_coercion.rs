@@ -18,6 +18,11 @@ pub fn preserve_declared_strings(
     let mut warnings = Vec::new();
     for (name, given) in parameters {
         let Some(declared) = job.parameters.get(name) else { continue };
+        if declared.types == ["object"]
+            && let Some(map) = given.value.as_str().and_then(parse_pairs)
+        {
+            *given = map;
+        }
         let pointers = string_typed_json_pointers(job, name, declared);
         given.keep_scalars_as_strings(&pointers);
         let is_container = declared.types.iter().all(|kind| ["object", "array"].contains(&&**kind));
@@ -89,6 +94,29 @@ fn coerce_value(
     }
     let converted = types.iter().find_map(|wanted| convert_to_type(&given, wanted));
     Ok(converted.unwrap_or(given.value))
+}
+
+/// Reads `rack=a,group=db,web` as a map. A comma ends a value only before `KEY=`.
+fn parse_pairs(text: &str) -> Option<CliJobParamValue> {
+    let is_key = |key: &str| {
+        !key.is_empty() && key.chars().all(|it| it.is_alphanumeric() || "._-/".contains(it))
+    };
+    let mut pairs: Vec<(&str, String)> = Vec::new();
+    for piece in text.split(',') {
+        match piece.trim_start().split_once('=').filter(|(key, _)| is_key(key)) {
+            Some((key, value)) => pairs.push((key, value.to_owned())),
+            None => pairs.last_mut()?.1.extend([",", piece]),
+        }
+    }
+    // `rack=a row=b` is probably two pairs, so it must not become one.
+    let is_doubtful = |value: &str| value.split(' ').skip(1).any(|word| word.contains('='));
+    let members = pairs.iter().map(|(key, value)| match tiebeam_proto::yaml::plain(value) {
+        _ if is_doubtful(value) => None,
+        Ok(Value::Number(_) | Value::Bool(_)) => Some(format!("{}: {value}", json!(key))),
+        _ => Some(format!("{}: {}", json!(key), json!(value))),
+    });
+    let yaml = format!("{{{}}}", members.collect::<Option<Vec<_>>>()?.join(", "));
+    super::job_params::parse_value("", &[yaml]).ok()
 }
 
 fn is_string_type(wanted: &str) -> bool {
