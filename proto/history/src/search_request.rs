@@ -140,11 +140,13 @@ impl HistorySearchRequest {
             }
             "outcome" => {
                 let word = Outcome::ALL.into_iter().find(|word| value == word.name());
-                filter.outcome = Some(word.ok_or_else(|| invalid_value_error(key, "an outcome"))?);
+                let words = Outcome::ALL.map(Outcome::name).join(", ");
+                filter.outcome = Some(word.ok_or_else(|| invalid_value_error(key, &words))?);
             }
             "stage" => {
                 let stage = serde_json::from_value(value.clone());
-                filter.stage = Some(stage.map_err(|_| invalid_value_error(key, "a stage"))?);
+                let words = tiebeam_proto::Stage::ALL.map(|it| it.name()).join(", ");
+                filter.stage = Some(stage.map_err(|_| invalid_value_error(key, &words))?);
             }
             "since" => filter.since = Some(time()?),
             "until" => filter.until = Some(time()?),

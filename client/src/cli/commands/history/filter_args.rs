@@ -25,7 +25,7 @@ pub(super) struct HistoryFilterArgs {
     /// Only ok, failed, declined, cancelled, timeout, conflict or indeterminate
     #[arg(long, value_name = "OUTCOME")]
     outcome: Option<String>,
-    /// Only jobs in this stage
+    /// Only submitted (or waiting), scheduled, executed (or running), finished or committed
     #[arg(long, value_name = "STAGE")]
     stage: Option<String>,
     /// Only what ended at this time or later: 2h, yesterday, "2026-12-22 14:30", or RFC 3339
@@ -137,13 +137,18 @@ impl HistoryFilterArgs {
         if parameters.len() < self.parameters.len() {
             return Err(CliError::usage("--where names a parameter twice"));
         }
+        let stage = self.stage.as_deref().map(|stage| match stage {
+            "waiting" | "queued" => "submitted",
+            "running" => "executed",
+            other => other,
+        });
         let members = [
             ("name", json!(self.name)),
             ("user", json!(self.by)),
             ("node", json!(self.node_id(names)?)),
             ("device", json!(self.device)),
             ("outcome", json!(self.outcome)),
-            ("stage", json!(self.stage)),
+            ("stage", json!(stage)),
             ("since", json!(time(&self.since)?)),
             ("until", json!(time(&self.until)?)),
             ("revision", json!(self.revision)),
