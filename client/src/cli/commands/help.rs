@@ -69,10 +69,12 @@ fn print_extended_job_help(job: &str, session: &mut CliSession) -> Result<CliExi
     let details = Value::from(description.details.clone());
     let screen = session.screen;
     let mut text = String::new();
+    let mut is_example = false;
     for line in client.job_help(job)?.lines() {
+        is_example = line.starts_with("Example: ") || is_example && line.starts_with(' ');
         // On a terminal, omit the JSON examples, because they are printed as command lines below.
         // Keep them in a pipe, because scripts may parse them.
-        if !(screen.terminal && line.starts_with("Example: ")) {
+        if !(screen.terminal && is_example) {
             text.push_str(&format!("{line}\n"));
         }
     }
