@@ -43,7 +43,7 @@ params! { struct Args<'a> {
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
         name: "schedule_add",
-        summary: "Run a job by a cron pattern",
+        summary: "Run a job by a cron pattern, or change such a schedule",
         description: "Each run is a job of yours, so you can schedule only what you may run. A \
             schedule of the same name is replaced. Secret parameters are encrypted. Returns \
             `{next, times}`: the first due time in UTC, and the first three.",
@@ -159,13 +159,28 @@ pub(crate) fn write_schedule(
     Ok(pattern.next_after(run.clock().now()).filter(|_| !schedule.paused))
 }
 
+/// A parameter that the caller has left out returns to its default, which is easy to miss.
+fn warn_of_replacement(run: &Run, name: &str, old: &ScheduleConfig, new: &ScheduleConfig) {
+    let [old, new] = [json!(old), json!(new)];
+    let fields =
+        ["cron", "zone", "job", "params", "user", "paused", "start_within_s", "deadline_s"];
+    let changed = fields.into_iter().filter(|field| old[field] != new[field]);
+    let changes = Vec::from_iter(changed.map(|field| match field {
+        "params" => "`params`".to_owned(),
+        _ => format!("`{field}` from {} to {}", old[field], new[field]),
+    }));
+    if !changes.is_empty() {
+        run.warn(format!("this replaces the schedule {name}, and changes {}", changes.join(", ")));
+    }
+}
+
 async fn schedule_add(run: Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
     let state = run.state();
     let name = name_param(run.params());
     let old = state.config.get_by_segments(&[SECTION, name]);
     let old = old.and_then(|entry| entry.parse::<ScheduleConfig>());
-    if old.is_some_and(|old| !old.is_accessible_to(&state, run.caller())) {
+    if old.as_ref().is_some_and(|old| !old.is_accessible_to(&state, run.caller())) {
         let why = format!("another user has a schedule {name}; choose another name");
         return Err(JobError::Declined(why));
     }
@@ -183,6 +198,9 @@ async fn schedule_add(run: Run) -> Result<Value, JobError> {
         ..ScheduleConfig::new_owned_by_caller(&run, when, job.name, &params)
     };
     let next = write_schedule(&run, name, &schedule)?;
+    if let Some(old) = &old {
+        warn_of_replacement(&run, name, old, &schedule);
+    }
     if !secrets.is_empty() {
         run.set_secret(&path(&[SECTION, name, SECRETS_KEY]), &Value::Object(secrets))?;
     }
