@@ -13,7 +13,7 @@ use tiebeam_proto::nearest::nearest;
 
 /// The parameters of built-in jobs that have the name of one of the command line's own flags. Such
 /// a flag often fails before the cluster can be asked for the declaration.
-const CLASHES: [(&str, &[&str]); 12] = [
+const CLASHES: [(&str, &[&str]); 10] = [
     ("approval_grant", &["plan"]),
     ("approval_reject", &["plan"]),
     ("approval_request", &["plan"]),
@@ -23,8 +23,6 @@ const CLASHES: [(&str, &[&str]); 12] = [
     ("db_create", &["cluster"]),
     ("lock_release", &["reason"]),
     ("remote_volume_add", &["url"]),
-    ("right_check", &["job"]),
-    ("schedule_add", &["job"]),
     ("template_set", &["user"]),
 ];
 
@@ -53,7 +51,7 @@ fn own_flags(root: &clap::Command) -> impl Iterator<Item = &str> {
 /// Each parameter as a flag, or as `name:` if that flag is the command line's own.
 pub fn spellings(job: &JobDescription, root: &clap::Command) -> Vec<String> {
     let spell = |name: &String| match name.replace('_', "-") {
-        flag if own_flags(root).any(|own| own == flag) => format!("{name}:"),
+        flag if flag != "job" && own_flags(root).any(|own| own == flag) => format!("{name}:"),
         flag => format!("--{flag}"),
     };
     job.parameters.keys().map(spell).collect()

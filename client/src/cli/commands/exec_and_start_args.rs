@@ -5,6 +5,7 @@ use crate::cli::args::job_params::{self, CliJobParamsByName};
 use crate::cli::args::time_parsing::whole_seconds;
 use crate::cli::args::{job_flags, job_words, param_coercion, time_parsing};
 use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::output::list_formats::CliOutputFormat;
 use crate::cli::session::CliSession;
 use crate::{Error, ErrorCode, StartOptions, blocking};
@@ -115,6 +116,32 @@ impl JobInvocationArgs {
     /// # Errors
     /// The parameters or a file cannot be read, the job does not exist, or `send` fails.
     pub fn submit<T>(
+        &self,
+        session: &mut CliSession,
+        send: impl Fn(&blocking::Client, &str, Value) -> Result<T, Error>,
+    ) -> Result<T, CliError> {
+        self.submit_as_typed(session, &send).or_else(|error| {
+            if error.exit_status() != CliExitStatus::Usage {
+                return Err(error);
+            }
+            self.with_job_as_param(session).ok_or(error)?.submit_as_typed(session, &send)
+        })
+    }
+
+    /// In `schedule add tidy --job node_list`, `--job` is a parameter of the job before it.
+    fn with_job_as_param(&self, session: &mut CliSession) -> Option<JobInvocationArgs> {
+        let mut other = self.clone();
+        other.flags.push(format!("job={}", other.job.take()?));
+        let count = self.words.iter().take_while(|word| job_params::is_bare_word(word)).count();
+        if count == 0 {
+            return None;
+        }
+        let client = session.client().ok()?;
+        let (name, _) = job_words::find_job(&self.words[..count], &client.job_list().ok()?)?;
+        client.job_desc(&name).ok()?.parameters.contains_key("job").then_some(other)
+    }
+
+    fn submit_as_typed<T>(
         &self,
         session: &mut CliSession,
         send: impl Fn(&blocking::Client, &str, Value) -> Result<T, Error>,
