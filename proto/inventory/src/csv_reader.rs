@@ -9,6 +9,7 @@ use std::net::IpAddr;
 const SEPARATORS: [u8; 4] = *b",;\t|";
 /// Maximum number of rows that are searched for the header.
 const TITLE_ROWS_MAX: usize = 20;
+const SUM_ROWS: [&str; 6] = ["total", "totals", "subtotal", "sum", "summe", "gesamt"];
 
 pub struct CsvHeader {
     separator: u8,
@@ -163,6 +164,9 @@ fn read_row(
         return Err(
             builder.error_at_line(format!("`{column}` is empty; fill it in, or delete the row"))
         );
+    }
+    if SUM_ROWS.iter().any(|word| list.eq_ignore_ascii_case(word)) {
+        builder.warn(format!("the row `{list}` becomes a device; if it is a sum, delete the row"));
     }
     for device in builder.expand_host_list(list)? {
         builder.get_or_add_device(&device)?;
