@@ -105,7 +105,12 @@ pub static COMMANDS: [SubcommandEntry; 34] = [
 const ABOUT: &str = "Runs jobs on a Tiebeam cluster and shows what happened";
 const AFTER_HELP: &str = "\
 Every job is a command too, as in `tiebeam user info alice`. A noun lists its jobs: user, group, \
-token, permit, schedule, node, db, device, firmware, feed, service. `tiebeam jobs` lists all.\n\n\
+token, permit, schedule, node, master, cert, command, db, device, firmware, feed, service. \
+`tiebeam jobs` lists all.\n\n\
+Examples:
+  tiebeam config set app/web/port 8443        tiebeam config undo
+  tiebeam config log app/web --values         tiebeam what-happened app/web/port
+  tiebeam history --stage running             tiebeam command run /usr/bin/uptime\n\n\
 The cluster is found by flags, then TIEBEAM_URL, TIEBEAM_CA, TIEBEAM_USER and \
 TIEBEAM_PASSWORD_FILE, then ~/.config/tiebeam/client.yaml (written by `tiebeam login`), then the \
 unix socket of a local node.\n\n\
