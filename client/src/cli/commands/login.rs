@@ -19,13 +19,14 @@ use serde_json::{Value, json};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tiebeam_proto::{jobfile, sign_on};
+use tiebeam_proto::{ErrorCode, RpcError, jobfile, sign_on};
 
 /// Log in and keep a token, so that further calls need no flags
 ///
 /// Asks for the password (or reads --password-file), and writes the addresses, the CA and the
 /// user to ~/.config/tiebeam/client.yaml and the token to a file beside it, readable by you only.
 /// It is for this cluster: a call to another one (--url, --ca) does not send it.
+/// A new user gives the one-time secret as the password, and then chooses a password.
 ///
 ///   tiebeam login admin --url n11 --url n12 --ca ca.pem
 ///   tiebeam login --sso --url n11 --ca ca.pem
@@ -42,6 +43,9 @@ pub struct LoginCommand {
     /// Log in by single sign-on: print a URL for any browser, and read the code that it shows
     #[arg(long, conflicts_with_all = ["name", "ttl"])]
     sso: bool,
+    /// Set your first password from this file, and give the one-time secret as the password
+    #[arg(long, value_name = "FILE", conflicts_with = "sso")]
+    new_password_file: Option<PathBuf>,
 }
 
 /// Revoke the token of the last login
@@ -54,7 +58,7 @@ pub struct LogoutCommand {}
 impl RunnableSubcommand for LoginCommand {
     fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let mut options = session.options.clone();
-        options.user = self.name.or(options.user);
+        options.user = self.name.clone().or(options.user);
         let mut target = connection_target::resolve_target(
             &options.overrides(),
             &ClientConnectionSettingSources::from_process(&options.overrides())?,
@@ -80,8 +84,7 @@ impl RunnableSubcommand for LoginCommand {
         let client = target.clone().into_client(&options)?;
         let (user, login) = match user {
             Some(user) => {
-                let password = read_password(&user, password_file)?;
-                let login = client.login(&user, &password, self.ttl.map(Duration::from_secs))?;
+                let login = self.by_password(&client, &user, password_file)?;
                 (user, login)
             }
             None => single_sign_on(&client, &session.screen)?,
@@ -92,6 +95,61 @@ impl RunnableSubcommand for LoginCommand {
         session.print(&render_login_message(&reply, &session.screen))?;
         Ok(CliExitStatus::Ok)
     }
+}
+
+impl LoginCommand {
+    fn by_password(
+        &self,
+        client: &blocking::Client,
+        user: &str,
+        file: Option<PathBuf>,
+    ) -> Result<Login, CliError> {
+        let log_in = |password| client.login(user, password, self.ttl.map(Duration::from_secs));
+        let given = read_password(user, file.clone())?;
+        let chosen = match self.new_password_file.clone() {
+            Some(new_file) => read_password(user, Some(new_file))?,
+            None => match log_in(&given) {
+                Err(Error::Login { .. }) if file.is_none() && may_be_one_time_secret(&given) => {
+                    choose_password()?
+                }
+                Err(error @ Error::Login { .. }) if may_be_one_time_secret(&given) => {
+                    return Err(refusal(
+                        &error.to_string(),
+                        "a one-time secret needs --new-password-file",
+                    ));
+                }
+                ended => return Ok(ended?),
+            },
+        };
+        match client.call("user_init", json!([user, given.expose().trim(), chosen.expose()]), false)
+        {
+            Err(error) if error.code() == Some(ErrorCode::LoginRequired) => Err(refusal(
+                "the one-time secret is wrong, used or expired",
+                &format!("an administrator can set a password with `tiebeam user passwd {user}`"),
+            )),
+            ended => Ok(ended.and_then(|_| log_in(&chosen))?),
+        }
+    }
+}
+
+fn refusal(message: &str, hint: &str) -> CliError {
+    Error::Rpc(RpcError::new(ErrorCode::LoginRequired, message).hint(hint)).into()
+}
+
+/// The cluster does not say why it refuses a login, so only the form can tell.
+fn may_be_one_time_secret(given: &Secret) -> bool {
+    URL_SAFE_NO_PAD.decode(given.expose().trim()).is_ok_and(|bytes| bytes.len() == 32)
+}
+
+fn choose_password() -> Result<Secret, CliError> {
+    let first = prompt::read_password("That looks like a one-time secret.\nNew password: ")?;
+    if prompt::read_password("Repeat it: ")?.expose() != first.expose() {
+        return Err(CliError::usage_with_hint(
+            "the passwords differ",
+            "log in again with the same secret",
+        ));
+    }
+    Ok(first)
 }
 
 fn read_password(user: &str, file: Option<PathBuf>) -> Result<Secret, CliError> {

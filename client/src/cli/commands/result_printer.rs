@@ -101,6 +101,12 @@ pub fn print_job_result(
     print_stderr(&render_warnings_and_error(result, &screen));
     if screen.terminal && !session.screen.json {
         print_stderr(&render_ok_or_truncation_note(result, shown.is_empty(), session));
+        if result.result_output.as_ref().is_some_and(|it| it["one_time_secret"].is_string()) {
+            print_stderr(
+                "The user gives this secret as the password in `tiebeam login NAME` or in the \
+                 console, and then chooses a password.\n",
+            );
+        }
     }
     Ok(CliExitStatus::from_result_code(result.result_code))
 }

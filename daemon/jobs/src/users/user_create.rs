@@ -39,7 +39,8 @@ pub(crate) static JOB: Job = Job {
         summary: "Create a user",
         description: "Without `password`, the job returns `{one_time_secret, expires}`. The \
             secret is shown only once. Give it to the user, who must set a password with it \
-            (method `user_init`) within 72 hours. With an empty password or `*`, the user \
+            (in `tiebeam login`, in the console, or by the method \
+            `user_init`) within 72 hours. With an empty password or `*`, the user \
             cannot log in by password. With `encode_passwd: false`, the password is an \
             existing hash: either an argon2id PHC string, or a $5$, $6$ or $y$ crypt hash as \
             in /etc/shadow, which is replaced at the first login. A hash that begins with \
