@@ -14,6 +14,8 @@ import { beginOidc, hasOidc } from "./oidc.js";
 const TIMEOUT_MS = 70_000;
 const STORED_SESSION = storageKey("session");
 const STORED_KEY = storageKey("key");
+/** The cluster does not say why it refuses a login, so only its form shows a one-time secret. */
+const ONE_TIME_SECRET = /^[\w-]{43}$/;
 const dialog = document.createElement("dialog");
 /** @type {(() => void)[]} */
 const loginWaiters = [];
@@ -75,6 +77,9 @@ async function openSession(credentials) {
   const response = await post("session", credentials).catch(() => null);
   const reason = response && !response.ok ? await response.text() : "";
   if (reason.startsWith("sign-on is ")) return `S${reason.slice(1).trim()}.`;
+  if (response?.status === 401 && "one_time_secret" in credentials)
+    return "The one-time secret is wrong, used or expired. An administrator can set a password.";
+  if (response?.status === 400 && "one_time_secret" in credentials) return reason;
   if (response?.status === 401 && "verifier" in credentials)
     return "The provider's answer was not accepted. The node's log says why.";
   if (response?.status === 401)
@@ -106,11 +111,27 @@ function syncDialog() {
 /** @param {SubmitEvent} event */
 async function submit(event) {
   event.preventDefault();
+  const form = /** @type {HTMLFormElement} */ (event.target);
+  const { name, password, chosen, repeated } = Object.fromEntries(new FormData(form));
+  const secret = String(password).trim();
+  const isFirst = ONE_TIME_SECRET.test(secret);
+  if (isFirst && chosen !== repeated) return showLogin("The new passwords differ.", true);
   const message = await openSession(
-    Object.fromEntries(new FormData(/** @type {HTMLFormElement} */ (event.target))),
+    isFirst && chosen ? { name, password: chosen, one_time_secret: secret } : { name, password },
   );
-  if (message) showLogin(message);
+  if (message) showLogin(isFirst && chosen === undefined ? "" : message, isFirst);
 }
+
+const newPasswordFields = html`<p class="notice busy" role="status">
+    That looks like a one-time secret. Choose your password.
+  </p>
+  ${Object.entries({ chosen: "New password", repeated: "Repeat it" }).map(
+    ([name, label]) =>
+      html`<div class="field">
+        <label for="login-${name}">${label}</label>
+        <input id="login-${name}" name=${name} type="password" autocomplete="new-password" />
+      </div>`,
+  )}`;
 
 /** @param {string} page @param {boolean} mayMove */
 async function singleSignOn(page, mayMove) {
@@ -142,7 +163,7 @@ const selectAll = (/** @type {Event} */ event) =>
 const currentPage = () => location.pathname.slice(ROOT.length) + location.search;
 
 /** @param {string} message */
-function showLogin(message) {
+function showLogin(message, isFirst = false) {
   render(
     html`<form @submit=${submit}>
       <h2 id="login-title">Log in to Tiebeam</h2>
@@ -170,6 +191,7 @@ function showLogin(message) {
           required
         />
       </div>
+      ${isFirst ? newPasswordFields : null}
       ${message ? html`<p class="notice bad" role="alert">${message}</p>` : null}
       <div class="row">
         <button class="primary">Log in</button>
@@ -185,6 +207,7 @@ function showLogin(message) {
     dialog,
   );
   if (!dialog.open) dialog.showModal();
+  if (isFirst) document.getElementById("login-chosen")?.focus();
 }
 
 /** Renews the session on user input only, so that an idle tab expires despite its polling. */

@@ -31,6 +31,8 @@ const KEY_BYTES_MIN: usize = 16;
 struct WebConsoleLoginForm {
     name: Option<String>,
     password: Option<String>,
+    /// Makes `password` the first one of a new user.
+    one_time_secret: Option<String>,
     code: Option<String>,
     /// Begins a login by OpenID Connect.
     challenge: Option<String>,
@@ -99,7 +101,15 @@ pub async fn handle_session(
             return end_session(connection, parts, token, key).await;
         }
         (&Method::DELETE, ..) => return http_response::unauthorized(None),
-        (_, Some(WebConsoleLoginForm { name: Some(user), password, .. }), _) => {
+        (_, Some(WebConsoleLoginForm { name: Some(user), password, one_time_secret, .. }), _) => {
+            if one_time_secret.is_some() {
+                let params = [Some(user.clone()), one_time_secret, password.clone()];
+                if let Err(answer) =
+                    call_without_login(connection, parts, "user_init", params).await
+                {
+                    return answer;
+                }
+            }
             WebConsoleLoginCredential::Login(RequestCredentials::Basic {
                 user,
                 password: Zeroizing::new(password.unwrap_or_default()),
