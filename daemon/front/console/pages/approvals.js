@@ -5,13 +5,13 @@ import { readOrThrow } from "../api.js";
 import { html } from "../lib/lit-html.js";
 import { escapeInvisible } from "../view/json.js";
 import { time, withZone } from "../view/time.js";
-import { ACTIONS, badge, card, jobLink, plainPage, table } from "../view/widgets.js";
+import { ACTIONS, badge, card, jobLink, plainPage, table, unbroken } from "../view/widgets.js";
 
 /** @type {import("../view/widgets.js").Column[]} */
 const COLUMNS = [
   { head: "Plan", cell: (row) => jobLink(row.plan) },
   { head: "User", cell: (row) => row.user, wide: true },
-  { head: "Job", cell: (row) => html`<code>${row.name}</code>` },
+  { head: "Job", cell: (row) => html`<code>${unbroken(row.name)}</code>` },
   { head: "Reason", cell: (row) => escapeInvisible(row.reason ?? ""), wide: true },
   {
     head: "State",

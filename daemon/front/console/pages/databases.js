@@ -19,6 +19,7 @@ import {
   pageActions,
   pageLink,
   table,
+  unbroken,
 } from "../view/widgets.js";
 import { TIMELINE_COLUMNS, notableRows } from "./timeline.js";
 
@@ -149,7 +150,7 @@ const instanceTable = (info) =>
 const parameterTable = (info) =>
   table(
     [
-      { head: "Name", cell: (name) => html`<code>${name}</code>` },
+      { head: "Name", cell: (name) => html`<code>${unbroken(name)}</code>` },
       { head: "Value", cell: (name) => escapeInvisible(info.config.parameters[name] ?? "default") },
       {
         head: "In force",

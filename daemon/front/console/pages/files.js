@@ -13,6 +13,7 @@ import {
   pageLink,
   plainPage,
   table,
+  unbroken,
 } from "../view/widgets.js";
 import { nodeName } from "../view/words.js";
 
@@ -47,7 +48,7 @@ async function fileCard({ path, after }) {
         { head: "Bytes", cell: (row) => row.bytes.toLocaleString("en") },
         {
           head: "SHA-256",
-          cell: (row) => html`<code>${row.sha256.slice(0, 12)}</code>`,
+          cell: (row) => html`<code>${unbroken(row.sha256.slice(0, 12))}</code>`,
           wide: true,
         },
         { head: "Job", cell: (row) => jobLink(row.job), wide: true },

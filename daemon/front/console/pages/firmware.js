@@ -6,7 +6,15 @@ import { bmcSection, firmwareTable, readFirmware } from "../view/firmware.js";
 import { HistoryPager, OpenedJobs, jobTable, withProgress } from "../view/job-list.js";
 import { escapeInvisible } from "../view/json.js";
 import { toTimestamp, time, withZone } from "../view/time.js";
-import { ACTIONS, jobButton, card, jobLink, pageActions, table } from "../view/widgets.js";
+import {
+  ACTIONS,
+  jobButton,
+  card,
+  jobLink,
+  pageActions,
+  table,
+  unbroken,
+} from "../view/widgets.js";
 
 const UPDATES_SHOWN = 10;
 const IMAGES_SHOWN = 100;
@@ -58,7 +66,7 @@ function imageTable(images) {
   const more = rows.length - IMAGES_SHOWN;
   /** @type {import("../view/widgets.js").Column[]} */
   const columns = [
-    { head: "Image", cell: (row) => html`<span class="told">${row.name}</span>` },
+    { head: "Image", cell: (row) => html`<span class="told">${unbroken(row.name)}</span>` },
     { head: "Component", cell: (row) => row.component },
     { head: "Version", cell: (row) => escapeInvisible(row.version) },
     {

@@ -18,12 +18,13 @@ import {
   pageLink,
   plainPage,
   table,
+  unbroken,
 } from "../view/widgets.js";
 import { runChart } from "../view/trends.js";
 import { nodeName, nodeNames } from "../view/words.js";
 
 /** @param {string[]} paths */
-const pathList = (paths) => paths.map((path) => html`<div><code>${path}</code></div>`);
+const pathList = (paths) => paths.map((path) => html`<div><code>${unbroken(path)}</code></div>`);
 
 /** @param {Record<string, string[]>} drift */
 const driftList = (drift) =>

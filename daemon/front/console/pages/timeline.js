@@ -7,7 +7,7 @@ import { stateBadge, target } from "../view/job-list.js";
 import { escapeInvisible } from "../view/json.js";
 import { linked, sentences } from "../view/answers.js";
 import { exactTime, toTimestamp, withZone } from "../view/time.js";
-import { card, filterForm, jobLink, table, badge } from "../view/widgets.js";
+import { card, filterForm, jobLink, table, badge, unbroken } from "../view/widgets.js";
 import { realPaths } from "../view/words.js";
 
 /** @type {Record<string, string>} */
@@ -48,7 +48,7 @@ export const TIMELINE_COLUMNS = [
         ${row.token && row.summary ? html`<small>token ${row.token}</small>` : null}
         ${row.reason && !row.whole ? html`<small>“${escapeInvisible(row.reason)}”</small>` : null}
         <div class="told dim">
-          ${row.job ? escapeInvisible(realPaths(row.summary ?? row.text ?? "")) : linked(row.text ?? "")}
+          ${row.job ? unbroken(escapeInvisible(realPaths(row.summary ?? row.text ?? ""))) : linked(row.text ?? "")}
         </div>`,
   },
   { head: "Job", cell: (row) => jobLink(row.job) },

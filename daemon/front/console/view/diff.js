@@ -3,7 +3,7 @@
 import { pageUrl } from "../address.js";
 import { html } from "../lib/lit-html.js";
 import { escapeInvisible, isMap, isSecret } from "./json.js";
-import { badge } from "./widgets.js";
+import { badge, unbroken } from "./widgets.js";
 import { nodeName, nodeNames, plural, realPaths } from "./words.js";
 
 const CONTEXT = 3;
@@ -113,7 +113,7 @@ function isLong(value) {
 function oneChange({ op, path, old = null, value = null }) {
   const sides = [op === "add" ? undefined : old, op === "remove" ? undefined : value];
   const title = html`<a href=${pageUrl(`config/${path}`)}
-    ><code>${escapeInvisible(realPaths(path) || "/")}</code></a
+    ><code>${unbroken(escapeInvisible(realPaths(path) || "/"))}</code></a
   >`;
   const kinds = sides.map((it) => (Array.isArray(it) ? "list" : typeof it));
   // Values of different types can have the same lines.

@@ -5,7 +5,7 @@ import { html } from "../lib/lit-html.js";
 import { session } from "../session.js";
 import { escapeInvisible } from "./json.js";
 import { formatDuration, time, withZone } from "./time.js";
-import { ACTIONS, disabledButton, hostList, jobLink, table, badge } from "./widgets.js";
+import { ACTIONS, disabledButton, hostList, jobLink, table, badge, unbroken } from "./widgets.js";
 import { jobTitle, readable, realPaths } from "./words.js";
 
 /** Maximum number of parent jobs whose progress is fetched. Each costs one call. */
@@ -103,8 +103,10 @@ function nested(records) {
 export function target({ name, what, devices, target: text = "" }) {
   if (devices) return hostList(devices);
   const template = /^templates\/([\w-]+)/.exec(text)?.[1];
-  if (template && (what ?? name)?.startsWith("template_")) return template;
-  return escapeInvisible((/^nodes? [\d, ]+$/.test(text) ? readable : realPaths)(text ?? ""));
+  if (template && (what ?? name)?.startsWith("template_")) return unbroken(template);
+  return unbroken(
+    escapeInvisible((/^nodes? [\d, ]+$/.test(text) ? readable : realPaths)(text ?? "")),
+  );
 }
 
 /** @param {any} job */

@@ -5,7 +5,7 @@ import { html } from "../lib/lit-html.js";
 import { isMap, escapeInvisible } from "./json.js";
 import { terminalText } from "./terminal.js";
 import { time, withZone } from "./time.js";
-import { definitionList, jobLink, table, badge } from "./widgets.js";
+import { SHORT_NAME, definitionList, jobLink, table, badge, unbroken } from "./widgets.js";
 
 /** Keys to show first. The daemon's JSON has its keys in alphabetical order. */
 const LEADING_KEYS = [
@@ -28,6 +28,7 @@ const ordered = (keys) =>
 /** Renders a value as JSON, so that 1 and "1" look different. @param {unknown} value */
 export function code(value) {
   const short = JSON.stringify(value) ?? "";
+  if (short.length <= SHORT_NAME) return html`<code>${unbroken(escapeInvisible(short))}</code>`;
   return html`<code
     >${escapeInvisible(short.length > 60 ? JSON.stringify(value, null, 2) : short)}</code
   >`;
@@ -105,7 +106,7 @@ export const LOG_COLUMNS = [
   {
     head: "Change",
     cell: (row) =>
-      html`<span class="told">${escapeInvisible(realPaths(row.summary))}</span>
+      html`<span class="told">${unbroken(escapeInvisible(realPaths(row.summary)))}</span>
         <div class="dim">${REVERT_LABELS[row.name]} ${escapeInvisible(row.reason ?? "")}</div>`,
   },
   { head: "User", cell: (row) => row.user, wide: true },

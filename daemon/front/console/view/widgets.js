@@ -37,6 +37,23 @@ export function badge(text, tone = toneOf(text)) {
 export const prose = (text) =>
   text.split("`").map((segment, index) => (index % 2 ? html`<code>${segment}</code>` : segment));
 
+/** A name of up to this length fits on a phone. */
+export const SHORT_NAME = 20;
+
+/** Keeps each short word of a string on one line, however narrow its column is. @param {unknown} text */
+export const unbroken = (text) =>
+  typeof text !== "string"
+    ? text
+    : text
+        .split(/(\s+)/)
+        .map((word, at) =>
+          at % 2 || word.length > SHORT_NAME ? word : html`<span class="whole">${word}</span>`,
+        );
+
+/** A cell breaks a word only at these characters. @param {unknown} content */
+const cell = (content) =>
+  typeof content === "string" && /[-/]/.test(content) ? unbroken(content) : content;
+
 /** @param {string} [id] */
 export const jobLink = (id) => (id ? html`<a href=${pageUrl(`jobs/${id}`)}>${id}</a>` : null);
 
@@ -87,7 +104,7 @@ export function table(columns, rows, empty = "Nothing.", isDrawn = () => false) 
           isDrawn(index)
             ? noChange
             : html`<tr>
-                ${columns.map((col) => html`<td class=${classOf(col)}>${col.cell(row)}</td>`)}
+                ${columns.map((col) => html`<td class=${classOf(col)}>${cell(col.cell(row))}</td>`)}
               </tr>`,
         )}
       </tbody>
@@ -262,7 +279,7 @@ export function filterForm(path, query, fields, label = "Show", { more, beside }
 
 /** @param {string} path @param {string} label @param {Record<string, unknown>} [query] */
 export const pageLink = (path, label, query) =>
-  html`<a href=${pageUrl(path, query)}>${escapeInvisible(label)}</a>`;
+  html`<a href=${pageUrl(path, query)}>${cell(escapeInvisible(label))}</a>`;
 
 /** @param {string} about */
 export const historyButton = (about) =>
