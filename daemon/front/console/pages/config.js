@@ -5,9 +5,10 @@ import { pageUrl } from "../address.js";
 import { Refusal, read, readOrThrow, denialReason } from "../api.js";
 import { html } from "../lib/lit-html.js";
 import { toFormInputs } from "../view/field.js";
-import { isMap, isSecret, escapeInvisible } from "../view/json.js";
+import { isMap, escapeInvisible } from "../view/json.js";
 import { time, withZone } from "../view/time.js";
-import { LOG_COLUMNS, code } from "../view/value.js";
+import { Tree, isBranch, root } from "../view/tree.js";
+import { LOG_COLUMNS } from "../view/value.js";
 import {
   ACTIONS,
   actionMenu,
@@ -22,27 +23,10 @@ import {
 import { diff } from "../view/diff.js";
 import { realPaths } from "../view/words.js";
 
-/** A tree with more leaves than this shows only its top level. */
-const UNFOLDED_MAX = 60;
 const ROLLBACK_PATHS = /^(app|users|groups|settings|schemas|ssl)?(\/|$)/;
-
-/** @typedef {{path: string, name: string, value: unknown}} Row */
 
 /** @param {string} outer @param {string} path */
 const covers = (outer, path) => !outer || path === outer || path.startsWith(`${outer}/`);
-
-/** @param {unknown} value @returns {value is Record<string, unknown>} */
-const isBranch = (value) => isMap(value) && Object.keys(value).length > 0 && !isSecret(value);
-
-/** @param {Row} row @param {number} depth @returns {Row[]} */
-function unfold(row, depth) {
-  if (!depth || !isBranch(row.value)) return [row];
-  return Object.entries(row.value).flatMap(([key, value]) => {
-    const name = key.replaceAll("~", "~0").replaceAll("/", "~1");
-    const below = (/** @type {string} */ above) => (above ? `${above}/${name}` : name);
-    return unfold({ path: below(row.path), name: below(row.name), value }, depth - 1);
-  });
-}
 
 /** The newest change at or below each path. @param {Record<string, any>} blame */
 function latestChanges(blame) {
@@ -56,15 +40,13 @@ function latestChanges(blame) {
 }
 
 /**
- * @param {string} path
- * @param {unknown} value
  * @param {Record<string, any>} blame
  * @param {string} setDenial
+ * @returns {import("../view/widgets.js").Column[]}
  */
-function valueTable(path, value, blame, setDenial) {
-  const [top, latest] = [{ path, name: "", value }, latestChanges(blame)];
-  const leaves = value === undefined || JSON.stringify(value) === "{}" ? [] : unfold(top, Infinity);
-  /** @param {Row} row */
+function changeColumns(blame, setDenial) {
+  const latest = latestChanges(blame);
+  /** @param {import("../view/tree.js").Row} row */
   const edit = ({ path, value }) =>
     path.startsWith("app/") && !isBranch(value)
       ? jobButton(
@@ -74,30 +56,12 @@ function valueTable(path, value, blame, setDenial) {
           setDenial,
         )
       : null;
-  const count = (/** @type {number} */ entries) =>
-    html`<small>${entries} ${entries === 1 ? "entry" : "entries"}</small>`;
-  return table(
-    [
-      {
-        head: "Name",
-        cell: (row) =>
-          html`<a href=${pageUrl(`config/${row.path}`)}
-            >${escapeInvisible(realPaths(row.path) === row.path ? row.name || row.path : realPaths(row.path))}</a
-          >`,
-      },
-      {
-        head: "Value",
-        cell: (row) =>
-          isBranch(row.value) ? count(Object.keys(row.value).length) : code(row.value),
-      },
-      { head: "User", cell: (row) => latest.get(row.path)?.user, wide: true },
-      { head: withZone("Changed"), cell: (row) => time(latest.get(row.path)?.time), wide: true },
-      { head: "Job", cell: (row) => jobLink(latest.get(row.path)?.job), wide: true },
-      { head: ACTIONS, cell: edit },
-    ],
-    path && leaves.length <= UNFOLDED_MAX ? leaves : unfold(top, 1),
-    "Nothing is set here.",
-  );
+  return [
+    { head: "User", cell: (row) => latest.get(row.path)?.user, wide: true },
+    { head: withZone("Changed"), cell: (row) => time(latest.get(row.path)?.time), wide: true },
+    { head: "Job", cell: (row) => jobLink(latest.get(row.path)?.job), wide: true },
+    { head: ACTIONS, cell: edit },
+  ];
 }
 
 /** @param {string} path @param {any[]} log @param {string} rollbackDenial */
@@ -135,15 +99,16 @@ const ignoreMissing = (error) =>
   error instanceof Refusal && !error.data.name ? undefined : Promise.reject(error);
 
 /** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */
-export function config({ rest: path, query }) {
-  /** @type {unknown} */
-  let content;
+export function config({ rest: path, query, draw }) {
+  const tree = new Tree(draw);
+  /** @type {() => unknown} */
+  let content = () => null;
   let revision = -1;
   return {
     title: realPaths(path) || "Configuration",
     view: () =>
       html`<h1>${escapeInvisible(realPaths(path)) || "Configuration"}</h1>
-        ${content}`,
+        ${content()}`,
     async load() {
       const params = { path: path || undefined, limit: 20, details: true };
       const log = await readOrThrow("config_log", params);
@@ -161,20 +126,22 @@ export function config({ rest: path, query }) {
         actions.push(["Set a value", "config_set", { path: below }, setDenial]);
       if (path.startsWith("app/") && value !== undefined)
         actions.push(["Delete", "config_delete", { path }, setDenial]);
-      content = html`${pageActions(actions, path && historyButton(`path:${path}`))}
-      ${actions.length ? null : html`<p class="cause">This section is changed by <a href=${pageUrl("start")}>its own jobs</a>.</p>`}
-      ${path ? null : html`<p class="cause">Your own values go below <code>app</code>. Jobs manage the rest.</p>`}
-      ${query.from && (await comparison(path, query))}
-      ${card("Values", valueTable(path, value, blame ?? {}, setDenial))}
-      ${card("Changes", [
-        filterForm(
-          `config/${path}`,
-          query,
-          { from: "revision", to: "newest" },
-          "Show the difference",
-        ),
-        changeTable(path, log, rollbackDenial),
-      ])}`;
+      const compared = query.from && (await comparison(path, query));
+      const columns = changeColumns(blame ?? {}, setDenial);
+      content = () =>
+        html`${pageActions(actions, path && historyButton(`path:${path}`))}
+        ${actions.length ? null : html`<p class="cause">This section is changed by <a href=${pageUrl("start")}>its own jobs</a>.</p>`}
+        ${path ? null : html`<p class="cause">Your own values go below <code>app</code>. Jobs manage the rest.</p>`}
+        ${compared} ${card("Values", tree.view(root(path, value), columns))}
+        ${card("Changes", [
+          filterForm(
+            `config/${path}`,
+            query,
+            { from: "revision", to: "newest" },
+            "Show the difference",
+          ),
+          changeTable(path, log, rollbackDenial),
+        ])}`;
       revision = log[0]?.revision;
       return 20_000;
     },

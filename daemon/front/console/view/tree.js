@@ -1,0 +1,146 @@
+// The configuration as a tree that folds, with a filter.
+
+import { html, nothing } from "../lib/lit-html.js";
+import { escapeInvisible, isMap, isSecret } from "./json.js";
+import { code } from "./value.js";
+import { pageLink, table } from "./widgets.js";
+import { realPaths } from "./words.js";
+
+/** A tree with more rows than this begins folded. */
+const UNFOLDED_MAX = 60;
+const PAGE_ROWS = 100;
+const PREVIEW_LENGTH = 100;
+
+/** @typedef {{path: string, name: string, value: unknown, depth: number}} Row */
+
+/** @param {unknown} value @returns {value is Record<string, unknown>} */
+export const isBranch = (value) =>
+  isMap(value) && Object.keys(value).length > 0 && !isSecret(value);
+
+/** @param {string} path @param {unknown} value @returns {Row} */
+export const root = (path, value) => ({ path, name: path, value, depth: -1 });
+
+/** @param {Row} row @returns {Row[]} */
+function children({ path, value, depth }) {
+  return Object.entries(isBranch(value) ? value : {}).map(([name, value]) => {
+    const segment = name.replaceAll("~", "~0").replaceAll("/", "~1");
+    return { path: path ? `${path}/${segment}` : segment, name, value, depth: depth + 1 };
+  });
+}
+
+/** @param {Row} row @returns {Row[]} */
+export const descendants = (row) => children(row).flatMap((it) => [it, ...descendants(it)]);
+
+/** A value in one or two lines. @param {Row} row */
+export function preview({ path, value }) {
+  if (isSecret(value)) return html`<small>secret</small>`;
+  if (isBranch(value)) {
+    const count = Object.keys(value).length;
+    return html`<small class="whole">${count} ${count === 1 ? "entry" : "entries"}</small>`;
+  }
+  const text = JSON.stringify(value);
+  if (text.length <= PREVIEW_LENGTH / 2) return code(value);
+  return html`<code>${escapeInvisible(text.slice(0, PREVIEW_LENGTH))}</code>
+    ${text.length > PREVIEW_LENGTH ? pageLink(`config/${path}`, "… show all") : null}`;
+}
+
+/** A value that a list would cut, or null. @param {unknown} value */
+function wholeText(value) {
+  const hasLines = typeof value === "string" && value.includes("\n");
+  if (!hasLines && JSON.stringify(value).length <= PREVIEW_LENGTH) return null;
+  const text = typeof value === "string" ? value : JSON.stringify(value, null, 2);
+  return html`<div class="output" tabindex="0"><pre>${escapeInvisible(text)}</pre></div>`;
+}
+
+/** What the user has opened and typed outlasts each reload of the values. */
+export class Tree {
+  /** @type {Map<string, boolean>} */
+  opened = new Map();
+  filter = "";
+  limit = PAGE_ROWS;
+  isSmall = false;
+
+  /** @param {() => void} draw */
+  constructor(draw) {
+    this.draw = draw;
+  }
+
+  /** @param {Row} row */
+  isOpen = (row) => this.opened.get(row.path) ?? (this.isSmall || Boolean(this.filter));
+
+  /** @param {Row} row @param {Row} top @returns {boolean} */
+  matches(row, top) {
+    const hasText = !isBranch(row.value) && !isSecret(row.value);
+    const path = this.filter.includes("/") ? row.path : row.path.slice(top.path.length);
+    const texts = [path, row.name, hasText ? JSON.stringify(row.value) : ""];
+    return (
+      texts.some((text) => text.toLowerCase().includes(this.filter)) ||
+      children(row).some((it) => this.matches(it, top))
+    );
+  }
+
+  /** @param {Row} row @returns {Row[]} */
+  visible(row, top = row) {
+    const found = children(row).filter((it) => !this.filter || this.matches(it, top));
+    return found.flatMap((it) => [it, ...(this.isOpen(it) ? this.visible(it, top) : [])]);
+  }
+
+  /** @param {Row} row */
+  name(row) {
+    const isOpen = this.isOpen(row);
+    const toggle = () => {
+      this.opened.set(row.path, !isOpen);
+      this.draw();
+    };
+    const fold = html`<button
+      class="fold"
+      aria-label="Keys of ${row.path}"
+      aria-expanded=${isOpen}
+      @click=${toggle}
+    >
+      ${isOpen ? "−" : "+"}
+    </button>`;
+    return html`<div class="branch">
+      ${Array.from({ length: row.depth }, () => html`<i></i>`)}
+      ${isBranch(row.value) ? fold : html`<b></b>`}
+      ${pageLink(`config/${row.path}`, realPaths(row.name))}
+    </div>`;
+  }
+
+  /** @param {Event} event */
+  setFilter = (event) => {
+    this.filter = /** @type {HTMLInputElement} */ (event.target).value.trim().toLowerCase();
+    this.limit = PAGE_ROWS;
+    this.opened.clear();
+    this.draw();
+  };
+
+  showMore = () => {
+    this.limit *= 4;
+    this.draw();
+  };
+
+  /** @param {Row} top @param {import("./widgets.js").Column[]} more */
+  view(top, more) {
+    if (top.value === undefined || JSON.stringify(top.value) === "{}")
+      return table([], [], "Nothing is set here.");
+    const name = { head: "Name", cell: (/** @type {Row} */ row) => this.name(row) };
+    const columns = [name, { head: "Value", cell: preview }, ...more];
+    if (!isBranch(top.value)) {
+      const whole = wholeText(top.value);
+      return [table(whole ? [name, ...more] : columns, [top]), whole];
+    }
+    this.isSmall = Boolean(top.path) && descendants(top).length <= UNFOLDED_MAX;
+    const rows = this.visible(top);
+    return html`<div class="field" role="search" aria-label="Values">
+        <input
+          type="search"
+          aria-label="Filter"
+          placeholder="Filter by key or value"
+          @input=${this.setFilter}
+        />
+      </div>
+      ${table(columns, rows.slice(0, this.limit), "No key or value contains that.")}
+      ${rows.length > this.limit ? html`<p><small>${this.limit} of ${rows.length} rows</small> <button @click=${this.showMore}>Show more</button></p>` : nothing}`;
+  }
+}
