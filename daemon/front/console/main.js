@@ -21,6 +21,7 @@ import { node } from "./pages/node.js";
 import { approvals } from "./pages/approvals.js";
 import { schedule, schedules } from "./pages/schedules.js";
 import { template, templates } from "./pages/templates.js";
+import { search } from "./pages/search.js";
 import { start } from "./pages/start.js";
 import { timeline } from "./pages/timeline.js";
 import { takeOidcAnswer } from "./oidc.js";
@@ -62,6 +63,7 @@ const PAGES = new Map(
     "schedules/": schedule,
     "templates/": template,
     schedules,
+    search,
     templates,
   }),
 );

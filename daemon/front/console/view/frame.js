@@ -37,7 +37,11 @@ function sidebar(section) {
 function breadcrumb(section, rest) {
   const all = [
     ...Object.entries(GROUPS),
-    ...Object.entries({ Activity: { start: "Job catalogue" }, Settings: { permits: "Access" } }),
+    ...Object.entries({
+      "": { search: "Search" },
+      Activity: { start: "Job catalogue" },
+      Settings: { permits: "Access" },
+    }),
   ];
   const [group, pages] = all.find(([, pages]) => Object.hasOwn(pages, section)) ?? [];
   const path = [section, ...(section === "config" ? rest.split("/") : [rest]).filter(Boolean)];

@@ -1,8 +1,9 @@
-// The header's search field. It opens the page of a name, path or job, or else its history.
+// The header's search field. It opens the page of a name, path or job, or else a list of matches.
 
 import { navigate, pageUrl } from "../address.js";
-import { call, denialReason, readIfAllowed } from "../api.js";
+import { call, denialReason, read, readIfAllowed } from "../api.js";
 import { html } from "../lib/lit-html.js";
+import { session } from "../session.js";
 import { isNodeName } from "./words.js";
 
 const LISTS = {
@@ -12,20 +13,44 @@ const LISTS = {
   schedules: "schedule_list",
 };
 
-/** @param {string} text */
-async function destination(text) {
-  if (/^\d+\.\d+$/.test(text)) return pageUrl(`jobs/${text}`);
-  if (/^app(\/|$)/.test(text) && !(await denialReason("config_log")))
-    return pageUrl(`config/${text}`);
-  if (isNodeName(text)) return pageUrl(`nodes/${text}`);
-  for (const [page, job] of Object.entries(LISTS)) {
+/** @returns {Promise<{kind: string, name: string, page: string, query?: Record<string, string>}[]>} */
+export async function listNames() {
+  const lists = Object.entries(LISTS).map(async ([page, job]) => {
     const list = await readIfAllowed(job);
     /** @type {any[]} */
     const rows = list?.rows ?? list ?? [];
-    if (rows.some((row) => (row.device ?? row.name ?? row) === text))
-      return pageUrl(`${page}/${text}`);
+    const names = rows.map((row) => String(row.device ?? row.name ?? row));
+    return names.map((name) => ({ kind: page.slice(0, -1), name, page: `${page}/${name}` }));
+  });
+  const things = (await Promise.all(lists)).flat();
+  /** @type {string[]} */
+  const jobs = await call("job_list");
+  return [
+    ...Object.keys(session()?.members ?? {}).map((name) => ({
+      kind: "node",
+      name,
+      page: `nodes/${name}`,
+    })),
+    ...things,
+    ...jobs.map((name) => ({ kind: "job", name, page: "jobs", query: { name } })),
+  ];
+}
+
+/** @param {string} text */
+async function destination(text) {
+  if (/^\d+\.\d+$/.test(text)) return pageUrl(`jobs/${text}`);
+  if (/^app(\/|$)/.test(text) && !(await denialReason("config_log"))) {
+    const changes = await read("config_log", { path: text, limit: 1 });
+    return changes.length ? pageUrl(`config/${text}`) : undefined;
   }
-  return (await call("job_list")).includes(text) ? pageUrl("jobs", { name: text }) : undefined;
+  if (isNodeName(text)) return pageUrl(`nodes/${text}`);
+  const exact = (await listNames()).find(({ name }) => name === text);
+  if (exact) return pageUrl(exact.page, exact.query);
+  // Only the daemon knows the other kinds of names. It refuses a text that is none of them.
+  if (text.includes("/") || (await denialReason("what_happened", { about: text })))
+    return undefined;
+  await read("what_happened", { about: text });
+  return pageUrl("history", { about: text });
 }
 
 /** @param {SubmitEvent} event */
@@ -34,7 +59,7 @@ async function submit(event) {
   const form = /** @type {HTMLFormElement} */ (event.target);
   const about = String(new FormData(form).get("anything")).trim();
   if (!about) return;
-  navigate((await destination(about).catch(() => undefined)) ?? pageUrl("history", { about }));
+  navigate((await destination(about).catch(() => undefined)) ?? pageUrl("search", { text: about }));
   form.reset();
 }
 

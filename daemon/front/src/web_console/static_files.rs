@@ -22,7 +22,7 @@ static FILES: &[(&str, &str)] = embedded! {
     "view/edit.js" "view/node-steps.js" "pages/nodes.js" "pictures.css"
     "view/answers.js" "view/chart.js" "view/diff.js" "view/plan.js" "view/search.js"
     "view/stages.js" "view/trends.js" "view/turns.js" "view/words.js"
-    "view/health.js" "view/event-log.js" "pages/approvals.js" "view/tree.js"
+    "view/health.js" "view/event-log.js" "pages/approvals.js" "view/tree.js" "pages/search.js"
     "view/field.js" "view/firmware.js" "view/frame.js" "view/job-counts.js"
     "view/job-list.js" "view/json.js" "view/output.js" "view/retry.js" "view/terminal.js"
     "view/time.js" "view/unconfirmed.js" "view/value.js" "view/widgets.js"

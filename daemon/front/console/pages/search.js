@@ -1,0 +1,63 @@
+// The names and paths that contain a text, among those that the user may list.
+
+import { denialReason, read } from "../api.js";
+import { html } from "../lib/lit-html.js";
+import { listNames } from "../view/search.js";
+import { descendants, preview, root } from "../view/tree.js";
+import { card, filterForm, pageLink, plainPage, table } from "../view/widgets.js";
+import { realPaths } from "../view/words.js";
+
+const SHOWN_MAX = 50;
+
+/** @param {string} title @param {import("../view/widgets.js").Column[]} columns @param {unknown[]} rows */
+function results(title, columns, rows) {
+  const rest = html`<p class="dim">
+    The first ${SHOWN_MAX} of ${rows.length}. Type more to narrow them down.
+  </p>`;
+  return rows.length
+    ? card(title, [rows.length > SHOWN_MAX ? rest : null, table(columns, rows.slice(0, SHOWN_MAX))])
+    : null;
+}
+
+/** A match does not bring everything below it along. @param {string} text */
+async function findPaths(text) {
+  const params = { path: "" };
+  if (await denialReason("config_get", params)) return [];
+  return descendants(root("", await read("config_get", params))).filter(
+    ({ path, name }) =>
+      name.toLowerCase().includes(text) ||
+      path.toLowerCase().includes(text, path.lastIndexOf("/") + 1 - text.length),
+  );
+}
+
+/** @param {import("../address.js").Route} route @returns {import("../address.js").Page} */
+export function search({ query }) {
+  const text = (query.text ?? "").trim();
+  const form = filterForm("search", query, { text: "a part of a name or path" }, "Search");
+  const page = plainPage("Search", async () => {
+    if (!text) return form;
+    const [all, paths] = await Promise.all([listNames(), findPaths(text.toLowerCase())]);
+    const names = all.filter(({ name }) => name.toLowerCase().includes(text.toLowerCase()));
+    return html`${form}
+      <p class="row">${pageLink("jobs", `Jobs that mention “${text}”`, { text })}</p>
+      ${results(
+        "Names",
+        [
+          { head: "Name", cell: (row) => pageLink(row.page, row.name, row.query) },
+          { head: "Kind", cell: (row) => row.kind },
+        ],
+        names,
+      )}
+      ${results(
+        "Paths",
+        [
+          { head: "Path", cell: (row) => pageLink(`config/${row.path}`, realPaths(row.path)) },
+          { head: "Value", cell: preview },
+        ],
+        paths,
+      )}
+      ${names.length || paths.length ? null : html`<p class="dim">No name or path that you may list contains that.</p>`}`;
+  });
+  // Each load reads the whole configuration.
+  return { ...page, ignoresEvents: true, load: () => page.load().then(() => 300_000) };
+}
