@@ -10,6 +10,7 @@ mod nesting;
 mod peer_frames;
 mod program_output;
 mod regressions;
+mod settings;
 mod user_input;
 
 use driver::{Parser, find_failures, text};
@@ -20,6 +21,7 @@ fn parsers_survive_mutated_input() {
     let tables = [
         json::parsers(),
         user_input::parsers(),
+        settings::parsers(),
         archives::parsers(),
         peer_frames::parsers(),
         firmware::parsers(),

@@ -5,6 +5,7 @@ use super::driver::{file, run_in_children};
 use protobuf::Message;
 use std::fmt::Debug;
 use tiebeam::cli::args::job_params::parse_inline_params;
+use tiebeam::cli::import::{Format, read as read_settings};
 use tiebeam_core::ConfigPath;
 use tiebeam_devices::firmware::image::matches_any_pattern;
 use tiebeam_devices::firmware::image_description_parser::parse_image_descriptions;
@@ -34,6 +35,9 @@ const DOCUMENTS: &[Case] = &[
     ("YAML alias doubling", || read_yaml(&aliases("[*a{last}, *a{last}]")), "too many values"),
     ("YAML merge doubling", || read_yaml(&aliases("{<<: [*a{last}, *a{last}]}")), PARSED),
     ("YAML alias cycle", || read_yaml("&a [*a]"), "within itself"),
+    ("TOML lists", || read_toml(&format!("a = {}", lists(DEEP))), "recursion"),
+    ("TOML dotted key", || read_toml(&nest("a.", "a = 1", "", DEEP)), "recursion"),
+    ("key of an export", || read_consul_key(&nest("a/", "a", "", DEEP)), "nested too deeply"),
     ("job file", || outcome(jobfile::parse(&nest("- ", "x", "", DEEP))), "recursion limit"),
     ("parameters", || outcome(parse_inline_params(&[nest("{\"a\":", "1", "}", DEEP)])), TOO_DEEP),
     ("manifest", || outcome(PluginManifest::parse(lists(DEEP).as_bytes(), |_| None)), TOO_DEEP),
@@ -134,6 +138,15 @@ fn aliases(value: &str) -> String {
 
 fn read_yaml(text: &str) -> String {
     outcome(yaml::read(text).and_then(|node| node.unwrap().to_value()))
+}
+
+fn read_toml(text: &str) -> String {
+    outcome(read_settings(Format::Toml, text.as_bytes()))
+}
+
+fn read_consul_key(key: &str) -> String {
+    let export = format!(r#"[{{"key": "{key}", "value": ""}}]"#);
+    outcome(read_settings(Format::Consul, export.as_bytes()))
 }
 
 fn read_program_output(text: &str) -> String {
