@@ -122,7 +122,10 @@ enum JobAccess {
 
 const JOBS_ON_A_PLAN: [&str; 3] = ["approval_grant", "approval_reject", "approval_request"];
 
-const JOBS: [(&str, JobAccess); 180] = [
+/// These jobs are refused for API tokens. A real run would end the logins that the matrix uses.
+const ROTATIONS: [&str; 2] = ["cert_rotate", "cluster_key_rotate"];
+
+const JOBS: [(&str, JobAccess); 182] = [
     ("approval_grant", JobAccess::Everybody),
     ("approval_list", JobAccess::Everybody),
     ("approval_reject", JobAccess::Everybody),
@@ -133,12 +136,14 @@ const JOBS: [(&str, JobAccess); 180] = [
     ("bucketfs_info", JobAccess::OrGroups(&["exabfsadm"])),
     ("bucketfs_list", JobAccess::OrGroups(&["exabfsadm"])),
     ("cert_info", JobAccess::Administrators),
+    ("cert_rotate", JobAccess::Administrators),
     ("cert_update", JobAccess::Administrators),
     ("clock_accept", JobAccess::Administrators),
     ("cluster_apply", JobAccess::Administrators),
     ("cluster_diff", JobAccess::Administrators),
     ("cluster_export", JobAccess::Administrators),
     ("cluster_info", JobAccess::Everybody),
+    ("cluster_key_rotate", JobAccess::Administrators),
     ("command_run", JobAccess::Administrators),
     ("config_blame", JobAccess::Administrators),
     ("config_change", JobAccess::Administrators),
@@ -462,7 +467,7 @@ fn can_run(who: JobAccess, person: &TestPrincipal, about_self: bool) -> bool {
 fn kwargs(name: &str, params: &Value) -> Value {
     let acts =
         tiebeam_jobs::find_job(name).expect("a job").declaration.kind == tiebeam_proto::Kind::Act;
-    match acts {
+    match acts && !ROTATIONS.contains(&name) {
         true => json!({"params": params, "wait_s": 0, "deadline_s": 5}),
         false => json!({"params": params, "wait_s": 0, "dry_run": true, "deadline_s": 5}),
     }
@@ -531,6 +536,14 @@ fn assert_job_access(crowd: &PrincipalFixture) {
     let token = Login::Bearer(created["token"].as_str().expect("a token").to_owned());
     let anybody = crowd.people.iter().find(|person| person.title == "none").expect("a principal");
     assert_release_access("API token", RpcTestSession::new(&token, || anybody.connect()), false);
+    let mut with_token = RpcTestSession::new(&token, || anybody.connect());
+    for name in ROTATIONS {
+        let params = example_params(name, JobAccess::Administrators, "");
+        let call = job_exec_params(name, kwargs(name, &params));
+        let outcome = with_token.call(ProtocolForm::Single, "job_exec", &call);
+        let met = AccessResult::from_outcome(&outcome);
+        assert_eq!(met, AccessResult::Forbidden, "API token {name}: {outcome:?}");
+    }
     // No caller may start the daemon's internal jobs.
     for method in ["job_start", "job_exec"] {
         for job in ["user_init", "user_sync"] {
