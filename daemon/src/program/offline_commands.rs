@@ -13,6 +13,7 @@ use crate::program::restore::{self, ClusterRestoreOptions};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use tiebeam_proto::report;
+use tiebeam_proto::time::Time;
 
 /// Verify log, snapshots, history and chain of a stopped node
 #[derive(clap::Args)]
@@ -227,7 +228,20 @@ fn run_backup(args: NodeBackupArgs) -> Result<(), Error> {
             }
         );
     }
+    println!("{}", describe_age(created.newest, manifest.made));
+    if let Some(doubt) = created.doubt {
+        eprintln!(
+            "warning: {doubt}, so the backup lacks any change after {}. Make the next one on a \
+             node that `tiebeam status` shows as online",
+            created.newest
+        );
+    }
     Ok(())
+}
+
+fn describe_age(newest: Time, made: Time) -> String {
+    let age = jiff::SignedDuration::from_secs(made.0.saturating_sub(newest.0).max(0) / 1_000_000);
+    format!("the newest record is of {newest}, {age:#} before the backup")
 }
 
 /// Runs `tiebeamd restore` and returns its exit status.
@@ -270,6 +284,7 @@ fn run_restore(args: ClusterRestoreArgs) -> Result<(), Error> {
         println!("  unless a node still has their copies: `problems` counts those that are lost");
     }
     super::recovery_report::print(&restored.before, state);
+    println!("{}", describe_age(restored.before.wall, manifest.made));
     let which =
         if restored.new_ca { "new CA certificate, for all clients" } else { "CA certificate" };
     println!("{which}: {}", restored.ca_file.display());

@@ -473,14 +473,18 @@ async fn stop_node(node: RunningNodeComponents) {
 
 /// Whether the node on this unix socket reports that it is ready.
 pub fn is_node_ready(socket: &Path) -> bool {
+    answers_ok(socket, "/health/ready")
+}
+
+pub(super) fn answers_ok(socket: &Path, route: &str) -> bool {
     let Ok(mut stream) = UnixStream::connect(socket) else { return false };
     let timeout = Some(Duration::from_secs(2));
     if stream.set_read_timeout(timeout).is_err() {
         return false;
     }
-    let request = b"GET /health/ready HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+    let request = format!("GET {route} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
     let mut answer = String::new();
-    stream.write_all(request).is_ok()
+    stream.write_all(request.as_bytes()).is_ok()
         && stream.read_to_string(&mut answer).is_ok()
         && answer.starts_with("HTTP/1.1 200")
 }

@@ -110,6 +110,10 @@ pub struct BackupReport {
     pub left_out: u64,
     /// The number of bucket files that are listed in the backup, but whose bytes are not in it.
     pub files_left_out: usize,
+    /// The time of the newest entry that the backup contains.
+    pub newest: tiebeam_proto::time::Time,
+    /// Why the cluster may have a newer state than this node.
+    pub doubt: Option<&'static str>,
 }
 
 /// The data that a backup is made from: the replicated state at one raft log index, and the history
@@ -130,6 +134,7 @@ pub fn create_backup(options: &ClusterBackupOptions) -> Result<BackupReport, Nod
     let passphrase =
         options.passphrase_file.as_deref().map(key_encryption::read_passphrase).transpose();
     let passphrase = passphrase.map_err(NodeBackupError::Seal)?;
+    let has_master = super::run::answers_ok(&data.join(super::run::SOCKET), "/master");
     let mut writer = ClusterBackupArchiveWriter::create(&options.to, wall_now())
         .map_err(NodeBackupError::File)?;
     let BackupSourceData { replayed, pieces, left_out } =
@@ -159,9 +164,26 @@ pub fn create_backup(options: &ClusterBackupOptions) -> Result<BackupReport, Nod
         add(writer
             .add_bytes(archive_format::KEYS, &load_and_encrypt_keys(data, passphrase, state)?))?;
     }
+    let doubt = if state.member_by_raft_id(identity.raft_id()).is_none() {
+        Some("this node was removed from the cluster")
+    } else if has_master || state.members.len() == 1 {
+        None
+    } else if is_daemon_running(data)? {
+        Some("this node knows no master, and may have been removed")
+    } else {
+        Some("this node is stopped, and may have been removed")
+    };
     let manifest = build_manifest(&identity, &replayed, passphrase.is_some());
     let (manifest, digest, bytes) = writer.finish(manifest).map_err(NodeBackupError::File)?;
-    Ok(BackupReport { manifest, digest, bytes, left_out, files_left_out })
+    Ok(BackupReport {
+        manifest,
+        digest,
+        bytes,
+        left_out,
+        files_left_out,
+        newest: state.wall,
+        doubt,
+    })
 }
 
 /// Loads the cluster's keys and encrypts them with the passphrase. A key rotation only adds keys,
