@@ -15,6 +15,9 @@ use tiebeam_proto::path::covers;
 pub struct Recovery {
     /// The sequence number of the recovery's own job. An older job ends no hold.
     pub job: u64,
+    /// This tells two restores of one backup apart. Versions before 0.1.5 did not store it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub time: Option<tiebeam_proto::time::Time>,
     /// These templates roll out only by an operator's `template_apply`.
     pub held_templates: OrdSet<String>,
     /// The schedules that a restore has paused, and that nobody has decided on since.
@@ -27,6 +30,14 @@ pub struct Recovery {
 pub struct FormerNode {
     pub name: String,
     pub labels: Value,
+}
+
+impl State {
+    /// A prefix for ids that must not repeat, although job ids and record numbers can.
+    pub fn incarnation_id(&self) -> String {
+        let time = self.recovery.time.map(|time| format!("-{}", time.0)).unwrap_or_default();
+        format!("{}{time}", self.cluster.incarnation)
+    }
 }
 
 impl Recovery {

@@ -124,7 +124,7 @@ impl State {
         (self.config, self.revision) = (config, revision);
         self.make_node_sole_voter(new, entry.index);
         self.hold_databases_after_recovery();
-        self.recovery = Recovery { job: self.last_job, ..recovery };
+        self.recovery = Recovery { job: self.last_job, time: Some(new.wall), ..recovery };
         self.recovery.forget_joined_nodes(&self.config);
         self.prune_rollouts();
         self.drop_plans_and_unsafe_reverts(new);

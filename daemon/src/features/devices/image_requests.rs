@@ -77,13 +77,12 @@ async fn handle_image_request(
 }
 
 /// Returns the name of the marker files that track one attempt of a BMC to download a firmware
-/// image. A restored cluster may reuse job ids. The name therefore includes the cluster's
-/// incarnation number, which rises with each restore.
+/// image. A restored cluster may reuse job ids.
 pub fn transfer_marker_file_name(
     engine: &Engine,
     FirmwareTransferAttemptId { job, nth }: FirmwareTransferAttemptId,
 ) -> String {
-    format!("{}-{job}-{nth}", engine.applied.state().cluster.incarnation)
+    format!("{}-{job}-{nth}", engine.applied.state().incarnation_id())
 }
 
 async fn query_or_close_image_transfer(

@@ -39,10 +39,13 @@ impl Notification {
         title: &str,
     ) -> Notification {
         let cluster = &engine.applied.state().cluster.name;
-        // A cluster that was restored from a backup reuses record numbers. To stay unique, the
-        // message id includes the cluster's incarnation number, which rises with each restore.
-        let incarnation = engine.applied.state().cluster.incarnation;
-        let id = if incarnation > 1 { format!("{incarnation}-{id}") } else { id };
+        // A cluster that was restored from a backup reuses record numbers.
+        let state = engine.applied.state();
+        let id = if state.cluster.incarnation > 1 {
+            format!("{}-{id}", state.incarnation_id())
+        } else {
+            id
+        };
         let page = data["plan"]["id"]
             .as_str()
             .or(data["job"].as_str())
