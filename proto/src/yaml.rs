@@ -201,6 +201,9 @@ pub fn read_value(text: &str) -> Result<Node, YamlError> {
         let content = Content::Scalar { value, text: text.to_owned() };
         Node { place: Place { line: 1, column: 1 }, content }
     };
+    if text.parse::<std::net::SocketAddrV6>().is_ok() {
+        return Ok(scalar(Ok(text.into())));
+    }
     // Do not parse a value that starts with `{<` as a YAML map. On the command line, `{< FILE}` is
     // a placeholder for the content of a file.
     if text.starts_with(['{', '[', '"', '\'']) && !text.starts_with("{<") {

@@ -253,8 +253,13 @@ impl CallerAuthenticator for ClientRpcService {
     }
 
     fn host_allowed(&self, host: &str) -> bool {
+        // An IPv6 address has many spellings.
+        let address = host.parse::<std::net::Ipv6Addr>().ok();
+        let is_host = |known: &str| {
+            known.eq_ignore_ascii_case(host) || address.is_some_and(|it| known.parse() == Ok(it))
+        };
         let settings = self.engine().settings.load();
-        if settings.rpc.hosts.iter().any(|allowed| allowed.eq_ignore_ascii_case(host)) {
+        if settings.rpc.hosts.iter().any(|allowed| is_host(allowed)) {
             return true;
         }
         // Search the `nodes` section of the configuration for the host name without copying the
@@ -264,15 +269,15 @@ impl CallerAuthenticator for ClientRpcService {
         let is_member = nodes.any(|(_, node)| {
             let address =
                 node.string_field("address").and_then(crate::local::settings::split_host_port);
-            node.string_field("name").is_some_and(|name| name.eq_ignore_ascii_case(host))
-                || address.is_some_and(|(address, _)| address.eq_ignore_ascii_case(host))
+            node.string_field("name").is_some_and(is_host)
+                || address.is_some_and(|(address, _)| is_host(address))
         });
         let metrics = settings.metrics.listen.map(|address| address.ip().to_string());
         is_member
-            || metrics.is_some_and(|own| own == host || host.eq_ignore_ascii_case("localhost"))
-            || settings.certificate_hosts().iter().any(|own| own.eq_ignore_ascii_case(host))
+            || metrics.is_some_and(|own| is_host(&own) || host.eq_ignore_ascii_case("localhost"))
+            || settings.certificate_hosts().iter().any(|own| is_host(own))
             || WebConsolePublicUrl::from_config(&state.config)
-                .is_some_and(|public| public.host == host)
+                .is_some_and(|public| is_host(&public.host))
     }
 }
 
