@@ -74,7 +74,7 @@ pub struct ClusterHandle {
     cluster_id: String,
     election_timeout: Duration,
     /// Member addresses from this node's settings. They override those in the configuration.
-    addresses: BTreeMap<u32, String>,
+    pub addresses: Mutex<BTreeMap<u32, String>>,
     role: watch::Receiver<RaftLeadershipView>,
     peers: OnceLock<Arc<PeerConnectionManager>>,
     reports: Mutex<BTreeMap<u64, MemberProgressReport>>,
@@ -147,7 +147,7 @@ impl PeerMembershipSource for ClusterHandle {
         let others = state.members.values().filter(|member| member.raft_id != self.raft_id);
         others
             .filter_map(|member| {
-                let overridden = self.addresses.get(&RaftId(member.raft_id).node()).cloned();
+                let overridden = self.addresses.lock().get(&RaftId(member.raft_id).node()).cloned();
                 let address = overridden.or_else(|| member_address(&state, member.raft_id))?;
                 let key_hash = member.key_hash.clone();
                 Some(PeerDialTarget { raft_id: member.raft_id, key_hash, address })
@@ -211,7 +211,7 @@ impl ClusterHandle {
         addresses: BTreeMap<u32, String>,
     ) -> ClusterHandle {
         ClusterHandle {
-            addresses,
+            addresses: Mutex::new(addresses),
             raft_id,
             applied,
             cluster_id,

@@ -441,6 +441,10 @@ async fn reload_settings(
         crate::local::settings::reload::merge_reloaded_settings(&engine.settings.load(), &new);
     engine.host.set_policy(startup::exec_policy(&change.settings));
     crate::local::logging::reload_level(&change.settings);
+    *engine.cluster.addresses.lock() = change.settings.peer.addresses_by_node().unwrap_or_default();
+    if let Some(peers) = engine.cluster.peers() {
+        peers.refresh();
+    }
     engine.settings.store(Arc::new(change.settings));
     crate::features::databases::certificate::reload(engine);
     if let Err(error) = bucketfs.rebind_if_address_changed(engine, front).await {

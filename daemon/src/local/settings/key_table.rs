@@ -340,7 +340,7 @@ pub const KEYS: &[NodeSettingDeclaration] = &[
     define_setting_key(
         "peer.addresses",
         NodeSettingSyntax::List,
-        false,
+        true,
         &[
             "NODE=HOST:PORT of nodes that have moved, for use when there is no master to run",
             "node_modify. Remove the entries once the configuration has the new addresses.",
