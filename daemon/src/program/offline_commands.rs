@@ -134,7 +134,11 @@ pub fn check_main(args: &DataDirCheckArguments) -> ExitCode {
 }
 
 pub fn check_settings_main(file: &Path) -> ExitCode {
-    report_error_as_exit_code(NodeSettings::check_file(file).map_err(Error::from))
+    let checked = NodeSettings::check_file(file);
+    if let Ok(Some(doubt)) = &checked {
+        eprintln!("warning: with the default data directory, {doubt}");
+    }
+    report_error_as_exit_code(checked.map(drop).map_err(Error::from))
 }
 
 /// Runs `tiebeamd recover` and returns its exit status.

@@ -9,6 +9,7 @@ use super::{
     key_table::{KEYS, NodeSettingDeclaration, NodeSettingSyntax},
 };
 use serde_json::Value;
+use std::net::SocketAddr;
 use std::{
     ffi::OsString,
     fs::File,
@@ -73,20 +74,61 @@ pub enum SettingsError {
     /// A setting has an invalid value.
     #[error("`{key}` cannot be used: {reason}")]
     Value { key: &'static str, reason: &'static str },
+    #[error("`{0}` and `{1}` use the same port: change one of them")]
+    SamePort(&'static str, &'static str),
     /// The setting is reserved for a later version.
     #[error("`{0}` is not in this version")]
     NotInThisVersion(&'static str),
 }
 
 impl NodeSettings {
-    /// Checks a file by itself, without the environment and the flags.
+    /// Checks a file by itself, without the environment and the flags. For a file outside a data
+    /// directory, it returns what would be wrong in the default one.
     ///
     /// # Errors
     /// The first error in the file.
-    pub fn check_file(path: &Path) -> Result<(), SettingsError> {
+    pub fn check_file(path: &Path) -> Result<Option<SettingsError>, SettingsError> {
         let unreadable = |source| SettingsError::Read { path: path.to_owned(), source };
         let text = read_settings_file(path, File::open(path).map_err(unreadable)?)?;
-        parse_settings(path, &text)?.validate()
+        let settings = parse_settings(path, &text)?;
+        settings.validate()?;
+        settings.check_listeners()?;
+        let whole = std::path::absolute(path).map_err(unreadable)?;
+        match whole.parent().filter(|it| it.join(crate::local::node_identity::FILE).exists()) {
+            Some(data) => settings.check_files_folder(data).map(|()| None),
+            None => Ok(settings.check_files_folder(Path::new("/var/lib/tiebeam")).err()),
+        }
+    }
+
+    fn check_files_folder(&self, data: &Path) -> Result<(), SettingsError> {
+        if self.files.folder.as_ref().is_some_and(|folder| folder.starts_with(data)) {
+            let reason = "it must be outside the data directory, which other users cannot enter";
+            return Err(SettingsError::Value { key: "files.folder", reason });
+        }
+        Ok(())
+    }
+
+    fn check_listeners(&self) -> Result<(), SettingsError> {
+        let others = [
+            ("metrics.listen", self.metrics.listen),
+            ("images.listen", self.images.listen),
+            ("files.listen", self.files.listen),
+        ];
+        // On Linux, `[::]` also takes the port of every IPv4 address.
+        let covers = |one: SocketAddr, other: SocketAddr| {
+            let is_wildcard = one.ip().is_unspecified() && (one.is_ipv6() || other.is_ipv4());
+            one.port() != 0 && one.port() == other.port() && (one == other || is_wildcard)
+        };
+        let mut taken = vec![("listen", self.listen)];
+        for (key, address) in others.into_iter().filter_map(|(key, it)| Some((key, it?))) {
+            if let Some((other, _)) =
+                taken.iter().find(|(_, it)| covers(*it, address) || covers(address, *it))
+            {
+                return Err(SettingsError::SamePort(key, other));
+            }
+            taken.push((key, address));
+        }
+        Ok(())
     }
 
     /// Loads the settings of a data directory. Without a file, the defaults apply.
@@ -143,10 +185,7 @@ impl NodeSettings {
             settings = settings.with_override(key, value, path)?;
         }
         settings.validate()?;
-        if settings.files.folder.as_ref().is_some_and(|folder| folder.starts_with(data)) {
-            let reason = "it must be outside the data directory, which other users cannot enter";
-            return Err(SettingsError::Value { key: "files.folder", reason });
-        }
+        settings.check_files_folder(data)?;
         Ok(settings)
     }
 
