@@ -292,7 +292,7 @@ fn daemon_exit_code(result: Result<(), DaemonRunError>) -> ExitCode {
 }
 
 fn report_failure(error: &dyn std::error::Error) -> ExitCode {
-    eprintln!("tiebeamd: {}", report::chain(error));
+    tiebeamd::local::logging::report_fatal(&report::chain(error));
     ExitCode::FAILURE
 }
 

@@ -80,11 +80,22 @@ type ReloadLogFilterFn = Box<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Se
 /// The reload handle of the process-wide logger.
 static FILTER: OnceLock<ReloadLogFilterFn> = OnceLock::new();
 
+static FORMAT: OnceLock<LogFormat> = OnceLock::new();
+
+/// Reports why the program ends. A collector of JSON lines would drop a plain one.
+pub fn report_fatal(reason: &str) {
+    if FORMAT.get() == Some(&LogFormat::Json) && tracing::enabled!(tracing::Level::ERROR) {
+        tracing::error!("{reason}");
+    } else {
+        eprintln!("tiebeamd: {reason}");
+    }
+}
+
 /// Starts logging according to the settings. `RUST_LOG` overrides the level.
 pub fn init_logging(settings: &NodeSettings) {
     let lines = fmt().with_writer(|| RecentLogTeeWriter(std::io::stderr())).with_ansi(false);
     let filter = build_env_filter(settings);
-    let started = match settings.log.format {
+    let started = match FORMAT.get_or_init(|| settings.log.format) {
         LogFormat::Text => {
             let lines = lines.with_env_filter(filter).with_filter_reloading();
             let handle = lines.reload_handle();

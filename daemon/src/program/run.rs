@@ -69,12 +69,12 @@ fn run_node(data: &Path, flags: &[(String, String)]) -> Result<(), DaemonRunErro
     let data = std::path::absolute(data).map_err(DaemonRunError::Runtime)?;
     let identity =
         NodeIdentity::read(&data).map_err(|error| DaemonRunError::Identity(data.clone(), error))?;
-    let _lock = hardening::lock_data_dir(&data).map_err(DaemonRunError::Hygiene)?;
     let flags: Vec<(&str, String)> =
         flags.iter().map(|(key, value)| (key.as_str(), value.clone())).collect();
     let settings =
         NodeSettings::load(&data, std::env::vars_os(), &flags).map_err(DaemonRunError::Settings)?;
     crate::local::logging::init_logging(&settings);
+    let _lock = hardening::lock_data_dir(&data).map_err(DaemonRunError::Hygiene)?;
     let workers = std::thread::available_parallelism().map_or(2, |n| n.get().min(8));
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(workers)
