@@ -50,6 +50,16 @@ pub fn is_unused(data: &Path) -> io::Result<bool> {
     Ok(is_empty_dir(data)? || data.join(MARKER).exists() && !has_node)
 }
 
+/// Names the first files of a directory that should be empty, because `ls` hides some.
+pub fn describe_content(data: &Path) -> String {
+    let names = fs::read_dir(data).into_iter().flatten().flatten().map(|it| it.file_name());
+    let mut names = Vec::from_iter(names.filter(|name| name != "lost+found"));
+    names.sort_unstable();
+    let shown = Vec::from_iter(names.iter().take(3).map(|name| name.to_string_lossy())).join(", ");
+    let more = if names.len() > 3 { " and more" } else { "" };
+    format!("{} is not empty, it contains {shown}{more}", data.display())
+}
+
 /// An `init` or `restore` that has begun. Until it finishes, either command may start over.
 pub struct Creation {
     marker: PathBuf,

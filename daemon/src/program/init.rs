@@ -40,7 +40,10 @@ pub struct ClusterInitOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterInitError {
     /// The data directory is not empty.
-    #[error("{} is not empty: init makes a new cluster and destroys nothing", .0.display())]
+    #[error(
+        "{}: init makes a new cluster and destroys nothing",
+        crate::local::new_data_dir::describe_content(.0)
+    )]
     NotEmpty(PathBuf),
     /// The data directory cannot be read or created.
     #[error("cannot use the directory {}", .0.display())]

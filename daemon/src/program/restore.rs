@@ -70,7 +70,10 @@ pub struct ClusterRestoreOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterBackupRestoreError {
     /// The data directory is not empty.
-    #[error("{} is not empty: restore makes a new node and destroys nothing", .0.display())]
+    #[error(
+        "{}: restore makes a new node and destroys nothing",
+        crate::local::new_data_dir::describe_content(.0)
+    )]
     NotEmpty(PathBuf),
     /// An argument is invalid, or the data directory cannot be used.
     #[error("the node cannot be made")]

@@ -70,7 +70,10 @@ pub enum ClusterJoinError {
     #[error("{0}")]
     Argument(String),
     /// The data directory contains other files.
-    #[error("{} is not empty: join makes a new node and destroys nothing", .0.display())]
+    #[error(
+        "{}: join makes a new node and destroys nothing",
+        crate::local::new_data_dir::describe_content(.0)
+    )]
     NotEmpty(PathBuf),
     /// The folder cannot be used.
     #[error("cannot use the directory {}", .0.display())]
