@@ -83,6 +83,8 @@ pub const QUEUES: u32 = 22;
 pub const SEVERAL_PATHS: u32 = QUEUES;
 /// From this feature level on, records list their whole floats, and `1.0` can replace `1`.
 pub const NUMBER_TYPES: u32 = QUEUES;
+/// From this feature level on, jobs replace the cluster key, the CA and a superuser's password.
+pub const ROTATION: u32 = QUEUES;
 
 /// A simulated future feature level, one above the newest real level.
 pub const NEXT: u32 = crate::replicated_state::FEATURE_LEVEL + 1;

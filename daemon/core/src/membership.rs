@@ -255,8 +255,7 @@ impl State {
                 // The removed node still has the cluster key, from which join tokens are derived.
                 // The key must therefore be rotated.
                 self.shared_key.due = true;
-                let used = self.join_tokens.iter().filter(|(_, token)| token.used_by.is_some());
-                self.join_tokens = used.map(|(id, token)| (id.clone(), token.clone())).collect();
+                self.drop_unused_join_tokens();
             }
         }
     }

@@ -8,6 +8,7 @@
 
 use super::{admission_limits, approval, call_locks, job_function_runner, saved_plan_lookup};
 use crate::auth::AccessDetails;
+use crate::background::membership::cluster_key_rotation;
 use crate::engine::Engine;
 use crate::engine::config_read_permission::denial;
 use crate::features::DueJob;
@@ -70,7 +71,11 @@ pub async fn start_job_by_name(
     kwargs: CallOptions,
 ) -> Result<AcceptedJob, RpcError> {
     let key = kwargs.request_id.clone();
-    let admitted = find_job_definition(engine, name).and_then(|job| {
+    let job = find_job_definition(engine, name);
+    if job.as_ref().is_ok_and(|job| job.declaration.awaits_new_key) {
+        Box::pin(cluster_key_rotation::wait_for_key_rotation_end(engine)).await;
+    }
+    let admitted = job.and_then(|job| {
         let is_upload = name == "file_put" && call.facts.protocol == FILES_PROTOCOL;
         let job = if is_upload { &tiebeam_jobs::FILE_UPLOAD } else { job };
         let mut admitted = admit_client_call(engine, call, job, kwargs)?;

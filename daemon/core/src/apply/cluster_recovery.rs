@@ -21,7 +21,7 @@ use crate::raft_proposal::{
     RaftProposalHeader, SkippedRaftEntryPlaceholder,
 };
 use crate::recovery::Recovery;
-use crate::replicated_state::{Member, State, UserPasswordCredential};
+use crate::replicated_state::{Member, State};
 use crate::unconfirmed_changes::UnconfirmedChange;
 use crate::{config, schedules};
 use serde_json::{Map, Value, json};
@@ -335,16 +335,7 @@ impl State {
         if new.cause == ClusterRecoveryKind::Restored {
             // Drop the users' one-time secrets. A secret that was used after the backup was made is
             // still unused in the restored state, and could otherwise be used a second time.
-            let used = |(user, credential): (Arc<str>, UserPasswordCredential)| {
-                (
-                    user,
-                    UserPasswordCredential {
-                        hash: credential.hash,
-                        ..UserPasswordCredential::default()
-                    },
-                )
-            };
-            self.credentials = self.credentials.clone().into_iter().map(used).collect();
+            self.drop_one_time_secrets();
             self.derived = imbl::OrdMap::new();
         }
         // Drop the permits (delegated rights) that have an expiry or a use limit, because they

@@ -6,7 +6,7 @@
 use super::ApplyContext;
 use crate::apply_effects::{ApplyResult, ClusterEventBody};
 use crate::raft_proposal::{ClusterKeyRotationStep, RaiseFeatureLevelProposal};
-use crate::replicated_state::State;
+use crate::replicated_state::{State, UserPasswordCredential};
 
 impl State {
     /// Raises the feature level, but only if every member supports the new one.
@@ -35,6 +35,18 @@ impl State {
         ApplyResult::Done
     }
 
+    pub(super) fn drop_one_time_secrets(&mut self) {
+        let without = |(user, UserPasswordCredential { hash, .. })| {
+            (user, UserPasswordCredential { hash, ..UserPasswordCredential::default() })
+        };
+        self.credentials = self.credentials.clone().into_iter().map(without).collect();
+    }
+
+    pub(crate) fn drop_unused_join_tokens(&mut self) {
+        let used = self.join_tokens.iter().filter(|(_, token)| token.used_by.is_some());
+        self.join_tokens = used.map(|(id, token)| (id.clone(), token.clone())).collect();
+    }
+
     pub(super) fn apply_key_rotation(
         &mut self,
         entry: &mut ApplyContext,
@@ -55,6 +67,10 @@ impl State {
             ClusterKeyRotationStep::Used { number } => {
                 if *number == key.number && !key.used {
                     key.used = true;
+                    if self.feature_level >= crate::feature_level::ROTATION {
+                        self.drop_one_time_secrets();
+                        self.drop_unused_join_tokens();
+                    }
                     let change = "cluster_key".into();
                     entry.emit_event(ClusterEventBody::Cluster {
                         change,

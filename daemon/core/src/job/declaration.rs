@@ -316,6 +316,9 @@ pub struct Declaration {
     pub is_patient: bool,
     /// Whether the job is admitted on a nearly full disk, because it is a way out of that.
     pub runs_on_full_disk: bool,
+    /// Whether the job makes a secret that a new cluster key would revoke. Its call waits for a
+    /// rotation that is under way.
+    pub awaits_new_key: bool,
     /// Whether a job that is no action may quote commands' output in its result.
     pub quotes_output: bool,
     /// The paths that the record names as the job's dependencies. The job's caller can read them.
@@ -372,6 +375,7 @@ impl Declaration {
         targets: |_, _, _| Ok(JobTargets::default()),
         is_patient: false,
         runs_on_full_disk: false,
+        awaits_new_key: false,
         quotes_output: false,
         uses: |_, _| Vec::new(),
         plugin: None,

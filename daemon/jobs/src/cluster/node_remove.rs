@@ -8,6 +8,7 @@ use crate::cluster::membership_checks;
 use crate::framework::environment::ChildJobRequest;
 use crate::framework::params::params;
 use crate::shared::database_switchover::Evacuation;
+use crate::shared::key_warnings::warn_of_kept_keys;
 use crate::shared::node_batches::{self, BatchLimits, NodeResult};
 use crate::shared::node_selector;
 use crate::{Job, JobError, Run};
@@ -106,12 +107,7 @@ async fn remove_single_node(run: &Run) -> Result<Value, JobError> {
         membership_checks::step_down_if_master(run, node).await?;
         membership_checks::warn_if_even_voters(run, voters);
     }
-    if !run.state().api_tokens.is_empty() {
-        run.warn(format!(
-            "the keys on node {node} can derive the API tokens of its time: replace those if you \
-             do not trust that machine"
-        ));
-    }
+    warn_of_kept_keys(run, &[node]);
     run.remove_config(&State::node_path(node))?;
     run.plan_membership_change(MemberChange::Remove { node, raft_id: role.raft_id });
     Ok(json!({"nid": node, "voters": voters}))
@@ -134,6 +130,7 @@ fn check_no_database_instances(run: &Run, node: u32) -> Result<(), JobError> {
 async fn remove_multiple_nodes(run: &Run) -> Result<Value, JobError> {
     let force = Args::read(run.params()).force;
     let nodes = memoized_removal_order(run, force).await?;
+    warn_of_kept_keys(run, &nodes);
     let one_by_one = BatchLimits { size: 1, failures_max: 1 };
     node_batches::run_in_batches(run, &nodes, one_by_one, |node| {
         let run = run.clone();

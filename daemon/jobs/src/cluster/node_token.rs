@@ -47,6 +47,7 @@ pub(crate) static JOB: Job = Job {
         params: Args::PARAMS,
         examples: &[r#"{}"#, r#"{"nid": 14, "role": "learner", "ttl_s": 600}"#],
         precheck: check_params,
+        awaits_new_key: true,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(node_token(run)),

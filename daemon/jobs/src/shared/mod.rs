@@ -13,6 +13,7 @@ pub(crate) mod database_switchover;
 pub mod free_permits;
 pub mod future_job_names;
 pub(crate) mod job_summary;
+pub(crate) mod key_warnings;
 pub(crate) mod leavers;
 pub(crate) mod node_batches;
 pub mod node_facts;

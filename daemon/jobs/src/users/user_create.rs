@@ -53,6 +53,7 @@ pub(crate) static JOB: Job = Job {
         ],
         locks: users::user_write_lock,
         precheck: check_params,
+        awaits_new_key: true,
         ..Declaration::MODIFY
     },
     run: |run| Box::pin(user_create(run)),
