@@ -32,6 +32,8 @@ pub enum AuthMethod {
     Bearer {
         /// The token's id, by which `user_logout` revokes it.
         token_id: String,
+        /// The number of the cluster key that signed it, if a newer key is to end this login.
+        key: Option<u32>,
     },
     /// An API token, issued by the job `token_create`.
     ApiToken {

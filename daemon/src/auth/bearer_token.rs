@@ -224,6 +224,10 @@ fn verify_mac_and_decode(keys: &ClusterKeyRingHandle, token: &str) -> Option<Bea
     serde_json::from_slice(&BASE64.decode(payload).ok()?).ok()
 }
 
+pub fn key_number(token: &str) -> Option<u32> {
+    parse_canonical_u32(token.strip_prefix(PREFIX)?.split_once('.')?.0)
+}
+
 /// Verifies a token's MAC, expiry, credential revision and revocation status.
 ///
 /// `credential_revision` returns a user's current revision, or `None` if the user does not exist or
@@ -239,11 +243,7 @@ pub fn verify(
     is_revoked: impl FnOnce(&str) -> bool,
 ) -> Result<BearerTokenClaims, BearerTokenError> {
     let claims = decode_token(keys, token)?;
-    let number = token.strip_prefix(PREFIX).and_then(|rest| rest.split_once('.'));
-    if number
-        .and_then(|(number, _)| parse_canonical_u32(number))
-        .is_none_or(|n| n < keys.newest_key_number())
-    {
+    if key_number(token).is_none_or(|n| n < keys.newest_key_number()) {
         return Err(BearerTokenError::KeyRotated);
     }
     if claims.now_including_downtime_us(now) >= claims.expires_us {

@@ -409,7 +409,11 @@ impl Authenticator {
         match (verified, account) {
             (Ok(claims), Some(account)) if claims.accepts_session_key(key, now) => {
                 let ends_us = claims.expiry_us(now);
-                let mut login = new_login(account, AuthMethod::Bearer { token_id: claims.id });
+                let via = AuthMethod::Bearer {
+                    token_id: claims.id,
+                    key: bearer_token::key_number(token),
+                };
+                let mut login = new_login(account, via);
                 login.caller.expires_us = Some(ends_us);
                 Ok(login)
             }

@@ -210,7 +210,7 @@ async fn a_token_is_valid_until_expiry_revocation_or_a_credential_change() {
     let (token, claims) = auth.issue_token(&login, Some(60)).expect("a token");
     let bearer = || RequestCredentials::Bearer(Zeroizing::new(token.expose().clone()));
     let by_token = auth.login(bearer(), "10.0.0.8:1").await.expect("alice");
-    let by_this = AuthMethod::Bearer { token_id: claims.id.clone() };
+    let by_this = AuthMethod::Bearer { token_id: claims.id.clone(), key: Some(1) };
     assert_eq!((by_token.caller.via, by_token.caller.expires_us), (by_this, Some(60_000_000)));
     assert_eq!(auth.decode_token_claims(&token).expect("ours"), claims);
 

@@ -70,7 +70,15 @@ pub fn accepts_client_certs(state: &State) -> bool {
 
 /// Whether a login is valid, revoked or expired, according to this node's State.
 pub fn login_status(engine: &Engine, caller: &AuthenticatedCaller) -> WebSocketLoginValidity {
-    login_status_at(&engine.applied.state(), engine.applied.cluster_time_us(), caller)
+    let state = engine.applied.state();
+    // State activates a key a moment before this node does.
+    let active = if state.shared_key.used { state.shared_key.number } else { 0 };
+    if let AuthMethod::Bearer { key: Some(key), .. } = caller.via
+        && key < active.max(engine.keys.cluster.newest_key_number())
+    {
+        return WebSocketLoginValidity::Revoked;
+    }
+    login_status_at(&state, engine.applied.cluster_time_us(), caller)
 }
 
 /// Checks whether a login is valid, revoked or expired. The expiry was set in cluster time, the
@@ -82,7 +90,7 @@ fn login_status_at(
     caller: &AuthenticatedCaller,
 ) -> WebSocketLoginValidity {
     let revoked = match &caller.via {
-        AuthMethod::Bearer { token_id } => auth::bearer_token::is_revoked(state, token_id),
+        AuthMethod::Bearer { token_id, .. } => auth::bearer_token::is_revoked(state, token_id),
         AuthMethod::ApiToken { id, .. } => !state.api_tokens.contains_key(id.as_str()),
         AuthMethod::Certificate { .. } => !accepts_client_certs(state),
         AuthMethod::Basic | AuthMethod::Unix { .. } => false,
@@ -137,7 +145,7 @@ mod tests {
         let state = fixture::single_node_state();
         let caller = AuthenticatedCaller {
             user: "admin".to_owned(),
-            via: AuthMethod::Bearer { token_id: "t".to_owned() },
+            via: AuthMethod::Bearer { token_id: "t".to_owned(), key: None },
             expires_us: Some(5_000),
             credential_revision: state.user_entry_revision("admin").expect("there is an admin"),
         };

@@ -84,8 +84,8 @@ pub async fn open_session(
     match &caller.via {
         // A renewed session token keeps the id of the old token. A logout revokes tokens by id, so
         // one logout revokes both the old and the renewed token.
-        AuthMethod::Bearer { token_id } if is_renewal => claims.id.clone_from(token_id),
-        AuthMethod::Bearer { token_id } => claims.link_to_parent(token_id),
+        AuthMethod::Bearer { token_id, .. } if is_renewal => claims.id.clone_from(token_id),
+        AuthMethod::Bearer { token_id, .. } => claims.link_to_parent(token_id),
         _ => {}
     }
     let token = bearer_token::encode_token(&engine.keys.cluster, &claims)

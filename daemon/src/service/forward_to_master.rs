@@ -70,13 +70,16 @@ pub struct ForwardedCallerIdentity {
     /// The revision of the user's credential with which the forwarding node authenticated the
     /// caller.
     pub credential_revision: u64,
+    /// The number of the cluster key that signed a bearer token.
+    #[serde(default)]
+    pub key: Option<u32>,
 }
 
 impl ForwardedCallerIdentity {
     fn from_caller(caller: &AuthenticatedCaller) -> ForwardedCallerIdentity {
         let detail = match &caller.via {
             AuthMethod::Basic => String::new(),
-            AuthMethod::Bearer { token_id } => token_id.clone(),
+            AuthMethod::Bearer { token_id, .. } => token_id.clone(),
             AuthMethod::ApiToken { id, name } => format!("{id} {name}"),
             AuthMethod::Certificate { subject } => subject.clone(),
             AuthMethod::Unix { uid, .. } => uid.to_string(),
@@ -85,6 +88,7 @@ impl ForwardedCallerIdentity {
             user: caller.user.clone(),
             via: caller.via.name().to_owned(),
             detail,
+            key: if let AuthMethod::Bearer { key, .. } = caller.via { key } else { None },
             expires_us: caller.expires_us,
             credential_revision: caller.credential_revision,
         }
@@ -94,7 +98,7 @@ impl ForwardedCallerIdentity {
     pub fn into_caller(self) -> Option<AuthenticatedCaller> {
         let via = match self.via.as_str() {
             "basic" => AuthMethod::Basic,
-            "bearer" => AuthMethod::Bearer { token_id: self.detail },
+            "bearer" => AuthMethod::Bearer { token_id: self.detail, key: self.key },
             "api_token" => {
                 let (id, name) = self.detail.split_once(' ')?;
                 AuthMethod::ApiToken { id: id.to_owned(), name: name.to_owned() }

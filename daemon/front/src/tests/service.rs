@@ -163,7 +163,7 @@ impl CallerAuthenticator for ServiceDoubleHandle {
                 Ok(caller(&user, AuthMethod::Basic))
             }
             RequestCredentials::Bearer(token) if token.as_str() == "tb1.good" => {
-                Ok(caller("bob", AuthMethod::Bearer { token_id: "1".to_owned() }))
+                Ok(caller("bob", AuthMethod::Bearer { token_id: "1".to_owned(), key: None }))
             }
             RequestCredentials::Certificate(certificate)
                 if certificate.uris.iter().any(|uri| uri.ends_with("/user/carol")) =>

@@ -27,7 +27,9 @@ use futures_util::future::BoxFuture;
 use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
-use tiebeamd_front::service_trait::{RpcCallContext, RpcMethodPlacement};
+use tiebeamd_front::service_trait::{
+    AuthMethod, AuthenticatedCaller, RpcCallContext, RpcMethodPlacement,
+};
 
 pub use event_subscriptions::open_subscription;
 
@@ -131,7 +133,14 @@ async fn interruption(engine: &Engine, call: &RpcCallContext) -> Result<(), RpcE
 
 async fn revocation(engine: &Engine, call: &RpcCallContext) {
     match &call.caller {
-        Some(caller) => login_validity::wait_until_login_revoked(engine, caller).await,
+        Some(caller) => {
+            // The job that this call waits for may itself replace the cluster key.
+            let mut caller = AuthenticatedCaller::clone(caller);
+            if let AuthMethod::Bearer { key, .. } = &mut caller.via {
+                *key = None;
+            }
+            login_validity::wait_until_login_revoked(engine, &caller).await;
+        }
         None => std::future::pending().await,
     }
 }
