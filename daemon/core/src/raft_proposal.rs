@@ -596,6 +596,8 @@ pub struct RaiseFeatureLevelProposal {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "snake_case")]
 pub enum ClusterKeyRotationStep {
+    /// A job asks for a key with a higher number than this. From feature level 22 on.
+    Due { after: u32 },
     /// The master generated a new key, which the members fetch.
     Made {
         /// The key's number, which is higher than all earlier ones.

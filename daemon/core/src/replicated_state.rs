@@ -70,7 +70,7 @@ pub struct ClusterKeyStatus {
     pub print: String,
     /// Whether the key is active. A key is activated once every online member has it.
     pub used: bool,
-    /// Whether a rotation is due, because a member was removed after this key was generated.
+    /// Whether a rotation is due, because of a removal or a job after this key was generated.
     pub due: bool,
 }
 

@@ -20,6 +20,7 @@ pub static JOBS: &[&Job] = &[
     &crate::files::bucketfs_jobs::LIST,
     &crate::certificates::cert_info::JOB,
     &crate::certificates::cert_update::JOB,
+    &crate::certificates::cluster_key_rotate::JOB,
     &crate::jobs::clock_accept::JOB,
     &crate::definition::APPLY,
     &crate::definition::DIFF,

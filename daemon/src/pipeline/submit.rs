@@ -114,7 +114,7 @@ fn admit_client_call(
         _ if !call.has_api_token() => return Ok(admitted),
         approvals::GRANT => "an API token cannot approve",
         _ if tiebeam_jobs::job_creates_credentials(name, &admitted.call.params) => {
-            "an API token cannot create tokens or set passwords"
+            "an API token cannot create tokens or set passwords or keys"
         }
         _ => return Ok(admitted),
     };

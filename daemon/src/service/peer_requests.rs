@@ -1,6 +1,7 @@
 //! Serves each [`PeerRequest`] at its route.
 
 use super::peer_handler::{PeerResponse, error_response, plain_response};
+use crate::background::certificates::key_report::KeyReportRequest;
 use crate::background::health::FactsRequest;
 use crate::background::health::support_archive::DebugRequest;
 use crate::cluster::peer::PeerId;
@@ -27,7 +28,7 @@ use tiebeam_jobs::framework::environment::NodeWork;
 
 type Handler = for<'a> fn(&'a Arc<Engine>, &'a str) -> BoxFuture<'a, Result<Vec<u8>, Refusal>>;
 
-static ROUTES: [(Route, Handler); 17] = [
+static ROUTES: [(Route, Handler); 18] = [
     row::<FactsRequest>(),
     row::<DebugRequest>(),
     row::<CommandOutputTailRequest>(),
@@ -45,6 +46,7 @@ static ROUTES: [(Route, Handler); 17] = [
     row::<SyncRequest>(),
     row::<DeathsRequest>(),
     row::<EndBindPause>(),
+    row::<KeyReportRequest>(),
 ];
 
 const fn row<R: PeerRequest + 'static>() -> (Route, Handler) {
@@ -96,7 +98,7 @@ mod tests {
         assert_eq!(
             names(Method::GET, false),
             "facts debug database-statuses server-reports time-left has-all-files plugin-user \
-             deaths"
+             deaths key-report"
         );
         assert_eq!(names(Method::POST, false), "output user-sync");
         assert_eq!(

@@ -47,6 +47,9 @@ pub struct ApiToken {
     pub until: Option<Time>,
     /// The time of the token's last use. It is updated at most once an hour.
     pub last_used: Option<Time>,
+    /// The number of the cluster key from which it was derived. From feature level 22 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<u32>,
 }
 
 /// The proposal that updates an API token's `last_used` time after a login with that token.

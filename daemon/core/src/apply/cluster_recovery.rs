@@ -13,7 +13,7 @@ use super::ApplyContext;
 use crate::access::permits::Permit;
 use crate::apply_effects::{ApplyResult, RaftApplyEffect};
 use crate::config::path::{ConfigPath, path};
-use crate::config::tree::{ConfigTree, Hash, TreeError, TreeNode, sealed_secret_digest};
+use crate::config::tree::{ConfigTree, Hash, TreeError, sealed_secret_digest};
 use crate::job::live::Job;
 use crate::membership::RaftId;
 use crate::raft_proposal::{
@@ -388,23 +388,12 @@ impl State {
 /// The paths of all encrypted secrets. The TLS certificate is included with its key, because it
 /// cannot be served without the key.
 fn encrypted_secret_paths(config: &ConfigTree) -> Vec<ConfigPath> {
-    let mut found = Vec::new();
-    collect_secret_paths(&ConfigPath::root(), config.root(), &mut found);
+    let mut found = config.leaves_where(&|value| sealed_secret_digest(value).is_some());
     if found.contains(&path(&["ssl", "key"])) {
         let parts = ["certificate", "authority"].map(|name| path(&["ssl", name]));
         found.extend(parts.into_iter().filter(|at| config.get(at).is_some()));
     }
     found
-}
-
-fn collect_secret_paths(at: &ConfigPath, node: &Arc<TreeNode>, found: &mut Vec<ConfigPath>) {
-    match node.as_map() {
-        Some(map) => {
-            map.iter().for_each(|(name, child)| collect_secret_paths(&at.child(name), child, found))
-        }
-        None if sealed_secret_digest(&node.to_sealed_value()).is_some() => found.push(at.clone()),
-        None => {}
-    }
 }
 
 #[cfg(test)]

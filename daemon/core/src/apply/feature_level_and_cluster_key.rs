@@ -54,6 +54,7 @@ impl State {
     ) -> ApplyResult {
         let key = &mut self.shared_key;
         match step {
+            ClusterKeyRotationStep::Due { after } => key.due |= key.number <= *after,
             ClusterKeyRotationStep::Made { number, print } => {
                 // Accept the new cluster key if a rotation is due. Also accept it if the previous
                 // rotation never activated its key, because the node that generated that key may

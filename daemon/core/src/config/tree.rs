@@ -18,6 +18,7 @@ mod json_merge_patch;
 mod number_types;
 mod redacted;
 mod sealed;
+mod search;
 mod snapshot_format;
 
 use super::path::{ConfigPath, can_round_trip_json};

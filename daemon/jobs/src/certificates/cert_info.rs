@@ -1,7 +1,8 @@
 //! `cert_info`: shows the certificates in use.
 
 use crate::{Job, JobError, Run};
-use serde_json::Value;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use tiebeam_core::job::declaration::Declaration;
 
 pub(crate) static JOB: Job = Job {
@@ -11,12 +12,26 @@ pub(crate) static JOB: Job = Job {
         summary: "Show the certificates in use",
         description: "Returns the subject, names, validity and fingerprint of three certificates: \
             the one that clients see, this node's own, and the cluster's CA certificate. \
-            `node_info` reports when another node's certificate expires.",
+            `node_info` reports when another node's certificate expires. `cluster_key` has the \
+            `number` of the key in use, and what an older key can still decrypt or derive: \
+            `old_secrets` and `old_tokens`.",
         ..Declaration::READ
     },
     run: |run| Box::pin(cert_info(run)),
 };
 
 async fn cert_info(run: Run) -> Result<Value, JobError> {
-    Ok(run.secrets().certificates())
+    let mut info = run.secrets().certificates();
+    let Ok(keys) = run.secrets().rotation() else { return Ok(info) };
+    let state = run.state();
+    let (number, secrets) = keys.old_secrets();
+    let now = run.caller_and_time().now;
+    let tokens =
+        state.api_tokens.values().filter(|it| it.is_valid(now) && it.key.unwrap_or(1) < number);
+    info["cluster_key"] = json!({
+        "number": number,
+        "old_secrets": Vec::from_iter(secrets.iter().map(ToString::to_string)),
+        "old_tokens": BTreeSet::from_iter(tokens.map(|it| format!("{}/{}", it.user, it.name))),
+    });
+    Ok(info)
 }

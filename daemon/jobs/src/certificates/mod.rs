@@ -1,4 +1,6 @@
-//! Jobs about the certificate that clients see.
+//! Jobs about certificates and keys.
 
 pub mod cert_info;
 pub mod cert_update;
+pub mod cluster_key_rotate;
+mod rotation;

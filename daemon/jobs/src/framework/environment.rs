@@ -202,6 +202,13 @@ pub struct DerivedSecret {
     pub nonce: String,
 }
 
+impl DerivedSecret {
+    /// A nonce begins with the number of its cluster key.
+    pub fn key_number(&self) -> Option<u32> {
+        self.nonce.split_once('.')?.0.parse().ok()
+    }
+}
+
 /// A certificate that has passed validation.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ValidChain {
@@ -396,6 +403,10 @@ pub trait Clock: Send + Sync {
 /// Hashing, encryption and certificates. A job never sees a key.
 #[async_trait]
 pub trait Secrets: Send + Sync {
+    /// Only a real node has keys to replace.
+    fn rotation(&self) -> Result<&dyn super::rotation::Rotation, JobError> {
+        Err(JobError::failed("there are no keys to replace here"))
+    }
     /// Hashes a password (argon2id), off the async threads.
     async fn hash_password(&self, password: String) -> Result<String, JobError>;
     /// Validates a precomputed password hash, such as one from a migration. The error lists the

@@ -6,4 +6,5 @@ pub mod environment;
 pub mod error;
 pub(crate) mod execution;
 pub(crate) mod params;
+pub mod rotation;
 pub mod servers;

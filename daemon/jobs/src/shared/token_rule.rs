@@ -12,11 +12,12 @@ use tiebeam_core::raft_proposal::PlannedStateWrite;
 use tiebeam_core::{ConfigTree, schedules};
 use tiebeam_proto::record::Mode;
 
-/// Whether the call alone shows that the job would create a token, set a password or set up
-/// sign-on. A token's call of this kind is refused before it becomes a job.
+/// Whether the call alone shows that the job would create a token, set a password, replace a
+/// key or set up sign-on. A token's call of this kind is refused before it becomes a job.
 pub fn job_creates_credentials(job: &str, params: &Params) -> bool {
     match job {
         "token_create" | "user_passwd" | "user_ldap_set" | "user_oidc_set" => true,
+        "cert_rotate" | "cluster_key_rotate" => true,
         "user_create" | "user_modify" => params.contains_key("password"),
         "schedule_add" => {
             let scheduled = params.get("job").and_then(Value::as_str).unwrap_or_default();

@@ -178,8 +178,8 @@ fn token_create(run: &Run) -> Result<Value, JobError> {
     // Add the user's entry to the read set, so that the job function runs again if the account is
     // disabled or replaced before the token is committed.
     run.depend_on(&users::user_path(user));
-    let id: String =
-        run.secrets().derive("api token id", "").hash.chars().take(ID_DIGITS).collect();
+    let derived = run.secrets().derive("api token id", "");
+    let id: String = derived.hash.chars().take(ID_DIGITS).collect();
     let created = run.clock().now();
     let lasts_us = (ttl_s > 0).then_some(ttl_s * 1_000_000);
     let token = ApiToken {
@@ -196,6 +196,11 @@ fn token_create(run: &Run) -> Result<Value, JobError> {
         expires_us: lasts_us,
         until: lasts_us.map(|lasts_us| Time(created.0.saturating_add_unsigned(lasts_us))),
         last_used: None,
+        key: if state.feature_level >= tiebeam_core::feature_level::ROTATION {
+            derived.key_number()
+        } else {
+            None
+        },
     };
     let mut output = describe_token((&id, &token));
     output["token"] = json!({"secret": "withheld"});

@@ -1,5 +1,6 @@
 //! TLS certificates. `served_certificate` activates them, and `renewal` replaces them before they
 //! expire.
 
+pub mod key_report;
 pub mod renewal;
 pub mod served_certificate;

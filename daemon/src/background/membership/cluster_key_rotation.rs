@@ -1,5 +1,5 @@
-//! Rotates the cluster key after a member is removed. The master creates the key, the members fetch
-//! it, and it is activated once every online member has it.
+//! Rotates the cluster key after a removal or by a job. The master creates the key, the members
+//! fetch it, and it is activated once every online member has it.
 //!
 //! The replicated state records that a rotation is due, then the key's number and fingerprint, and
 //! then its activation. The key itself is sent only over the peer channel. A member that was

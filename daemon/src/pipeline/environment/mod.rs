@@ -8,6 +8,7 @@ mod databases;
 mod devices;
 mod files;
 mod history;
+mod rotation;
 mod secrets;
 
 use crate::engine::Engine;

@@ -13,10 +13,15 @@ use tiebeam_jobs::JobError;
 use tiebeam_jobs::framework::environment::{
     CertificateCheck, DerivedSecret, SealedSecret, Secrets, ValidChain,
 };
+use tiebeam_jobs::framework::rotation::Rotation;
 use tiebeam_proto::canonical;
 
 #[async_trait]
 impl Secrets for DaemonJobEnvironment {
+    fn rotation(&self) -> Result<&dyn Rotation, JobError> {
+        Ok(self)
+    }
+
     async fn hash_password(&self, password: String) -> Result<String, JobError> {
         let password = Arc::new(Secret::new(password));
         let hashed = self.engine.auth.password_service().hash(password).await;
