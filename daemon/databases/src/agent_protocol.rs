@@ -200,6 +200,8 @@ pub struct PostgresInstanceStatus {
     pub is_replay_late: bool,
     /// Whether the standby receives WAL, but does not accept sessions yet.
     pub is_opening: bool,
+    /// The last revision whose superuser password the server's catalog was seen to have.
+    pub password_revision: u64,
     /// Whether the data has left recovery without an election, or was replaced by hand.
     pub is_diverged: bool,
     /// Whether the primary may have acknowledged commits that no standby has, because its settings

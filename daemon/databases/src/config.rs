@@ -17,6 +17,8 @@ pub const VOLUMES_SECTION: &str = "volumes";
 pub const PASSWORDS_KEY: &str = "passwords";
 /// The key of the sealed password that `db_configure` gave to [`OWNER_ROLE`].
 pub const ADMIN_PASSWORD_KEY: &str = "admin_password";
+/// The key of the sealed password that `db_configure` gave to [`SUPERUSER_ROLE`].
+pub const SUPERUSER_PASSWORD_KEY: &str = "superuser_password";
 /// The largest number of active nodes.
 pub const INSTANCES_MAX: usize = 5;
 /// The SQL role that owns the database.

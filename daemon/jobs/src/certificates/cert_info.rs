@@ -3,7 +3,10 @@
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use tiebeam_core::database_failover::SECTION;
 use tiebeam_core::job::declaration::Declaration;
+use tiebeam_core::{ConfigPath, State};
+use tiebeam_databases::config::{ADMIN_PASSWORD_KEY, PASSWORDS_KEY, SUPERUSER_PASSWORD_KEY};
 
 pub(crate) static JOB: Job = Job {
     declaration: Declaration {
@@ -20,11 +23,22 @@ pub(crate) static JOB: Job = Job {
     run: |run| Box::pin(cert_info(run)),
 };
 
+/// A database's first two passwords are one secret, which stays after both were replaced.
+fn is_superseded(state: &State, at: &ConfigPath) -> bool {
+    let [section, name, key] = &Vec::from_iter(at.segments())[..] else { return false };
+    let has = |key| state.config.get_by_segments(&[section, name, key]).is_some();
+    section == SECTION
+        && key == PASSWORDS_KEY
+        && has(ADMIN_PASSWORD_KEY)
+        && has(SUPERUSER_PASSWORD_KEY)
+}
+
 async fn cert_info(run: Run) -> Result<Value, JobError> {
     let mut info = run.secrets().certificates();
     let Ok(keys) = run.secrets().rotation() else { return Ok(info) };
     let state = run.state();
-    let (number, secrets) = keys.old_secrets();
+    let (number, mut secrets) = keys.old_secrets();
+    secrets.retain(|at| !is_superseded(&state, at));
     let now = run.caller_and_time().now;
     let tokens =
         state.api_tokens.values().filter(|it| it.is_valid(now) && it.key.unwrap_or(1) < number);

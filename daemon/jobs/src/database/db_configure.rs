@@ -6,13 +6,14 @@ use super::rolling_restart::{self, DatabaseRollingRestart};
 use super::{access, db_set, major_upgrade, node_capacity_checks};
 use crate::framework::params::{Strings, params};
 use crate::shared::data_volume_access::{self, VolumeRequester};
-use crate::shared::database_handle::{DatabaseHandle, declined_to_failed};
+use crate::shared::database_handle::{DatabaseHandle, declined_to_failed, has_serving_primary};
 use crate::{Job, JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_core::feature_level;
 use tiebeam_core::job::declaration::{Declaration, Redaction};
+use tiebeam_databases::agent_protocol::PostgresInstanceRole;
 use tiebeam_databases::config::{DatabaseConfig, ResolvedDatabase};
 use tiebeam_databases::health::Health;
 use tiebeam_databases::node_requests::{NodeOperation, PasswordChange};
@@ -47,6 +48,8 @@ params! { struct Args<'a> {
     timeout: Option<i64> = TIMEOUT;
     access: Option<Strings<'a>> = access::Args::access;
     monitoring: Option<bool> = access::Args::monitoring;
+    /// replace the password of the superuser `tiebeam`; the database must run (default: false)
+    new_superuser_password: bool = optional(Bool);
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -68,6 +71,11 @@ pub(crate) static JOB: Job = Job {
             if Args::read(params).version.is_some() && state.feature_level < feature_level::BACKUPS
             {
                 return Err(RpcError::not_in_this_version("version"));
+            }
+            if Args::read(params).new_superuser_password
+                && state.feature_level < feature_level::ROTATION
+            {
+                return Err(RpcError::not_in_this_version("new_superuser_password"));
             }
             access::check_level(state, params)?;
             database_lookup::find_database(state, params).map(drop)
@@ -193,6 +201,9 @@ async fn plan_change(
     if new.port != old.port {
         database_lookup::ensure_stopped(&health, "a new `port`")?;
     }
+    if Args::read(run.params()).new_superuser_password {
+        database_lookup::require_running_primary(database, &health)?;
+    }
     let primary = password.map(|_| database_lookup::require_running_primary(database, &health));
     let password_node = primary.transpose()?;
     let requester = VolumeRequester::for_database(run, &health.database);
@@ -229,6 +240,22 @@ async fn set_password(database: &DatabaseHandle<'_>, primary: u32) -> Result<(),
     db_set::run_db_set_job(database, "password", json!({"admin_password": password})).await
 }
 
+/// The agents do the work, so it also ends well after a failover.
+async fn replace_superuser_password(database: &DatabaseHandle<'_>) -> Result<(), JobError> {
+    db_set::run_db_set_job(database, "superuser", json!({"new_superuser": true})).await?;
+    let revision = database.health().await?.database.revision;
+    let is_done = |health: &Health| {
+        let has_it = |node: &u32| match health.role(*node) {
+            PostgresInstanceRole::Primary | PostgresInstanceRole::Standby => {
+                health.status(*node).is_some_and(|status| status.password_revision >= revision)
+            }
+            _ => true,
+        };
+        Ok(has_serving_primary(health)? && health.instances.keys().all(has_it))
+    };
+    database.wait_until("taken its new superuser password", is_done).await.map(drop)
+}
+
 async fn db_configure(run: Run) -> Result<Value, JobError> {
     let args = Args::read(run.params());
     let database = database_lookup::database_handle_from_params(&run)?;
@@ -243,6 +270,9 @@ async fn db_configure(run: Run) -> Result<Value, JobError> {
     db_set::write_changed_fields(&database, "configure", &change.old, &change.new).await?;
     if let Some(primary) = change.password_node {
         set_password(&database, primary).await.map_err(declined_to_failed)?;
+    }
+    if args.new_superuser_password {
+        replace_superuser_password(&database).await.map_err(declined_to_failed)?;
     }
     let mut health = rolling_restart::wait_for_config_reload(&database).await?;
     let is_needed = args.restart && !health.parameter_names_pending_restart().is_empty();

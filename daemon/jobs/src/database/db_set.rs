@@ -32,6 +32,8 @@ params! { struct Args<'a> {
     expect: Option<&'a Params> = optional(Dict);
     /// a new password, which is sealed
     admin_password: Option<&'a str> = optional(Line).with_secrecy(Redaction::Password);
+    /// whether to make a new password for the superuser
+    new_superuser: bool = optional(Bool);
     /// whether to remove the entry
     remove: bool = optional(Bool);
     /// the passwords, which are sealed
@@ -146,6 +148,11 @@ async fn db_set(run: Run) -> Result<Value, JobError> {
     }
     if let Some(password) = args.admin_password {
         run.set_secret(&at.child(ADMIN_PASSWORD_KEY), &json!(password))?;
+    }
+    if args.new_superuser {
+        let purpose = super::db_create::SUPERUSER_PURPOSE;
+        let password = run.secrets().derive_secret_plaintext(purpose, args.id)?;
+        run.set_secret(&at.child(config::SUPERUSER_PASSWORD_KEY), &json!(password))?;
     }
     if args.remove {
         run.remove_config(&at)?;

@@ -64,12 +64,25 @@ pub(super) struct CatalogGuard {
     /// The time of the last check, and whether the server was a standby then.
     checked: Option<(Instant, bool)>,
     instance_checked: Option<Instant>,
-    /// The last verifier that matched the superuser's password. A comparison takes milliseconds.
-    right_verifier: Option<String>,
+    /// The last verifier and password that matched. A comparison takes milliseconds.
+    matched: Option<(String, String)>,
+    pub password_revision: u64,
     pub findings: CatalogFindings,
     /// The last error of the check that is under way.
     error: Option<String>,
     failed_checks: u32,
+}
+
+impl CatalogGuard {
+    fn check_password(&mut self, verifier: String, input: &DesiredState) -> bool {
+        let pair = (verifier, input.superuser_password.clone());
+        let is_right = self.matched.as_ref() == Some(&pair)
+            || superuser_role::is_verifier_of(&pair.0, &pair.1);
+        if is_right {
+            (self.matched, self.password_revision) = (Some(pair), input.spec.revision);
+        }
+        is_right
+    }
 }
 
 fn catalog_query() -> String {
@@ -105,6 +118,12 @@ impl PostgresAgent {
         if !poll.in_recovery && self.rules.metadata.is_promoted {
             self.repair_catalogs(input);
             self.set_monitoring_roles(input);
+        }
+        if poll.is_streaming && self.catalogs.password_revision != input.spec.revision {
+            let row = superuser_role::is_own_row();
+            let verifier =
+                self.execute_sql(&format!("SELECT rolpassword FROM pg_authid WHERE {row}"));
+            self.catalogs.check_password(verifier.unwrap_or_default(), input);
         }
         self.guard_program();
         // A query must not hold up a standby that an election waits for.
@@ -159,7 +178,7 @@ impl PostgresAgent {
             let text = format!("gave the role {SUPERUSER_ROLE} its attributes back");
             self.repair(&superuser_role::repair_statement(), text);
         }
-        self.repair_password(catalogs.verifier.unwrap_or_default(), &input.superuser_password);
+        self.repair_password(catalogs.verifier.unwrap_or_default(), input);
         let create = "CREATE DATABASE postgres TEMPLATE template0";
         let statement = match catalogs.database_state.as_str() {
             "missing" => create,
@@ -189,15 +208,19 @@ impl PostgresAgent {
         let _ = self.execute_in_check(&statement);
     }
 
-    fn repair_password(&mut self, verifier: String, password: &str) {
-        if self.catalogs.right_verifier.as_ref() == Some(&verifier) {
+    fn repair_password(&mut self, verifier: String, input: &DesiredState) {
+        if self.catalogs.check_password(verifier, input)
+            || !self.rules.metadata.has_superuser_password
+        {
             return;
         }
-        if superuser_role::is_verifier_of(&verifier, password) {
-            self.catalogs.right_verifier = Some(verifier);
-        } else if self.rules.metadata.has_superuser_password {
-            let text = format!("gave the role {SUPERUSER_ROLE} its password back");
-            self.repair(&set_password_statement(password), text);
+        let password = &input.superuser_password;
+        let statement = set_password_statement(password);
+        if self.catalogs.matched.as_ref().is_some_and(|(_, earlier)| earlier != password) {
+            // A job has replaced the password, so the history needs no record of a repair.
+            let _ = self.execute_in_check(&statement);
+        } else {
+            self.repair(&statement, format!("gave the role {SUPERUSER_ROLE} its password back"));
         }
     }
 

@@ -493,6 +493,7 @@ impl PostgresAgent {
                 .map(|pair| pair.map(|bytes| bytes >> 20 << 20)),
             set_aside: self.set_aside.0.clone(),
             has_import: self.has_import,
+            password_revision: self.catalogs.password_revision,
             server_version: self.program.running_version.clone(),
             is_program_replaced: self.program.is_replaced,
             certificate_error: self.certificate.error.clone().filter(|_| !seen.is_stopped()),

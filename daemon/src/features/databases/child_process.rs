@@ -10,7 +10,9 @@ use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::database_failover::SECTION;
 use tiebeam_databases::backup_upgrade_node_requests::BackupRepositoryConnection;
-use tiebeam_databases::config::{ADMIN_PASSWORD_KEY, PASSWORDS_KEY, Passwords};
+use tiebeam_databases::config::{
+    ADMIN_PASSWORD_KEY, PASSWORDS_KEY, Passwords, SUPERUSER_PASSWORD_KEY,
+};
 use tiebeam_databases::node_requests::{DatabaseNodeSettings, NodeRequest};
 use tiebeam_devices::firmware::image_store_protocol::region_in_url;
 use tiebeamd_postgres::{PostgresHelperProcessRequest, REQUEST, SUBCOMMAND};
@@ -36,7 +38,13 @@ pub fn postgres_helper_command(program: &Path, mode: &str) -> Command {
 pub fn decrypt_database_passwords(engine: &Engine, state: &State, name: &str) -> Option<Passwords> {
     let first: Passwords = decrypt_secret(engine, state, &[SECTION, name, PASSWORDS_KEY])?;
     let changed = decrypt_secret(engine, state, &[SECTION, name, ADMIN_PASSWORD_KEY]);
-    Some(Passwords { admin: changed.or(first.admin), ..first })
+    // A node that lacks the newest cluster key must not bring the replaced password back.
+    let replaced = [SECTION, name, SUPERUSER_PASSWORD_KEY];
+    let superuser = match state.config.get_by_segments(&replaced) {
+        Some(_) => decrypt_secret(engine, state, &replaced)?,
+        None => first.superuser,
+    };
+    Some(Passwords { admin: changed.or(first.admin), superuser })
 }
 
 /// The user and the secret of a `credential_set`.
