@@ -343,17 +343,10 @@ fn election_timeout(settings: &NodeSettings) -> Duration {
 }
 
 fn load_peer_tls(data: &Path, keys: &NodeKeys) -> Result<ReloadablePeerTlsConfig, DaemonRunError> {
-    let own = |name: &str| {
-        let read = ca::read_certificate(data, name);
-        read.map_err(|error| {
-            DaemonRunError::Certificates(served_certificate::ClientListenerTlsLoadError::Read(
-                error,
-            ))
-        })
-    };
-    let node = own(ca::NODE_CERTIFICATE)?;
-    let authority = own(ca::CA_CERTIFICATE)?;
-    ReloadablePeerTlsConfig::new(&node, &keys.node_key, &authority).map_err(DaemonRunError::Peers)
+    let node = ca::read_certificate(data, ca::NODE_CERTIFICATE).map_err(|error| {
+        DaemonRunError::Certificates(served_certificate::ClientListenerTlsLoadError::Read(error))
+    })?;
+    ReloadablePeerTlsConfig::new(&node, &keys.node_key).map_err(DaemonRunError::Peers)
 }
 
 fn log_history_opened(history: &RunningHistoryStore) {

@@ -180,8 +180,7 @@ async fn renew_if_due(engine: &Engine) -> Result<(), NodeCertRenewalError> {
     if new.key_hash != old.key_hash || new.holder(cluster_id) != own {
         return Err(NodeCertRenewalError::Foreign("new"));
     }
-    let authority = read(ca::CA_CERTIFICATE)?;
-    engine.peer_tls.replace(&pem, key, &authority).map_err(NodeCertRenewalError::Peers)?;
+    engine.peer_tls.replace(&pem, key).map_err(NodeCertRenewalError::Peers)?;
     ca::write_certificate(&engine.data, ca::NODE_CERTIFICATE, &pem)
         .map_err(NodeCertRenewalError::Certificate)?;
     served_certificate::reload_certificates(engine);

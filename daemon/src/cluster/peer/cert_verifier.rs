@@ -1,6 +1,8 @@
 //! Authenticates a peer by its certificate, inside the TLS handshake.
 //!
-//! The certificate must chain to the cluster's CA, and its URI must name a node of this cluster.
+//! The certificate's URI must name a node of this cluster. Its issuer is not checked, because the
+//! key's hash proves more, and a node that has missed a rotation of the CA must still connect.
+//!
 //! That node must be a current member. The certificate's key hash and incarnation number, which
 //! rises each time a node id rejoins, must match that member's. On an outgoing connection, the peer
 //! must also be the member that was dialled. A certificate outside its validity period is reported
@@ -11,23 +13,26 @@ use super::connection_state::is_same_key_hash;
 use super::tls::PeerTlsMaterial;
 use super::{PeerConnectionManagerState, PeerMembershipSource};
 use crate::local::cert_parsing::{CertError, CertSubjectIdentity, CertSummary};
+use crate::local::keys::cluster_key::prefixed_sha256_hex;
 use crate::local::node_cert_handshake_checks;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, SignatureScheme};
 use std::sync::{Arc, OnceLock};
 use tiebeam_core::membership::RaftId;
 use tiebeam_proto::time::Time;
 
+const NAMES_CHARS_MAX: usize = 300;
+
 #[derive(Debug, thiserror::Error)]
 pub enum PeerCertRejection {
     /// The certificate cannot be parsed.
     #[error("its certificate cannot be read")]
     Malformed(#[source] CertError),
-    /// The certificate is from another CA, or is not a node certificate.
-    #[error("its certificate is no node certificate of this cluster's CA")]
-    Chain(#[source] rustls::Error),
+    #[error("its certificate has no usable key")]
+    Key(#[source] rustls::Error),
     /// The certificate names no node of this cluster.
     #[error("its certificate names no node of cluster {cluster}, but {names}")]
     Stranger {
@@ -105,7 +110,7 @@ impl PeerCertVerifier {
         let answer = match &found {
             Ok(_) => Ok(()),
             Err(PeerCertRejection::Malformed(_)) => Err(CertificateError::BadEncoding.into()),
-            Err(PeerCertRejection::Chain(error)) => Err(error.clone()),
+            Err(PeerCertRejection::Key(error)) => Err(error.clone()),
             // The other side gets the alert `access_denied`.
             Err(_) => Err(CertificateError::ApplicationVerificationFailure.into()),
         };
@@ -121,10 +126,14 @@ impl PeerCertVerifier {
         now: UnixTime,
     ) -> Result<VerifiedPeer, PeerCertRejection> {
         let summary = CertSummary::from_der(leaf).map_err(PeerCertRejection::Malformed)?;
-        self.check_chain(leaf, &summary)?;
+        // Anybody can write this certificate, and two parsers could find two keys in it. Only the
+        // one with which rustls verifies the handshake counts.
+        let parsed = ParsedCertificate::try_from(leaf).map_err(PeerCertRejection::Key)?;
+        let key_hash = prefixed_sha256_hex(&[parsed.subject_public_key_info().as_ref()]);
         let cluster = self.directory.cluster_id();
         let CertSubjectIdentity::Node { node_id, incarnation } = summary.holder(&cluster) else {
-            return Err(PeerCertRejection::Stranger { cluster, names: summary.sans.join(", ") });
+            let names = summary.sans.join(", ").escape_default().take(NAMES_CHARS_MAX).collect();
+            return Err(PeerCertRejection::Stranger { cluster, names });
         };
         let raft_id = raft_id(node_id, incarnation);
         let members = self.directory.other_members();
@@ -138,7 +147,7 @@ impl PeerCertVerifier {
             };
             return Err(PeerCertRejection::NoMember { node: node_id, incarnation, known });
         };
-        if !is_same_key_hash(&member.key_hash, &summary.key_hash) {
+        if !is_same_key_hash(&member.key_hash, &key_hash) {
             return Err(PeerCertRejection::WrongKey { node: node_id });
         }
         if let Some(wanted) = self.wanted.filter(|wanted| *wanted != member.raft_id) {
@@ -149,18 +158,6 @@ impl PeerCertVerifier {
             raft_id: member.raft_id,
             validity_problem: describe_validity_problem(&summary, now),
         })
-    }
-
-    /// Verifies that the cluster's CA signed the certificate for server authentication. Only node
-    /// certificates allow that usage, so a user's certificate is refused.
-    fn check_chain(
-        &self,
-        leaf: &CertificateDer<'_>,
-        summary: &CertSummary,
-    ) -> Result<(), PeerCertRejection> {
-        let PeerTlsMaterial { roots, provider, .. } = &*self.material;
-        node_cert_handshake_checks::check_chain(leaf, summary, roots, provider)
-            .map_err(PeerCertRejection::Chain)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The TLS identity and trust roots for peers. Both can be replaced at run time.
+//! The TLS identity for peers, which can be replaced at run time.
 //!
 //! Peers always use the node certificate from the cluster's CA, never the certificate shown to
 //! clients. Only TLS 1.3 is enabled, because both ends run this program. Session resumption is
@@ -14,7 +14,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::crypto::ring::cipher_suite;
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::SingleCertAndKey;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, ServerConfig};
 use std::sync::Arc;
 use tiebeamd_front::listener::tls_config::ALPN_PEER;
 
@@ -23,55 +23,37 @@ pub enum PeerTlsError {
     /// The node certificate or its key cannot be used.
     #[error("the node's certificate and key cannot be used")]
     Certificate(#[source] CertError),
-    /// The CA's certificate cannot be read.
-    #[error("the cluster's CA certificate cannot be read")]
-    Authority(#[source] CertError),
-    /// The CA's certificate cannot be trusted.
-    #[error("the cluster's CA certificate cannot be trusted")]
-    Trust(#[source] rustls::Error),
 }
 
-/// Node certificate, key and CA in force for new connections to and from peers.
+/// Node certificate and key in force for new connections to and from peers.
 #[derive(Debug)]
 pub struct ReloadablePeerTlsConfig(ArcSwap<PeerTlsMaterial>);
 
-/// A consistent set of node certificate, key and CA roots.
+/// A node certificate with its key.
 #[derive(Debug)]
 pub struct PeerTlsMaterial {
     key: Arc<SingleCertAndKey>,
-    /// The cluster's CA.
-    pub roots: RootCertStore,
     pub provider: Arc<CryptoProvider>,
 }
 
 impl ReloadablePeerTlsConfig {
-    /// Takes the node's certificate and key and the CA's certificate, all PEM.
+    /// Takes the node's certificate and key, both PEM.
     ///
     /// # Errors
     /// [`PeerTlsError`] if a PEM input cannot be used, or the certificate and the key do not match.
     pub fn new(
         certificate: &str,
         key: &Secret<String>,
-        authority: &str,
     ) -> Result<ReloadablePeerTlsConfig, PeerTlsError> {
-        Ok(ReloadablePeerTlsConfig(ArcSwap::from_pointee(PeerTlsMaterial::new(
-            certificate,
-            key,
-            authority,
-        )?)))
+        Ok(ReloadablePeerTlsConfig(ArcSwap::from_pointee(PeerTlsMaterial::new(certificate, key)?)))
     }
 
-    /// Replaces the certificate, key and CA for new connections, for example after a renewal.
+    /// Replaces the certificate and key for new connections, for example after a renewal.
     ///
     /// # Errors
     /// As [`ReloadablePeerTlsConfig::new`]. The previous material then stays in use.
-    pub fn replace(
-        &self,
-        certificate: &str,
-        key: &Secret<String>,
-        authority: &str,
-    ) -> Result<(), PeerTlsError> {
-        self.0.store(Arc::new(PeerTlsMaterial::new(certificate, key, authority)?));
+    pub fn replace(&self, certificate: &str, key: &Secret<String>) -> Result<(), PeerTlsError> {
+        self.0.store(Arc::new(PeerTlsMaterial::new(certificate, key)?));
         Ok(())
     }
 
@@ -82,20 +64,11 @@ impl ReloadablePeerTlsConfig {
 }
 
 impl PeerTlsMaterial {
-    fn new(
-        certificate: &str,
-        key: &Secret<String>,
-        authority: &str,
-    ) -> Result<PeerTlsMaterial, PeerTlsError> {
+    fn new(certificate: &str, key: &Secret<String>) -> Result<PeerTlsMaterial, PeerTlsError> {
         let chain = cert_parsing::chain_from_pem(certificate, "cert");
         let chain = chain.map_err(PeerTlsError::Certificate)?;
         let key =
             cert_parsing::build_certified_key(key, chain).map_err(PeerTlsError::Certificate)?;
-        let mut roots = RootCertStore::empty();
-        let authority = cert_parsing::chain_from_pem(authority, "ca");
-        for certificate in authority.map_err(PeerTlsError::Authority)? {
-            roots.add(certificate).map_err(PeerTlsError::Trust)?;
-        }
         let mut provider = cert_parsing::crypto_provider();
         // Prefer the cipher that is fastest on the target machines. AES-128 is strong enough.
         provider.cipher_suites = vec![
@@ -103,7 +76,7 @@ impl PeerTlsMaterial {
             cipher_suite::TLS13_AES_256_GCM_SHA384,
             cipher_suite::TLS13_CHACHA20_POLY1305_SHA256,
         ];
-        Ok(PeerTlsMaterial { key: Arc::new(key.into()), roots, provider: Arc::new(provider) })
+        Ok(PeerTlsMaterial { key: Arc::new(key.into()), provider: Arc::new(provider) })
     }
 
     /// Builds the TLS configuration for one outgoing connection, verified by `verifier`.

@@ -37,7 +37,7 @@ async fn only_a_member_with_its_own_key_is_admitted() {
     let former = NodeIdentity { incarnation: 2, ..two.identity.clone() };
     let unknown = NodeIdentity { node_id: 3, ..two.identity.clone() };
     let itself = node.seed.identity.clone();
-    let strange = Pki::new();
+    let strange = PeerTestCa::new();
     let public = derive_public_key(&two.key).expect("a public key");
     let user = site
         .0
@@ -45,7 +45,6 @@ async fn only_a_member_with_its_own_key_is_admitted() {
         .issue_user_certificate(&public, CLUSTER, "admin", now())
         .expect("a user's");
     let issue = |identity: &NodeIdentity, key| site.issue(identity, key, now());
-    let other_ca = PeerTestCa(strange).issue(&two.identity, &two.key, now());
     let other_key = Pki::new().node_key;
     let table = [
         ("another cluster", issue(&foreign, &two.key), &two.key),
@@ -54,7 +53,7 @@ async fn only_a_member_with_its_own_key_is_admitted() {
         ("itself", issue(&itself, &two.key), &two.key),
         ("another key", issue(&two.identity, &other_key), &other_key),
         ("a user", user, &two.key),
-        ("another CA", other_ca, &two.key),
+        ("another CA and key", strange.issue(&two.identity, &other_key, now()), &other_key),
     ];
     for (at, (who, certificate, key)) in table.iter().enumerate() {
         let client_cert = Some((certificate.as_str(), *key));
@@ -67,6 +66,9 @@ async fn only_a_member_with_its_own_key_is_admitted() {
         })
         .await;
     }
+    let other_ca = strange.issue(&two.identity, &two.key, now());
+    let shown = Some((other_ca.as_str(), &two.key));
+    assert!(is_admitted(&site, node.seed.address, shown, STREAM_GREETING).await, "its own key");
     assert!(!is_admitted(&site, node.seed.address, None, STREAM_GREETING).await, "no certificate");
     eventually_async("no certificate", async || node.refused_count() == 8).await;
     let member = Some((two.certificate.as_str(), &two.key));
@@ -175,8 +177,8 @@ async fn an_expired_certificate_is_accepted_but_reported_until_renewal() {
     let wrong = || one.peers.counters().dates_wrong.load(Ordering::Relaxed);
     assert_eq!(wrong(), 2, "seen in both directions");
     assert_eq!(two.peers.counters().dates_wrong.load(Ordering::Relaxed), 0);
-    two.tls.replace(&fresh, &two.seed.key, &site.0.ca).expect("a renewal");
-    assert!(two.tls.replace(&fresh, &one.seed.key, &site.0.ca).is_err(), "another key");
+    two.tls.replace(&fresh, &two.seed.key).expect("a renewal");
+    assert!(two.tls.replace(&fresh, &one.seed.key).is_err(), "another key");
     let request = http::Request::get("/").body(Full::default()).expect("a request");
     one.peers.request(two.id, request).await.expect("a new connection");
     assert_eq!(wrong(), 2, "the new one is used");

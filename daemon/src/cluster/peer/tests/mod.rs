@@ -87,7 +87,7 @@ impl PeerTestCa {
     }
 
     pub fn tls(&self, seed: &TestPeerConfig) -> Arc<ReloadablePeerTlsConfig> {
-        let tls = ReloadablePeerTlsConfig::new(&seed.certificate, &seed.key, &self.0.ca);
+        let tls = ReloadablePeerTlsConfig::new(&seed.certificate, &seed.key);
         Arc::new(tls.unwrap_or_else(|error| panic!("{}", report::chain(&error))))
     }
 
