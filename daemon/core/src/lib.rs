@@ -13,6 +13,7 @@ pub mod access;
 pub mod apply;
 pub mod apply_effects;
 pub mod bucket_files;
+pub mod ca_rotation;
 pub mod change_propagation;
 pub mod config;
 pub mod database_failover;

@@ -482,6 +482,8 @@ bodies! {
     TokenUsed(crate::access::api_tokens::TokenUsed) = 26,
     /// A majority of the voters has signed a checkpoint of the history.
     Checkpoint(Box<tiebeam_proto::checkpoint::SignedCheckpoint>) = 27,
+    /// A step of the rotation of the CA.
+    Ca(Box<crate::ca_rotation::Proposal>) = 28,
 }
 
 /// Expires a device request whose result was never reported.

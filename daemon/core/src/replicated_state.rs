@@ -214,6 +214,8 @@ pub struct State {
     /// The number and fingerprint of the newest cluster key. The key itself is never stored here.
     #[serde(default, skip_serializing_if = "ClusterKeyStatus::is_initial_status")]
     pub shared_key: ClusterKeyStatus,
+    #[serde(default, skip_serializing_if = "crate::ca_rotation::Rotation::has_never_begun")]
+    pub ca: Arc<crate::ca_rotation::Rotation>,
     /// The wall clocks that are suspected to be wrong, and those that were accepted despite their
     /// offset, by node.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]

@@ -46,6 +46,8 @@ pub enum AuthMethod {
     Certificate {
         /// The certificate's subject, as in [`ClientCertificate::subject`].
         subject: String,
+        /// As [`ClientCertificate::issuers`].
+        issuers: Vec<String>,
     },
     /// The unix socket.
     Unix {
@@ -105,6 +107,8 @@ impl AuthenticatedCaller {
 pub struct ClientCertificate {
     /// The subject, as in `CN=alice, O=example`.
     pub subject: String,
+    /// The issuers in its chain. The CA that has vouched for it is among them.
+    pub issuers: Vec<String>,
     /// The subject's first common name.
     pub common_name: Option<String>,
     /// Subject alternative names of type URI.

@@ -19,6 +19,7 @@ pub static JOBS: &[&Job] = &[
     &crate::files::bucketfs_jobs::INFO,
     &crate::files::bucketfs_jobs::LIST,
     &crate::certificates::cert_info::JOB,
+    &crate::certificates::cert_rotate::JOB,
     &crate::certificates::cert_update::JOB,
     &crate::certificates::cluster_key_rotate::JOB,
     &crate::jobs::clock_accept::JOB,

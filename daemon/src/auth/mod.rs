@@ -448,7 +448,10 @@ impl Authenticator {
         let Some(user) = self.users.certificate_user(certificate) else {
             return Err(LoginDenied::Credentials);
         };
-        let via = AuthMethod::Certificate { subject: certificate.subject.clone() };
+        let via = AuthMethod::Certificate {
+            subject: certificate.subject.clone(),
+            issuers: certificate.issuers.clone(),
+        };
         let account = self.users.account_by_name(&user).filter(|account| account.enabled);
         let Some(account) = account else {
             self.record_audit_event(

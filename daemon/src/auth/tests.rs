@@ -241,7 +241,10 @@ async fn a_certificate_authenticates_the_user_that_it_names() {
     };
     for _ in 0..3 {
         let login = auth.login(certificate_for(Some("alice")), "10.0.0.7:1").await.expect("alice");
-        assert_eq!(login.caller.via, AuthMethod::Certificate { subject: "CN=x".to_owned() });
+        assert_eq!(
+            login.caller.via,
+            AuthMethod::Certificate { subject: "CN=x".to_owned(), issuers: Vec::new() }
+        );
     }
     for credentials in
         [certificate_for(Some("mallory")), certificate_for(Some("nobody")), certificate_for(None)]

@@ -61,11 +61,11 @@ fn verified_password_hash(state: &State, login: &auth::AuthenticatedLogin) -> Op
     state.credentials.get(caller.user.as_str()).filter(|_| is_same)?.hash.clone()
 }
 
-/// Whether the setting `ssl.cert_verify` lets users log in with a client certificate. Callers check
-/// this on each use of such a login, because the setting may have changed since the connection was
-/// opened.
-pub fn accepts_client_certs(state: &State) -> bool {
+/// Whether a verified client certificate may log in. Callers check this on each use, because
+/// `ssl.cert_verify` or the CAs may have changed since the connection was opened.
+pub fn accepts_client_cert(state: &State, issuers: &[String]) -> bool {
     general_settings::string_setting(&state.config, "ssl", "cert_verify") != "none"
+        && !issuers.iter().any(|issuer| state.ca.retired.contains(issuer))
 }
 
 /// Whether a login is valid, revoked or expired, according to this node's State.
@@ -92,7 +92,7 @@ fn login_status_at(
     let revoked = match &caller.via {
         AuthMethod::Bearer { token_id, .. } => auth::bearer_token::is_revoked(state, token_id),
         AuthMethod::ApiToken { id, .. } => !state.api_tokens.contains_key(id.as_str()),
-        AuthMethod::Certificate { .. } => !accepts_client_certs(state),
+        AuthMethod::Certificate { issuers, .. } => !accepts_client_cert(state, issuers),
         AuthMethod::Basic | AuthMethod::Unix { .. } => false,
     };
     let same = state.user_entry_revision(&caller.user) == Some(caller.credential_revision);

@@ -90,6 +90,9 @@ pub struct Engine {
     /// The handle of the thread that writes the history.
     pub history_thread: HistoryWriterHandle,
     pub job_files: Arc<tiebeamd_store::job_yaml::JobYamlWriterMetrics>,
+    /// Held while the CAs' files change or are loaded. It has the rotation's number of steps, once
+    /// clients are served as that step demands.
+    pub ca_files: parking_lot::Mutex<Option<u64>>,
     pub checkpoints: checkpoint_signer::HistoryCheckpointSigningState,
     /// Runs processes on this node.
     pub host: LocalCommandRunner,

@@ -2,7 +2,7 @@
 
 use crate::auth::{LoginAccount, UserAccountLookup};
 use crate::cluster::ClusterHandle;
-use crate::engine::login_validity::accepts_client_certs;
+use crate::engine::login_validity::accepts_client_cert;
 use crate::local::cert_parsing::is_user_name;
 use crate::state::applied_state_publisher::AppliedStatePublisher;
 use std::sync::Arc;
@@ -80,7 +80,8 @@ impl UserAccountLookup for ReplicatedUserDirectory {
         // the connection was opened.
         let state = self.applied.state();
         let user = certificate_user(certificate, &self.cluster_id)?;
-        (accepts_client_certs(&state) && !is_external(&state, &user)).then_some(user)
+        (accepts_client_cert(&state, &certificate.issuers) && !is_external(&state, &user))
+            .then_some(user)
     }
 
     fn is_token_revoked(&self, id: &str) -> bool {

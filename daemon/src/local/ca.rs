@@ -41,6 +41,14 @@ const DAY: Duration = Duration::from_secs(86_400);
 /// A certificate cannot be issued, written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum CaError {
+    #[error("the CA's key cannot be made or read")]
+    KeyFile(#[from] keys::KeyManagementError),
+    #[error("this node does not have the CA key yet")]
+    NoKey,
+    #[error("ca.crt contains no certificate")]
+    NoCertificate,
+    #[error("cannot rename or delete {}", .0.display())]
+    Remove(PathBuf, #[source] io::Error),
     /// A key is not a private or public key in PEM.
     #[error("the {0} cannot be used")]
     Key(&'static str, #[source] rcgen::Error),
@@ -54,7 +62,7 @@ pub enum CaError {
     #[error("cannot sign a certificate")]
     Sign(#[source] rcgen::Error),
     /// A certificate file could not be written.
-    #[error("cannot write a certificate")]
+    #[error("cannot write a certificate or key")]
     Write(#[source] DurableFileWriteError),
     /// A certificate file could not be read.
     #[error("cannot read {}", path.display())]
@@ -356,7 +364,7 @@ pub(crate) mod tests {
         pub fn new() -> Pki {
             let data = ScratchFolder::new();
             let keys = NodeKeys::create(data.path()).unwrap_or_else(|e| panic!("{e}"));
-            let ca_key = keys.ca_key.expect("a CA key");
+            let ca_key = crate::local::keys::generate_private_key().expect("a CA key");
             let ca = create_ca_certificate(CLUSTER, &ca_key, NOW).expect("a CA");
             Pki { ca, ca_key, node_key: keys.node_key }
         }

@@ -1,7 +1,7 @@
 //! Spawns a node's background loops. Each loop has a name and runs under the supervisor, so that no
 //! loop can exit unnoticed.
 
-use crate::background::certificates::{renewal, served_certificate};
+use crate::background::certificates::{ca_keys, renewal, served_certificate};
 use crate::background::membership::{history_backfill, membership_loop, snapshot_install};
 use crate::background::{
     cluster_event_detection, cluster_yaml, disk_space_monitor, history_checkpoints,
@@ -58,6 +58,7 @@ pub fn spawn_background_loops(
         ("history-backfill", history_backfill::run_backfill(engine.clone()).boxed()),
         ("snapshot-download", snapshots.boxed()),
         ("output-repair", output_replication::blob_repair::run_blob_repair(engine.clone()).boxed()),
+        ("ca-keys", ca_keys::run(engine.clone()).boxed()),
         ("certificate-renewal", renewal::run_renewal_loop(engine.clone()).boxed()),
         (
             "certificate-reload",

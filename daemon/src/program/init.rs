@@ -1,8 +1,9 @@
 //! `tiebeamd init`: creates a one-node cluster in an empty data directory.
 
 use crate::auth::password::{PasswordError, PasswordService};
-use crate::local::ca::{self, CaError, CertificateAuthority};
+use crate::local::ca::{self, CaError};
 use crate::local::disk_space::DiskSpaceMonitor;
+use crate::local::keys::ca_files;
 use crate::local::keys::cluster_key::random_bytes;
 use crate::local::keys::{KeyManagementError, NodeKeys};
 use crate::local::new_data_dir::{self, Creation};
@@ -207,17 +208,16 @@ fn create_certificates(
     identity: &NodeIdentity,
     settings: &NodeSettings,
 ) -> Result<(), ClusterInitError> {
-    let now = wall_now();
-    let failed = ClusterInitError::Certificates;
-    let ca_key = keys.ca_key.as_ref().expect("a new cluster's keys have the authority's");
-    let ca = ca::create_ca_certificate(&identity.cluster_id, ca_key, now).map_err(failed)?;
-    let authority = CertificateAuthority::new(&ca, ca_key).map_err(failed)?;
-    let public = ca::derive_public_key(&keys.node_key).map_err(failed)?;
-    let node = authority
-        .issue_node_certificate(&public, identity, &settings.certificate_hosts(), now)
-        .map_err(failed)?;
-    ca::write_certificate(&options.data, ca::CA_CERTIFICATE, &ca).map_err(failed)?;
-    ca::write_certificate(&options.data, ca::NODE_CERTIFICATE, &node).map_err(failed)
+    let data = &options.data;
+    ca_files::create(data, &identity.cluster_id, wall_now())
+        .map_err(ClusterInitError::Certificates)?;
+    ca_files::issue_own(
+        data,
+        &Default::default(),
+        (identity, &keys.node_key),
+        &settings.certificate_hosts(),
+    )
+    .map_err(ClusterInitError::Certificates)
 }
 
 fn write_initial_snapshot(

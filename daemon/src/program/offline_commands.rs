@@ -233,6 +233,9 @@ fn run_backup(args: NodeBackupArgs) -> Result<(), Error> {
         );
     }
     println!("{}", describe_age(created.newest, manifest.made));
+    if manifest.keys && crate::local::keys::ca_files::keys(&options.data)?.is_empty() {
+        eprintln!("warning: only voters have the CA's key, so a restore of this makes a new CA");
+    }
     if let Some(doubt) = created.doubt {
         eprintln!(
             "warning: {doubt}, so the backup lacks any change after {}. Make the next one on a \
@@ -289,6 +292,9 @@ fn run_restore(args: ClusterRestoreArgs) -> Result<(), Error> {
     }
     super::recovery_report::print(&restored.before, state);
     println!("{}", describe_age(restored.before.wall, manifest.made));
+    let signer = crate::local::keys::ca_files::signer(&options.data, &state.ca)?;
+    let advice = if restored.new_ca { "" } else { "; repeat any rotation since the backup" };
+    println!("the CA's fingerprint is {}{advice}", signer.fingerprint);
     let which =
         if restored.new_ca { "new CA certificate, for all clients" } else { "CA certificate" };
     println!("{which}: {}", restored.ca_file.display());

@@ -9,6 +9,7 @@
 
 use crate::local::ca::{self, CaError};
 use crate::local::disk_space::DiskSpaceMonitor;
+use crate::local::keys::ca_files;
 use crate::local::keys::{ClusterKeyRingHandle, KeyManagementError, NodeKeys};
 use crate::local::new_data_dir::Creation;
 use crate::local::node_identity::{self, NodeIdentity, NodeIdentityFileError};
@@ -197,7 +198,7 @@ pub fn restore_from_backup(
         ..NodeSettings::default()
     };
     let (keys, new_ca) =
-        write_keys_and_certificates(data, &backup, opened, (&identity, &settings))?;
+        write_keys_and_certificates(data, &backup, opened, &mut state, (&identity, &settings))?;
     extract_history_and_files(data, &backup)?;
     let new = build_restore_params(options, &backup, &state, (&keys, &settings))?;
     let from = parse_chain_head(&backup.manifest.segments_head, backup.manifest.segments_to)?;
@@ -305,27 +306,28 @@ fn write_keys_and_certificates(
     data: &Path,
     backup: &VerifiedBackup,
     opened: Option<DecryptedBackupKeys>,
+    state: &mut State,
     node: (&NodeIdentity, &NodeSettings),
 ) -> Result<(NodeKeys, bool), ClusterBackupRestoreError> {
-    let (cluster, ca_key) = match opened {
-        Some(opened) => (opened.cluster, opened.ca_key),
-        None => (ClusterKeyRingHandle::generate().map_err(ClusterBackupRestoreError::Keys)?, None),
+    let (cluster, ca_keys) = match opened {
+        Some(opened) => (opened.cluster, opened.ca_keys),
+        None => {
+            (ClusterKeyRingHandle::generate().map_err(ClusterBackupRestoreError::Keys)?, Vec::new())
+        }
     };
     let certificate = backup
         .read_entry(archive_format::CA)?
         .ok_or(ClusterBackupRestoreError::MissingEntry(archive_format::CA))?;
     let certificate = String::from_utf8_lossy(&certificate).into_owned();
-    let ca_key = ca_key.filter(|key| ca::key_matches_cert(key, &certificate));
-    let new_ca = ca_key.is_none();
-    let keys = NodeKeys::create_with_cluster_keys(data, cluster, ca_key)
+    let keys = NodeKeys::create_with_cluster_keys(data, cluster)
         .map_err(ClusterBackupRestoreError::Keys)?;
-    if !new_ca {
-        ca::write_certificate(data, ca::CA_CERTIFICATE, &certificate)
-            .map_err(ClusterBackupRestoreError::Certificates)?;
+    let failed = ClusterBackupRestoreError::Certificates;
+    ca::write_certificate(data, ca::CA_CERTIFICATE, &certificate).map_err(failed)?;
+    for key in &ca_keys {
+        ca_files::store_key(data, &state.ca, key).map_err(failed)?;
     }
-    let ca_key = keys.ca_private_key().ok_or(ClusterBackupRestoreError::NoKeys)?;
-    issue_certificates(data, &keys, ca_key, node, new_ca)
-        .map_err(ClusterBackupRestoreError::Certificates)?;
+    let new_ca = ca_files::issuer(data, &state.ca).is_err();
+    issue_certificates(data, &keys, state, node, new_ca).map_err(failed)?;
     Ok((keys, new_ca))
 }
 

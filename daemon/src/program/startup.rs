@@ -170,7 +170,7 @@ impl DaemonStartupBuilder {
         let (metrics, raft) = (parts.metrics.clone(), parts.queue.0.clone());
         let volatile = ReadJobResultCache::new(identity.node_id, recovered.last_known_term());
         let replica = recovered.spawn_threads(&settings, parts).map_err(DaemonRunError::Replica)?;
-        let inbox = Box::new(replica.request_sender());
+        let (inbox, peers_end) = (Box::new(replica.request_sender()), members.end);
         let engine = Arc::new(Engine {
             space: Arc::new(crate::local::disk_space::DiskSpaceMonitor::new(&data)),
             file_store: Arc::new(tiebeamd_store::file_store::ContentAddressedFileStore::new(&data)),
@@ -206,6 +206,7 @@ impl DaemonStartupBuilder {
             server_reports: Default::default(),
             shared_read_index: Default::default(),
             first_jobs: Default::default(),
+            ca_files: Default::default(),
             checkpoints: Default::default(),
             read_parameters: Default::default(),
             logouts: Default::default(),
@@ -219,7 +220,6 @@ impl DaemonStartupBuilder {
         });
         members.peer_handler.attach_engine(&engine);
         start_load_and_progress_tracking(&engine, jobs_waiting);
-        let peers_end = members.end;
         Ok(RunningNodeComponents { engine, replica, history, job_files, raft, alone, peers_end })
     }
 }

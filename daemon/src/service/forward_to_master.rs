@@ -73,6 +73,9 @@ pub struct ForwardedCallerIdentity {
     /// The number of the cluster key that signed a bearer token.
     #[serde(default)]
     pub key: Option<u32>,
+    /// The issuers in the chain of a client certificate.
+    #[serde(default)]
+    pub issuers: Vec<String>,
 }
 
 impl ForwardedCallerIdentity {
@@ -81,13 +84,17 @@ impl ForwardedCallerIdentity {
             AuthMethod::Basic => String::new(),
             AuthMethod::Bearer { token_id, .. } => token_id.clone(),
             AuthMethod::ApiToken { id, name } => format!("{id} {name}"),
-            AuthMethod::Certificate { subject } => subject.clone(),
+            AuthMethod::Certificate { subject, .. } => subject.clone(),
             AuthMethod::Unix { uid, .. } => uid.to_string(),
         };
         ForwardedCallerIdentity {
             user: caller.user.clone(),
             via: caller.via.name().to_owned(),
             detail,
+            issuers: match &caller.via {
+                AuthMethod::Certificate { issuers, .. } => issuers.clone(),
+                _ => Vec::new(),
+            },
             key: if let AuthMethod::Bearer { key, .. } = caller.via { key } else { None },
             expires_us: caller.expires_us,
             credential_revision: caller.credential_revision,
@@ -103,7 +110,9 @@ impl ForwardedCallerIdentity {
                 let (id, name) = self.detail.split_once(' ')?;
                 AuthMethod::ApiToken { id: id.to_owned(), name: name.to_owned() }
             }
-            "certificate" => AuthMethod::Certificate { subject: self.detail },
+            "certificate" => {
+                AuthMethod::Certificate { subject: self.detail, issuers: self.issuers }
+            }
             "unix" => AuthMethod::Unix { uid: self.detail.parse().ok()?, pid: 0 },
             _ => return None,
         };

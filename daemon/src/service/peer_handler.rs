@@ -14,6 +14,7 @@ use crate::cluster::{
 };
 use crate::engine::Engine;
 use crate::engine::checkpoint_signer::own_public_key;
+use crate::local::keys::ca_files;
 use crate::service::forward_to_master::{ForwardedCall, encode_response};
 use crate::state::metrics::LastRetryFailureTime;
 use crate::state::raft_inbox::RaftInbox;
@@ -162,7 +163,9 @@ async fn route_peer_request(
         (&Method::GET, ["public-key"]) => {
             plain_response(StatusCode::OK, own_public_key(&engine).unwrap_or_default())
         }
-        (&Method::GET, ["ca-key"]) => serve_ca_key(&engine, from),
+        (&Method::GET, ["ca-key", which @ ..]) => {
+            serve_ca_key(&engine, from, which.first().copied())
+        }
         (&Method::GET, ["cluster-key", number]) => serve_cluster_key(&engine, from, number),
         (&Method::POST, ["certificate"]) => issue_certificate(&engine, from, &body),
         route => peer_file_requests::route_request(engine, from, route, &body).await,
@@ -395,10 +398,12 @@ async fn referencing_jobs_exist(engine: &Engine, refs: &JobsReferencingBlob) -> 
 }
 
 /// Serves the CA's private key to a voter that does not have it yet.
-fn serve_ca_key(engine: &Engine, from: PeerId) -> PeerResponse {
+fn serve_ca_key(engine: &Engine, from: PeerId, fingerprint: Option<&str>) -> PeerResponse {
     let state = engine.applied.state();
-    let is_voter = state.members.get(&from.node).is_some_and(|member| member.voter);
-    match engine.keys.ca_private_key() {
+    let is_voter = state.member_by_raft_id(from.raft_id).is_some_and(|(_, member)| member.voter);
+    let all = ca_files::all(&engine.data, &state.ca).unwrap_or_default();
+    let wanted = all.iter().find(|ca| fingerprint.is_none_or(|it| it == ca.fingerprint));
+    match wanted.and_then(|ca| ca_files::key_of(&engine.data, ca).ok()) {
         Some(key) if is_voter => plain_response(StatusCode::OK, key.expose().clone()),
         Some(_) => error_response(StatusCode::FORBIDDEN, "only voters hold the CA key"),
         None => error_response(StatusCode::NOT_FOUND, "this node does not have it"),

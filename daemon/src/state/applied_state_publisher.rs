@@ -78,6 +78,7 @@ fn has_same_watched_cluster_state(one: &State, other: &State) -> bool {
         && one.credentials.ptr_eq(&other.credentials)
         && one.feature_level == other.feature_level
         && one.shared_key == other.shared_key
+        && Arc::ptr_eq(&one.ca, &other.ca)
         && SYSTEM_SECTIONS.iter().all(same_section)
 }
 

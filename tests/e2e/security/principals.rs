@@ -16,8 +16,8 @@ use tiebeam_tests::cluster::TestCluster;
 use tiebeam_tests::raw_connection::RawEndpoint;
 use tiebeam_tests::tls::Certificate;
 use tiebeam_tests::{Login, Options, TestNode, Wire, need};
-use tiebeamd::local::ca::{self, CertificateAuthority};
-use tiebeamd::local::keys::{self, NodeKeys};
+use tiebeamd::local::ca;
+use tiebeamd::local::keys::{self, NodeKeys, ca_files};
 use tiebeamd::local::node_identity::NodeIdentity;
 
 /// The uid of `nobody`, an operating system user that is not a cluster user.
@@ -271,10 +271,7 @@ fn certificate_principals(
 
 /// Issues a user certificate from the cluster's CA. Returns the certificate and its key.
 pub(super) fn user_certificate(node: &TestNode, user: &str) -> (String, String) {
-    let keys = NodeKeys::load(&node.data).expect("the node's keys");
-    let authority = std::fs::read_to_string(&node.ca_file).expect("the authority");
-    let authority =
-        CertificateAuthority::new(&authority, keys.ca_key.as_ref().expect("a voter has it"));
+    let authority = ca_files::issuer(&node.data, &Default::default()).map(|(_, issuer)| issuer);
     let identity = NodeIdentity::read(&node.data).expect("the node's identity");
     let key = rcgen::KeyPair::generate().expect("a key");
     let public = key.public_key_pem();

@@ -1,10 +1,11 @@
-//! Applies cluster-wide switches: a higher feature level, or a new cluster key.
+//! Applies cluster-wide switches: a higher feature level, a new cluster key, or a new CA.
 //!
-//! The master proposes both, and apply validates them against State. An outdated proposal changes
+//! The master proposes them, and apply validates them against State. An outdated proposal changes
 //! nothing.
 
 use super::ApplyContext;
 use crate::apply_effects::{ApplyResult, ClusterEventBody};
+use crate::ca_rotation;
 use crate::raft_proposal::{ClusterKeyRotationStep, RaiseFeatureLevelProposal};
 use crate::replicated_state::{State, UserPasswordCredential};
 
@@ -45,6 +46,16 @@ impl State {
     pub(crate) fn drop_unused_join_tokens(&mut self) {
         let used = self.join_tokens.iter().filter(|(_, token)| token.used_by.is_some());
         self.join_tokens = used.map(|(id, token)| (id.clone(), token.clone())).collect();
+    }
+
+    pub(super) fn apply_ca_rotation(&mut self, proposal: &ca_rotation::Proposal) -> ApplyResult {
+        let signer = self.ca.signer().cloned();
+        std::sync::Arc::make_mut(&mut self.ca).apply(proposal, self.wall);
+        // A join token pins the CA that signs.
+        if signer.is_some() && signer.as_ref() != self.ca.signer() {
+            self.drop_unused_join_tokens();
+        }
+        ApplyResult::Done
     }
 
     pub(super) fn apply_key_rotation(

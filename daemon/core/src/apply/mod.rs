@@ -159,6 +159,7 @@ impl State {
             Body::Skipped(skipped) => self.apply_skipped_entry(entry, skipped),
             Body::Raise(raise) => self.apply_raise_feature_level(entry, raise),
             Body::Key(step) => self.apply_key_rotation(entry, step),
+            Body::Ca(proposal) => self.apply_ca_rotation(proposal),
             Body::Notice(notice) => self.apply_clock_or_edit_notice(entry, notice),
             Body::Told(told) => self.apply_node_audit_events(entry, told),
             Body::Expire(expire) => self.apply_device_request_expiry(entry, expire),

@@ -164,9 +164,10 @@ fn build_server_config(
     Ok(config)
 }
 
-/// Extracts the subject and alternative names from a verified leaf certificate. Returns `None` if
-/// it does not parse as X.509.
-pub fn parse_client_certificate(leaf: &CertificateDer<'_>) -> Option<ClientCertificate> {
+/// Extracts the subject and alternative names from the leaf of a verified chain. Returns `None`
+/// if it does not parse as X.509.
+pub fn parse_client_certificate(chain: &[CertificateDer<'_>]) -> Option<ClientCertificate> {
+    let (leaf, above) = chain.split_first()?;
     let (_rest, certificate) = X509Certificate::from_der(leaf.as_ref()).ok()?;
     let subject = certificate.subject();
     let mut read = ClientCertificate {
@@ -178,6 +179,14 @@ pub fn parse_client_certificate(leaf: &CertificateDer<'_>) -> Option<ClientCerti
             .map(str::to_owned),
         ..ClientCertificate::default()
     };
+    read.issuers.push(certificate.issuer().to_string());
+    for link in above {
+        let (_rest, link) = X509Certificate::from_der(link.as_ref()).ok()?;
+        // A client may send all of `ca.crt` along, which says nothing about its own certificate.
+        if link.issuer().as_raw() != link.subject().as_raw() {
+            read.issuers.push(link.issuer().to_string());
+        }
+    }
     let names = certificate.subject_alternative_name().ok().flatten();
     for name in names.iter().flat_map(|extension| &extension.value.general_names) {
         match name {

@@ -167,11 +167,8 @@ async fn complete_handshake(
         }
         _ => scope,
     };
-    let certificate = session
-        .peer_certificates()
-        .and_then(|chain| chain.first())
-        .and_then(tls_config::parse_client_certificate)
-        .map(Arc::new);
+    let certificate =
+        session.peer_certificates().and_then(tls_config::parse_client_certificate).map(Arc::new);
     let facts = TlsFacts {
         version: tls_version_name(session.protocol_version()),
         cipher: session

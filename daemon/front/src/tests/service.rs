@@ -169,7 +169,7 @@ impl CallerAuthenticator for ServiceDoubleHandle {
                 if certificate.uris.iter().any(|uri| uri.ends_with("/user/carol")) =>
             {
                 let subject = certificate.subject.clone();
-                Ok(caller("carol", AuthMethod::Certificate { subject }))
+                Ok(caller("carol", AuthMethod::Certificate { subject, issuers: Vec::new() }))
             }
             RequestCredentials::Bearer(token) if token.as_str() == "tb1.busy" => {
                 Err(LoginError::NoMaster)

@@ -17,7 +17,8 @@ pub(crate) static JOB: Job = Job {
             the one that clients see, this node's own, and the cluster's CA certificate. \
             `node_info` reports when another node's certificate expires. `cluster_key` has the \
             `number` of the key in use, and what an older key can still decrypt or derive: \
-            `old_secrets` and `old_tokens`.",
+            `old_secrets` and `old_tokens`. `rotation` has the `state` of `cert_rotate`, and in \
+            `ca` what clients must trust.",
         ..Declaration::READ
     },
     run: |run| Box::pin(cert_info(run)),
@@ -47,5 +48,6 @@ async fn cert_info(run: Run) -> Result<Value, JobError> {
         "old_secrets": Vec::from_iter(secrets.iter().map(ToString::to_string)),
         "old_tokens": BTreeSet::from_iter(tokens.map(|it| format!("{}/{}", it.user, it.name))),
     });
+    info["rotation"] = json!({"state": state.ca.stage, "ca": keys.ca_bundle()});
     Ok(info)
 }

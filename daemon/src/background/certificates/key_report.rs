@@ -2,6 +2,7 @@
 
 use crate::engine::Engine;
 use crate::engine::peer_request::{PeerRequest, Refusal, Route};
+use crate::local::keys::ca_files;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use tiebeam_jobs::framework::rotation::KeyReport;
@@ -14,7 +15,16 @@ impl PeerRequest for KeyReportRequest {
     type Response = KeyReport;
 
     async fn serve(self, engine: &Arc<Engine>) -> Result<KeyReport, Refusal> {
-        Ok(KeyReport { cluster_key: engine.keys.cluster.newest_key_number() })
+        let served_steps = *engine.ca_files.lock();
+        let data = &engine.data;
+        let mut held = ca_files::all(data, &engine.applied.state().ca).unwrap_or_default();
+        held.retain(|ca| ca_files::key_of(data, ca).is_ok());
+        let is_clean = ca_files::spare_keys(data, &held).is_ok_and(|spare| spare.is_empty());
+        Ok(KeyReport {
+            cluster_key: engine.keys.cluster.newest_key_number(),
+            ca_keys: held.into_iter().map(|ca| ca.fingerprint).collect(),
+            ca_steps: if is_clean { served_steps } else { None },
+        })
     }
 }
 

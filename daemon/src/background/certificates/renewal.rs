@@ -1,4 +1,4 @@
-//! Renews the node certificate, at two thirds of its life or after the node's address changed. The
+//! Renews the node certificate, at two thirds of its life, or for a new address or CA. The
 //! master signs the existing key, and the node switches without a restart.
 //!
 //! Peers identify each other by the hash of that key, so a node with an expired certificate can
@@ -12,8 +12,9 @@ use crate::cluster::member_address;
 use crate::cluster::peer::{PeerTlsError, is_same_key_hash};
 use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::engine::Engine;
-use crate::local::ca::{self, CaError, CertificateAuthority};
+use crate::local::ca::{self, CaError};
 use crate::local::cert_parsing::{CertSubjectIdentity, CertSummary, summaries_from_pem};
+use crate::local::keys::ca_files;
 use crate::local::node_identity::{self, NodeIdentity};
 use crate::local::wall_clock::wall_now;
 use bytes::Bytes;
@@ -57,9 +58,8 @@ pub enum NodeCertRenewalError {
     /// The current or the new certificate is unparsable, or does not belong to this node.
     #[error("the {0} certificate does not belong to this node")]
     Foreign(&'static str),
-    /// This node does not have the CA key.
-    #[error("this node does not have the CA key yet")]
-    NoAuthority,
+    #[error("the master has signed with another CA than this node expects")]
+    OtherCa,
     /// No cluster member has the requester's key.
     #[error("the request was not made with the node's own key")]
     NotAMember,
@@ -87,6 +87,7 @@ pub async fn run_renewal_loop(engine: Arc<Engine>) {
     let mut polls = 0_u32;
     let mut failures = 0_u32;
     loop {
+        let steps = engine.applied.state().ca.steps;
         let pause = match renew_if_due(&engine).await {
             Ok(()) => {
                 log_certificate_warnings_daily(&engine, polls);
@@ -108,9 +109,15 @@ pub async fn run_renewal_loop(engine: Arc<Engine>) {
         };
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
+            () = wait_for_next_step(&engine, steps) => failures = 0,
             () = engine.stop.cancelled() => return,
         }
     }
+}
+
+async fn wait_for_next_step(engine: &Engine, steps: u64) {
+    let mut changes = engine.applied.watch_cluster_changes();
+    let _ = changes.wait_for(|_| engine.applied.state().ca.steps != steps).await;
 }
 
 fn log_certificate_warnings_daily(engine: &Engine, polls: u32) {
@@ -158,7 +165,13 @@ async fn renew_if_due(engine: &Engine) -> Result<(), NodeCertRenewalError> {
         |name| ca::read_certificate(&engine.data, name).map_err(NodeCertRenewalError::Certificate);
     let old = parse_first_certificate(&read(ca::NODE_CERTIFICATE)?, "present")?;
     let hosts = own_host_names(engine);
-    if !ca::is_renewal_due(&old, wall_now()) && !certificate_misses_some_host(&old, &hosts) {
+    let is_of_signer = |certificate: &CertSummary| {
+        engine.applied.state().ca.signer().is_none_or(|ca| ca.subject == certificate.issuer)
+    };
+    if is_of_signer(&old)
+        && !ca::is_renewal_due(&old, wall_now())
+        && !certificate_misses_some_host(&old, &hosts)
+    {
         return Ok(());
     }
     ensure_clock_trusted(engine)?;
@@ -180,9 +193,13 @@ async fn renew_if_due(engine: &Engine) -> Result<(), NodeCertRenewalError> {
     if new.key_hash != old.key_hash || new.holder(cluster_id) != own {
         return Err(NodeCertRenewalError::Foreign("new"));
     }
+    if !is_of_signer(&new) {
+        return Err(NodeCertRenewalError::OtherCa);
+    }
     engine.peer_tls.replace(&pem, key).map_err(NodeCertRenewalError::Peers)?;
     ca::write_certificate(&engine.data, ca::NODE_CERTIFICATE, &pem)
         .map_err(NodeCertRenewalError::Certificate)?;
+    tiebeamd_store::crash_point::crash_point("ca.renewed");
     served_certificate::reload_certificates(engine);
     tracing::info!(until = %new.not_after, before = %old.not_after, "certificate renewed");
     Ok(())
@@ -241,13 +258,10 @@ pub fn issue_member_certificate(
     let address = text("address");
     hosts
         .extend(crate::local::settings::split_host_port(&address).map(|(host, _)| host.to_owned()));
-    let key = engine.keys.ca_private_key().ok_or(NodeCertRenewalError::NoAuthority)?;
-    let ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE);
-    let ca = ca.map_err(NodeCertRenewalError::Certificate)?;
+    let (ca, authority) =
+        ca_files::issuer(&engine.data, &state.ca).map_err(NodeCertRenewalError::Certificate)?;
     let now = wall_now();
-    ensure_not_before_ca_validity(&parse_first_certificate(&ca, "authority's")?, now)?;
-    let authority =
-        CertificateAuthority::new(&ca, key).map_err(NodeCertRenewalError::Certificate)?;
+    ensure_not_before_ca_validity(&parse_first_certificate(&ca.pem, "authority's")?, now)?;
     authority
         .issue_node_certificate(&public_key, &node, &hosts, now)
         .map_err(NodeCertRenewalError::Certificate)

@@ -6,7 +6,7 @@
 use crate::engine::Engine;
 use crate::local::ca;
 use crate::local::cert_parsing::{self, CertError, CertSummary, TrustAnchorPolicy};
-use crate::local::keys::{KeyManagementError, NodeKeys};
+use crate::local::keys::{KeyManagementError, NodeKeys, ca_files};
 use crate::local::secret_wrapper::Secret;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
@@ -22,6 +22,8 @@ use tiebeamd_front::listener::tls_config::{ClientCertMode, TlsConfig};
 
 /// Days before an expiry at which warnings begin.
 const WARN_DAYS: i64 = 30;
+const OPEN_ROTATION_DAYS: i64 = 30;
+const RETRY_DELAY: std::time::Duration = std::time::Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum ClientListenerTlsLoadError {
@@ -91,7 +93,7 @@ pub fn select_certificate(
     let (chain, key) = match (text("certificate"), key) {
         (Some(chain), Some(key)) => (chain, key),
         _ => {
-            let chain = format!("{}{authority}", own(ca::NODE_CERTIFICATE)?);
+            let chain = with_issuer(own(ca::NODE_CERTIFICATE)?, &authority);
             (chain, Secret::new(keys.node_key.expose().clone()))
         }
     };
@@ -106,6 +108,14 @@ pub fn select_certificate(
         _ => ClientCertMode::None,
     };
     Ok(ClientListenerTlsMaterial { chain, key, client_authorities, mode })
+}
+
+/// During a rotation `ca.crt` has two CAs, and some clients refuse a chain with a stray one.
+fn with_issuer(leaf: String, authorities: &str) -> String {
+    let issuer = parse_first_certificate(&leaf).map(|it| it.issuer);
+    let all = cert_parsing::chain_from_pem(authorities, "ca").unwrap_or_default();
+    let found = all.iter().find(|it| CertSummary::from_der(it).ok().map(|it| it.subject) == issuer);
+    leaf + &found.map(|it| ca::encode_pem("CERTIFICATE", it)).unwrap_or_default()
 }
 
 fn decrypt_private_key(
@@ -163,7 +173,7 @@ fn set_cert_for_joining_nodes(
         |name: &str| ca::read_certificate(data, name).map_err(ClientListenerTlsLoadError::Read);
     let authority = own(ca::CA_CERTIFICATE)?;
     let own = ClientListenerTlsMaterial {
-        chain: format!("{}{authority}", own(ca::NODE_CERTIFICATE)?),
+        chain: with_issuer(own(ca::NODE_CERTIFICATE)?, &authority),
         key: Secret::new(keys.node_key.expose().clone()),
         client_authorities: authority,
         mode: ClientCertMode::None,
@@ -172,21 +182,29 @@ fn set_cert_for_joining_nodes(
     tls.set_join_certificate_chain(chain, key).map_err(ClientListenerTlsLoadError::Serve)
 }
 
-fn switch_served_certificate(
-    engine: &Engine,
-    state: &State,
-) -> Result<(), ClientListenerTlsLoadError> {
-    let serving = select_certificate(&engine.data, &engine.keys, state)?;
+fn switch_served_certificate(engine: &Engine) -> Result<(), ClientListenerTlsLoadError> {
+    let mut served_steps = engine.ca_files.lock();
+    let state = engine.applied.state();
+    // A full disk must not keep the node from starting.
+    let has_followed = ca_files::follow(&engine.data, &state.ca).unwrap_or_else(|error| {
+        tracing::error!(error = %report::chain(&error), "the CA's files are not written");
+        false
+    });
+    let issuer = Certificates::read(engine).node.map(|it| it.issuer);
+    let serving = select_certificate(&engine.data, &engine.keys, &state)?;
     let (chain, key, authorities) = parse_tls_material(&serving)?;
     let replaced = engine.tls.replace_config(chain, key, &authorities, serving.mode);
     replaced.map_err(ClientListenerTlsLoadError::Serve)?;
-    set_cert_for_joining_nodes(&engine.data, &engine.keys, &engine.tls)
+    set_cert_for_joining_nodes(&engine.data, &engine.keys, &engine.tls)?;
+    let is_renewed = state.ca.signer().is_none_or(|ca| issuer.as_ref() == Some(&ca.subject));
+    *served_steps = (has_followed && is_renewed).then_some(state.ca.steps);
+    Ok(())
 }
 
 /// Reloads the served certificates from the latest State and the files. Call it after a certificate
 /// or a key has changed.
 pub fn reload_certificates(engine: &Engine) {
-    if let Err(error) = switch_served_certificate(engine, &engine.applied.state()) {
+    if let Err(error) = switch_served_certificate(engine) {
         tracing::error!(error = %report::chain(&error), "certificates not switched");
     }
 }
@@ -206,28 +224,32 @@ pub fn serve_latest_certificates(
     engine: &Engine,
 ) -> Result<Option<u64>, ClientListenerTlsLoadError> {
     let state = engine.applied.state();
-    switch_served_certificate(engine, &state)?;
+    switch_served_certificate(engine)?;
     Ok(ssl_section_revision(&state))
 }
 
-/// Switches the certificates whenever State's `ssl` section changes, until the node stops. `served`
-/// is the revision that is being served initially.
+/// Switches the certificates whenever State's `ssl` section or its CAs change, until the node
+/// stops. `served` is the revision that is being served initially.
 pub async fn reload_on_ssl_changes(engine: Arc<Engine>, mut served: Option<u64>) {
     let mut changes = engine.applied.watch_cluster_changes();
+    let is_behind = || *engine.ca_files.lock() != Some(engine.applied.state().ca.steps);
     loop {
         let state = engine.applied.state();
         let newest = ssl_section_revision(&state);
         if newest != served {
             served = newest;
-            match switch_served_certificate(&engine, &state) {
+            match switch_served_certificate(&engine) {
                 Ok(()) => tracing::info!(revision = state.revision, "serving other certificates"),
                 Err(error) => {
                     let error = report::chain(&error);
                     tracing::error!(%error, "certificates not switched");
                 }
             }
+        } else if is_behind() {
+            reload_certificates(&engine);
         }
         tokio::select! {
+            () = tokio::time::sleep(RETRY_DELAY), if is_behind() => {}
             _ = changes.changed() => {}
             () = engine.stop.cancelled() => return,
         }
@@ -296,8 +318,8 @@ fn missing_issuer_warning(engine: &Engine, chain: &str, authority: Option<&str>)
     let own_ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE).ok();
     let is_own = own_ca
         .as_deref()
-        .and_then(parse_first_certificate)
-        .is_some_and(|ca| ca.subject == leaf.issuer);
+        .and_then(|pem| cert_parsing::summaries_from_pem(pem).ok())
+        .is_some_and(|all| all.iter().any(|ca| ca.subject == leaf.issuer));
     if authority.is_some() || leaf.is_self_signed() || is_own {
         return None;
     }
@@ -340,7 +362,9 @@ impl Certificates {
         Certificates {
             clients: site.or_else(|| node.clone()),
             node,
-            authority: read(ca::CA_CERTIFICATE),
+            authority: ca_files::signer(&engine.data, &engine.applied.state().ca)
+                .ok()
+                .and_then(|ca| parse_first_certificate(&ca.pem)),
         }
     }
 
@@ -387,7 +411,18 @@ pub fn certificate_warnings(engine: &Engine) -> Vec<String> {
     });
     let issuer = stored("certificate")
         .and_then(|chain| missing_issuer_warning(engine, chain, stored("authority")));
-    ends.chain(early).chain(issuer).chain(uncovered_hosts_warning(engine, &state)).collect()
+    let since = state.ca.since.filter(|it| now.0 - it.0 > OPEN_ROTATION_DAYS * 86_400 * 1_000_000);
+    let open = since.map(|since| {
+        format!(
+            "a rotation of the CA has been open since {since}, so the old CA is still trusted: \
+             continue it with `tiebeam cert rotate`, or revert it with the step `back`"
+        )
+    });
+    ends.chain(early)
+        .chain(issuer)
+        .chain(open)
+        .chain(uncovered_hosts_warning(engine, &state))
+        .collect()
 }
 
 fn not_yet_valid_warning(

@@ -1,6 +1,5 @@
-//! The membership loop. Every node reports its progress to the master, and fetches the CA key and
-//! the shared encryption keys that it lacks. The master marks new nodes as joined, and promotes
-//! learners that have caught up.
+//! The membership loop. Every node reports its progress to the master, and fetches the cluster keys
+//! that it lacks. The master marks new nodes as joined, and promotes learners that have caught up.
 //!
 //! Every decision is derived from the replicated state and the members' reports, so a new master
 //! continues where the old one stopped. One loop checks everything after each relevant change. Slow
@@ -16,10 +15,8 @@ use crate::cluster::master_succession::{
 use crate::cluster::peer_rpc::{self, PeerRpcError};
 use crate::cluster::{ClusterHandle, MemberProgressReport, open_snapshot_files};
 use crate::engine::{Engine, peer_request};
-use crate::local::ca;
 use crate::local::poll_timer::next_poll;
 use crate::state::raft_thread::RaftThreadMessage;
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -156,11 +153,7 @@ struct MembershipLoopBackgroundTask {
 
 /// The slow tasks that the membership loop starts. Each runs independently, with at most one
 /// instance at a time, so a task that waits for an unresponsive member blocks no other task.
-const TASKS: [MembershipLoopBackgroundTask; 5] = [
-    MembershipLoopBackgroundTask {
-        is_due: is_voter_without_ca_key,
-        run: |engine| Box::pin(fetch_ca_key(engine)),
-    },
+const TASKS: [MembershipLoopBackgroundTask; 4] = [
     MembershipLoopBackgroundTask {
         is_due: is_membership_step_due,
         run: |engine| Box::pin(propose_next_membership_change(engine)),
@@ -374,37 +367,6 @@ impl LeaderEligibilityTracker {
     }
 }
 
-fn is_voter_without_ca_key(engine: &Engine) -> bool {
-    let own = engine.identity.node_id;
-    let is_voter = engine.applied.state().members.get(&own).is_some_and(|member| member.voter);
-    is_voter && engine.keys.ca_private_key().is_none()
-}
-
-/// Stores a CA key received from a member, if it matches the CA certificate.
-fn store_ca_key(engine: &Engine, key: &[u8]) {
-    let key = crate::local::secret_wrapper::Secret::new(String::from_utf8_lossy(key).into_owned());
-    let certificate = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE).unwrap_or_default();
-    if !ca::key_matches_cert(&key, &certificate) {
-        tracing::warn!("a node sent a key that is not the CA key");
-        return;
-    }
-    match engine.keys.store_ca_key(&engine.data, key) {
-        Ok(()) => tracing::info!("this voter has the CA key"),
-        Err(error) => {
-            let why = tiebeam_proto::report::chain(&error);
-            tracing::warn!(why, "the CA key cannot be stored");
-        }
-    }
-}
-
-/// Fetches and stores the cluster's CA key. Runs on a voter that lacks it.
-async fn fetch_ca_key(engine: Arc<Engine>) {
-    match request_ca_key(&engine.cluster).await {
-        Ok(key) => store_ca_key(&engine, &key),
-        Err(error) => tracing::debug!(why = tiebeam_proto::report::chain(&error), "no key yet"),
-    }
-}
-
 fn is_membership_step_due(engine: &Engine) -> bool {
     let state = engine.applied.state();
     let has_step = || {
@@ -548,12 +510,6 @@ async fn wait_for_next_status_poll(engine: &Engine) {
             return;
         }
     }
-}
-
-/// Requests the cluster's CA key, which only voters may receive. Any member is asked, because the
-/// master may not have the key yet.
-async fn request_ca_key(cluster: &ClusterHandle) -> Result<Bytes, PeerRpcError> {
-    cluster.get_from_any_peer("/ca-key".to_owned()).await
 }
 
 /// Requests a member's status data (facts), such as its version, load and disk space.

@@ -5,6 +5,7 @@
 //! this module exports is `cluster.key`, for a joining node. The module runs at startup and on the
 //! request path, so it returns errors and never panics.
 
+pub mod ca_files;
 pub mod cluster_key;
 
 pub use cluster_key::{ClusterKeyRingHandle, hash_one_time_secret};
@@ -16,7 +17,7 @@ use std::{
     fs, io,
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
-    sync::{Arc, OnceLock},
+    sync::Arc,
 };
 use tiebeam_core::replicated_state::ClusterKeyStatus;
 use tiebeamd_store::durable_file::{self, DurableFileWriteError};
@@ -92,10 +93,6 @@ pub enum KeyManagementError {
 pub struct NodeKeys {
     /// PKCS #8 PEM of the node's private key.
     pub node_key: Secret<String>,
-    /// PKCS #8 PEM of the CA's private key, if this node was a voter at the start.
-    pub ca_key: Option<Secret<String>>,
-    /// The CA's private key, if this node became a voter after the start.
-    late_ca_key: OnceLock<Secret<String>>,
     /// The keys that all members share.
     pub cluster: Arc<ClusterKeyRingHandle>,
     /// The next cluster key, which is being distributed to the members and is not in use yet.
@@ -110,7 +107,7 @@ impl NodeKeys {
     /// # Errors
     /// A key is there already, or one cannot be made or written.
     pub fn create(data: &Path) -> Result<NodeKeys, KeyManagementError> {
-        NodeKeys::create_with_cluster_keys(data, ClusterKeyRingHandle::generate()?, None)
+        NodeKeys::create_with_cluster_keys(data, ClusterKeyRingHandle::generate()?)
     }
 
     fn write_key_files(&self, data: &Path) -> Result<(), KeyManagementError> {
@@ -122,50 +119,26 @@ impl NodeKeys {
                 .map_err(KeyManagementError::Write)
         };
         write(NODE_KEY, &self.node_key)?;
-        write(CLUSTER_KEY, &self.cluster.to_text())?;
-        if let Some(key) = &self.ca_key {
-            write(CA_KEY, key)?;
-        }
-        Ok(())
+        write(CLUSTER_KEY, &self.cluster.to_text())
     }
 
     /// Creates a node's key files around the given cluster keys, which are new or come from a
-    /// backup. Generates the node key, and also a CA key if none is given.
+    /// backup. Generates the node key.
     ///
     /// # Errors
     /// A key is there already, or one cannot be made or written.
     pub fn create_with_cluster_keys(
         data: &Path,
         cluster: ClusterKeyRingHandle,
-        ca_key: Option<Secret<String>>,
     ) -> Result<NodeKeys, KeyManagementError> {
-        let ca_key = match ca_key {
-            Some(key) => key,
-            None => generate_private_key()?,
-        };
         let keys = NodeKeys {
             node_key: generate_private_key()?,
-            ca_key: Some(ca_key),
-            late_ca_key: OnceLock::new(),
             cluster: cluster.into(),
             next: ArcSwapOption::empty(),
             write_lock: Mutex::default(),
         };
         keys.write_key_files(data)?;
         Ok(keys)
-    }
-
-    /// Generates a new CA key, replacing any existing one.
-    ///
-    /// # Errors
-    /// The key cannot be generated or written.
-    pub fn regenerate_ca_key(&mut self, data: &Path) -> Result<(), KeyManagementError> {
-        let key = generate_private_key()?;
-        let path = data.join(FOLDER).join(CA_KEY);
-        durable_file::replace_atomically(&path, key.expose().as_bytes(), 0o600)
-            .map_err(KeyManagementError::Write)?;
-        self.ca_key = Some(key);
-        Ok(())
     }
 
     /// Adds a cluster key for all new values. Values sealed with older keys can still be opened.
@@ -221,7 +194,7 @@ impl NodeKeys {
     pub fn load(data: &Path) -> Result<NodeKeys, KeyManagementError> {
         let folder = data.join(FOLDER);
         check_mode_and_owner(&folder, 0o700)?;
-        let ca_path = folder.join(CA_KEY);
+        ca_files::keys(data)?;
         let next_path = folder.join(NEXT_CLUSTER_KEY);
         let next = match next_path.exists() {
             true => {
@@ -236,12 +209,6 @@ impl NodeKeys {
                 &folder.join(CLUSTER_KEY),
             )?)?
             .into(),
-            ca_key: if ca_path.exists() {
-                Some(read_private_key_pem(&ca_path, CA_KEY)?)
-            } else {
-                None
-            },
-            late_ca_key: OnceLock::new(),
             write_lock: Mutex::default(),
         })
     }
@@ -330,32 +297,10 @@ impl NodeKeys {
         self.cluster.replace(all);
         Ok(())
     }
-
-    /// The CA's private key, if this node has it.
-    pub fn ca_private_key(&self) -> Option<&Secret<String>> {
-        self.ca_key.as_ref().or_else(|| self.late_ca_key.get())
-    }
-
-    /// Stores the CA's private key on a node that became a voter.
-    ///
-    /// # Errors
-    /// The key is malformed or cannot be written.
-    pub fn store_ca_key(&self, data: &Path, key: Secret<String>) -> Result<(), KeyManagementError> {
-        rcgen::KeyPair::from_pem(key.expose()).map_err(|_| KeyManagementError::Malformed {
-            file: CA_KEY,
-            reason: "no private key in PKCS #8 PEM",
-        })?;
-        let path = data.join(FOLDER).join(CA_KEY);
-        durable_file::create_new_file(&path, key.expose().as_bytes(), 0o600)
-            .map_err(KeyManagementError::Write)?;
-        // The `set` cannot fail, because only one task on this node fetches the CA key.
-        let _ = self.late_ca_key.set(key);
-        Ok(())
-    }
 }
 
 /// A new private key (ECDSA P-256, PKCS #8, PEM).
-fn generate_private_key() -> Result<Secret<String>, KeyManagementError> {
+pub(crate) fn generate_private_key() -> Result<Secret<String>, KeyManagementError> {
     let pair = rcgen::KeyPair::generate().map_err(KeyManagementError::Generate)?;
     Ok(Secret::new(pair.serialize_pem()))
 }
@@ -414,7 +359,6 @@ mod tests {
         let read = NodeKeys::load(data.path()).unwrap_or_else(|e| panic!("{e}"));
         assert_eq!(made.node_key.expose(), read.node_key.expose());
         assert_eq!(made.cluster.to_text().expose(), read.cluster.to_text().expose());
-        assert_ne!(read.node_key.expose(), read.ca_key.expect("a CA key").expose());
         let again = NodeKeys::create(data.path()).err().expect("no second set of keys");
         assert!(matches!(again, KeyManagementError::Write(e) if e.already_exists()));
     }
@@ -429,6 +373,7 @@ mod tests {
         ] {
             let data = ScratchFolder::new();
             NodeKeys::create(data.path()).unwrap_or_else(|e| panic!("{e}"));
+            ca_files::create(data.path(), "c1", Default::default()).expect("a CA");
             let path = data.path().join(FOLDER).join(name);
             chmod(&path, mode);
             let error = NodeKeys::load(data.path()).err().expect("refused").to_string();
@@ -513,8 +458,7 @@ mod tests {
         let data = ScratchFolder::new();
         NodeKeys::create(data.path()).unwrap_or_else(|e| panic!("{e}"));
         let folder = data.path().join(FOLDER);
-        fs::remove_file(folder.join(CA_KEY)).expect("removed");
-        assert!(NodeKeys::load(data.path()).is_ok_and(|keys| keys.ca_key.is_none()));
+        assert!(NodeKeys::load(data.path()).is_ok());
         fs::write(folder.join(NODE_KEY), "-----BEGIN PRIVATE KEY-----").expect("written");
         let error = NodeKeys::load(data.path()).err().expect("damaged");
         assert!(matches!(error, KeyManagementError::Malformed { file: NODE_KEY, .. }), "{error}");

@@ -1,14 +1,20 @@
 //! Lets jobs replace keys.
 
 use super::DaemonJobEnvironment;
-use crate::background::certificates::key_report;
+use crate::background::certificates::{ca_keys, key_report};
+use crate::local::keys::ca_files;
+use crate::local::wall_clock::wall_now;
+use crate::local::{ca, cert_parsing};
+use crate::pipeline::node_command_dispatch::log_internal_error;
 use crate::pipeline::propose_job_entries::propose_job_entry;
 use async_trait::async_trait;
 use tiebeam_core::ConfigPath;
+use tiebeam_core::ca_rotation::Proposal;
 use tiebeam_core::config::tree::sealed_ciphertext;
 use tiebeam_core::raft_proposal::Body;
 use tiebeam_jobs::JobError;
 use tiebeam_jobs::framework::rotation::{KeyReport, Rotation};
+use tiebeamd_store::crash_point::crash_point;
 
 #[async_trait]
 impl Rotation for DaemonJobEnvironment {
@@ -22,7 +28,36 @@ impl Rotation for DaemonJobEnvironment {
     }
 
     async fn propose(&self, step: Body) -> Result<(), JobError> {
-        propose_job_entry(&self.engine, self.require_side_effects_allowed()?.sequence, step).await
+        propose_job_entry(&self.engine, self.require_side_effects_allowed()?.sequence, step)
+            .await?;
+        crash_point("ca.proposed");
+        Ok(())
+    }
+
+    async fn make_ca(&self) -> Result<String, JobError> {
+        let engine = &self.engine;
+        let failed = |error: ca::CaError| log_internal_error("make a CA", &error);
+        let state = engine.applied.state();
+        let current = ca_files::signer(&engine.data, &state.ca).map_err(failed)?;
+        let (next, key) = ca_files::generate(&state.cluster.id, wall_now()).map_err(failed)?;
+        let fingerprint = next.fingerprint.clone();
+        let body = Body::Ca(Box::new(Proposal::Candidate { current, next }));
+        // The key is stored only once State names it, so a deposed master overwrites no other key.
+        while engine.applied.state().ca.steps == state.ca.steps
+            && !ca_keys::store(engine, &key).map_err(failed)?
+        {
+            self.propose(body.clone()).await?;
+        }
+        Ok(fingerprint)
+    }
+
+    fn ca_bundle(&self) -> Option<String> {
+        let file = || ca::read_certificate(&self.engine.data, ca::CA_CERTIFICATE).ok();
+        self.engine.applied.state().ca.bundle().or_else(file)
+    }
+
+    fn has_issued(&self, subject: &str, pem: &str) -> bool {
+        cert_parsing::summaries_from_pem(pem).iter().flatten().any(|it| it.issuer == subject)
     }
 
     async fn report_of(&self, node: u32) -> Option<KeyReport> {

@@ -62,8 +62,8 @@ struct EncryptedBackupKeys {
 /// The decrypted keys of a backup.
 pub struct DecryptedBackupKeys {
     pub cluster: ClusterKeyRingHandle,
-    /// The CA's private key (PEM), if the backup's node had it.
-    pub ca_key: Option<Secret<String>>,
+    /// The CAs' private keys (PEM). A learner has none, and a voter has two during a rotation.
+    pub ca_keys: Vec<Secret<String>>,
 }
 
 /// Reads a passphrase: the first line of a file.
@@ -87,7 +87,7 @@ pub fn read_passphrase(file: &Path) -> Result<Secret<String>, BackupKeyEncryptio
 /// The system's random generator or a cryptographic operation fails.
 pub fn encrypt_keys(
     cluster: &ClusterKeyRingHandle,
-    ca_key: Option<&Secret<String>>,
+    ca_keys: &[&Secret<String>],
     passphrase: &Secret<String>,
 ) -> Result<Vec<u8>, BackupKeyEncryptionError> {
     let (memory_kib, passes, lanes) = COST;
@@ -95,14 +95,15 @@ pub fn encrypt_keys(
     let mut sealed =
         EncryptedBackupKeys { format: 1, memory_kib, passes, lanes, salt, sealed: String::new() };
     let cluster = cluster.to_text();
-    let ca_key = ca_key.map(|key| key.expose().as_str());
+    let ca_keys = Vec::from_iter(ca_keys.iter().map(|key| key.expose().as_bytes()));
+    let ca_keys = Zeroizing::new(ca_keys.join(&SEPARATOR));
     // Reserve space for the keys and the authentication tag up front. A reallocation would leave an
     // unerased copy of the plaintext keys in memory.
-    let length = cluster.expose().len() + ca_key.map_or(0, str::len) + 1 + aead::MAX_TAG_LEN;
+    let length = cluster.expose().len() + ca_keys.len() + 1 + aead::MAX_TAG_LEN;
     let mut bytes = Zeroizing::new(Vec::with_capacity(length));
     bytes.extend_from_slice(cluster.expose().as_bytes());
     bytes.push(SEPARATOR);
-    bytes.extend_from_slice(ca_key.unwrap_or_default().as_bytes());
+    bytes.extend_from_slice(&ca_keys);
     let key = sealed.derive_key(passphrase)?;
     let aad = aead::Aad::from(sealed.associated_data());
     key.seal_in_place_append_tag(zero_nonce(), aad, &mut *bytes)
@@ -141,12 +142,15 @@ pub fn decrypt_keys(
         .map_err(|_| BackupKeyEncryptionError::WrongPassphrase)?;
     let malformed = || BackupKeyEncryptionError::Format("they are not keys");
     let plain = std::str::from_utf8(plain).map_err(|_| malformed())?;
-    let (cluster, ca_key) = plain.split_once(char::from(SEPARATOR)).ok_or_else(malformed)?;
+    let (cluster, ca_keys) = plain.split_once(char::from(SEPARATOR)).ok_or_else(malformed)?;
     let cluster = Secret::new(cluster.to_owned());
     Ok(DecryptedBackupKeys {
         cluster: ClusterKeyRingHandle::from_text(&cluster)
             .map_err(BackupKeyEncryptionError::Key)?,
-        ca_key: (!ca_key.is_empty()).then(|| Secret::new(ca_key.to_owned())),
+        ca_keys: ca_keys
+            .split_terminator(char::from(SEPARATOR))
+            .map(|key| Secret::new(key.to_owned()))
+            .collect(),
     })
 }
 
@@ -188,12 +192,12 @@ mod tests {
         let cluster = ClusterKeyRingHandle::generate().unwrap();
         let ca_key = Secret::new("-----BEGIN PRIVATE KEY-----".to_owned());
         let right = Secret::new("correct horse battery".to_owned());
-        let part = encrypt_keys(&cluster, Some(&ca_key), &right).unwrap();
+        let part = encrypt_keys(&cluster, &[&ca_key], &right).unwrap();
         let text = String::from_utf8(part.clone()).unwrap();
         assert!(!text.contains("PRIVATE") && !text.contains("cluster"), "{text}");
         let opened = decrypt_keys(&part, &right).unwrap();
         assert_eq!(opened.cluster.to_text().expose(), cluster.to_text().expose());
-        assert_eq!(opened.ca_key.unwrap().expose(), ca_key.expose());
+        assert_eq!(opened.ca_keys[0].expose(), ca_key.expose());
         let wrong = Secret::new("correct horse battery!".to_owned());
         assert!(matches!(
             decrypt_keys(&part, &wrong),

@@ -197,8 +197,9 @@ fn load_and_encrypt_keys(
     let keys = NodeKeys::load(data).map_err(NodeBackupError::Keys)?;
     let named = keys.cluster_keys_up_to(state.shared_key.number);
     let cluster = named.as_ref().unwrap_or(&keys.cluster);
-    key_encryption::encrypt_keys(cluster, keys.ca_private_key(), passphrase)
-        .map_err(NodeBackupError::Seal)
+    let ca_keys = crate::local::keys::ca_files::keys(data).map_err(NodeBackupError::Keys)?;
+    let ca_keys = Vec::from_iter(ca_keys.iter().map(|(_, key)| key));
+    key_encryption::encrypt_keys(cluster, &ca_keys, passphrase).map_err(NodeBackupError::Seal)
 }
 
 fn build_manifest(

@@ -17,8 +17,9 @@ pub mod skip_entry;
 #[cfg(test)]
 mod tests;
 
-use crate::local::ca::{self, CaError, CertificateAuthority};
+use crate::local::ca::{self, CaError};
 use crate::local::hardening::{self, StartupHardeningError};
+use crate::local::keys::ca_files;
 use crate::local::keys::{KeyManagementError, NodeKeys};
 use crate::local::new_data_dir::CHECKED_COPIES;
 use crate::local::node_identity::{self, NodeIdentity, NodeIdentityFileError};
@@ -197,7 +198,7 @@ fn run_only_voter_recovery(
     let replayed = offline.replay_all().map_err(ClusterRecoveryError::Replay)?;
     check_history_against_log(data, &replayed, resumed)?;
     let keys = NodeKeys::load(data).map_err(ClusterRecoveryError::Keys)?;
-    check_ca_key(data, &keys, options.new_ca)?;
+    check_ca_key(data, &replayed.state, options.new_ca)?;
     confirm_cluster_name(&replayed.state.cluster.name, options.cluster.as_deref(), || {
         confirmation_text(&identity, &offline, &replayed)
     })
@@ -212,7 +213,7 @@ fn run_only_voter_recovery(
     hook("recover.mark.after")?;
     let term = offline.log().hard_state.term.max(replayed.state.term) + 1;
     let uncertain = offline.last_index().saturating_sub(offline.known_commit_index());
-    let state = rewrite_history_tail(data, &replayed, |floor| {
+    let mut state = rewrite_history_tail(data, &replayed, |floor| {
         build_recovery_params(&identity, &keys, &replayed.state, (term, uncertain, floor))
     })?;
     hook("recover.history.after")?;
@@ -226,7 +227,7 @@ fn run_only_voter_recovery(
         keys.activate_pending_cluster_key(data, &replayed.state.shared_key)
             .map_err(ClusterRecoveryError::Keys)?;
     }
-    rotate_keys_and_certificate(data, keys, &identity, options.new_ca)?;
+    rotate_keys_and_certificate(data, keys, (&identity, &mut state), options.new_ca)?;
     hook("recover.keys.after")?;
     write_recovery_snapshot(data, &identity, &state, hook)?;
     let finished = finish_recovery(data, identity, state, hook)?;
@@ -284,17 +285,11 @@ fn newest_record_index(data: &Path) -> Result<u64, HistoryError> {
 }
 
 /// Checks that this node can issue a certificate that verifies against `ca.crt`.
-fn check_ca_key(data: &Path, keys: &NodeKeys, new_ca: bool) -> Result<(), ClusterRecoveryError> {
-    if new_ca {
-        return Ok(());
-    }
-    let key = keys.ca_private_key().ok_or(ClusterRecoveryError::NoAuthority)?;
-    let certificate = ca::read_certificate(data, ca::CA_CERTIFICATE)
-        .map_err(ClusterRecoveryError::Certificates)?;
-    if ca::key_matches_cert(key, &certificate) {
-        Ok(())
-    } else {
-        Err(ClusterRecoveryError::NoAuthority)
+fn check_ca_key(data: &Path, state: &State, new_ca: bool) -> Result<(), ClusterRecoveryError> {
+    match ca_files::issuer(data, &state.ca) {
+        _ if new_ca => Ok(()),
+        Err(CaError::NoKey) => Err(ClusterRecoveryError::NoAuthority),
+        found => found.map(drop).map_err(ClusterRecoveryError::Certificates),
     }
 }
 
@@ -425,17 +420,13 @@ fn retention_floor_after_gaps(
 fn rotate_keys_and_certificate(
     data: &Path,
     mut keys: NodeKeys,
-    identity: &NodeIdentity,
+    (identity, state): (&NodeIdentity, &mut State),
     new_ca: bool,
 ) -> Result<(), ClusterRecoveryError> {
     let settings = NodeSettings::load(data, std::env::vars_os(), &[])
         .map_err(ClusterRecoveryError::Settings)?;
     keys.rotate_cluster_key(data).map_err(ClusterRecoveryError::Keys)?;
-    if new_ca {
-        keys.regenerate_ca_key(data).map_err(ClusterRecoveryError::Keys)?;
-    }
-    let ca_key = keys.ca_private_key().ok_or(ClusterRecoveryError::NoAuthority)?;
-    issue_certificates(data, &keys, ca_key, (identity, &settings), new_ca)
+    issue_certificates(data, &keys, state, (identity, &settings), new_ca)
         .map_err(ClusterRecoveryError::Certificates)
 }
 
@@ -443,21 +434,16 @@ fn rotate_keys_and_certificate(
 pub(crate) fn issue_certificates(
     data: &Path,
     keys: &NodeKeys,
-    ca_key: &crate::local::secret_wrapper::Secret<String>,
+    state: &mut State,
     (identity, settings): (&NodeIdentity, &NodeSettings),
     new_ca: bool,
 ) -> Result<(), CaError> {
-    let now = wall_now();
     if new_ca {
-        let ca = ca::create_ca_certificate(&identity.cluster_id, ca_key, now)?;
-        ca::write_certificate(data, ca::CA_CERTIFICATE, &ca)?;
+        ca_files::create(data, &identity.cluster_id, wall_now())?;
+        state.ca = Default::default();
     }
-    let ca = ca::read_certificate(data, ca::CA_CERTIFICATE)?;
-    let public = ca::derive_public_key(&keys.node_key)?;
-    let authority = CertificateAuthority::new(&ca, ca_key)?;
-    let node =
-        authority.issue_node_certificate(&public, identity, &settings.certificate_hosts(), now)?;
-    ca::write_certificate(data, ca::NODE_CERTIFICATE, &node)
+    ca_files::follow(data, &state.ca)?;
+    ca_files::issue_own(data, &state.ca, (identity, &keys.node_key), &settings.certificate_hosts())
 }
 
 /// Writes the snapshot of the new incarnation and resets the log to start after it.

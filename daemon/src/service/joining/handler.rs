@@ -10,7 +10,8 @@ use super::{JoinRequest, JoinResponse, MemberContactInfo};
 use crate::cluster::member_address;
 use crate::engine::Engine;
 use crate::engine::login_validity::caller_for_one_time_secret;
-use crate::local::ca::{self, CertificateAuthority};
+use crate::local::ca;
+use crate::local::keys::ca_files;
 use crate::local::node_identity::{self, NodeIdentity};
 use crate::local::secret_wrapper::Secret;
 use crate::pipeline::submit;
@@ -110,12 +111,13 @@ async fn admit_joining_node(
     };
     // Load the CA certificate and key before adding the node to the cluster. If they were found
     // missing afterwards, the node would be a member but could get no certificate.
-    let ca = ca::read_certificate(&engine.data, ca::CA_CERTIFICATE);
-    let ca = ca.map_err(|_| JoinRefusal::Unavailable("the CA certificate cannot be read"))?;
-    let key = engine.keys.ca_private_key();
-    let key = key.ok_or(JoinRefusal::Unavailable("this master does not have the CA key yet"))?;
-    let authority = CertificateAuthority::new(&ca, key);
-    let authority = authority.map_err(|_| JoinRefusal::Unavailable("the CA cannot sign"))?;
+    let (ca, authority) =
+        ca_files::issuer(&engine.data, &engine.applied.state().ca).map_err(|error| {
+            JoinRefusal::Unavailable(match error {
+                ca::CaError::NoKey => "this master does not have the CA key yet",
+                _ => "the CA's certificate or key cannot be read",
+            })
+        })?;
     if member_by_key(&engine.applied.state(), &verified.key_hash).is_none() {
         run_node_add(engine, call, &verified).await?;
     }
@@ -136,7 +138,7 @@ async fn admit_joining_node(
     let certificate = authority
         .issue_node_certificate(&verified.public_key, &identity, &hosts, now)
         .map_err(|error| JoinRefusal::Malformed(error.to_string()))?;
-    build_join_response(engine, &state, identity, certificate, ca).await
+    build_join_response(engine, &state, identity, certificate, ca.pem).await
 }
 
 /// Reads the request and checks its token.

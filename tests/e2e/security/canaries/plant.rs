@@ -4,8 +4,8 @@ use super::REASON;
 use serde_json::{Value, json};
 use tiebeam_proto::time::Time;
 use tiebeam_tests::{Login, Reply, TestNode};
-use tiebeamd::local::ca::{self, CertificateAuthority};
-use tiebeamd::local::keys::NodeKeys;
+use tiebeamd::local::ca;
+use tiebeamd::local::keys::ca_files;
 use tiebeamd::local::node_identity::NodeIdentity;
 use tiebeamd::local::secret_wrapper::Secret;
 
@@ -257,10 +257,7 @@ impl PlantedSecrets {
         let pem = key.serialize_pem();
         let line = pem.lines().nth(1).expect("a line of base64").to_owned();
         self.secrets.push(("a private key", line));
-        let keys = NodeKeys::load(&node.data).expect("the node's keys");
-        let authority = std::fs::read_to_string(&node.ca_file).expect("the authority");
-        let authority =
-            CertificateAuthority::new(&authority, keys.ca_key.as_ref().expect("a voter has it"));
+        let authority = ca_files::issuer(&node.data, &Default::default()).map(|(_, issuer)| issuer);
         let identity = NodeIdentity::read(&node.data).expect("the node's identity");
         let hosts = [node.address.ip().to_string()];
         let now = Time(super::super::principals::now_us());
