@@ -172,7 +172,7 @@ impl ClientBuilder {
         let tls = match (&self.socket, &self.ca_file) {
             (Some(_), _) => None,
             (None, Some(ca_file)) => {
-                Some(tls_config::client_config(ca_file, self.certificate.as_ref())?)
+                Some(tls_config::ReloadingConfig::new(ca_file, self.certificate.as_ref())?)
             }
             (None, None) => {
                 return Err(Error::Tls {

@@ -101,7 +101,7 @@ pub(crate) type RequestBody = BoxBody<Bytes, std::io::Error>;
 
 impl ClientHttpTransport {
     /// Creates the transport. `tls` is `None` for a client that uses only a unix socket.
-    pub(crate) fn new(tls: Option<rustls::ClientConfig>) -> ClientHttpTransport {
+    pub(crate) fn new(tls: Option<crate::tls_config::ReloadingConfig>) -> ClientHttpTransport {
         let mut builder = hyper_util::client::legacy::Client::builder(TokioExecutor::new());
         builder.pool_timer(TokioTimer::new()).timer(TokioTimer::new());
         let dns = Arc::<CacheFallbackDnsResolver>::default();

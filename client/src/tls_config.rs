@@ -13,8 +13,10 @@ use rustls::server::ParsedCertificate;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme,
 };
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::SystemTime;
 use tiebeam_proto::pem;
 
 /// A client certificate and its key, as PEM files.
@@ -24,9 +26,58 @@ pub(crate) struct ClientCertificatePaths {
     pub(crate) key: std::path::PathBuf,
 }
 
+/// The inode, size and time of each regular file. A pipe cannot be read twice.
+type Stamps = Vec<Option<(u64, u64, SystemTime)>>;
+
+/// Reads the files again when one has changed, so that a new CA needs no restart.
+#[derive(Debug)]
+pub(crate) struct ReloadingConfig {
+    ca_file: std::path::PathBuf,
+    certificate: Option<ClientCertificatePaths>,
+    loaded: parking_lot::Mutex<(Stamps, Arc<ClientConfig>)>,
+}
+
+fn stamps(ca_file: &Path, certificate: Option<&ClientCertificatePaths>) -> Stamps {
+    let stamp = |path: &Path| {
+        let facts = path.metadata().ok().filter(std::fs::Metadata::is_file)?;
+        Some((facts.ino(), facts.len(), facts.modified().ok()?))
+    };
+    let pair = certificate.into_iter().flat_map(|it| [it.certificate.as_path(), &it.key]);
+    pair.chain([ca_file]).map(stamp).collect()
+}
+
+impl ReloadingConfig {
+    pub(crate) fn new(
+        ca_file: &Path,
+        certificate: Option<&ClientCertificatePaths>,
+    ) -> Result<ReloadingConfig, Error> {
+        let loaded = (stamps(ca_file, certificate), Arc::new(client_config(ca_file, certificate)?));
+        // The program may change its working directory.
+        let whole = |path: &Path| std::path::absolute(path).unwrap_or_default();
+        let certificate = certificate.map(|it| ClientCertificatePaths {
+            certificate: whole(&it.certificate),
+            key: whole(&it.key),
+        });
+        Ok(ReloadingConfig { ca_file: whole(ca_file), certificate, loaded: loaded.into() })
+    }
+
+    /// While a file is missing or half written, the last good configuration stays.
+    pub(crate) fn current(&self) -> Arc<ClientConfig> {
+        let mut loaded = self.loaded.lock();
+        let now = stamps(&self.ca_file, self.certificate.as_ref());
+        if now != loaded.0
+            && now.iter().chain(&loaded.0).all(Option::is_some)
+            && let Ok(config) = client_config(&self.ca_file, self.certificate.as_ref())
+        {
+            *loaded = (now, Arc::new(config));
+        }
+        loaded.1.clone()
+    }
+}
+
 /// Builds a configuration for TLS 1.2 and 1.3 that trusts only the CA file's certificates, and
 /// offers HTTP/2 and HTTP/1.1.
-pub(crate) fn client_config(
+fn client_config(
     ca_file: &Path,
     certificate: Option<&ClientCertificatePaths>,
 ) -> Result<ClientConfig, Error> {

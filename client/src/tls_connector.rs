@@ -6,11 +6,11 @@
 use crate::dns_resolver::CacheFallbackDnsResolver;
 use crate::error::Source;
 use crate::tcp_keepalive::{self, Traffic};
+use crate::tls_config::ReloadingConfig;
 use hyper::Uri;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
-use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use std::future::Future;
 use std::io;
@@ -34,7 +34,7 @@ const HEAD_START: Duration = Duration::from_millis(250);
 /// Makes connections with one TLS configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientTlsConnector {
-    pub(crate) tls: Arc<ClientConfig>,
+    pub(crate) tls: Arc<ReloadingConfig>,
     pub(crate) dns: Arc<CacheFallbackDnsResolver>,
     pub(crate) traffic: Traffic,
 }
@@ -75,7 +75,8 @@ impl ClientTlsConnector {
         // A call must not fail because a sandbox lacks these socket options.
         let _ = tcp_keepalive::enable(&stream, self.traffic);
         let address = stream.peer_addr()?;
-        let handshake = timeout_at(deadline, TlsConnector::from(self.tls).connect(name, stream));
+        let handshake =
+            timeout_at(deadline, TlsConnector::from(self.tls.current()).connect(name, stream));
         let secured = handshake.await.map_err(late).flatten();
         let secured = secured.inspect_err(|_| self.dns.record_failure(address))?;
         self.dns.cache_working_address(host, address);

@@ -20,6 +20,7 @@ import httpx
 
 from ._lock import LOCK
 from ._results import Login
+from ._tls import ReloadingContext
 
 PathText = Union[str, "os.PathLike[str]"]
 Certificate = Union[PathText, tuple[PathText, PathText], tuple[PathText, PathText, str]]
@@ -227,15 +228,28 @@ def member_url(text: str) -> str:
 
 
 def _tls(ca: Authority, cert: Certificate | None) -> ssl.SSLContext:
+    given = cert if isinstance(cert, tuple) else () if cert is None else (cert,)
+    # The program may change its working directory.
+    pair = [str(Path(path).absolute()) for path in given[:2]]
+    password = given[2] if len(given) == 3 else None
+
+    def with_certificate(context: ssl.SSLContext) -> ssl.SSLContext:
+        if pair:
+            context.load_cert_chain(pair[0], pair[-1], password=password)
+        return context
+
     if isinstance(ca, ssl.SSLContext):
-        context = ca
-    else:
-        context = ssl.create_default_context(cafile=None if ca is None else os.fspath(ca))
+        return with_certificate(ca)
+    ca_file = str(Path(ca).absolute()) if ca else None
+
+    def load() -> ssl.SSLContext:
+        context = ssl.create_default_context(cafile=ca_file)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
-    if cert is not None:
-        if isinstance(cert, tuple):
-            password = cert[2] if len(cert) == 3 else None
-            context.load_cert_chain(cert[0], cert[1], password=password)
-        else:
-            context.load_cert_chain(os.fspath(cert))
-    return context
+        context.set_alpn_protocols(["http/1.1"])
+        return with_certificate(context)
+
+    if ca_file is None:
+        return load()
+    reloading = ReloadingContext(ssl.PROTOCOL_TLS_CLIENT)
+    reloading.watch([ca_file, *pair], load)
+    return reloading
