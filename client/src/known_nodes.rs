@@ -89,6 +89,12 @@ impl KnownClusterNodes {
         self.state.lock().preferred = order;
     }
 
+    #[cfg(feature = "cli")]
+    pub(crate) fn begin_with(&self, node: NodeAddress) {
+        self.state.lock().preferred.insert(0, node.clone());
+        self.set_master(Some(node));
+    }
+
     /// Records a node's answer to `values`, unless it is stale and older than the last one.
     pub(crate) fn accept_values(&self, node: &NodeAddress, answer: &Value) -> bool {
         let mut state = self.state.lock();

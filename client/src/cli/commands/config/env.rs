@@ -107,12 +107,11 @@ fn check_present(values: &Masked) -> Result<(), CliError> {
 }
 
 impl Command {
-    async fn read(&self, session: &CliSession) -> Result<Reading, CliError> {
-        let client = session.long_lived_client()?;
+    async fn read(&self, client: &crate::Client) -> Result<Reading, CliError> {
         let mut snapshot = Snapshot::new(&self.paths);
-        snapshot.refresh(&client).await?;
+        snapshot.refresh(client).await?;
         check_present(&snapshot.masked).inspect_err(|_| cache::discard(self.cache.as_deref()))?;
-        Secrets::default().reveal(&client, &snapshot).await
+        Secrets::default().reveal(client, &snapshot).await
     }
 
     fn variables(&self, values: &Masked) -> Result<Variables, CliError> {
@@ -134,7 +133,8 @@ impl Command {
 
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let file = self.cache.as_deref();
-        let reading = block_on(cache::or_cached(file, &self.paths, self.read(session)))?;
+        let client = session.long_lived_client()?;
+        let reading = block_on(cache::or_cached(&client, file, &self.paths, self.read(&client)))?;
         let variables = self.variables(&reading.plain)?;
         cache::store(file, &reading);
         let source = std::process::Command::new(&self.program[0])

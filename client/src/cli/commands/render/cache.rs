@@ -2,6 +2,7 @@
 
 use super::step::warn;
 use super::values::{Masked, Reading};
+use crate::Client;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::private_file;
@@ -18,6 +19,7 @@ use tiebeam_render::server::Origin;
 /// The first line. A file without it is somebody else's, and is never replaced.
 const HEADER: &str = "tiebeam values cache 1\n";
 const CLUSTER_WAIT: Duration = Duration::from_secs(3);
+const HEAD_START: Duration = Duration::from_millis(200);
 
 #[derive(Serialize, Deserialize)]
 struct Stored {
@@ -63,7 +65,8 @@ fn load(file: &Path, paths: &[String]) -> std::io::Result<Reading> {
     });
     let age_s = jiff::Timestamp::now().as_second().saturating_sub(stored.time_s).max(0);
     warn(&[format!(
-        "the cluster does not answer, so the cache {} is used: revision {}, read {:#} ago",
+        "the cluster does not answer, so the cache {} is used: revision {}, read {:#} ago. \
+         `tiebeam status` shows the cause",
         file.display(),
         stored.origin.revision,
         jiff::SignedDuration::from_secs(age_s)
@@ -111,15 +114,40 @@ pub(super) fn discard_if_refused(file: Option<&Path>, error: &CliError) {
     }
 }
 
+/// One frozen node would use up all of the wait, although the others could answer.
+async fn begin_with_ready_node(client: &Client) {
+    let nodes = client.caller.roster.reader_order();
+    if nodes.len() < 2 {
+        return;
+    }
+    let probes = (0..).zip(nodes).map(|(at, node)| {
+        Box::pin(async move {
+            tokio::time::sleep(HEAD_START * at).await;
+            let request =
+                http::Request::get("/health/ready").body(Default::default()).map_err(drop)?;
+            let answer = client.caller.transport.transfer(&node, request).await.map_err(drop)?;
+            answer.status().is_success().then_some(node).ok_or(())
+        })
+    });
+    let first = tokio::time::timeout(CLUSTER_WAIT / 2, futures_util::future::select_ok(probes));
+    if let Ok(Ok((node, _))) = first.await {
+        client.caller.roster.begin_with(node);
+    }
+}
+
 /// Returns what `read` gets from the cluster, or else the cached values. Without a usable cache,
 /// the cluster gets all of its usual time.
 pub(crate) async fn or_cached(
+    client: &Client,
     file: Option<&Path>,
     paths: &[String],
     read: impl Future<Output = Result<Reading, CliError>>,
 ) -> Result<Reading, CliError> {
     let Some(path) = file else { return read.await };
-    let mut read = std::pin::pin!(read);
+    let mut read = std::pin::pin!(async {
+        begin_with_ready_node(client).await;
+        read.await
+    });
     let early = tokio::time::timeout(CLUSTER_WAIT, &mut read).await.ok();
     let is_outage = |error: &CliError| {
         matches!(error.exit_status(), CliExitStatus::Unreachable | CliExitStatus::Indeterminate)

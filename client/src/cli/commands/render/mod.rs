@@ -101,7 +101,7 @@ impl RenderCommand {
             snapshot.refresh(client).await?;
             secrets.reveal(client, snapshot).await
         };
-        cache::or_cached(self.cache.as_deref(), &template.reads, read).await
+        cache::or_cached(client, self.cache.as_deref(), &template.reads, read).await
     }
 
     async fn once(&self, session: &CliSession, template: &Template) -> Result<(), CliError> {
