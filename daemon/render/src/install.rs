@@ -370,7 +370,9 @@ impl<'a> Installer<'a> {
         if report.is_changed && has_reloaded {
             self.record.prove_own();
         }
-        self.record.server.forget_failures();
+        if !self.request.server.is_cached {
+            self.record.server.forget_failures();
+        }
         self.record.last_failure = None;
         self.record.is_reload_due = false;
         self.save_record()?;

@@ -90,6 +90,9 @@ pub struct Report {
     pub refusal: Option<server::Refusal>,
     /// The failed command or the refusal, without any text of a file.
     pub cause: Option<String>,
+    /// Whether `--no-reload` has left the files alone, which is no error.
+    #[serde(default)]
+    pub is_skipped: bool,
 }
 
 impl From<TemplateRolloutStepResult> for Report {
@@ -106,7 +109,7 @@ impl Report {
     }
 
     fn skipped(warning: String) -> Report {
-        let mut report = Report::default();
+        let mut report = Report { is_skipped: true, ..Report::default() };
         report.result.warnings.push(warning);
         report
     }

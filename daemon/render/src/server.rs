@@ -42,6 +42,8 @@ pub struct Request {
     pub origin: Option<Origin>,
     /// Whether template and values were read again after [`Refusal::Outdated`].
     pub is_reread: bool,
+    /// Whether the values are from `--cache`, which has the last ones that were installed.
+    pub is_cached: bool,
     pub ends_hold: bool,
     pub tries_again: bool,
 }
@@ -99,7 +101,12 @@ impl Record {
         attempt: &str,
         replaces_files: bool,
     ) -> Result<(), Refusal> {
-        if !request.is_reread && self.is_newer_than(request) {
+        // Old values prove no restore. They may bring back a lost file, but replace none.
+        let origins = request.origin.zip(self.origin);
+        if request.is_cached && origins.is_some_and(|(cached, last)| !cached.continues(&last)) {
+            return if replaces_files { Err(Refusal::Outdated) } else { Ok(()) };
+        }
+        if !request.is_reread && !request.is_cached && self.is_newer_than(request) {
             return Err(Refusal::Outdated);
         }
         self.template = Some(request.template.clone());

@@ -111,10 +111,11 @@ impl RenderCommand {
         let mut secrets = Secrets::default();
         loop {
             let reading = self.read(&client, template, &mut snapshot, &mut secrets).await?;
-            cache::store(self.cache.as_deref(), &reading);
             step::set_values(&mut request, template, &reading);
-            request.server.is_reread &= !reading.is_cached;
             let report = step::run(request).await?;
+            if report.result.error.is_none() && !report.is_skipped {
+                cache::store(self.cache.as_deref(), &reading);
+            }
             if report.refusal != Some(Refusal::Outdated) {
                 return step::conclude(self, session, (template, &reading.masked), report.result);
             }

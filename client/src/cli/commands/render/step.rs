@@ -35,6 +35,7 @@ pub(super) fn set_values(request: &mut RenderInput, template: &Template, reading
     request.masked_values = variables(&template.node, &reading.masked);
     request.values = variables(&template.node, &reading.plain);
     request.server.origin = reading.origin;
+    request.server.is_cached = reading.is_cached;
 }
 
 pub(super) async fn run(request: RenderInput) -> Result<Report, CliError> {

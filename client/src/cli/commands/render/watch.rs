@@ -213,11 +213,18 @@ impl Watcher<'_> {
                 ended = Err(error);
             }
             self.conclude(ended, &reading.masked, is_new);
+            self.cache_if_installed(&reading);
             self.tried = Some((reading.masked, reading.origin));
             self.snapshot.report.tried = version;
             break;
         }
         Ok(())
+    }
+
+    fn cache_if_installed(&self, reading: &Reading) {
+        if self.retry.is_none() {
+            cache::store(self.options.cache.as_deref(), reading);
+        }
     }
 
     /// Installs the cached values if the cluster is off. The first round reports any other error.
@@ -254,7 +261,7 @@ impl Watcher<'_> {
         if self.has_change() {
             self.delay(client).await?;
         }
-        cache::store(self.options.cache.as_deref(), &self.reveal(client).await?);
+        let reading = self.reveal(client).await?;
         if !self.is_refused && self.outage.take().is_some() {
             self.session.print_note_to_stderr("the values can be read again");
             systemd::set_status(&self.status);
@@ -267,6 +274,7 @@ impl Watcher<'_> {
             self.install(client, false).await?;
         } else {
             self.snapshot.report.tried = self.snapshot.version();
+            self.cache_if_installed(&reading);
             if !was_interrupted {
                 // A node that lags behind reports a difference again and again.
                 sleep(FIRST_PAUSE).await;
