@@ -4,8 +4,22 @@
 use crate::record::is_hidden_secret;
 use serde_json::Value;
 
-const ENDINGS: [&str; 8] =
-    ["password", "passwd", "pwd", "secret", "token", "apikey", "accesskey", "privatekey"];
+const ENDINGS: [&str; 14] = [
+    "password",
+    "passwd",
+    "pwd",
+    "secret",
+    "token",
+    "apikey",
+    "accesskey",
+    "privatekey",
+    "appkey",
+    "encryptionkey",
+    "masterkey",
+    "signingkey",
+    "secretkey",
+    "passphrase",
+];
 
 /// The key in lower case, with `_` before each word and after the last.
 fn words(key: &str) -> String {
@@ -27,15 +41,28 @@ fn is_name_of_secret(key: &str) -> bool {
     let is_ordinary =
         ["_bypass_", "_compass_", "_proxy_pass_"].iter().any(|it| words.ends_with(it));
     words.contains("_secret_")
+        || words.ends_with("_pw_")
         || joined.ends_with("pass") && !is_ordinary
         || ENDINGS.iter().any(|ending| joined.ends_with(ending))
+}
+
+/// As in a JDBC URL or an ADO.NET connection string.
+fn has_password_option(text: &str) -> bool {
+    let mut options = text.split(['?', '&', ';']).skip(1).filter_map(|it| it.split_once('='));
+    options.any(|(name, value)| name.eq_ignore_ascii_case("password") && is_literal(value))
+}
+
+/// Spring and shells write `${NAME}` for a secret that comes from elsewhere.
+fn is_literal(text: &str) -> bool {
+    let name = text.strip_prefix("${").and_then(|it| it.strip_suffix('}'));
+    !text.is_empty() && name.is_none_or(|name| name.contains(':'))
 }
 
 fn is_url_with_password(text: &str) -> bool {
     let is_end = |letter: char| letter == '/' || letter.is_whitespace();
     let authority = text.split_once("://").and_then(|(_, rest)| rest.split(is_end).next());
     let login = authority.and_then(|it| it.rsplit_once('@')?.0.split_once(':'));
-    login.is_some_and(|(_, password)| !password.is_empty() && !password.starts_with("${"))
+    login.is_some_and(|(_, password)| is_literal(password))
 }
 
 /// Whether a text has a private key in PEM form.
@@ -46,8 +73,11 @@ pub fn has_private_key(text: &str) -> bool {
 /// Whether the value at this key is a likely secret in clear, or has one.
 pub fn looks_secret(key: &str, value: &Value) -> bool {
     match value {
-        Value::String(text) if !text.is_empty() => {
-            is_name_of_secret(key) || has_private_key(text) || is_url_with_password(text)
+        Value::String(text) if is_literal(text) => {
+            is_name_of_secret(key)
+                || has_private_key(text)
+                || is_url_with_password(text)
+                || has_password_option(text)
         }
         Value::Array(items) => items.iter().any(|item| looks_secret(key, item)),
         Value::Object(members) if !is_hidden_secret(value) => {
@@ -60,6 +90,7 @@ pub fn looks_secret(key: &str, value: &Value) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn a_url_is_a_secret_only_with_a_password() {
@@ -73,7 +104,6 @@ mod tests {
             assert_eq!(looks_secret("DATABASE_URL", &url.into()), expected, "{url}");
         }
     }
-    use serde_json::json;
 
     #[test]
     fn a_secret_is_known_by_its_key_or_its_form() {
@@ -97,6 +127,10 @@ mod tests {
             ("SECRET_KEY_BASE", json!("x"), true),
             ("awsSecretKey", json!("x"), true),
             ("S3_ACCESS_KEY", json!("x"), true),
+            ("APP_KEY", json!("x"), true),
+            ("DB_PW", json!("x"), true),
+            ("url", json!("jdbc:mysql://h/d?user=a&password=b"), true),
+            ("password", json!("${MYSQL_PASS}"), false),
             ("secretary", json!("x"), false),
             ("cache_bypass", json!("x"), false),
             ("key", json!("x"), false),
