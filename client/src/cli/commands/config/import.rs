@@ -21,7 +21,7 @@ const FILE_BYTES_MAX: usize = 16 << 20;
 /// null. If the configuration changes before you confirm, nothing is applied (`conflict`).
 ///
 ///   tiebeam config import shop.env --path app/shop
-///   consul kv export shop/ | tiebeam config import - --path app --yes
+///   tiebeam config import export.json --format consul --path app
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
 pub struct ConfigImportCommand {
@@ -74,7 +74,7 @@ impl ConfigImportCommand {
             ])
         };
         match self.dry_run {
-            true => change.save_plan(session, params(Value::Null)),
+            true => change.save_plan(session, params),
             false => change.confirm_and_run(session, params),
         }
     }

@@ -17,6 +17,7 @@ use crate::cli::output::prompt;
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 use tiebeam_proto::path::covers;
+use tiebeam_proto::record::is_hidden_secret;
 
 /// A change that is shown to the user before it is applied.
 pub(super) struct PreviewedConfigChange<'a> {
@@ -39,17 +40,35 @@ impl PreviewedConfigChange<'_> {
     pub(super) fn save_plan(
         self,
         session: &mut CliSession,
-        params: Value,
+        params: impl Fn(Value) -> Value,
     ) -> Result<CliExitStatus, CliError> {
-        let shown = preview::fetch(session, self.job, params.clone())?;
+        let last_change = last_change_revision(session, self.path)?;
+        let shown = preview::fetch(session, self.job, params(Value::Null))?;
         session.print_warnings(shown.result_warnings.clone());
         session.print_result(&set::render_change_diff(&shown, &session.screen))?;
-        let has_secret = shown.result_plan.is_some_and(|plan| plan["likely_secret"] == true);
-        if has_secret && !self.yes && !prompt::ask_confirmation("Save a plan with it in clear?")? {
-            return Ok(CliExitStatus::JobFailed);
+        let diff = preview::diff_of(&shown);
+        if diff.as_array().is_some_and(Vec::is_empty) {
+            session.print_note_to_stderr("nothing to change");
+            return Ok(CliExitStatus::Ok);
         }
+        if !self.yes && shown.result_plan.as_ref().is_some_and(|plan| plan["likely_secret"] == true)
+        {
+            return Err(CliError::usage_with_hint(
+                "no plan is saved, because the history would keep a likely secret in clear",
+                "mark it as the warning says; if it is not a secret, add --yes",
+            ));
+        }
+        // The real import finds an approved plan only if their parameters are equal.
+        let params = params(expected_revision(diff, self.path, last_change));
         let plan = session.client()?.run(self.job, params, &self.options.start_options(true))?;
-        next_step::print(session, &plan, next_step::Intent::Preview, true);
+        let id = &plan.result_jobid;
+        if is_hidden_secret(&session.client()?.info(id)?["parameters"]["value"]) {
+            next_step::note_approval(session, id, next_step::Intent::Preview);
+            session
+                .print_note_to_stderr("a plan keeps no secret, so repeat this without --dry-run");
+        } else {
+            next_step::print(session, &plan, next_step::Intent::Preview, true);
+        }
         Ok(CliExitStatus::Ok)
     }
 
