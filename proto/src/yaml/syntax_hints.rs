@@ -35,6 +35,8 @@ fn yaml_syntax_hint(line: &str) -> Option<&'static str> {
         Some("a no-break space stands here, as in text from a web page: type a plain space")
     } else if indentation.contains('\t') {
         Some("a tab indents this line: YAML takes only spaces there")
+    } else if words.split_once(": ").is_some_and(|(_, value)| value.starts_with('@')) {
+        Some("a value that begins with `@` needs quotes")
     } else {
         None
     }

@@ -58,9 +58,14 @@ impl Format {
 
     /// The format of an export.
     pub fn of_export(bytes: &[u8]) -> Option<Format> {
-        let json: Value = serde_json::from_str(&decode(Format::Etcd, bytes).ok()?).ok()?;
+        let text = decode(Format::Etcd, bytes).ok()?;
+        // The beginning is enough, so that a damaged export gets the error of its own reader.
+        let start = String::from_iter(text.chars().filter(|it| !it.is_whitespace()).take(32));
+        let json: Value = serde_json::from_str(&text).unwrap_or_default();
         let has = |names: [&str; 2]| names.iter().all(|name| json[0].get(name).is_some());
-        if json["header"].get("cluster_id").is_some() {
+        if start.starts_with(r#"{"header":{"cluster_id""#)
+            || json["header"].get("cluster_id").is_some()
+        {
             Some(Format::Etcd)
         } else {
             (has(["key", "value"]) || has(["Key", "Value"])).then_some(Format::Consul)
@@ -74,6 +79,7 @@ impl Format {
             |(key, value): (&String, &Value)| value.is_string() && key.chars().all(is_capital);
         match read(Format::Env, bytes) {
             Ok(Settings { values, .. }) if values.iter().all(is_variable) => Some(Format::Env),
+            _ if !bytes.contains(&b'=') => None,
             _ if bytes.starts_with(b"[") || bytes.windows(2).any(|pair| pair == b"\n[") => {
                 read(Format::Toml, bytes).is_ok().then_some(Format::Toml)
             }
@@ -108,8 +114,10 @@ fn find_unfit(above: &str, values: &Map<String, Value>, refused: &mut Vec<String
     let bytes_max = CONFIG_LIMITS.0;
     for (key, value) in values {
         let path = format!("{above}{}", escape(key));
-        if key.is_empty() || key.contains(char::is_control) {
-            refused.push(format!("{path:?} has an empty name or a control character"));
+        if key.is_empty() || key.contains(|it: char| it.is_control() || it == '\u{feff}') {
+            refused.push(format!(
+                "{path:?} has an empty name, as after `//`, or an invisible character"
+            ));
         } else if let Value::Object(below) = value {
             find_unfit(&format!("{path}/"), below, refused);
         } else if value.to_string().len() > bytes_max {
@@ -131,6 +139,11 @@ pub fn read(format: Format, bytes: &[u8]) -> Result<Settings, String> {
         Format::Properties => properties::read(&text)?,
         Format::Toml => toml_file::read(&text)?,
     };
+    if let Err(error) = yaml::decode(bytes) {
+        settings
+            .warnings
+            .push(format!("line {} is not UTF-8, so all is read as Latin-1", error.line));
+    }
     find_unfit("", &settings.values, &mut settings.refused);
     if !settings.refused.is_empty() {
         return Err(format!("change or remove these keys: {}", settings.refused.join("; ")));

@@ -55,6 +55,12 @@ pub(super) fn read(text: &str) -> Result<Settings, String> {
     for (index, line) in text.split('\n').chain([""]).enumerate() {
         let line = line.trim_start_matches(BLANKS);
         if joined.is_empty() {
+            if ["#---", "!---"].contains(&line.trim_end()) {
+                settings.warnings.push(format!(
+                    "line {} begins another document for Spring, but all are merged here",
+                    index + 1
+                ));
+            }
             if line.is_empty() || line.starts_with(['#', '!']) {
                 continue;
             }

@@ -37,6 +37,8 @@ impl Source {
             return self.parse_as(format, bytes);
         }
         let suggested = Format::of_name(&self.file).or_else(|| Format::of_export(bytes));
+        let extension = self.file.extension().unwrap_or_default();
+        let is_named_yaml = ["yaml", "yml", "json"].iter().any(|it| extension == *it);
         match self.parse_yaml(bytes) {
             Ok(mut content) => {
                 content.warnings.extend(suggested.map(|format| {
@@ -48,7 +50,9 @@ impl Source {
                 }));
                 Ok(content)
             }
-            Err(error) if self.document.is_some() => Err(error),
+            Err(error) if self.document.is_some() || is_named_yaml && suggested.is_none() => {
+                Err(error)
+            }
             Err(error) => {
                 self.parse_as(suggested.or_else(|| Format::of_text(bytes)).ok_or(error)?, bytes)
             }
