@@ -127,7 +127,8 @@ export function config({ rest: path, query, draw }) {
       if (path.startsWith("app/") && value !== undefined)
         actions.push(["Delete", "config_delete", { path }, setDenial]);
       const compared = query.from && (await comparison(path, query));
-      const columns = changeColumns(blame ?? {}, setDenial);
+      // A large tree has no blame, and an edit without its revision could overwrite a newer change.
+      const columns = blame ? changeColumns(blame, setDenial) : [];
       content = () =>
         html`${pageActions(actions, path && historyButton(`path:${path}`))}
         ${actions.length ? null : html`<p class="cause">This section is changed by <a href=${pageUrl("start")}>its own jobs</a>.</p>`}

@@ -5,7 +5,7 @@ import { html } from "../lib/lit-html.js";
 import { listNames } from "../view/search.js";
 import { descendants, preview, root } from "../view/tree.js";
 import { card, filterForm, pageLink, plainPage, table } from "../view/widgets.js";
-import { realPaths } from "../view/words.js";
+import { realPaths, unescapeKey } from "../view/words.js";
 
 const SHOWN_MAX = 50;
 
@@ -36,8 +36,14 @@ export function search({ query }) {
   const form = filterForm("search", query, { text: "a part of a name or path" }, "Search");
   const page = plainPage("Search", async () => {
     if (!text) return form;
-    const [all, paths] = await Promise.all([listNames(), findPaths(text.toLowerCase())]);
+    const [all, found] = await Promise.all([listNames(), findPaths(text.toLowerCase())]);
     const names = all.filter(({ name }) => name.toLowerCase().includes(text.toLowerCase()));
+    const pages = new Set(names.map(({ page }) => page));
+    const rank = (/** @type {import("../view/tree.js").Row} */ row) =>
+      Number(row.name.toLowerCase() !== text.toLowerCase());
+    const paths = found
+      .filter(({ path }) => !pages.has(path))
+      .sort((a, b) => rank(a) - rank(b) || a.depth - b.depth);
     return html`${form}
       <p class="row">${pageLink("jobs", `Jobs that mention “${text}”`, { text })}</p>
       ${results(
@@ -51,8 +57,11 @@ export function search({ query }) {
       ${results(
         "Paths",
         [
-          { head: "Path", cell: (row) => pageLink(`config/${row.path}`, realPaths(row.path)) },
-          { head: "Value", cell: preview },
+          {
+            head: "Path",
+            cell: (row) => pageLink(`config/${row.path}`, unescapeKey(realPaths(row.path))),
+          },
+          { head: "Value", cell: preview, wide: true },
         ],
         paths,
       )}

@@ -40,7 +40,7 @@ export function preview({ path, value }) {
   }
   const text = JSON.stringify(value);
   if (text.length <= PREVIEW_LENGTH / 2) return code(value);
-  return html`<code>${escapeInvisible(text.slice(0, PREVIEW_LENGTH))}</code>
+  return html`<code class="cut">${escapeInvisible(text.slice(0, PREVIEW_LENGTH))}</code>
     ${text.length > PREVIEW_LENGTH ? pageLink(`config/${path}`, "… show all") : null}`;
 }
 
