@@ -102,18 +102,14 @@ pub async fn handle_session(
         }
         (&Method::DELETE, ..) => return http_response::unauthorized(None),
         (_, Some(WebConsoleLoginForm { name: Some(user), password, one_time_secret, .. }), _) => {
-            if one_time_secret.is_some() {
-                let params = [Some(user.clone()), one_time_secret, password.clone()];
-                if let Err(answer) =
-                    call_without_login(connection, parts, "user_init", params).await
-                {
-                    return answer;
-                }
+            if let Some(secret) = one_time_secret
+                && let params = [Some(user.clone()), Some(secret), password.clone()]
+                && let Err(error) = call_without_login(connection, parts, "user_init", params).await
+            {
+                return error;
             }
-            WebConsoleLoginCredential::Login(RequestCredentials::Basic {
-                user,
-                password: Zeroizing::new(password.unwrap_or_default()),
-            })
+            let password = Zeroizing::new(password.unwrap_or_default());
+            WebConsoleLoginCredential::Login(RequestCredentials::Basic { user, password })
         }
         (_, Some(WebConsoleLoginForm { challenge: Some(challenge), .. }), _) => {
             return match call_without_login(connection, parts, "oidc_begin", [Some(challenge)])
@@ -170,7 +166,9 @@ async fn call_without_login<const N: usize>(
         match (context.sign_on_error.get(), error.code) {
             (Some(error), _) => http_response::login_failure(error),
             (None, ErrorCode::LoginRequired) => http_response::unauthorized(None),
-            (None, ErrorCode::TooBusy) => http_response::unavailable(&error.message),
+            (None, ErrorCode::TooBusy) if error.retryable => {
+                http_response::unavailable(&error.message)
+            }
             (None, _) => http_response::text(StatusCode::BAD_REQUEST, error.message),
         }
     })
