@@ -145,6 +145,13 @@ pub async fn serve_connection<S>(
     let activity = IdleTracker::new(timers.idle, head_limit);
     let io = TokioIo::new(TrackedStream::new(stream, Arc::clone(&activity)));
     let stop = connection.shared.drain.stop_token().clone();
+    // A client presents its new certificate only on a new connection.
+    let outdated = match connection.peer {
+        HttpClientTransportIdentity::Tcp { certificate: Some(_), .. } => {
+            connection.shared.service.wait_for_ca_change()
+        }
+        _ => Box::pin(std::future::pending()),
+    };
     let requests = Arc::clone(&activity);
     let service = service_fn(move |request| {
         let open = requests.begin_request();
@@ -161,6 +168,7 @@ pub async fn serve_connection<S>(
         biased;
         ended = serving.as_mut() => return log_connection_end(ended),
         () = stop.cancelled() => {}
+        () = outdated => {}
         () = activity.wait_for_timeout() => {}
     }
     // Let open requests finish, however long they take. Close the connection only once it is idle.

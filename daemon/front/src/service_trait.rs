@@ -389,6 +389,10 @@ pub trait CallerAuthenticator {
     /// Resolves when the login is revoked, and otherwise stays pending. Used for `/ws` sessions.
     /// Calls that wait over HTTP check for revocation themselves.
     fn wait_until_revoked(&self, caller: Arc<AuthenticatedCaller>) -> BoxFuture<'static, ()>;
+    /// Resolves at the next step of a rotation of the CA.
+    fn wait_for_ca_change(&self) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::pending())
+    }
 
     /// Whether a browser's `Origin` is in `rpc.origins`.
     fn origin_allowed(&self, origin: &str) -> bool;

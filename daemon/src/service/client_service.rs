@@ -1,6 +1,7 @@
 //! Implements the API server's `DaemonApiService` trait for clients: authentication, routing and
 //! RPC methods.
 
+use crate::background::certificates::renewal;
 use crate::cluster::master_succession;
 use crate::engine::Engine;
 use crate::engine::login_validity;
@@ -215,6 +216,12 @@ impl CallerAuthenticator for ClientRpcService {
 
     fn login_status(&self, caller: &AuthenticatedCaller) -> WebSocketLoginValidity {
         login_validity::login_status(self.engine(), caller)
+    }
+
+    fn wait_for_ca_change(&self) -> BoxFuture<'static, ()> {
+        let engine = self.0.clone();
+        let steps = engine.applied.state().ca.steps;
+        Box::pin(async move { renewal::wait_for_next_step(&engine, steps).await })
     }
 
     fn wait_until_revoked(&self, caller: Arc<AuthenticatedCaller>) -> BoxFuture<'static, ()> {

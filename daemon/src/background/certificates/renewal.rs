@@ -115,7 +115,7 @@ pub async fn run_renewal_loop(engine: Arc<Engine>) {
     }
 }
 
-async fn wait_for_next_step(engine: &Engine, steps: u64) {
+pub async fn wait_for_next_step(engine: &Engine, steps: u64) {
     let mut changes = engine.applied.watch_cluster_changes();
     let _ = changes.wait_for(|_| engine.applied.state().ca.steps != steps).await;
 }

@@ -134,10 +134,12 @@ async fn interruption(engine: &Engine, call: &RpcCallContext) -> Result<(), RpcE
 async fn revocation(engine: &Engine, call: &RpcCallContext) {
     match &call.caller {
         Some(caller) => {
-            // The job that this call waits for may itself replace the cluster key.
+            // The job that this call waits for may itself replace the cluster key or the CA.
             let mut caller = AuthenticatedCaller::clone(caller);
-            if let AuthMethod::Bearer { key, .. } = &mut caller.via {
-                *key = None;
+            match &mut caller.via {
+                AuthMethod::Bearer { key, .. } => *key = None,
+                AuthMethod::Certificate { issuers, .. } => issuers.clear(),
+                _ => {}
             }
             login_validity::wait_until_login_revoked(engine, &caller).await;
         }
