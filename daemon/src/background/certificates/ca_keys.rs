@@ -1,6 +1,7 @@
 //! Gives each voter the keys of the cluster's CAs, and deletes all other CA keys.
 
 use super::key_report;
+use crate::cluster::peer_rpc::RESPONSE_BYTES_MAX;
 use crate::engine::Engine;
 use crate::local::ca::CaError;
 use crate::local::keys::ca_files;
@@ -63,19 +64,24 @@ pub fn store(engine: &Engine, key: &Secret<String>) -> Result<bool, CaError> {
     ca_files::store_key(&engine.data, &engine.applied.state().ca, key)
 }
 
-/// Any member is asked, because the master may not have the key yet.
+/// Every online member is asked, because the master may not have the key yet.
 async fn fetch(engine: &Engine, goal: &Goal, ca: &Ca) -> Result<bool, CaError> {
     // Older versions know only the short route.
     let route = match goal.rotation.current {
         Some(_) => format!("/ca-key/{}", ca.fingerprint),
         None => "/ca-key".to_owned(),
     };
-    let Ok(key) = engine.cluster.get_from_any_peer(route).await else { return Ok(false) };
-    let is_stored = store(engine, &Secret::new(String::from_utf8_lossy(&key).into_owned()))?;
-    if is_stored {
-        tracing::info!(ca = ca.subject, "this voter has the CA key");
+    for member in engine.cluster.other_members() {
+        if engine.cluster.is_online(member)
+            && let Ok(key) =
+                engine.cluster.get_from_peer(member, route.clone(), RESPONSE_BYTES_MAX).await
+            && store(engine, &Secret::new(String::from_utf8_lossy(&key).into_owned()))?
+        {
+            tracing::info!(ca = ca.subject, "this voter has the CA key");
+            return Ok(true);
+        }
     }
-    Ok(is_stored)
+    Ok(false)
 }
 
 /// Returns false if something is left for the next try.

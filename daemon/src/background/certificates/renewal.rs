@@ -174,7 +174,10 @@ async fn renew_if_due(engine: &Engine) -> Result<(), NodeCertRenewalError> {
     {
         return Ok(());
     }
-    ensure_clock_trusted(engine)?;
+    // A new CA is a reason whatever this node's clock says. The master's clock dates the result.
+    if is_of_signer(&old) {
+        ensure_clock_trusted(engine)?;
+    }
     let key = &engine.keys.node_key;
     let request = NodeCertRenewalRequest {
         request: ca::create_csr(key).map_err(NodeCertRenewalError::Certificate)?,
