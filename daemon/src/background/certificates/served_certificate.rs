@@ -90,8 +90,12 @@ pub fn select_certificate(
         }
         opened => opened.transpose()?,
     };
+    // An undo can bring back a certificate of a deleted CA, which every client would refuse.
+    let is_retired = |chain: &str| {
+        parse_first_certificate(chain).is_some_and(|it| state.ca.retired.contains(&it.issuer))
+    };
     let (chain, key) = match (text("certificate"), key) {
-        (Some(chain), Some(key)) => (chain, key),
+        (Some(chain), Some(key)) if !is_retired(&chain) => (chain, key),
         _ => {
             let chain = with_issuer(own(ca::NODE_CERTIFICATE)?, &authority);
             (chain, Secret::new(keys.node_key.expose().clone()))
