@@ -40,6 +40,12 @@ async fn check(run: &Run, step: Step) -> Result<(u64, Option<String>), JobError>
     let keys = run.secrets().rotation()?;
     let state = run.environment().latest_state();
     let Some(after) = state.ca.after(step, run.clock().now()) else {
+        if step == Step::Prepare {
+            run.warn(
+                "voters and backups have the keys of both CAs. If one was stolen meanwhile, end \
+                 this rotation and begin another",
+            );
+        }
         return declined(match state.ca.stage {
             Stage::Single => "the state is single, so the next step is `prepare`",
             Stage::Prepared => "the state is prepared, so the next step is `switch`, or `back`",
@@ -109,7 +115,9 @@ async fn cert_rotate(run: Run) -> Result<Value, JobError> {
     let latest = || run.environment().latest_state().ca.clone();
     while latest().steps == after {
         let fingerprint = match step {
-            Step::Prepare => distribute_new_ca(&run).await?,
+            Step::Prepare => {
+                distribute_new_ca(&run).await.inspect_err(|_| run.warn("the step was not taken"))?
+            }
             _ => latest().next.clone().map(|ca| ca.fingerprint).unwrap_or_default(),
         };
         run.ensure_not_stopped()?;
@@ -118,7 +126,10 @@ async fn cert_rotate(run: Run) -> Result<Value, JobError> {
     }
     let pending =
         rotation::wait_for_nodes(&run, "followed the step", |_, it| it.ca_steps > Some(after))
-            .await?;
+            .await
+            .inspect_err(|_| {
+                run.warn("the step was taken, so do not repeat it: the nodes follow")
+            })?;
     if step == Step::Finish {
         rotation::advise_backup(&run);
     }

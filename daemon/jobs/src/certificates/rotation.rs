@@ -56,8 +56,7 @@ pub(super) async fn wait_for_nodes(
             let names =
                 Vec::from_iter(pending.iter().map(|node| state.node_name(*node))).join(", ");
             return Err(JobError::Timeout(format!(
-                "after {WAIT_S} s, these nodes have not {goal}: {names}. They keep trying, and \
-                 their logs say why. `tiebeam cert info` shows the cluster's state"
+                "after {WAIT_S} s, these nodes have not {goal}: {names}. Their logs say why"
             )));
         }
         run.clock().sleep(POLL_MS).await;

@@ -9,7 +9,7 @@ use crate::pipeline::node_command_dispatch::log_internal_error;
 use crate::pipeline::propose_job_entries::propose_job_entry;
 use async_trait::async_trait;
 use tiebeam_core::ConfigPath;
-use tiebeam_core::ca_rotation::Proposal;
+use tiebeam_core::ca_rotation::{self, Proposal, Stage};
 use tiebeam_core::config::tree::sealed_ciphertext;
 use tiebeam_core::raft_proposal::Body;
 use tiebeam_jobs::JobError;
@@ -40,15 +40,20 @@ impl Rotation for DaemonJobEnvironment {
         let state = engine.applied.state();
         let current = ca_files::signer(&engine.data, &state.ca).map_err(failed)?;
         let (next, key) = ca_files::generate(&state.cluster.id, wall_now()).map_err(failed)?;
-        let fingerprint = next.fingerprint.clone();
-        let body = Body::Ca(Box::new(Proposal::Candidate { current, next }));
+        let body = Body::Ca(Box::new(Proposal::Candidate { current, next: next.clone() }));
         // The key is stored only once State names it, so a deposed master overwrites no other key.
-        while engine.applied.state().ca.steps == state.ca.steps
-            && !ca_keys::store(engine, &key).map_err(failed)?
-        {
+        let is_open = |it: &ca_rotation::Rotation| {
+            it.stage == Stage::Single && it.next.as_ref() != Some(&next)
+        };
+        while is_open(&engine.applied.state().ca) {
             self.propose(body.clone()).await?;
         }
-        Ok(fingerprint)
+        match ca_keys::store(engine, &key).map_err(failed)? {
+            true => Ok(next.fingerprint),
+            false => {
+                Err(JobError::failed("the new CA's key was not stored: see `tiebeam cert info`"))
+            }
+        }
     }
 
     fn ca_bundle(&self) -> Option<String> {
