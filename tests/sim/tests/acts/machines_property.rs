@@ -128,7 +128,8 @@ mod seeded {
         let first = tiebeam_testkit::seed(0);
         let mut all = Counts::new();
         let mut broken = BTreeMap::<&str, Vec<u64>>::new();
-        for seed in first..first + CASES * factor {
+        // In case 485, Slurm is asked just after an election.
+        for seed in (first..first + CASES * factor).chain([485]) {
             let sim = Sim::new(setup::state(), seed, None);
             sim.run(run_case(sim.clone()));
             let ledger = std::mem::take(&mut sim.site().ledger);

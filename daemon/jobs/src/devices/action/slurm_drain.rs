@@ -81,6 +81,9 @@ pub(crate) async fn query_slurm_status(
         ..DevicePollRequest::default()
     };
     let via = probe_requests::slurm_query_node_selectors(&entry.gateway_node_selectors());
+    // A new master has not yet heard from the other nodes.
+    let online = || probe_requests::online_nodes_reaching_device(machine.run, &via);
+    machine.wait_briefly_until(|| online().is_ok_and(|nodes| !nodes.is_empty())).await;
     let (member, nodes) =
         probe_requests::send_probe_and_return_node_id(machine.run, &via, survey).await?;
     let found = [&target.name].into_iter().chain(&entry.also).find_map(|n| nodes.get_key_value(n));
