@@ -26,6 +26,8 @@ pub struct Values {
     /// The cluster's incarnation, which each restore or recovery raises.
     #[serde(default)]
     pub incarnation: u32,
+    /// The time of the last restore or recovery. Two restores of one backup differ only in this.
+    pub restored: Option<tiebeam_proto::time::Time>,
     /// The revision of this incarnation's last `template_release`.
     pub released: Option<u64>,
     #[serde(skip)]

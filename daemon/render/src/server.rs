@@ -20,15 +20,20 @@ pub enum Mode {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Origin {
     pub incarnation: u32,
+    pub restored: Option<tiebeam_proto::time::Time>,
     pub revision: u64,
     /// The revision of this incarnation's last `template_release`.
     pub released: Option<u64>,
 }
 
 impl Origin {
+    fn has_incarnation_of(&self, other: &Origin) -> bool {
+        (self.incarnation, self.restored) == (other.incarnation, other.restored)
+    }
+
     /// Whether no restore lies between the two.
     pub fn continues(&self, earlier: &Origin) -> bool {
-        self.incarnation == earlier.incarnation && self.revision >= earlier.revision
+        self.has_incarnation_of(earlier) && self.revision >= earlier.revision
     }
 }
 
@@ -85,7 +90,7 @@ impl Record {
 
     fn follow(&mut self, now: Origin, replaces_files: bool) {
         let last = self.origin.get_or_insert(now);
-        let known_release = last.released.filter(|_| last.incarnation == now.incarnation);
+        let known_release = last.released.filter(|_| last.has_incarnation_of(&now));
         let is_restored = self.is_held || !now.continues(last);
         self.is_held = is_restored && now.released <= known_release;
         // A higher revision alone is no reason to write the record.
@@ -149,5 +154,23 @@ impl Record {
                  Reload the unit to try again",
             ),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_restore_of_one_backup_holds_the_files() {
+        let request = |time_us, revision| {
+            let restored = Some(tiebeam_proto::time::Time(time_us));
+            let origin = Some(Origin { incarnation: 2, restored, revision, released: None });
+            Request { origin, is_reread: true, ..Request::default() }
+        };
+        let mut record = Record::default();
+        assert!(record.admit(&request(1, 5), "a", true).is_ok());
+        assert!(record.admit(&request(1, 6), "b", true).is_ok());
+        assert!(record.admit(&request(2, 7), "c", true) == Err(Refusal::Held));
     }
 }

@@ -112,6 +112,9 @@ fn head(reading: &Reading) -> Value {
     let state = &reading.state;
     let mut head = json!({"revision": state.revision, "stale": reading.is_stale});
     head["incarnation"] = state.cluster.incarnation.into();
+    if let Some(time) = state.recovery.time {
+        head["restored"] = json!(time);
+    }
     if let Some(revision) = last_release(state) {
         head["released"] = revision.into();
     }

@@ -95,8 +95,8 @@ impl Snapshot {
     }
 
     pub fn origin(&self) -> Option<Origin> {
-        let Values { incarnation, revision, released, .. } = *self.known.as_ref()?;
-        Some(Origin { incarnation, revision, released })
+        let Values { incarnation, restored, revision, released, .. } = *self.known.as_ref()?;
+        Some(Origin { incarnation, restored, revision, released })
     }
 
     pub fn version(&self) -> Option<String> {
