@@ -207,7 +207,7 @@ impl SavedPlanRef {
 pub fn unknown_plan_error(id: &str) -> RpcError {
     RpcError::new(ErrorCode::UnknownJobId, format!("you have no plan {id}"))
         .field("plan")
-        .hint("a plan is the id of your own dry run that ended ok, and lasts 24 hours")
+        .hint("a plan is the id of your own dry run that ended ok, and lasts 24 hours by default")
 }
 
 /// The error for a call whose job or parameters differ from those of the saved plan.

@@ -28,7 +28,9 @@ params! { struct Args<'a> {
     /// a user, or group:g for a group of users
     to: &'a str = mandatory(Line);
     may: Strings<'a> = mandatory(Lines).with_help(MAY_HELP);
-    devices: Option<Strings<'a>> = DEVICES.with_alternative_params(&["paths"]);
+    devices: Option<Strings<'a>> = DEVICES
+        .with_help("the devices that the permit covers: any selector except `failed:JOB`")
+        .with_alternative_params(&["paths"]);
     /// paths below `app`, in place of `devices`
     paths: Option<Strings<'a>> = optional(Lines);
     /// let config_get return the secrets at `paths` (default: false)

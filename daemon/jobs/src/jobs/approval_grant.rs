@@ -47,7 +47,7 @@ pub(crate) static JOB: Job = Job {
 fn unknown_plan(id: &str) -> RpcError {
     RpcError::new(ErrorCode::UnknownJobId, format!("there is no open plan {id} that you may see"))
         .field("plan")
-        .hint("a plan lasts 24 hours, or until it is applied; an approver is in exaadm or auditor")
+        .hint("a plan ends when it expires or is applied; an approver is in exaadm or auditor")
 }
 
 pub(super) fn find_plan<'a>(
