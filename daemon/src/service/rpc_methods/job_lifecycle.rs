@@ -3,7 +3,7 @@
 use super::arguments::RpcArguments;
 use super::{
     RpcLoginRequirement, RpcMethodDeclaration, caller_name, child_job_fields, command_output,
-    interruption, secret_reveal,
+    interruption_of_job_wait, secret_reveal,
 };
 use crate::auth::AccessDetails;
 use crate::cluster::ApplyWaiterCountGuard;
@@ -290,7 +290,7 @@ async fn wait_for_job(
         _ = end => {}
         () = limit => {}
         () = call.stop.cancelled() => {}
-        _ = interruption(engine, call) => return None,
+        _ = interruption_of_job_wait(engine, call) => return None,
     }
     engine.job_record(id).ok()?.and_then(|(record, ended)| ended.then_some(record))
 }

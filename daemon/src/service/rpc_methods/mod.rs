@@ -27,9 +27,7 @@ use futures_util::future::BoxFuture;
 use serde_json::Value;
 use std::sync::Arc;
 use tiebeam_proto::{ErrorCode, Params, RpcError};
-use tiebeamd_front::service_trait::{
-    AuthMethod, AuthenticatedCaller, RpcCallContext, RpcMethodPlacement,
-};
+use tiebeamd_front::service_trait::{AuthMethod, RpcCallContext, RpcMethodPlacement};
 
 pub use event_subscriptions::open_subscription;
 
@@ -133,18 +131,21 @@ async fn interruption(engine: &Engine, call: &RpcCallContext) -> Result<(), RpcE
 
 async fn revocation(engine: &Engine, call: &RpcCallContext) {
     match &call.caller {
-        Some(caller) => {
-            // The job that this call waits for may itself replace the cluster key or the CA.
-            let mut caller = AuthenticatedCaller::clone(caller);
-            match &mut caller.via {
-                AuthMethod::Bearer { key, .. } => *key = None,
-                AuthMethod::Certificate { issuers, .. } => issuers.clear(),
-                _ => {}
-            }
-            login_validity::wait_until_login_revoked(engine, &caller).await;
-        }
+        Some(caller) => login_validity::wait_until_login_revoked(engine, caller).await,
         None => std::future::pending().await,
     }
+}
+
+/// The job that a call waits for may itself replace the cluster key or the CA, and its caller must
+/// still get the result.
+async fn interruption_of_job_wait(engine: &Engine, call: &RpcCallContext) -> Result<(), RpcError> {
+    let mut call = call.clone();
+    match call.caller.as_mut().map(|caller| &mut Arc::make_mut(caller).via) {
+        Some(AuthMethod::Bearer { key, .. }) => *key = None,
+        Some(AuthMethod::Certificate { issuers, .. }) => issuers.clear(),
+        _ => {}
+    }
+    interruption(engine, &call).await
 }
 
 fn isolated_error() -> RpcError {
