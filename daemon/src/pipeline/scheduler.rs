@@ -187,7 +187,9 @@ async fn run_job_function_to_plan(
     };
     drop(latest);
     let (give_up, given_up) = watch::channel(false);
-    let nonce = job.record.nonce.clone().unwrap_or_else(|| fresh_nonce(engine));
+    // The record's nonce names the cluster key of the submission, which may have been replaced.
+    let recorded = job.record.nonce.clone().filter(|_| !found.declaration.awaits_new_key);
+    let nonce = recorded.unwrap_or_else(|| fresh_nonce(engine));
     let id = job.record.job.to_string();
     let facts = JobExecutionIdentity {
         live: Some(RunningJobHandle { sequence: job.sequence, id, given_up }),

@@ -316,8 +316,8 @@ pub struct Declaration {
     pub is_patient: bool,
     /// Whether the job is admitted on a nearly full disk, because it is a way out of that.
     pub runs_on_full_disk: bool,
-    /// Whether the job makes a secret that a new cluster key would revoke. Its call waits for a
-    /// rotation that is under way.
+    /// Whether the job derives a login from the cluster key. Its call waits for a rotation that is
+    /// under way, and each run takes the newest key. So a `Long` job must not set this.
     pub awaits_new_key: bool,
     /// Whether a job that is no action may quote commands' output in its result.
     pub quotes_output: bool,

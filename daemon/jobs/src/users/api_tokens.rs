@@ -54,6 +54,7 @@ pub(crate) static CREATE: Job = Job {
         state_check: |state, caller, params| {
             validate_new_token_and_get_ttl(state, caller, params).map(drop)
         },
+        awaits_new_key: true,
         ..BASE
     },
     run: |run| Box::pin(async move { token_create(&run) }),
