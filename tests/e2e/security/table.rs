@@ -5,6 +5,7 @@
 //! test. It is not derived from the daemon's declarations, so that an accidentally widened
 //! permission is caught.
 
+mod api_tokens;
 mod costly;
 
 use super::principals::{AccessLevel, PrincipalFixture, TestPrincipal, job_exec_params};
@@ -532,18 +533,7 @@ fn assert_job_access(crowd: &PrincipalFixture) {
     for person in &people {
         assert_release_access(person.title, person.session(), person.rank.is_admin());
     }
-    let created = crowd.node.output("token_create", json!({"name": "release"}));
-    let token = Login::Bearer(created["token"].as_str().expect("a token").to_owned());
-    let anybody = crowd.people.iter().find(|person| person.title == "none").expect("a principal");
-    assert_release_access("API token", RpcTestSession::new(&token, || anybody.connect()), false);
-    let mut with_token = RpcTestSession::new(&token, || anybody.connect());
-    for name in ROTATIONS {
-        let params = example_params(name, JobAccess::Administrators, "");
-        let call = job_exec_params(name, kwargs(name, &params));
-        let outcome = with_token.call(ProtocolForm::Single, "job_exec", &call);
-        let met = AccessResult::from_outcome(&outcome);
-        assert_eq!(met, AccessResult::Forbidden, "API token {name}: {outcome:?}");
-    }
+    api_tokens::assert_refusals(crowd);
     // No caller may start the daemon's internal jobs.
     for method in ["job_start", "job_exec"] {
         for job in ["user_init", "user_sync"] {
