@@ -102,6 +102,7 @@ UNFIT_CAUSES = ["logo is binary", "big is larger", "db is both a value and a fol
 BAD_FILES = {
     "open quote": ("env", 'A="1\n2"\nB="3\n', ["line 3", "never closed"]),
     "no equals sign": ("env", "A=1\r\n\r\nB 2\r\n", ["line 3", "`=` is missing"]),
+    "joined files": ("env", "A=1\n\ufeffB=2\n", ["feff}B", "invisible"]),
     "Windows path": ("properties", "a=1\\\n2\nhome=C:\\users\n", ["line 3", "four hex digits"]),
     "duplicate": ("toml", "a = 1\n\na = 2\n", ["line 3", "duplicate key"]),
     "not finite": ("toml", "a = 1\nb = inf\nc.d = nan\n", ["b is inf or nan", "c/d is inf"]),
@@ -160,7 +161,7 @@ def test_a_file_gives_its_values_also_when_windows_saved_it(cluster, load, path,
 
 
 def test_properties_may_be_latin_1(cluster, load, path):
-    load("shop.properties", PROPERTIES, encoding="latin-1")
+    assert "line 6 is not UTF-8" in load("shop.properties", PROPERTIES, encoding="latin-1")
     assert_stored(cluster, path, SAMPLES["properties"][1])
 
 
@@ -204,6 +205,20 @@ def test_a_bad_file_gets_its_causes_and_imports_nothing(cluster, load, path, cas
     assert_absent(cluster, path)
 
 
+def test_a_list_is_not_taken_for_toml_nor_broken_yaml_for_variables(load):
+    for name, text in {"list": '["a"]', "shop.yaml": "A=1"}.items():
+        assert "holds no mapping" in load(name, text, status=2)
+
+
+def test_a_damaged_export_gets_the_error_of_its_own_reader(load):
+    text = '{"header": {"cluster_id": 18446744073709551615},\n"kvs": [{"key": "YQ=="},]}'
+    assert "trailing comma at line 2" in load("kv.json", text, status=2)
+
+
+def test_merging_the_documents_of_properties_gets_a_warning(load):
+    assert "line 2 begins another document" in load("shop.properties", "a=1\n#---\nb=2\n")
+
+
 def test_one_of_several_documents_is_imported(cluster, load, path):
     text = "# profiles\n---\na: 1\n---\nb: |\n  ---\n---\nc: 3\n"
     for flags in ("--yes", "--yes --document 4"):
@@ -230,27 +245,31 @@ def test_a_dry_run_saves_a_plan_for_an_approval(cluster, shell, load, path):
         grant(rule.lea, plan)
         shell(f"apply {plan}")
         assert_stored(cluster, path, SAMPLES["env"][1])
+        said = load(".env", ENV, "--dry-run")
+        assert "nothing to change" in said and "tiebeam apply" not in said
 
         # A plan keeps no secret, so the import must give it again.
         said = load(".env", "DB_PASS=right", "--dry-run")
-        grant(rule.lea, re.search(r"\b11\.\d+", said)[0])
+        assert "without --dry-run" in said and "tiebeam apply" not in said
+        grant(rule.lea, re.search(r"approval request (\S+)", said)[1])
         load(".env", "DB_PASS=right")
         assert cluster.client.config_get(f"{path}/DB_PASS", reveal=True) == "right"
     finally:
         rule.turn_off()
 
 
-@pytest.mark.parametrize("flag", ["", "--dry-run"])
-def test_the_warnings_command_keeps_secrets_out_of_the_history(cluster, shell, load, path, flag):
-    password, word = f"Zq7vK2xW9p{next(NUMBERS)}", f"Lm4Rt8Hs3d{next(NUMBERS)}"
+def test_the_warnings_command_keeps_secrets_out_of_the_history(cluster, shell, load, path):
+    password, word = "Zq7vK2xW9pYc", "Lm4Rt8Hs3dNb"
     schema = {"properties": {"PORT": {"enum": ["80"]}}, "additionalProperties": {"type": "string"}}
     cluster.output("config_schema_set", path=path, schema=schema)
     secrets = {"DB_PASS": password, "ann's/token": password, "DB": f"pg://shop:{password}@db"}
     values = secrets | {"PORT": "80", "WORD": word}
     text = assignments(values)
-    assert "looks like a secret" in load(".env", text, flag, status=2)
-    said = load(".env", text, flag, status=1, typed="n\n")
-    shell(re.search("tiebeam (config_schema_set .*)", said)[1])
+    said = load(".env", text, "--dry-run", status=2)
+    assert "no plan is saved" in said
+    command = re.search("tiebeam (config_schema_set .*)", said)[1]
+    assert command in load(".env", text, "", status=1, typed="n\n")
+    shell(command)
 
     for flags in ("--dry-run", "--yes"):
         said = load(".env", text, flags)
