@@ -31,7 +31,7 @@ say "Every node keeps that record as a job file, below jobs/ in its data directo
 show file
 
 old=$(master)
-say "Now the master, node $old, is killed with kill -9. The next change finds the new master by itself."
+say "Now the master, node $old, is killed with kill -9. The next change finds the new master."
 kill -9 "$(of_node "$old" pid)"
 show config set app/colour green --reason 'after the crash'
 show status
@@ -47,9 +47,9 @@ for _ in $(seq 100); do
     [[ $summary != *'was offline from'* ]] || break
     sleep 0.1
 done
-show config log app/colour
 
-say "What happened to that node?"
+say "What happened to the value, and to that node?"
+show what-happened app/colour
 show what-happened "n$old"
 
 say "That was the tour. To look around yourself, run: tiebeamd dev --demo"

@@ -34,7 +34,7 @@ def test_the_tour_needs_no_share_of_a_large_disk(nearly_full_disk):
     variables = {"PATH": os.environ["PATH"], "TMPDIR": nearly_full_disk}
     printed = printed_by(*argv, cwd=CHECKOUT, env=variables, timeout=2 * PATIENCE)
     assert "That was the tour." in printed
-    assert "was offline from" in printed.partition("What happened to that node?")[2]
+    assert "was offline from" in printed.partition("$ tiebeam what-happened n1")[2]
 
 
 def test_a_script_may_append_its_own_disk_section(tmp_path):
