@@ -1,7 +1,7 @@
 //! `cert_rotate`: one step of replacing the cluster's CA.
 
 use super::rotation::{self, ROTATE};
-use crate::framework::error::list_some;
+use crate::framework::error::{invalid_param, list_some};
 use crate::framework::params::params;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
@@ -10,11 +10,12 @@ use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_core::raft_proposal::Body;
 
+const STEPS: &[&str] = &["prepare", "switch", "finish", "back"];
 const COPIES_NAMED_MAX: usize = 20;
 
 params! { struct Args<'a> {
     /// prepare, switch, finish or back
-    step: &'a str = mandatory(Line).with_choices(&["prepare", "switch", "finish", "back"]);
+    step: &'a str = mandatory(Line).with_choices(STEPS);
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -28,6 +29,10 @@ pub(crate) static JOB: Job = Job {
             nodes. They follow when they return.",
         params: Args::PARAMS,
         examples: &[r#"{"step": "prepare"}"#],
+        precheck: |params| match STEPS.contains(&Args::read(params).step) {
+            true => Ok(()),
+            false => Err(invalid_param("step", "`step` must be prepare, switch, finish or back")),
+        },
         locks: |_, _| vec![PathLock::write("ssl")],
         ..ROTATE
     },

@@ -44,7 +44,7 @@ pub enum PinnedHttpsError {
     #[error("{0} did not answer in time")]
     Timeout(String),
     /// The peer is not a node of the intended cluster.
-    #[error("{0} did not prove to be a node of the cluster")]
+    #[error("{0} did not prove to be a node of the cluster, or the token is older than its CA")]
     Tls(String, #[source] std::io::Error),
     /// TLS cannot be set up here.
     #[error("TLS cannot be set up")]
