@@ -121,6 +121,20 @@ def test_nodes(make_cluster, tmp_path):
         cluster.output("node_remove", nid=12)
 
 
+@covers("cluster_key_rotate", "cert_rotate")
+def test_rotations(make_cluster):
+    cluster = make_cluster()
+
+    def observe():
+        info = cluster.output("cert_info")
+        return info["cluster_key"]["number"], info["rotation"]["state"]
+
+    examples = Examples(cluster, coverage, observe)
+    examples.act("cluster_key_rotate")
+    examples.act("cert_rotate")
+    assert observe() == (2, "prepared")
+
+
 # Devices
 
 
