@@ -134,8 +134,18 @@ def test_all_voters_move_and_find_each_other_by_their_settings(trio):
         trio.output("node_modify", nid=node.id, address=node.address)
     assert_whole(trio)
     for node, file in files.items():
-        node.kill9()
         file.write_text(file.read_text().removesuffix(setting))
+        node.process.send_signal(signal.SIGHUP)
+    # One node moves again, and the others have not restarted since they had the setting.
+    moved = followers(trio)[0]
+    moved.kill9()
+    move(moved)
+    moved.start(wait=False)
+    trio.client = trio.connect()
+    trio.output("node_modify", nid=moved.id, address=moved.address)
+    assert_whole(trio)
+    for node in trio.nodes:
+        node.kill9()
     for node in trio.nodes:
         node.start(wait=False)
     assert_whole(trio)
