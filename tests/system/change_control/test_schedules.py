@@ -1,7 +1,9 @@
 """Schedules on real nodes."""
 
+import itertools
 import subprocess
 from collections import Counter
+from datetime import datetime
 
 import pytest
 import tiebeam
@@ -118,6 +120,14 @@ def test_a_restore_pauses_schedules_drops_plans_and_keeps_unconfirmed_changes(
 def test_extensions_of_crontab_are_refused(cluster, cron):
     with pytest.raises(tiebeam.InvalidParameter, match="not supported"):
         cluster.exec("schedule_times", cron=cron, zone="Europe/Berlin")
+
+
+@pytest.mark.parametrize(("day", "hours"), [("03-27", [3, 2, 2]), ("10-30", [2, 1, 2])])
+def test_a_step_of_hours_follows_the_local_clock(cluster, day, hours):
+    pattern = {"cron": "0 */2 * * *", "zone": "Europe/Berlin"}
+    times = cluster.output("schedule_times", pattern, after=f"2027-{day}T21:30:00Z")
+    pairs = itertools.pairwise(map(datetime.fromisoformat, times[:4]))
+    assert [(later - earlier).seconds / 3600 for earlier, later in pairs] == hours
 
 
 def test_patterns_of_other_schedulers(make_cluster):
