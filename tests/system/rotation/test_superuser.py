@@ -1,0 +1,163 @@
+"""`db_configure new_superuser_password`."""
+
+import os
+
+import psycopg
+import pytest
+import tiebeam
+
+from lab.cluster import PASSWORD, PATIENCE, lacking, program, wait_for
+from lab.databases import Writers, open_site, paused
+
+CHANGE = {"db_name": "shop", "new_superuser_password": True}
+
+
+@pytest.fixture
+def shop(tmp_path):
+    with open_site(tmp_path) as site:
+        yield site.create()
+
+
+def old_secrets(cluster):
+    return cluster.output("cert_info")["cluster_key"]["old_secrets"]
+
+
+def password_on(shop, node):
+    return (shop.folder(node) / "pgpass").read_text().strip().split(":", 4)[4]
+
+
+def log_in(shop, node, password):
+    server = {"host": node.host, "port": shop.port, "dbname": "postgres", "sslmode": "require"}
+    options = {"connect_timeout": PATIENCE, "autocommit": True}
+    return psycopg.connect(user="tiebeam", password=password, **server, **options)
+
+
+def opens(shop, node, password):
+    try:
+        log_in(shop, node, password).close()
+    except psycopg.OperationalError as error:
+        assert "password authentication failed" in str(error)
+        return False
+    return True
+
+
+def assert_replaced(shop, nodes, old):
+    """Returns the new password."""
+    [new] = {password_on(shop, node) for node in nodes}
+    for node in nodes:
+        assert not opens(shop, node, old) and opens(shop, node, new), node.name
+    return new
+
+
+def wait_until_replaced(shop, old, synchronous=True):
+    nodes = shop.wait_complete(synchronous)
+    wait_for("the old password's end", lambda: not any(opens(shop, it, old) for it in nodes))
+    return assert_replaced(shop, nodes, old)
+
+
+def test_the_password_changes_under_writers_and_nothing_restarts(shop):
+    cluster, nodes = shop.cluster, shop.wait_complete()
+    old, servers = password_on(shop, nodes[0]), [shop.postmaster(node) for node in nodes]
+    cluster.client.exec("db_configure", CHANGE, dry_run=True)
+    cluster.output("db_configure", CHANGE, new_superuser_password=False)
+    assert all(opens(shop, node, old) for node in nodes)
+    with Writers(shop) as writers:
+        cluster.output("cluster_key_rotate")
+        cluster.output("db_configure", CHANGE)
+        new = assert_replaced(shop, nodes, old)
+        writers.wait_for_commit()
+    assert not writers.errors and not writers.lost()
+    assert [shop.postmaster(node) for node in nodes] == servers
+    # That secret also has admin's first password.
+    assert old_secrets(cluster) == ["databases/shop/passwords"]
+    shop.exec("db_configure", password=PASSWORD).check()
+    assert not old_secrets(cluster)
+    assert "database_repaired" not in str(shop.events())
+    texts = [node.log() for node in nodes] + [cluster.cli("what-happened", "--json").stdout]
+    texts += [log.read_text() for log in shop.site.disks.glob("*/*/*/log/*.log")]
+    assert not any(new in text for text in texts)
+
+
+@pytest.mark.long
+def test_a_failover_during_the_change_with_a_standby_off(shop):
+    site, cluster = shop.site, shop.cluster
+    primary, standby, absent = shop.wait_complete()
+    old = password_on(shop, primary)
+    cluster.output("master_change", nids=[primary.id])
+    with Writers(shop) as writers:
+        site.kill_node(absent)
+        wait_for("it is offline", lambda: cluster.output("node_state")[str(absent.id)] == "offline")
+        writers.wait_for_commit()
+        # The next primary has the old password in its catalog, and the new one in its file.
+        with paused(shop.titled(primary, "walsender")):
+            job_id = cluster.start("db_configure", CHANGE)
+            wait_for("the new file", lambda: password_on(shop, standby) != old)
+            wait_for("the altered role", lambda: not opens(shop, primary, old))
+            assert opens(shop, standby, old)
+            site.kill_node(primary)
+        site.start_nodes(absent)
+        successor = shop.primary(other_than=primary)
+        cluster.result(job_id).check()
+        new = assert_replaced(shop, [successor], old)
+        writers.wait_for_commit()
+        site.start_nodes(primary)
+        assert wait_until_replaced(shop, old) == new == password_on(shop, primary)
+    assert not writers.lost()
+
+
+@pytest.mark.long
+def test_a_standby_misses_two_changes_and_a_removed_node_the_third(shop):
+    site, cluster = shop.site, shop.cluster
+    primary, standby, absent = shop.wait_complete()
+    first = password = password_on(shop, primary)
+    cluster.output("master_change", nids=[primary.id])
+    site.kill_node(absent)
+    for _ in range(2):
+        assert absent.name in str(cluster.exec("db_configure", CHANGE).check().warnings)
+        password = assert_replaced(shop, [primary, standby], password)
+    site.start_nodes(absent)
+    assert wait_until_replaced(shop, first) == password
+
+    site.kill_node(absent)
+    wait_for("it is offline", lambda: cluster.output("node_state")[str(absent.id)] == "offline")
+    removal = cluster.exec("node_remove", nid=absent.id, force=True).check()
+    assert "new_superuser_password" in str(removal.warnings)
+    cluster.output("db_configure", CHANGE)
+    assert_replaced(shop, [primary, standby], password_on(shop, absent))
+
+
+@pytest.mark.long
+def test_a_restore_does_not_bring_the_old_password_back(tmp_path):
+    with open_site(tmp_path, 1) as site:
+        site.add_directory_store()
+        shop = site.create(redundancy=1)
+        old, backup = password_on(shop, shop.primary()), shop.back_up()
+        site.cluster.output("db_configure", CHANGE)
+        new = assert_replaced(shop, site.nodes, old)
+        shop.exec("db_stop").check()
+        shop.exec("db_restore", backup_id=backup).check()
+        assert assert_replaced(shop, site.nodes, old) == new
+
+
+@pytest.mark.long
+@pytest.mark.released
+def test_a_database_that_the_last_release_has_started(tmp_path):
+    def use_older(site, _):
+        for node in site.nodes:
+            node.program = os.environ.get("TIEBEAM_OLDER") or lacking("TIEBEAM_OLDER")
+
+    with open_site(tmp_path, 2, prepare=use_older) as site:
+        cluster, shop = site.cluster, site.create()
+        first, last = shop.wait_complete()
+        old = password_on(shop, first)
+        first.program = last.program = program("tiebeamd")
+        first.restart()
+        cluster.output("node_wait_ready", nids="all")
+        cluster.output("master_change", nids=[first.id])
+        with pytest.raises(tiebeam.RpcError, match="new_superuser_password"):
+            cluster.exec("db_configure", CHANGE)
+        last.restart()
+        wait_for("the new level", lambda: cluster.output("cluster_info")["feature_level"] > 21)
+        nodes = shop.wait_complete()
+        cluster.output("db_configure", CHANGE)
+        assert_replaced(shop, nodes, old)
