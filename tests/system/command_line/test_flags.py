@@ -132,9 +132,11 @@ def test_each_parameter_with_the_name_of_a_flag_gets_a_hint(cluster, shell, tmp_
     }
     # There the flag and the parameter mean the same.
     clashes.remove(("firmware_update", "plan"))
+    # After a job's name, `--job` is its parameter.
+    clashes -= {("schedule_add", "job"), ("right_check", "job")}
     assert ("credential_set", "user") in clashes
     terminal = Shell(cluster.cli_environment(), terminal=True)
-    values = {"url": cluster.nodes[0].url, "user": "admin", "job": "none", "cluster": "none"}
+    values = {"url": cluster.nodes[0].url, "user": "admin", "cluster": "none"}
     for job, name in sorted(clashes):
         flag = f"--{name.replace('_', '-')}"
         ended = cluster.cli(*job.split("_"), flag, values.get(name, tmp_path / "none"), check=False)

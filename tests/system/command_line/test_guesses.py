@@ -2,9 +2,11 @@
 
 import json
 import re
+from datetime import UTC, datetime
 
 import pytest
 
+from lab.cluster import wait_for
 from lab.records import wait_for_record
 from lab.shell import Shell
 from lab.templates import Template, open_cluster
@@ -41,6 +43,8 @@ def alice(cluster):
         ("user get alice", "user_info username: alice"),
         ("config list", "config get"),
         ("config show app", "config get app"),
+        ("config get app/", "config get app"),
+        ("config history app -j", "config log app -j"),
         ("version", "--version"),
     ],
 )
@@ -131,3 +135,88 @@ def test_a_filter_with_known_names_does_not_warn(shell, alice):
 
 def test_a_warning_names_no_device_to_who_may_not_list_them(alice):
     assert "web-01" not in alice("history --device web-1")
+
+
+def test_a_map_takes_keys_and_values(cluster, shell):
+    for words, labels in [
+        ("--set rack=a", {"rack": "a"}),
+        ("--set rack=007,row=1.10", {"rack": "007", "row": "1.10"}),
+        ("--set rack=b --set row=db,web", {"rack": "b", "row": "db,web"}),
+        ("set: rack=c,row=true", {"rack": "c", "row": "true"}),
+    ]:
+        shell(f"node label n11 {words}")
+        assert cluster.client.config_get("nodes/11/labels") == labels
+    for words in ("rack", "=a", "'rack=a row=b'"):
+        shell(f"node label n11 --set {words}", status=2)
+
+
+def test_the_history_takes_plain_words_for_stages_and_lists_the_choices(cluster, shell):
+    job = cluster.start("command_run", argv=["/bin/sh", "-c", "sleep 600"], user="root")
+    wait_for("the running job", lambda: f"{job} " in shell("history --stage running"))
+    assert f"{job} " not in shell("history --stage waiting")
+    shell(f"cancel {job}")
+    assert "submitted, scheduled, executed" in shell("history --stage busy", status=2)
+    assert "ok, failed" in shell("history --outcome bad", status=2)
+
+
+def test_a_final_slash_deletes_nothing(cluster, shell):
+    cluster.client.config_set("app/kept/port", 80)
+    shell("config delete app/kept/", status=2)
+    assert cluster.client.config_get("app/kept/port") == 80
+
+
+def test_a_time_stands_for_a_revision(cluster, shell):
+    first = cluster.client.config_set("app/timed", "one").revision
+    cluster.client.config_set("app/beside", 1)
+    then = datetime.now(UTC).isoformat()
+    assert shell(f"config get app/timed --revision {first}") == "one\n"
+    cluster.client.config_set("app/timed", "two")
+    assert shell(f"config diff {then}") == "~ app/timed: one → two\n"
+    assert shell("config diff 1d") == shell("config diff 1")
+    assert shell(f"config get app/timed --revision {then}") == "one\n"
+    assert "a time" in shell("config diff soon", status=2)
+    shell(f"config rollback {then} app/timed --yes")
+    assert cluster.client.config_get("app/timed") == "one"
+
+
+def test_undo_takes_the_last_change_unless_a_script_has_lost_its_argument(cluster, shell):
+    for value in ("before", "after"):
+        wait_for_record(cluster, cluster.client.config_set("app/undone", value).job_id)
+    assert re.search("before.* → .*after", shell("config log app/undone --values"))
+    shell("config undo --yes", status=2)
+    shell("config undo", typed="y\n")
+    assert cluster.client.config_get("app/undone") == "before"
+    shell("config undo last --yes")
+    assert cluster.client.config_get("app/undone") == "after"
+
+
+def test_a_replaced_schedule_warns_of_what_has_changed(shell):
+    line = "schedule add tidy job: node_list --cron '0 3 1 1 *'"
+    for _ in range(2):
+        assert "warning" not in shell(f"{line} --zone Europe/Berlin")
+    for flags in ("--dry-run", ""):
+        [warning] = re.findall("warning.*", shell(f"{line} {flags}"))
+        assert "Europe/Berlin" in warning and "cron" not in warning
+
+
+def test_job_after_the_name_of_a_job_is_its_parameter(cluster, shell):
+    for name, line in {
+        "a": "schedule add a --cron @yearly --job node_list",
+        "b": "schedule add b @yearly --job=node_list",
+        "c": "exec schedule_add --job node_list name: c cron: @yearly",
+    }.items():
+        shell(line)
+        assert cluster.client.config_get(f"schedules/{name}/job") == "node_list"
+    assert "tiebeam apply" in shell("plan schedule add d --cron @yearly --job node_list")
+    assert "node_lst" in shell("schedule add d --cron @yearly --job node_lst", status=2)
+    assert shell("exec --job user_info alice") == shell("user info alice")
+    assert "--job" in shell("help schedule add").partition("As flags:")[2]
+
+
+@pytest.mark.parametrize("prefix", ["user_create", pytest.param("", marks=pytest.mark.long)])
+def test_a_terminal_gets_no_piece_of_a_json_example(cluster, shell, prefix):
+    for job in cluster.client.job_list():
+        if job.startswith(prefix):
+            text = shell(f"help {job}").partition("Details:")[0].partition("Command line:")[0]
+            assert not re.search(r'^(Example:|\s+[{\[]*"[^"]+":)', text, re.M), text
+    assert '"login_enabled":' in cluster.cli("help", "user_create").stdout

@@ -69,3 +69,8 @@ def test_a_terminal_is_told_what_the_command_waits_for(shell, named):
     assert f"error: cannot reach {named.url}" in printed
     assert (f"cannot reach {named.url}; {WAITING}" in printed) == shell.terminal
     assert printed.count(WAITING) == int(shell.terminal)
+
+
+def test_the_new_master_is_a_bare_word(cluster, named):
+    cluster.cli("master", "change", named.name)
+    wait_for("the new master", lambda: cluster.master() is named)

@@ -116,3 +116,9 @@ def test_an_alias_for_ssh_is_left_out_with_a_warning(cluster, run_import):
     warnings = run_import(f"[web]\nw1 ansible_host=jump+w1\nw2 ansible_host={address}\n")
     assert "ansible_host" in warnings and "left out" in warnings, warnings
     assert stored(cluster, "address") == {"w1": None, "w2": address}
+
+
+def test_the_sum_row_of_a_spreadsheet_gets_a_warning(run_import):
+    sheet = "name,rack\nw1,1\ntotal-1,2\n"
+    assert "a sum" not in run_import(sheet, "--dry-run")
+    assert "the row `Total` becomes a device" in run_import(f"{sheet}Total,3\n", "--dry-run")
