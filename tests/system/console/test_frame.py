@@ -83,11 +83,13 @@ def test_the_search_opens_a_page_that_leads_to_its_history(page, cluster):
 
 
 @pytest.mark.long
-def test_the_search_takes_any_other_text_to_the_history(page):
-    for text in ("admin", MARKUP, "javascript:alert(1)", "../x?a=1&b#c%", "__proto__"):
+def test_the_search_takes_a_user_to_the_history_and_any_other_text_to_a_list(page):
+    search(page, "admin")
+    expect(field(page, "about")).to_have_value("admin")
+    for text in (MARKUP, "javascript:alert(1)", "../x?a=1&b#c%", "__proto__"):
         search(page, text)
-        expect(field(page, "about")).to_have_value(text)
-        expect(page.locator("main .notice")).to_be_visible()
+        expect(field(page, "text")).to_have_value(text)
+        expect(button(page, f"Jobs that mention “{text}”")).to_be_visible()
         expect(page.locator("main :is(img, .stale, a:not([href^='/console/']))")).to_have_count(0)
 
 
