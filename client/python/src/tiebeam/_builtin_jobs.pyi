@@ -139,7 +139,24 @@ class BuiltInJobs(Generic[R]):
         """
         Show the certificates in use. Returns the subject, names, validity and fingerprint of three
         certificates: the one that clients see, this node's own, and the cluster's CA certificate.
-        `node_info` reports when another node's certificate expires.
+        `node_info` reports when another node's certificate expires. `cluster_key` has the `number`
+        of the key in use, and what an older key can still decrypt or derive: `old_secrets` and
+        `old_tokens`. `rotation` has the `state` of `cert_rotate`, and in `ca` what clients must
+        trust.
+        """
+    def cert_rotate(
+        self, *,
+        step: str,
+    ) -> R:
+        """
+        Replace the cluster's CA, one step at a time. `prepare` makes a new CA, and accepts client
+        certificates of both. Give every client the returned `ca` before `switch`, which lets the
+        new CA sign the nodes' certificates. `finish` deletes the old CA and its key. `back` reverts
+        `switch`, or else `prepare`. Returns `{state, ca, pending}`, where `pending` has the offline
+        nodes. They follow when they return.
+
+        Args:
+            step: prepare, switch, finish or back ["prepare", "switch", "finish", "back"]
         """
     def cert_update(
         self, *,
@@ -242,6 +259,15 @@ class BuiltInJobs(Generic[R]):
         of the newest `tiebeamd backup` on a node that is online, or null. `node_problems` lists the
         problems that the other nodes report about themselves. `unconfirmed` lists the changes that
         wait for `config_confirm`, as `{job, name, user, paths, confirm_by, remaining_s}`.
+        """
+    def cluster_key_rotate(
+        self,
+    ) -> R:
+        """
+        Replace the key that encrypts secrets and signs sessions. Sessions, unused join tokens and
+        one-time secrets are revoked, also your own session. API tokens stay valid, and stored
+        secrets keep their old key: `cert_info` lists both. Returns `{number, pending}`: the new
+        key's number, and the offline nodes, which fetch the key when they return.
         """
     def command_run(
         self, *,
@@ -461,7 +487,8 @@ class BuiltInJobs(Generic[R]):
     def config_schema_set(
         self, *,
         path: str,
-        schema: Any,
+        schema: Any | None = ...,
+        secrets: Sequence[Any] | None = ...,
     ) -> R:
         """
         Set the schema for a path in the `app` section. Stores a JSON Schema (draft 2020-12) for the
@@ -476,6 +503,8 @@ class BuiltInJobs(Generic[R]):
         Args:
             path: the path that the schema applies to, below `app`, such as app/web
             schema: a JSON Schema, or null to remove the current one
+            secrets: paths at or below `path` to mark as secret; the present schemas keep their
+                other rules
         """
     def config_set(
         self, *,
@@ -771,6 +800,7 @@ class BuiltInJobs(Generic[R]):
         timeout: int | str | None = ...,
         access: Sequence[Any] | None = ...,
         monitoring: bool | None = ...,
+        new_superuser_password: bool | None = ...,
     ) -> R:
         """
         Change a database's parameters, memory, port, access, password or version. PostgreSQL checks
@@ -796,6 +826,8 @@ class BuiltInJobs(Generic[R]):
             access: who may connect, as lines of pg_hba.conf such as `hostssl shop app 10.1.0.0/16
                 scram-sha-256`; [] admits every role with TLS and SCRAM
             monitoring: give admin the roles pg_monitor and pg_signal_backend, or take them
+            new_superuser_password: replace the password of the superuser `tiebeam`; the database
+                must run (default: false)
         """
     def db_create(
         self, *,
@@ -2430,8 +2462,7 @@ class BuiltInJobs(Generic[R]):
                 device_power[/TO], device_run[/PROGRAM], firmware_update; for paths: config_get,
                 config_set, config_merge, config_delete, config_log, config_diff, config_blame,
                 config_undo; for the path app: cluster_export, cluster_diff
-            devices: the devices: names, ranges such as n[01-20], `all`, `group:g`, `label=value`,
-                `maker=GIGA*`, `failed:JOB`, `!not-these`
+            devices: the devices that the permit covers: any selector except `failed:JOB`
             paths: paths below `app`, in place of `devices`
             reveal: let config_get return the secrets at `paths` (default: false)
             ttl_s: seconds for which the permit is valid (default: until it is revoked)
@@ -2632,9 +2663,10 @@ class BuiltInJobs(Generic[R]):
         paused: bool | None = ...,
     ) -> R:
         """
-        Run a job by a cron pattern. Each run is a job of yours, so you can schedule only what you
-        may run. A schedule of the same name is replaced. Secret parameters are encrypted. Returns
-        `{next, times}`: the first due time in UTC, and the first three.
+        Run a job by a cron pattern, or change such a schedule. Each run is a job of yours, so you
+        can schedule only what you may run. A schedule of the same name is replaced. Secret
+        parameters are encrypted. Returns `{next, times}`: the first due time in UTC, and the first
+        three.
 
         Args:
             name: the schedule's name
@@ -3203,12 +3235,12 @@ class BuiltInJobs(Generic[R]):
     ) -> R:
         """
         Create a user. Without `password`, the job returns `{one_time_secret, expires}`. The secret
-        is shown only once. Give it to the user, who must set a password with it (method
-        `user_init`) within 72 hours. With an empty password or `*`, the user cannot log in by
-        password. With `encode_passwd: false`, the password is an existing hash: either an argon2id
-        PHC string, or a $5$, $6$ or $y$ crypt hash as in /etc/shadow, which is replaced at the
-        first login. A hash that begins with `!` is locked, like `*`. The user's groups determine
-        what the user may do.
+        is shown only once. Give it to the user, who must set a password with it (in `tiebeam
+        login`, in the console, or by the method `user_init`) within 72 hours. With an empty
+        password or `*`, the user cannot log in by password. With `encode_passwd: false`, the
+        password is an existing hash: either an argon2id PHC string, or a $5$, $6$ or $y$ crypt hash
+        as in /etc/shadow, which is replaced at the first login. A hash that begins with `!` is
+        locked, like `*`. The user's groups determine what the user may do.
 
         Args:
             username: the user's name: up to 64 lowercase letters, digits, _, -, . and @
