@@ -54,7 +54,7 @@ pub(crate) static JOB: Job = Job {
             numbers, and the variables in `env_public`. `argv` is recorded in plaintext, so \
             pass secrets through `stdin`. A program cannot gain privileges (`sudo` fails), \
             so use `user: root` instead. Regardless of `timeout_s`, the job ends one hour \
-            after it was submitted, unless you set `deadline_s` next to `params`.",
+            after it has begun, unless you set `deadline_s` next to `params`.",
         params: Args::PARAMS,
         examples: &[
             r#"{"argv": ["/usr/bin/uptime"]}"#,
