@@ -192,7 +192,7 @@
 #peer:
   # NODE=HOST:PORT of nodes that have moved, for use when there is no master to run
   # node_modify. Remove the entries once the configuration has the new addresses.
-  # (needs a restart; TIEBEAMD_PEER_ADDRESSES)
+  # (changes live; TIEBEAMD_PEER_ADDRESSES)
 #  addresses: []
 
 #raft:
