@@ -17,6 +17,8 @@ use tiebeam_proto::outcome::UNFINISHED;
 /// The time that the initial `job_exec` call waits for the result. Most jobs finish within it. For
 /// a longer job the call returns the job id, which the Ctrl-C handler and the progress bar need.
 const INITIAL_WAIT: Duration = Duration::from_secs(1);
+/// A rotation may revoke its caller's login, so only the first call can get its result.
+const ROTATION_WAIT: Duration = Duration::from_secs(120);
 
 /// Run a job, wait for its last stage, print its output
 ///
@@ -77,7 +79,9 @@ pub(super) fn run_and_wait(
     let interrupt = std::cell::LazyCell::new(CtrlCHandler::install);
     let mut result = invocation.submit(session, |client, name, params| {
         std::cell::LazyCell::force(&interrupt);
-        client.exec_within(name, params, &options, INITIAL_WAIT)
+        let is_rotation = matches!(name, "cluster_key_rotate" | "cert_rotate");
+        let wait = if is_rotation { ROTATION_WAIT } else { INITIAL_WAIT };
+        client.exec_within(name, params, &options, wait)
     })?;
     let client = session.client()?;
     if result.result_code == UNFINISHED {
