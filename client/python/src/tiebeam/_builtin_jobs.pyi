@@ -296,8 +296,8 @@ class BuiltInJobs(Generic[R]):
         are withheld from the output, except for words such as `true`, short numbers, and the
         variables in `env_public`. `argv` is recorded in plaintext, so pass secrets through `stdin`.
         A program cannot gain privileges (`sudo` fails), so use `user: root` instead. Regardless of
-        `timeout_s`, the job ends one hour after it was submitted, unless you set `deadline_s` next
-        to `params`.
+        `timeout_s`, the job ends one hour after it has begun, unless you set `deadline_s` next to
+        `params`.
 
         Args:
             argv: the full path of the program, followed by its arguments
