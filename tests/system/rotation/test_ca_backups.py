@@ -80,12 +80,13 @@ def test_a_backup_restores_to_its_state(make_cluster, tiebeamd, size, before, af
 
 
 @pytest.mark.parametrize("steps", [2, 3])
-def test_a_restore_without_secrets_ends_the_rotation(make_cluster, tiebeamd, steps):
-    cluster = make_cluster()
-    [node], rotation = cluster.nodes, Rotation(cluster)
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_restore_without_secrets_ends_the_rotation(make_cluster, tiebeamd, steps, size):
+    cluster = make_cluster(size)
+    node, rotation = cluster.nodes[0], Rotation(cluster)
     rotation.take(*FORWARD[:steps])
     back_up(cluster, tiebeamd)
-    node.kill9()
+    kill_all(cluster)
     shutil.rmtree(node.data)
     tiebeamd("restore", "--from", cluster.folder / "backup.tar", "--without-secrets", node=node)
     node.start()
@@ -104,8 +105,9 @@ def test_a_recovered_voter_goes_on_with_the_rotation(make_cluster, tiebeamd):
 
 
 @pytest.mark.parametrize("steps", [2, 3])
-def test_a_recovered_learner_gets_a_single_new_ca(make_cluster, tiebeamd, steps):
-    cluster = make_cluster()
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_recovered_learner_gets_a_single_new_ca(make_cluster, tiebeamd, steps, size):
+    cluster = make_cluster(size)
     learner, rotation = cluster.add_learner(), Rotation(cluster)
     rotation.take(*FORWARD[:steps])
     kill_all(cluster)

@@ -17,9 +17,15 @@ from rotation.authorities import FORWARD, Rotation, accept_client_certificates, 
 pytestmark = pytest.mark.long
 
 
-def test_python_reads_a_changed_file_before_a_new_connection(make_cluster, tmp_path):
-    cluster = make_cluster()
-    [node], rotation = cluster.nodes, Rotation(cluster)
+def restart_all(cluster):
+    for node in cluster.nodes:
+        node.restart()
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_python_reads_a_changed_file_before_a_new_connection(make_cluster, tmp_path, size):
+    cluster = make_cluster(size)
+    node, rotation = cluster.nodes[0], Rotation(cluster)
     cluster.ca_file, forgotten = tmp_path / "ca.crt", tmp_path / "forgotten.crt"
     for file in (cluster.ca_file, forgotten):
         file.write_text(rotation.pem)
@@ -28,7 +34,7 @@ def test_python_reads_a_changed_file_before_a_new_connection(make_cluster, tmp_p
     awaited = tiebeam.AsyncClient(node.url, ca=cluster.ca_file, **login)
 
     def assert_all_reconnect(value):
-        node.restart()
+        restart_all(cluster)
         cluster.client.config_set("app/step", value)
         assert blocking.config_get("app/step") == value
         assert runner.run(awaited.config_get("app/step")) == value
@@ -55,7 +61,7 @@ def test_python_reads_a_changed_file_before_a_new_connection(make_cluster, tmp_p
 
         # A CA that has left the file is no longer trusted.
         cluster.ca_file.write_text(rotation.seen[0].pem)
-        node.restart()
+        restart_all(cluster)
         with pytest.raises(tiebeam.CertificateRejected):
             blocking.config_get("app/step")
         with pytest.raises(tiebeam.CertificateRejected):
@@ -64,9 +70,10 @@ def test_python_reads_a_changed_file_before_a_new_connection(make_cluster, tmp_p
 
 
 @pytest.mark.parametrize("has", ["the new CA", "the old CA alone"])
-def test_rust_reads_a_changed_file_before_a_new_connection(make_cluster, tmp_path, has):
-    cluster = make_cluster()
-    [node], rotation = cluster.nodes, Rotation(cluster)
+@pytest.mark.parametrize("size", [1, 3])
+def test_rust_reads_a_changed_file_before_a_new_connection(make_cluster, tmp_path, has, size):
+    cluster = make_cluster(size)
+    rotation = Rotation(cluster)
     cluster.client.config_set("app/step", "before")
     file = tmp_path / "ca.crt"
     file.write_text(rotation.pem)
@@ -76,11 +83,11 @@ def test_rust_reads_a_changed_file_before_a_new_connection(make_cluster, tmp_pat
         rotation.take(*FORWARD)
         for text in (rotation.pem, rotation.pem[:200]):
             file.write_text(text)
-            node.restart()
+            restart_all(cluster)
             wait_for_watchers(cluster, 1)
         if has == "the old CA alone":
             file.write_text(rotation.seen[0].pem)
-        node.restart()
+        restart_all(cluster)
         cluster.client.config_set("app/step", "after the rotation")
         assert ("after the rotation" if has == "the new CA" else "certificate") in waiting.until()
 
