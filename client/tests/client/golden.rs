@@ -91,6 +91,7 @@ const GOLDEN: &[(&str, Rendering)] = &[
     ("jobs", |s| list_available_jobs::render_job_table(&replies::jobs(), s)),
     ("help", |s| help::render_job_help(replies::help_text(), s)),
     ("config-get", |s| s.render_value(&json!({"web": {"port": 80, "names": ["a", "b"]}}))),
+    ("config-keys", |s| config::keys::render(&["app/db/", "app/port"].map(str::to_owned), s)),
     ("config-set", |s| {
         let mut result = replies::result();
         result.result_output = Some(replies::record()["change"].clone());
@@ -191,6 +192,8 @@ fn every_command_has_golden_files_and_every_file_a_command() {
             name => expected.push(name.to_owned()),
         }
     }
+    // That command prints nothing, because it becomes another program.
+    expected.retain(|name| name != "config-env");
     for name in expected {
         assert!(GOLDEN.iter().any(|(golden, _)| *golden == name), "{name} has no golden file");
     }

@@ -4,6 +4,7 @@ use super::{parse_read_path, run_job};
 use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::output::output_settings::OutputSettings;
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
 use tiebeam_proto::path::escape;
@@ -18,6 +19,14 @@ pub struct Command {
     /// List all leaves, and not only the children
     #[arg(long, short)]
     recursive: bool,
+}
+
+/// One key on each line, or a JSON list.
+pub fn render(keys: &[String], screen: &OutputSettings) -> String {
+    match screen.json {
+        true => screen.render_value(&json!(keys)),
+        false => keys.iter().map(|key| screen.escape_text(key).into_owned() + "\n").collect(),
+    }
 }
 
 impl Command {
@@ -41,11 +50,7 @@ impl Command {
             run_job(session, "config_get", json!({"path": path}), &StartOptions::volatile())?;
         let mut keys = Vec::new();
         self.collect(path, &read.result_output.unwrap_or_default(), true, &mut keys);
-        if session.screen.json {
-            session.print_value(&json!(keys))?;
-        } else if !keys.is_empty() {
-            session.print(&session.screen.escape_text(&(keys.join("\n") + "\n")))?;
-        }
+        session.print(&render(&keys, &session.screen))?;
         Ok(CliExitStatus::Ok)
     }
 }

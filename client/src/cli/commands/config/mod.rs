@@ -9,7 +9,7 @@ mod env;
 pub mod get;
 pub mod import;
 mod import_file;
-mod keys;
+pub mod keys;
 pub mod log;
 mod preview;
 mod preview_and_apply;
