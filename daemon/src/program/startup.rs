@@ -234,6 +234,7 @@ struct OpenedNodeStorage {
 impl OpenedNodeStorage {
     fn open(data: &Path, identity: &NodeIdentity) -> Result<OpenedNodeStorage, DaemonRunError> {
         let keys = Arc::new(NodeKeys::load(data).map_err(DaemonRunError::Keys)?);
+        NodeKeys::remove_drafts(data);
         let recovered = LoadedRaftReplica::load(data, identity).map_err(DaemonRunError::Replica)?;
         let alone = recovered.is_only_voter();
         let chain = recovered.snapshot_state().chain;

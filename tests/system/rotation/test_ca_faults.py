@@ -137,6 +137,15 @@ def test_frozen_learners_do_not_hold_up_a_rotation(make_cluster):
     rotation.wait_until_followed()
 
 
+def test_a_start_deletes_a_half_written_key(make_cluster):
+    [node] = make_cluster().nodes
+    before = ca_files(node)
+    node.kill9()
+    (node.data / "keys/.ca.key.next.4711.new").write_text(before["ca.key"])
+    node.start()
+    assert ca_files(node) == before
+
+
 def test_the_keys_follow_the_role(make_cluster):
     cluster = make_cluster(3)
     rotation, node = Rotation(cluster), cluster.nodes[-1]
