@@ -73,7 +73,7 @@ pub async fn start_job_by_name(
     let key = kwargs.request_id.clone();
     let job = find_job_definition(engine, name);
     if job.as_ref().is_ok_and(|job| job.declaration.awaits_new_key) {
-        Box::pin(cluster_key_rotation::wait_for_key_rotation_end(engine)).await;
+        Box::pin(cluster_key_rotation::wait_for_new_key(engine)).await;
     }
     let admitted = job.and_then(|job| {
         let is_upload = name == "file_put" && call.facts.protocol == FILES_PROTOCOL;

@@ -34,6 +34,15 @@ const LOGIN_WAIT: Duration = Duration::from_secs(5);
 /// token signed with the current key. The wait ends after a timeout, since a token that soon
 /// becomes invalid is better than no token.
 pub async fn wait_for_key_rotation_end(engine: &Engine) {
+    wait_until_settled(engine, LOGIN_WAIT).await;
+}
+
+/// Also outlasts the replacement of a lost key, because no client renews a secret that a job made.
+pub async fn wait_for_new_key(engine: &Engine) {
+    wait_until_settled(engine, LOST_AFTER + LOGIN_WAIT).await;
+}
+
+async fn wait_until_settled(engine: &Engine, limit: Duration) {
     let is_settled = || {
         let shared_key = &engine.applied.state().shared_key;
         !is_rotation_pending(shared_key)
@@ -44,7 +53,7 @@ pub async fn wait_for_key_rotation_end(engine: &Engine) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    let _late = tokio::time::timeout(LOGIN_WAIT, wait).await;
+    let _late = tokio::time::timeout(limit, wait).await;
 }
 
 /// Whether this node lacks the newest cluster key that the replicated state announces.
@@ -98,8 +107,17 @@ async fn request_cluster_keys(engine: &Engine, number: u32) -> Option<ClusterKey
     ClusterKeyRingHandle::from_text(&given).inspect_err(log_key_error).ok()
 }
 
+/// A node has one pending key. Storing a superseded one could overwrite the only copy of its
+/// successor, which the master writes before State announces it.
+fn is_superseded(number: u32, latest: &ClusterKeyStatus) -> bool {
+    latest.number != number || latest.due && !latest.used
+}
+
 async fn fetch_and_store_key(engine: &Engine, shared_key: &ClusterKeyStatus) {
     let Some(key) = request_cluster_keys(engine, shared_key.number).await else { return };
+    if is_superseded(shared_key.number, &engine.applied.state().shared_key) {
+        return;
+    }
     let stored =
         match key.fingerprint(shared_key.number).is_some_and(|print| print == shared_key.print) {
             true => engine.keys.store_pending_cluster_key(&engine.data, key).map(|()| true),
