@@ -31,6 +31,7 @@ pub mod start;
 pub mod status;
 pub mod subcommand_trait;
 pub mod template;
+mod template_file;
 mod template_includes;
 mod template_servers;
 pub mod verify;

@@ -5,7 +5,7 @@ use super::unread::{self, UnreadFile};
 use crate::Error;
 use crate::cli::args::file_placeholders::read_file_limited;
 use crate::cli::args::job_words;
-use crate::cli::commands::template;
+use crate::cli::commands::template_file;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::session::CliSession;
 use serde_json::{Value, json};
@@ -237,9 +237,12 @@ impl Definition {
         if section == "templates" {
             let place = format!("{place}: {label}");
             let note = |path: &PathBuf| self.used.borrow_mut().extend([path.clone()]);
-            template::read_sources(&mut fields, file.parent().unwrap_or(file), &refuse, |it| {
-                source_path(file, it, &place).inspect(note)
-            })?;
+            template_file::read_sources(
+                &mut fields,
+                file.parent().unwrap_or(file),
+                &refuse,
+                |it| source_path(file, it, &place).inspect(note),
+            )?;
         }
         if section == "devices" {
             let names = hostlist::split_outside_brackets(name).flat_map(hostlist::expand).flatten();
@@ -262,7 +265,7 @@ impl Definition {
     ) -> Vec<String> {
         let fixed: &[&str] = match section {
             "devices" | "profiles" | "programs" | "advice" => &STRING_FIELDS,
-            "templates" => &template::STRING_POINTERS,
+            "templates" => &template_file::STRING_POINTERS,
             "credentials" => &["/user"],
             "feeds" => &["/what/users"],
             "permits" => &["/to", "/devices"],

@@ -1,7 +1,7 @@
 //! Reads a template on the server's own disk, and makes the renderer's requests from it.
 
 use super::RenderCommand;
-use crate::cli::commands::template::read_template;
+use crate::cli::commands::template_file::read_template;
 use crate::cli::output::cli_error::CliError;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
