@@ -148,3 +148,4 @@ def test_patterns_of_other_schedulers(make_cluster):
         assert [words in warning for warning in added.warnings] == [True] * bool(words)
         assert len(set(added.output["times"])) == 3
         assert added.output["times"][0] == added.output["next"]
+        cluster.output("schedule_remove", name="s")
