@@ -6,7 +6,7 @@ use super::record::{Record, has_word};
 use super::sentence::capitalise;
 use super::source::{TimelineError, TimelineScanFilter};
 use super::subject::{dependencies, subjects_of};
-use super::{faults, job_timeline, wording};
+use super::{faults, job_timeline, template_timeline, wording};
 use crate::cause::Trigger;
 use std::collections::BTreeSet;
 use tiebeam_proto::Kind;
@@ -109,7 +109,8 @@ impl<'a> Answer<'a> {
             self.say(format!("The record of job {id} does not name its trigger."));
         }
         if let Some(first) = self.first_of_failures(job)? {
-            let cause = first.cause.triggers.iter().find_map(|trigger| match trigger {
+            let triggers = template_timeline::triggers(self.question, &first)?;
+            let cause = triggers.into_iter().find_map(|trigger| match trigger {
                 Trigger::Job(cause) if job.is_same_failure(&first) => Some(cause),
                 _ => None,
             });
@@ -119,7 +120,7 @@ impl<'a> Answer<'a> {
                 None => self.job("It has failed ever since", &first)?,
             }
         }
-        for trigger in &job.cause.triggers {
+        for trigger in template_timeline::triggers(self.question, job)? {
             match trigger {
                 Trigger::Job(cause) => self.linked_job(&format!("Job {id} ran because"), cause)?,
                 Trigger::Event(event, Some(node)) => {

@@ -4,11 +4,12 @@ use super::answer::Answer;
 use super::named_timeline;
 use super::order::{Deed, Facts, Rank, Symptom};
 use super::query::{HistoryTimelineReport, TimelineQuery};
-use super::record::Record;
+use super::record::{Record, has_word};
 use super::source::TimelineError;
 use super::subject::Subject;
 use super::wording;
 use crate::cause::Trigger;
+use serde_json::Value;
 use std::collections::BTreeSet;
 use tiebeam_proto::timeline::name_of;
 
@@ -87,7 +88,14 @@ fn add_changes_of_nodes(
     let moves = whole.windows(2).filter(|pair| nodes(pair[0]) != nodes(pair[1]));
     for pair in moves.take(NAMED_MAX) {
         let (rollout, before) = (pair[0], pair[1]);
-        let left = &(&nodes(before) - &nodes(rollout)) - &nodes(whole[0]);
+        let mut left = &(&nodes(before) - &nodes(rollout)) - &nodes(whole[0]);
+        for symptom in &facts.symptoms {
+            if let Symptom::Failure(failed) = symptom
+                && failed.at() > rollout.at()
+            {
+                left = &left - &nodes(failed);
+            }
+        }
         if left.is_empty() {
             facts.deeds.push(
                 Deed::new(Rank::Effect, rollout.clone()).after("Its set of nodes changed when"),
@@ -101,11 +109,67 @@ fn add_changes_of_nodes(
             rollout.at(),
             rollout.id()
         );
-        let cause = match &rollout.cause.triggers[..] {
-            [Trigger::Job(id)] => question.job(id)?,
-            _ => None,
-        };
+        let cause = cause_of_leaving(question, subject, rollout, &left)?;
         facts.symptoms.push(Symptom::Said(text, cause.or_else(|| Some(rollout.clone()))));
     }
     Ok(())
+}
+
+fn cause_of_leaving(
+    question: &TimelineQuery<'_>,
+    template: &Subject,
+    rollout: &Record,
+    left: &BTreeSet<u32>,
+) -> Result<Option<Record>, TimelineError> {
+    let mut paths = Vec::from_iter(left.iter().map(|node| format!("nodes/{node}")));
+    paths.push(selector_path(&template.name));
+    let is_only = rollout.cause.triggers.len() == 1;
+    for trigger in triggers(question, rollout)? {
+        if let Trigger::Job(id) = trigger
+            && let Some(job) = question.job(id)?
+            && (is_only || paths.iter().any(|path| job.changes(path)))
+        {
+            return Ok(Some(job));
+        }
+    }
+    Ok(None)
+}
+
+fn selector_path(template: &str) -> String {
+    format!("templates/{template}/nodes")
+}
+
+/// A job's triggers, with the likely causes first. One rollout follows all changes that came in
+/// the meantime, and a label that selects no node for it rarely explains anything.
+pub(super) fn triggers<'a>(
+    question: &TimelineQuery<'_>,
+    job: &'a Record,
+) -> Result<Vec<&'a Trigger>, TimelineError> {
+    let all = &job.cause.triggers;
+    let Some(template) = job.param("name").filter(|_| job.is_rollout() && all.len() > 1) else {
+        return Ok(all.iter().collect());
+    };
+    let selector = question.value(&selector_path(template))?.unwrap_or_default().to_string();
+    let (mut likely, mut unlikely) = (Vec::new(), Vec::new());
+    for trigger in all {
+        let cause = if let Trigger::Job(id) = trigger { question.job(id)? } else { None };
+        if cause.is_some_and(|cause| changes_only_other_labels(&cause, &selector)) {
+            unlikely.push(trigger);
+        } else {
+            likely.push(trigger);
+        }
+    }
+    Ok([likely, unlikely].concat())
+}
+
+fn changes_only_other_labels(job: &Record, selector: &str) -> bool {
+    let is_other = |label: &str| !has_word(selector, label);
+    job.change.iter().all(|change| match Vec::from_iter(change.path.split('/'))[..] {
+        ["nodes", _, "labels", label] => is_other(label),
+        ["nodes", _, "labels"] => {
+            let maps = change.old.iter().chain(&change.value).filter_map(Value::as_object);
+            maps.flat_map(|labels| labels.keys()).all(|label| is_other(label))
+        }
+        _ => false,
+    })
 }
