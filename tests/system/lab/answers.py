@@ -35,14 +35,14 @@ def assert_names(text, *facts):
     assert not (lacks := missing(text, *facts)), f"no {lacks} in:\n{text}"
 
 
-def wait_for_answer(client, about, *facts, after=None):
+def wait_for_answer(client, about, *facts, after=None, **params):
     """Returns the first answer whose first lines have all facts. Records follow their events.
 
     With `after`, only lines with a later time count, so that an earlier incident does not pass.
     """
     until = time.monotonic() + PATIENCE
     while True:
-        answer = ask(client, about)
+        answer = ask(client, about, **params)
         lines = answer["answers"][:FIRST_LINES]
         lines = [one for one in lines if not after or max(times_in(one), default=after) > after]
         if not (lacks := missing("\n".join(lines), *facts)):

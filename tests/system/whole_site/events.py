@@ -21,14 +21,22 @@ from whole_site.site import BUCKET, MARKER, eventually
 CLIENT_SECONDS = 10
 
 
+def _from_now():
+    """The period for a question about a good change. An answer begins with its period's symptoms,
+    and earlier events leave some: a new master, or a node that has left the template.
+    """
+    return datetime.now(UTC).isoformat()
+
+
 def good_value(site, moment, _):
+    since = _from_now()
     with moment:
         change = site.set_text()
     site.rollout(change).check()
     assert not oracle.verdict(site, None, [oracle.rendered])
     site.rollout(harmless.value(site)).check()
     site.blames("app/web/text", change)
-    site.blames("nginx", change)
+    site.blames("nginx", change, since=since)
 
 
 def bad_value(site, moment, _):
@@ -74,10 +82,11 @@ def file_is_there_already(site, moment, dice):
 def labels_change(site, moment, dice):
     old = dice.choice(site.web_nodes())
     new = dice.choice([node for node in site.nodes if node not in site.web_nodes()])
+    since = _from_now()
     with moment:
         change = _move_label(site, old, new)
     harmless.label(site, new)
-    site.blames(new.name, change)
+    site.blames(new.name, change, since=since)
     oracle.settle(site)
     left_behind = nginx.site_file(old).read_text()
     site.rollout(site.set_text()).check()
@@ -229,6 +238,7 @@ def _others_go_on(site):
 
 
 def change_is_undone(site, moment, _):
+    since = _from_now()
     port = site.ledger.values["app/web/port"]
     change = site.set("app/web/port", port + 1)
     site.rollout(change).check()
@@ -237,8 +247,9 @@ def change_is_undone(site, moment, _):
     site.ledger.values["app/web/port"] = port
     oracle.expect(site, oracle.served)
     site.rollout(harmless.value(site)).check()
-    for name in ("app/web/port", "app/web", "nginx"):
+    for name in ("app/web/port", "app/web"):
         site.blames(name, undo)
+    site.blames("nginx", undo, since=since)
 
 
 def confirmation_is_missed(site, moment, _):

@@ -231,17 +231,18 @@ class SmallSite:
 
         eventually(f"a problem with {words}", is_named)
 
-    def explains(self, name, *facts, after=None):
+    def explains(self, name, *facts, **options):
         """Asks what happened, by a name alone. The answer's first lines must have these facts."""
-        answer = wait_for_answer(self.cluster.client, name, *facts, after=after)
+        answer = wait_for_answer(self.cluster.client, name, *facts, **options)
         for line in answer["answers"][:FIRST_LINES]:
             self.say(f"    {name}: {line}")
         assert MARKER not in str(answer), answer
 
-    def blames(self, name, job, *facts):
+    def blames(self, name, job, *facts, **options):
         """As `explains`, with the id, user and reason of the job that is the cause."""
         info = self.cluster.client.info(job.job_id)
-        self.explains(name, job.job_id, *filter(None, [info["user"], info.get("reason")]), *facts)
+        author = filter(None, [info["user"], info.get("reason")])
+        self.explains(name, job.job_id, *author, *facts, **options)
 
     def set(self, path, value, client=None, **options):
         """Each call has a reason of its own, by which the history shows a repeated one."""
