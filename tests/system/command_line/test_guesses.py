@@ -179,6 +179,16 @@ def test_a_time_stands_for_a_revision(cluster, shell):
     assert cluster.client.config_get("app/timed") == "one"
 
 
+def test_a_rollback_to_before_the_cluster_deletes_nothing(cluster, shell):
+    then = datetime.now(UTC).isoformat()
+    wait_for_record(cluster, cluster.client.config_set("app/young", 1).job_id)
+    for path in ("app/young", ""):
+        assert "a later time" in shell(f"config rollback 30d {path} --yes", status=2)
+    assert cluster.client.config_get("app/young") == 1
+    shell(f"config rollback {then} app/young --yes")
+    assert "young" not in cluster.client.config_get("app")
+
+
 def test_undo_takes_the_last_change_unless_a_script_has_lost_its_argument(cluster, shell):
     for value in ("before", "after"):
         wait_for_record(cluster, cluster.client.config_set("app/undone", value).job_id)

@@ -71,6 +71,24 @@ impl Revision {
         }
     }
 
+    /// Refuses a time at which the cluster did not exist. Such a time resolves to revision 1.
+    pub fn check_cluster_existed(self, session: &mut CliSession) -> Result<(), CliError> {
+        // Revision 1 loses its time when the first node is removed.
+        let params = params_without_nulls([("before", json!(3))]);
+        let log = run_job(session, "config_log", params, &StartOptions::volatile())?;
+        let mut entries = log.result_output.iter().filter_map(Value::as_array).flatten();
+        match entries.rfind(|entry| entry["time"].is_string()) {
+            Some(first) if self.is_before(first) => Err(CliError::usage_with_hint(
+                format!(
+                    "the configuration's history begins after that time, at {}",
+                    first["time"].as_str().unwrap_or_default()
+                ),
+                "give a later time, or a revision from `tiebeam config log`",
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// The number of a revision in which `path` has its value of that time.
     pub fn resolve(self, session: &mut CliSession, path: Option<&str>) -> Result<u64, CliError> {
         self.number().map_or_else(|| Ok(self.split_log(session, path, None)?.0), Ok)

@@ -33,6 +33,9 @@ pub struct ConfigRollbackCommand {
 impl ConfigRollbackCommand {
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
         let revision = self.revision.resolve(session, self.path.as_deref())?;
+        if revision == 1 && self.revision.number().is_none() {
+            self.revision.check_cluster_existed(session)?;
+        }
         let params =
             params_without_nulls([("revision", json!(revision)), ("path", json!(self.path))]);
         let question = (!self.yes).then_some("Roll back?");
