@@ -6,6 +6,7 @@ import re
 import shutil
 import subprocess
 import time
+import uuid
 
 import pytest
 
@@ -106,6 +107,15 @@ def test_a_program_starts_with_the_last_values_and_their_secrets(cluster, app):
     assert variables == {"PORT": "1.0", "PASSWORD": "sesame"}
     assert re.search(rf"{USED} {revision}, read [1-9].* ago", app.said), app.said
     assert "sesame" not in app.said
+
+
+def test_a_refusal_also_deletes_what_a_killed_writer_has_left(app):
+    others = {app.folder / f"{app.cache.name}.old", app.folder / f"values2.{uuid.uuid4().hex}"}
+    for copy in [f"{app.cache}.{uuid.uuid4().hex}", *others]:
+        shutil.copy(app.cache, copy)
+    revoke_token(app.service)
+    assert online(app, app.command_line("--cache", app.cache)).returncode == 3
+    assert set(app.folder.glob("values*")) == others
 
 
 def test_a_cache_must_be_whole_and_have_all_paths(app):

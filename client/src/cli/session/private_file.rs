@@ -17,6 +17,18 @@ pub(crate) fn write(path: &Path, text: &str) -> std::io::Result<()> {
         .inspect_err(|_| drop(std::fs::remove_file(&staged)))
 }
 
+/// Deletes what a process that was killed in [`write()`] has left beside `path`.
+pub(crate) fn remove_staged(path: &Path) {
+    let Ok(path) = std::path::absolute(path) else { return };
+    let entries = path.parent().and_then(|folder| folder.read_dir().ok());
+    for file in entries.into_iter().flatten().flatten().map(|entry| entry.path()) {
+        let id = file.extension().and_then(|id| uuid::Uuid::try_parse(id.to_str()?).ok());
+        if id.is_some() && file.file_stem() == path.file_name() {
+            let _ = std::fs::remove_file(file);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

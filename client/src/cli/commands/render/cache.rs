@@ -100,6 +100,7 @@ pub(crate) fn store(file: Option<&Path>, reading: &Reading) {
 }
 
 pub(crate) fn discard(file: Option<&Path>) {
+    file.into_iter().for_each(private_file::remove_staged);
     if let Some(file) = file
         && open(file).is_ok()
         && let Err(error) = std::fs::remove_file(file).or_else(|_| std::fs::write(file, ""))
