@@ -1,8 +1,7 @@
-//! The checks that all verifiers of node certificates share: the certificate chain (ignoring
-//! validity periods), and TLS 1.3 signatures.
+//! Checks of a node certificate in a TLS handshake: its chain, and TLS 1.3 signatures.
 //!
-//! The callers check the certificate's identity. The peer channel looks the certificate up among
-//! the members, and a joining node compares its fingerprint.
+//! The peer channel looks the certificate up among the members, and needs no chain. A joining node
+//! compares a fingerprint, and checks the chain.
 
 use crate::local::cert_parsing::CertSummary;
 use rustls::client::danger::HandshakeSignatureValid;
