@@ -42,7 +42,8 @@ impl Notification {
         // A cluster that was restored from a backup reuses record numbers.
         let state = engine.applied.state();
         let id = if state.cluster.incarnation > 1 {
-            format!("{}-{id}", state.incarnation_id())
+            // Receivers that were written for 0.1.4 split the id into two numbers.
+            format!("{}-{id}", state.incarnation_id().replace('-', ""))
         } else {
             id
         };
