@@ -16,7 +16,8 @@ use crate::state::raft_role::RaftLeadershipView;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, Sender};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender};
+use std::time::Duration;
 use tiebeam_core::apply_effects::{ApplyResult, ClusterEvent, ClusterEventBody, RaftApplyEffect};
 use tiebeam_core::membership::{MemberRole, RaftId};
 use tiebeam_core::raft_proposal::Proposal;
@@ -65,7 +66,7 @@ impl RaftEntryApplier {
         raft: &Sender<RaftThreadMessage>,
         applied: &AtomicU64,
     ) {
-        while let Ok(work) = queue.recv() {
+        while let Some(work) = self.next_work(queue) {
             let term = self.state.term;
             let conf = match work {
                 ApplyThreadMessage::Batch(batch) => self.apply_batch(batch),
@@ -90,6 +91,17 @@ impl RaftEntryApplier {
                 let _ = raft.send(RaftThreadMessage::ConfApplied { index, accepted });
             }
             let _ = raft.send(RaftThreadMessage::Applied(self.state.applied));
+        }
+    }
+
+    /// An idle cluster has no next entry that would start a postponed snapshot.
+    fn next_work(&self, queue: &Receiver<ApplyThreadMessage>) -> Option<ApplyThreadMessage> {
+        if !self.snapshotter.is_postponed() {
+            return queue.recv().ok();
+        }
+        match queue.recv_timeout(Duration::from_secs(1)) {
+            Err(RecvTimeoutError::Timeout) => Some(ApplyThreadMessage::Snapshot),
+            received => received.ok(),
         }
     }
 

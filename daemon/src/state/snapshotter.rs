@@ -71,6 +71,8 @@ pub struct Snapshotter {
     bytes: u64,
     /// The history's retention floor in the most recently started snapshot.
     floor: u64,
+    /// The floor has risen while a snapshot was in progress.
+    is_postponed: bool,
     busy: Arc<AtomicBool>,
     /// The last log index that is replayed at startup. No snapshot is taken ahead of the regular
     /// interval until this index is applied.
@@ -106,6 +108,7 @@ impl Snapshotter {
             entries: 0,
             bytes: 0,
             floor: chain.floor_index,
+            is_postponed: false,
             busy,
             replay_to: last,
             last: None,
@@ -137,6 +140,12 @@ impl Snapshotter {
         if many || floor != self.floor || self.is_early_snapshot_due(state.applied) {
             self.start_snapshot(state);
         }
+        self.is_postponed = floor != self.floor;
+    }
+
+    /// Whether the deletion of old records waits for a snapshot that could not start.
+    pub fn is_postponed(&self) -> bool {
+        self.is_postponed
     }
 
     /// Deletes all but the newest two snapshots, after a snapshot from the leader was installed.
@@ -160,6 +169,7 @@ impl Snapshotter {
         let HistoryChainEnds { floor_index: floor, reads_below, .. } = state.chain;
         let Some(guard) = SnapshotInProgressGuard::try_acquire(&self.busy) else { return };
         (self.entries, self.bytes, self.floor) = (0, 0, floor);
+        self.is_postponed = false;
         self.last = Some(Instant::now());
         let record = state.chain.index;
         let state = state.clone();

@@ -1,12 +1,14 @@
 """What reads, job files and a large configuration cost on a node's disk."""
 
 import base64
+import contextlib
+import subprocess
 from pathlib import Path
 
 import pytest
 
 from lab.buckets import problems
-from lab.cluster import wait_for
+from lab.cluster import PATIENCE, need, wait_for
 from lab.records import wait_for_record
 from lab.seeds import dice
 from lab.watchers import metrics
@@ -57,15 +59,31 @@ def test_reads_do_not_erase_changes(make_cluster):
     wait_for("the problem ends", lambda: "volatile" not in problems(cluster, master))
 
 
+@contextlib.contextmanager
+def stalled_snapshot(node):
+    """The next snapshot hangs in the sync of its directory."""
+    argv = [need("strace"), "-f", "-p", str(node.process.pid), "-P", node.data / "snapshots"]
+    tracer = subprocess.Popen([*argv, "-qq", "--trace=fsync", "--inject=fsync:delay_exit=600s"])
+    try:
+        status = Path(f"/proc/{node.process.pid}/status")
+        wait_for("strace", lambda: f"TracerPid:\t{tracer.pid}\n" in status.read_text())
+        yield
+    finally:
+        tracer.kill()
+        tracer.wait(PATIENCE)
+
+
 @pytest.mark.long
-def test_the_limit_holds_for_changes(make_cluster):
+@pytest.mark.parametrize("fault", [contextlib.nullcontext, stalled_snapshot])
+def test_the_limit_holds_for_changes(make_cluster, fault):
     cluster, generator = make_cluster(settings=SMALL_HISTORY), dice()
 
     def is_cut_after_a_change():
         cluster.client.config_set("app/large", noise(generator))
         return metrics(cluster, cluster.nodes[0])["history_floor"]
 
-    wait_for("the oldest changes are deleted", is_cut_after_a_change)
+    with fault(cluster.nodes[0]):
+        wait_for("the oldest changes are deleted", is_cut_after_a_change)
     wait_until_history_fits(cluster)
 
 
