@@ -119,7 +119,12 @@ def test_a_restored_cluster_uses_no_id_again(make_cluster, receiver, tmp_path):
     node.create("restore", "--from", backup, *passphrase)
     node.start()
     job = cluster.connect().config_set("app/x", 1).job_id
-    assert re.fullmatch(r"2\d+-\d+", receiver.about(job)["id"])
+    assert re.fullmatch(r"2-\d+", receiver.about(job)["id"])
+    # JavaScript rounds larger numbers.
+    assert int(receiver.about(job)["id"].removeprefix("2-")) < 2**53
+    job = cluster.connect().jobs.feed_test(name="ops").job_id
+    number = re.fullmatch(r"2-test-11-(\d+)", receiver.about(job)["id"])[1]
+    assert job != f"11.{number}"
 
 
 def test_a_feed_that_nobody_takes_for_an_hour_is_a_problem(make_cluster, receiver, tmp_path):

@@ -5,6 +5,7 @@ use crate::engine::Engine;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tiebeam_core::public_url::WebConsolePublicUrl;
+use tiebeam_core::replicated_state::State;
 use tiebeam_devices::check::sanitize_line;
 use tiebeam_history::cause::{Cause, Exemption, Trigger};
 use tiebeam_jobs::shared::affected_resources::{AffectedResources, is_firmware_plan};
@@ -39,14 +40,7 @@ impl Notification {
         title: &str,
     ) -> Notification {
         let cluster = &engine.applied.state().cluster.name;
-        // A cluster that was restored from a backup reuses record numbers.
-        let state = engine.applied.state();
-        let id = if state.cluster.incarnation > 1 {
-            // Receivers that were written for 0.1.4 split the id into two numbers.
-            format!("{}-{id}", state.incarnation_id().replace('-', ""))
-        } else {
-            id
-        };
+        let id = unique_id(&engine.applied.state(), id);
         let page = data["plan"]["id"]
             .as_str()
             .or(data["job"].as_str())
@@ -217,6 +211,21 @@ impl Notification {
             }
         }
         join_values(&self.data)
+    }
+}
+
+/// A restored cluster reuses record numbers and job ids, and two restores of one backup have the
+/// same incarnation. Released receivers expect the form `2-4711`, so the time of the restore is
+/// added to the id's last number.
+fn unique_id(state: &State, id: String) -> String {
+    let incarnation = state.cluster.incarnation;
+    if incarnation <= 1 {
+        return id;
+    }
+    let stem = id.trim_end_matches(|c: char| c.is_ascii_digit());
+    match (id[stem.len()..].parse::<i64>(), state.recovery.time) {
+        (Ok(number), Some(restored)) => format!("{incarnation}-{stem}{}", restored.0 + number),
+        _ => format!("{incarnation}-{id}"),
     }
 }
 
