@@ -232,7 +232,7 @@ class SmallSite:
         eventually(f"a problem with {words}", is_named)
 
     def explains(self, name, *facts, **options):
-        """Asks what happened, by a name alone. The answer's first lines must have these facts."""
+        """Asks what happened to a name. The answer's first lines must have these facts."""
         answer = wait_for_answer(self.cluster.client, name, *facts, **options)
         for line in answer["answers"][:FIRST_LINES]:
             self.say(f"    {name}: {line}")
