@@ -42,7 +42,8 @@ def cluster(tmp_path_factory):
             cluster.output("device_set", devices=name, address=own_address(), groups=[name[:-1]])
         for name in "drain", "wipe":
             cluster.output("device_define", program(name, "/bin/true"))
-        script = f"cd {cluster.exchange}; echo $0 >>begun; while [ -e hold ]; do sleep 0.1; done"
+        hold = "while [ -e hold ]; do sleep 0.1; done"
+        script = f"cd {cluster.exchange} || exit; echo $0 >>begun; {hold}"
         cluster.output("device_define", program("slow", "/bin/sh", "-c", script, "{name}"))
         yield cluster
 

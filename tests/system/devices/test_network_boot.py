@@ -29,7 +29,7 @@ BMC_LOGIN = USER, BMC_PASSWORD
 SYSTEM = f"{tree.ROOT}/Systems/1"
 # `ipmi_sim` keeps only the boot device. If the file `flags` exists, it keeps the byte before that.
 IPMITOOL = """\
-cd {folder}
+cd {folder} || exit
 echo "$*" >>calls
 [ -e flags ] && case "$*" in
 *"raw 0x00 0x08 0x05 "*) echo "$*" | sed 's/.*0x08 0x05 0x//; s/ .*//' >flags ;;

@@ -73,7 +73,8 @@ class Server:
         self.write_template()
 
     def shell(self, script):
-        return shell(f"cd {self.folder}; {script}")
+        # A command can outlive a killed renderer, and then find its folder deleted.
+        return shell(f"cd {self.folder} || exit; {script}")
 
     def write_template(self, text="{{ VALUE }}", names=("a.conf",), file=None, **more):
         """`VALUE` stands for the variable of the service's path."""
