@@ -6,6 +6,7 @@ import os
 import subprocess
 
 from .cluster import PATIENCE, PORT, lacking, need, wait_for
+from .neighbour import printed_by
 
 CLONE_NEWNET = 0x40000000
 # The address from which the test and its clients call.
@@ -15,11 +16,16 @@ add table ip cuts
 add set ip cuts sources { type ipv4_addr; }
 add chain ip cuts input { type filter hook input priority 0; }
 add rule ip cuts input ip saddr @sources drop
+add set ip cuts expiring { type ipv4_addr; flags timeout; }
+add rule ip cuts input ip saddr @expiring drop
+add chain ip cuts output { type filter hook output priority 0; }
+add rule ip cuts output ip daddr @expiring drop
 add chain ip cuts arriving { type filter hook input priority 1; }
 add chain ip cuts leaving { type filter hook output priority 1; }
 """
 HEAL = """
 flush set ip cuts sources
+flush set ip cuts expiring
 flush chain ip cuts arriving
 flush chain ip cuts leaving
 """
@@ -92,6 +98,13 @@ class Network:
     def drop_clients(self, node):
         """Drops all packets between the node and the test."""
         self._silence(node, f"ip saddr {HUB}", f"ip daddr {HUB}")
+
+    def drop_clients_for(self, node, ms):
+        """The kernel ends this fault, so a busy machine cannot make it longer."""
+        self._filter(node, f"add element ip cuts expiring {{ {HUB} timeout {ms}ms }}\n")
+
+    def has_drop_expired(self, node):
+        return HUB not in printed_by(*node.launcher, need("nft"), "list set ip cuts expiring")
 
     def power_cut(self, node):
         """Kills the daemon and its commands, and lets no packet tell of it until `heal`."""
