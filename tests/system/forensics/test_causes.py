@@ -155,6 +155,37 @@ def test_a_repeated_failure_names_its_first_cause_and_no_heading(cluster, alice,
     cluster.output("template_remove", name="proxy")
 
 
+def test_a_rollout_names_the_change_that_came_while_it_waited(cluster, alice, bob, eve):
+    """Two templates with one reload command take turns."""
+    gate, names = cluster.folder / "n11/etc/gate", ("left", "right")
+    commands = {
+        "check": ["/bin/sh", "-c", "! grep -rq bad {staged}"],
+        "reload": ["/bin/sh", "-c", f"while [ -e {gate} ]; do sleep 0.1; done"],
+    }
+    for name in names:
+        Template(cluster, name).install(nodes=[11], **commands)
+
+    def waiting_rollout():
+        jobs = (cluster.client.info(it["job"]) for it in cluster.output("lock_list"))
+        return next((it for it in jobs if "scheduled" not in it["stages"]), None)
+
+    gate.touch()
+    trigger = alice.exec("config_merge", {"path": "app", "value": dict.fromkeys(names, "two")})
+    rollout = wait_for("a rollout that waits", waiting_rollout)
+    job, name = rollout["job"], rollout["parameters"]["name"]
+    change = bob.config_set(f"app/{name}", "bad")
+    gate.unlink()
+    assert not cluster.result(job).ok
+    wait_for_record(cluster, job)
+    texts = [told(cluster, about) for about in (job, f"template:{name}")]
+    assert "bob" not in reply(eve, job)
+    for name in names:
+        cluster.output("template_remove", name=name)
+    assert headers(cluster, job)["tiebeam-trigger"] == f"job {trigger.job_id}"
+    for text in texts:
+        assert_names(text, "while it waited: bob", change.job_id)
+
+
 def test_a_feed_names_the_change_that_has_broken_it(cluster, alice, bob):
     with Receiver() as receiver, Receiver() as gone:
         cluster.output("feed_set", name="chat", to=receiver.url, what={"names": ["config_merge"]})

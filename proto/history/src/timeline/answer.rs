@@ -6,7 +6,7 @@ use super::record::{Record, has_word};
 use super::sentence::capitalise;
 use super::source::{TimelineError, TimelineScanFilter};
 use super::subject::{dependencies, subjects_of};
-use super::{faults, job_timeline, template_timeline, wording};
+use super::{faults, job_timeline, triggers, wording};
 use crate::cause::Trigger;
 use std::collections::BTreeSet;
 use tiebeam_proto::Kind;
@@ -109,19 +109,13 @@ impl<'a> Answer<'a> {
             self.say(format!("The record of job {id} does not name its trigger."));
         }
         if let Some(first) = self.first_of_failures(job)? {
-            let triggers = template_timeline::triggers(self.question, &first)?;
-            let cause = triggers.into_iter().find_map(|trigger| match trigger {
-                Trigger::Job(cause) if job.is_same_failure(&first) => Some(cause),
-                _ => None,
-            });
-            let lead = format!("It has failed so since job {}, which ran because", first.id());
-            match cause {
-                Some(cause) => self.linked_job(&lead, cause)?,
-                None => self.job("It has failed ever since", &first)?,
-            }
+            self.first_failure(job, &first)?;
         }
-        for trigger in template_timeline::triggers(self.question, job)? {
+        for trigger in &triggers::of(self.question, job)? {
             match trigger {
+                Trigger::Job(cause) if !job.cause.triggers.contains(trigger) => {
+                    self.late_change(job, cause)?;
+                }
                 Trigger::Job(cause) => self.linked_job(&format!("Job {id} ran because"), cause)?,
                 Trigger::Event(event, Some(node)) => {
                     let name = name_of(&self.question.names, *node);
@@ -157,6 +151,27 @@ impl<'a> Answer<'a> {
         let is_same = |other: &Record| other.parameters == job.parameters && other.job != job.job;
         let earlier = then.jobs_named(name, job.param("name").unwrap_or_default(), 100, is_same)?;
         Ok(earlier.into_iter().take_while(Record::has_failed).last())
+    }
+
+    fn first_failure(&mut self, job: &Record, first: &Record) -> Result<(), TimelineError> {
+        let mut all = triggers::of(self.question, first)?;
+        all.retain(|it| matches!(it, Trigger::Job(_)) && job.is_same_failure(first));
+        let (recorded, late): (Vec<_>, Vec<_>) =
+            all.iter().partition(|it| first.cause.triggers.contains(it));
+        let lead = format!("It has failed so since job {}, which ran because", first.id());
+        match recorded.first() {
+            Some(Trigger::Job(cause)) => self.linked_job(&lead, cause)?,
+            _ => self.job("It has failed ever since", first)?,
+        }
+        match late.first() {
+            Some(Trigger::Job(cause)) => self.late_change(first, cause),
+            _ => Ok(()),
+        }
+    }
+
+    fn late_change(&mut self, rollout: &Record, change: &str) -> Result<(), TimelineError> {
+        let lead = format!("Job {} included a change that came while it waited:", rollout.id());
+        self.linked_job(&lead, change)
     }
 
     fn linked_job(&mut self, lead: &str, id: &str) -> Result<(), TimelineError> {

@@ -30,6 +30,7 @@ mod subject;
 mod template_timeline;
 mod timeline_scan;
 mod timeline_subject;
+mod triggers;
 mod user_timeline;
 mod wording;
 

@@ -4,12 +4,12 @@ use super::answer::Answer;
 use super::named_timeline;
 use super::order::{Deed, Facts, Rank, Symptom};
 use super::query::{HistoryTimelineReport, TimelineQuery};
-use super::record::{Record, has_word};
+use super::record::Record;
 use super::source::TimelineError;
 use super::subject::Subject;
+use super::triggers::{self, selector_path};
 use super::wording;
 use crate::cause::Trigger;
-use serde_json::Value;
 use std::collections::BTreeSet;
 use tiebeam_proto::timeline::name_of;
 
@@ -123,8 +123,9 @@ fn cause_of_leaving(
 ) -> Result<Option<Record>, TimelineError> {
     let mut paths = Vec::from_iter(left.iter().map(|node| format!("nodes/{node}")));
     paths.push(selector_path(&template.name));
-    let is_only = rollout.cause.triggers.len() == 1;
-    for trigger in triggers(question, rollout)? {
+    let all = triggers::of(question, rollout)?;
+    let is_only = all.len() == 1;
+    for trigger in &all {
         if let Trigger::Job(id) = trigger
             && let Some(job) = question.job(id)?
             && (is_only || paths.iter().any(|path| job.changes(path)))
@@ -133,43 +134,4 @@ fn cause_of_leaving(
         }
     }
     Ok(None)
-}
-
-fn selector_path(template: &str) -> String {
-    format!("templates/{template}/nodes")
-}
-
-/// A job's triggers, with the likely causes first. One rollout follows all changes that came in
-/// the meantime, and a label that selects no node for it rarely explains anything.
-pub(super) fn triggers<'a>(
-    question: &TimelineQuery<'_>,
-    job: &'a Record,
-) -> Result<Vec<&'a Trigger>, TimelineError> {
-    let all = &job.cause.triggers;
-    let Some(template) = job.param("name").filter(|_| job.is_rollout() && all.len() > 1) else {
-        return Ok(all.iter().collect());
-    };
-    let selector = question.value(&selector_path(template))?.unwrap_or_default().to_string();
-    let (mut likely, mut unlikely) = (Vec::new(), Vec::new());
-    for trigger in all {
-        let cause = if let Trigger::Job(id) = trigger { question.job(id)? } else { None };
-        if cause.is_some_and(|cause| changes_only_other_labels(&cause, &selector)) {
-            unlikely.push(trigger);
-        } else {
-            likely.push(trigger);
-        }
-    }
-    Ok([likely, unlikely].concat())
-}
-
-fn changes_only_other_labels(job: &Record, selector: &str) -> bool {
-    let is_other = |label: &str| !has_word(selector, label);
-    job.change.iter().all(|change| match Vec::from_iter(change.path.split('/'))[..] {
-        ["nodes", _, "labels", label] => is_other(label),
-        ["nodes", _, "labels"] => {
-            let maps = change.old.iter().chain(&change.value).filter_map(Value::as_object);
-            maps.flat_map(|labels| labels.keys()).all(|label| is_other(label))
-        }
-        _ => false,
-    })
 }
