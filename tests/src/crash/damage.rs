@@ -132,6 +132,13 @@ pub fn has_first_log_segment(data: &Path) -> bool {
     data.join("log/seg-00000000000000000001").exists()
 }
 
+/// Whether an empty segment follows the newest one with records. False if compaction removes a file
+/// while it is read.
+pub fn has_preallocated_segment(data: &Path) -> bool {
+    let Ok((used, _)) = log_records(data) else { return false };
+    newest(&data.join("log"), "seg-", "").is_ok_and(|last| last != used)
+}
+
 /// Whether there are two snapshots behind the first one, a log segment with records between two
 /// others, a sealed history segment and an open one.
 ///

@@ -19,6 +19,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
+use tiebeam_testkit::PATIENCE;
 
 /// Size of a value. Log and history rotate their segments after a few hundred of these.
 const VALUE_BYTES: usize = 56 << 10;
@@ -26,8 +27,6 @@ const VALUE_BYTES: usize = 56 << 10;
 const VALUES_MAX: u32 = 6_000;
 /// Small values at the end, so that the newest segments have records of common size.
 const TAIL: u32 = 60;
-/// Longest wait for the log to be cut once the second snapshot is there.
-const CUT_WAIT: Duration = Duration::from_secs(60);
 const CONCURRENT_CALLS: u32 = 4;
 
 /// The outcome of one corruption case.
@@ -129,23 +128,26 @@ async fn fill(subject: &mut CrashTestNode, dice: &mut SplitMixRng) -> Result<Led
     let mut ledger = Ledger::open(&rpc, subject.marks.clone()).await?;
     let mut written = 0;
     let mut again = false;
+    let data = subject.node.data.clone();
     while written < VALUES_MAX {
-        for _ in 0..10 {
-            write(&rpc, &mut ledger, written, || dice.text(VALUE_BYTES)).await?;
-            written += CONCURRENT_CALLS;
-        }
-        if damage::is_complete(&subject.node.data)? {
-            wait_for_compaction(&subject.node.data).await?;
+        write(&rpc, &mut ledger, written, || dice.text(VALUE_BYTES)).await?;
+        written += CONCURRENT_CALLS;
+        // One case needs a full, an open and an empty segment. Only an idle node preallocates the
+        // empty one, and further writes would soon let it drop the full one.
+        wait_until("the log has an empty segment", || damage::has_preallocated_segment(&data))
+            .await?;
+        if damage::is_complete(&data)? {
+            wait_until("the log is compacted", || !damage::has_first_log_segment(&data)).await?;
             for _ in 0..TAIL / CONCURRENT_CALLS {
                 write(&rpc, &mut ledger, written, || "small".to_owned()).await?;
                 written += CONCURRENT_CALLS;
             }
             subject.kill_all()?;
             // Compaction goes on until the node is dead, and may have left too few segments.
-            if damage::is_complete(&subject.node.data)? {
+            if damage::is_complete(&data)? {
                 return Ok(ledger);
             }
-        } else if !again && damage::snapshot_count(&subject.node.data)? == 1 {
+        } else if !again && damage::snapshot_count(&data)? == 1 {
             subject.kill()?;
         } else {
             continue;
@@ -156,11 +158,11 @@ async fn fill(subject: &mut CrashTestNode, dice: &mut SplitMixRng) -> Result<Led
     Err(format!("a file that a case damages is missing after {written} values").into())
 }
 
-async fn wait_for_compaction(data: &Path) -> Result<(), Failure> {
+async fn wait_until(what: &str, is_true: impl Fn() -> bool) -> Result<(), Failure> {
     let begun = Instant::now();
-    while damage::has_first_log_segment(data) {
-        if begun.elapsed() > CUT_WAIT {
-            return Err("the log was not cut behind the older snapshot".into());
+    while !is_true() {
+        if begun.elapsed() > PATIENCE {
+            return Err(format!("timed out waiting until {what}").into());
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
