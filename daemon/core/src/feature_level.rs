@@ -85,6 +85,8 @@ pub const SEVERAL_PATHS: u32 = QUEUES;
 pub const NUMBER_TYPES: u32 = QUEUES;
 /// From this feature level on, jobs replace the cluster key, the CA and a superuser's password.
 pub const ROTATION: u32 = QUEUES;
+/// From this feature level on, every node can tell servers to try a value again.
+pub const SERVER_RETRY: u32 = 23;
 
 /// A simulated future feature level, one above the newest real level.
 pub const NEXT: u32 = crate::replicated_state::FEATURE_LEVEL + 1;
@@ -97,7 +99,8 @@ pub const fn first_release(level: u32) -> &'static str {
         MAKERS..=CHECKPOINTS => "0.1.2",
         SITE_SAFETY => "0.1.3",
         LIFECYCLE => "0.1.4",
-        _ => "0.1.5",
+        QUEUES => "0.1.5",
+        _ => "0.1.6",
     }
 }
 
