@@ -49,6 +49,16 @@ const PINNED: &str = "
         d3985e7415a49dbd629b27f50edb435f551b2cb7b9c81bf4ce79e8a26e9c4e79
     fixtures/dd872d7/tokens.json
         ac97fdd6f18cd559be5227da09eb0dd212fc81bbe468295d1144ac6cb88db381
+    fixtures/f9a292d6/answers.json
+        c8d6aa4262ed0d6f2d8fbda4ff4a626551289bfdc8b94d2e97b98e26e9786c3e
+    fixtures/f9a292d6/facts.json
+        9c2746250c456b3092d0e311d95d2919bf05f2dd24d1ee9d04726a0697c435d7
+    fixtures/f9a292d6/n11.tar.zst
+        d6b4fedb2fd7a969255a3b75cd97af0ec06bf6cb226db9746f4ebea62dc7bf6d
+    fixtures/f9a292d6/render.tar.zst
+        844d31aa4c1981ba2d290a1af229eac9f3d7c2f78698b3b12c95d0309af07a4e
+    fixtures/f9a292d6/states.json
+        5ebbf791d629d04f3d6766c75e7598b6ffaca233be3ca7f2915b0343711e87eb
     fixtures/power/n11.tar.zst
         d6b78ab2bed5b81a1e710a68f51352051acad1de18a59e1637369a75493219f6
     fixtures/v1/n11.tar.zst
@@ -145,6 +155,30 @@ const PINNED: &str = "
         dfe83e83a5b2b865115ccabe5fe98dce03da29d8ee9293478e550d8c54f37fce
     released/dd872d7/settings.txt
         afbe251dc84f70c2de8779402a806950257476e5e919d3e773d3e1b97a226a06
+    released/f9a292d6/client.rs
+        87fa2e67a006177bd94ffba9de7eaff09572ae553804ee1a6df49ee877fef083
+    released/f9a292d6/commands.txt
+        735a9ee62e36dddf018f82a1d059fac85a7e29c8d465fbdcff126d0ef46d0098
+    released/f9a292d6/history.rs
+        c8060d24c567387a04b74f99ae8c30d066120e1fb4d997623e59f60fd50e3959
+    released/f9a292d6/jobs.txt
+        1c3a3ac4a072de1b841c73a3e40990f0f51ff627121f77ab59e65b4d45de9c60
+    released/f9a292d6/lib.rs
+        6d2ea718b8b8cfe51790cac356b5d88a556e94009d1febcba7c6d0b3c1befbfa
+    released/f9a292d6/methods.txt
+        a040fb52605afb301c471a4f3cdd683d3211cefe44bcc29c0bb4e2e907ca9ed0
+    released/f9a292d6/metrics.txt
+        f40df6c60aceaaea1f880225047fee20fb4c586813cced46ddb811635fa97b19
+    released/f9a292d6/outputs.txt
+        3fc268114eae14871dba8550186773011c3c5d33139f914beb53621c12a4bbeb
+    released/f9a292d6/proto.rs
+        bf82a974c3877dfb9aa4ab0e7863e0585518a6cbb0df8e290a2f6910d210e869
+    released/f9a292d6/python.txt
+        24c3783e70b9ef3bbdfba80a651dd1d7e7ae5aa159eb81dbaefd3ad497d51fa3
+    released/f9a292d6/routes.txt
+        72d78b84f21afaffbbea2aa2277f7a4ffa1efd986f4c6205f7717a86dce48923
+    released/f9a292d6/settings.txt
+        4ac392f55953599411c9662385da2c676421850075edba041a6c2f01a2f0de13
 ";
 
 const RESTORE_HINT: &str = "\

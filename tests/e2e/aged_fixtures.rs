@@ -4,6 +4,7 @@
 
 use crate::e2e::released_6808c253::crash_time;
 use crate::e2e::released_data::recorded_node;
+use crate::e2e::released_f9a292d6::request_expiry;
 use tiebeam_tests::net::TestNetwork;
 use tiebeam_tests::program::command;
 use tiebeam_tests::{Options, ProgramOutput, need, run};
@@ -47,8 +48,15 @@ fn v1_works_with_expired_certificates() {
 }
 
 #[test]
-fn release_6808c253_works_with_an_expired_certificate() {
-    assert_passes_later(&["6808c253/n11"], "e2e::released_6808c253::");
+fn release_f9a292d6_works_with_an_expired_certificate() {
+    assert_passes_later(&["f9a292d6/n11"], "e2e::released_f9a292d6::");
+}
+
+/// Its request can be approved only in that week.
+#[test]
+fn release_f9a292d6_works_on_the_day_before_its_request_expires() {
+    let seconds = (request_expiry().0 - wall_now().0) / 1_000_000 - 86_400;
+    assert_passes_at(&format!("{seconds:+}"), &[], "e2e::released_f9a292d6::");
 }
 
 /// Its approved plan can be applied only on that day.
@@ -65,6 +73,11 @@ fn all_fixtures_replay_with_expired_certificates() {
 
 mod long {
     use super::*;
+
+    #[test]
+    fn release_6808c253_works_with_an_expired_certificate() {
+        assert_passes_later(&["6808c253/n11"], "e2e::released_6808c253::");
+    }
 
     #[test]
     fn release_9cf14916_works_with_an_expired_certificate() {

@@ -35,6 +35,7 @@ mod released_9cf14916;
 mod released_c5c898c;
 pub(crate) mod released_data;
 mod released_dd872d7;
+mod released_f9a292d6;
 pub(crate) mod reserve;
 mod restart;
 mod retention;

@@ -65,7 +65,7 @@ def test_services_and_their_locks(cluster_with_systemd, tmp_path):
 def test_a_node_and_its_history(make_cluster, tiebeamd):
     cluster = make_cluster()
     examples = Examples(cluster)
-    examples.read_each("cert_info settings_list")
+    examples.read("settings_list")
     examples.run("node_label", nid=11)
     examples.run("user_create", authorized_keys=["ssh-ed25519 AAAA alice"])
     cluster.client.config_set("app/port", 80, confirm_within_s=3600, reason="a trial")
@@ -74,6 +74,12 @@ def test_a_node_and_its_history(make_cluster, tiebeamd):
     examples.read_each("node_info config_get history_checkpoint history_verify")
     examples.read("what_happened", lambda it: it["rows"], about="app/port", details=True)
     examples.read("what_happened periods", lambda it: it["periods"], periods=True)
+    # Only a rotation fills the lists of what an older cluster key protects.
+    cluster.output("config_schema_set", path="app/password", schema={"secret": True})
+    cluster.client.config_set("app/password", "a secret")
+    cluster.output("token_create", name="ci")
+    cluster.output("cluster_key_rotate")
+    examples.read("cert_info")
 
 
 @holds("plugin_info allowed", "history_verify corrupt")

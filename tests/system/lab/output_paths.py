@@ -74,6 +74,7 @@ MAY_BE_EMPTY = {
     # The cluster's CA has no names.
     "cert_info": "authority/names",
     # Only a fault or a scheduler fills these, and their items have no fixed keys.
+    **_each("cert_rotate cluster_key_rotate", "pending"),
     "device_return": "undone",
     "firmware_image_load": "known refused",
     "firmware_update": "held",
