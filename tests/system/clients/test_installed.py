@@ -141,14 +141,14 @@ def test_pip_upgrades_the_last_release(repository, pythons, source, tmp_path):
     pip += ["install", "--no-index", "--find-links", prepared("client-venv") / "wheels"]
     version = [tmp_path / "bin/python", "-c", "import tiebeam; print(tiebeam.__version__)"]
     printed_by(sys.executable, "-m", "venv", "--without-pip", tmp_path)
-    printed_by(*pip, f"git+{CHECKOUT.as_uri()}@6808c253#subdirectory=client/python", timeout=600)
-    assert printed_by(*version) == "0.1.4\n"
+    printed_by(*pip, f"git+{CHECKOUT.as_uri()}@f9a292d6#subdirectory=client/python", timeout=600)
+    assert printed_by(*version) == "0.1.5\n"
     new = {
         "package": ["--find-links", repository.parent, "tiebeam~=0.1.0"],
         "git": [f"git+{repository.as_uri()}#subdirectory=client/python"],
     }
     printed_by(*pip, "--upgrade", *new[source], timeout=600)
-    assert printed_by(*version) == printed_by(pythons[source], *version[1:]) != "0.1.4\n"
+    assert printed_by(*version) == printed_by(pythons[source], *version[1:]) != "0.1.5\n"
 
 
 def test_rust_builds_the_library_without_the_command_line(projects, cargo):

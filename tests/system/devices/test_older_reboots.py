@@ -1,15 +1,14 @@
 """A reboot that was submitted below feature level 22 keeps its steps and its order."""
 
-import os
-
 import pytest
 import tiebeam
 
-from lab.cluster import lacking, program, wait_for
+from lab.cluster import program, wait_for
+from lab.releases import daemon_of
 from lab.site import open_site
 from lab.slurm import open_slurm
 
-pytestmark = [pytest.mark.long, pytest.mark.released]
+pytestmark = [pytest.mark.long, pytest.mark.released, pytest.mark.older_release]
 NAMES = ["c1", "c2"]
 
 
@@ -21,9 +20,8 @@ def slurm(tmp_path_factory):
 
 @pytest.fixture
 def site(tmp_path_factory, slurm, monkeypatch):
-    """Two nodes of the last release."""
-    older = os.environ.get("TIEBEAM_OLDER") or lacking("TIEBEAM_OLDER")
-    monkeypatch.setenv("TIEBEAM_BIN_DIR", os.path.dirname(older))
+    """Two nodes of release 6808c253, the last below feature level 22."""
+    monkeypatch.setenv("TIEBEAM_BIN_DIR", str(daemon_of("TIEBEAM_6808C253").parent))
     with open_site(tmp_path_factory.mktemp("s"), 2, environment=slurm.environment) as site:
         monkeypatch.undo()
         yield site

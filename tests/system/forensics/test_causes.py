@@ -6,7 +6,6 @@ import os
 import re
 import shutil
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -22,6 +21,7 @@ from lab.cluster import PATIENCE, QUICK_ELECTIONS, lacking, program, wait_for
 from lab.databases import postgres_programs, shared_folder
 from lab.receiver import Receiver
 from lab.records import wait_for_record
+from lab.releases import daemon_of, last_release_and
 from lab.shell import Shell
 from lab.site import open_site
 from lab.templates import Template
@@ -541,9 +541,11 @@ def test_a_bundle_names_the_same_causes(cluster, bundle, rollout, leak):
 
 @pytest.mark.long
 @pytest.mark.released
-@pytest.mark.parametrize("release", ["TIEBEAM_OLDER", "TIEBEAM_9CF14916", "TIEBEAM_DD872D7"])
+@pytest.mark.parametrize(
+    "release", last_release_and("TIEBEAM_6808C253", "TIEBEAM_9CF14916", "TIEBEAM_DD872D7")
+)
 def test_the_released_verify_accepts_a_bundle_with_causes(bundle, release):
-    older = Path(os.environ.get(release) or lacking(release)).with_name("tiebeam")
+    older = daemon_of(release).with_name("tiebeam")
     members = [*CAUSE_HEADERS, '"token":"laptop"', '"path":"app/payroll"']
     assert not missing(bundle.path.read_text(), *members)
     report = json.loads(run([older, "verify", bundle.path, "--known", bundle.known, "-j"]).stdout)

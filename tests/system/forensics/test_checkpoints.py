@@ -2,7 +2,6 @@
 
 import base64
 import json
-import os
 import re
 from pathlib import Path
 
@@ -21,8 +20,9 @@ from forensics.commands import (
     script,
     verify,
 )
-from lab.cluster import Node, lacking, need, wait_for
+from lab.cluster import Node, need, wait_for
 from lab.records import wait_for_record
+from lab.releases import daemon_of, last_release_and
 
 VOTERS = ["11", "12", "13"]
 
@@ -172,11 +172,11 @@ def test_all_voters_are_replaced_without_a_loss_of_trust(make_cluster, known, tm
 @pytest.mark.long
 @pytest.mark.released
 @pytest.mark.parametrize(
-    "release", ["TIEBEAM_OLDER", "TIEBEAM_9CF14916", "TIEBEAM_DD872D7", "TIEBEAM_C5C898C"]
+    "release",
+    last_release_and("TIEBEAM_6808C253", "TIEBEAM_9CF14916", "TIEBEAM_DD872D7", "TIEBEAM_C5C898C"),
 )
 def test_the_released_verify_accepts_a_folder_with_checkpoints(cluster, known, tmp_path, release):
-    """Each variable names the `tiebeamd` of a release, beside which its `tiebeam` lies."""
-    older = Path(os.environ.get(release) or lacking(release)).with_name("tiebeam")
+    older = daemon_of(release).with_name("tiebeam")
     folder = copy_folder(cluster.nodes[0], tmp_path / "jobs", save_checkpoint(cluster, known))
     printed = run([older, "verify", folder]).stdout
     assert printed.endswith("\nverified\n") and printed == verify(folder).stdout

@@ -1,15 +1,14 @@
 """Running clients follow their CA file, and learn no CA from the cluster."""
 
 import asyncio
-import os
 import shutil
-from pathlib import Path
 
 import pytest
 import tiebeam
 
-from lab.cluster import PASSWORD, PATIENCE, Cluster, lacking, program, wait_for
+from lab.cluster import PASSWORD, PATIENCE, Cluster, program, wait_for
 from lab.follower import following
+from lab.releases import daemon_of
 from lab.render import Server
 from lab.watchers import Service, wait_for_watchers
 from rotation.authorities import FORWARD, Rotation, accept_client_certificates, ca_files
@@ -123,8 +122,9 @@ def test_a_connected_client_goes_on_with_its_new_certificate(make_cluster, tmp_p
 
 
 @pytest.mark.released
-def test_data_of_the_last_release_rotates_under_its_renderer(tmp_path):
-    older = Path(os.environ.get("TIEBEAM_OLDER") or lacking("TIEBEAM_OLDER"))
+@pytest.mark.older_release
+def test_data_of_level_21_rotates_under_its_renderer(tmp_path):
+    older = daemon_of("TIEBEAM_6808C253")
     cluster = Cluster(tmp_path, 3)
     first, second, demoted = cluster.nodes
     for node in cluster.nodes:

@@ -1,14 +1,14 @@
 """A new cluster key, by `cluster_key_rotate` and by the removal of a node."""
 
 import itertools
-import os
 
 import pytest
 import tiebeam
 
 from lab.approvals import in_hours
 from lab.buckets import session
-from lab.cluster import PASSWORD, Cluster, Node, lacking, program, wait_for
+from lab.cluster import PASSWORD, Cluster, Node, program, wait_for
+from lab.releases import daemon_of
 from lab.restore import back_up
 from lab.shell import Shell
 from lab.watchers import Service, wait_for_watchers
@@ -270,10 +270,11 @@ def test_the_list_of_old_secrets_survives_a_disaster(make_cluster, tiebeamd, way
 
 @pytest.mark.long
 @pytest.mark.released
-def test_data_of_the_last_release_rotates_once_all_nodes_are_new(tmp_path):
+@pytest.mark.older_release
+def test_data_of_level_21_rotates_once_all_nodes_are_new(tmp_path):
     cluster = Cluster(tmp_path, 2)
     first, last = cluster.nodes
-    first.program = last.program = os.environ.get("TIEBEAM_OLDER") or lacking("TIEBEAM_OLDER")
+    first.program = last.program = daemon_of("TIEBEAM_6808C253")
     with cluster:
         add_secret(cluster, "app/old")
         token = api_token(cluster, "old")

@@ -1,13 +1,12 @@
 """`db_configure new_superuser_password`."""
 
-import os
-
 import psycopg
 import pytest
 import tiebeam
 
-from lab.cluster import PASSWORD, PATIENCE, lacking, program, wait_for
+from lab.cluster import PASSWORD, PATIENCE, program, wait_for
 from lab.databases import Writers, open_site, paused
+from lab.releases import daemon_of
 
 CHANGE = {"db_name": "shop", "new_superuser_password": True}
 
@@ -141,10 +140,11 @@ def test_a_restore_does_not_bring_the_old_password_back(tmp_path):
 
 @pytest.mark.long
 @pytest.mark.released
-def test_a_database_that_the_last_release_has_started(tmp_path):
+@pytest.mark.older_release
+def test_a_database_that_release_6808c253_has_started(tmp_path):
     def use_older(site, _):
         for node in site.nodes:
-            node.program = os.environ.get("TIEBEAM_OLDER") or lacking("TIEBEAM_OLDER")
+            node.program = daemon_of("TIEBEAM_6808C253")
 
     with open_site(tmp_path, 2, prepare=use_older) as site:
         cluster, shop = site.cluster, site.create()

@@ -1,4 +1,4 @@
-"""The daemon and both clients, of this checkout or of the last release."""
+"""The daemon and both clients, of this checkout or of a release."""
 
 import re
 from pathlib import Path
@@ -7,6 +7,7 @@ from typing import NamedTuple
 from lab.cluster import Cluster, program
 from lab.folders import CHECKOUT
 from lab.neighbour import printed_by
+from lab.releases import daemon_of
 
 PYTHON = "client/python/src"
 
@@ -23,10 +24,12 @@ class Build(NamedTuple):
         return cluster
 
 
-def old_and_new(older, folder):
-    """Takes the Python client from git, at the commit from which the long tier builds `older`."""
+def old_and_new(release, folder):
+    """`release` is a variable such as TIEBEAM_OLDER. The Python client comes from git, at the
+    commit from which the long tier builds that release."""
+    older = daemon_of(release)
     runner = (CHECKOUT / "tests/runner/group").read_text()
-    commit = re.search(r"TIEBEAM_OLDER=\$target/(\w+)/", runner)[1]
+    commit = re.search(rf"build_release {release} (\w+)", runner)[1]
     printed_by("git", "archive", "-o", folder / "python.tar", commit, PYTHON, cwd=CHECKOUT)
     printed_by("tar", "-xf", "python.tar", cwd=folder)
     return {

@@ -1,4 +1,4 @@
-"""The two-person rule beside release 9cf14916, which lacks it, and beside the last release."""
+"""The two-person rule beside release 9cf14916, which lacks it, and beside release 6808c253."""
 
 import contextlib
 import statistics
@@ -17,6 +17,7 @@ T = 2.13
 
 @pytest.mark.long
 @pytest.mark.released
+@pytest.mark.older_release
 def test_the_settings_need_the_new_version_on_all_nodes(level_20, tmp_path):
     cluster = Cluster(tmp_path, 2)
     first, last = cluster.nodes
@@ -43,10 +44,11 @@ def test_the_settings_need_the_new_version_on_all_nodes(level_20, tmp_path):
 
 @pytest.mark.long
 @pytest.mark.released
-def test_an_upgrade_frees_nothing_and_keeps_the_plans(older, tmp_path):
+@pytest.mark.older_release
+def test_an_upgrade_frees_nothing_and_keeps_the_plans(level_21, tmp_path):
     cluster = Cluster(tmp_path, 2)
     first, last = cluster.nodes
-    first.program = last.program = older
+    first.program = last.program = level_21
     permit = {"to": "admin", "may": ["config_set"], "paths": ["app"]}
     with cluster:
         rule, admin = Rule(cluster), cluster.client

@@ -1,4 +1,4 @@
-"""The clients of the last release with this daemon, and these clients with that daemon."""
+"""The clients of a release with this daemon, and these clients with that daemon."""
 
 import contextlib
 import json
@@ -10,6 +10,7 @@ import pytest
 
 from lab.cluster import PATIENCE, wait_for
 from lab.neighbour import printed_by
+from lab.releases import last_release_and
 from lab.watchers import wait_asleep
 from network.clients import Gate, beside, outcomes
 from network.nodes import COMMANDS
@@ -26,8 +27,9 @@ print(json.dumps({}))
 
 @pytest.mark.parametrize("route", ["redirect", "socket"])
 @pytest.mark.parametrize(("clients", "daemon"), [("old", "new"), ("new", "old")])
-def test_jobs_watches_and_events(older, tmp_path_factory, tmp_path, clients, daemon, route):
-    builds = old_and_new(older, tmp_path)
+@pytest.mark.parametrize("release", last_release_and("TIEBEAM_6808C253"))
+def test_jobs_watches_and_events(release, tmp_path_factory, tmp_path, clients, daemon, route):
+    builds = old_and_new(release, tmp_path)
     cluster = builds[daemon].cluster(tmp_path_factory.mktemp("c"), 3, COMMANDS)
     with cluster, contextlib.ExitStack() as stack:
         master = cluster.master()

@@ -1,4 +1,8 @@
-"""The nodes' CPU time for idle watchers, beside the last release with its own clients."""
+"""The nodes' CPU time for idle watchers, beside the last release with its own clients.
+
+TIEBEAM_WATCHERS is their number, 1,000 by default. TIEBEAM_IDLE_SECONDS is the time, by default 60
+s for Rust and 75 s for Python.
+"""
 
 import contextlib
 import os
@@ -81,12 +85,12 @@ def percent_of_a_core(sites, seconds):
 
 
 @pytest.mark.parametrize("client", SECONDS)
-def test_cpu_time_of_idle_watchers(older, tmp_path_factory, tmp_path, client):
+def test_cpu_time_of_idle_watchers(tmp_path_factory, tmp_path, client):
     seconds = int(os.environ.get("TIEBEAM_IDLE_SECONDS", SECONDS[client]))
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     with contextlib.ExitStack() as stack:
-        builds = old_and_new(older, tmp_path).values()
+        builds = old_and_new("TIEBEAM_OLDER", tmp_path).values()
         sites = [Site(stack, build, tmp_path_factory.mktemp("c")) for build in builds]
         # The nodes first write the records of the jobs so far.
         time.sleep(2)

@@ -5,7 +5,7 @@ import tiebeam
 
 from lab.cluster import Cluster, program, wait_for
 
-pytestmark = [pytest.mark.long, pytest.mark.released]
+pytestmark = [pytest.mark.long, pytest.mark.released, pytest.mark.older_release]
 PLAIN = {"on": "device", "acts": True, "argv": ["/bin/echo", "{param:version}"]}
 DECLARING = PLAIN | {"params": [{"name": "version"}]}
 

@@ -164,6 +164,7 @@ def test_a_rolling_upgrade_loses_nothing(site, older, environment, make_cluster,
     print(f"{len(sql.acknowledged)} commits, level {old_level} to {new_level}")
 
 
+@pytest.mark.older_release
 def test_templates_render_alike_until_the_upgrade_ends(dd872d7, tmp_path):
     cluster = Cluster(tmp_path, 3)
     for node in cluster.nodes:
@@ -189,6 +190,7 @@ def test_templates_render_alike_until_the_upgrade_ends(dd872d7, tmp_path):
         assert wrong.texts() == ["False2"] * 3
 
 
+@pytest.mark.older_release
 def test_sign_on_waits_for_the_last_node(dd872d7, tmp_path):
     cluster = Cluster(tmp_path, 3)
     for node in cluster.nodes:

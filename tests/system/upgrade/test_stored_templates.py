@@ -6,7 +6,7 @@ from lab.cluster import Cluster, program, wait_for
 from lab.nginx import allow_templates, results
 from lab.templates import Template, shell
 
-pytestmark = [pytest.mark.long, pytest.mark.released]
+pytestmark = [pytest.mark.long, pytest.mark.released, pytest.mark.older_release]
 TEXT = "proxy={{ none }}\n{{ 'a\n' | indent(2) -}}\n{% if true %}{{ app.kept }}{% endif %}\n"
 
 

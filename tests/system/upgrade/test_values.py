@@ -1,4 +1,4 @@
-"""`values` and `config_change` beside nodes of the last release, which has neither."""
+"""`values` and `config_change` beside nodes of release 6808c253, which has neither."""
 
 import pytest
 import tiebeam
@@ -7,13 +7,13 @@ from lab.cluster import Cluster, program, wait_for
 from lab.render import Server
 from lab.watchers import Service
 
-pytestmark = [pytest.mark.long, pytest.mark.released]
+pytestmark = [pytest.mark.long, pytest.mark.released, pytest.mark.older_release]
 
 
-def test_render_works_throughout_and_config_change_waits_for_the_level(older, tmp_path):
+def test_render_works_throughout_and_config_change_waits_for_the_level(level_21, tmp_path):
     cluster = Cluster(tmp_path, 2)
     first, last = cluster.nodes
-    first.program = last.program = older
+    first.program = last.program = level_21
     with cluster, Service(cluster) as service:
         admin, server = cluster.client, Server(service, tmp_path)
         paths = [f"{service.path}/{name}" for name in "ab"]

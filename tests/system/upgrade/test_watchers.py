@@ -7,7 +7,7 @@ import pytest
 from lab.cluster import PATIENCE, Cluster, program
 from lab.watchers import wait_asleep
 
-pytestmark = [pytest.mark.long, pytest.mark.released]
+pytestmark = [pytest.mark.long, pytest.mark.released, pytest.mark.older_release]
 PATH = "app/web/port"
 
 

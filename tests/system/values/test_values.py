@@ -1,7 +1,6 @@
 """Values on a real node: previews without a record, whole floats, and what a person reads."""
 
 import json
-import os
 import re
 import time
 from pathlib import Path
@@ -10,9 +9,10 @@ import pytest
 import tiebeam
 
 from lab.answers import ask
-from lab.cluster import Cluster, lacking, program, wait_for
+from lab.cluster import Cluster, program, wait_for
 from lab.folders import files_with
 from lab.records import wait_for_record
+from lab.releases import daemon_of
 from lab.shell import Shell
 from lab.templates import Template, open_cluster
 
@@ -49,7 +49,8 @@ def shell(cluster, tmp_path, monkeypatch):
 
 @pytest.fixture
 def older():
-    return Path(os.environ.get("TIEBEAM_OLDER") or lacking("TIEBEAM_OLDER"))
+    """The `tiebeamd` of the last release below feature level 22."""
+    return daemon_of("TIEBEAM_6808C253")
 
 
 def assert_stored(cluster, path, value):
@@ -275,7 +276,8 @@ def test_a_float_comes_back_after_1100_revisions_and_a_restart(make_cluster):
 
 @pytest.mark.long
 @pytest.mark.released
-def test_the_released_client_verifies_records_with_floats(older, make_cluster, monkeypatch):
+@pytest.mark.older_release
+def test_an_older_client_verifies_records_with_floats(older, make_cluster, monkeypatch):
     cluster = make_cluster()
     bury_floats(cluster)
     archived(cluster, cluster.client.config_set("app/buried/changed", 3))
@@ -297,6 +299,7 @@ def old_cluster(older, tmp_path_factory):
 
 @pytest.mark.long
 @pytest.mark.released
+@pytest.mark.older_release
 def test_an_older_master_previews_after_a_warning(old_cluster, tmp_path):
     with pytest.raises(tiebeam.InvalidParameter, match="volatile"):
         old_cluster.client.config_set("app/db", 1, **UNRECORDED)
@@ -309,6 +312,7 @@ def test_an_older_master_previews_after_a_warning(old_cluster, tmp_path):
 
 @pytest.mark.long
 @pytest.mark.released
+@pytest.mark.older_release
 def test_records_from_before_the_upgrade_change_no_type(old_cluster):
     admin, [node] = old_cluster.client, old_cluster.nodes
     first, _, last = (admin.config_set("app/ratio", value) for value in (1.0, 2.5, 1.0))
