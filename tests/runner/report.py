@@ -1,4 +1,4 @@
-"""Prints the end of a run: the slowest tests, a table of groups, and each failure.
+"""Prints the end of a run: the slowest tests, the costliest files, the groups, and each failure.
 
 report.py RESULTS SECONDS WANTED-GROUP…
 """
@@ -8,6 +8,7 @@ import os
 import re
 import shlex
 import sys
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -76,6 +77,18 @@ def read_tests(results: Path, group: str) -> Iterator[Test]:
     return rust_tests(group, read_log(results, group))
 
 
+def print_costliest_files(results: Path) -> None:
+    seconds: Counter[str] = Counter()
+    for log in results.glob("*.cpu"):
+        for line in log.read_text().splitlines():
+            spent, file = line.split(maxsplit=1)
+            seconds[f"{file} ({log.stem})"] += round(float(spent))
+    if seconds:
+        print("\ncostliest files, without detached servers")
+    for name, total in seconds.most_common(SLOWEST):
+        print(f"{total:6} CPU s  {name}")
+
+
 def print_table(outcomes: list[Outcome], tests: list[Test]) -> None:
     print("\ngroup          | result | tests | seconds | CPU seconds")
     for outcome in outcomes:
@@ -124,6 +137,7 @@ def main() -> int:
         print("\nslowest tests")
     for test in sorted(ran, key=lambda test: -test.seconds)[:SLOWEST]:
         print(f"{test.seconds:6.0f} s  {test.name}")
+    print_costliest_files(results)
     print_table(outcomes, ran)
     cpu_seconds = sum(outcome.cpu_seconds for outcome in outcomes)
     peak_gb = max((outcome.peak_bytes for outcome in outcomes), default=0) / 1e9

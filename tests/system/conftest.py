@@ -1,8 +1,10 @@
 """Fixtures for all system tests."""
 
+import collections
 import contextlib
 import os
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -10,6 +12,10 @@ import pytest
 from lab.cluster import PATIENCE, Cluster, program
 from lab.databases import Site
 from lab.folders import clear
+from lab.groups import file_of, group_of, share_of
+
+# A backup's keys would otherwise fill 256 MiB four times. `e2e::offline` keeps the real cost.
+CHEAP_BACKUPS = {"TIEBEAM_CHEAP_BACKUP_KEYS": "1"}
 
 # These files start first, so that no worker ends long after the others. Databases and containers
 # take turns with the other files, because they have the most data.
@@ -39,15 +45,51 @@ LONGEST_FILES = [
 ]
 
 
-def pytest_collection_modifyitems(items):
+def pytest_addoption(parser):
+    parser.addoption("--group", help="only the tests of this group of tests/run; needs -m ''")
+    parser.addoption("--share", type=int, help="only the files of this share")
+    parser.addoption("--count-groups", action="store_true", help="print each group's size")
+
+
+def pytest_configure():
+    os.environ.update(CHEAP_BACKUPS)
+    # The variables for this would reach the tests' own Python programs too.
+    if folder := os.environ.get("TIEBEAM_BYTECODE"):
+        sys.pycache_prefix, sys.dont_write_bytecode = folder, False
+
+
+def pytest_report_collectionfinish(config, items):
+    def place(item):
+        group = group_of(item)
+        return f"{group} {share_of(item)}" if group == "long-system" else group
+
+    counts = collections.Counter(map(place, items if config.option.count_groups else []))
+    return sorted(f"group {name}: {count} tests" for name, count in counts.items() if name)
+
+
+def pytest_collection_modifyitems(config, items):
     """Orders the files: the longest first, and then those of each folder evenly spread."""
-    files = dict.fromkeys(item.nodeid.partition("::")[0] for item in items)
+    if config.option.group:
+        items[:] = [item for item in items if group_of(item) == config.option.group]
+    if config.option.share:
+        items[:] = [item for item in items if share_of(item) == config.option.share]
+    files = dict.fromkeys(map(file_of, items))
     others = [file for file in files if file not in LONGEST_FILES]
     rank = {file: at - len(LONGEST_FILES) for at, file in enumerate(LONGEST_FILES)}
     for file in others:
         siblings = [other for other in others if Path(other).parent == Path(file).parent]
         rank[file] = siblings.index(file) / len(siblings)
-    items.sort(key=lambda item: rank[item.nodeid.partition("::")[0]])
+    items.sort(key=lambda item: rank[file_of(item)])
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _record_cpu_time(request):
+    """Counts the children that have ended, but no server that has detached itself."""
+    before = sum(os.times()[:4])
+    yield
+    if report := request.config.option.xmlpath:
+        with Path(report).with_suffix(".cpu").open("a") as log:
+            log.write(f"{sum(os.times()[:4]) - before:.1f} {request.node.nodeid}\n")
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -90,7 +132,7 @@ def tiebeamd():
         if node:
             argv += ["--data", node.data, "--listen", node.address]
             argv += ["--node-id", str(node.id), "--name", node.name]
-        variables = {"PATH": os.environ["PATH"]} | (environment or {})
+        variables = {"PATH": os.environ["PATH"]} | CHEAP_BACKUPS | (environment or {})
         options = {"capture_output": True, "errors": "replace", "timeout": PATIENCE}
         ended = subprocess.run(argv, env=variables, input=stdin, **options)
         assert not check or ended.returncode == 0, ended.stderr

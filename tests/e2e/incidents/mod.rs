@@ -3,6 +3,8 @@
 //!
 //! Other tests stage and query further incidents: a failing log in `faults/disks.rs`, a restored
 //! backup in `e2e/offline.rs`, an upgrade in `e2e/released_data.rs`.
+//!
+//! `TIEBEAM_INCIDENT_SEED` chooses another seed.
 
 mod changes;
 mod clocks;

@@ -4,6 +4,8 @@
 //! State and no raft. `master` and `world` simulate the daemon's drivers, `member` the agents and
 //! probes, `machine` the hardware, and `callers` the users. `ledger` checks the invariants.
 //! `machines_property` runs another workload in the same simulation.
+//!
+//! `TIEBEAM_ACTS_SEED` sets the first seed.
 
 mod callers;
 mod clock;

@@ -29,7 +29,7 @@ def programs():
 
 
 @pytest.fixture
-def older():
+def older_postgres():
     with older_minor() as directory:
         yield directory
 
@@ -84,15 +84,17 @@ def test_a_stalled_standby_is_restarted_before_it_is_copied(programs, make_site)
 
 @pytest.mark.long
 @pytest.mark.parametrize("crashes", [False, True], ids=["by the manual", "with a failover"])
-def test_a_minor_update_loses_no_commit_and_copies_no_standby(older, newer, make_site, crashes):
-    old, new = version_of(older), version_of(newer)
+def test_a_minor_update_loses_no_commit_and_copies_no_standby(
+    older_postgres, newer, make_site, crashes
+):
+    old, new = version_of(older_postgres), version_of(newer)
     assert old != new
-    shop = create_on(make_site, older, 3)
+    shop = create_on(make_site, older_postgres, 3)
     shop.sql(TRIGGER)
     primary, copied = shop.primary(), copies(shop)
     with Writers(shop) as writers:
         began = time.monotonic()
-        install_over(older, newer)
+        install_over(older_postgres, newer)
         shop.wait_for_problem("was replaced")
         assert of_instances(shop, "version") == {old}
         if crashes:

@@ -1,4 +1,7 @@
-"""How long clients with the product's timeouts pause when their master freezes."""
+"""How long clients with the product's timeouts pause when their master freezes.
+
+TIEBEAM_FREEZES is the number of freezes, 10 by default.
+"""
 
 import collections
 import os

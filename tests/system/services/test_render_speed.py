@@ -1,4 +1,7 @@
-"""Many processes of `tiebeam render --watch` on one cluster."""
+"""Many processes of `tiebeam render --watch` on one cluster.
+
+TIEBEAM_RENDERERS is their number, 200 by default.
+"""
 
 import contextlib
 import os

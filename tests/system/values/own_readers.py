@@ -2,6 +2,10 @@
 
 A file's extension is its `--format`. Beside an export lies EXPORT.values: a JSON map from each
 key, without a leading `/`, to what `etcdctl get --print-value-only` or `consul kv get` printed.
+
+TIEBEAM_SETTINGS_FILES names a folder with real files, which `test_import.py` compares with these
+readers. Without it, that test is left out. TIEBEAM_DOTENV_PYTHON names a Python that has python-
+dotenv.
 """
 
 import json

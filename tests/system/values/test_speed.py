@@ -5,6 +5,8 @@ user who may read only those paths. One key of a subtree of 5 KB changes. Tiebea
 `values` with its longest wait. etcd's read the three prefixes, and watch them on one gRPC stream.
 
 The second test measures what the reports of `tiebeam render` add, and the time to list them.
+
+TIEBEAM_WATCHERS is their number, 5,000 by default.
 """
 
 import asyncio

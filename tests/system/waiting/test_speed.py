@@ -1,4 +1,7 @@
-"""What a long queue costs other jobs, and what a plain change and a sleeping plug-in cost."""
+"""What a long queue costs other jobs, and what a plain change and a sleeping plug-in cost.
+
+TIEBEAM_QUEUE_LENGTHS lists the numbers of waiting jobs, "1000 10000" by default.
+"""
 
 import contextlib
 import os

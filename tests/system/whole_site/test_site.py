@@ -1,4 +1,7 @@
-"""Every feature through a cluster's life: one site, and the oracle after each event."""
+"""Every feature through a cluster's life: one site, and the oracle after each event.
+
+TIEBEAM_SITE_SEEDS is the number of seeds of each long test, 2 by default.
+"""
 
 import os
 import random

@@ -2,6 +2,9 @@
 //! that waits can name that cause.
 //!
 //! Random steps go through the real admission, scheduler and apply, and through a plain model.
+//!
+//! `TIEBEAM_QUEUE_FACTOR` multiplies the 40 cases. The queues reach 1,250 jobs, and 5,000 from a
+//! factor of 4.
 
 mod causes;
 mod model;

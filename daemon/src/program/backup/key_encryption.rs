@@ -90,7 +90,10 @@ pub fn encrypt_keys(
     ca_keys: &[&Secret<String>],
     passphrase: &Secret<String>,
 ) -> Result<Vec<u8>, BackupKeyEncryptionError> {
-    let (memory_kib, passes, lanes) = COST;
+    // Only builds for tests read the variable.
+    let is_cheap =
+        cfg!(feature = "crash-points") && std::env::var_os("TIEBEAM_CHEAP_BACKUP_KEYS").is_some();
+    let (memory_kib, passes, lanes) = if is_cheap { (1024, 1, 1) } else { COST };
     let salt = BASE64.encode(random_bytes::<32>().map_err(BackupKeyEncryptionError::Key)?);
     let mut sealed =
         EncryptedBackupKeys { format: 1, memory_kib, passes, lanes, salt, sealed: String::new() };

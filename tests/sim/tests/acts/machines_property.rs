@@ -3,6 +3,8 @@
 //!
 //! A case reboots machines from `quirks`, disturbs the job, and repeats it while it fails.
 //! `promises` has the checks.
+//!
+//! `TIEBEAM_MACHINES_FACTOR` multiplies the number of cases.
 
 use super::callers::{END_US, kwargs};
 use super::clock::SECOND;

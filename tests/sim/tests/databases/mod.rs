@@ -1,5 +1,7 @@
 //! Simulates a database under random faults. State, the master's controller and the agents' rules
 //! are the product's. PostgreSQL is a model, and raft is a log that each node applies with a delay.
+//!
+//! `TIEBEAM_DATABASE_SEEDS` sets the number of seeds, 400 by default.
 
 mod agent_driver;
 mod faults;

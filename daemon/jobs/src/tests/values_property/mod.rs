@@ -3,6 +3,8 @@
 //!
 //! The manual has two exceptions. An old secret never comes back, and a map that is set or merged
 //! keeps the stored type of an equal number.
+//!
+//! `TIEBEAM_VALUES_FACTOR` multiplies the 24 cases.
 
 mod model;
 
