@@ -31,6 +31,23 @@ impl Access {
     }
 }
 
+/// Narrows parsed rules, so that they admit nobody but the owner. Rules that reject stay, because
+/// the owner may be in a group that they name. So do those of replication, which frees WAL.
+pub fn only_for_owner(rules: &[String]) -> Vec<String> {
+    let narrow = |rule: &String| match Vec::from_iter(rule.split(' '))[..] {
+        [.., "reject"] | [_, "replication", ..] => Some(rule.clone()),
+        [kind, databases, roles, network, method] if names_owner(roles) => {
+            Some(format!("{kind} {databases} {OWNER_ROLE} {network} {method}"))
+        }
+        _ => None,
+    };
+    rules.iter().filter_map(narrow).collect()
+}
+
+fn names_owner(roles: &str) -> bool {
+    roles.split(',').any(|role| ["all", OWNER_ROLE].contains(&role))
+}
+
 /// Quotes, `@`, `/` and `#` all mean something in the file, so no name may have them first.
 fn is_name_list(field: &str, allows_groups: bool) -> bool {
     field.split(',').all(|name| {
@@ -113,11 +130,9 @@ pub fn warnings(rules: &[String]) -> Vec<String> {
     let mut warnings = Vec::from_iter(in_clear.map(|(_, number): (_, u32)| {
         format!("rule {number} also admits connections without TLS; hostssl does not")
     }));
-    let names_owner =
-        |rule: &[&str]| rule[2].split(',').any(|it| ["all", OWNER_ROLE].contains(&it));
     let decides = |rule: &&Vec<&str>| {
         rule[0] != "hostnossl"
-            && names_owner(rule)
+            && names_owner(rule[2])
             && (rule[4] != "reject" || rule[1] == "all" && rule[3] == "all")
     };
     if !rules.is_empty() && fields.iter().find(decides).is_none_or(|rule| rule[4] == "reject") {
@@ -142,6 +157,25 @@ mod tests {
         ] {
             assert_eq!(parse(&[given.to_owned()]), Ok(vec![stored.to_owned()]));
         }
+    }
+
+    #[test]
+    fn rules_for_the_owner_alone_admit_it_nowhere_new() {
+        let rules = [
+            GOOD,
+            "host all +contractors 10.9.0.0/16 reject",
+            "hostssl all +staff all md5",
+            "hostssl shop app,admin 10.2.0.0/16 md5",
+            "hostssl replication barman all md5",
+            "host all all samenet md5",
+        ];
+        let narrowed = [
+            rules[1],
+            "hostssl shop admin 10.2.0.0/16 md5",
+            rules[4],
+            "host all admin samenet md5",
+        ];
+        assert_eq!(only_for_owner(&rules.map(String::from)), narrowed);
     }
 
     #[test]

@@ -4,7 +4,7 @@
 use crate::access_rules::Access;
 use crate::backup_upgrade_node_requests::BackupRepositoryConnection;
 use crate::config::ResolvedDatabase;
-use crate::disk_space::FREE_BYTES_MIN;
+use crate::disk_space::{Lockout, OWN_DISK};
 use crate::node_requests::DatabaseNodeSettings;
 use crate::wal_archive_state::WalArchiverStatus;
 use serde::{Deserialize, Serialize};
@@ -82,6 +82,8 @@ pub struct DesiredState {
     pub monitoring: Option<bool>,
     /// The site's certificate with its key, in PEM, if the daemon has read a good one.
     pub certificate: Option<String>,
+    /// The file system of the daemon's own data, and the free bytes that the daemon needs there.
+    pub daemon_limit: Option<(String, u64)>,
 }
 
 /// Something that the agent has changed on its own, because it endangered a promise.
@@ -229,10 +231,19 @@ pub struct PostgresInstanceStatus {
     /// The process id of the postmaster.
     pub pid: Option<u32>,
     pub directory: PathBuf,
+    /// The directory of the server's unix socket.
+    pub sockets: PathBuf,
     /// The reason why the instance has failed, or why it cannot follow its primary.
     pub error: Option<String>,
     /// The free and the total bytes of the disk.
     pub disk_bytes: Option<[u64; 2]>,
+    /// The free bytes that the daemon needs on this disk, or 0 if its data is elsewhere.
+    pub daemon_limit_bytes: u64,
+    /// The size of the WAL that the instance removes as soon as its room is needed.
+    pub kept_wal_bytes: u64,
+    /// Whether the primary has become read-only for lack of space, and has not opened again.
+    pub lacks_room: bool,
+    pub lockout: Lockout,
     /// Directories with obsolete data.
     pub set_aside: Vec<PathBuf>,
     /// Whether `db_import` has a copy here, or had begun one.
@@ -246,7 +257,7 @@ pub struct PostgresInstanceStatus {
 impl PostgresInstanceStatus {
     /// Whether the disk has too little room for a primary to take writes.
     pub fn is_disk_full(&self) -> bool {
-        self.disk_bytes.is_some_and(|[free, _]| free < FREE_BYTES_MIN)
+        self.lacks_room || self.disk_bytes.is_some_and(|[free, _]| free < OWN_DISK.read_only)
     }
 }
 

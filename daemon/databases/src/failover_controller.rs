@@ -10,9 +10,8 @@ use crate::agent_protocol::{
     PostgresInstanceStatus,
 };
 use crate::config::ResolvedDatabase;
-use crate::disk_space::FREE_BYTES_MIN;
+use crate::disk_space::OWN_DISK;
 use crate::health::{Health, RunState};
-use crate::wal_archive_state::SEGMENT_BYTES;
 use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::database_failover::{
     DatabaseFailoverState, DatabaseFailoverStep, FailoverElectionQuorum,
@@ -27,11 +26,6 @@ const STANDBY_TIMEOUT_MS: u64 = 5_000;
 const LAG_BYTES_MAX: u64 = 16 << 20;
 /// A read-only primary is replaced when its disk has lacked space for this long.
 const FULL_DISK_TIMEOUT_MS: u64 = 5_000;
-/// The free space at which a full disk has recovered. With less, each removed WAL segment lets the
-/// primary write, and each new one makes it read-only again.
-const RECOVERED_BYTES: u64 = FREE_BYTES_MIN + 2 * SEGMENT_BYTES;
-/// The free disk space that a standby needs to replace a primary whose disk is full.
-const ROOMY_BYTES: u64 = 3 * FREE_BYTES_MIN;
 
 /// The master's timers for one database. A new master starts them anew.
 #[derive(Clone, Debug, Default)]
@@ -92,7 +86,7 @@ impl DatabaseFailoverController {
         if set != state.synchronous {
             return Some(DatabaseFailoverStep::Synchronous { generation, set });
         }
-        if !state.writable || status.disk_bytes.is_none_or(|[free, _]| free >= RECOVERED_BYTES) {
+        if !state.writable || status.disk_bytes.is_none_or(|[free, _]| free >= OWN_DISK.reopening) {
             self.disk_full_since_ms = None;
             return None;
         }
@@ -164,8 +158,9 @@ impl DatabaseFailoverController {
     }
 }
 
-/// Returns the step that switches over to the standby with the most free disk space, if it has
-/// enough. A primary that has won the election of such a switchover is not asked again.
+/// Returns the step that switches over to the standby with the most room, if it has enough. Kept
+/// WAL counts as room, and a standby that has all unarchived WAL comes first. A primary that has
+/// won the election of such a switchover is not asked again.
 fn step_to_leave_full_disk(
     database: &ResolvedDatabase,
     instances: &ObservedPostgresInstances,
@@ -177,12 +172,14 @@ fn step_to_leave_full_disk(
     if state.switchover.is_some() || state.why == why {
         return None;
     }
-    let with_free_bytes = |node: &u32| {
+    let rank = |node: &u32| {
         primary.standbys.get(node).filter(|lag| **lag < LAG_BYTES_MAX)?;
-        let [free, _] = instances.get(node)?.status_in_epoch(state.epoch)?.disk_bytes?;
-        (free >= ROOMY_BYTES).then_some((free, *node))
+        let status = instances.get(node)?.status_in_epoch(state.epoch)?;
+        let [free, _] = status.disk_bytes?;
+        let room = free + status.kept_wal_bytes;
+        (room >= OWN_DISK.takeover).then_some((!status.lacks_unarchived_wal, room, *node))
     };
-    let (_, standby) = database.config.active.iter().filter_map(with_free_bytes).max()?;
+    let (_, _, standby) = database.config.active.iter().filter_map(rank).max()?;
     let number = state.restart_count(state.last) + 1;
     Some(DatabaseFailoverStep::Restart { node: state.last, number, prefer: Some(standby), why })
 }
@@ -272,7 +269,8 @@ mod tests {
     use super::*;
 
     /// The second at which the master asks for a switchover, given the primary's free MiB in each.
-    fn switchover_second(free_mib: &[u64]) -> Option<u64> {
+    /// The standby has 400 MiB free.
+    fn switchover_second(free_mib: &[u64], standby_kept_mib: u64) -> Option<u64> {
         let mut state = DatabaseFailoverState::for_new_database(11, 1, "11.1", 0);
         (state.primary, state.writable) = (Some(11), true);
         let epoch = state.epoch;
@@ -284,6 +282,7 @@ mod tests {
                 epoch,
                 role,
                 disk_bytes: Some([free_mib << 20, 1 << 30]),
+                kept_wal_bytes: standby_kept_mib << 20,
                 standbys: [(12, 0)].into(),
                 ..Default::default()
             }),
@@ -291,7 +290,7 @@ mod tests {
         let mut controller = DatabaseFailoverController::default();
         (0..).zip(free_mib).find_map(|(second, free)| {
             let primary = instance(PostgresInstanceRole::Primary, *free);
-            let instances = [(11, primary), (12, instance(PostgresInstanceRole::Standby, 800))];
+            let instances = [(11, primary), (12, instance(PostgresInstanceRole::Standby, 400))];
             let name = |node| format!("n{node}");
             let step = controller.next_step(&database, &instances.into(), second * 1000, &name)?;
             assert!(matches!(step, DatabaseFailoverStep::Restart { prefer: Some(12), .. }));
@@ -308,7 +307,8 @@ mod tests {
             ([261, 261, 261, 261, 261, 261, 245], None),
             ([245, 245, 245, 288, 245, 245, 245], None),
         ] {
-            assert_eq!(switchover_second(&free_mib), expected, "{free_mib:?}");
+            assert_eq!(switchover_second(&free_mib, 400), expected, "{free_mib:?}");
+            assert_eq!(switchover_second(&free_mib, 300), None, "{free_mib:?}");
         }
     }
 }

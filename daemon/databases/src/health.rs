@@ -65,14 +65,20 @@ impl Health {
         self.is_streaming(node) && (is_in_quorum || !self.database.is_synchronous())
     }
 
-    /// The active standbys that could become the primary now, the least lag first.
+    /// The active standbys that could become the primary now, the least lag first. One that would
+    /// leave a gap in the archive comes last.
     pub fn switchover_candidates(&self) -> Vec<u32> {
         let Some((_, primary)) = self.primary() else { return Vec::new() };
         let mut nodes = self.database.config.active.clone();
         nodes.retain(|node| self.is_streaming(*node));
         let replay_lag = |node: &u32| self.status(*node)?.replay_lag_bytes;
-        nodes.sort_by_key(|node| primary.standbys.get(node).copied().max(replay_lag(node)));
+        let lag = |node: &u32| primary.standbys.get(node).copied().max(replay_lag(node));
+        nodes.sort_by_key(|node| (self.lacks_unarchived_wal(*node), lag(node)));
         nodes
+    }
+
+    pub fn lacks_unarchived_wal(&self, node: u32) -> bool {
+        self.status(node).is_some_and(|status| status.lacks_unarchived_wal)
     }
 
     /// The parameters for which this instance needs a restart, each with the value in force.

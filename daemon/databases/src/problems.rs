@@ -2,8 +2,8 @@
 
 use crate::agent_protocol::{CatalogFindings, PostgresInstanceRole, PostgresInstanceStatus};
 use crate::agent_rules::replay;
-use crate::config::{OWNER_ROLE, node_host};
-use crate::disk_space::{FREE_BYTES_MIN, WRITERS_BYTES};
+use crate::config::{OWNER_ROLE, SUPERUSER_ROLE, node_host};
+use crate::disk_space::{Lockout, OWN_DISK};
 use crate::health::{Health, RunState};
 use crate::size_units::format_size;
 use tiebeam_core::State;
@@ -79,6 +79,9 @@ impl Health {
             ));
         } else if self.run_state() == RunState::Startup {
             problems.push(self.describe_outage(cluster, state));
+            if self.is_primary_disk_full() {
+                problems.extend(self.wal_archiving_problem());
+            }
         } else if self.run_state() == RunState::Running {
             problems.extend(self.describe_lost_standbys(cluster, state));
             problems.extend(self.describe_unprotected_commits());
@@ -113,8 +116,8 @@ impl Health {
             return format!("the primary {primary} or its agent is starting");
         }
         match self.primary() {
-            Some(_) if self.is_primary_disk_full() => {
-                return self.describe_full_disk(cluster, state);
+            Some((node, status)) if self.is_primary_disk_full() => {
+                return self.describe_full_disk(cluster, node, status);
             }
             Some(_) if state.writable => return format!("the primary {primary} is read-only"),
             Some(_) => return format!("the primary {primary} waits for a standby to take writes"),
@@ -149,7 +152,7 @@ impl Health {
         }
         let lacks_room = |node: &u32| {
             let disk = self.status(*node).and_then(|status| status.disk_bytes);
-            disk.is_some_and(|[free, _]| free < WRITERS_BYTES)
+            disk.is_some_and(|[free, _]| free < OWN_DISK.writers)
         };
         if missing.iter().all(lacks_room) {
             return format!(
@@ -166,16 +169,35 @@ impl Health {
         )
     }
 
-    fn describe_full_disk(&self, cluster: &State, state: &DatabaseFailoverState) -> String {
+    fn describe_full_disk(
+        &self,
+        cluster: &State,
+        node: u32,
+        status: &PostgresInstanceStatus,
+    ) -> String {
+        let (name, port) = (&self.database.name, self.database.config.port);
+        let way_in = if status.lockout == Lockout::AllRoles {
+            let sockets = status.sockets.display();
+            format!(
+                "as the system user of PostgreSQL on that node, connect with psql \
+                 'host={sockets} port={port} user={SUPERUSER_ROLE} dbname={name}'"
+            )
+        } else {
+            let host = node_host(cluster, node).unwrap_or_default();
+            format!(
+                "connect with psql 'postgresql://{OWNER_ROLE}@{host}:{port}/{name}?sslmode=require'"
+            )
+        };
+        let lockout = status
+            .lockout
+            .describe()
+            .map(|whom| format!(". Clients wrote on, so it keeps out {whom} until there is room"));
         format!(
             "the primary {} is read-only, because its disk is nearly full: free some space, or \
-             connect with psql 'postgresql://{OWNER_ROLE}@{}:{}/{}?sslmode=require', run SET \
-             default_transaction_read_only = off, and DROP or TRUNCATE tables; a DELETE needs \
-             more space",
-            cluster.node_name(state.last),
-            node_host(cluster, state.last).unwrap_or_default(),
-            self.database.config.port,
-            self.database.name
+             {way_in}, run SET default_transaction_read_only = off, and DROP or TRUNCATE tables; a \
+             DELETE needs more space{}",
+            cluster.node_name(node),
+            lockout.unwrap_or_default()
         )
     }
 
@@ -381,13 +403,13 @@ fn instance_problems(status: &PostgresInstanceStatus) -> Vec<String> {
     problems.extend(own_catalog_problems(&status.findings));
     problems.extend(hand_edit_problems(status));
     if let Some([free, total]) = status.disk_bytes
-        && (free < total / 10 || free < FREE_BYTES_MIN)
+        && (free < total / 10 || status.is_disk_full())
     {
         problems.push(format!(
             "the disk has {} of {} free; below {} the primary is read-only",
             format_size(free),
             format_size(total),
-            format_size(FREE_BYTES_MIN)
+            format_size(OWN_DISK.read_only)
         ));
     }
     for directory in &status.set_aside {

@@ -10,7 +10,7 @@
 
 use crate::agent_protocol::PostgresInstanceRole;
 use crate::config::ResolvedDatabase;
-use crate::disk_space;
+use crate::disk_space::Thresholds;
 use crate::health::Health;
 use crate::size_units::parse_size;
 use serde::{Deserialize, Serialize};
@@ -83,6 +83,17 @@ impl ResolvedDatabase {
             .as_ref()
             .filter(|archive| archive.base == base && archive.ended.is_none())
     }
+
+    /// The reason why the database's last archive lacks its later commits, if that has ended.
+    pub fn describe_archive_end(&self) -> Option<String> {
+        let archive = self.config.archive.as_ref()?;
+        if let Some(time) = &archive.ended {
+            return Some(format!("the archive took no WAL until {time}"));
+        }
+        let why = "the archive ended with a forced election, a restore, a reset or an upgrade, and \
+                   no backup has begun a new one";
+        self.active_wal_archive().is_none().then(|| why.to_owned())
+    }
 }
 
 /// Reads a value of `wal_keep_size`. A number without a unit means megabytes.
@@ -103,8 +114,10 @@ impl Health {
             return self.database.active_wal_archive();
         }
         let archiver = self.archiver_status().filter(|archiver| archiver.error.is_some())?;
-        let [free_bytes, _] = self.primary()?.1.disk_bytes?;
-        if !disk_space::must_end_archive(free_bytes, archiver.waiting_segments * SEGMENT_BYTES) {
+        let (_, primary) = self.primary()?;
+        let [free_bytes, _] = primary.disk_bytes?;
+        let thresholds = Thresholds::above_daemon(primary.daemon_limit_bytes);
+        if !thresholds.must_end_archive(free_bytes, archiver.waiting_segments * SEGMENT_BYTES) {
             return None;
         }
         self.database.active_wal_archive()

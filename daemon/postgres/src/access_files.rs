@@ -5,8 +5,10 @@ use crate::instance_directory::PostgresInstanceDirectory;
 use crate::server_config::replace_if_different;
 use std::fs;
 use std::path::PathBuf;
+use tiebeam_databases::access_rules::only_for_owner;
 use tiebeam_databases::agent_protocol::DesiredState;
-use tiebeam_databases::config::SUPERUSER_ROLE;
+use tiebeam_databases::config::{OWNER_ROLE, SUPERUSER_ROLE};
+use tiebeam_databases::disk_space::Lockout;
 
 /// The rules as the agent last wrote them. They tell a new configuration from an edit by hand.
 const WRITTEN_RULES: &str = "pg_hba.written";
@@ -23,6 +25,22 @@ pub(crate) struct AccessFiles<'a> {
     pub directory: &'a PostgresInstanceDirectory,
     pub input: &'a DesiredState,
     pub system_user: &'a str,
+    pub lockout: Lockout,
+}
+
+/// The last line of the rules during a lockout, from which the next agent learns of it.
+fn lockout_line(lockout: Lockout) -> &'static str {
+    match lockout {
+        Lockout::Nobody => "",
+        Lockout::OtherRoles => "host all all all reject # The disk is nearly full.\n",
+        Lockout::AllRoles => "host all all all reject # The disk is full.\n",
+    }
+}
+
+pub(crate) fn written_lockout(directory: &PostgresInstanceDirectory) -> Lockout {
+    let rules = fs::read_to_string(directory.root.join(WRITTEN_RULES)).unwrap_or_default();
+    let mut lockouts = [Lockout::OtherRoles, Lockout::AllRoles].into_iter();
+    lockouts.find(|lockout| rules.ends_with(lockout_line(*lockout))).unwrap_or_default()
 }
 
 impl AccessFiles<'_> {
@@ -39,13 +57,18 @@ impl AccessFiles<'_> {
                  hostssl replication {SUPERUSER_ROLE} all scram-sha-256\n"
             )
         };
-        let (rules, superuser_lines) = match &self.input.access {
-            None => (open("all"), open(SUPERUSER_ROLE)),
-            Some(access) => {
-                let own = format!("{local}{}", access.superuser_lines());
-                (format!("{own}{}\n", access.rules.join("\n")), own)
-            }
+        let superuser_lines = match &self.input.access {
+            None => open(SUPERUSER_ROLE),
+            Some(access) => format!("{local}{}", access.superuser_lines()),
         };
+        let with_superuser = |rules: &[String]| format!("{superuser_lines}{}\n", rules.join("\n"));
+        let rules = match (&self.input.access, self.lockout) {
+            (None, Lockout::Nobody) => open("all"),
+            (None, Lockout::OtherRoles) => open(&format!("{SUPERUSER_ROLE},{OWNER_ROLE}")),
+            (Some(access), Lockout::Nobody) => with_superuser(&access.rules),
+            (Some(access), Lockout::OtherRoles) => with_superuser(&only_for_owner(&access.rules)),
+            (_, Lockout::AllRoles) => superuser_lines.clone(),
+        } + lockout_line(self.lockout);
         let file = |name, text, superuser_lines| AccessFile {
             path: self.directory.root.join(name),
             text,
@@ -84,7 +107,7 @@ impl AccessFiles<'_> {
         let is_current = match fs::read_to_string(self.directory.root.join(WRITTEN_RULES)) {
             Ok(written) => written == rules.text,
             // An older version has started this server, with the rules that admit everybody.
-            Err(_) => self.input.access.is_none(),
+            Err(_) => self.input.access.is_none() && self.lockout == Lockout::Nobody,
         };
         if is_current { Ok(false) } else { self.write_rules().map(|()| true) }
     }

@@ -1,24 +1,54 @@
 //! The agent's connection to the daemon, over standard input and output. Each pipe has its own
 //! thread, so that a hung daemon cannot block the agent.
 
+use parking_lot::{Condvar, Mutex};
 use std::io::{BufRead, Write};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 use tiebeam_databases::agent_protocol::{DesiredState, PostgresInstanceStatus};
 
 /// An unchanged status is sent again after this time.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(400);
 
+/// The daemon's latest input. It follows the daemon even while the agent's loop is blocked.
+pub(crate) struct Inbox {
+    latest: Mutex<Latest>,
+    arrived: Condvar,
+}
+
+struct Latest {
+    input: DesiredState,
+    received: Instant,
+    is_daemon_gone: bool,
+}
+
+impl Inbox {
+    pub(crate) fn names_other_primary(&self) -> bool {
+        let latest = self.latest.lock();
+        let spec = &latest.input.spec;
+        spec.failover.primary.is_some_and(|node| node != spec.node)
+    }
+
+    fn follow_daemon(&self) {
+        while let Some(input) = read_input() {
+            *self.latest.lock() = Latest { input, received: Instant::now(), is_daemon_gone: false };
+            self.arrived.notify_one();
+        }
+        self.latest.lock().is_daemon_gone = true;
+    }
+}
+
+fn read_input() -> Option<DesiredState> {
+    serde_json::from_str(&std::io::stdin().lock().lines().next()?.ok()?).ok()
+}
+
 pub(crate) struct PostgresAgentStdioChannels {
-    /// The desired state that the daemon sent last.
+    /// The desired state that the agent has last taken from the inbox.
     pub input: DesiredState,
     pub received: Instant,
     pub is_daemon_gone: bool,
-    /// Follows the daemon even while the agent takes no input.
-    pub has_other_primary: Arc<AtomicBool>,
-    inputs: Receiver<(DesiredState, Instant)>,
+    pub inbox: Arc<Inbox>,
     statuses: SyncSender<PostgresInstanceStatus>,
     last_status: Option<(PostgresInstanceStatus, Instant)>,
 }
@@ -27,18 +57,12 @@ impl PostgresAgentStdioChannels {
     /// Opens the channels to the daemon, and waits for its first message with the instance's
     /// desired state.
     pub(crate) fn open() -> Result<PostgresAgentStdioChannels, String> {
-        let (sender, inputs) = sync_channel(64);
-        let has_other_primary = Arc::new(AtomicBool::new(false));
-        let shared = has_other_primary.clone();
-        std::thread::spawn(move || {
-            for line in std::io::stdin().lock().lines().map_while(Result::ok) {
-                let Ok(input) = serde_json::from_str::<DesiredState>(&line) else { return };
-                let is_other = input.spec.failover.primary.is_some_and(|it| it != input.spec.node);
-                shared.store(is_other, Ordering::Relaxed);
-                // A full queue must not stop this thread. The daemon repeats its input.
-                let _ = sender.try_send((input, Instant::now()));
-            }
-        });
+        let input = read_input().ok_or("the daemon sent no instance")?;
+        let received = Instant::now();
+        let latest = Mutex::new(Latest { input: input.clone(), received, is_daemon_gone: false });
+        let inbox = Arc::new(Inbox { latest, arrived: Condvar::new() });
+        let shared = inbox.clone();
+        std::thread::spawn(move || shared.follow_daemon());
         let (statuses, receiver) = sync_channel::<PostgresInstanceStatus>(4);
         std::thread::spawn(move || {
             for status in receiver {
@@ -48,35 +72,29 @@ impl PostgresAgentStdioChannels {
                 let _ = writeln!(std::io::stdout(), "{line}");
             }
         });
-        let (input, received) = inputs.recv().map_err(|_| "the daemon sent no instance")?;
         let last_status = None;
         Ok(PostgresAgentStdioChannels {
             input,
             received,
             is_daemon_gone: false,
-            has_other_primary,
-            inputs,
+            inbox,
             statuses,
             last_status,
         })
     }
 
-    /// Waits up to `timeout` for an input, and takes all that have arrived. Returns whether the
-    /// input changed.
+    /// Waits up to `timeout` for an input, and takes the latest. Returns whether the input changed.
     pub(crate) fn receive(&mut self, timeout: Duration) -> bool {
-        let first = match self.inputs.recv_timeout(timeout) {
-            Ok(first) => first,
-            Err(RecvTimeoutError::Timeout) => return false,
-            Err(RecvTimeoutError::Disconnected) => {
-                self.is_daemon_gone = true;
-                std::thread::sleep(timeout);
-                return false;
-            }
-        };
-        let (input, received) = self.inputs.try_iter().last().unwrap_or(first);
-        let has_changed = input != self.input;
-        self.input = input;
-        self.received = received;
+        let mut latest = self.inbox.latest.lock();
+        if latest.received == self.received {
+            self.inbox.arrived.wait_for(&mut latest, timeout);
+        }
+        self.is_daemon_gone = latest.is_daemon_gone;
+        self.received = latest.received;
+        let has_changed = latest.input != self.input;
+        if has_changed {
+            self.input = latest.input.clone();
+        }
         has_changed
     }
 

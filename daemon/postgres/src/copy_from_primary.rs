@@ -15,11 +15,12 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 use tiebeam_databases::agent_protocol::DesiredState;
 use tiebeam_databases::agent_rules::observations_and_actions::PrimaryReadinessCheckResult;
-use tiebeam_databases::disk_space;
+use tiebeam_databases::disk_space::OWN_DISK;
+use tiebeam_databases::size_units::format_size;
 use tiebeam_databases::wal_archive_state::{SEGMENT_BYTES, WalSegment};
 use tiebeam_proto::canonical::hex;
 
-const REWIND: &str = "pg_rewind";
+pub(crate) const REWIND: &str = "pg_rewind";
 const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 const CHECK_PAUSE: Duration = Duration::from_millis(200);
 
@@ -155,6 +156,7 @@ impl StandbyResync<'_> {
         &self,
         pipes: &mut PostgresAgentStdioChannels,
     ) -> Result<(), StandbyResyncFailure> {
+        self.check_room_for_rewind(pipes)?;
         let mut command = self.programs.command(REWIND);
         command.arg("--target-pgdata").arg(&self.directory.data);
         command.args(["--no-ensure-shutdown", "--progress"]);
@@ -165,6 +167,32 @@ impl StandbyResync<'_> {
         // only once that primary is elected. Aborting is costly, because the standby then needs a
         // full base backup.
         self.run(command, REWIND, pipes, |now| now.spec.failover.primary.is_some())
+    }
+
+    /// `pg_rewind` copies all WAL of the primary before it removes any file, and a rewind that ends
+    /// halfway costs the standby its data.
+    fn check_room_for_rewind(&self, pipes: &mut PostgresAgentStdioChannels) -> Result<(), String> {
+        let connection = prepare_primary_conninfo(self.directory, self.input)?;
+        let mut psql = self.programs.psql(&format!("{connection} replication=database"));
+        let query = "SET statement_timeout = '5s';\nSELECT name FROM pg_ls_waldir()";
+        let names = pipes.run_with_heartbeat(|| run_checked_for_stdout(&mut psql, query));
+        let own = self.directory.data.join("pg_wal");
+        let is_new =
+            |name: &&str| WalSegment::from_name(name).is_some() && !own.join(name).exists();
+        let new_bytes =
+            names.unwrap_or_default().lines().filter(is_new).count() as u64 * SEGMENT_BYTES;
+        let space = self.directory.space_guard();
+        let needed = new_bytes + space.reserve_bytes().min(OWN_DISK.rewind);
+        let free = space.free_bytes();
+        // The disk's other instances may give up their WAL while the rewind runs.
+        let wal_bytes = |data: PathBuf| directory_size_bytes(&data.join("pg_wal"));
+        if free >= needed
+            || free + self.directory.neighbours().map(wal_bytes).sum::<u64>() >= needed
+        {
+            return Ok(());
+        }
+        let [new, free] = [new_bytes, free].map(format_size);
+        Err(format!("{REWIND} would copy {new} of WAL, and the disk has only {free} free"))
     }
 
     /// The sizes of the old data and of the primary's. `None` if there is no old data or no answer.
@@ -252,7 +280,7 @@ impl StandbyResync<'_> {
         command.env("PGOPTIONS", self.programs.session_options());
         let mut space = self.directory.space_guard();
         if name == REWIND {
-            space.reserve_bytes_max = disk_space::REWIND_RESERVE_BYTES;
+            space.reserve_bytes_max = OWN_DISK.rewind;
         }
         let ended = space.watch(&mut command, &mut |child| {
             let now = &pipes.input;

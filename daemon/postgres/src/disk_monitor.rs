@@ -3,6 +3,7 @@
 //! The monitor has its own thread, because a sync on a failing disk can hang for ever.
 
 use parking_lot::Mutex;
+use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::fs::FileExt;
@@ -28,6 +29,17 @@ pub(crate) struct PostgresDiskHealthMonitor(Arc<Mutex<PostgresDiskCheckResult>>)
 pub(crate) fn free_and_total_bytes(path: &Path) -> Option<[u64; 2]> {
     let stats = rustix::fs::statvfs(path).ok()?;
     Some([stats.f_bavail, stats.f_blocks].map(|blocks| blocks.saturating_mul(stats.f_frsize)))
+}
+
+/// Identifies the file system of a path by its device number. That comes from the table of mounts,
+/// because `stat` gives each subvolume of btrfs its own number, although they share the free space.
+pub fn file_system_id(path: &Path) -> Option<String> {
+    let found = statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID).ok()?;
+    let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    let mount_id = format!("{} ", found.stx_mnt_id);
+    let device = mounts.lines().find_map(|line| line.strip_prefix(&mount_id)?.split(' ').nth(1));
+    let from_stat = || format!("{}:{}", found.stx_dev_major, found.stx_dev_minor);
+    Some(device.map_or_else(from_stat, str::to_owned))
 }
 
 /// The size of the files below a directory. Links are not followed.

@@ -30,6 +30,10 @@ pub(crate) struct PostgresInstanceDirectory {
     pub lock: File,
 }
 
+pub(crate) fn children(directory: PathBuf) -> impl Iterator<Item = PathBuf> {
+    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
 pub(crate) fn disk_path(settings: &DatabaseNodeSettings, disk: &str) -> Result<PathBuf, String> {
     settings.disks.get(disk).cloned().ok_or_else(|| {
         let known = Vec::from_iter(settings.disks.keys().map(String::as_str)).join(", ");
@@ -117,6 +121,12 @@ impl PostgresInstanceDirectory {
 
     pub(crate) fn space_guard(&self) -> SpaceGuard {
         SpaceGuard::new(&self.root, &self.sockets)
+    }
+
+    /// The places where the disk's other instances may have their data directories.
+    pub(crate) fn neighbours(&self) -> impl Iterator<Item = PathBuf> {
+        let volumes = children(self.sockets.with_file_name(""));
+        volumes.flat_map(children).map(|root| root.join("data")).filter(|data| *data != self.data)
     }
 
     pub(crate) fn has_data(&self) -> bool {

@@ -33,11 +33,14 @@ mod software_checks;
 mod space_guard;
 mod superuser_role;
 mod tablespaces;
+mod temporary_files;
 mod timeline_files;
 mod tls_check;
 mod upgrade_catalogs;
 mod wal_archiver;
 mod wal_files;
+
+pub use disk_monitor::file_system_id;
 
 // These parsers are public for the mutation test.
 pub use backup_listing::{PgBackRestStanzaInfo, parse_backup};

@@ -25,6 +25,7 @@ const RESERVE_SHARE: u64 = 8;
 
 pub struct DiskSpaceMonitor {
     data: PathBuf,
+    file_system: Option<String>,
     enough: AtomicBool,
     exhausted: AtomicBool,
     free_bytes: AtomicU64,
@@ -50,6 +51,7 @@ impl DiskSpaceMonitor {
         let reserve = DiskReserveFile::open(data);
         DiskSpaceMonitor {
             data: data.to_owned(),
+            file_system: tiebeamd_postgres::file_system_id(data),
             enough: AtomicBool::new(true),
             exhausted: AtomicBool::new(false),
             free_bytes: AtomicU64::new(0),
@@ -101,6 +103,12 @@ impl DiskSpaceMonitor {
         let free = room.f_bavail.saturating_mul(room.f_frsize);
         let all = room.f_blocks.saturating_mul(room.f_frsize);
         free >= bytes.saturating_add(free_bytes_min(all, disk))
+    }
+
+    /// The data directory's file system, and the free bytes below which changes are refused.
+    pub fn limit(&self, disk: &FreeDiskSpaceSettings) -> Option<(String, u64)> {
+        let (_, total_bytes) = self.free_and_total();
+        Some((self.file_system.clone()?, free_bytes_min(total_bytes, disk)))
     }
 
     /// Whether there is enough space to accept new jobs that write.

@@ -1,22 +1,12 @@
 """WAL that has not reached the store is kept, and its lack is never silent."""
 
-import contextlib
-
 import pytest
 
 from lab.cluster import wait_for
+from lab.databases import away
 from lab.small_disks import LITTLE_WAL, disks_of, leave_free, mount
 
 pytestmark = pytest.mark.long
-
-
-@contextlib.contextmanager
-def away(store):
-    store.chmod(0)
-    try:
-        yield
-    finally:
-        store.chmod(0o777)
 
 
 def warning(result, words):
@@ -56,6 +46,28 @@ def test_a_stop_and_a_restore_warn_of_commits_that_the_archive_lacks(make_site):
     stop_with_unsent_rows(21, 40)
     print("db_restore in place:", warning(shop.exec("db_restore", time="latest"), missing))
     assert len(shop.numbers()) == 20
+
+
+def test_a_restore_to_latest_warns_that_a_forced_election_has_ended_the_archive(make_site):
+    site = make_site(1)
+    site.add_directory_store()
+    shop = site.create(redundancy=1)
+    rescue = site.create_empty("rescue", redundancy=1, auto_start=False)
+    latest = {"time": "latest", "from": "shop"}
+    shop.back_up()
+    shop.insert(1, 20)
+    assert "missing" not in str(rescue.exec("db_restore", **latest).check().warnings)
+    assert len(rescue.numbers()) == 20
+
+    shop.exec("db_failover", force=True).check()
+    wait_for("writes", shop.takes_writes)
+    shop.insert(21, 40)
+    for target in (rescue, shop):
+        target.exec("db_stop").check()
+        text = warning(target.exec("db_restore", **latest), "the newest commits are missing")
+        print(f"{len(target.numbers())} of 40 rows in {target.name}: {text}")
+        assert "forced election" in text
+        assert target.numbers() == set(range(1, 21))
 
 
 def write_and_checkpoint(database, number, nodes):
@@ -114,6 +126,45 @@ def test_a_new_primary_that_gave_up_unarchived_wal_reports_the_gap(make_site):
     assert shop.numbers() == set(range(4))
     shop.back_up()
     shop.wait("a whole archive", lambda info: "archive" not in info["info"])
+
+
+def test_a_switchover_prefers_a_standby_with_all_waiting_wal_and_otherwise_warns(make_site):
+    site = make_site(prepare=disks_of(2048))
+    store = site.add_directory_store()
+    shop = site.create()
+    # Of two standbys with the same lag, the first would be chosen.
+    old, lacking, whole = shop.wait_complete()
+    shop.back_up()
+    shop.wait_until_archived(old)
+
+    def give_up(segment, node):
+        def is_gone():
+            leave_free(site.disk(node), 200)
+            return segment not in shop.segments(node)
+
+        wait_for("the waiting WAL goes", is_gone, pause=1)
+        shop.wait_for_problem(f"on {node.name}, WAL that may not be archived was removed")
+        leave_free(site.disk(node), 1024)
+
+    def do_all_stream(info):
+        return info["failover_ready"] and None not in [i["lag_bytes"] for i in info["instances"]]
+
+    with away(store):
+        shop.insert(1, 20)
+        shop.switch_wal(2, old)
+        shop.checkpoint(old, lacking)
+        first = shop.unarchived(old)[0]
+        give_up(first, lacking)
+        result = shop.exec("db_switchover").check()
+        assert result.output["to"] == whole.name and not result.warnings
+        assert first in shop.unarchived(whole)
+
+        give_up(first, old)
+        shop.wait("all instances stream", do_all_stream)
+        text = warning(shop.exec("db_switchover"), "the WAL archive of shop may have a gap")
+        print(text)
+        assert f"{shop.primary().name} had removed unarchived WAL" in text
+    assert len(shop.numbers()) == 20
 
 
 def test_expired_backups_make_room_in_a_full_store_but_the_last_one_stays(make_site):

@@ -1,4 +1,7 @@
-"""The loss checker: random faults on real processes under writers, and the time without writes."""
+"""The loss checker: random faults on real processes under writers, and the time without writes.
+
+TIEBEAM_SEEDS lists the seeds of the long run, "1 2 3 4" by default.
+"""
 
 import contextlib
 import os
@@ -202,10 +205,14 @@ def test_no_commit_is_lost_with_a_full_standby_ended_writers_and_a_failover(make
             wait_for("commits wait for it", lambda: database.titled(old, "waiting for"))
 
             def fill_primary():
-                leave_free(site.disk(old), 64)
-                return session.info.backend_pid not in database.processes(old)
+                # An idle transaction would be spared.
+                with contextlib.suppress(psycopg.OperationalError):
+                    session.execute("select 1")
+                    leave_free(site.disk(old), 64)
+                    session.execute("select pg_sleep(1)")
+                return session.closed
 
-            wait_for("the open transaction is ended", fill_primary, pause=1)
+            wait_for("the busy transaction is ended", fill_primary)
             with pytest.raises(psycopg.OperationalError):
                 session.execute("commit")
         database.wait_for_repair("ended the sessions that were writing")

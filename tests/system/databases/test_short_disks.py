@@ -172,7 +172,7 @@ def test_a_statement_beyond_the_disks_fails_and_the_advice_brings_writes_back(ma
     shop.insert(1, 100)
     shop.create_bulk(1)
     for node in nodes:
-        leave_free(site.disk(node), 300)
+        leave_free(site.disk(node), 330)
     with pytest.raises(psycopg.OperationalError) as failure:
         shop.sql("insert into bulk select repeat('x', 8000) from generate_series(1, 100000)")
     print(failure.value)

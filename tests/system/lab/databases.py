@@ -369,6 +369,11 @@ class Database:
         for _ in range(megabytes):
             self.sql(f"select pg_logical_emit_message(true, 'test', ({text}))")
 
+    def create_role(self, name):
+        """Creates a role that may log in, and read and add to the tables that exist."""
+        self.sql(f"create role {name} login password '{PASSWORD}'")
+        self.sql(f"grant select, insert on all tables in schema public to {name}")
+
     def create_bulk(self, megabytes):
         """Creates the table `bulk`, in which each row fills a page."""
         self.sql("create table bulk (page text); alter table bulk alter page set storage plain")
@@ -379,6 +384,14 @@ class Database:
         """Finishes this many nearly empty segments, without waiting for a standby."""
         switch = "select pg_logical_emit_message(false, '', ''); select pg_switch_wal();"
         self.superuser(switch * count, node)
+
+    def checkpoint(self, primary, *standbys):
+        """Afterwards no crash recovery of these instances needs an earlier segment."""
+        position = self.superuser("checkpoint; select pg_current_wal_lsn()", primary)
+        has_replayed = f"select pg_last_wal_replay_lsn() >= '{position}'"
+        for node in standbys:
+            wait_for("the replay", lambda n=node: self.superuser(has_replayed, n) == "t")
+            self.superuser("checkpoint", node)
 
     def segments(self, node):
         return sorted(file.name for file in self.folder(node).glob("data/pg_wal/" + "?" * 24))
@@ -421,6 +434,16 @@ def paused(pids):
         yield
     finally:
         send(pids, signal.SIGCONT)
+
+
+@contextlib.contextmanager
+def away(store):
+    """Makes a store from `add_directory_store` unreachable."""
+    store.chmod(0)
+    try:
+        yield
+    finally:
+        store.chmod(0o777)
 
 
 def _active(info):

@@ -12,6 +12,8 @@ from .neighbour import printed_by
 
 # With less free space, a primary is read-only.
 READ_ONLY_BELOW = 256
+# A primary that has become read-only needs this much to take writes again.
+REOPENS_AT = 288
 # Such a database has hardly any WAL to give up, so the free space stays where a test puts it.
 LITTLE_WAL = "wal_keep_size=0 min_wal_size=32MB max_wal_size=32MB"
 
@@ -31,6 +33,23 @@ def disks_of(size):
     def prepare(site, stack):
         for node in site.nodes:
             mount(stack, site.disk(node), size)
+
+    return prepare
+
+
+def disks_shared_with_daemons(size):
+    """As `disks_of`, with each daemon's data on that file system and its default limits."""
+
+    def prepare(site, stack):
+        disks_of(size)(site, stack)
+        for node in site.nodes:
+            data = site.disk(node) / "daemon"
+            for folder in (data, node.data):
+                folder.mkdir(mode=0o700)
+            printed_by(need("mount"), "--bind", data, node.data)
+            stack.callback(printed_by, need("umount"), "--lazy", node.data)
+            for name in ("free_bytes_min", "free_percent_min", "reserve_bytes"):
+                del node.settings[f"disk.{name}"]
 
     return prepare
 

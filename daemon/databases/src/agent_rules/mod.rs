@@ -120,6 +120,8 @@ struct PostgresAgentEpochState {
     /// The position that the instance has reported to a forced election without a session.
     closed_report: Option<WalPosition>,
     has_opened: bool,
+    /// Whether the primary is read-only because of its disk.
+    lacks_room: bool,
     /// The version of the list of synchronous standbys that PostgreSQL has put into force.
     effective_generation: Option<u64>,
     /// The WAL position that a synchronous standby must flush before the primary confirms the list
@@ -513,6 +515,7 @@ impl PostgresAgentStateMachine {
             was_stopped_by_job: self.metadata.was_stopped_by_job,
             confirmed: self.in_epoch.confirmed,
             is_open: primary.is_some_and(|poll| poll.has_loaded_settings && seen.settings.is_open),
+            lacks_room: primary.is_some() && self.in_epoch.lacks_room,
             standbys: lags.collect(),
             error: self.stall_error(spec, seen),
             restart: self.metadata.restart,

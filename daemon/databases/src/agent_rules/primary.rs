@@ -6,7 +6,7 @@ use super::observations_and_actions::{
     RequestedPostgresCheckpoint, SynchronousStandbyNames,
 };
 use crate::agent_protocol::PostgresInstanceSpec;
-use crate::disk_space::FREE_BYTES_MIN;
+use crate::disk_space::OWN_DISK;
 
 fn synchronous_standby_names(spec: &PostgresInstanceSpec) -> SynchronousStandbyNames {
     let nodes = spec.failover.synchronous.clone();
@@ -90,11 +90,12 @@ impl PostgresAgentStateMachine {
         poll: &PostgresPollResult,
     ) -> Option<PostgresAgentAction> {
         let state = &spec.failover;
-        let has_room = seen.free_bytes.is_none_or(|free| free >= FREE_BYTES_MIN);
+        let needed = if self.in_epoch.lacks_room { OWN_DISK.reopening } else { OWN_DISK.read_only };
+        self.in_epoch.lacks_room = seen.free_bytes.is_some_and(|free| free < needed);
         let settings = PostgresReplicationSettings {
             upstream: None,
             synchronous: synchronous_standby_names(spec),
-            is_open: state.writable && has_room,
+            is_open: state.writable && !self.in_epoch.lacks_room,
         };
         self.in_epoch.has_opened |= state.writable;
         if seen.settings != settings {

@@ -2,16 +2,16 @@
 //! `db_reset`, `db_restore` and an upgrade share these steps.
 
 use super::{database_lookup, db_set, node_capacity_checks};
-use crate::JobError;
 use crate::shared::data_volume_access::{VolumeRequester, is_online};
 use crate::shared::database_handle::DatabaseHandle;
+use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tiebeam_core::database_failover::DatabaseFailoverStep;
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_databases::config::{ResolvedDatabase, directories_lock_path};
-use tiebeam_databases::disk_space::FREE_BYTES_MIN;
+use tiebeam_databases::config::{self, ResolvedDatabase, directories_lock_path};
+use tiebeam_databases::disk_space::OWN_DISK;
 use tiebeam_databases::health::Health;
 use tiebeam_databases::size_units::format_size;
 
@@ -106,12 +106,29 @@ pub(super) async fn check_version_and_disk_space(
             let why = format!("PostgreSQL {version} is not installed: install it first");
             return Err(requester.decline(node, why));
         }
-        let needed = bytes + FREE_BYTES_MIN;
-        if database.config.active.contains(&node) && found.free_bytes < needed {
-            let [needed, free] = [needed, found.free_bytes].map(format_size);
+        let needed = bytes + OWN_DISK.read_only;
+        if !database.config.active.contains(&node) || found.free_bytes >= needed {
+            continue;
+        }
+        let room = found.free_bytes + kept_wal_bytes(requester.run, database, node).await;
+        if room < needed {
+            let [needed, free] = [needed, room].map(format_size);
             let why = format!("the new data needs {needed} beside the old, and {free} is free");
             return Err(requester.decline(node, why));
         }
     }
     Ok(())
+}
+
+/// The WAL that the instances on the database's disk give up while the new data is written.
+async fn kept_wal_bytes(run: &Run, database: &ResolvedDatabase, node: u32) -> u64 {
+    let mut databases = config::databases(&run.state());
+    databases.retain(|_, other| other.volume.disk == database.volume.disk);
+    let mut bytes = 0;
+    for other in databases.values() {
+        if let Ok(health) = DatabaseHandle::new(run, other).health().await {
+            bytes += health.status(node).map_or(0, |status| status.kept_wal_bytes);
+        }
+    }
+    bytes
 }

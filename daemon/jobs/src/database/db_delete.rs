@@ -30,6 +30,7 @@ pub(crate) static JOB: Job = Job {
             keeps its directory, and lists it under `problems` when it is back.",
         params: Args::PARAMS,
         locks: |_, params| vec![PathLock::write(directories_lock_path(database_name(params)))],
+        runs_on_full_disk: true,
         ..database_lookup::ACT
     },
     run: |run| Box::pin(db_delete(run)),

@@ -17,7 +17,7 @@ use std::pin::pin;
 use tiebeam_core::job::declaration::{Declaration, Params};
 use tiebeam_core::{State, feature_level};
 use tiebeam_databases::config::ResolvedDatabase;
-use tiebeam_databases::disk_space::FREE_BYTES_MIN;
+use tiebeam_databases::disk_space::OWN_DISK;
 use tiebeam_databases::health::Health;
 use tiebeam_databases::import::{CaughtUp, Finished, Request, SLOT, Source, Staged, Step};
 use tiebeam_databases::node_requests::{InitOptions, NodeOperation};
@@ -156,7 +156,7 @@ impl Import<'_> {
             needs,
         )
         .await;
-        let needed = source.bytes + FREE_BYTES_MIN;
+        let needed = source.bytes + OWN_DISK.read_only;
         for node in config.active.iter().copied().filter(|node| Some(*node) != has_copy) {
             match node_capacity_checks::inspect_node(&self.requester, node, &[]).await {
                 Ok(found) if found.free_bytes >= needed => {}

@@ -21,7 +21,6 @@ use tiebeam_databases::backup_upgrade_node_requests::{
 use tiebeam_databases::config;
 use tiebeam_databases::health::Health;
 use tiebeam_databases::node_requests::{InitOptions, NodeOperation};
-use tiebeam_databases::wal_archive_state::WalArchiveConfig;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::time::Time;
 
@@ -79,6 +78,9 @@ fn restore_target(params: &Params) -> Result<DatabaseRecoveryTarget, RpcError> {
 struct DatabaseRestorePlan {
     volume: String,
     backup: DatabaseBackupCatalogEntry,
+    /// The reason why a restore to `latest` lacks the newest commits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    archive_end: Option<String>,
 }
 
 async fn choose_restore_node(
@@ -158,25 +160,6 @@ fn usable_backups_of_source<'a>(
     Ok(backups)
 }
 
-/// For a restore with `time: latest`, checks that the backup belongs to the WAL archive that the
-/// source database used last. A database can have older archives too, which lack its newest
-/// commits. Warns if writing to the last archive has stopped, because the newest commits are then
-/// missing there as well.
-fn check_archive_is_current(
-    run: &Run,
-    archive: &WalArchiveConfig,
-    backup: &DatabaseBackupCatalogEntry,
-) -> Result<(), JobError> {
-    if backup.archive != archive.name {
-        let why = "the newest archive has no usable backup: give a time or a `backup_id`";
-        return Err(JobError::Declined(why.to_owned()));
-    }
-    if let Some(time) = &archive.ended {
-        run.warn(format!("the newest commits are missing: the archive took no WAL until {time}"));
-    }
-    Ok(())
-}
-
 /// Chooses the newest backup whose archived WAL can be replayed up to the restore target. One
 /// without damage comes first, because the WAL does not carry the damage of a page.
 fn choose_backup_for_restore_target<'a>(
@@ -214,6 +197,7 @@ async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<DatabaseRest
     let id = Args::read(run.params()).backup_id;
     let own = config::database(&state, source);
     let is_held = own.as_ref().is_some_and(|own| own.is_held_after_recovery());
+    let archive_end = own.as_ref().and_then(|own| own.describe_archive_end());
     let own = own.map(|own| own.config);
     let own_archive = own.as_ref().and_then(|own| own.archive.as_ref());
     let target = restore_target(run.params())?;
@@ -228,14 +212,15 @@ async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<DatabaseRest
             choose_backup_for_restore_target(&backups, source, target)?
         }
     };
-    if let Some(archive) = own_archive.filter(|_| target == DatabaseRecoveryTarget::EndOfArchive) {
-        if is_held && backup.archive != archive.name {
-            run.warn(
-                "the cluster's backup knows another archive than the newest one: check `until`",
-            );
-        } else {
-            check_archive_is_current(run, archive, backup)?;
+    // An older archive lacks the newest commits.
+    let is_latest = target == DatabaseRecoveryTarget::EndOfArchive;
+    let is_other_archive = own_archive.is_some_and(|archive| archive.name != backup.archive);
+    if is_latest && is_other_archive {
+        if !is_held {
+            let why = "the newest archive has no usable backup: give a time or a `backup_id`";
+            return Err(JobError::Declined(why.to_owned()));
         }
+        run.warn("the cluster's backup knows another archive than the newest one: check `until`");
     }
     if backup.confirmed_us.is_none() {
         return Err(JobError::Declined("this backup did not finish, and is not usable".to_owned()));
@@ -260,7 +245,11 @@ async fn plan_restore(run: &Run, node: u32, source: &str) -> Result<DatabaseRest
         )
         .await?;
     }
-    Ok(DatabaseRestorePlan { volume: volume.name.clone(), backup: backup.clone() })
+    Ok(DatabaseRestorePlan {
+        volume: volume.name.clone(),
+        backup: backup.clone(),
+        archive_end: archive_end.filter(|_| is_latest && !is_other_archive),
+    })
 }
 
 async fn db_restore(run: Run) -> Result<Value, JobError> {
@@ -277,8 +266,11 @@ async fn db_restore(run: Run) -> Result<Value, JobError> {
     if target == DatabaseRecoveryTarget::EndOfArchive {
         warn_about_unarchived_commits(&run, source).await?;
     }
-    let DatabaseRestorePlan { volume, backup } =
+    let DatabaseRestorePlan { volume, backup, archive_end } =
         run.memoize_across_reruns("plan", plan_restore(&run, seed.node, source)).await?;
+    if let Some(why) = archive_end {
+        run.warn(format!("the newest commits are missing: {why}"));
+    }
     if backup.has_error {
         run.warn("this backup has pages with a wrong checksum: db_backup_list shows `error`");
     }

@@ -47,6 +47,8 @@ pub(crate) static JOB: Job = Job {
         kind: Declaration::MODIFY.kind,
         locks: |_, _| vec![PathLock::write(SECTION), PathLock::read(VOLUMES_SECTION)],
         state_check: |_, _, _| Ok(()),
+        // This job ends an archive that fills the disk, or belongs to a job that was admitted.
+        runs_on_full_disk: true,
         ..database_lookup::READ
     },
     run: |run| Box::pin(db_set(run)),

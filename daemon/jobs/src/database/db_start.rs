@@ -20,6 +20,7 @@ pub(crate) static JOB: Job = Job {
         description: "Ends when the database takes writes, at once if it does already. An offline \
             node causes a warning, unless the election needs it.",
         params: Args::PARAMS,
+        runs_on_full_disk: true,
         ..database_lookup::ACT
     },
     run: |run| Box::pin(db_start(run)),

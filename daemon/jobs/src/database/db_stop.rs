@@ -25,6 +25,7 @@ pub(crate) static JOB: Job = Job {
             empties unlogged tables. An offline node causes a warning, unless its instance could \
             still acknowledge commits. Then the job waits for it.",
         params: Args::PARAMS,
+        runs_on_full_disk: true,
         ..database_lookup::ACT
     },
     run: |run| Box::pin(db_stop(run)),

@@ -4,14 +4,10 @@ use crate::JobError;
 use crate::shared::data_volume_access::VolumeRequester;
 use std::collections::BTreeMap;
 use tiebeam_databases::config::{self, DatabaseConfig, ResolvedDatabase};
-use tiebeam_databases::disk_space::FREE_BYTES_MIN;
+use tiebeam_databases::disk_space::OWN_DISK;
 use tiebeam_databases::import::Collation;
 use tiebeam_databases::node_requests::{NOT_INSTALLED, NodeOperation, PlacementFacts};
 use tiebeam_databases::size_units::{format_size, parse_size};
-
-/// The free disk space that a new instance needs. It is twice the threshold below which a database
-/// becomes read-only.
-const FREE_BYTES_NEEDED: u64 = 2 * FREE_BYTES_MIN;
 
 /// Queries a node's PostgreSQL versions, disk space, memory and free ports. Declines the job if the
 /// node is offline, or lacks PostgreSQL or the volume's disk.
@@ -33,12 +29,12 @@ pub(super) fn check_disk_space(
     node: u32,
     found: &PlacementFacts,
 ) -> Result<(), JobError> {
-    if found.free_bytes >= FREE_BYTES_NEEDED {
+    if found.free_bytes >= OWN_DISK.new_instance {
         return Ok(());
     }
     let why = format!(
         "a database needs {}, and {} has {} free: free some space",
-        format_size(FREE_BYTES_NEEDED),
+        format_size(OWN_DISK.new_instance),
         found.directory.display(),
         format_size(found.free_bytes)
     );

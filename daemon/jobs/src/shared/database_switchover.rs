@@ -27,6 +27,9 @@ pub(crate) struct RestartRequest {
     is_primary: bool,
     epoch: u32,
     number: u64,
+    /// Whether the preferred standby has removed WAL that the archive may lack.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    leaves_gap: bool,
 }
 
 /// The result of a [`RestartRequest`].
@@ -49,6 +52,7 @@ impl RestartRequest {
             is_primary: state.primary == Some(node),
             epoch: state.epoch,
             number: state.restart_count(node) + 1,
+            leaves_gap: prefer.is_some_and(|standby| health.lacks_unarchived_wal(standby)),
         }
     }
 
@@ -66,6 +70,14 @@ impl RestartRequest {
         let goal = format!("restarted on {}", database.node_name(node));
         let health = database.wait_until(&goal, |health| self.has_ended(health)).await?;
         let primary = health.database.failover.as_ref().map_or(node, |state| state.last);
+        if self.leaves_gap && prefer == Some(primary) {
+            run.warn(format!(
+                "the WAL archive of {} may have a gap, because {} had removed unarchived WAL for \
+                 lack of space: run db_backup_start when the store is back",
+                database.name,
+                database.node_name(primary)
+            ));
+        }
         let is_back = matches!(
             health.role(node),
             PostgresInstanceRole::Primary | PostgresInstanceRole::Standby

@@ -147,6 +147,7 @@ pub(crate) static REMOVE: Job = Job {
         summary: "Remove a remote volume",
         description: "The volume's files and its credential are kept. Databases stop \
             archiving their WAL to it.",
+        runs_on_full_disk: true,
         ..SINGLE_VOLUME
     },
     run: |run| Box::pin(remote_volume_remove(run)),

@@ -6,56 +6,68 @@
 use super::PostgresAgent;
 use crate::backup::MARKER_COMMIT;
 use crate::control_file::PostgresControlFile;
+use crate::copy_from_primary::REWIND;
+use crate::disk_monitor::file_system_id;
 use crate::psql_session::local_psql_command;
 use crate::server_config::remote_node_conninfo;
 use crate::server_log::append_agent_log;
 use crate::wal_files;
 use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::time::{Duration, Instant};
 use tiebeam_databases::agent_protocol::DesiredState;
 use tiebeam_databases::agent_rules::observations_and_actions::{
     PostgresAgentObservation, PostgresPollResult,
 };
-use tiebeam_databases::disk_space::{
-    KEPT_WAL_BYTES, START_BYTES, UNARCHIVED_WAL_BYTES, Wal, WriterLimit,
-};
+use tiebeam_databases::disk_space::{OWN_DISK, Thresholds, Wal};
+use tiebeam_databases::size_units::format_size;
 use tiebeam_databases::wal_archive_state::SEGMENT_BYTES;
 
 const BALLAST: &str = "ballast";
-/// With less free space, segments are not recycled, and the agent measures the space at each step.
-const WATCHED_BYTES: u64 = 4 * KEPT_WAL_BYTES;
 /// The time in which standbys connect after an election or a rewind.
 const CONNECT_TIME: Duration = Duration::from_secs(5);
 /// While the free space stays the same, the agent looks for removable WAL only this often.
 const QUIET_INTERVAL: Duration = Duration::from_secs(1);
+/// On a disk with room, the agent measures the kept WAL only this often.
+const ROOMY_INTERVAL: Duration = Duration::from_secs(10);
+/// Removals of kept WAL are one event in the history, until this time has passed without one.
+const REMOVAL_EPISODE: Duration = Duration::from_secs(3600);
 
-const WAL_IN_USE: &str = "SELECT jsonb_build_array(
-    (SELECT redo_lsn - '0/0' FROM pg_control_checkpoint()),
+const WAL_POSITIONS: &str = "(SELECT redo_lsn - '0/0' FROM pg_control_checkpoint()),
     least((SELECT min(restart_lsn) FROM pg_get_replication_slots()),
-        (SELECT min(coalesce(flush_lsn, sent_lsn)) FROM pg_stat_replication)) - '0/0',
-    EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE application_name = 'pg_rewind'))";
-
-/// A cancel would acknowledge a commit that no standby has, so the sessions are terminated. A
-/// commit that waits for a standby writes no more, and `DROP` and `TRUNCATE` make room.
-const END_WRITERS: &str = "SELECT count(pg_terminate_backend(pid))
-    FROM pg_stat_get_activity(NULL) WHERE pid <> pg_backend_pid()
-    AND (backend_xid IS NOT NULL OR pid IN (SELECT pid FROM pg_stat_progress_vacuum)
-        OR pid::text IN (SELECT substring(name FROM '[0-9]+') FROM pg_ls_tmpdir()))
-    AND wait_event IS DISTINCT FROM 'SyncRep'
-    AND coalesce(query, '') !~* '(^|;)[[:space:]]*(drop|truncate)[[:space:]][^;]*[;[:space:]]*$'";
+        (SELECT min(coalesce(flush_lsn, sent_lsn)) FROM pg_stat_replication)) - '0/0'";
 
 #[derive(Default)]
 pub(super) struct DiskGuard {
+    file_system: Option<String>,
+    pub thresholds: Thresholds,
     /// The free space after the last search for removable WAL, and its time.
     searched: Option<(u64, Instant)>,
+    pub kept_wal_bytes: u64,
+    /// Whether the agent had a session when it last measured the kept WAL, and the time.
+    measured: Option<(bool, Instant)>,
+    kept_wal_removed: Option<Instant>,
     election_seen: Option<Instant>,
     rewind_seen: Option<Instant>,
     checkpoint: Option<Child>,
     primary_checkpoint: Option<Instant>,
-    writers: WriterLimit,
     /// Whether the disk is near its end, so that no further segment should be recycled.
     pub is_short: bool,
+}
+
+impl DiskGuard {
+    pub(super) fn new(directory: &Path) -> DiskGuard {
+        DiskGuard { file_system: file_system_id(directory), ..DiskGuard::default() }
+    }
+
+    fn follow_daemon_limit(&mut self, input: &DesiredState) {
+        let daemon_bytes = match &input.daemon_limit {
+            Some((id, bytes)) if self.file_system.as_ref() == Some(id) => *bytes,
+            _ => 0,
+        };
+        self.thresholds = Thresholds::above_daemon(daemon_bytes);
+    }
 }
 
 fn is_recent(seen: Option<Instant>) -> bool {
@@ -63,19 +75,21 @@ fn is_recent(seen: Option<Instant>) -> bool {
 }
 
 impl PostgresAgent {
-    fn free_bytes(&self) -> u64 {
+    pub(super) fn free_bytes(&self) -> u64 {
+        let watched = self.space.thresholds.recycling;
         match self.disk.latest_disk_space() {
-            Some([free, _]) if free < WATCHED_BYTES && self.disk.failure().is_none() => {
+            Some([free, _]) if free < watched && self.disk.failure().is_none() => {
                 self.disk.measure_free_bytes(&self.directory.root).unwrap_or(free)
             }
-            known => known.map_or(u64::MAX, |[free, _]| free),
+            known => known.map_or(u64::MAX >> 1, |[free, _]| free),
         }
     }
 
     /// Whether a short disk has lost a segment's room since the agent last made room.
     pub(super) fn is_disk_filling(&self) -> bool {
-        let before = self.space.searched.map_or(KEPT_WAL_BYTES, |(free, _)| free);
-        self.free_bytes() < before.min(KEPT_WAL_BYTES).saturating_sub(SEGMENT_BYTES)
+        let short = self.space.thresholds.query;
+        let before = self.space.searched.map_or(short, |(free, _)| free);
+        self.free_bytes() < before.saturating_sub(SEGMENT_BYTES).min(short)
     }
 
     pub(super) fn guard_disk(&mut self, input: &DesiredState, seen: &mut PostgresAgentObservation) {
@@ -86,28 +100,42 @@ impl PostgresAgent {
         if input.spec.running && (!has_followed || state.switchover.is_some()) {
             self.space.election_seen = Some(Instant::now());
         }
+        self.space.follow_daemon_limit(input);
+        let Thresholds { recycling, kept_wal, .. } = self.space.thresholds;
         let free = self.free_bytes();
         let has_checkpoint_ended =
             self.space.checkpoint.take_if(|psql| !matches!(psql.try_wait(), Ok(None))).is_some();
         let is_due = self.space.searched.is_none_or(|(before, at)| {
             free < before.saturating_sub(SEGMENT_BYTES / 2) || at.elapsed() >= QUIET_INTERVAL
         });
-        if !is_due && !has_checkpoint_ended {
+        // A small change of the free space must not make the primary read-only before a query ends.
+        let is_closing = seen.settings.is_open && free < OWN_DISK.read_only;
+        if !is_due && !has_checkpoint_ended && !is_closing {
+            seen.free_bytes = seen.free_bytes.map(|_| free);
             return;
         }
-        let slack = if self.space.is_short { KEPT_WAL_BYTES } else { 0 };
-        self.space.is_short = free < WATCHED_BYTES + slack;
+        let slack = if self.space.is_short { OWN_DISK.kept_wal } else { 0 };
+        self.space.is_short = free < recycling.saturating_add(slack);
         if seen.has_data_directory && !seen.has_disk_failed && !state.held {
+            if poll.is_some() {
+                self.end_query_that_fills_disk();
+            }
             self.balance_ballast(is_starting);
             // A crashed primary has an election ahead, and its rewind will need the kept WAL.
             let has_crashed = is_starting && self.rules.metadata.is_promoted;
             let is_in_election = has_crashed || is_recent(self.space.election_seen);
-            let wal = self.remove_wal(input, poll, is_in_election);
+            let short = if is_in_election { OWN_DISK.start } else { kept_wal };
+            let mut wal = None;
+            if self.free_bytes() < short {
+                wal = self.remove_wal(input, poll, is_in_election);
+            } else if poll.is_some() || !input.spec.running && seen.is_stopped() {
+                self.measure_kept_wal(input, poll);
+            }
+            if let Some(poll) = poll {
+                self.limit_writers(input, poll);
+            }
             if let Some(wal) = wal.filter(|_| is_due) {
                 self.advance_redo(input, &wal);
-            }
-            if poll.is_some_and(|poll| !poll.in_recovery) {
-                self.limit_writers();
             }
         }
         self.space.searched = Some((self.free_bytes(), Instant::now()));
@@ -117,21 +145,23 @@ impl PostgresAgent {
     /// Frees what a stopped server needs for its next segments.
     pub(super) fn make_room_to_start(&mut self, input: &DesiredState) {
         self.balance_ballast(true);
-        self.remove_wal(input, None, true);
+        if self.free_bytes() < OWN_DISK.start {
+            self.remove_wal(input, None, true);
+        }
     }
 
     fn balance_ballast(&self, is_starting: bool) {
+        let Thresholds { unarchived_wal, start, .. } = OWN_DISK;
         let path = self.directory.root.join(BALLAST);
         let free = self.free_bytes();
         // Ignore errors. Without the file, the instance only lacks its last resort.
-        if is_starting && free < START_BYTES {
+        if is_starting && free < start {
             let _ = fs::remove_file(path);
-        } else if !is_starting && free >= UNARCHIVED_WAL_BYTES && !path.exists() {
+        } else if !is_starting && free >= unarchived_wal && !path.exists() {
             let flags = rustix::fs::FallocateFlags::empty();
-            let _ =
-                fs::File::create(&path).map(|it| rustix::fs::fallocate(it, flags, 0, START_BYTES));
+            let _ = fs::File::create(&path).map(|it| rustix::fs::fallocate(it, flags, 0, start));
             // Another agent may have taken its ballast at the same moment.
-            if self.free_bytes() < UNARCHIVED_WAL_BYTES - START_BYTES {
+            if self.free_bytes() < unarchived_wal - start {
                 let _ = fs::remove_file(path);
             }
         }
@@ -141,7 +171,11 @@ impl PostgresAgent {
     fn read_wal_in_use(&mut self, has_session: bool) -> Option<(u64, Option<u64>)> {
         let stored = wal_files::stored_slots_lsn(&self.directory.data);
         if has_session {
-            let row = self.execute_sql(WAL_IN_USE).ok()?;
+            let query = format!(
+                "SELECT jsonb_build_array({WAL_POSITIONS}, EXISTS (
+                    SELECT FROM pg_stat_get_activity(NULL) WHERE application_name = '{REWIND}'))"
+            );
+            let row = self.execute_sql(&query).ok()?;
             let (redo, needed, has_rewind): (u64, Option<u64>, bool) =
                 serde_json::from_str(&row).ok()?;
             if has_rewind {
@@ -168,19 +202,18 @@ impl PostgresAgent {
         Some((redo, stored))
     }
 
-    fn remove_wal(
+    fn read_wal(
         &mut self,
         input: &DesiredState,
         poll: Option<&PostgresPollResult>,
         is_in_election: bool,
-    ) -> Option<Wal> {
-        if self.free_bytes() >= if is_in_election { START_BYTES } else { KEPT_WAL_BYTES } {
-            return None;
-        }
+    ) -> Option<(Wal, Vec<wal_files::File>)> {
+        self.space.measured = Some((poll.is_some(), Instant::now()));
+        self.space.kept_wal_bytes = 0;
         let (redo, needed) = self.read_wal_in_use(poll.is_some())?;
-        let data = &self.directory.data;
-        let files = wal_files::list(data);
+        let files = wal_files::list(&self.directory.data);
         let wal = Wal {
+            thresholds: self.space.thresholds,
             segments: files.iter().map(|file| file.segment.number).collect(),
             redo: redo / SEGMENT_BYTES,
             current: poll.map_or(redo, |poll| poll.position.lsn) / SEGMENT_BYTES,
@@ -189,15 +222,48 @@ impl PostgresAgent {
             is_primary: poll.is_some_and(|poll| !poll.in_recovery),
             is_in_election,
         };
-        let (removed, _) = files.split_at(wal.removable(self.free_bytes()));
-        removed.iter().for_each(|file| file.remove(data));
-        if let Some(last) = removed.last().map(|file| file.segment) {
-            let text = format!("removed the WAL up to {}, for lack of space", last.name());
-            append_agent_log(&self.directory.logs, &text);
-            if !wal.is_archived(last.number) && self.backlog.removed.replace(last.number).is_none()
-            {
-                self.repairs.record("removed WAL that may not be archived, for lack of space");
+        self.space.kept_wal_bytes = wal.kept_bytes();
+        Some((wal, files))
+    }
+
+    /// The WAL of a stopped server does not change, so it is measured once.
+    fn measure_kept_wal(&mut self, input: &DesiredState, poll: Option<&PostgresPollResult>) {
+        let is_known = self.space.measured.is_some_and(|(had_session, at)| {
+            had_session == poll.is_some() && (!had_session || at.elapsed() < ROOMY_INTERVAL)
+        });
+        if !is_known {
+            self.read_wal(input, poll, false);
+        }
+    }
+
+    fn remove_wal(
+        &mut self,
+        input: &DesiredState,
+        poll: Option<&PostgresPollResult>,
+        is_in_election: bool,
+    ) -> Option<Wal> {
+        let (wal, files) = self.read_wal(input, poll, is_in_election)?;
+        let free = self.free_bytes();
+        let (removed, _) = files.split_at(wal.removable(free));
+        removed.iter().for_each(|file| file.remove(&self.directory.data));
+        let removed_bytes = removed.len() as u64 * SEGMENT_BYTES;
+        self.space.kept_wal_bytes = wal.kept_bytes().saturating_sub(removed_bytes);
+        let Some(last) = removed.last().map(|file| file.segment) else { return Some(wal) };
+        let text = format!("removed the WAL up to {}, for lack of space", last.name());
+        append_agent_log(&self.directory.logs, &text);
+        if wal.kept_bytes() > 0 {
+            let before = self.space.kept_wal_removed.replace(Instant::now());
+            if before.is_none_or(|at| at.elapsed() >= REMOVAL_EPISODE) {
+                self.repairs.record(format!(
+                    "removed WAL that it kept for absent standbys, because its disk has {} free, \
+                     and should have {}",
+                    format_size(free),
+                    format_size(wal.thresholds.kept_wal)
+                ));
             }
+        }
+        if !wal.is_archived(last.number) && self.backlog.removed.replace(last.number).is_none() {
+            self.repairs.record("removed WAL that may not be archived, for lack of space");
         }
         Some(wal)
     }
@@ -206,13 +272,18 @@ impl PostgresAgent {
     fn advance_redo(&mut self, input: &DesiredState, wal: &Wal) {
         if wal.needs_switch(self.free_bytes()) {
             let _ = self.execute_sql(&format!("{MARKER_COMMIT}; SELECT pg_switch_wal()"));
+            self.writers.note_switch();
         }
         if self.space.checkpoint.is_some() || !wal.needs_checkpoint(self.free_bytes()) {
             return;
         }
         let mut psql = local_psql_command(&self.programs, &self.directory.sockets, input.port);
-        // A standby's restartpoint needs a new checkpoint of its primary.
-        if let Some(upstream) = self.settings.upstream
+        let is_primary = |data: PathBuf| {
+            data.join("postmaster.pid").exists() && !data.join("standby.signal").exists()
+        };
+        let has_primary_neighbour = self.directory.neighbours().any(is_primary);
+        if wal.needs_primary_checkpoint(self.free_bytes(), has_primary_neighbour)
+            && let Some(upstream) = self.settings.upstream
             && !is_recent(self.space.primary_checkpoint)
             && let Some(primary) = remote_node_conninfo(&self.directory, input, upstream.node)
         {
@@ -220,14 +291,5 @@ impl PostgresAgent {
             psql = self.programs.psql(&format!("{primary} replication=database"));
         }
         self.space.checkpoint = psql.args(["--command", "CHECKPOINT"]).spawn().ok();
-    }
-
-    fn limit_writers(&mut self) {
-        let free = self.free_bytes();
-        if self.space.writers.is_exceeded(free)
-            && self.execute_sql(END_WRITERS).is_ok_and(|count| count != "0")
-        {
-            self.repairs.record("ended the sessions that were writing, for lack of space");
-        }
     }
 }

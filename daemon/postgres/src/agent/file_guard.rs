@@ -124,7 +124,12 @@ impl PostgresAgent {
     }
 
     pub(super) fn access_files<'a>(&'a self, input: &'a DesiredState) -> AccessFiles<'a> {
-        AccessFiles { directory: &self.directory, input, system_user: &self.system_user }
+        AccessFiles {
+            directory: &self.directory,
+            input,
+            system_user: &self.system_user,
+            lockout: self.writers.lockout,
+        }
     }
 
     /// Gives a running server new access rules or a new certificate. No session ends by that.

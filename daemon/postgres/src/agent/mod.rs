@@ -16,6 +16,7 @@ mod file_guard;
 mod polling;
 mod program_guard;
 mod repairs;
+mod session_limits;
 mod wal_fetch;
 
 use crate::agent_stdio::PostgresAgentStdioChannels;
@@ -27,7 +28,9 @@ use crate::psql_session::{PsqlSession, local_psql_command};
 use crate::server_log::{PostgresServerLogOffset, append_agent_log};
 use crate::server_process::{PostmasterProcess, send_signal};
 use crate::wal_archiver::{WalArchiverMonitor, WalSegmentArchiveAction};
-use crate::{control_file, database_os_user, server_config, superuser_role, wal_files};
+use crate::{
+    access_files, control_file, database_os_user, server_config, superuser_role, wal_files,
+};
 use nix::sys::signal::Signal;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -44,6 +47,7 @@ use tiebeam_databases::agent_rules::observations_and_actions::{
     PrimaryReadinessCheckResult, RequestedPostgresCheckpoint,
 };
 use tiebeam_databases::agent_rules::{PostgresAgentDurableState, PostgresAgentStateMachine};
+use tiebeam_databases::disk_space::WriterLimit;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The shorter poll interval that applies for [`CHANGE_DURATION`] after the agent performs an
@@ -76,6 +80,7 @@ struct PostgresAgent {
     certificate: certificate::LastCheck,
     repairs: repairs::Repairs,
     space: disk_guard::DiskGuard,
+    writers: WriterLimit,
     backlog: archive_backlog::Backlog,
     wal_fetch: wal_fetch::WalFetch,
     settings: PostgresReplicationSettings,
@@ -138,7 +143,7 @@ pub(crate) fn run_agent() -> Result<(), String> {
             return Ok(());
         }
     };
-    agent.start_fence(pipes.has_other_primary.clone());
+    agent.start_fence(pipes.inbox.clone());
     let mut changed = Instant::now();
     while !pipes.is_daemon_gone || agent.server.running_pid().is_some() {
         if agent.step(&mut pipes) {
@@ -192,7 +197,8 @@ impl PostgresAgent {
             settings: server_config::read_replication_settings(&directory).unwrap_or_default(),
             written_revision: None,
             written_parameters: BTreeMap::new(),
-            space: disk_guard::DiskGuard::default(),
+            space: disk_guard::DiskGuard::new(&directory.root),
+            writers: WriterLimit::with_lockout(access_files::written_lockout(&directory)),
             backlog: archive_backlog::Backlog::default(),
             archive_mode: None,
             archiver: WalArchiverMonitor::default(),
@@ -484,6 +490,7 @@ impl PostgresAgent {
             loaded: self.session.as_ref().and_then(|session| session.loaded.clone()),
             pid: self.server.running_pid(),
             directory: self.directory.root.clone(),
+            sockets: self.directory.sockets.clone(),
             error,
             // Round the disk space down to MiB, so that small changes do not cause a status
             // message.
@@ -491,6 +498,9 @@ impl PostgresAgent {
                 .disk
                 .latest_disk_space()
                 .map(|pair| pair.map(|bytes| bytes >> 20 << 20)),
+            daemon_limit_bytes: self.space.thresholds.daemon,
+            kept_wal_bytes: self.space.kept_wal_bytes,
+            lockout: self.writers.lockout,
             set_aside: self.set_aside.0.clone(),
             has_import: self.has_import,
             password_revision: self.catalogs.password_revision,

@@ -119,6 +119,7 @@ fn build_agent_input(
         access: database.access(state),
         monitoring: database.config.monitoring,
         certificate: super::certificate::pem(engine),
+        daemon_limit: engine.space.limit(&settings.disk),
     })
 }
 

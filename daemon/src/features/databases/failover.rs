@@ -18,8 +18,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::database_failover::DatabaseFailoverStepProposal;
 use tiebeam_core::raft_proposal::Body;
-use tiebeam_databases::config::{self, ResolvedDatabase};
+use tiebeam_databases::config;
 use tiebeam_databases::failover_controller::DatabaseFailoverController;
+use tiebeam_databases::health::Health;
+use tiebeam_databases::size_units::format_size;
 use tiebeam_databases::wal_archive_state::WalArchiveConfig;
 use tiebeam_history::cause::Trigger;
 use tokio_util::task::AbortOnDropHandle;
@@ -92,7 +94,7 @@ async fn run_failover_for_term(engine: &Arc<Engine>) {
                 proposals.push(engine.proposer.propose(Body::Database(proposal)));
             }
             if let Some(archive) = health.wal_archive_to_abandon() {
-                due_jobs.push(archive_end_job(engine, &health.database, archive));
+                due_jobs.push(archive_end_job(engine, &health, archive));
             }
             let dead_node = controller.offline_node_to_replace(&health, now_ms);
             due_jobs.extend(dead_node.map(|node| replacement_job(engine, &name, node)));
@@ -123,16 +125,17 @@ fn replacement_job(engine: &Arc<Engine>, name: &str, node: u32) -> DueJob {
 
 /// Marks the database's WAL archive as ended. The primary then discards the WAL
 /// segments that it could not archive.
-fn archive_end_job(
-    engine: &Arc<Engine>,
-    database: &ResolvedDatabase,
-    archive: &WalArchiveConfig,
-) -> DueJob {
+fn archive_end_job(engine: &Arc<Engine>, health: &Health, archive: &WalArchiveConfig) -> DueJob {
+    let database = &health.database;
     let ended = Some(engine.proposer.wall_now().to_rfc3339());
     let reason = if database.lacks_archive_volume {
         format!("the archive volume {} no longer exists", archive.volume)
     } else {
-        format!("the disk is nearly full, and WAL waits for {}", archive.volume)
+        let needed = health.primary().map_or(0, |(_, status)| status.daemon_limit_bytes);
+        let daemon =
+            (needed > 0).then(|| format!("; the daemon needs {} there", format_size(needed)));
+        let (volume, daemon) = (&archive.volume, daemon.unwrap_or_default());
+        format!("the disk is nearly full, and WAL waits for {volume}{daemon}")
     };
     DueJob {
         name: "db_set",
