@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 import tiebeam
 
+from lab.cluster import own_address
 from lab.devices import new_name, register
 from lab.sshd import open_sshd
 
@@ -187,6 +188,20 @@ def test_the_manuals_version_keeps_its_zero(cluster, device):
     lines = block.replace("\\\n", "").splitlines()
     printed = [cluster.cli(*shlex.split(line)[1:]).stdout for line in lines]
     assert "<2.10>" in printed[-1]
+
+
+def test_each_of_many_devices_has_one_line_in_csv_and_with_tabs(cluster):
+    names = ["web1", "web2", "web3"]
+    for name in names:
+        cluster.output("device_set", devices=name, address=own_address())
+    program = define(cluster, on="member", argv=[SHOW[0], r"Reading lists\n12 upgraded\n"])
+    words = ["device", "run", "devices:", "web[1-3]", "program:", program]
+    header, *csv = cluster.cli("-o", "csv", *words).stdout.splitlines()
+    assert header.startswith("name,result,")
+    tabs = cluster.cli("-o", "table", *words).stdout.splitlines()
+    for lines, separator in [(csv, ","), (tabs, "\t")]:
+        assert [line.split(separator)[:2] for line in lines] == [[name, "ok"] for name in names]
+        assert all(r"Reading lists\n12 upgraded" in line for line in lines), lines
 
 
 @pytest.mark.parametrize("others", [0, 1])

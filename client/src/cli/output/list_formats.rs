@@ -38,6 +38,8 @@ struct TabularOutput {
     rows: Vec<Value>,
     /// The output's fields other than `rows`.
     rest: Map<String, Value>,
+    /// Whether each row is the child job of one device. Scripts read those rows by lines.
+    has_devices: bool,
 }
 
 fn cell_text(value: &Value) -> String {
@@ -120,14 +122,16 @@ impl TabularOutput {
             .iter()
             .map(|row| columns.iter().map(|key| cell_text(&row[key])).collect())
             .collect();
-        Some(TabularOutput { columns, cells, rows, rest })
+        let has_devices = has_children
+            && columns.iter().any(|it| it == "by" || CHILD_TRAILING.contains(&it.as_str()));
+        Some(TabularOutput { columns, cells, rows, rest, has_devices })
     }
 
     fn render(&self, format: CliOutputFormat, screen: &OutputSettings) -> Option<String> {
         match format {
             CliOutputFormat::Yaml | CliOutputFormat::Json => None,
             CliOutputFormat::Table => Some(self.render_table(screen)),
-            CliOutputFormat::Csv => Some(screen.escape_text(&self.render_csv()).into_owned()),
+            CliOutputFormat::Csv => Some(screen.escape_text(&self.render_csv(screen)).into_owned()),
             CliOutputFormat::Name => Some(self.render_first_column(screen)),
         }
     }
@@ -159,9 +163,16 @@ impl TabularOutput {
             }))
     }
 
-    fn render_csv(&self) -> String {
+    fn render_csv(&self, screen: &OutputSettings) -> String {
         let header = Vec::from_iter(self.columns.iter().map(|key| csv_cell(&json!(key))));
-        let line = |row: &Value| Vec::from_iter(self.columns.iter().map(|key| csv_cell(&row[key])));
+        let cell = |value: &Value| {
+            let text = cell_text(value);
+            if self.has_devices && text.contains(['\n', '\r']) {
+                return csv_cell(&json!(screen.escape_to_single_line(&text)));
+            }
+            csv_cell(value)
+        };
+        let line = |row: &Value| Vec::from_iter(self.columns.iter().map(|key| cell(&row[key])));
         let lines = [header].into_iter().chain(self.rows.iter().map(line));
         lines.filter(|cells| !cells.is_empty()).map(|cells| cells.join(",") + "\n").collect()
     }
@@ -218,6 +229,27 @@ mod tests {
             render_tabular_job_output(&output, Some(CliOutputFormat::Csv), &screen).as_deref(),
             Some("name,result,output,may_still_run\nweb1,failed,x,true\n")
         );
+    }
+
+    #[test]
+    fn each_of_many_devices_has_one_line_and_other_lists_keep_their_text() {
+        let screen = OutputSettings::for_plain_pipe();
+        let render = |output: Value, format| {
+            render_tabular_job_output(&output, Some(format), &screen).unwrap()
+        };
+        let row = json!({"result": "ok", "by": "n11", "job": "11.7", "output": "a\r\n12 b\n"});
+        let many = json!({"web1": row, "web2": row});
+        for format in [CliOutputFormat::Csv, CliOutputFormat::Table] {
+            let text = render(many.clone(), format);
+            let rows = text.lines().filter(|line| !line.to_lowercase().starts_with("name"));
+            assert_eq!(Vec::from_iter(rows.map(|line| &line[..4])), ["web1", "web2"], "{text}");
+            assert!(text.contains("\\n12 b") && !text.contains('\r'), "{text}");
+        }
+        let one = json!({"web1": {"result": "ok", "by": "n11", "output": "a\nb"}});
+        let other = json!([{"job": "11.7", "result": "ok", "reason": "a\nb"}]);
+        for output in [one, other] {
+            assert!(render(output, CliOutputFormat::Csv).contains("\"a\nb\""));
+        }
     }
 
     #[test]
