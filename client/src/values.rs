@@ -23,6 +23,8 @@ pub struct Values {
     pub stale: bool,
     /// The paths as they were asked for.
     pub paths: BTreeMap<String, ValueEntry>,
+    /// The cluster's id, which a restore keeps. Nodes before 0.1.6 do not tell it.
+    pub cluster: Option<String>,
     /// The cluster's incarnation, which each restore or recovery raises.
     #[serde(default)]
     pub incarnation: u32,
@@ -30,6 +32,8 @@ pub struct Values {
     pub restored: Option<tiebeam_proto::time::Time>,
     /// The revision of this incarnation's last `template_release`.
     pub released: Option<u64>,
+    /// The revision of the last `template_release` with `retry`.
+    pub retried: Option<u64>,
     #[serde(skip)]
     allows_stale: bool,
 }

@@ -87,6 +87,14 @@ pub fn last_release(state: &State) -> Option<u64> {
         .then(|| entry.revision())
 }
 
+/// The last `template_release` with `retry`, in the same form.
+pub const RETRY: [&str; 2] = ["cluster", "servers_retried"];
+
+/// The revision of the last `template_release` with `retry`.
+pub fn last_retry(state: &State) -> Option<u64> {
+    state.config.get_by_segments(&RETRY).map(|entry| entry.revision())
+}
+
 pub fn rollout_lock(template: &str) -> PathLock {
     PathLock::write(format!("{LOCK_PREFIX}{template}"))
 }

@@ -64,7 +64,8 @@ impl Hook {
         timeout_s: u64,
     ) -> Result<(), String> {
         // A closed log must not end the step between its rename and its check.
-        let _ = writeln!(std::io::stdout(), "{}{name}", tiebeam_proto::rollout::HEADING_PREFIX);
+        let logged =
+            writeln!(std::io::stdout(), "{}{name}", tiebeam_proto::rollout::HEADING_PREFIX);
         let argv = self.argv.iter().map(|word| word.replace(STAGED, &staged.to_string_lossy()));
         let hook = Hook { argv: argv.collect(), ..self.clone() };
         let mut command = hook.to_command();
@@ -72,6 +73,10 @@ impl Hook {
             // The standard library cannot give a child the supplementary groups of a user.
             command = Command::new("/proc/self/exe");
             command.args([super::SUBCOMMAND, AS_USER, &serde_json::json!(hook).to_string()]);
+        }
+        if logged.is_err() {
+            // A command such as `curl` fails if it cannot print.
+            command.stdout(Stdio::null()).stderr(Stdio::null());
         }
         let Some(log) = private_log else { return run_with_timeout(name, command, timeout_s) };
         let output = PrivateOutput::capture(&mut command)

@@ -16,8 +16,8 @@ use super::target_file_io::{
     rename_staged_file, stage_file, staged_path, staged_path_with_suffix,
 };
 use super::{RenderInput, Report};
-use std::io;
 use std::path::{Path, PathBuf};
+use std::{fmt, io};
 use tiebeam_os::crash_point::crash_point;
 use tiebeam_os::durable_file::{ensure_dir, replace_atomically};
 use tiebeam_proto::rollout::{COMMAND_TIMEOUT_S, TemplateRolloutStepResult};
@@ -41,6 +41,13 @@ enum Fault {
     /// `reload` or `verify`, so the new files have reached the service.
     Service(String),
     Other(String),
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (Fault::Check(why) | Fault::Service(why) | Fault::Other(why)) = self;
+        out.write_str(why)
+    }
 }
 
 impl From<String> for Fault {
@@ -201,7 +208,7 @@ impl<'a> Installer<'a> {
 
     /// Restores the old files after a failed installation.
     fn restore_after(&mut self, plan: &Plan, fault: &Fault) -> Report {
-        let (Fault::Check(why) | Fault::Service(why) | Fault::Other(why)) = fault;
+        let why = &fault.to_string();
         let has_reached_service = matches!(fault, Fault::Service(_));
         // A step without files only retracts. Its old files are those of the reverted change, so
         // neither this job nor a later one may restore them.
@@ -228,7 +235,7 @@ impl<'a> Installer<'a> {
             Err(Fault::Service(also)) if has_reached_service => {
                 self.keep_if_proven(plan, why, &also)
             }
-            Err(Fault::Check(also) | Fault::Service(also) | Fault::Other(also)) => {
+            Err(also) => {
                 Report::failure(format!("{why}, and the old files may not be in use: {also}"))
             }
         };
@@ -241,6 +248,7 @@ impl<'a> Installer<'a> {
         let works = self.run_service_hook("verify", self.request.verify.as_ref()).is_ok();
         if works {
             self.record.prove_own();
+            self.record.server.is_unverified = false;
             self.record.server.count_failure(self.attempt(plan), why.to_owned());
             let _ = self.save_record();
         }
@@ -288,6 +296,7 @@ impl<'a> Installer<'a> {
         }
         self.adopt(plan);
         self.record.undo = None;
+        self.record.server.is_unverified = self.request.is_standalone;
         let _ = self.save_record();
         let mut report = Report::failure(format!(
             "{why}. The old files cannot be loaded either, so the new ones stay, which have worked \
@@ -321,7 +330,7 @@ impl<'a> Installer<'a> {
         // The files of an interrupted step must not stay for good.
         if refusal != Refusal::Outdated
             && self.record.is_reload_due
-            && let Err(Fault::Check(why) | Fault::Service(why) | Fault::Other(why)) = self.restore()
+            && let Err(why) = self.restore()
         {
             return Some(Report::failure(format!("the old files may not be in use: {why}")));
         }
@@ -338,6 +347,24 @@ impl<'a> Installer<'a> {
     }
 
     pub fn install(&mut self) -> Result<Report, String> {
+        let report = self.install_files()?;
+        let request = &self.request.server;
+        let must_verify = request.mode == Mode::Watch && !request.is_cached;
+        if !must_verify || !self.record.server.is_unverified || report.result.error.is_some() {
+            return Ok(report);
+        }
+        // Without the lock's marker, a service that starts meanwhile waits for its newest files.
+        if let Err(why) = self.run_hook("verify", self.request.verify.as_ref(), Path::new("")) {
+            let failure = Report::failure(format!("{why}; the files have the present values"));
+            return Ok(Report { cause: Some(why), is_unverified: true, ..failure });
+        }
+        self.record.server.is_unverified = false;
+        // On a full disk, the next step only runs `verify` again.
+        let _ = self.save_record();
+        Ok(report)
+    }
+
+    fn install_files(&mut self) -> Result<Report, String> {
         let plan = Plan::new(self.request, &self.record)?;
         let mut report = plan.report(&self.record);
         if self.request.is_standalone {
@@ -370,6 +397,9 @@ impl<'a> Installer<'a> {
         if report.is_changed && has_reloaded {
             self.record.prove_own();
         }
+        if report.is_changed {
+            self.record.server.is_unverified = self.request.server.mode == Mode::BeforeStart;
+        }
         if !self.request.server.is_cached {
             self.record.server.forget_failures();
         }
@@ -399,7 +429,7 @@ impl<'a> Installer<'a> {
         self.record.is_reload_due = true;
         self.has_reloaded = true;
         self.save_record()?;
-        self.restore().map_err(|(Fault::Check(why) | Fault::Service(why) | Fault::Other(why))| why)
+        self.restore().map_err(|fault| fault.to_string())
     }
 
     fn restore(&mut self) -> Result<(), Fault> {

@@ -93,6 +93,9 @@ pub struct Report {
     /// Whether `--no-reload` has left the files alone, which is no error.
     #[serde(default)]
     pub is_skipped: bool,
+    /// Whether the step has written nothing, and only `verify` has failed.
+    #[serde(default)]
+    pub is_unverified: bool,
 }
 
 impl From<TemplateRolloutStepResult> for Report {

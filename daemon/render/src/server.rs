@@ -19,19 +19,28 @@ pub enum Mode {
 /// The place of some values in the cluster's history.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Origin {
+    /// A digest of the cluster's id, which a restore keeps. Versions before 0.1.6 have none.
+    pub cluster: Option<u64>,
     pub incarnation: u32,
     pub restored: Option<tiebeam_proto::time::Time>,
     pub revision: u64,
     /// The revision of this incarnation's last `template_release`.
     pub released: Option<u64>,
+    /// The revision of the last `template_release` with `retry`.
+    pub retried: Option<u64>,
 }
 
 impl Origin {
-    fn has_incarnation_of(&self, other: &Origin) -> bool {
-        (self.incarnation, self.restored) == (other.incarnation, other.restored)
+    fn is_other_cluster_than(&self, other: &Origin) -> bool {
+        self.cluster.zip(other.cluster).is_some_and(|(own, other)| own != other)
     }
 
-    /// Whether no restore lies between the two.
+    fn has_incarnation_of(&self, other: &Origin) -> bool {
+        !self.is_other_cluster_than(other)
+            && (self.incarnation, self.restored) == (other.incarnation, other.restored)
+    }
+
+    /// Whether both are of one cluster, and no restore lies between them.
     pub fn continues(&self, earlier: &Origin) -> bool {
         self.has_incarnation_of(earlier) && self.revision >= earlier.revision
     }
@@ -49,6 +58,8 @@ pub struct Request {
     pub is_reread: bool,
     /// Whether the values are from `--cache`, which has the last ones that were installed.
     pub is_cached: bool,
+    /// Whether cached values only stand in for newer ones that cannot be installed.
+    pub is_fallback: bool,
     pub ends_hold: bool,
     pub tries_again: bool,
 }
@@ -70,6 +81,8 @@ pub(crate) struct Record {
     origin: Option<Origin>,
     is_held: bool,
     failed: Option<FailedTries>,
+    /// Whether the files have yet to pass `verify`, as after `--no-reload`.
+    pub is_unverified: bool,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -88,13 +101,22 @@ impl Record {
             || origins.is_some_and(|(now, last)| !now.continues(&last))
     }
 
-    fn follow(&mut self, now: Origin, replaces_files: bool) {
+    fn follow(&mut self, mut now: Origin, replaces_files: bool) {
+        // Another cluster's revisions say nothing about a restore of this one.
+        if self.origin.take_if(|last| last.is_other_cluster_than(&now)).is_some() {
+            self.is_held = false;
+        }
         let last = self.origin.get_or_insert(now);
+        // In an upgrade, only some nodes tell the id.
+        now.cluster = now.cluster.or(last.cluster);
+        if now.retried.is_some() && now.retried != last.retried {
+            self.failed = None;
+        }
         let known_release = last.released.filter(|_| last.has_incarnation_of(&now));
         let is_restored = self.is_held || !now.continues(last);
         self.is_held = is_restored && now.released <= known_release;
         // A higher revision alone is no reason to write the record.
-        if is_restored || replaces_files || now.released != last.released {
+        if is_restored || replaces_files || now != (Origin { revision: now.revision, ..*last }) {
             *last = now;
         }
     }
@@ -106,10 +128,14 @@ impl Record {
         attempt: &str,
         replaces_files: bool,
     ) -> Result<(), Refusal> {
-        // Old values prove no restore. They may bring back a lost file, but replace none.
+        // Old values prove no restore. They may bring back a lost file, but replace none. Those of
+        // another cluster may not even do that.
         let origins = request.origin.zip(self.origin);
-        if request.is_cached && origins.is_some_and(|(cached, last)| !cached.continues(&last)) {
-            return if replaces_files { Err(Refusal::Outdated) } else { Ok(()) };
+        let is_old = origins.is_some_and(|(cached, last)| !cached.continues(&last));
+        if request.is_cached && (is_old || request.is_fallback) {
+            let is_foreign =
+                origins.is_some_and(|(cached, last)| cached.is_other_cluster_than(&last));
+            return if replaces_files || is_foreign { Err(Refusal::Outdated) } else { Ok(()) };
         }
         if !request.is_reread && !request.is_cached && self.is_newer_than(request) {
             return Err(Refusal::Outdated);
@@ -151,7 +177,8 @@ impl Record {
             Refusal::GivenUp => (
                 self.failed.as_ref().map_or("", |failed| &failed.error),
                 "These files have failed here, so the old ones stay until a value changes. \
-                 Reload the unit to try again",
+                 Reload the unit to try again, or run `tiebeam template release --retry` for all \
+                 servers",
             ),
         }
     }
@@ -161,16 +188,74 @@ impl Record {
 mod tests {
     use super::*;
 
+    const FIRST: Origin = Origin {
+        cluster: Some(1),
+        incarnation: 1,
+        restored: None,
+        revision: 20,
+        released: None,
+        retried: None,
+    };
+
+    fn watch(origin: Origin) -> Request {
+        Request { mode: Mode::Watch, origin: Some(origin), is_reread: true, ..Request::default() }
+    }
+
     #[test]
     fn a_second_restore_of_one_backup_holds_the_files() {
         let request = |time_us, revision| {
             let restored = Some(tiebeam_proto::time::Time(time_us));
-            let origin = Some(Origin { incarnation: 2, restored, revision, released: None });
-            Request { origin, is_reread: true, ..Request::default() }
+            watch(Origin { incarnation: 2, restored, revision, ..FIRST })
         };
         let mut record = Record::default();
         assert!(record.admit(&request(1, 5), "a", true).is_ok());
         assert!(record.admit(&request(1, 6), "b", true).is_ok());
         assert!(record.admit(&request(2, 7), "c", true) == Err(Refusal::Held));
+    }
+
+    #[test]
+    fn a_lower_revision_holds_the_files_unless_it_is_of_another_cluster() {
+        for (clusters, is_held) in [
+            ([Some(1), Some(1), Some(2)], false),
+            ([Some(1), None, Some(2)], false),
+            ([None, Some(1), Some(2)], false),
+            ([Some(1), Some(1), Some(1)], true),
+            ([Some(1), Some(1), None], true),
+            ([None, None, Some(2)], true),
+        ] {
+            let mut record = Record::default();
+            let [first, second, last] = clusters;
+            for cluster in [first, second] {
+                assert!(record.admit(&watch(Origin { cluster, ..FIRST }), "a", false).is_ok());
+            }
+            let lower = watch(Origin { cluster: last, revision: 5, ..FIRST });
+            assert_eq!(
+                record.admit(&lower, "b", true) == Err(Refusal::Held),
+                is_held,
+                "{clusters:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_retry_forgets_the_failed_tries_once_and_ends_no_hold() {
+        let mut record = Record::default();
+        let retried = Origin { retried: Some(21), revision: 21, ..FIRST };
+        for origin in [FIRST, retried] {
+            for _ in 0..TRIES_MAX {
+                assert!(record.admit(&watch(origin), "a", true).is_ok());
+                record.count_failure("a".to_owned(), "it fails".to_owned());
+            }
+            let fallback = Request { is_cached: true, is_fallback: true, ..watch(origin) };
+            assert!(record.admit(&fallback, "cached", false).is_ok());
+            let foreign =
+                Request { origin: Some(Origin { cluster: Some(2), ..origin }), ..fallback };
+            assert!(record.admit(&foreign, "cached", false) == Err(Refusal::Outdated));
+            assert!(record.admit(&watch(origin), "a", true) == Err(Refusal::GivenUp));
+        }
+        for retried in [None, Some(9)] {
+            let restored = watch(Origin { incarnation: 2, revision: 9, retried, ..FIRST });
+            assert!(record.admit(&restored, "b", true) == Err(Refusal::Held));
+        }
     }
 }

@@ -17,10 +17,12 @@ pub struct ServerReports {
     by_user: Mutex<HashMap<String, OfUser>>,
 }
 
+/// A report's host, template and id.
+type Key = (String, String, Option<String>);
+
 #[derive(Default)]
 struct OfUser {
-    /// By host and template.
-    reports: HashMap<(String, String), (Arc<Watcher>, Instant)>,
+    reports: HashMap<Key, (Arc<Watcher>, Instant)>,
     weight: usize,
 }
 
@@ -49,7 +51,8 @@ impl Default for ServerReports {
 
 impl ServerReports {
     pub fn insert(&self, watcher: Watcher) {
-        let key = (watcher.report.host.clone(), watcher.report.template.clone());
+        let report = &watcher.report;
+        let key = (report.host.clone(), report.template.clone(), report.id.clone());
         let added = weight(&watcher);
         let by_user = &mut *self.by_user.lock();
         let own = by_user.entry(watcher.user.clone()).or_default();

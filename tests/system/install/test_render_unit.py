@@ -196,6 +196,20 @@ def test_the_unit_starts_without_the_cluster_and_the_owner(machine):
     assert machine.show("early", "NRestarts") == "0"
 
 
+def test_a_reload_keeps_the_watcher_and_a_stop_is_no_failure(machine):
+    machine.watch("plain", greeting_in("/srv/plain"))
+    machine.wait_for_status("plain")
+    pid = machine.show("plain", "MainPID")
+    edited = greeting_in("/srv/plain", text="edited")
+    machine.write("/etc/tiebeam/render/plain.yaml", json.dumps(edited))
+    machine.run("systemctl reload tiebeam-render@plain")
+    machine.wait_for_output("cat /srv/plain", "edited")
+    assert machine.show("plain", "MainPID") == pid
+    machine.run("systemctl stop tiebeam-render@plain")
+    assert machine.show("plain", "ActiveState") == "inactive"
+    assert machine.show("plain", "Result") == "success"
+
+
 def test_a_typing_error_fails_the_reload_and_the_restart(machine):
     machine.watch("typo", greeting_in("/srv/typo"))
     machine.run("sed -i s/reads/raeds/ /etc/tiebeam/render/typo.yaml")

@@ -16,13 +16,13 @@ def mark_secret(cluster, path, schema=None):
 
 
 class Renderer:
-    """A `tiebeam render --watch`, which runs inside a `with`."""
+    """A `tiebeam render --watch`, which runs inside a `with`. `options` are those of `Popen`."""
 
-    def __init__(self, argv, environment, log_file):
+    def __init__(self, argv, environment, log_file, **options):
         self.log_file = log_file
         with log_file.open("wb") as log:
             streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
-            self.process = subprocess.Popen(argv, env=environment, **streams)
+            self.process = subprocess.Popen(argv, env=environment, **streams | options)
 
     def __enter__(self):
         return self
@@ -35,6 +35,11 @@ class Renderer:
     def kill(self):
         self.process.kill()
         self.process.wait(PATIENCE)
+
+    def stop(self):
+        """Sends SIGTERM, as systemd does, and returns the exit status."""
+        self.process.terminate()
+        return self.process.wait(PATIENCE)
 
     def log(self):
         return self.log_file.read_text(errors="replace")
@@ -54,7 +59,7 @@ class Server:
     """Renders the path of a `Service` into `a.conf`. Each reload adds a line to `reloads`."""
 
     def __init__(self, service, folder):
-        self.service = service
+        folder.mkdir(exist_ok=True)
         self.folder = folder
         self.file = folder / "a.conf"
         self.template = folder / "web.yaml"
@@ -64,13 +69,18 @@ class Server:
         self.environment = {
             "PATH": "/usr/sbin:/usr/bin:/sbin:/bin",
             "HOME": str(folder),
-            "TIEBEAM_URL": ",".join(node.url for node in service.cluster.nodes),
-            "TIEBEAM_CA": str(service.cluster.ca_file),
             "TIEBEAM_TOKEN_FILE": str(self.token_file),
         }
         self.token_file.touch(0o600)
-        self.token_file.write_text(service.token)
+        self.use(service)
         self.write_template()
+
+    def use(self, service):
+        """Later runs ask this service's cluster, with its token."""
+        self.service = service
+        self.environment["TIEBEAM_URL"] = ",".join(node.url for node in service.cluster.nodes)
+        self.environment["TIEBEAM_CA"] = str(service.cluster.ca_file)
+        self.token_file.write_text(service.token)
 
     def shell(self, script):
         # A command can outlive a killed renderer, and then find its folder deleted.
@@ -86,16 +96,27 @@ class Server:
         }
         self.template.write_text(yaml.safe_dump(spec | more))
 
-    def render(self, *flags, status=0, launcher=(), **variables):
-        """Both outputs of one run, which must end with this status."""
+    def try_render(self, *flags, launcher=(), **variables):
+        """The `CompletedProcess` of one run, with both outputs in `stdout`."""
         streams = {"input": "", "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         options = {"env": self.environment | variables, "text": True, "timeout": PATIENCE}
-        ended = subprocess.run([*launcher, *self.argv, *flags], **streams, **options)
+        return subprocess.run([*launcher, *self.argv, *flags], **streams, **options)
+
+    def render(self, *flags, status=0, **options):
+        """Both outputs of one run, which must end with this status."""
+        ended = self.try_render(*flags, **options)
         assert ended.returncode == status, ended.stdout
         return ended.stdout
 
-    def watch(self, *flags):
-        return Renderer([*self.argv, "--watch", *flags], self.environment, self.folder / "log")
+    def watch(self, *flags, launcher=(), **options):
+        argv = [*launcher, *self.argv, "--watch", *flags]
+        return Renderer(argv, self.environment, self.folder / "log", **options)
+
+    def give_up(self):
+        """Lets the present value fail `verify` twice. Two starts spare the pause in between."""
+        for _ in range(2):
+            with self.watch() as watcher:
+                watcher.wait_for_log("error: `verify`")
 
     def text(self, name="a.conf"):
         with contextlib.suppress(FileNotFoundError):

@@ -36,14 +36,27 @@ def states(cluster, **filters):
     return found
 
 
-def wait_for_state(service, state):
-    """Returns the row of the only server that reads the service's path."""
+def wait_for_states(service, *wanted):
+    """Returns the rows of all servers that read the service's path, once they have these states."""
 
     def look():
         rows = listing(service.cluster, path=service.path).output
-        return [row["state"] for row in rows] == [state] and rows[0]
+        return sorted(row["state"] for row in rows) == sorted(wanted) and rows
 
-    return wait_for(f"the server is {state}", look)
+    return wait_for(f"the states are {wanted}", look)
+
+
+def wait_for_state(service, state):
+    """Returns the row of the only server that reads the service's path."""
+    return wait_for_states(service, state)[0]
+
+
+def run_wait(service, *flags, status, limit=PATIENCE):
+    """Both outputs of a `tiebeam template servers --wait`, whose own time is never over."""
+    words = ["template", "servers", "--path", service.path, "--wait", "1h", *flags]
+    ended = service.cluster.cli(*words, check=False, limit=limit)
+    assert ended.returncode == status, ended.stdout + ended.stderr
+    return ended.stdout + ended.stderr
 
 
 def problems(cluster, word):

@@ -1,13 +1,19 @@
 """The way back to good files, in generated histories of two templates and their service.
 
 After any failures, setting the last good value gives the good files. A bad value reaches a working
-service at most twice. A template's files have the values of one revision.
+service at most twice. A template's files have the values of one revision. A watcher's
+step ends well only with files that have passed `verify`.
+
+On a server, these rules harm no bystander. A good value arrives although it is of a second cluster,
+its backend starts late, the service starts by `--no-reload`, or the server is shut down meanwhile.
 
 The renderer is the real process, and the service is a model. The documented exceptions:
 - A kill leaves each file whole, but old or new, until the template's next step.
 - Only a watcher limits its tries, since nothing repeats a run by hand or a rollout. A try counts
   if it is not killed, and the service works again afterwards.
 - Files are good only once they have passed `reload` and `verify` on this machine.
+
+TIEBEAM_FILES_FACTOR multiplies the number of cases.
 """
 
 import contextlib
@@ -53,6 +59,8 @@ class Template:
     is_interrupted: bool = False
     # What the files may have after a failure.
     fallbacks: set = field(default_factory=set)
+    # What `--no-reload` has written, until `verify` passes.
+    unverified: set = field(default_factory=set)
 
     def texts(self):
         return {path.read_text() if path.exists() else None for path in self.paths}
@@ -103,6 +111,8 @@ class Case:
         self.service = Service(self.templates)
         self.verb = self.dice.choice(["reload", "reload", "reload-or-restart", "restart"])
         self.renders_before_start = self.is_server and self.dice.random() < 0.4
+        self.is_shutting_down = False
+        self.origin = {"cluster": 1, "incarnation": 1, "revision": 1 << 20}
         self.story = [f"a {place} with `systemctl {self.verb}`"]
 
     def is_calm(self):
@@ -111,13 +121,17 @@ class Case:
     def begin(self, template, mode="watch", crash_at=None, **more):
         number = str(next(self.numbers))
         if self.is_server:
-            more["server"] = {"mode": mode, "template": template.name}
+            # The values are never outdated here, so a lower revision counts as a restore at once.
+            values = {"origin": self.origin, "is_reread": True}
+            more["server"] = {"mode": mode, "template": template.name} | values
         given = (self.folder / "state", template.name, template.paths, template.value)
         return Step(self.folder / number, request_for(*given, **{"job": number} | more), crash_at)
 
     def command(self, name):
         if name != "reload":
             return getattr(self.service, name)()
+        if self.is_shutting_down:
+            return False
         if self.verb == "reload" or (self.verb == "reload-or-restart" and self.service.loaded):
             return self.service.reload()
         self.service.stop()
@@ -144,12 +158,13 @@ class Case:
                 met.add(name)
             if name == "verify" and has_passed:
                 template.proven |= template.texts()
+                template.unverified = set()
             return has_passed
 
         report = step.finish(passes)
         outcome = "killed" if report is None else "failed" if report.get("error") else "ok"
         self.story.append(f"    {outcome} with {template.texts()}: {(report or {}).get('error')}")
-        if outcome == "ok" and "verify" in met and "good" in template.value:
+        if outcome == "ok" and {"reload", "verify"} <= met and "good" in template.value:
             template.last_good = template.value
         return outcome, met
 
@@ -171,16 +186,19 @@ class Case:
             template.fallbacks |= texts
         else:
             assert texts == wanted, "the step ends well without the files"
+            assert mode != "watch" or texts != template.unverified, "the files are not verified"
             loaded = self.service.loaded
             assert not loaded or loaded[template.name] == wanted, "the reload is lost"
             template.fallbacks = wanted
 
     def run(self, template, mode="watch", crash_at=None, failing=None, **more):
         self.story.append(f"  step of {template.name}: {mode} {crash_at=} {failing=} {more}")
-        was_calm = self.is_calm()
+        was_calm, before = self.is_calm(), template.texts()
         with self.begin(template, mode, crash_at, **more) as step:
             outcome, met = self.finish(template, step, failing)
         self.judge(template, outcome, mode)
+        if (outcome, mode) == ("ok", "before_start") and before != template.texts():
+            template.unverified = template.texts() & {template.value}
         if outcome == "killed" or mode == "before_start":
             return outcome
         if was_calm and not failing:
@@ -196,6 +214,7 @@ class Case:
     def set(self, template, value):
         self.story.append(f"{template.name} = {value}")
         template.value, template.tries = value, 0
+        self.origin["revision"] += 1
 
     def set_new(self, template, choices=KINDS):
         self.set(template, f"{self.dice.choice(choices)}-{next(self.numbers)}")
@@ -265,6 +284,65 @@ class Case:
             assert self.finish(second, steps[0])[0] == "ok", "the other template's value fails it"
             self.judge(second, "ok", "watch")
 
+    def boot(self, template):
+        """The service starts by `--no-reload` with a new value. The watcher may be quicker."""
+        self.story.append("the server boots")
+        self.service.stop()
+        if self.run(template, "before_start") == "ok":
+            assert template.texts() == {template.value}, "a start misses a new value"
+        for _ in range(self.dice.choice([0, 0, 1, 2])):
+            self.run(template)
+        self.service.start()
+        self.run(template)
+
+    def start_with_change(self, template):
+        self.set_new(template, ["good", "good", "wrong"])
+        self.boot(template)
+
+    def move(self, template):
+        self.story.append("the server asks another cluster, which has a lower revision")
+        cluster, revision = self.origin["cluster"] + 1, self.origin["revision"] // 2
+        self.origin = {"cluster": cluster, "incarnation": 1, "revision": revision}
+        for each in self.templates:
+            self.set_new(each, ["good"])
+        self.dice.choice([self.boot, self.run])(template)
+
+    def start_backend_late(self, template):
+        if not self.is_calm():
+            return
+        self.set_new(template, ["good"])
+        for _ in range(3):
+            self.run(template, failing="verify")
+        self.story.append("the backend is up, and `template release --retry` runs")
+        self.origin["revision"] += 1
+        self.origin["retried"] = self.origin["revision"]
+        for each in self.templates:
+            each.tries = 0
+        assert self.run(template) == "ok", "a retry does not end the give-up"
+
+    def shut_down(self, template):
+        """The service stops during a step, and systemd starts nothing any more."""
+        if not self.is_calm():
+            return
+        self.set_new(template, ["good"])
+        command = self.dice.choice(["reload", "verify"])
+        self.story.append(f"  step of {template.name}, with a shutdown before {command}")
+
+        def stop(name):
+            if name == command:
+                self.is_shutting_down = True
+                self.service.stop()
+
+        with self.begin(template) as step:
+            outcome, _ = self.finish(template, step, during=stop)
+        self.judge(template, outcome, "watch")
+        self.is_shutting_down = False
+        self.boot(template)
+        assert template.texts() == {template.value}, "a shutdown takes a good value back"
+
+    def bystanders(self):
+        return [self.move, self.start_backend_late, self.start_with_change, self.shut_down]
+
     def recover(self):
         for template in self.templates:
             self.set(template, template.last_good)
@@ -281,13 +359,18 @@ class Case:
             assert self.run(template) == "ok", "the step fails although the service is back"
         assert self.service.loaded == {it.name: {it.last_good} for it in self.templates}
 
-    def play(self):
+    def install(self):
         for template in self.templates:
             self.set_new(template, ["good"])
         for template in self.templates:
             self.run(template)
-        events = [self.change, self.undo, self.stop, self.restart, self.change_both]
-        for event in self.dice.choices(events, [9, 2, 1, 2, 1], k=self.dice.randint(2, EVENTS)):
+
+    def play(self):
+        self.install()
+        events = {self.change: 9, self.undo: 2, self.stop: 1, self.restart: 2, self.change_both: 1}
+        events |= dict.fromkeys(self.bystanders() if self.is_server else [], 1)
+        count = self.dice.randint(2, EVENTS)
+        for event in self.dice.choices(list(events), list(events.values()), k=count):
             event(self.dice.choices(self.templates, [3, 1])[0])
         if self.dice.random() < 0.5:
             self.restart(None)
@@ -306,6 +389,19 @@ def test_the_good_files_come_back_and_a_bad_value_is_given_up(tmp_path, place, p
             print("\n".join(case.story))
             raise
         shutil.rmtree(case.folder)
+
+
+def test_each_bystander_gets_its_value(tmp_path):
+    """The few generated cases of the full tier may miss one."""
+    (tmp_path / "state").mkdir()
+    case = Case(tmp_path, "server", dice().getrandbits(64))
+    try:
+        case.install()
+        for event in case.bystanders():
+            event(case.templates[0])
+            case.recover()
+    finally:
+        print("\n".join(case.story))
 
 
 def test_two_templates_come_back_from_a_start_with_bad_values(tmp_path):

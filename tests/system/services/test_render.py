@@ -6,12 +6,12 @@ import json
 import os
 import signal
 import socket
-from pathlib import Path
 
 import pytest
 
 from lab import small_disks
 from lab.cluster import lacking, need, own_address, wait_for
+from lab.releases import daemon_of, last_release_and
 from lab.render import Server, mark_secret
 from lab.watchers import Service
 
@@ -399,9 +399,7 @@ def test_a_command_has_the_time_that_the_template_gives(server):
 def test_a_value_that_has_failed_twice_waits_for_a_person_or_a_change(server):
     server.write_template(verify=server.shell("! grep bad a.conf"))
     server.service.set("bad")
-    for _ in range(2):
-        with server.watch() as watcher:
-            watcher.wait_for_log("error: `verify`")
+    server.give_up()
     with server.watch() as watcher:
         watcher.wait_for_log("until a value changes")
         assert "warning:" in server.render("--no-reload")
@@ -434,8 +432,9 @@ def test_a_watcher_takes_an_edited_template_unless_it_is_bad(server):
 
 @pytest.mark.long
 @pytest.mark.released
-def test_the_last_release_and_this_one_share_a_state_directory(cluster, tmp_path):
-    daemon = Path(os.environ.get("TIEBEAM_OLDER") or lacking("TIEBEAM_OLDER"))
+@pytest.mark.parametrize("release", last_release_and("TIEBEAM_6808C253"))
+def test_a_release_and_this_build_share_a_state_directory(cluster, tmp_path, release):
+    daemon = daemon_of(release)
     server = Server(Service(cluster), tmp_path)
     older, newer = daemon.with_name("tiebeam"), server.argv[0]
 

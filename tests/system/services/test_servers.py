@@ -1,18 +1,17 @@
 """Which servers have a change, on one node. Most servers here are only their reports."""
 
 import json
-import os
 import re
 import socket
 from datetime import datetime
-from pathlib import Path
 
 import pytest
 import tiebeam
 
 from lab.answers import ask, assert_names, wait_for_answer
 from lab.buckets import session
-from lab.cluster import PATIENCE, lacking, wait_for
+from lab.cluster import PATIENCE, wait_for
+from lab.releases import daemon_of
 from lab.render import Server, mark_secret
 from lab.servers import (
     SILENT_S,
@@ -22,6 +21,7 @@ from lab.servers import (
     report,
     start_waiting,
     states,
+    tried,
     wait_for_state,
 )
 from lab.watchers import Service, metrics
@@ -31,8 +31,9 @@ BAD_REPORTS = [
     *({key: bad} for key in ("host", "template") for bad in (None, 7, "", "x" * 256, "é" * 128)),
     {"error": "x" * 201},
     *({key: bad} for key in ("host", "template", "error") for bad in ("a\nb", "\x1b[2J")),
-    {"tried": "0" * 5000},
-    {"silent_s": -1},
+    *({key: "0" * 5000} for key in ("id", "tried", "installing")),
+    *({key: -1} for key in ("silent_s", "retried", "uptime_ms")),
+    {"stopped": "yes"},
     {"failing_s": "long"},
 ]
 
@@ -76,6 +77,18 @@ def test_each_state_follows_from_the_report_and_the_present_values(cluster, serv
     service.set({"port": 1})
     report(service, "silent")
     assert states(cluster, name=service.name) == first | {"silent": "current"}
+
+
+def test_silence_is_a_failure_only_in_the_installation_of_the_present_values(cluster, service):
+    installing = {"tried": None, "installing": tried(service.connect().values().result())}
+    report(service, "slow", **installing)
+    report(service, "killed", silent_s=1, **installing)
+    let_go(service, "stopped", stopped=True, **installing)
+    first = {"slow": "behind", "killed": "failing", "stopped": "gone"}
+    assert states(cluster, path=service.path) == first
+    assert "killed: it went silent" in command(service, "--wait", "1h", status=1).stdout
+    service.set({"port": 2})
+    assert states(cluster, path=service.path) == first | {"killed": "gone"}
 
 
 def test_filters(cluster, service):
@@ -181,7 +194,7 @@ def test_failures_show_in_problems_metrics_and_answers_but_not_to_everybody(make
         wait_for("the metric", lambda: counts(cluster, node) == wanted, pause=0.5)
         assert metrics(cluster, node)["templates_mostly_gone"] == 0, "half are not most"
         [problem] = problems(cluster, "template servers")
-        assert_names(problem, "payroll", "3 servers")
+        assert_names(problem, "payroll", "3 servers", "tiebeam template release --retry")
         assert problem in cluster.cli("status", check=False).stdout
         wait_for_answer(cluster.client, f"{service.path}/port", "3 failing, 1 current")
 
@@ -200,7 +213,13 @@ def test_a_wait_ends_with_its_time_or_the_first_failure(cluster, service):
     report(service, "bad", error=FAILURE)
     assert FAILURE in command(service, "--wait", "1h", status=1).stdout
     assert not list(cluster.client.history(name="template_servers"))
-    cluster.cli("config", "set", service.path, "2", "--wait")
+
+
+def test_a_change_with_wait_says_that_it_awaits_no_servers(cluster, service):
+    report(service, "bad", error=FAILURE)
+    said = cluster.cli("config", "set", f"{service.path}/port", "2", "--wait").stderr
+    assert_names(said, "warning", service.path, "not awaited", "tiebeam template servers --wait")
+    assert "servers" not in cluster.cli("config", "set", f"{service.path}2", "2", "--wait").stderr
 
 
 @pytest.mark.long
@@ -279,8 +298,9 @@ def test_past_its_limits_a_node_drops_the_oldest_of_the_user_with_most(make_clus
 
 @pytest.mark.long
 @pytest.mark.released
-def test_a_released_watcher_works_and_is_not_listed(cluster, service, tmp_path):
-    older = Path(os.environ.get("TIEBEAM_OLDER") or lacking("TIEBEAM_OLDER"))
+@pytest.mark.older_release
+def test_a_watcher_of_6808c253_works_and_is_not_listed(cluster, service, tmp_path):
+    older = daemon_of("TIEBEAM_6808C253")
     server = Server(service, tmp_path)
     own, server.argv[0] = server.argv[0], older.with_name("tiebeam")
     with server.watch() as watcher:

@@ -1,4 +1,9 @@
-"""The manual's commands stop a bad value after the first of 200 servers, each with an nginx."""
+"""The manual's commands stop a bad value after the first of 200 servers, each with an nginx.
+
+They confirm a good one, also if nodes die or servers restart meanwhile.
+
+TIEBEAM_RENDERERS sets another number of servers.
+"""
 
 import contextlib
 import os
@@ -37,21 +42,54 @@ CHANGES = [
     (8005, ["follower"]),
     (8006, ["follower", "master"]),
 ]
+WITH_RESTARTS = 8008
 
 
-def start_server(stack, service, folder):
-    folder.mkdir()
-    server = Server(service, folder)
-    reload, verify = server.shell("kill -HUP $(cat pid)"), server.shell(VERIFY)
-    server.write_template(TEXT, reads=["app/shop"], reload=reload, verify=verify)
-    server.render("--no-reload")
-    nginx = [need("nginx"), "-p", folder, "-c", server.file, "-e", "stderr"]
-    stack.enter_context(serving(nginx, folder / "nginx.out", str(folder / "web.sock")))
-    named = [need("unshare"), "--uts", "sh", "-ec", 'hostname "$0"; exec "$@"', folder.name]
-    # Real servers take no CPU time from the nodes.
-    server.argv[:0] = ["nice", *named]
-    stack.enter_context(server.watch("--splay", f"{SPLAY_S}s"))
-    return server
+class Web(Server):
+    """A server with its nginx and its watcher, which end with `stack`."""
+
+    def __init__(self, stack, service, folder):
+        super().__init__(service, folder)
+        reload, verify = self.shell("kill -HUP $(cat pid)"), self.shell(VERIFY)
+        self.write_template(TEXT, reads=["app/shop"], reload=reload, verify=verify)
+        self.running = stack.enter_context(contextlib.ExitStack())
+        self.boot()
+
+    def boot(self):
+        folder = self.folder
+        self.render("--no-reload")
+        nginx = [need("nginx"), "-p", folder, "-c", self.file, "-e", "stderr"]
+        self.nginx = self.running.enter_context(
+            serving(nginx, folder / "nginx.out", str(folder / "web.sock"))
+        )
+        wait_for("nginx has a pid", lambda: self.text("pid"))
+        named = [need("unshare"), "--uts", "sh", "-ec", 'hostname "$0"; exec "$@"', folder.name]
+        # Real servers take no CPU time from the nodes.
+        self.watcher = self.running.enter_context(
+            self.watch("--splay", f"{SPLAY_S}s", launcher=["nice", *named])
+        )
+
+    def restart(self):
+        self.watcher.stop()
+        self.nginx.terminate()
+        self.nginx.wait(PATIENCE)
+        self.running.close()
+        self.boot()
+
+
+def restart_during_change(servers, value):
+    """Half of them restart at once, and each other one as soon as it installs the value."""
+    for server in servers[::2]:
+        server.restart()
+    left = servers[1::2]
+
+    def installing():
+        return next((server for server in left if f"{value}.log" in server.text()), None)
+
+    while left:
+        server = wait_for("an installation", installing, SPLAY_S + PATIENCE, pause=0.02)
+        server.restart()
+        left.remove(server)
 
 
 def manuals_wait(job):
@@ -60,7 +98,7 @@ def manuals_wait(job):
     return re.sub(r"\d+\.\d+", job, line)
 
 
-def change(cluster, value, victims, folder):
+def change(cluster, value, victims, folder, restarting=()):
     """Kills one node after the other. The last stays dead until the commands have ended."""
     environment = cluster.cli_environment() | {"PATH": str(program("tiebeam").parent)}
     ended = cluster.cli("config", "set", PATH, value, "--confirm-within", "10m")
@@ -73,6 +111,7 @@ def change(cluster, value, victims, folder):
             master = cluster.master()
             dead = next(it for it in cluster.nodes if (it is master) == (victim == "master"))
             dead.kill9()
+        restart_during_change(list(restarting), value)
         assert commands.process.wait(SPLAY_S + 2 * PATIENCE) == 0
         assert not cluster.output("cluster_info")["unconfirmed"]
         assert (cluster.client.config_get(PATH) == value) == (value % 2 == 0)
@@ -92,7 +131,7 @@ def test_a_good_value_reaches_all_and_a_bad_one_few(make_cluster, tmp_path):
         return sum("start worker processes" in server.text(f"{value}.log") for server in fleet)
 
     with contextlib.ExitStack() as stack:
-        fleet = [start_server(stack, service, tmp_path / host) for host in hosts]
+        fleet = [Web(stack, service, tmp_path / host) for host in hosts]
         wait_for("all", lambda: states(cluster) == dict.fromkeys(hosts, "current"), pause=1)
         for value, victims in CHANGES:
             began = time.monotonic()
@@ -102,6 +141,10 @@ def test_a_good_value_reaches_all_and_a_bad_one_few(make_cluster, tmp_path):
             print(f"{value}, killed {victims}: {end} after {time.monotonic() - began:.1f} s")
             if dead:
                 dead.start()
+        # The commands confirm a value only if their wait has ended with 0.
+        change(cluster, WITH_RESTARTS, [], tmp_path, restarting=fleet[::10])
+        assert loads(WITH_RESTARTS) == SERVERS
+        wait_for("all", lambda: states(cluster) == dict.fromkeys(hosts, "current"), pause=1)
     loaded = {value: loads(value) for value, _ in CHANGES}
     print(f"of {SERVERS} servers have loaded: {loaded}")
     assert all(0 < count <= LOADS_MAX for value, count in loaded.items() if value % 2)

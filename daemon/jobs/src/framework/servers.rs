@@ -10,12 +10,21 @@ use tiebeam_core::ConfigPath;
 pub struct Report {
     pub host: String,
     pub template: String,
+    /// This tells namesakes apart. Watchers before 0.1.6 have none.
+    pub id: Option<String>,
     /// The version of the values of its last step, by `rollout::values_version`.
     pub tried: Option<String>,
+    /// The version of the values of a step that has begun, and has not ended.
+    pub installing: Option<String>,
+    /// The last request for another try that its last step knew of, or 0.
+    pub retried: Option<u64>,
     pub error: Option<String>,
     pub failing_s: Option<u32>,
     pub held: Option<bool>,
     pub silent_s: Option<u32>,
+    pub uptime_ms: Option<u64>,
+    /// Whether this is the last report of a watcher that was told to stop.
+    pub stopped: Option<bool>,
 }
 
 /// A report, with the facts of the call that brought it.
@@ -27,7 +36,7 @@ pub struct Watcher {
 }
 
 /// In the order in which servers are listed.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ServerState {
     Failing,
     Gone,
@@ -43,6 +52,7 @@ impl ServerState {
     }
 }
 
+#[derive(Clone)]
 pub struct Server {
     pub watcher: Arc<Watcher>,
     pub age_ms: u64,
@@ -61,18 +71,37 @@ pub struct Survey {
 const DEFAULT_SILENT_S: u32 = 90;
 /// The last report of a revoked token must not count for long.
 const SILENT_S_MAX: u32 = 3600;
+const PROBLEM_AFTER_S: u64 = 60;
+
+impl Watcher {
+    fn name(&self) -> [&str; 3] {
+        [&self.report.template, &self.report.host, &self.user]
+    }
+
+    fn is_silent_after(&self, age_ms: u64) -> bool {
+        let silent_s = self.report.silent_s.unwrap_or(DEFAULT_SILENT_S).min(SILENT_S_MAX);
+        age_ms > 1000 * u64::from(silent_s)
+    }
+}
 
 impl Server {
-    /// `present` is the version that the watcher's values have now.
-    pub fn new(watcher: Arc<Watcher>, age_ms: u64, present: &str) -> Server {
+    /// The one rule for a server's state. `present` is the version that the watcher's values have
+    /// now, and `retried` is the last request for another try.
+    pub fn new(watcher: Arc<Watcher>, age_ms: u64, present: &str, retried: u64) -> Server {
         let report = &watcher.report;
-        let state = if age_ms
-            > 1000 * u64::from(report.silent_s.unwrap_or(DEFAULT_SILENT_S).min(SILENT_S_MAX))
+        let has_failed = report.error.is_some() || report.held == Some(true);
+        let will_retry = report.retried.is_some_and(|known| known != retried);
+        // In a shutdown, the service may stop before its watcher, and then fails `verify`.
+        let is_stopped = report.stopped == Some(true);
+        let state = if watcher.is_silent_after(age_ms) {
+            let is_installing = report.installing.as_deref() == Some(present);
+            let has_died = is_installing && !is_stopped && !will_retry;
+            if has_died { ServerState::Failing } else { ServerState::Gone }
+        } else if report.tried.as_deref() != Some(present)
+            || (has_failed && (will_retry || is_stopped))
         {
-            ServerState::Gone
-        } else if report.tried.as_deref() != Some(present) {
             ServerState::Behind
-        } else if report.error.is_some() || report.held == Some(true) {
+        } else if has_failed {
             ServerState::Failing
         } else {
             ServerState::Current
@@ -80,11 +109,122 @@ impl Server {
         Server { watcher, age_ms, state }
     }
 
+    /// Whether the present values may have taken the server down.
+    fn has_died(&self) -> bool {
+        self.state == ServerState::Failing && self.watcher.is_silent_after(self.age_ms)
+    }
+
+    /// The reason why the server is failing.
+    pub fn error(&self) -> Option<&str> {
+        if self.has_died() {
+            return Some(
+                "it went silent while it installed the values. If they are not the cause, run \
+                 `tiebeam template release --retry`",
+            );
+        }
+        self.watcher.report.error.as_deref().filter(|_| self.state == ServerState::Failing)
+    }
+
+    pub fn is_held(&self) -> bool {
+        !self.watcher.is_silent_after(self.age_ms) && self.watcher.report.held == Some(true)
+    }
+
+    /// A server that is behind counts too, or values that change often would hide its failures.
+    pub fn keeps_failing(&self) -> bool {
+        let report = &self.watcher.report;
+        let failing_s = u64::from(report.failing_s.unwrap_or(0)) + self.age_ms / 1000;
+        let has_error = self.state != ServerState::Gone && report.error.is_some();
+        (self.has_died() || has_error) && failing_s > PROBLEM_AFTER_S && !self.is_held()
+    }
+
     pub fn reads(&self, path: &ConfigPath) -> bool {
-        let covers = tiebeam_proto::path::covers;
-        self.watcher
-            .paths
-            .iter()
-            .any(|own| covers(own, path.as_str()) || covers(path.as_str(), own))
+        self.watcher.paths.iter().any(|own| tiebeam_proto::path::overlap(own, path.as_str()))
+    }
+
+    /// The time since the watcher has started.
+    fn run_time_ms(&self) -> u64 {
+        self.age_ms.saturating_add(self.watcher.report.uptime_ms.unwrap_or(0))
+    }
+}
+
+/// Keeps each watcher's newest report, and drops those of watchers that a namesake has replaced, as
+/// after the restart of a container. The result has the order of [`Survey::servers`].
+pub fn without_replaced(mut servers: Vec<Server>) -> Vec<Server> {
+    fn key(server: &Server) -> ([&str; 3], Option<&str>) {
+        (server.watcher.name(), server.watcher.report.id.as_deref())
+    }
+    servers.sort_unstable_by(|one, other| (key(one), one.age_ms).cmp(&(key(other), other.age_ms)));
+    servers.dedup_by(|one, other| key(one) == key(other));
+    let mut kept = Vec::with_capacity(servers.len());
+    for namesakes in servers.chunk_by(|one, other| one.watcher.name() == other.watcher.name()) {
+        let last_call_ms = namesakes.iter().map(|it| it.age_ms).min().unwrap_or(0);
+        let last_start_ms = namesakes.iter().map(Server::run_time_ms).min().unwrap_or(0);
+        let is_replaced = |server: &Server| {
+            // A namesake that was already running must not hide that a value has killed this one.
+            if server.has_died() {
+                return last_start_ms < server.age_ms;
+            }
+            let report = &server.watcher.report;
+            let has_ended = server.state == ServerState::Gone || report.stopped == Some(true);
+            (has_ended || report.id.is_none()) && last_call_ms < server.age_ms
+        };
+        kept.extend(namesakes.iter().filter(|it| !is_replaced(it)).cloned());
+    }
+    kept
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ServerState::{Behind, Current, Failing, Gone};
+    use super::*;
+    use serde_json::{Value, json};
+
+    /// The present version is `v2`, and the last request for another try is 7.
+    fn server(age_s: u64, mut report: Value) -> Server {
+        (report["host"], report["template"]) = (json!("web1"), json!("shop"));
+        let report = serde_json::from_value(report).unwrap();
+        let watcher = Watcher { user: "shop".to_owned(), paths: Vec::new(), report };
+        Server::new(Arc::new(watcher), 1000 * age_s, "v2", 7)
+    }
+
+    #[test]
+    fn a_silent_server_fails_only_if_it_was_installing_the_present_values() {
+        for (age_s, report, state, is_problem) in [
+            (1, json!({"tried": "v2"}), Current, false),
+            (1, json!({"tried": "v2", "retried": 0}), Current, false),
+            (1, json!({"installing": "v2"}), Behind, false),
+            (1, json!({"tried": "v2", "error": "x", "retried": 7}), Failing, false),
+            (1, json!({"tried": "v2", "error": "x", "retried": 0}), Behind, false),
+            (1, json!({"tried": "v2", "error": "x", "failing_s": 99}), Failing, true),
+            (1, json!({"tried": "v2", "error": "x", "stopped": true}), Behind, false),
+            (91, json!({"installing": "v2", "retried": 7}), Failing, true),
+            (91, json!({"installing": "v2", "retried": 0}), Gone, false),
+            (91, json!({"installing": "v2", "stopped": true}), Gone, false),
+            (91, json!({"installing": "v1"}), Gone, false),
+            (91, json!({"tried": "v2", "error": "x"}), Gone, false),
+        ] {
+            let server = server(age_s, report.clone());
+            assert_eq!((server.state, server.keeps_failing()), (state, is_problem), "{report}");
+            assert_eq!(server.error().is_some(), state == Failing, "{report}");
+        }
+    }
+
+    #[test]
+    fn a_namesake_replaces_only_a_watcher_that_has_ended() {
+        let dead = json!({"id": "a", "installing": "v2"});
+        for (age_s, old, uptime_s, count) in [
+            (20, json!({"id": "a"}), 5, 2),
+            (20, json!({"id": "b"}), 5, 1),
+            (20, json!({}), 5, 1),
+            (20, json!({"id": "a", "stopped": true}), 5, 1),
+            (100, json!({"id": "a"}), 500, 1),
+            (100, dead.clone(), 50, 1),
+            (100, dead, 500, 2),
+        ] {
+            let new = server(1, json!({"id": "b", "tried": "v2", "uptime_ms": 1000 * uptime_s}));
+            let kept = without_replaced(vec![server(age_s, old.clone()), new]);
+            assert_eq!(kept.len(), count, "{old} after {age_s} s");
+            assert!(kept.iter().any(|it| it.state == Current), "{old}");
+        }
     }
 }

@@ -1,15 +1,15 @@
 //! `template_servers` and `template_release`: the servers that run `tiebeam render --watch`.
 
 use crate::framework::params::params;
-use crate::framework::servers::{Server, ServerState};
+use crate::framework::servers::Server;
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::ConfigPath;
 use tiebeam_core::config::path::path;
-use tiebeam_core::feature_level::QUEUES;
+use tiebeam_core::feature_level::{QUEUES, SERVER_RETRY};
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::path_lock::PathLock;
-use tiebeam_core::templates::RELEASE;
+use tiebeam_core::templates::{RELEASE, RETRY};
 use tiebeam_proto::Kind;
 use tiebeam_proto::time::Time;
 
@@ -20,6 +20,11 @@ params! { struct Args<'a> {
     path: ConfigPath = optional(Path);
     /// return `{servers, unknown_for_s}`: servers may be missing for that long (default: false)
     coverage: bool = optional(Bool);
+}}
+
+params! { struct ReleaseArgs {
+    /// only let failing servers try the present values again, and end no hold (default: false)
+    retry: bool = optional(Bool);
 }}
 
 pub(crate) static LIST: Job = Job {
@@ -41,11 +46,15 @@ pub(crate) static RELEASE_JOB: Job = Job {
     declaration: Declaration {
         name: "template_release",
         kind: Kind::Modify,
-        summary: "Let all servers take the cluster's values after a restore",
+        summary: "Let all servers take the cluster's values after a restore, or try them again",
         description: "After a restore or recovery, `tiebeam render` keeps files that differ, \
             because they may be newer than the values. This job ends that hold, also for servers \
             that are off now. Set the newer values first. For nodes, run template_apply.",
-        locks: |_, _| vec![PathLock::write(RELEASE.join("/"))],
+        params: ReleaseArgs::PARAMS,
+        locks: |_, params| {
+            let counter = if ReleaseArgs::read(params).retry { RETRY } else { RELEASE };
+            vec![PathLock::write(counter.join("/"))]
+        },
         since_level: QUEUES,
         ..super::READ
     },
@@ -64,13 +73,14 @@ async fn template_servers(run: Run) -> Result<Value, JobError> {
         args.name.is_none_or(|name| name == server.watcher.report.template)
             && server.reads(&args.path)
     };
-    let row = |Server { watcher, age_ms, state }: &Server| {
+    let row = |server: &Server| {
+        let Server { watcher, age_ms, state } = server;
         json!({
             "template": watcher.report.template,
             "host": watcher.report.host,
             "user": watcher.user,
             "state": state.name(),
-            "error": watcher.report.error.as_ref().filter(|_| *state == ServerState::Failing),
+            "error": server.error(),
             "seen": Time(now.0 - 1000 * age_ms.cast_signed()),
         })
     };
@@ -85,7 +95,12 @@ async fn template_servers(run: Run) -> Result<Value, JobError> {
 
 fn template_release(run: &Run) -> Result<Value, JobError> {
     let state = run.state();
-    let at = path(&RELEASE);
+    let is_retry = ReleaseArgs::read(run.params()).retry;
+    if is_retry && state.feature_level < SERVER_RETRY {
+        let why = "`retry` needs this version on all nodes: reload each server's unit instead";
+        return Err(JobError::Declined(why.to_owned()));
+    }
+    let at = path(if is_retry { &RETRY } else { &RELEASE });
     run.depend_on(&at);
     let count = state.config.redacted_value(&at).and_then(|it| it["count"].as_u64()).unwrap_or(0);
     run.set_config(&at, json!({"incarnation": state.cluster.incarnation, "count": count + 1}))?;

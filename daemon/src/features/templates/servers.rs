@@ -10,17 +10,16 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tiebeam_core::templates::last_release;
+use tiebeam_core::templates::{last_release, last_retry};
 use tiebeam_core::{ConfigPath, State, feature_level};
 use tiebeam_history::timeline::Problem;
-use tiebeam_jobs::framework::servers::{Server, ServerState, Survey, Watcher};
+use tiebeam_jobs::framework::servers::{self, Server, ServerState, Survey, Watcher};
 use tiebeam_proto::rollout::values_version;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// A watcher notices a frozen node within 30 s, and pauses for up to 10 s before it calls another.
 const COMEBACK_S: u64 = 45;
-const PROBLEM_AFTER_S: u64 = 60;
 /// Any user can report any number of templates.
 const PROBLEMS_MAX: usize = 20;
 
@@ -47,31 +46,27 @@ impl PeerRequest for ReportsRequest {
     }
 }
 
-/// Keeps each watcher's newest report, and compares it with the values in `state`.
-fn judge(state: &State, mut reports: Vec<(Arc<Watcher>, u64)>) -> Vec<Server> {
-    fn key(watcher: &Watcher) -> [&str; 3] {
-        [&watcher.report.template, &watcher.report.host, &watcher.user]
-    }
-    reports.sort_unstable_by(|one, other| (key(&one.0), one.1).cmp(&(key(&other.0), other.1)));
-    reports.dedup_by(|one, other| key(&one.0) == key(&other.0));
+/// Compares the reports with the present values.
+fn judge(engine: &Engine, reports: &[(Arc<Watcher>, u64)]) -> Vec<Server> {
+    let state: &State = &engine.applied.state();
     let mut digests = BTreeMap::new();
     for path in reports.iter().flat_map(|(watcher, _)| &watcher.paths) {
         digests.entry(path).or_insert_with(|| {
-            let value = state.config.redacted_value(&ConfigPath::from_unchecked(path));
-            Form::Exact.encode(value.as_ref()).digest
+            let path = ConfigPath::from_unchecked(path);
+            match engine.value_digests.shared(state, &path, Form::Exact) {
+                Some(shared) => shared.digest.clone(),
+                None => Form::Exact.encode(state.config.redacted_value(&path).as_ref()).digest,
+            }
         });
     }
-    let released = last_release(state);
+    let (released, retried) = (last_release(state), last_retry(state).unwrap_or(0));
     let mut versions = BTreeMap::new();
-    let servers = reports.iter().map(|(watcher, age_ms)| {
+    let all = reports.iter().map(|(watcher, age_ms)| {
         let version = || values_version(watcher.paths.iter().map(|path| &digests[path]), released);
-        Server::new(
-            watcher.clone(),
-            *age_ms,
-            versions.entry(&watcher.paths).or_insert_with(version),
-        )
+        let present = versions.entry(&watcher.paths).or_insert_with(version);
+        Server::new(watcher.clone(), *age_ms, present, retried)
     });
-    servers.collect()
+    servers::without_replaced(all.collect())
 }
 
 pub(crate) async fn survey(engine: &Arc<Engine>) -> Arc<Survey> {
@@ -94,7 +89,7 @@ pub(crate) async fn survey(engine: &Arc<Engine>) -> Arc<Survey> {
         survey.silent_nodes.extend(answer.is_none().then_some(node));
         reports.extend(answer.into_iter().flat_map(|answer| answer.reports));
     }
-    survey.servers = judge(&engine.applied.state(), reports);
+    survey.servers = judge(engine, &reports);
     LAST.lock().insert(Arc::new(survey)).clone()
 }
 
@@ -115,20 +110,6 @@ fn by_template(survey: &Survey) -> impl Iterator<Item = &[Server]> {
         .chunk_by(|one, other| one.watcher.report.template == other.watcher.report.template)
 }
 
-fn is_held(server: &&Server) -> bool {
-    server.state != ServerState::Gone && server.watcher.report.held == Some(true)
-}
-
-/// A server that is behind counts too, or values that change often would hide its failures.
-fn keeps_failing(server: &&Server) -> bool {
-    let report = &server.watcher.report;
-    let failing_s = u64::from(report.failing_s.unwrap_or(0)) + server.age_ms / 1000;
-    server.state != ServerState::Gone
-        && report.error.is_some()
-        && failing_s > PROBLEM_AFTER_S
-        && !is_held(server)
-}
-
 fn count_servers(count: usize) -> String {
     format!("{count} server{}", if count == 1 { "" } else { "s" })
 }
@@ -136,17 +117,20 @@ fn count_servers(count: usize) -> String {
 pub(super) fn problems() -> Vec<Problem> {
     let survey = LAST.lock().clone().unwrap_or_default();
     let failing = by_template(&survey).filter_map(|servers| {
-        let count = servers.iter().filter(keeps_failing).count();
+        let count = servers.iter().filter(|it| it.keeps_failing()).count();
         let text = |template: &str| {
             let servers = count_servers(count);
-            format!("{template} fails on {servers}: see `tiebeam template servers`")
+            format!(
+                "{template} fails on {servers}: see `tiebeam template servers`. If the values are \
+                 right, remove the cause and run `tiebeam template release --retry`"
+            )
         };
         let named = format!("the template {}", servers[0].watcher.report.template);
         (count > 0)
             .then(|| Problem::new("servers", text("a template")).for_administrators(text(&named)))
     });
     let mut problems = Vec::from_iter(failing.take(PROBLEMS_MAX));
-    if let count @ 1.. = survey.servers.iter().filter(is_held).count() {
+    if let count @ 1.. = survey.servers.iter().filter(|it| it.is_held()).count() {
         let text = format!(
             "the files of {} are held after a restore. Set the values that have changed since the \
              backup, and then run `tiebeam template release`",

@@ -15,7 +15,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::ConfigPath;
-use tiebeam_core::templates::last_release;
+use tiebeam_core::templates::{last_release, last_retry};
 use tiebeam_jobs::framework::servers::{Report, Watcher};
 use tiebeam_proto::limits::VALUES_PATHS_MAX;
 use tiebeam_proto::rollout::{REPORT_ERROR_BYTES_MAX, REPORT_NAME_BYTES_MAX};
@@ -73,15 +73,20 @@ fn path_names(query: &Value) -> Result<Vec<&str>, RpcError> {
 
 fn parse_report(given: &Value) -> Result<Option<Report>, RpcError> {
     let report = Option::<Report>::deserialize(given).map_err(|_| {
-        let form = "give `host` and `template`, and perhaps the strings `tried` and `error`, the \
-                    whole numbers `failing_s` and `silent_s`, and `held`";
+        let form = "give `host` and `template`, and perhaps the strings `id`, `tried`, \
+                    `installing` and `error`, the whole numbers `failing_s`, `silent_s`, `retried` \
+                    and `uptime_ms`, and `held` and `stopped`";
         invalid("report", form)
     })?;
-    let Some(Report { host, template, tried, error, .. }) = &report else { return Ok(None) };
+    let Some(Report { host, template, id, tried, installing, error, .. }) = &report else {
+        return Ok(None);
+    };
     for (key, text, bytes_max) in [
         ("host", Some(host), REPORT_NAME_BYTES_MAX),
         ("template", Some(template), REPORT_NAME_BYTES_MAX),
+        ("id", id.as_ref(), 64),
         ("tried", tried.as_ref(), 64),
+        ("installing", installing.as_ref(), 64),
         ("error", error.as_ref(), REPORT_ERROR_BYTES_MAX),
     ] {
         if text
@@ -111,12 +116,16 @@ fn deny(watch: &Watch<'_>, path: &ConfigPath, error: RpcError) -> RpcError {
 fn head(reading: &Reading) -> Value {
     let state = &reading.state;
     let mut head = json!({"revision": state.revision, "stale": reading.is_stale});
+    head["cluster"] = state.cluster.id.as_str().into();
     head["incarnation"] = state.cluster.incarnation.into();
     if let Some(time) = state.recovery.time {
         head["restored"] = json!(time);
     }
     if let Some(revision) = last_release(state) {
         head["released"] = revision.into();
+    }
+    if let Some(revision) = last_retry(state) {
+        head["retried"] = revision.into();
     }
     head
 }

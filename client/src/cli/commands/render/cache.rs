@@ -48,7 +48,7 @@ fn open(file: &Path) -> std::io::Result<(String, bool)> {
     Ok((text.strip_prefix(HEADER).ok_or_else(foreign)?.to_owned(), is_private))
 }
 
-fn load(file: &Path, paths: &[String]) -> std::io::Result<Reading> {
+fn load(file: &Path, paths: &[String], cause: &str) -> std::io::Result<Reading> {
     let (text, is_private) = open(file)?;
     if !is_private {
         return Err(Error::other("another user can write it"));
@@ -65,13 +65,19 @@ fn load(file: &Path, paths: &[String]) -> std::io::Result<Reading> {
     });
     let age_s = jiff::Timestamp::now().as_second().saturating_sub(stored.time_s).max(0);
     warn(&[format!(
-        "the cluster does not answer, so the cache {} is used: revision {}, read {:#} ago. \
-         `tiebeam status` shows the cause",
+        "{cause}, so the cache {} is used: revision {}, read {:#} ago",
         file.display(),
         stored.origin.revision,
         jiff::SignedDuration::from_secs(age_s)
     )]);
     Ok(Reading { masked, plain, origin: Some(stored.origin), is_cached: true })
+}
+
+/// `cause` says why the cache is needed.
+pub(super) fn load_or_warn(file: &Path, paths: &[String], cause: &str) -> Option<Reading> {
+    let unusable =
+        |error: &Error| warn(&[format!("cannot use the cache {}: {error}", file.display())]);
+    load(file, paths, cause).inspect_err(unusable).ok()
 }
 
 fn write(file: &Path, reading: &Reading) -> std::io::Result<()> {
@@ -136,6 +142,15 @@ async fn begin_with_ready_node(client: &Client) {
     }
 }
 
+/// The error may be one that no wait cures, such as a certificate of another CA.
+fn describe_outage(error: &CliError) -> String {
+    let text = match error {
+        CliError::Call(error) => tiebeam_proto::report::chain(error),
+        other => other.to_string(),
+    };
+    format!("the cluster gives no values ({text})")
+}
+
 /// Returns what `read` gets from the cluster, or else the cached values. Without a usable cache,
 /// the cluster gets all of its usual time.
 pub(crate) async fn or_cached(
@@ -153,11 +168,13 @@ pub(crate) async fn or_cached(
     let is_outage = |error: &CliError| {
         matches!(error.exit_status(), CliExitStatus::Unreachable | CliExitStatus::Indeterminate)
     };
-    if early.as_ref().is_none_or(|ended| ended.as_ref().is_err_and(is_outage)) {
-        match load(path, paths) {
-            Ok(reading) => return Ok(reading),
-            Err(error) => warn(&[format!("cannot use the cache {}: {error}", path.display())]),
-        }
+    let cause = match &early {
+        None => Some("the cluster does not answer (`tiebeam status` shows why)".to_owned()),
+        Some(Err(error)) if is_outage(error) => Some(describe_outage(error)),
+        Some(_) => None,
+    };
+    if let Some(reading) = cause.and_then(|cause| load_or_warn(path, paths, &cause)) {
+        return Ok(reading);
     }
     let ended = if let Some(ended) = early { ended } else { read.await };
     ended.inspect_err(|error| discard_if_refused(file, error))

@@ -2,6 +2,7 @@
 
 pub(super) mod cache;
 mod report;
+mod signals;
 mod step;
 mod systemd;
 mod template;
@@ -113,10 +114,17 @@ impl RenderCommand {
             let reading = self.read(&client, template, &mut snapshot, &mut secrets).await?;
             step::set_values(&mut request, template, &reading);
             let report = step::run(request).await?;
-            if report.result.error.is_none() && !report.is_skipped {
+            let is_installed = report.result.error.is_none() && !report.is_skipped;
+            if is_installed {
                 cache::store(self.cache.as_deref(), &reading);
             }
             if report.refusal != Some(Refusal::Outdated) {
+                if !is_installed && !reading.is_cached {
+                    step::restore_missing_files(self, template).await;
+                }
+                if let Some(path) = template.missing_path().filter(|_| !self.dry_run) {
+                    step::warn(&[format!("{path} is missing")]);
+                }
                 return step::conclude(self, session, (template, &reading.masked), report.result);
             }
             if reading.is_cached {
@@ -139,7 +147,7 @@ impl RenderCommand {
         let _ = rustix::process::setrlimit(rustix::process::Resource::Core, none);
         block_on(async {
             if self.watch {
-                match watch::for_ever(&self, session, template).await? {}
+                return watch::until_stopped(&self, session, template).await;
             }
             self.once(session, &template).await.map(|()| CliExitStatus::Ok)
         })

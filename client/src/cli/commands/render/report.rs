@@ -2,6 +2,7 @@
 
 use super::template::Template;
 use serde_json::{Value, json};
+use std::path::Path;
 use tiebeam_proto::rollout::{REPORT_ERROR_BYTES_MAX, REPORT_NAME_BYTES_MAX};
 use tokio::time::Instant;
 
@@ -12,9 +13,16 @@ const SILENT_S: u64 = 90;
 pub(super) struct Report {
     host: String,
     template: String,
+    id: String,
+    started: Option<Instant>,
     /// The version of the values of the last step. `None` while a change is pending.
     pub tried: Option<String>,
+    /// The version of the values whose step has begun, and has no outcome yet.
+    pub installing: Option<String>,
+    /// The last request for another try that the watcher has acted on.
+    pub retried: Option<u64>,
     pub is_held: bool,
+    pub is_stopped: bool,
     /// The last step's error, and the first of the failures in a row.
     failure: Option<(String, Instant)>,
 }
@@ -23,8 +31,23 @@ fn cut(text: &str, bytes_max: usize) -> String {
     text[..text.floor_char_boundary(bytes_max)].replace(char::is_control, " ")
 }
 
+/// Reads the id in `file`, or makes one. If that cannot be kept, the next start only gets another.
+fn load_or_create_id(file: &Path) -> String {
+    let stored = std::fs::read_to_string(file).ok().and_then(|text| text.parse().ok());
+    let id = stored.unwrap_or_else(|| {
+        let id = uuid::Uuid::now_v7();
+        let _ = file.parent().map(std::fs::create_dir_all);
+        let _ = std::fs::write(file, id.to_string());
+        id
+    });
+    id.to_string()
+}
+
 impl Report {
-    pub fn set_names(&mut self, template: &Template) {
+    /// Only a watcher makes the id, so that the servers of an image that was rendered once differ.
+    pub fn set_names(&mut self, template: &Template, state: &Path) {
+        self.started.get_or_insert_with(Instant::now);
+        self.id = load_or_create_id(&state.join("ids").join(&template.record_name));
         self.host = cut(template.node["name"].as_str().unwrap_or_default(), REPORT_NAME_BYTES_MAX);
         self.template = cut(&template.name, REPORT_NAME_BYTES_MAX);
     }
@@ -36,14 +59,26 @@ impl Report {
 
     /// `None` for a run without `--watch`, which has set no names.
     pub fn to_json(&self) -> Option<Value> {
-        let Report { host, template, tried, .. } = self;
-        let mut json =
-            json!({"host": host, "template": template, "tried": tried, "silent_s": SILENT_S});
+        let mut json = json!({
+            "host": self.host,
+            "template": self.template,
+            "id": self.id,
+            "uptime_ms": self.started?.elapsed().as_millis() as u64,
+            "retried": self.retried.unwrap_or(0),
+            "silent_s": SILENT_S,
+        });
+        match &self.installing {
+            Some(version) => json["installing"] = json!(version),
+            None => json["tried"] = json!(self.tried),
+        }
+        if self.is_stopped {
+            json["stopped"] = true.into();
+        }
         if let Some((error, since)) = &self.failure {
             json["error"] = json!(error);
             json["failing_s"] = since.elapsed().as_secs().into();
             json["held"] = self.is_held.into();
         }
-        (!host.is_empty()).then_some(json)
+        Some(json)
     }
 }

@@ -1,9 +1,9 @@
 //! One run of the renderer, with and without `--watch`.
 
-use super::RenderCommand;
 use super::systemd::{self, Priority};
 use super::template::Template;
 use super::values::{Masked, Reading, variables};
+use super::{RenderCommand, cache};
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::config_diff::render_unified;
 use crate::cli::output::output_settings::{OutputSettings, render_warning_line};
@@ -64,7 +64,7 @@ pub(super) fn conclude(
     let paths = template.paths();
     let result = if report.is_changed { "changed" } else { "unchanged" };
     let screen = &session.screen;
-    session.print_result(&match screen.json {
+    let printed = session.print_result(&match screen.json {
         false if options.dry_run => render_unified(&report.diff, "", screen),
         _ if report.error.is_some() => String::new(),
         true => format!(
@@ -72,15 +72,36 @@ pub(super) fn conclude(
             serde_json::json!({"result": result, "files": paths, "diff": report.diff})
         ),
         false => format!("{result}: {}\n", screen.escape_text(&paths.join(", "))),
-    })?;
+    });
+    // A watcher's log may be closed or full, which says nothing about its files.
+    if !options.watch {
+        printed?;
+    }
     let absent = masked.iter().find(|(_, value)| value.is_none());
     let hint = absent.map(|(path, _)| format!("the cluster has nothing at {path}"));
     report.error.map_or(Ok(()), |message| Err(CliError::Failed { message, hint }))
 }
 
+/// Writes lost files from the cache, after the present values could not be installed.
+pub(super) async fn restore_missing_files(options: &RenderCommand, template: &Template) {
+    let (Some(file), Some(path)) = (&options.cache, template.missing_path()) else { return };
+    let cause = format!("{path} is missing, and the present values cannot be installed");
+    let Some(reading) = cache::load_or_warn(file, &template.reads, &cause) else { return };
+    let step = async {
+        let mut request = request(options, template)?;
+        set_values(&mut request, template, &reading);
+        request.server.is_fallback = true;
+        run(request).await
+    };
+    let error = step.await.map_or_else(|error| Some(error.to_string()), |it| it.result.error);
+    if let Some(error) = error {
+        warn(&[format!("the cached values cannot be installed either: {error}")]);
+    }
+}
+
 /// Ends a run whose cache is older than the last installation.
 pub(super) fn keep_newer_files(template: &Template) -> Result<(), CliError> {
-    if let Some(path) = template.paths().iter().find(|it| !std::path::Path::new(it).exists()) {
+    if let Some(path) = template.missing_path() {
         let message = format!("{path} is missing, and the cache is older than the last run");
         let hint = Some("give every run of this template the same --cache".to_owned());
         return Err(CliError::Failed { message, hint });

@@ -45,9 +45,9 @@ pub(super) struct Template {
     /// `check`, `reload` and `verify`.
     commands: [Vec<String>; 3],
     user: Option<String>,
-    timeout_s: Option<u64>,
+    pub timeout_s: Option<u64>,
     dialect: Dialect,
-    record_name: String,
+    pub record_name: String,
     digest: String,
 }
 
@@ -197,6 +197,10 @@ impl Template {
 
     pub fn paths(&self) -> Vec<String> {
         self.files.iter().map(|(path, _)| path.display().to_string()).collect()
+    }
+
+    pub fn missing_path(&self) -> Option<String> {
+        self.paths().into_iter().find(|path| !Path::new(path).exists())
     }
 
     /// A request without values. The error names an unknown account.

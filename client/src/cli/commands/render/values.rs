@@ -8,11 +8,11 @@ use crate::{Client, Error, ErrorCode, StartOptions, Values};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tiebeam_proto::RpcError;
 use tiebeam_proto::limits::VALUES_PATHS_MAX;
 use tiebeam_proto::path::{escape, unescape};
 use tiebeam_proto::record::is_hidden_secret;
 use tiebeam_proto::rollout::values_version;
+use tiebeam_proto::{RpcError, canonical};
 use tiebeam_render::server::Origin;
 
 /// Values that change all the time must still be rendered.
@@ -95,8 +95,15 @@ impl Snapshot {
     }
 
     pub fn origin(&self) -> Option<Origin> {
-        let Values { incarnation, restored, revision, released, .. } = *self.known.as_ref()?;
-        Some(Origin { incarnation, restored, revision, released })
+        let known = self.known.as_ref()?;
+        let Values { incarnation, restored, revision, released, retried, .. } = *known;
+        let digest = known.cluster.as_ref().map(|id| canonical::digest(&json!(id)));
+        let cluster = digest.and_then(|it| it.first_chunk().copied()).map(u64::from_be_bytes);
+        Some(Origin { cluster, incarnation, restored, revision, released, retried })
+    }
+
+    pub fn retried(&self) -> Option<u64> {
+        self.known.as_ref()?.retried
     }
 
     pub fn version(&self) -> Option<String> {
@@ -115,14 +122,23 @@ impl Snapshot {
         self.store(client, answer).await
     }
 
-    /// Waits until a value differs, or the cluster has been restored or has released its servers.
+    /// Sends the report at once, and leaves the values as they are.
+    pub async fn report_only(&self, client: &Client) {
+        if let Some(known) = &self.known {
+            let _ = client.poll_values(known, Duration::ZERO, self.report.to_json()).await;
+        }
+    }
+
+    /// Waits until a value differs, or the cluster has been restored, has released its servers or
+    /// asks for another try.
     /// Dropping the future loses nothing.
     pub async fn next(&mut self, client: &Client) -> Result<(), Error> {
         while let Some(known) = &self.known {
             let (version, origin) = (self.version(), self.origin());
             let answer = client.poll_values(known, POLL, self.report.to_json()).await;
             self.store(client, answer).await?;
-            if self.version() != version || self.is_restored_since(origin) {
+            let is_retried = self.retried() != origin.and_then(|it| it.retried);
+            if self.version() != version || self.is_restored_since(origin) || is_retried {
                 return Ok(());
             }
         }

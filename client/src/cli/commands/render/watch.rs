@@ -1,5 +1,6 @@
 //! The loop of `tiebeam render --watch`.
 
+use super::signals::{self, Stop};
 use super::systemd::{self, Priority};
 use super::template::Template;
 use super::values::{Masked, Reading, Secrets, Snapshot};
@@ -12,9 +13,10 @@ use crate::values::random_part_of;
 use crate::{Client, Error, ErrorCode};
 use std::convert::Infallible;
 use std::time::Duration;
+use tiebeam_proto::rollout::COMMAND_TIMEOUT_S;
 use tiebeam_render::Report;
 use tiebeam_render::server::{Mode, Origin, Refusal};
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::signal::unix::Signal;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
@@ -25,6 +27,10 @@ const RETRY_PAUSES: [Duration; 2] = [Duration::from_secs(5), Duration::from_secs
 const REFUSED_PAUSE: Duration = Duration::from_secs(10);
 /// A try may start the service three times, and systemd allows five starts in 10 s.
 const PAUSE_AFTER_COMMAND: Duration = Duration::from_secs(12);
+/// The pause between the runs of `verify` for a service that may be starting.
+const VERIFY_PAUSE: Duration = Duration::from_secs(2);
+/// A step or a stop waits only this long for its report to arrive.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 const SETTLE_FACTOR: u32 = 5;
 
 struct Watcher<'a> {
@@ -40,6 +46,10 @@ struct Watcher<'a> {
     /// The last step's outcome, for systemd.
     status: String,
     hangups: Signal,
+    /// The client of the last round, which also takes the last report.
+    client: Option<Client>,
+    /// The time of the first step with the present values.
+    began: Instant,
     /// Whether a reload of the unit has asked for another try.
     tries_again: bool,
     /// `--force` ends a hold only at the start, so that it does not disable holds for good.
@@ -56,6 +66,24 @@ fn lacks_place(watched: &Result<(), Error>) -> bool {
     watched.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::TooBusy))
 }
 
+/// Goes on calling the cluster during `work`, so that it knows this server after a node is lost.
+async fn reporting<T>(
+    snapshot: &mut Snapshot,
+    client: &Client,
+    work: impl Future<Output = T>,
+) -> T {
+    let calls = async {
+        loop {
+            sleep(FIRST_PAUSE).await;
+            let _ = snapshot.next(client).await;
+        }
+    };
+    tokio::select! {
+        result = work => result,
+        never = calls => never,
+    }
+}
+
 impl Watcher<'_> {
     fn describe(&self, error: &CliError) -> String {
         // People read this log, also in a pipe.
@@ -65,26 +93,15 @@ impl Watcher<'_> {
         })
     }
 
-    /// Goes on calling the cluster during `work`, so that it knows this server even after a node
-    /// is lost.
-    async fn reporting<T>(&mut self, client: &Client, work: impl Future<Output = T>) -> T {
-        let calls = async {
-            loop {
-                sleep(FIRST_PAUSE).await;
-                let _ = self.snapshot.next(client).await;
-            }
-        };
-        tokio::select! {
-            result = work => result,
-            never = calls => never,
-        }
+    async fn send_report(&self, client: &Client) {
+        let _ = timeout(REPORT_TIMEOUT, self.snapshot.report_only(client)).await;
     }
 
     fn read_template(&mut self) -> Result<(), CliError> {
         self.template = Template::read(self.options)?;
         step::warn(&self.template.warnings);
         self.snapshot.set_paths(&self.template.reads);
-        self.snapshot.report.set_names(&self.template);
+        self.snapshot.report.set_names(&self.template, &self.options.state_directory()?);
         Ok(())
     }
 
@@ -113,7 +130,7 @@ impl Watcher<'_> {
             }
         }
         let Some(splay) = self.options.splay else { return Ok(()) };
-        self.reporting(client, sleep(random_part_of(splay))).await;
+        reporting(&mut self.snapshot, client, sleep(random_part_of(splay))).await;
         self.snapshot.refresh(client).await
     }
 
@@ -147,6 +164,8 @@ impl Watcher<'_> {
             && error.code() == Some(ErrorCode::Forbidden)
         {
             self.snapshot.report.tried = self.snapshot.version();
+            self.snapshot.report.installing = None;
+            self.snapshot.report.retried = self.snapshot.retried();
             self.snapshot.report.set_error(Some("its permit lacks `reveal: true`"));
             self.tried = None;
         }
@@ -165,7 +184,21 @@ impl Watcher<'_> {
         request.server.is_reread = is_reread;
         request.server.ends_hold = self.ends_hold;
         request.server.tries_again = self.tries_again;
-        self.reporting(client, step::run(request)).await
+        reporting(&mut self.snapshot, client, step::run(request)).await
+    }
+
+    /// Whether files that were written before a service's start have failed `verify` so early that
+    /// the service may still be starting.
+    fn is_service_starting(&self, ended: &Result<Report, CliError>) -> bool {
+        let patience = Duration::from_secs(self.template.timeout_s.unwrap_or(COMMAND_TIMEOUT_S));
+        ended.as_ref().is_ok_and(|report| report.is_unverified) && self.began.elapsed() < patience
+    }
+
+    fn wait_for_service(&mut self) {
+        (self.tries_again, self.ends_hold, self.refusal) = (false, false, None);
+        self.retry = Some((Instant::now() + VERIFY_PAUSE, VERIFY_PAUSE));
+        self.status = "the files are written, and have not passed `verify` yet".to_owned();
+        systemd::set_status(&self.status);
     }
 
     /// Logs a step's outcome, puts it into the report, and plans the next try.
@@ -179,6 +212,7 @@ impl Watcher<'_> {
         let cause =
             cause.as_deref().unwrap_or("the files cannot be rendered or written; see its log");
         self.snapshot.report.set_error(ended.is_err().then_some(cause));
+        self.snapshot.report.installing = None;
         self.snapshot.report.is_held = refusal == Some(Refusal::Held);
         let is_repeated = std::mem::replace(&mut self.refusal, refusal) == refusal && !is_new;
         let last_retry = self.retry.take().filter(|_| !is_new);
@@ -204,6 +238,13 @@ impl Watcher<'_> {
             let reading = self.reveal(client).await?;
             // The snapshot moves on during the step.
             let version = self.snapshot.version();
+            self.snapshot.report.retried = self.snapshot.retried();
+            if is_new {
+                // The values may take this server down, and the cluster must know that it had them.
+                self.began = Instant::now();
+                self.snapshot.report.installing.clone_from(&version);
+                self.send_report(client).await;
+            }
             let mut ended = self.step(client, &reading, is_reread).await;
             if ended.as_ref().is_ok_and(|report| report.refusal == Some(Refusal::Outdated)) {
                 let Err(error) = self.read_template() else {
@@ -212,7 +253,16 @@ impl Watcher<'_> {
                 };
                 ended = Err(error);
             }
-            self.conclude(ended, &reading.masked, is_new);
+            if self.is_service_starting(&ended) {
+                self.snapshot.report.installing.clone_from(&version);
+                self.wait_for_service();
+            } else {
+                self.conclude(ended, &reading.masked, is_new);
+            }
+            if is_new && self.retry.is_some() {
+                let restore = step::restore_missing_files(self.options, &self.template);
+                reporting(&mut self.snapshot, client, restore).await;
+            }
             self.cache_if_installed(&reading);
             self.tried = Some((reading.masked, reading.origin));
             self.snapshot.report.tried = version;
@@ -244,7 +294,11 @@ impl Watcher<'_> {
     fn has_change(&self) -> bool {
         let release = |origin: Option<Origin>| origin.and_then(|it| it.released);
         self.tried.as_ref().is_some_and(|(masked, origin)| {
-            *masked != self.snapshot.masked || release(self.snapshot.origin()) > release(*origin)
+            let is_retried =
+                self.retry.is_some() && self.snapshot.retried() != origin.and_then(|it| it.retried);
+            *masked != self.snapshot.masked
+                || release(self.snapshot.origin()) > release(*origin)
+                || is_retried
         })
     }
 
@@ -274,6 +328,7 @@ impl Watcher<'_> {
             self.install(client, false).await?;
         } else {
             self.snapshot.report.tried = self.snapshot.version();
+            self.snapshot.report.retried = self.snapshot.retried();
             self.cache_if_installed(&reading);
             if !was_interrupted {
                 // A node that lags behind reports a difference again and again.
@@ -282,15 +337,59 @@ impl Watcher<'_> {
         }
         if self.has_news() { Ok(()) } else { Ok(self.wait(client).await?) }
     }
+
+    async fn follow_cluster(&mut self) -> Infallible {
+        if self.options.cache.is_some()
+            && let Err(error) = self.start_from_cache().await
+        {
+            systemd::log(Priority::Error, &self.describe(&error));
+        }
+        // The client that has last worked knows the addresses of all nodes. A new one reads the
+        // token and the CA certificate anew. While the cluster is out of reach, the two take turns.
+        let mut proven: Option<Client> = None;
+        let mut wants_new = true;
+        let mut pause = FIRST_PAUSE;
+        loop {
+            let known = proven.clone().filter(|_| !wants_new);
+            let error = match known.map_or_else(|| self.session.long_lived_client(), Ok) {
+                Ok(client) => {
+                    self.client = Some(client.clone());
+                    let error = loop {
+                        if let Err(error) = self.round(&client).await {
+                            break error;
+                        }
+                    };
+                    if self.outage.is_none() {
+                        (proven, pause, wants_new) = (Some(client), FIRST_PAUSE, false);
+                    }
+                    error
+                }
+                Err(error) => error,
+            };
+            cache::discard_if_refused(self.options.cache.as_deref(), &error);
+            if error.exit_status() != CliExitStatus::Unreachable {
+                proven = None;
+            }
+            wants_new = !wants_new;
+            let text = self.describe(&error);
+            if self.outage.replace(text.clone()).as_ref() != Some(&text) {
+                systemd::log(Priority::Error, &text);
+                systemd::set_status(&text);
+            }
+            if timeout(pause / 2 + random_part_of(pause / 2), self.hangups.recv()).await.is_ok() {
+                self.reload();
+            }
+            pause = RECONNECT_PAUSE_MAX.min(2 * pause);
+        }
+    }
 }
 
-pub(super) async fn for_ever(
+pub(super) async fn until_stopped(
     options: &RenderCommand,
     session: &CliSession,
     template: Template,
-) -> Result<Infallible, CliError> {
-    let hangups = signal(SignalKind::hangup())
-        .map_err(|source| CliError::Terminal { what: "handle SIGHUP", source })?;
+) -> Result<CliExitStatus, CliError> {
+    let mut stop = Stop::listen()?;
     let mut watcher = Watcher {
         options,
         session,
@@ -303,50 +402,25 @@ pub(super) async fn for_ever(
         outage: None,
         refusal: None,
         status: "waiting for the first values".to_owned(),
-        hangups,
+        hangups: signals::hangups()?,
+        client: None,
+        began: Instant::now(),
         tries_again: false,
         ends_hold: options.force,
     };
-    watcher.snapshot.report.set_names(&watcher.template);
+    watcher.snapshot.report.set_names(&watcher.template, &options.state_directory()?);
     systemd::set_status(&watcher.status);
     systemd::notify_ready();
-    if options.cache.is_some()
-        && let Err(error) = watcher.start_from_cache().await
-    {
-        systemd::log(Priority::Error, &watcher.describe(&error));
+    let signal = tokio::select! {
+        // The SIGHUP of a closed terminal must not count as a reload.
+        biased;
+        signal = stop.wait() => signal,
+        never = watcher.follow_cluster() => match never {},
+    };
+    // Without this report, the cluster would blame the values for the silence.
+    watcher.snapshot.report.is_stopped = true;
+    if let Some(client) = watcher.client.take() {
+        watcher.send_report(&client).await;
     }
-    // The client that has last worked knows the addresses of all nodes. A new one reads the token
-    // and the CA certificate anew. While the cluster cannot be reached, the two take turns.
-    let mut proven: Option<Client> = None;
-    let mut wants_new = true;
-    let mut pause = FIRST_PAUSE;
-    loop {
-        let client =
-            proven.clone().filter(|_| !wants_new).map_or_else(|| session.long_lived_client(), Ok);
-        let error = match client {
-            Ok(client) => loop {
-                if let Err(error) = watcher.round(&client).await {
-                    if watcher.outage.is_none() {
-                        (proven, pause, wants_new) = (Some(client), FIRST_PAUSE, false);
-                    }
-                    break error;
-                }
-            },
-            Err(error) => error,
-        };
-        cache::discard_if_refused(options.cache.as_deref(), &error);
-        if error.exit_status() != CliExitStatus::Unreachable {
-            proven = None;
-        }
-        wants_new = !wants_new;
-        let text = watcher.describe(&error);
-        if watcher.outage.replace(text.clone()).as_ref() != Some(&text) {
-            systemd::log(Priority::Error, &text);
-            systemd::set_status(&text);
-        }
-        if timeout(pause / 2 + random_part_of(pause / 2), watcher.hangups.recv()).await.is_ok() {
-            watcher.reload();
-        }
-        pause = RECONNECT_PAUSE_MAX.min(2 * pause);
-    }
+    signals::end_by(signal)
 }
