@@ -3037,13 +3037,18 @@ class BuiltInJobs(Generic[R]):
         template.
         """
     def template_release(
-        self,
+        self, *,
+        retry: bool | None = ...,
     ) -> R:
         """
-        Let all servers take the cluster's values after a restore. After a restore or recovery,
-        `tiebeam render` keeps files that differ, because they may be newer than the values. This
-        job ends that hold, also for servers that are off now. Set the newer values first. For
-        nodes, run template_apply.
+        Let all servers take the cluster's values after a restore, or try them again. After a
+        restore or recovery, `tiebeam render` keeps files that differ, because they may be newer
+        than the values. This job ends that hold, also for servers that are off now. Set the newer
+        values first. For nodes, run template_apply.
+
+        Args:
+            retry: only let failing servers try the present values again, and end no hold (default:
+                false)
         """
     def template_remove(
         self, *,
@@ -3119,8 +3124,8 @@ class BuiltInJobs(Generic[R]):
         Wait for the rollouts of a change, and fail with them. You can wait for each job that you
         may see. If that job changed nothing, the last rollouts of the templates that it names, or
         that read its paths, count. Offline nodes and templates with `auto: false` are not awaited,
-        and get a warning. Returns `{template: {job, result}}`, where `result` is ok, failed or
-        not_run.
+        and get a warning. So do servers that run `tiebeam render`. Returns `{template: {job,
+        result}}`, where `result` is ok, failed or not_run.
 
         Args:
             job_id: the job that made the change
