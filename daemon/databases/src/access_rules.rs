@@ -32,7 +32,7 @@ impl Access {
 }
 
 /// Narrows parsed rules, so that they admit nobody but the owner. Rules that reject stay, because
-/// the owner may be in a group that they name. So do those of replication, which frees WAL.
+/// the owner may be in a group that they name. So do those of the readers of physical slots.
 pub fn only_for_owner(rules: &[String]) -> Vec<String> {
     let narrow = |rule: &String| match Vec::from_iter(rule.split(' '))[..] {
         [.., "reject"] | [_, "replication", ..] => Some(rule.clone()),

@@ -65,6 +65,7 @@ struct Instance {
     query: u64,
     /// The free space when the agent last checked its query.
     seen_free: u64,
+    is_trimming: bool,
     writers: WriterLimit,
 }
 
@@ -361,7 +362,12 @@ impl Disk {
         let free = self.free();
         let it = &mut self.instances[index];
         it.seen_free = free;
-        if it.thresholds.must_end_query(free * SEGMENT_BYTES, it.temporary * SEGMENT_BYTES) {
+        it.is_trimming &= free < self.daemon + 2 * KEPT_WAL_BELOW;
+        if it.thresholds.must_end_query(
+            free * SEGMENT_BYTES,
+            it.temporary * SEGMENT_BYTES,
+            it.is_trimming,
+        ) {
             let is_large = std::mem::take(&mut it.temporary) > ORDINARY_SORT;
             it.query = 0;
             let is_last_chance = free < READ_ONLY_BELOW + 2;
@@ -371,7 +377,8 @@ impl Disk {
 
     /// Whether a query is over this size, although its agent saw the disk above the threshold.
     fn has_missed_query(&self, size: u64, threshold: u64) -> bool {
-        self.instances.iter().any(|it| it.temporary > size && it.seen_free >= threshold)
+        let mut untrimmed = self.instances.iter().filter(|it| !it.is_trimming);
+        untrimmed.any(|it| it.temporary > size && it.seen_free >= threshold)
     }
 
     fn limit_writers(&mut self, index: usize) {
@@ -400,6 +407,7 @@ impl Disk {
         let count = wal.removable(free * SEGMENT_BYTES) as u64;
         let unneeded = it.unneeded_before(it.redo);
         it.oldest += count;
+        it.is_trimming |= count > 0;
         let oldest = it.oldest;
         let needed = wal.needed.unwrap_or(u64::MAX).min(wal.redo);
         let unarchived = wal.unarchived.unwrap_or(u64::MAX);

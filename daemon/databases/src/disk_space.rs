@@ -78,13 +78,18 @@ impl Thresholds {
     }
 
     /// Whether to end a query, because a step that is near would be due to its files alone.
-    pub fn must_end_query(&self, free_bytes: u64, temporary_bytes: u64) -> bool {
+    ///
+    /// `is_trimming` says that the instance gives up kept WAL anyway. That WAL then holds the disk
+    /// at its threshold, and is room for queries.
+    pub fn must_end_query(&self, free_bytes: u64, temporary_bytes: u64, is_trimming: bool) -> bool {
         let prevents = |step: u64, lead: u64| {
             free_bytes < step.saturating_add(lead) && free_bytes + temporary_bytes >= step
         };
-        let early_steps = [self.kept_wal, self.daemon, self.unarchived_wal];
+        let kept_wal = (!is_trimming).then_some(self.kept_wal);
+        let mut early_steps =
+            kept_wal.into_iter().chain([self.wal_for_daemon, self.daemon, self.unarchived_wal]);
         let prevents_early_step =
-            early_steps.into_iter().any(|step| prevents(step, self.query - self.kept_wal));
+            early_steps.any(|step| prevents(step, self.query - self.kept_wal));
         let prevents_late_step = [self.read_only, self.writers]
             .into_iter()
             .any(|step| prevents(step, self.reopening - self.read_only));
@@ -315,13 +320,16 @@ mod tests {
             (OWN_DISK, 200, 20, false),
             (OWN_DISK, 120, 20, true),
             (SHARED, 1720, 130, true),
+            (SHARED, 1380, 200, true),
             (SHARED, 1200, 130, false),
             (SHARED, 1050, 130, true),
             (LARGE, 50_000, 20_000, false),
         ] {
-            let is_ended = thresholds.must_end_query(free * MIB, temporary * MIB);
+            let is_ended = thresholds.must_end_query(free * MIB, temporary * MIB, false);
             assert_eq!(is_ended, expected, "{free} MiB free, {temporary} MiB of files");
         }
+        let while_trimming = |free: u64| SHARED.must_end_query(free * MIB, 5000 * MIB, true);
+        assert_eq!([1660, 1400].map(while_trimming), [false, true]);
     }
 
     #[test]

@@ -176,7 +176,8 @@ impl Health {
         status: &PostgresInstanceStatus,
     ) -> String {
         let (name, port) = (&self.database.name, self.database.config.port);
-        let way_in = if status.lockout == Lockout::AllRoles {
+        // A lockout drops the rules that admit the owner as the member of a group.
+        let way_in = if status.lockout != Lockout::Nobody {
             let sockets = status.sockets.display();
             format!(
                 "as the system user of PostgreSQL on that node, connect with psql \

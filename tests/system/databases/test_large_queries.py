@@ -83,6 +83,15 @@ def test_a_query_beyond_the_disk_fails_alone_and_a_small_sort_succeeds(make_site
     for role in REPORTS:
         check_that_it_fails_alone(shop, till, node, role)
 
+    # The files of this cursor would give the room back too, but they are not the largest.
+    leave_free(site.disk(node), 1500)
+    with contextlib.closing(till.connect()) as holder:
+        rows = "select n::text::char(32000) from generate_series(1, 4400) n"
+        holder.execute(f"declare held cursor with hold for {rows}")
+        till.sql("delete from numbers where n < 0")
+        check_that_it_fails_alone(shop, till, node, "sorter")
+        assert holder.execute("fetch 1 from held").fetchall()
+
     shop.sql("delete from numbers where n > 1500")
     leave_free(site.disk(node), 400)
     for database in (shop, till):

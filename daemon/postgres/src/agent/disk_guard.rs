@@ -61,6 +61,10 @@ impl DiskGuard {
         DiskGuard { file_system: file_system_id(directory), ..DiskGuard::default() }
     }
 
+    pub(super) fn is_trimming(&self) -> bool {
+        self.kept_wal_removed.is_some_and(|at| at.elapsed() < REMOVAL_EPISODE)
+    }
+
     fn follow_daemon_limit(&mut self, input: &DesiredState) {
         let daemon_bytes = match &input.daemon_limit {
             Some((id, bytes)) if self.file_system.as_ref() == Some(id) => *bytes,
@@ -252,8 +256,7 @@ impl PostgresAgent {
         let text = format!("removed the WAL up to {}, for lack of space", last.name());
         append_agent_log(&self.directory.logs, &text);
         if wal.kept_bytes() > 0 {
-            let before = self.space.kept_wal_removed.replace(Instant::now());
-            if before.is_none_or(|at| at.elapsed() >= REMOVAL_EPISODE) {
+            if !self.space.is_trimming() {
                 self.repairs.record(format!(
                     "removed WAL that it kept for absent standbys, because its disk has {} free, \
                      and should have {}",
@@ -261,6 +264,7 @@ impl PostgresAgent {
                     format_size(wal.thresholds.kept_wal)
                 ));
             }
+            self.space.kept_wal_removed = Some(Instant::now());
         }
         if !wal.is_archived(last.number) && self.backlog.removed.replace(last.number).is_none() {
             self.repairs.record("removed WAL that may not be archived, for lack of space");

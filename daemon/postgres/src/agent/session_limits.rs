@@ -5,6 +5,7 @@
 use super::PostgresAgent;
 use crate::temporary_files;
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use tiebeam_databases::agent_protocol::DesiredState;
 use tiebeam_databases::agent_rules::observations_and_actions::PostgresPollResult;
 use tiebeam_databases::config::{OWNER_ROLE, SUPERUSER_ROLE};
@@ -46,13 +47,18 @@ impl PostgresAgent {
         // The files are measured last, so that they include all that has lowered the free space.
         let free = self.free_bytes();
         let files = temporary_files::bytes_by_process(&self.directory.data);
-        if !thresholds.must_end_query(free, files.values().sum()) {
+        let is_trimming = self.space.is_trimming();
+        let must_end = |bytes| thresholds.must_end_query(free, bytes, is_trimming);
+        if !must_end(files.values().sum()) {
             return;
         }
         let Some((pid, bytes, name)) = self.largest_query(&files) else { return };
+        if !must_end(bytes) || self.has_neighbour_with_more_than(bytes) {
+            return;
+        }
         // The call waits for the end, so that the next steps see the room that it gives.
         let end = format!("SELECT pg_terminate_backend({pid}, 2000)");
-        if thresholds.must_end_query(free, bytes) && self.execute_sql(&end).is_ok() {
+        if self.execute_sql(&end).is_ok() {
             self.repairs.record(format!(
                 "ended a query of {}, whose temporary files of {} left the disk {}",
                 printable(&name),
@@ -60,6 +66,15 @@ impl PostgresAgent {
                 format_size(free)
             ));
         }
+    }
+
+    /// A larger query of another database on the disk is ended by its own agent.
+    fn has_neighbour_with_more_than(&self, bytes: u64) -> bool {
+        let is_running = |data: &PathBuf| data.join("postmaster.pid").exists();
+        let running = self.directory.neighbours().filter(is_running);
+        running
+            .flat_map(|data| temporary_files::bytes_by_process(&data))
+            .any(|(_, own)| own > bytes)
     }
 
     /// The process id, the bytes and the name of the session with the most temporary files. Those
