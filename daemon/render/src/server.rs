@@ -31,7 +31,7 @@ pub struct Origin {
 }
 
 impl Origin {
-    fn is_other_cluster_than(&self, other: &Origin) -> bool {
+    pub fn is_other_cluster_than(&self, other: &Origin) -> bool {
         self.cluster.zip(other.cluster).is_some_and(|(own, other)| own != other)
     }
 

@@ -68,3 +68,15 @@ def test_a_restore_of_the_second_cluster_holds_the_files(server, production, tie
     assert "the files are held" in server.render(status=1)
     assert "the files are held" in server.render("--no-reload")
     assert server.text() == "newer"
+
+
+def test_a_lost_file_never_gets_the_cached_values_of_another_cluster(staging, production, tmp_path):
+    server = Server(staging, tmp_path)
+    server.write_template("{{ VALUE.host }}")
+    staging.set({"host": "staging"})
+    cache = ["--cache", tmp_path / "values"]
+    server.render(*cache)
+    server.file.unlink()
+    server.use(production)
+    assert "another cluster" in server.render("--no-reload", *cache, status=1)
+    assert not server.file.exists()

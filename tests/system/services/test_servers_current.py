@@ -52,6 +52,16 @@ def test_a_service_that_is_still_starting_is_behind_and_never_fails(cluster, ser
     assert (server.text(), server.reloads()) == ("good", [])
 
 
+def test_a_value_that_a_start_has_written_goes_with_its_revert(service, tmp_path):
+    server = Server(service, tmp_path)
+    with server.watch("--settle", "3s"):
+        wait_for_state(service, "current")
+        service.set("bad")
+        server.render("--no-reload")
+        service.set("good")
+        wait_for("the reverted value", lambda: server.text() == "good")
+
+
 def test_a_bad_value_that_a_start_has_written_fails_after_the_timeout(service, tmp_path):
     server = Server(service, tmp_path)
     server.render()

@@ -120,7 +120,7 @@ impl RenderCommand {
             }
             if report.refusal != Some(Refusal::Outdated) {
                 if !is_installed && !reading.is_cached {
-                    step::restore_missing_files(self, template).await;
+                    step::restore_missing_files(self, template, &reading).await;
                 }
                 if let Some(path) = template.missing_path().filter(|_| !self.dry_run) {
                     step::warn(&[format!("{path} is missing")]);

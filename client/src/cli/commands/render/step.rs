@@ -83,10 +83,18 @@ pub(super) fn conclude(
 }
 
 /// Writes lost files from the cache, after the present values could not be installed.
-pub(super) async fn restore_missing_files(options: &RenderCommand, template: &Template) {
+pub(super) async fn restore_missing_files(
+    options: &RenderCommand,
+    template: &Template,
+    present: &Reading,
+) {
     let (Some(file), Some(path)) = (&options.cache, template.missing_path()) else { return };
     let cause = format!("{path} is missing, and the present values cannot be installed");
     let Some(reading) = cache::load_or_warn(file, &template.reads, &cause) else { return };
+    if reading.origin.zip(present.origin).is_some_and(|(old, now)| old.is_other_cluster_than(&now))
+    {
+        return warn(&["the cache is of another cluster, so no file is written".to_owned()]);
+    }
     let step = async {
         let mut request = request(options, template)?;
         set_values(&mut request, template, &reading);

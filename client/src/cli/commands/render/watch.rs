@@ -260,7 +260,7 @@ impl Watcher<'_> {
                 self.conclude(ended, &reading.masked, is_new);
             }
             if is_new && self.retry.is_some() {
-                let restore = step::restore_missing_files(self.options, &self.template);
+                let restore = step::restore_missing_files(self.options, &self.template, &reading);
                 reporting(&mut self.snapshot, client, restore).await;
             }
             self.cache_if_installed(&reading);
@@ -312,7 +312,8 @@ impl Watcher<'_> {
         if self.tried.is_none() || was_interrupted {
             self.snapshot.refresh(client).await?;
         }
-        if self.has_change() {
+        let had_change = self.has_change();
+        if had_change {
             self.delay(client).await?;
         }
         let reading = self.reveal(client).await?;
@@ -320,7 +321,8 @@ impl Watcher<'_> {
             self.session.print_note_to_stderr("the values can be read again");
             systemd::set_status(&self.status);
         }
-        if self.has_news() {
+        // A start of the service may have written a value that was reverted during the delay.
+        if had_change || self.has_news() {
             // If a revert comes during the step, this server must not pass as current.
             self.snapshot.report.tried = None;
             self.install(client, true).await?;
