@@ -22,7 +22,6 @@ from lab.cluster import own_address, wait_for
 from lab.runbook import HOSTS, open_web
 from lab.site import open_site
 
-pytestmark = pytest.mark.long
 ON_VALUES = {"to": "admin", "may": ["config_set"], "paths": ["app/prod"], "free": True}
 ON_WEB = {"to": "admin", "may": ["device_run/drain"], "devices": "group:web", "free": True}
 

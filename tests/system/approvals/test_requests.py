@@ -27,7 +27,6 @@ from lab.approvals import (
 from lab.cluster import PASSWORD, PATIENCE, QUICK_ELECTIONS, wait_for
 from lab.records import wait_for_record
 
-pytestmark = pytest.mark.long
 WEEK_S = 7 * 86_400
 
 

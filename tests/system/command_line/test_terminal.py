@@ -71,6 +71,7 @@ def split_names(demo, line):
     return {name for name in names if not name.isupper() and name not in "\n".join(rows)}
 
 
+@pytest.mark.long
 def test_no_list_splits_a_name_at_80_columns(demo):
     assert {line: split for line in lists(demo) if (split := split_names(demo, line))} == {}
 

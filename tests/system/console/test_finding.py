@@ -139,6 +139,7 @@ def test_a_long_text_is_cut_in_a_list_and_has_its_lines_on_its_page(page):
     expect(field(page, "value")).to_have_value(re.compile("web-1039"))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("path", ["", "jobs", "history", "config/app", "search?text=big"])
 def test_no_table_breaks_a_short_name(page, path):
     visit(page, path)

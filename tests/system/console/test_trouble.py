@@ -86,6 +86,7 @@ def alerts(ask, *states):
     return {subject for subject in subjects if subject[1]}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "states", [("pending", "firing"), pytest.param(("firing",), marks=pytest.mark.long)], ids=str
 )

@@ -74,6 +74,7 @@ def test_from_login_to_logout_the_log_of_the_browser_stays_empty(profile, page, 
     assert (profile.context.cookies(), profile.log) == ([], [])
 
 
+@pytest.mark.long
 def test_a_preview_is_stale_only_after_a_change_of_its_own_place(page, cluster):
     cluster.output("config_set", path="app/seats", value=1)
     visit(page, f"start/config_set?path=app/seats&value={2**63 - 1}")

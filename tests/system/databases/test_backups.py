@@ -65,6 +65,7 @@ def test_levels_expiry_and_deletion(site, store):
     assert len(list(store.glob("tiebeam-backups/archive/shop-*"))) == 1
 
 
+@pytest.mark.long
 def test_a_schedule_makes_backups_and_goes_with_its_database(site, store):
     books = site.create("books")
     schedule = {"backup_name": "full", "backup_volume_name": "depot", "level": 0}

@@ -58,6 +58,7 @@ def test_a_lagging_replay_is_shown_and_an_election_waits_for_it_without_force(cr
     database.primary(other_than=primary)
 
 
+@pytest.mark.long
 def test_a_restart_waits_for_a_transaction_with_many_subtransactions_and_names_it(create, site):
     database = create("nested", nodes=site.nodes[:2])
     database.exec("db_switchover").check()
@@ -84,6 +85,7 @@ def test_a_restart_waits_for_a_transaction_with_many_subtransactions_and_names_i
     assert database.agent_log(standby).count("Rebuild") == copies
 
 
+@pytest.mark.long
 def test_prepared_transactions_keep_their_room(create, site):
     database = create("prepared", nodes=site.nodes[:2], params="max_prepared_transactions=5")
     database.sql("begin; insert into numbers values (1); prepare transaction 'forgotten'")
@@ -99,6 +101,7 @@ def test_prepared_transactions_keep_their_room(create, site):
     assert database.numbers() == {1, 2}
 
 
+@pytest.mark.long
 def test_a_standby_is_copied_without_a_replication_slot_and_md5_warns(create, site):
     database = create("slotless", nodes=site.nodes[:2], params="max_replication_slots=0")
     database.wait_complete()
@@ -106,6 +109,7 @@ def test_a_standby_is_copied_without_a_replication_slot_and_md5_warns(create, si
     assert "cannot log in" in str(result.warnings)
 
 
+@pytest.mark.long
 def test_a_locale_changes_the_case_of_letters_beyond_ascii(create, site):
     options = {"nodes": site.nodes[:1], "redundancy": 1}
     database = create("french", locale="C.utf8", **options)

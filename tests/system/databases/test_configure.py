@@ -67,6 +67,7 @@ def test_a_parameter_is_loaded_at_once_or_waits_for_a_restart(database):
     assert not set(pids(database).values()) & set(before.values())
 
 
+@pytest.mark.long
 def test_max_connections_goes_up_and_down_under_writers(database):
     with Writers(database) as writers:
         for value in ("200", "50"):
@@ -112,6 +113,7 @@ def test_a_value_that_prevents_a_start_stops_at_the_first_standby(database, at_o
     assert restarted != primary.name
 
 
+@pytest.mark.long
 def test_a_single_instance_restarts_in_place_and_comes_back_from_a_bad_value(site):
     database = site.create("single", redundancy=1, nodes=site.nodes[:1])
     database.exec("db_configure", params="max_connections=20", restart=True).check()

@@ -33,6 +33,7 @@ def site(make_site):
     return make_site(prepare=mount)
 
 
+@pytest.mark.long
 def test_a_hung_disk_under_the_primary_leads_to_a_failover(site):
     database = site.create()
     old, *_ = database.wait_complete()
@@ -122,6 +123,7 @@ def test_a_nearly_full_disk_makes_a_lone_primary_read_only(site):
     assert database.primary() is old
 
 
+@pytest.mark.long
 def test_a_full_disk_ends_the_primary(site):
     database = site.create()
     old, *_ = database.wait_complete()

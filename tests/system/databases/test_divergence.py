@@ -46,6 +46,7 @@ def test_a_promoted_standby_is_set_aside_and_copied_anew(create, site):
         wait_for("all rows", lambda n=node: database.numbers(n) == ROWS)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "is_noted", [pytest.param(True, marks=pytest.mark.long), False], ids=["noted", "older_agent"]
 )

@@ -63,6 +63,7 @@ def test_a_path_and_a_library_that_is_not_allowed_or_not_installed_are_declined(
     assert shop.superuser("show shared_preload_libraries") == "pg_cron,pgaudit"
 
 
+@pytest.mark.long
 def test_a_reserve_lacks_the_library(shop, site):
     third = site.nodes[2]
     words = "n13: the library pg_cron is not allowed"

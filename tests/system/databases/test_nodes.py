@@ -2,6 +2,8 @@
 
 import time
 
+import pytest
+
 from lab.cluster import wait_for
 from lab.databases import Writers
 from lab.records import wait_for_record
@@ -51,6 +53,7 @@ def test_nodes_are_added_suspended_resumed_and_removed_under_writers(site):
     assert not list(site.disks.glob("*/shop/*"))
 
 
+@pytest.mark.long
 def test_redundancy_decides_whether_commits_wait_and_strict_keeps_its_standby(site):
     database = site.create("copies", redundancy=1, nodes=site.nodes[:2])
 
@@ -69,6 +72,7 @@ def test_redundancy_decides_whether_commits_wait_and_strict_keeps_its_standby(si
     wait_for("no waiting", lambda: database.setting("synchronous_standby_names") == "")
 
 
+@pytest.mark.long
 def test_a_reserve_replaces_a_dead_node_but_never_the_last_primary(make_site):
     site = make_site(4)
     first, second, third, fourth = site.nodes

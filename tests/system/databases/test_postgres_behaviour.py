@@ -27,6 +27,7 @@ def rebuilds(database):
     return [database.agent_log(node).count("Rebuild") for node in database.site.nodes]
 
 
+@pytest.mark.long
 def test_two_elections_without_a_promotion_skip_a_timeline_that_standbys_can_pass(site, database):
     primary, *standbys = database.wait_complete()
     timeline, before = database.instance(primary)["timeline"], rebuilds(database)
@@ -44,6 +45,7 @@ def test_two_elections_without_a_promotion_skip_a_timeline_that_standbys_can_pas
     assert rebuilds(database) == before
 
 
+@pytest.mark.long
 def test_the_history_file_of_an_unreached_timeline_is_removed_before_a_promotion(database):
     primary, *standbys = database.wait_complete()
     timeline, before = database.instance(primary)["timeline"], rebuilds(database)
@@ -105,6 +107,7 @@ def test_createrole_lets_admin_run_programs_only_on_version_15_and_never_read_ke
             database.sql(f"copy printed from program 'ls {primary.data}/keys'")
 
 
+@pytest.mark.long
 def test_new_standby_names_count_only_once_the_checkpointer_has_seen_them(site):
     database = site.create("named", nodes=site.nodes[:2])
     primary, standby = database.wait_complete()
@@ -172,6 +175,7 @@ def test_a_crash_inside_a_transaction_with_many_subtransactions_ends_in_a_primar
     assert database.numbers() == {0}
 
 
+@pytest.mark.long
 def test_no_wal_file_has_two_names_that_postgresql_could_both_reuse(database):
     database.exec("db_failover").check()
     wal = database.folder(database.wait_complete()[0]) / "data/pg_wal"

@@ -23,6 +23,7 @@ def wal_set_aside(database, node):
     return b"".join(path.read_bytes() for path in (folder / "pg_wal").glob("0*"))
 
 
+@pytest.mark.long
 def test_an_emptied_instance_is_never_elected_and_force_keeps_the_losers_folder(make_site):
     site = make_site()
     database = site.create()

@@ -144,6 +144,7 @@ def test_the_superusers_role_is_repaired(database, change, repaired):
     switch_over(database)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "conflict"),
     [
@@ -175,6 +176,7 @@ def test_no_query_keeps_the_roles_repair_from_a_locked_out_standby(create, site,
     assert database.postmaster(standby) == server
 
 
+@pytest.mark.long
 def test_a_standby_shows_why_the_primary_refuses_it(create, site):
     database = create("refused", nodes=site.nodes[:2])
     primary, standby = database.wait_complete()

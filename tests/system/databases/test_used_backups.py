@@ -41,6 +41,7 @@ def contents(folder):
     return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
 
 
+@pytest.mark.long
 def test_a_restore_never_writes_into_a_tablespace_of_its_source(single, create, site):
     source = single("spacious", params="autovacuum=off")
     source.back_up()

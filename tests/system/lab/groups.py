@@ -3,7 +3,7 @@
 import zlib
 
 # The shares from 1 to this number divide the group `long-system`.
-SHARES = 5
+SHARES = 8
 # These build and install the programs themselves.
 INSTALLING_FILES = ["clients/test_installed.py", "install/test_from_source.py"]
 # The long tests of these files download more than `tests/prepare` does by default.
