@@ -21,7 +21,7 @@ from lab.browser import (
 )
 from lab.cluster import wait_for
 from lab.records import wait_for_record
-from lab.templates import Template, shell
+from lab.templates import HELD_TIMEOUT_S, Template, holding, shell
 
 TEXT = "".join(f"limit{line} 20m;\n" for line in range(1, 33))
 
@@ -153,16 +153,13 @@ def held_rollout(cluster, name):
     script = f"""[ -e {gate} ] || exit 0; mkdir {gate}-first 2>/dev/null && exit
         echo reloading; while [ -e {gate} ]; do sleep 0.1; done"""
     template.change(8080)
-    template.install(reload=shell(script))
-    gate.touch()
-    change = template.change(8443, reason="move to TLS")
-    try:
+    template.install(reload=shell(script), timeout_s=HELD_TIMEOUT_S)
+    with holding(gate):
+        change = template.change(8443, reason="move to TLS")
         wait_for("the second node", lambda: template.texts().count("8443") == 2)
         jobs = cluster.client.history(name="template_apply", where={"name": name})
         [rollout] = [one["job"] for one in jobs if not one.get("outcome")]
         yield wait_for_record(cluster, change.job_id), rollout
-    finally:
-        gate.unlink()
     template.wait(change).check()
 
 

@@ -24,7 +24,7 @@ from lab.records import wait_for_record
 from lab.releases import daemon_of, last_release_and
 from lab.shell import Shell
 from lab.site import open_site
-from lab.templates import Template
+from lab.templates import HELD_TIMEOUT_S, Template, holding
 
 ALL_CLEARS = "nothing happened|nothing was changed|had no outage|no job changed"
 OBSERVED = r", as probed at |problem now: power: |remembers no action"
@@ -163,18 +163,17 @@ def test_a_rollout_names_the_change_that_came_while_it_waited(cluster, alice, bo
         "reload": ["/bin/sh", "-c", f"while [ -e {gate} ]; do sleep 0.1; done"],
     }
     for name in names:
-        Template(cluster, name).install(nodes=[11], **commands)
+        Template(cluster, name).install(nodes=[11], timeout_s=HELD_TIMEOUT_S, **commands)
 
     def waiting_rollout():
         jobs = (cluster.client.info(it["job"]) for it in cluster.output("lock_list"))
         return next((it for it in jobs if "scheduled" not in it["stages"]), None)
 
-    gate.touch()
-    trigger = alice.exec("config_merge", {"path": "app", "value": dict.fromkeys(names, "two")})
-    rollout = wait_for("a rollout that waits", waiting_rollout)
-    job, name = rollout["job"], rollout["parameters"]["name"]
-    change = bob.config_set(f"app/{name}", "bad")
-    gate.unlink()
+    with holding(gate):
+        trigger = alice.exec("config_merge", {"path": "app", "value": dict.fromkeys(names, "two")})
+        rollout = wait_for("a rollout that waits", waiting_rollout)
+        job, name = rollout["job"], rollout["parameters"]["name"]
+        change = bob.config_set(f"app/{name}", "bad")
     assert not cluster.result(job).ok
     wait_for_record(cluster, job)
     texts = [told(cluster, about) for about in (job, f"template:{name}")]

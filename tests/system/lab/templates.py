@@ -6,6 +6,10 @@ from .cluster import Cluster, wait_for
 from .databases import shared_folder
 from .nginx import allow_templates
 
+# The `timeout_s` of a template whose command a test holds up. On a busy machine, the test's steps
+# can take longer than the default of 60 s.
+HELD_TIMEOUT_S = 600
+
 
 @contextlib.contextmanager
 def open_cluster(size, *programs, settings=None):
@@ -21,6 +25,16 @@ def open_cluster(size, *programs, settings=None):
 
 def shell(script):
     return ["/bin/sh", "-c", script]
+
+
+@contextlib.contextmanager
+def holding(gate):
+    """The file `gate` exists inside the `with`. No command waits for it after a failed test."""
+    gate.touch()
+    try:
+        yield
+    finally:
+        gate.unlink()
 
 
 class Template:

@@ -8,7 +8,7 @@ import time
 import pytest
 
 from lab.cluster import wait_for
-from lab.templates import open_cluster, shell
+from lab.templates import HELD_TIMEOUT_S, open_cluster, shell
 
 # The command that is held while node 13 dies, the node on which it runs, and the rollout's outcome.
 STEPS = {
@@ -44,6 +44,7 @@ def gated_commands(site):
         "check": gated("check", "true"),
         "reload": gated("reload", f"cp {site.base}.conf {site.base}.loaded"),
         "verify": gated("verify", f"[ {{node}} != n14 ] || ! grep bad {site.base}.conf"),
+        "timeout_s": HELD_TIMEOUT_S,
     }
 
 

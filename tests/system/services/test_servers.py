@@ -24,6 +24,7 @@ from lab.servers import (
     tried,
     wait_for_state,
 )
+from lab.templates import HELD_TIMEOUT_S, holding
 from lab.watchers import Service, metrics
 
 FAILURE = "verify ended with status 1"
@@ -128,17 +129,16 @@ def test_a_watcher_reports_its_failed_step_but_no_value_and_no_output(cluster, s
     server = Server(service, tmp_path)
     gate = tmp_path / "gate"
     script = "while [ -e gate ]; do sleep 0.1; done; ! grep bad a.conf"
-    server.write_template(verify=server.shell(script))
+    server.write_template(verify=server.shell(script), timeout_s=HELD_TIMEOUT_S)
     server.render()
     assert not states(cluster, path=service.path), "a single run would soon count as gone"
     with server.watch() as watcher:
         row = wait_for_state(service, "current")
         assert (row["host"], row["template"]) == (socket.gethostname(), "web")
-        gate.touch()
-        service.set("bad-lantern")
-        watcher.wait_until("the reload", lambda: "bad-lantern" in server.reloads())
-        wait_for_state(service, "behind")
-        gate.unlink()
+        with holding(gate):
+            service.set("bad-lantern")
+            watcher.wait_until("the reload", lambda: "bad-lantern" in server.reloads())
+            wait_for_state(service, "behind")
         error = wait_for_state(service, "failing")["error"]
         assert "verify" in error and "lantern" not in error
         mark_secret(cluster, service.path)

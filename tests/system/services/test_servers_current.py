@@ -9,6 +9,7 @@ import pytest
 from lab.cluster import PATIENCE, wait_for
 from lab.render import Server
 from lab.servers import problems, run_wait, states, wait_for_state, wait_for_states
+from lab.templates import HELD_TIMEOUT_S, holding
 from lab.watchers import Service
 
 # The silence after which a real watcher is gone.
@@ -89,7 +90,7 @@ def test_only_a_watcher_that_dies_in_its_installation_fails_the_wait(cluster, se
     gate = "while [ -e ../hold ] && grep -q new a.conf; do touch reached; sleep 0.1; done"
     for host, server in servers.items():
         name = "fatal" if host == "killed" else "shop"
-        server.write_template(name=name, verify=server.shell(gate), timeout_s=PATIENCE)
+        server.write_template(name=name, verify=server.shell(gate), timeout_s=HELD_TIMEOUT_S)
     with contextlib.ExitStack() as stack:
 
         def watch(host):
@@ -101,13 +102,13 @@ def test_only_a_watcher_that_dies_in_its_installation_fails_the_wait(cluster, se
         shutil.rmtree(servers["container"].state)
         watch("container").wait_for_log("changed:")
 
-        (tmp_path / "hold").touch()
-        service.set("new")
-        for host in ("stopped", "killed"):
-            watchers[host].wait_until("`verify` runs", (servers[host].folder / "reached").exists)
-        assert watchers["stopped"].stop() == -signal.SIGTERM
-        watchers["killed"].kill()
-        (tmp_path / "hold").unlink()
+        with holding(tmp_path / "hold"):
+            service.set("new")
+            for host in ("stopped", "killed"):
+                reached = servers[host].folder / "reached"
+                watchers[host].wait_until("`verify` runs", reached.exists)
+            assert watchers["stopped"].stop() == -signal.SIGTERM
+            watchers["killed"].kill()
 
         said = run_wait(service, status=1, limit=SILENT_S + PATIENCE)
         assert "the values fail on killed" in said and "went silent" in said

@@ -14,6 +14,7 @@ from lab.folders import CHECKOUT
 from lab.neighbour import printed_by
 from lab.network import private_network
 from lab.nginx import allow_templates, last_rollout, results, rollout_after
+from lab.templates import HELD_TIMEOUT_S
 
 LONG_POINTS = ["recorded", "staged", "checked", "reloaded"]
 POINTS = ["renamed", "finished", *(pytest.param(it, marks=pytest.mark.long) for it in LONG_POINTS)]
@@ -72,7 +73,7 @@ def start_held_rollout(cluster, name):
     gate, mark = cluster.folder / f"{name}.gate", cluster.folder / f"{name}.mark"
     script = f"[ {{node}} != n12 ] || until [ -e {gate} ]; do touch {mark}; sleep 0.05; done"
     gate.touch()
-    set_pair(cluster, name, check=["/bin/sh", "-c", script])
+    set_pair(cluster, name, check=["/bin/sh", "-c", script], timeout_s=HELD_TIMEOUT_S)
     apply(cluster, name, "old").check()
     gate.unlink()
     cluster.client.config_set("app/value", "new")
