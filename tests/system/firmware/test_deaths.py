@@ -53,16 +53,21 @@ def follower(site):
 
 
 def standing_at(site, points, via=None):
-    device = {"bmc": {"answer_s": 30}} | ({"via": [via.name]} if via else {})
-    flashes = {
-        point: Flash(site, "BIOS", {"size": LARGE} if point == "transfer" else {}, device)
-        for point in points
-    }
-    gates = [(flash, flash.bmc.gate(point)) for point, flash in flashes.items()]
-    for flash in flashes.values():
-        flash.start()
-    for flash, gate in gates:
-        flash.wait_at(gate)
+    def new_flash(point):
+        # A held request must outlast the other machines' steps. For one that changes something,
+        # a longer time would also prolong the wait for its expiry.
+        device = {"bmc": {"answer_s": 30 if point in REQUESTS else 240}}
+        device |= {"via": [via.name]} if via else {}
+        return Flash(site, "BIOS", {"size": LARGE} if point == "transfer" else {}, device)
+
+    flashes = {point: new_flash(point) for point in points}
+    # The requests that expire soon begin last. Among them, `restart` has the longest way.
+    for wave in BETWEEN, ["restart"], ["send", "answer"]:
+        gates = {point: flashes[point].bmc.gate(point) for point in wave if point in points}
+        for point in gates:
+            flashes[point].start()
+        for point, gate in gates.items():
+            flashes[point].wait_at(gate)
     return flashes
 
 

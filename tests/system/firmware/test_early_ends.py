@@ -12,7 +12,8 @@ from lab.flash import Flash
 @pytest.mark.parametrize("point", ["write", "bmc_boot"])
 def test_every_end_has_its_time_and_lets_go_of_its_lock(site, point):
     flash = Flash(site, "BMC")
-    gate = flash.start_until(point, limit_s=15)
+    # The limit also counts the way to the gate.
+    gate = flash.start_until(point, limit_s=40)
     flash.ends("unknown", writes=1)
     assert site.cluster.client.info(flash.job)["stages"]["finished"]
     gate.open()

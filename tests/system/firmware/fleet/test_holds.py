@@ -102,7 +102,8 @@ def test_a_drain_by_a_person_during_the_update_stays_and_stops_the_update(fleet,
 def test_a_machine_that_does_not_start_stays_out_and_is_named(fleet, slurm, compute):
     fleet.cluster.output("device_set", devices=compute.name, up_s=1)
     starting = compute.gate("boot")
-    result = fleet.update(limit_s=20)
+    # The limit also counts the way to the gate.
+    result = fleet.update(limit_s=40)
     assert result.name != "OK" and compute.name in str(result.output["held"])
     wait_for("the problem", lambda: compute.name in fleet.problems(), pause=0.5)
     assert slurm.state(compute.name) == "drained"
