@@ -1,5 +1,7 @@
 """The countdown of an unconfirmed change, the plan of an action, and the page of schedules."""
 
+import re
+
 import pytest
 from playwright.sync_api import expect
 
@@ -30,9 +32,9 @@ def test_every_page_counts_down_until_the_change_is_resolved(page, cluster, node
     cluster.client.config_set("app/port", 80)
     visit(page, "start/config_set?path=app/port&value=443")
     page.get_by_text("More", exact=True).click()
-    page.get_by_label("Confirm within").fill("600")
+    page.get_by_label("Confirm within").fill("3600")
     preview_and_start(page)
-    expect(page.get_by_role("timer")).to_contain_text("9:")
+    expect(page.get_by_role("timer")).to_have_text(re.compile(r"^5\d:\d\d$"))
     visit(page, "")
     expect(page.get_by_role("timer")).to_be_visible()
     assert not findings(page, "countdown", node_modules)

@@ -375,7 +375,7 @@ def test_a_plan_waits_on_the_firmware_page_until_it_is_done(page, site):
 
 def test_the_pages_of_a_user_show_nothing_of_other_jobs(profile, follower, cluster):
     bob = cluster.user("bob", "exausers")
-    foreign = start_script(cluster.client, follower, "echo salaries; sleep 300")
+    foreign = start_script(cluster.client, follower, "echo salaries; sleep 900")
     page = profile.open(follower, "jobs?name=user_passwd", "bob")
     own = bob.exec("user_passwd", {"username": "bob", "password": "x" * 20}, dry_run=True).job_id
     expect(page.locator("tbody td:first-child")).to_have_text([own])

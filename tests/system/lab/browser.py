@@ -144,7 +144,9 @@ def preview_and_start(page, state="ok"):
 
 
 def start_script(client, node, script):
-    return client.start("command_run", {"argv": ["/bin/sh", "-c", script], "nodes": [node.id]})
+    """The script's time limit outlasts a slow browser."""
+    params = {"argv": ["/bin/sh", "-c", script], "nodes": [node.id], "timeout_s": 900}
+    return client.start("command_run", params)
 
 
 def printed(cluster, folder, content):
