@@ -12,7 +12,7 @@
 //! * A value that begins with `{`, `[`, `"` or `'` is YAML. Any other value of one line is a YAML
 //!   plain scalar: number, boolean, null or text. A text with `: `, ` #` or several lines (a
 //!   certificate) is taken as it is; give it as one word.
-//! * A name without a value is null; an empty word is the empty text.
+//! * A name without a value is null, and gets a warning. An empty word is the empty text.
 //!
 //! Parsing reads no files and does not contact the cluster. File placeholders are expanded and
 //! types are coerced afterwards.
@@ -35,12 +35,14 @@ pub struct CliJobParamValue {
     /// The error to report if the value cannot be represented in JSON, such as an integer with 25
     /// digits. It is ignored if the job declares the parameter as a string.
     pub error: Option<String>,
+    /// Whether nothing follows the name, as when a script's variable is empty.
+    pub is_blank: bool,
 }
 
 impl CliJobParamValue {
     /// Wraps a JSON value that has no source text.
     pub fn from_json(value: Value) -> CliJobParamValue {
-        CliJobParamValue { value, text: None, source: None, error: None }
+        CliJobParamValue { value, text: None, source: None, error: None, is_blank: false }
     }
 
     fn from_node(node: Node, source: Rc<str>) -> CliJobParamValue {
@@ -49,7 +51,17 @@ impl CliJobParamValue {
             Ok(value) => (value, None),
             Err(error) => (Value::Null, Some(error.to_string())),
         };
-        CliJobParamValue { value, text, source: Some((node, source)), error: wrong }
+        let is_blank = is_blank(&node, &source);
+        CliJobParamValue { value, text, source: Some((node, source)), error: wrong, is_blank }
+    }
+
+    /// The keys of a map that nothing follows.
+    pub fn blank_keys(&self) -> Vec<&str> {
+        let Some((Node { content: Content::Map(members), .. }, source)) = &self.source else {
+            return Vec::new();
+        };
+        let blank = members.iter().filter(|(_, node)| is_blank(node, source));
+        blank.map(|(name, _)| name.text.as_str()).collect()
     }
 
     /// Converts the scalars at and below these JSON pointers to strings, spelled as the user
@@ -81,6 +93,14 @@ impl CliJobParamValue {
             None => Ok(self.value),
         }
     }
+}
+
+/// The YAML parser gives a missing value the spelling `~`, which the source then lacks.
+fn is_blank(node: &Node, source: &str) -> bool {
+    let line = source.lines().nth(node.place.line.saturating_sub(1)).unwrap_or_default();
+    let has_tilde = line.chars().nth(node.place.column.saturating_sub(1)) == Some('~');
+    matches!(&node.content, Content::Scalar { value: Ok(Value::Null), text }
+        if text.is_empty() || text == "~" && !has_tilde)
 }
 
 /// Parameters by name.
@@ -208,7 +228,7 @@ fn has_unclosed_delimiter(value: &str) -> bool {
 /// The value starts like YAML but is not valid YAML.
 pub fn parse_value(name: &str, words: &[String]) -> Result<CliJobParamValue, CliError> {
     if words.is_empty() {
-        return Ok(CliJobParamValue::from_json(Value::Null));
+        return Ok(CliJobParamValue { is_blank: true, ..CliJobParamValue::from_json(Value::Null) });
     }
     let text = words.join(" ");
     let node = yaml::read_value(&text).map_err(|error| {

@@ -1,5 +1,6 @@
 //! Parsing of the command line: global options, `name: value` parameters, files and times.
 
+pub mod blank_params;
 pub mod example_command_line;
 pub mod file_placeholders;
 pub mod global_options;
