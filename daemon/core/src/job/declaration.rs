@@ -286,6 +286,9 @@ pub struct Declaration {
     /// Seconds for which the job may wait for its locks, and for which a long job may then run.
     /// `None` uses the setting `jobs.deadline_s`.
     pub deadline_s: Option<u64>,
+    /// Seconds that a call's commands may take one after another, by their own timeouts. They are
+    /// added to `deadline_s`, which is then only a margin.
+    pub commands_s: fn(&State, &Params) -> u64,
     /// Whether the job must leave a record (`audit: always`). If so, a call with the `volatile`
     /// (unrecorded) option is refused.
     pub always_recorded: bool,
@@ -335,6 +338,11 @@ pub fn no_locks(_: &State, _: &Params) -> Vec<PathLock> {
     Vec::new()
 }
 
+/// The most batches that a call can have. Its nodes are chosen only when it begins.
+pub fn batch_count(state: &State, params: &Params) -> u64 {
+    if params.contains_key("batch") { state.members.len().max(1) as u64 } else { 1 }
+}
+
 /// The default `extra_secrets` function, which marks no further parameter as secret.
 pub fn no_extra_secrets(_: &State, _: &Params) -> Vec<&'static str> {
     Vec::new()
@@ -364,6 +372,7 @@ impl Declaration {
         examples: &["{}"],
         locks: no_locks,
         deadline_s: None,
+        commands_s: |_, _| 0,
         always_recorded: false,
         has_volatile_preview: false,
         extra_secrets: no_extra_secrets,
@@ -398,13 +407,13 @@ impl Declaration {
         self.plugin.map_or_else(|| (self.locks)(state, params), |job| job.locks(params))
     }
 
-    /// The job's declared deadline in seconds. A plug-in job that is called with the parameter
-    /// `batch` may run on the nodes one after another. Its deadline is therefore extended by the
-    /// plug-in's timeout for each additional node.
+    /// The default deadline of a call, in seconds. It never cuts a command's own timeout short.
     pub fn declared_deadline_s(&self, state: &State, params: &Params) -> Option<u64> {
-        let batches = if params.contains_key("batch") { state.members.len() as u64 } else { 1 };
-        let timeout_s = self.plugin.map_or(0, |job| job.spec.timeout_s);
-        self.deadline_s.map(|deadline_s| deadline_s + batches.saturating_sub(1) * timeout_s)
+        let commands_s = match self.plugin {
+            Some(job) => batch_count(state, params).saturating_mul(job.spec.timeout_s),
+            None => (self.commands_s)(state, params),
+        };
+        self.deadline_s.map(|margin_s| margin_s.saturating_add(commands_s))
     }
 
     /// The parameter of this name.

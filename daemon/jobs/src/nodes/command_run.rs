@@ -8,7 +8,7 @@ use crate::{CommandRequest, Job, JobError, Run};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::feature_level;
-use tiebeam_core::job::declaration::{Declaration, Params, Redaction};
+use tiebeam_core::job::declaration::{Declaration, Params, Redaction, batch_count};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::record::CommandRecord;
 
@@ -53,14 +53,14 @@ pub(crate) static JOB: Job = Job {
             values are withheld from the output, except for words such as `true`, short \
             numbers, and the variables in `env_public`. `argv` is recorded in plaintext, so \
             pass secrets through `stdin`. A program cannot gain privileges (`sudo` fails), \
-            so use `user: root` instead. Regardless of `timeout_s`, the job ends one hour \
-            after it has begun, unless you set `deadline_s` next to `params`.",
+            so use `user: root` instead.",
         params: Args::PARAMS,
         examples: &[
             r#"{"argv": ["/usr/bin/uptime"]}"#,
             r#"{"argv": ["/usr/bin/systemctl", "is-system-running"], "nodes": ["rack=a", 13],
                 "batch": "20%", "stop_after_failures": 1, "timeout_s": 30}"#,
         ],
+        commands_s: |state, params| batch_count(state, params) * Args::read(params).timeout_s,
         precheck: check_params,
         targets: crate::shared::node_selector::unsuspended_node_targets,
         ..Declaration::ACT

@@ -57,6 +57,7 @@ pub(crate) static JOB: Job = Job {
             r#"{"services": ["sshd"], "nodes": "all", "batch": "20%"}"#,
         ],
         deadline_s: Some(3700),
+        commands_s: systemctl::query_time_s,
         always_recorded: true,
         precheck: check_params,
         ..Declaration::READ

@@ -28,6 +28,7 @@ pub(crate) static JOB: Job = Job {
         params: Args::PARAMS,
         examples: &["{}", r#"{"nodes": [11]}"#, r#"{"batch": 10}"#],
         deadline_s: Some(3700),
+        commands_s: systemctl::query_time_s,
         precheck: |params| node_batches::check_batch_params(params),
         ..Declaration::READ
     },

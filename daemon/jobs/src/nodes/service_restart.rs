@@ -22,6 +22,7 @@ pub(crate) static JOB: Job = Job {
             r#"{"service": "chronyd", "batch": 1, "stop_after_failures": 1}"#,
         ],
         locks: systemctl::service_write_locks,
+        commands_s: systemctl::control_time_s,
         precheck: systemctl::check_service_params,
         targets: crate::shared::node_selector::unsuspended_node_targets,
         ..Declaration::ACT

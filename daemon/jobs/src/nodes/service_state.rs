@@ -22,6 +22,7 @@ pub(crate) static JOB: Job = Job {
             r#"{"service": "sshd", "nodes": "rack=a", "batch": 10}"#,
         ],
         deadline_s: Some(3700),
+        commands_s: systemctl::query_time_s,
         precheck: systemctl::check_service_params,
         ..Declaration::READ
     },

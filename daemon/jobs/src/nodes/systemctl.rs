@@ -10,7 +10,7 @@ use crate::shared::node_selector;
 use crate::{CommandRequest, JobError, Run};
 use serde_json::{Map, Value, json};
 use tiebeam_core::State;
-use tiebeam_core::job::declaration::{Param, ParamType, Params};
+use tiebeam_core::job::declaration::{Param, ParamType, Params, batch_count};
 use tiebeam_core::job::path_lock::PathLock;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::{Outcome, RpcError};
@@ -124,6 +124,16 @@ pub(crate) fn service_write_locks(state: &State, params: &Params) -> Vec<PathLoc
         }
         None => vec![PathLock::for_service(&service, None)],
     }
+}
+
+/// The time for one built-in command on each node.
+pub(crate) fn query_time_s(state: &State, params: &Params) -> u64 {
+    batch_count(state, params) * Args::read(params).timeout_s
+}
+
+/// Each node acts, reports the state, waits `settle_s`, and reports the state again.
+pub(crate) fn control_time_s(state: &State, params: &Params) -> u64 {
+    3 * query_time_s(state, params) + batch_count(state, params) * StartArgs::read(params).settle_s
 }
 
 /// Builds a request for a built-in command, which is not subject to `exec.allow`.

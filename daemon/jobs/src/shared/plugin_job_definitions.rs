@@ -20,10 +20,6 @@ use tiebeam_proto::plugin::{PluginJob, PluginJobAccessMode, PluginParam, PluginP
 
 static JOBS_BY_ARCHIVE: Mutex<BTreeMap<FileDigest, &'static [Job]>> = Mutex::new(BTreeMap::new());
 
-/// Seconds that are added to a plug-in job's `timeout_s` to get the job's deadline. The margin
-/// covers waiting for locks and running the nodes in batches.
-const DEADLINE_MARGIN_S: u64 = 3600;
-
 const NODES: Param = Param::optional(
     "nodes",
     ParamType::Nodes,
@@ -83,7 +79,6 @@ fn build_job_definition(job: &'static InstalledPluginJob) -> Job {
         params: params.leak(),
         groups: groups.leak(),
         examples: examples.leak(),
-        deadline_s: Some(spec.timeout_s + DEADLINE_MARGIN_S),
         precheck: node_batches::check_batch_params,
         has_preview: spec.dry_run,
         plugin: Some(job),

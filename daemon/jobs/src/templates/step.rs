@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::time::Duration;
 use tiebeam_core::device_action_state::DeviceCommandExecutionFlags;
 use tiebeam_core::feature_level::SITE_SAFETY;
-use tiebeam_core::templates::find_template;
+use tiebeam_core::templates::{Template, find_template};
 use tiebeam_proto::Outcome;
 use tiebeam_proto::record::CommandRecord;
 use tiebeam_proto::rollout::{COMMAND_TIMEOUT_S, TemplateRolloutStep, TemplateRolloutStepResult};
@@ -42,14 +42,22 @@ pub(super) struct Failure {
 
 pub(super) type StepResult = Result<TemplateRolloutStepResult, Failure>;
 
-fn request(run: &Run, node: u32, step: TemplateRolloutStep, key: &str) -> CommandRequest {
-    let template = find_template(&run.state().config, name_param(run.params()));
-    let command_s = template.and_then(|it| it.timeout_s).unwrap_or(COMMAND_TIMEOUT_S);
-    let (timeout_s, wait) = match step {
+/// A step's timeout in seconds, and the wait for its offline node.
+pub(super) fn limits(
+    template: &Template,
+    step: TemplateRolloutStep,
+) -> (u64, &'static OfflineWait) {
+    let command_s = template.timeout_s.unwrap_or(COMMAND_TIMEOUT_S);
+    match step {
         TemplateRolloutStep::Install => (4 * command_s + INSTALL_MARGIN_S, &INSTALL_WAIT),
         TemplateRolloutStep::Restore => (command_s + RESTORE_MARGIN_S, &RESTORE_WAIT),
         _ => (PREPARE_TIMEOUT_S, &PREPARE_WAIT),
-    };
+    }
+}
+
+fn request(run: &Run, node: u32, step: TemplateRolloutStep, key: &str) -> CommandRequest {
+    let template = find_template(&run.state().config, name_param(run.params()));
+    let (timeout_s, wait) = limits(&template.unwrap_or_default(), step);
     let name = name_param(run.params()).to_owned();
     let force = template_apply::Args::read(run.params()).force;
     // Below that level, State would not note that a skipped node must catch up.

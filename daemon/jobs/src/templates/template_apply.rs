@@ -3,7 +3,7 @@
 //! restore their old ones.
 
 use super::inputs::template_inputs;
-use super::step::{Failure, StepResult, run_step};
+use super::step::{self, Failure, StepResult, run_step};
 use super::{NAME, find_template_from_params, name_param};
 use crate::framework::params::params;
 use crate::shared::node_selector::{self, format_nodes, nodes_matching_any};
@@ -46,6 +46,7 @@ pub(crate) static JOB: Job = Job {
         params: Args::PARAMS,
         examples: &[r#"{"name": "motd"}"#],
         locks,
+        commands_s,
         state_check: |state, caller, params| targets(state, caller, params).map(drop),
         targets,
         has_preview: true,
@@ -70,6 +71,14 @@ fn locks(state: &State, params: &Params) -> Vec<PathLock> {
     let siblings = others.filter(|(_, it)| !it.reload.is_empty() && reloads.contains(&it.reload));
     let shared = siblings.map(|(sibling, _)| PathLock::read(rollout_lock(&sibling).path));
     [rollout_lock(name)].into_iter().chain(shared).collect()
+}
+
+/// New nodes install one by one, whatever the template's `batch` is.
+fn commands_s(state: &State, params: &Params) -> u64 {
+    let name = name_param(params);
+    let template = find_template(&state.config, name).unwrap_or_default();
+    let (install_s, _) = step::limits(&template, TemplateRolloutStep::Install);
+    concerned_nodes(state, name, &template).len() as u64 * install_s
 }
 
 /// The nodes that the template selects, and those that must take its files back.
