@@ -87,6 +87,8 @@ pub const NUMBER_TYPES: u32 = QUEUES;
 pub const ROTATION: u32 = QUEUES;
 /// From this feature level on, every node can tell servers to try a value again.
 pub const SERVER_RETRY: u32 = 23;
+/// From this feature level on, a job skips a node that was suspended after the job had begun.
+pub const LATE_SUSPENSION: u32 = 23;
 
 /// A simulated future feature level, one above the newest real level.
 pub const NEXT: u32 = crate::replicated_state::FEATURE_LEVEL + 1;

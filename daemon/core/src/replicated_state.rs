@@ -376,6 +376,11 @@ impl State {
         path(&["nodes", &node.to_string()])
     }
 
+    pub fn is_node_suspended(&self, node: u32) -> bool {
+        let entry = self.config.get(&State::node_path(node));
+        entry.and_then(|it| it.leaf_child_value("suspended")).is_some_and(|it| *it == true)
+    }
+
     /// A node's name, or `node ID` if the node is not in the configuration.
     pub fn node_name(&self, node: u32) -> String {
         let entry = self.config.get(&State::node_path(node));

@@ -7,15 +7,17 @@ use crate::LocalLeadershipStatus;
 use crate::job_function_driver::ProposalOutcome;
 use serde_json::Value;
 use std::collections::BTreeSet;
-use tiebeam_core::State;
 use tiebeam_core::apply_effects::ApplyResult;
 pub use tiebeam_core::job::live::GiveUpReason;
+use tiebeam_core::{State, feature_level};
 use tiebeam_proto::ErrorCode;
 use tiebeam_proto::record::CommandRecord;
 
 /// The delay in microseconds before a command's intent entry or a child job's cancellation is
 /// proposed again after a failed proposal.
 const PROPOSAL_RETRY_US: u64 = 50_000;
+/// What a job records for a node that it has skipped. An offline node has null.
+const SUSPENDED: &str = "suspended";
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum NodeCommandDispatchStep {
@@ -32,8 +34,9 @@ pub enum NodeCommandDispatchStep {
     /// the node cannot start the command, so a job that gives up waiting knows that the command did
     /// not run.
     AwaitNode,
-    /// The wait for the node timed out. The caller records the timeout under this key, so that
-    /// later runs of the job function see it too, and then asks for the next action again.
+    /// The node is suspended, or the wait for it timed out. The caller records
+    /// [`CommandNodeLiveness::marker`] under this key, so that later runs of the job function see
+    /// it too, and then asks for the next action again.
     GiveUpNode(String),
     /// The command is refused. The job function receives this reason instead of the command's
     /// result.
@@ -50,9 +53,27 @@ pub enum CommandNodeLiveness {
     Offline,
     /// The node stayed offline for the command's entire timeout.
     TimedOut,
+    /// The node is suspended, and the command has not begun.
+    Suspended,
 }
 
 impl CommandNodeLiveness {
+    /// The liveness for a command that begins a job's work on `node`. `state` must be the newest
+    /// one, because the job itself sees only the configuration of its beginning.
+    #[must_use]
+    pub fn or_suspended(self, state: &State, (job, key): (u64, &str), node: u32) -> Self {
+        let may_skip = state.jobs.get(&job).is_some_and(|job| {
+            job.level.unwrap_or(state.feature_level) >= feature_level::LATE_SUSPENSION
+                && job.command_by_key(key).is_none()
+        });
+        if may_skip && state.is_node_suspended(node) { Self::Suspended } else { self }
+    }
+
+    /// The value that says why a job has given up this node.
+    pub fn marker(self) -> Value {
+        if self == Self::Suspended { SUSPENDED.into() } else { Value::Null }
+    }
+
     /// Classifies a command's node as online, offline or timed out, after the job has waited
     /// `waited_us` for the node with a timeout of `timeout_us`.
     pub fn from_offline_duration(
@@ -83,19 +104,21 @@ pub fn next_command_action(
     let Some(live) = state.jobs.get(&job).filter(|job| !job.has_ended()) else {
         return indeterminate("the job ended before its command did");
     };
+    let marker = live.recorded.get(&offline_marker_key(key));
     match live.command_by_key(key) {
-        None if live.recorded.contains_key(&offline_marker_key(key)) => {
-            NodeCommandDispatchStep::Refused(GiveUpReason::NotRun(
-                "was offline, and nothing was begun there".to_owned(),
-            ))
+        None if marker.is_some_and(|it| it == SUSPENDED) => {
+            NodeCommandDispatchStep::Refused(GiveUpReason::Suspended)
         }
+        None if marker.is_some() => NodeCommandDispatchStep::Refused(GiveUpReason::NotRun(
+            "was offline, and nothing was begun there".to_owned(),
+        )),
         None if given_up => {
             NodeCommandDispatchStep::Refused(GiveUpReason::Late("the job is over".to_owned()))
         }
         None => match node {
             CommandNodeLiveness::Online => NodeCommandDispatchStep::ProposeIntent,
             CommandNodeLiveness::Offline => NodeCommandDispatchStep::AwaitNode,
-            CommandNodeLiveness::TimedOut => {
+            CommandNodeLiveness::TimedOut | CommandNodeLiveness::Suspended => {
                 NodeCommandDispatchStep::GiveUpNode(offline_marker_key(key))
             }
         },
@@ -116,7 +139,7 @@ pub fn next_command_action(
     }
 }
 
-/// The key under which a job records that a command's node stayed offline.
+/// The key under which a job records that a command's node stayed offline, or was suspended.
 fn offline_marker_key(key: &str) -> String {
     format!("away/{key}")
 }
@@ -348,6 +371,34 @@ mod tests {
                 "{node:?}: {asked:?}"
             );
         }
+    }
+
+    #[test]
+    fn suspended_node_is_skipped_only_before_its_command_and_by_a_new_job() {
+        use CommandNodeLiveness::{Online, Suspended};
+        let mut state = running_state();
+        state.feature_level = feature_level::LATE_SUSPENSION;
+        let liveness = |state: &State, key| Online.or_suspended(state, (1, key), 11);
+        assert_eq!(liveness(&state, "next"), Online);
+        let flag = State::node_path(11).child("suspended");
+        state.config = state.config.set(&flag, &true.into(), state.revision).unwrap();
+        assert_eq!(liveness(&state, "next"), Suspended);
+
+        apply_next_entry(&mut state, command_intent_entry(11));
+        let begun = state.jobs[&1].commands[0].key.clone();
+        assert_eq!(liveness(&state, &begun), Online);
+        let mut old = state.clone();
+        std::sync::Arc::make_mut(&mut old.jobs[&1]).level = Some(feature_level::QUEUES);
+        assert_eq!(liveness(&old, "next"), Online);
+
+        let asks = |state: &State, node| next_command_action(state, (1, "next"), "d", false, node);
+        let NodeCommandDispatchStep::GiveUpNode(key) = asks(&state, Suspended) else {
+            panic!("the node is skipped")
+        };
+        let marker = MemoizedJobValueProposal { job: 1, key, value: Suspended.marker() };
+        apply_next_entry(&mut state, Body::Recorded(marker));
+        let skipped = NodeCommandDispatchStep::Refused(GiveUpReason::Suspended);
+        assert_eq!(asks(&state, Online), skipped, "the next master agrees, also after a resume");
     }
 
     #[test]

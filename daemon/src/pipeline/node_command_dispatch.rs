@@ -12,7 +12,6 @@ use super::propose_job_entries::{memoize_job_value, propose_job_entry};
 use crate::engine::Engine;
 use crate::engine::command_queue::Slot;
 use crate::engine::config_secrets::wait_for_cluster_key;
-use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 use tiebeam_core::raft_proposal::{Body, ExpireDeviceRequestProposal, NodeCommandIntentProposal};
@@ -50,7 +49,10 @@ pub async fn run_node_command(
         let slot = turn.take();
         let is_given_up = *given_up.borrow_and_update();
         let state = engine.applied.state();
-        let node = timer.liveness();
+        let mut node = timer.liveness();
+        if request.skips_suspended {
+            node = node.or_suspended(&state, command, request.node);
+        }
         if let Some(due_us) = device_request_expiry::request_expiry_us(&state, command) {
             expire_device_request_if_due(engine, command, due_us).await?;
             continue;
@@ -76,7 +78,7 @@ pub async fn run_node_command(
             },
             NodeCommandDispatchStep::AwaitNode => tokio::time::sleep(POLL_INTERVAL).await,
             NodeCommandDispatchStep::GiveUpNode(key) => {
-                memoize_job_value(engine, sequence, key, Value::Null).await?;
+                memoize_job_value(engine, sequence, key, node.marker()).await?;
             }
             NodeCommandDispatchStep::ProposeIntent if slot.is_none() => tokio::select! {
                 biased;

@@ -101,7 +101,7 @@ impl<'a> OfflineTimer<'a> {
         loop {
             match self.liveness() {
                 CommandNodeLiveness::Online => self.restart(),
-                CommandNodeLiveness::Offline => {}
+                CommandNodeLiveness::Offline | CommandNodeLiveness::Suspended => {}
                 CommandNodeLiveness::TimedOut => return,
             }
             tokio::time::sleep(Duration::from_secs(1)).await;

@@ -92,6 +92,8 @@ pub struct NodeCommand {
 pub enum GiveUpReason {
     /// The node stayed offline for the entire wait, so the command never started.
     NotRun(String),
+    /// The node was suspended before the job's work began there.
+    Suspended,
     /// The node stopped responding after the command's intent entry was logged, so the result is
     /// unknown.
     Silent(String),

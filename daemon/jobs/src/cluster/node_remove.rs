@@ -211,8 +211,14 @@ async fn remove_via_child_job(run: &Run, node: u32, force: bool) -> NodeResult {
         // A cancelled or timed-out child job counts as a failure of the parent job.
         Outcome::Cancelled | Outcome::Timeout => {
             let why = format!("its job {}: {why}", record.job);
-            NodeResult { output, outcome: Outcome::Failed, error: why, stops_job: false }
+            NodeResult {
+                output,
+                outcome: Outcome::Failed,
+                error: why,
+                stops_job: false,
+                is_skipped: false,
+            }
         }
-        outcome => NodeResult { output, outcome, error: why, stops_job: false },
+        outcome => NodeResult { output, outcome, error: why, stops_job: false, is_skipped: false },
     }
 }

@@ -20,7 +20,8 @@ pub(crate) static JOB: Job = Job {
         group: "cluster",
         summary: "Stop nodes from running new commands",
         description: "A suspended node runs no commands for jobs until you call `node_resume`. \
-            Jobs skip it with a warning. It stays in the cluster, and votes and serves \
+            Jobs skip it with a warning, also those that have begun on other nodes. It \
+            stays in the cluster, and votes and serves \
             requests as before. Commands that are already running continue. Returns \
             `{suspended: [node]}`, the list of all suspended nodes.",
         params: Args::PARAMS,

@@ -99,6 +99,10 @@ pub struct CommandRequest {
     /// Without it, an offline node is awaited for `timeout_s`. Only the master reads this field.
     #[serde(skip)]
     pub offline_wait: Option<&'static OfflineWait>,
+    /// Whether the command is left out if its node is suspended by then. Set it for the command
+    /// that begins a job's work on a node, and not for later steps. Only the master reads it.
+    #[serde(skip)]
+    pub skips_suspended: bool,
 }
 
 /// The time for which a command's node may be offline, until the job goes on without it.

@@ -28,6 +28,9 @@ pub enum JobError {
     /// A command never started, because its node stayed offline until the wait timed out.
     #[error("{0}")]
     NotRun(String),
+    /// A command never started, because its node was suspended meanwhile.
+    #[error("is suspended and runs no commands")]
+    Suspended,
     /// A command's node stopped responding. It is not known yet whether the command took effect.
     #[error("{0}")]
     Silent(String),
@@ -50,7 +53,7 @@ impl JobError {
     /// The job's outcome for this error.
     pub fn outcome(&self) -> Outcome {
         match self {
-            JobError::Failed(_) | JobError::NotRun(_) => Outcome::Failed,
+            JobError::Failed(_) | JobError::NotRun(_) | JobError::Suspended => Outcome::Failed,
             JobError::Conflict(_) => Outcome::Conflict,
             JobError::Cancelled(_) => Outcome::Cancelled,
             JobError::Timeout(_) => Outcome::Timeout,
@@ -86,6 +89,7 @@ impl From<GiveUpReason> for JobError {
     fn from(refusal: GiveUpReason) -> JobError {
         match refusal {
             GiveUpReason::NotRun(text) => JobError::NotRun(text),
+            GiveUpReason::Suspended => JobError::Suspended,
             GiveUpReason::Silent(text) => JobError::Silent(text),
             GiveUpReason::Denied(text) => JobError::Declined(text),
             GiveUpReason::Cancelled(text) => JobError::Cancelled(text),

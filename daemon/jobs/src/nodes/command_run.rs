@@ -116,6 +116,7 @@ async fn command_run(run: Run) -> Result<Value, JobError> {
         timeout_s: args.timeout_s,
         output_bytes_max: args.output_bytes_max,
         leave: args.leave,
+        skips_suspended: true,
         ..CommandRequest::default()
     };
     let each = |node: u32| {

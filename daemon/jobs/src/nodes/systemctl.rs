@@ -145,7 +145,11 @@ pub(crate) fn builtin_command_request(
 ) -> CommandRequest {
     let timeout_s = Args::read(run.params()).timeout_s;
     let argv = argv.iter().map(|argument| (*argument).to_owned()).collect();
-    CommandRequest { key, node, argv, timeout_s, own: true, ..CommandRequest::default() }
+    // Only the first command on a node is skipped, so that a begun restart is still verified.
+    let job = run.environment().own_job();
+    let skips_suspended = job.is_some_and(|job| job.commands.iter().all(|it| it.node != node));
+    let request = CommandRequest { key, node, argv, timeout_s, ..CommandRequest::default() };
+    CommandRequest { own: true, skips_suspended, ..request }
 }
 
 /// Starts, stops or restarts the service on each node, and reports its resulting state.

@@ -57,6 +57,8 @@ pub(crate) struct NodeResult {
     /// Whether the job must stop, because it was cancelled, its deadline passed, or it has stopped
     /// waiting for the command.
     pub stops_job: bool,
+    /// Whether the node was suspended before its turn. That is no failure.
+    pub is_skipped: bool,
 }
 
 impl NodeResult {
@@ -72,6 +74,7 @@ impl NodeResult {
                     error,
                     JobError::Cancelled(_) | JobError::Timeout(_) | JobError::Indeterminate(_)
                 ),
+                is_skipped: *error == JobError::Suspended,
             },
         }
     }
@@ -100,7 +103,8 @@ impl NodeResult {
             "indeterminate" | "open" => (Outcome::Indeterminate, format!("unknown: {detail}")),
             _ => (Outcome::Failed, detail),
         };
-        NodeResult { output, outcome, error: why, stops_job: outcome == Outcome::Cancelled }
+        let stops_job = outcome == Outcome::Cancelled;
+        NodeResult { output, outcome, error: why, stops_job, is_skipped: false }
     }
 
     /// Turns this result into a failure with the given reason.
@@ -169,20 +173,25 @@ pub(crate) async fn run_in_batches(
     each: impl Fn(u32) -> BoxFuture<'static, NodeResult>,
 ) -> Result<Value, JobError> {
     let mut ends: Vec<(u32, NodeResult)> = Vec::new();
+    let mut skipped = Vec::new();
     for batch in nodes.chunks(batches.size.max(1)) {
         let failures = ends.iter().filter(|(_, end)| end.outcome != Outcome::Ok).count();
         if failures >= batches.failures_max || ends.iter().any(|(_, end)| end.stops_job) {
             break;
         }
-        let percent = ends.len() * 100 / nodes.len().max(1);
+        let percent = (ends.len() + skipped.len()) * 100 / nodes.len().max(1);
         run.environment().report_progress(
             u8::try_from(percent).unwrap_or(100),
             &batch_progress_text(run, batch),
         );
         let results = join_all(batch.iter().map(|node| each(*node))).await;
         ends.extend(batch.iter().copied().zip(results));
+        skipped.extend(ends.extract_if(.., |(_, end)| end.is_skipped).map(|(node, _)| node));
     }
-    let not_run: Vec<u32> = nodes.iter().skip(ends.len()).copied().collect();
+    if !skipped.is_empty() {
+        node_selector::report_suspended(run, &skipped, ends.len())?;
+    }
+    let not_run: Vec<u32> = nodes.iter().skip(ends.len() + skipped.len()).copied().collect();
     merge_node_results(&ends, &not_run)
 }
 

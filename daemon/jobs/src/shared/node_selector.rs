@@ -72,7 +72,7 @@ pub(crate) fn unsuspended_node_targets(
     params: &Params,
 ) -> Result<JobTargets, RpcError> {
     let mut targets = job_targets_from_nodes(state, params, NODES)?;
-    targets.nodes.retain(|node| !is_suspended_in_state(state, *node));
+    targets.nodes.retain(|node| !state.is_node_suspended(*node));
     Ok(targets)
 }
 
@@ -121,27 +121,25 @@ pub(crate) fn select_unsuspended_nodes(run: &Run) -> Result<Vec<u32>, JobError> 
 pub(crate) fn without_suspended(run: &Run, nodes: Vec<u32>) -> Result<Vec<u32>, JobError> {
     let (suspended, active): (Vec<u32>, Vec<u32>) =
         nodes.into_iter().partition(|node| is_suspended(run, *node));
-    if active.is_empty() {
-        let text = format!("{} suspended and runs no commands", format_nodes_is_or_are(&suspended));
-        return Err(JobError::Failed(text));
-    }
-    if !suspended.is_empty() {
-        run.warn(format!(
-            "skipped: {} suspended and runs no commands",
-            format_nodes_is_or_are(&suspended)
-        ));
-    }
+    report_suspended(run, &suspended, active.len())?;
     Ok(active)
 }
 
-/// Whether the configuration says that a node is suspended.
-pub(crate) fn is_suspended(run: &Run, node: u32) -> bool {
-    is_suspended_in_state(&run.state(), node)
+/// Warns of the nodes that a job skips. Fails if it has no other node.
+pub(crate) fn report_suspended(run: &Run, nodes: &[u32], others: usize) -> Result<(), JobError> {
+    let text = format!("{} suspended and runs no commands", format_nodes_is_or_are(nodes));
+    if others == 0 {
+        return Err(JobError::Failed(text));
+    }
+    if !nodes.is_empty() {
+        run.warn(format!("skipped: {text}"));
+    }
+    Ok(())
 }
 
-pub(crate) fn is_suspended_in_state(state: &State, node: u32) -> bool {
-    let at = State::node_path(node).child("suspended");
-    state.config.redacted_value(&at) == Some(Value::Bool(true))
+/// Whether a node is suspended in the configuration that the job sees.
+pub(crate) fn is_suspended(run: &Run, node: u32) -> bool {
+    run.state().is_node_suspended(node)
 }
 
 /// The configuration's entries of all nodes, by id.

@@ -80,6 +80,7 @@ fn build_request(
         argv: job.build_command_line(run.params())?,
         timeout_s: spec.timeout_s,
         plugin: Some(Box::new(command)),
+        skips_suspended: true,
         ..CommandRequest::default()
     })
 }

@@ -1,7 +1,7 @@
 //! Decides from the replicated state which templates need a rollout to their nodes, and which
 //! unconfirmed config changes must be reverted because their rollout failed.
 
-use crate::shared::node_selector::{is_suspended_in_state, nodes_matching_any};
+use crate::shared::node_selector::nodes_matching_any;
 use crate::shared::template_changes::input_digests;
 use serde::Deserialize;
 use std::collections::BTreeMap;
@@ -63,7 +63,7 @@ impl AutoRolloutTemplateCache {
         is_online: impl Fn(u32) -> bool,
         lacks_files: impl Fn(&str, &str) -> bool,
     ) -> Vec<DueTemplateRollout> {
-        let is_back = |node: &u32| is_online(*node) && !is_suspended_in_state(state, *node);
+        let is_back = |node: &u32| is_online(*node) && !state.is_node_suspended(*node);
         let reason = |name: &str| {
             let last = state.rollouts.get(name);
             let revision = last.map_or(0, |last| last.revision());

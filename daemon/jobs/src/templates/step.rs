@@ -35,8 +35,8 @@ pub(super) struct Failure {
     /// node restores its old files by itself after an ordinary failure. An interrupted step cannot
     /// do that, so the job must request the restore.
     pub is_interrupted: bool,
-    /// Whether the node is offline and the step has touched no file, so that the rollout can go on.
-    pub is_left_out: bool,
+    /// `offline` or `suspended`, if the step has touched no file, so that the rollout can go on.
+    pub left_out_as: Option<&'static str>,
     pub keeps_new_files: bool,
 }
 
@@ -91,25 +91,33 @@ async fn run_command(run: &Run, request: CommandRequest) -> Result<CommandRecord
     ended
 }
 
-async fn run_once(run: &Run, node: u32, step: TemplateRolloutStep, label: &str) -> StepResult {
+async fn run_once(
+    run: &Run,
+    node: u32,
+    step: TemplateRolloutStep,
+    label: &str,
+    skips_suspended: bool,
+) -> StepResult {
     let key = format!("{label}-n{node}");
-    let request = request(run, node, step, &key);
+    let request = CommandRequest { skips_suspended, ..request(run, node, step, &key) };
     let may_skip = request.offline_wait.is_some();
     let ended = run_command(run, request).await;
     let NodeResult { outcome, error, .. } = NodeResult::from_result(&ended);
     let only_renders = matches!(step, TemplateRolloutStep::Prepare | TemplateRolloutStep::Diff);
-    let is_untouched = match ended {
-        Err(JobError::NotRun(_)) => step != TemplateRolloutStep::Restore,
-        Err(JobError::Silent(_)) => only_renders,
-        _ => false,
+    let left_out_as = match ended {
+        Err(JobError::Suspended) => Some("suspended"),
+        Err(JobError::NotRun(_)) if may_skip && step != TemplateRolloutStep::Restore => {
+            Some("offline")
+        }
+        Err(JobError::Silent(_)) if may_skip && only_renders => Some("offline"),
+        _ => None,
     };
-    let is_left_out = may_skip && is_untouched;
     let Ok(record) = ended else {
         return Err(Failure {
             outcome,
             error,
             is_interrupted: false,
-            is_left_out,
+            left_out_as,
             keeps_new_files: false,
         });
     };
@@ -128,7 +136,7 @@ async fn run_once(run: &Run, node: u32, step: TemplateRolloutStep, label: &str) 
             outcome,
             error,
             is_interrupted,
-            is_left_out,
+            left_out_as,
             keeps_new_files: false,
         });
     }
@@ -139,7 +147,7 @@ async fn run_once(run: &Run, node: u32, step: TemplateRolloutStep, label: &str) 
     let keeps_new_files = report.as_ref().is_some_and(|report| report.keeps_new_files);
     let error = report.and_then(|report| report.error).unwrap_or(error);
     let error = words.map_or(error.clone(), |words| format!("{error}: {words}"));
-    Err(Failure { outcome, error, is_interrupted, is_left_out, keeps_new_files })
+    Err(Failure { outcome, error, is_interrupted, left_out_as, keeps_new_files })
 }
 
 /// Runs a step, and retries once if it was interrupted, for example by a power loss.
@@ -149,10 +157,10 @@ pub(super) async fn run_step(
     step: TemplateRolloutStep,
     label: &str,
 ) -> StepResult {
-    match run_once(run, node, step, label).await {
+    match run_once(run, node, step, label, step != TemplateRolloutStep::Restore).await {
         Err(failure) if failure.is_interrupted && failure.outcome != Outcome::Cancelled => {
-            let again = run_once(run, node, step, &format!("{label}-again")).await;
-            again.map_err(|again| Failure { is_interrupted: true, is_left_out: false, ..again })
+            let again = run_once(run, node, step, &format!("{label}-again"), false).await;
+            again.map_err(|again| Failure { is_interrupted: true, left_out_as: None, ..again })
         }
         ended => ended,
     }

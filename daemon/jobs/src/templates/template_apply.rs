@@ -122,8 +122,8 @@ impl TemplateRolloutResults {
                 self.set_node_result(node, result_name(&report));
                 self.warnings.extend(report.warnings.into_iter().map(|text| (node, text)));
             }
-            Err(failure) if failure.is_left_out => {
-                self.warnings.push((node, "offline, and left out".to_owned()));
+            Err(Failure { left_out_as: Some(cause), .. }) => {
+                self.warnings.push((node, format!("{cause}, and left out")));
             }
             Err(failure) => {
                 let result = json!({"result": "failed", "error": failure.error});

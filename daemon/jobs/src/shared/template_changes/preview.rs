@@ -3,7 +3,7 @@
 use super::{changed_templates, result_name, warn_by_text, with_config};
 use crate::Run;
 use crate::framework::environment::NodeWork;
-use crate::shared::node_selector::{is_suspended_in_state, nodes_matching_any};
+use crate::shared::node_selector::nodes_matching_any;
 use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
 use tiebeam_core::config::tree::sealed_ciphertext;
@@ -34,7 +34,7 @@ fn mask(value: &mut Value, sight: Sight) {
 
 /// Warns of faults, and returns each node's result in the form of `template_apply`.
 async fn preview(run: &Run, state: &State, name: &str, template: &Template, sight: Sight) -> Value {
-    let ask = async |node: u32| match is_suspended_in_state(state, node) {
+    let ask = async |node: u32| match state.is_node_suspended(node) {
         true => (node, None),
         false => {
             let mut work = NodeWork::new(state, name, node);
