@@ -148,5 +148,6 @@ async fn plugin_add(run: Run) -> Result<Value, JobError> {
     refuse_sealed_secret_key(&entry)?;
     run.set_config(&path(&[SECTION, &name]), entry)?;
     warn_of_schedules_that_misfit(&run, &name);
+    super::warn_of_doomed_jobs(&run, &name);
     Ok(output)
 }

@@ -31,5 +31,6 @@ fn plugin_remove(run: &Run) -> Result<Value, JobError> {
         return Err(JobError::Declined(format!("remove these schedules first: {names}")));
     }
     run.remove_config(&path(&[SECTION, name_param(run.params())]))?;
+    super::warn_of_doomed_jobs(run, name_param(run.params()));
     Ok(Value::Null)
 }
