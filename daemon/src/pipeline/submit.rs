@@ -85,7 +85,25 @@ pub async fn start_job_by_name(
         Ok(admitted) => start_admitted_job(engine, admitted).await,
         Err(error) => Err(error),
     };
-    started.map_err(|error| RpcError { request_id: error.request_id.clone().or(key), ..error })
+    started.map_err(|error| {
+        let error = RpcError { request_id: error.request_id.clone().or(key), ..error };
+        name_job_of_request_id(engine, call, error)
+    })
+}
+
+/// A repeated call can be refused although its first attempt has started a job, as after an update
+/// of its plug-in. The caller must not conclude that nothing has run.
+fn name_job_of_request_id(engine: &Engine, call: &RpcCallContext, mut error: RpcError) -> RpcError {
+    let Some((caller, key)) = call.caller.as_ref().zip(error.request_id.as_ref()) else {
+        return error;
+    };
+    let (state, user) = (engine.applied.state(), &caller.user);
+    let job = state.requests.job_of(user, key).filter(|_| !error.retryable);
+    if let Some(job) = job.filter(|it| engine.job_visibility_for_user(user).owns_job(user, it)) {
+        error.message += &format!("; this request_id has already started job {job}");
+        error.hint = Some(format!("`tiebeam show {job}` or job_result gives that job's outcome"));
+    }
+    error
 }
 
 /// Starts a job that is not in the catalogue that clients see. It needs no approval.

@@ -64,6 +64,11 @@ impl RequestIds {
         }
     }
 
+    /// The job that `user`'s key has started, whatever its call was.
+    pub fn job_of(&self, user: &str, key: &str) -> Option<&str> {
+        self.used.get(user_scoped_key(user, key).as_str()).map(|used| used.job.as_str())
+    }
+
     /// Whether an unknown key is older than the stored keys, and so may have been used and then
     /// evicted.
     ///
