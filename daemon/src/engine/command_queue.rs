@@ -15,14 +15,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 type QueueKey = (u32, SlotClass, Arc<str>);
 
-struct Waiter {
-    job: u64,
-    is_first: Arc<Notify>,
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Awaited {
+    /// The node's report of the command's end.
+    End,
+    Slot,
 }
 
 #[derive(Default)]
 struct Queues {
-    waiting: BTreeMap<QueueKey, BTreeMap<u64, Waiter>>,
+    /// For each ticket, what tells its command that it is the first of the queue.
+    waiting: BTreeMap<QueueKey, BTreeMap<u64, Arc<Notify>>>,
+    /// The node that a command needs, by its job, by what it waits for, and by its ticket.
+    awaited: BTreeMap<(u64, Awaited, u64), u32>,
     /// For each node, the number of commands that have a slot but are not yet in State.
     proposed: BTreeMap<u32, usize>,
     last_ticket: u64,
@@ -32,15 +37,33 @@ struct Queues {
 pub struct CommandQueue(Mutex<Queues>);
 
 impl CommandQueue {
-    /// A node for whose slots this job waits.
-    pub fn awaited_node(&self, job: u64) -> Option<u32> {
+    pub fn awaited_nodes(&self, job: u64, what: Awaited) -> Vec<u32> {
         let queues = self.0.lock();
-        let found = queues.waiting.iter().find(|(_, queue)| queue.values().any(|it| it.job == job));
-        found.map(|((node, ..), _)| *node)
+        queues.awaited.range((job, what, 0)..=(job, what, u64::MAX)).map(|(_, it)| *it).collect()
+    }
+
+    /// Lists `node` among the job's `awaited_nodes` until the result is dropped.
+    pub fn note_wait(&self, job: u64, what: Awaited, node: u32) -> WaitNote<'_> {
+        let mut queues = self.0.lock();
+        queues.last_ticket += 1;
+        let key = (job, what, queues.last_ticket);
+        queues.awaited.insert(key, node);
+        WaitNote { queue: self, key }
     }
 
     pub fn count(&self) -> usize {
         self.0.lock().waiting.values().map(BTreeMap::len).sum()
+    }
+}
+
+pub struct WaitNote<'a> {
+    queue: &'a CommandQueue,
+    key: (u64, Awaited, u64),
+}
+
+impl Drop for WaitNote<'_> {
+    fn drop(&mut self) {
+        self.queue.0.lock().awaited.remove(&self.key);
     }
 }
 
@@ -68,7 +91,7 @@ impl Drop for Ticket<'_> {
         let Some(queue) = queues.waiting.get_mut(&self.key) else { return };
         queue.remove(&self.number);
         match queue.values().next() {
-            Some(next) => next.is_first.notify_one(),
+            Some(next) => next.notify_one(),
             None => drop(queues.waiting.remove(&self.key)),
         }
     }
@@ -79,6 +102,7 @@ impl Engine {
         let user = self.applied.state().jobs.get(&job).map(|it| it.record.user.clone());
         let key = (node, class, user.unwrap_or_default());
         let is_first = Arc::new(Notify::new());
+        let _note = self.command_queue.note_wait(job, Awaited::Slot, node);
         let _ticket = {
             let mut queues = self.command_queue.0.lock();
             queues.last_ticket += 1;
@@ -87,7 +111,7 @@ impl Engine {
             if queue.is_empty() {
                 is_first.notify_one();
             }
-            queue.insert(number, Waiter { job, is_first: is_first.clone() });
+            queue.insert(number, is_first.clone());
             Ticket { queue: &self.command_queue, key, number }
         };
         is_first.notified().await;

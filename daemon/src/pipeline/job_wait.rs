@@ -2,14 +2,18 @@
 
 use super::crash_guard;
 use crate::engine::Engine;
+use crate::engine::command_queue::Awaited;
 use tiebeam_core::access::user_name_reuse::Visibility;
 use tiebeam_core::job::wait::Wait;
 
 pub fn wait_of(engine: &Engine, id: &str, viewer: &Visibility) -> Option<Wait> {
     let state = engine.applied.state();
     let job = state.live_job(id).filter(|job| !job.has_ended())?;
+    let nodes = |what| engine.command_queue.awaited_nodes(job.sequence, what).into_iter();
+    let offline = || nodes(Awaited::End).find(|node| engine.cluster.is_offline(*node));
     state
         .wait_of(job, viewer)
         .or_else(|| crash_guard::is_held(engine, job).then_some(Wait::SafeMode))
-        .or_else(|| engine.command_queue.awaited_node(job.sequence).map(|node| Wait::Slot { node }))
+        .or_else(|| offline().map(|node| Wait::Node { node, name: state.node_name(node) }))
+        .or_else(|| nodes(Awaited::Slot).next().map(|node| Wait::Slot { node }))
 }

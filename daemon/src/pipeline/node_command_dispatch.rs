@@ -10,7 +10,7 @@ use super::job_stop::wait_for_job_stop;
 use super::offline_timer::OfflineTimer;
 use super::propose_job_entries::{memoize_job_value, propose_job_entry};
 use crate::engine::Engine;
-use crate::engine::command_queue::Slot;
+use crate::engine::command_queue::{Awaited, Slot};
 use crate::engine::config_secrets::wait_for_cluster_key;
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,6 +44,7 @@ pub async fn run_node_command(
     let digest = engine.keys.cluster.keyed_digest(&plain);
     let command = (sequence, request.key.as_str());
     let mut timer = OfflineTimer::new(engine, sequence, &request);
+    let _note = engine.command_queue.note_wait(sequence, Awaited::End, request.node);
     let mut turn = None;
     loop {
         let slot = turn.take();

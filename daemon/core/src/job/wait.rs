@@ -27,6 +27,11 @@ pub enum Wait {
     Slot {
         node: u32,
     },
+    /// The node of one of the job's commands is offline.
+    Node {
+        node: u32,
+        name: String,
+    },
     SafeMode,
 }
 
@@ -54,6 +59,7 @@ impl fmt::Display for Wait {
             Wait::Slot { node } => {
                 write!(out, "node {node}, which runs as many commands as it may")
             }
+            Wait::Node { name, .. } => write!(out, "{name}, which is offline"),
             Wait::SafeMode => out.write_str("the end of the master's safe mode"),
             Wait::Lock { lock, state, blocker } => {
                 match blocker {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use tiebeam_core::Job;
 use tiebeam_core::access::user_name_reuse::Visibility;
 use tiebeam_core::device_action_state::PastDeviceAction;
+use tiebeam_core::job::wait::Wait;
 use tiebeam_core::{ConfigPath, State};
 use tiebeam_history::timeline::source::{
     HistoryScanCoverage, JobWaitReason, RecordVisitor, TimelineError, TimelineLiveStateSource,
@@ -165,7 +166,11 @@ impl TimelineLiveStateSource for JobHistoryTimelineSource<'_> {
     }
 
     fn describe_blocker(&self, id: &str) -> Option<String> {
-        self.run.cluster().job_wait(id, &self.viewer).map(|wait| format!("It waits for {wait}."))
+        let wait = self.run.cluster().job_wait(id, &self.viewer)?;
+        // The timeline has its own sentence for a begun command, with the time of the outage.
+        let is_told = matches!(&wait, Wait::Node { node, .. }
+            if self.state.live_job(id)?.unfinished_commands().any(|it| it.node == *node));
+        (!is_told).then(|| format!("It waits for {wait}."))
     }
 
     fn describe_live_jobs(
