@@ -152,9 +152,15 @@ impl State {
             .or(doubt.map(|doubt| format!("job {} holds it in doubt; see lock_list", doubt.job)))
     }
 
+    pub(crate) fn index_if_child(&mut self, job: &Job) {
+        if job.record.part_of().is_some() {
+            self.child_jobs.insert(job.sequence);
+        }
+    }
+
     /// The waiting and running child jobs of the job `parent`.
     pub fn live_child_jobs(&self, parent: &str) -> impl Iterator<Item = &Arc<Job>> {
-        let live = self.running.iter().chain(&self.waiting).map(|job| &self.jobs[job]);
+        let live = self.child_jobs.iter().map(|job| &self.jobs[job]);
         live.filter(move |job| job.record.part_of().is_some_and(|(id, _)| id == parent))
     }
 

@@ -293,6 +293,9 @@ pub struct State {
     pub locks_waiting: LockTable,
     #[serde(skip)]
     pub queue: crate::job::queue_index::QueueIndex,
+    /// The child jobs among `waiting` and `running`. A snapshot leaves this index out.
+    #[serde(skip)]
+    pub child_jobs: OrdSet<u64>,
     /// The locks of running jobs, and of finished jobs whose outcome is unknown.
     pub locks_held: LockTable,
     /// The locks and unresolved commands of jobs whose outcome is unknown, by job sequence number.

@@ -59,6 +59,9 @@ pub fn decode(bytes: &[u8]) -> Result<State, StateSnapshotDecodeError> {
     for job in state.waiting.iter().filter_map(|job| state.jobs.get(job)) {
         state.queue.insert(job);
     }
+    let begun = state.waiting.iter().chain(&state.running).filter_map(|job| state.jobs.get(job));
+    let children = begun.filter(|job| job.record.part_of().is_some());
+    state.child_jobs = children.map(|job| job.sequence).collect();
     match state.feature_level {
         level if level > feature_level::supported() => Err(StateSnapshotDecodeError::Level(level)),
         _ => Ok(state),

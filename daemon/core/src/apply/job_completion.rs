@@ -61,6 +61,7 @@ impl State {
 
     fn take_running_job(&mut self, sequence: u64) -> Job {
         self.running.remove(&sequence).expect("the job runs");
+        self.child_jobs.remove(&sequence);
         let job = self.jobs.remove(&sequence).expect("a running job is live");
         let job = Arc::unwrap_or_clone(job);
         self.release_base_config(job.record.scheduling.base_revision);

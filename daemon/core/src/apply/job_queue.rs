@@ -89,6 +89,7 @@ impl State {
         self.waiting.insert(job.sequence);
         self.locks_waiting.acquire(&job.locks);
         self.queue.insert(&job);
+        self.index_if_child(&job);
         self.jobs.insert(job.sequence, Arc::new(job));
         entry.wake_scheduler_and_agent();
     }
@@ -167,6 +168,7 @@ impl State {
         self.retain_base_config(self.revision);
         self.locks_held.acquire(&job.locks);
         self.running.insert(job.sequence);
+        self.index_if_child(&job);
         self.jobs.insert(job.sequence, Arc::new(job));
         entry.wake_scheduler_and_agent();
         ApplyResult::Done
@@ -180,6 +182,7 @@ impl State {
             self.waiting.remove(&sequence).expect("the job waits");
             self.locks_waiting.release(&job.locks);
             self.queue.remove(&job, &self.jobs);
+            self.child_jobs.remove(&sequence);
         }
         job
     }
