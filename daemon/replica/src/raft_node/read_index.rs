@@ -4,6 +4,9 @@
 //! yet, or if messages are lost. A round that times out is therefore retried under a new number,
 //! and a read that has waited too long fails. Leader leases are never used. This module only does
 //! the bookkeeping, and [`super::RaftNode`] sends the requests.
+//!
+//! An answer serves every read that began before its round, however late the answer is. Between
+//! distant nodes, each answer comes after its retry.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,16 +14,12 @@ use std::collections::{BTreeMap, VecDeque};
 /// earlier ones are answered.
 const ROUNDS_MAX: usize = 4;
 
-#[derive(Debug)]
-struct RaftReadIndexRound {
-    requested_tick: u64,
-    reads: Vec<PendingLinearizableRead>,
-}
-
 #[derive(Debug, Clone, Copy)]
 struct PendingLinearizableRead {
     ticket: u64,
     since_tick: u64,
+    /// The number of the first round that begins after this read.
+    first_round: u64,
 }
 
 /// The linearizable reads that wait for raft's read index.
@@ -30,11 +29,12 @@ pub(super) struct PendingLinearizableReads {
     /// ignored.
     nonce: u64,
     next_round: u64,
-    waiting: VecDeque<PendingLinearizableRead>,
-    rounds: BTreeMap<u64, RaftReadIndexRound>,
+    /// In the order of their beginning.
+    reads: VecDeque<PendingLinearizableRead>,
+    /// The tick at which each round began, until it is answered or times out.
+    rounds: BTreeMap<u64, u64>,
     retry_ticks: u64,
     give_up_ticks: u64,
-    count: usize,
 }
 
 impl PendingLinearizableReads {
@@ -46,41 +46,39 @@ impl PendingLinearizableReads {
         PendingLinearizableReads {
             nonce,
             next_round: 1,
-            waiting: VecDeque::new(),
+            reads: VecDeque::new(),
             rounds: BTreeMap::new(),
             retry_ticks,
             give_up_ticks,
-            count: 0,
         }
     }
 
     /// Number of pending reads.
     pub(super) fn count(&self) -> usize {
-        self.count
+        self.reads.len()
     }
 
     pub(super) fn add(&mut self, ticket: u64, tick: u64) {
-        self.waiting.push_back(PendingLinearizableRead { ticket, since_tick: tick });
-        self.count += 1;
+        let first_round = self.next_round;
+        self.reads.push_back(PendingLinearizableRead { ticket, since_tick: tick, first_round });
     }
 
-    /// Starts a round for the waiting reads and returns its request context. Returns `None` if no
-    /// read is waiting or too many rounds are in flight.
+    /// Starts a round and returns its request context. Returns `None` if the rounds in flight serve
+    /// all reads, or if there are too many of them.
     pub(super) fn start_round(&mut self, tick: u64) -> Option<Vec<u8>> {
-        if self.waiting.is_empty() || self.rounds.len() >= ROUNDS_MAX {
+        let is_served = self.rounds.range(self.reads.back()?.first_round..).next().is_some();
+        if is_served || self.rounds.len() >= ROUNDS_MAX {
             return None;
         }
         let number = self.next_round;
         self.next_round += 1;
-        let reads = self.waiting.drain(..).collect();
-        self.rounds.insert(number, RaftReadIndexRound { requested_tick: tick, reads });
+        self.rounds.insert(number, tick);
         let mut context = self.nonce.to_le_bytes().to_vec();
         context.extend_from_slice(&number.to_le_bytes());
         Some(context)
     }
 
-    /// Completes the read index round that raft answered, and returns the ids (tickets) of its
-    /// reads. The list is empty if the round has been retried in the meantime.
+    /// Takes raft's answer to a round, and returns the tickets of the reads that it serves.
     pub(super) fn complete_round(&mut self, context: &[u8]) -> Vec<u64> {
         let (Some(nonce), Some(number)) = (context.get(..8), context.get(8..16)) else {
             return Vec::new();
@@ -90,49 +88,32 @@ impl PendingLinearizableReads {
         }
         let mut bytes = [0; 8];
         bytes.copy_from_slice(number);
-        let Some(round) = self.rounds.remove(&u64::from_le_bytes(bytes)) else {
-            return Vec::new();
-        };
-        self.count -= round.reads.len();
-        round.reads.into_iter().map(|read| read.ticket).collect()
+        let number = u64::from_le_bytes(bytes);
+        self.rounds.retain(|round, _| *round > number);
+        self.take_while(|read| read.first_round <= number)
     }
 
-    /// Requeues the reads of rounds that timed out, and returns the tickets of reads that have
-    /// waited too long.
+    /// Lets late rounds be retried, and returns the tickets of reads that have waited too long.
     pub(super) fn handle_timeouts(&mut self, tick: u64) -> Vec<u64> {
-        let late = |round: &RaftReadIndexRound| tick >= round.requested_tick + self.retry_ticks;
-        let late: Vec<u64> =
-            self.rounds.iter().filter(|(_, round)| late(round)).map(|(nr, _)| *nr).collect();
-        for number in late {
-            if let Some(round) = self.rounds.remove(&number) {
-                self.waiting.extend(round.reads);
-            }
-        }
-        let mut given_up = Vec::new();
-        let give_up_ticks = self.give_up_ticks;
-        self.waiting.retain(|read| {
-            let old = tick >= read.since_tick + give_up_ticks;
-            if old {
-                given_up.push(read.ticket);
-            }
-            !old
-        });
-        self.count -= given_up.len();
-        given_up
+        let (retry_ticks, give_up_ticks) = (self.retry_ticks, self.give_up_ticks);
+        self.rounds.retain(|_, begun| tick < *begun + retry_ticks);
+        self.take_while(|read| tick >= read.since_tick + give_up_ticks)
     }
 
-    /// Requeues all reads in flight, because their requests went to the previous leader.
+    /// Lets all rounds be retried, because their requests went to the previous leader.
     pub(super) fn requeue_in_flight_reads(&mut self) {
-        for (_, round) in std::mem::take(&mut self.rounds) {
-            self.waiting.extend(round.reads);
-        }
+        self.rounds.clear();
     }
 
     /// Abandons all pending reads and returns their tickets.
     pub(super) fn abandon_all(&mut self) -> Vec<u64> {
-        self.requeue_in_flight_reads();
-        self.count = 0;
-        self.waiting.drain(..).map(|read| read.ticket).collect()
+        self.rounds.clear();
+        self.take_while(|_| true)
+    }
+
+    fn take_while(&mut self, is_done: impl Fn(&PendingLinearizableRead) -> bool) -> Vec<u64> {
+        let count = self.reads.iter().take_while(|read| is_done(read)).count();
+        self.reads.drain(..count).map(|read| read.ticket).collect()
     }
 }
 
@@ -146,17 +127,30 @@ mod tests {
         assert_eq!(reads.start_round(0), None);
         (1..=3).for_each(|ticket| reads.add(ticket, 0));
         let first = reads.start_round(0).unwrap();
-        reads.add(4, 1);
-        let second = reads.start_round(1).unwrap();
-        assert_eq!(reads.complete_round(&second), [4]);
         assert!(reads.handle_timeouts(2).is_empty() && reads.start_round(2).is_none());
         assert!(reads.handle_timeouts(3).is_empty());
-        let again = reads.start_round(3).unwrap();
+        let mut again = reads.start_round(3).unwrap();
         assert_ne!(first, again);
-        assert!(reads.complete_round(&first).is_empty(), "late answers do not count twice");
-        let mut foreign = again.clone();
-        foreign[0] ^= 1;
-        assert!(reads.complete_round(&foreign).is_empty(), "nor those to a former life");
+        again[0] ^= 1;
+        assert!(reads.complete_round(&again).is_empty(), "that answer is to a former process");
         assert_eq!((reads.handle_timeouts(10), reads.count()), (vec![1, 2, 3], 0));
+    }
+
+    #[test]
+    fn a_late_answer_serves_only_the_reads_that_began_before_its_round() {
+        let mut reads = PendingLinearizableReads::new(77, 3, 10);
+        reads.add(1, 0);
+        let first = reads.start_round(0).unwrap();
+        reads.add(2, 0);
+        assert!(reads.handle_timeouts(3).is_empty());
+        let second = reads.start_round(3).unwrap();
+        reads.add(3, 3);
+        assert_eq!(reads.complete_round(&first), [1]);
+        assert!(reads.complete_round(&first).is_empty());
+        let third = reads.start_round(4).unwrap();
+        assert_eq!(reads.complete_round(&third), [2, 3]);
+        reads.add(4, 5);
+        assert!(reads.complete_round(&second).is_empty());
+        assert!(reads.start_round(5).is_some());
     }
 }

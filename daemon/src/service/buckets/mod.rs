@@ -21,8 +21,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 /// authenticated downloads. The limits are separate, so that anonymous clients cannot starve the
 /// others.
 const TRANSFERS_MAX: usize = 64;
-const READ_INDEX_WAIT: Duration = Duration::from_millis(500);
-const READ_INDEX_ATTEMPTS: u32 = 10;
+const READ_INDEX_WAIT: Duration = Duration::from_secs(5);
 
 async fn acquire_transfer_permit(
     permits: &'static Semaphore,
@@ -40,15 +39,16 @@ async fn acquire_transfer_permit(
 async fn linearizable_state(
     engine: &Engine,
 ) -> Result<Option<Arc<State>>, BucketEndpointErrorResponse> {
-    for _ in 0..READ_INDEX_ATTEMPTS {
-        if engine.cluster.online_leader().is_none() {
-            return Ok(None);
+    let has_master = || engine.cluster.online_leader().is_some();
+    if has_master() {
+        tokio::select! {
+            Ok(state) = engine.linearizable_state() => return Ok(Some(state)),
+            () = crate::background::isolation::wait(engine) => {}
+            () = tokio::time::sleep(READ_INDEX_WAIT) => {}
         }
-        let until = tokio::time::Instant::now() + READ_INDEX_WAIT;
-        match tokio::time::timeout_at(until, engine.linearizable_state()).await {
-            Ok(Ok(state)) => return Ok(Some(state)),
-            _ => tokio::time::sleep_until(until).await,
-        }
+    }
+    if !has_master() {
+        return Ok(None);
     }
     Err(BucketEndpointErrorResponse::unavailable("this node is behind the master; use another one"))
 }
