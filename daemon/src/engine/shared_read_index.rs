@@ -2,7 +2,13 @@
 
 use super::Engine;
 use parking_lot::Mutex;
+use std::sync::OnceLock;
+use std::time::Duration;
 use tokio::time::Instant;
+
+/// Long polls end only at multiples of this time.
+const POLL_STEP: Duration = Duration::from_millis(250);
+const ALIGNED_POLL_MIN: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub struct SharedReadIndex {
@@ -10,6 +16,19 @@ pub struct SharedReadIndex {
     confirmed: Mutex<Option<Instant>>,
     /// Held during a round. It has the end of the last one that has failed.
     round: tokio::sync::Mutex<Option<Instant>>,
+    first_step: OnceLock<Instant>,
+}
+
+impl SharedReadIndex {
+    /// Delays the end of a long poll a little, so that idle watchers share a round.
+    pub fn align(&self, begun: Instant, until: Instant) -> Instant {
+        if until < begun + ALIGNED_POLL_MIN {
+            return until;
+        }
+        let first = *self.first_step.get_or_init(|| begun);
+        let steps = (until - first).as_millis().div_ceil(POLL_STEP.as_millis());
+        until.max(first + POLL_STEP * u32::try_from(steps).unwrap_or(0))
+    }
 }
 
 impl Engine {

@@ -66,6 +66,14 @@ pub async fn run_unrecorded_read(
 /// `no_master` otherwise.
 pub async fn confirmed_state(engine: &Engine) -> Result<Arc<State>, RpcError> {
     let state = engine.linearizable_state().await.map_err(|error| error.to_rpc_error(true))?;
+    ensure_master(engine, state)
+}
+
+/// Passes a confirmed State on.
+///
+/// # Errors
+/// `no_master` if this node is not the master.
+pub fn ensure_master(engine: &Engine, state: Arc<State>) -> Result<Arc<State>, RpcError> {
     if !engine.role.borrow().leadership().is_master(&state) {
         // Refuse the read, because this node has lost leadership. It may have applied committed
         // changes that the new master has not applied yet. A client could then see a change here,

@@ -10,7 +10,7 @@ use crate::engine::value_digests::{Encoded, Form};
 use crate::pipeline::environment::JobExecutionIdentity;
 use crate::pipeline::job_function_runner::run_job_function;
 use crate::pipeline::submit::find_job_definition;
-use crate::pipeline::unrecorded_read::confirmed_state;
+use crate::pipeline::unrecorded_read::ensure_master;
 use crate::state::proposer::ProposeError;
 use futures_util::future::select_all;
 use serde_json::{Value, json};
@@ -137,11 +137,20 @@ impl Watch<'_> {
         Ok(state)
     }
 
+    async fn confirmed_master_state(&self, time: Instant) -> Result<Arc<State>, RpcError> {
+        let engine = self.engine;
+        // The shared round gives up sooner than a master with a slow disk may need.
+        if !engine.catch_up_to(time).await {
+            engine.linearizable_state().await.map_err(|error| error.to_rpc_error(true))?;
+        }
+        ensure_master(engine, engine.applied.state())
+    }
+
     /// Reads a State that has all changes from before `time`. This node may have been cut off
     /// without knowing it yet, so a majority confirms that.
     async fn read_confirmed(&self, time: Instant) -> Result<Reading, RpcError> {
         let (state, is_stale) = if self.consistency == Consistency::Master {
-            (confirmed_state(self.engine).await?, false)
+            (self.confirmed_master_state(time).await?, false)
         } else if self.engine.catch_up_to(time).await {
             (self.engine.applied.state(), false)
         } else if self.consistency == Consistency::Stale {
@@ -166,6 +175,7 @@ impl Watch<'_> {
         let needs_master = consistency == Consistency::Master;
         let needs_majority = consistency != Consistency::Stale;
         let begun = Instant::now();
+        until = engine.shared_read_index.align(begun, until);
         let may_become_stale = !needs_majority && !*engine.cluster.isolated.borrow();
         let mut role = engine.role.clone();
         let watch = async {
