@@ -24,6 +24,7 @@ pub async fn monitor(engine: Arc<Engine>) {
     let mut since: Option<Instant> = None;
     loop {
         since = is_cut_off(&engine).then(|| since.unwrap_or_else(Instant::now));
+        *engine.cluster.cut_off_since.lock() = since;
         let isolated = since.is_some_and(|at| at.elapsed() >= engine.cluster.election_timeout());
         engine
             .cluster
@@ -34,6 +35,11 @@ pub async fn monitor(engine: Arc<Engine>) {
             () = engine.stop.cancelled() => return,
         }
     }
+}
+
+pub fn has_lasted(engine: &Engine, time: Duration) -> bool {
+    let since = *engine.cluster.cut_off_since.lock();
+    since.is_some_and(|since| since.elapsed() >= time) && is_cut_off(engine)
 }
 
 /// Resolves once this node has been cut off for an election timeout.

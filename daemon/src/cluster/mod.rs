@@ -107,6 +107,7 @@ pub struct ClusterHandle {
     pub cert_coverage: cert_coverage::CertCoverage,
     /// Whether this node has been cut off from the log for an election timeout.
     pub isolated: watch::Sender<bool>,
+    pub cut_off_since: Mutex<Option<Instant>>,
 }
 
 /// Lets the raft thread send to peers, without giving that thread access to the rest of
@@ -235,6 +236,7 @@ impl ClusterHandle {
             stop_notices: stop_notice::PeerStopNotices::default(),
             cert_coverage: cert_coverage::CertCoverage::default(),
             isolated: watch::Sender::new(false),
+            cut_off_since: Mutex::default(),
         }
     }
 

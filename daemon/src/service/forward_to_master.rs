@@ -6,6 +6,7 @@
 //! The follower verifies the login, so no password travels between nodes. The master compares the
 //! caller with the newest State again.
 
+use crate::background::isolation;
 use crate::cluster::{ClusterHandle, member_address, peer_rpc};
 use crate::engine::Engine;
 use bytes::Bytes;
@@ -194,6 +195,10 @@ pub async fn call_master(
         },
         number: 0,
     };
+    // Its client, or a proxy, should try another node. The local socket has no other node.
+    if call.source != LoginSourceAddress::Unix && isolation::has_lasted(engine, MASTER_WAIT) {
+        return Err(no_master_error());
+    }
     let mut until = Instant::now() + MASTER_WAIT;
     loop {
         let begun = Instant::now();
@@ -221,13 +226,16 @@ pub async fn call_master(
                 return connection_lost_response(method, &forwarded.params);
             }
             CallForwardingOutcome::Unsent if Instant::now() >= until => {
-                let text = "there is no master to take this call";
-                return Err(RpcError::new(ErrorCode::NoMaster, text));
+                return Err(no_master_error());
             }
             _ => tokio::time::sleep(RETRY_DELAY).await,
         }
         subtract_elapsed_from_timeout(method, &mut forwarded.params, begun.elapsed());
     }
+}
+
+fn no_master_error() -> RpcError {
+    RpcError::new(ErrorCode::NoMaster, "there is no master to take this call")
 }
 
 /// Builds the client's response for a forwarded call that is not retried after the connection to
