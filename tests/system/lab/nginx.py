@@ -94,7 +94,8 @@ def manuals_proxy(folder, addresses, path="/tiebeam", timeout_s=310):
     replacements = {f"10.10.10.{11 + at}:20003": own for at, own in enumerate(addresses)}
     replacements |= {"listen 443": f"listen {host}:8443", "ops.example.org": host}
     replacements |= {"/etc/nginx/tiebeam.crt": "cert.pem", "/etc/nginx/tiebeam.key": "key.pem"}
-    replacements |= {"location /tiebeam/": f"location {path}/", "310s;": f"{timeout_s}s;"}
+    replacements |= {"location /tiebeam/": f"location {path}/", "^/tiebeam(": f"^{path}("}
+    replacements |= {"310s;": f"{timeout_s}s;"}
     for old, new in replacements.items():
         site = site.replace(old, new)
     temporary = "client_body_temp_path body; proxy_temp_path proxy; proxy_buffering off;"
