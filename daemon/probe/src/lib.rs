@@ -32,7 +32,7 @@ mod site_program;
 mod slurm;
 mod snmp_outlet;
 mod ssh;
-mod subprocess;
+pub mod subprocess;
 mod vcenter;
 
 pub use bmc::PAUSE_AFTER_DENIAL;

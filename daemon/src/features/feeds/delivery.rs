@@ -11,19 +11,22 @@ use ring::hmac;
 use serde_json::{Value, json};
 use std::io;
 use std::path::PathBuf;
-use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 use tiebeam_core::State;
 use tiebeam_core::config::tree::sealed_ciphertext;
 use tiebeam_core::feed_cursor::SECTION;
+use tiebeam_devices::check::Failure;
 use tiebeam_jobs::feed::{
     NotificationFeedConfig, NotificationFormat, configured_feeds, parse_headers,
 };
 use tiebeamd_probe::http_client;
+use tiebeamd_probe::subprocess::{self, OUTPUT_BYTES_MAX, SubprocessOutput};
 use tokio::io::AsyncWriteExt;
 use zeroize::Zeroizing;
 
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// This ends before `DELIVERY_TIMEOUT`, so that the error can quote sendmail.
+const MAIL_TIMEOUT: Duration = Duration::from_secs(29);
 /// The exit statuses of sendmail for bad data, an unknown user and an unknown host (`sysexits.h`).
 const MAIL_REFUSALS: [i32; 3] = [65, 67, 68];
 
@@ -92,7 +95,7 @@ impl Destination {
                 NotificationFormat::Teams => {
                     self.post_webhook(message, teams_payload(message)).await
                 }
-                NotificationFormat::Mail => sendmail_exit_to_result(self.send_mail(message).await),
+                NotificationFormat::Mail => self.send_mail(message).await,
                 NotificationFormat::Lines => self
                     .write_to_file_or_syslog(message)
                     .await
@@ -159,7 +162,7 @@ impl Destination {
         Err(DeliveryError { kind, text })
     }
 
-    async fn send_mail(&self, message: &Notification) -> io::Result<ExitStatus> {
+    async fn send_mail(&self, message: &Notification) -> Result<(), DeliveryError> {
         let recipients = Vec::from_iter(self.to.split(',').map(str::trim));
         let sender = self.feed.from.as_deref();
         let text = format_mail(sender, &recipients, message);
@@ -172,12 +175,11 @@ impl Destination {
             .env_clear()
             .envs(crate::engine::probe_process::probe_environment())
             .env("PATH", path);
-        let mut child =
-            command.stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true).spawn()?;
-        let written =
-            child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?.write_all(text.as_bytes()).await;
-        let status = child.wait().await?;
-        if status.success() { written.and(Ok(status)) } else { Ok(status) }
+        let not_run = |failure: Failure| format!("sendmail: {}", failure.why);
+        command.stdin(subprocess::create_memory_file(&text).map_err(not_run)?);
+        let ended = subprocess::run_with_limits(command, MAIL_TIMEOUT, OUTPUT_BYTES_MAX).await;
+        let private = Zeroizing::new(format!("{} {}", *self.to, message.data_values_as_text()));
+        sendmail_result(&ended.map_err(not_run)?, &private)
     }
 
     async fn write_to_file_or_syslog(&self, message: &Notification) -> io::Result<()> {
@@ -204,14 +206,20 @@ impl Destination {
     }
 }
 
-fn sendmail_exit_to_result(ended: io::Result<ExitStatus>) -> Result<(), DeliveryError> {
-    let status = ended.map_err(|error| format!("sendmail: {error}"))?;
-    let kind = match status.code() {
+fn sendmail_result(ended: &SubprocessOutput, private: &str) -> Result<(), DeliveryError> {
+    let mut text = match ended.status {
         Some(0) => return Ok(()),
-        Some(code) if MAIL_REFUSALS.contains(&code) => DeliveryErrorKind::Refused,
-        _ => DeliveryErrorKind::Transient,
+        Some(code) => format!("sendmail: exit status: {code}"),
+        None if ended.timed_out => format!("sendmail: no answer within {MAIL_TIMEOUT:?}"),
+        None => "sendmail: ended by a signal".to_owned(),
     };
-    Err(DeliveryError { kind, text: format!("sendmail: {status}") })
+    let excerpt = delivery_error::body_excerpt(ended.errors.trim(), private);
+    if !excerpt.is_empty() {
+        text = format!("{text}: {excerpt}");
+    }
+    let is_refused = ended.status.is_some_and(|code| MAIL_REFUSALS.contains(&code));
+    let kind = if is_refused { DeliveryErrorKind::Refused } else { DeliveryErrorKind::Transient };
+    Err(DeliveryError { kind, text })
 }
 
 fn feed_config_revision(state: &State, name: &str) -> Option<u64> {
