@@ -3,6 +3,7 @@
 //! Manages connections and limits the size of responses. Retries, redirects and the parsing of
 //! bodies belong to `RetryingRpcSender`. A failure reports whether the request may have arrived.
 
+use crate::connection_pools::ConnectionPools;
 use crate::dns_resolver::CacheFallbackDnsResolver;
 use crate::error::Source;
 use crate::node_address::NodeAddress;
@@ -88,15 +89,14 @@ pub(crate) struct ClientHttpTransport {
     dns: Arc<CacheFallbackDnsResolver>,
 }
 
-/// One pool for each kind of [`Traffic`], because their sockets have different options.
+/// Separate pools for each kind of [`Traffic`], because their sockets have different options.
 #[derive(Debug)]
 struct HttpsPools {
-    calls: PooledHttpsClient,
-    repeatable: PooledHttpsClient,
-    bulk: PooledHttpsClient,
+    calls: ConnectionPools,
+    repeatable: ConnectionPools,
+    bulk: ConnectionPools,
 }
 
-type PooledHttpsClient = hyper_util::client::legacy::Client<ClientTlsConnector, RequestBody>;
 pub(crate) type RequestBody = BoxBody<Bytes, std::io::Error>;
 
 impl ClientHttpTransport {
@@ -112,7 +112,8 @@ impl ClientHttpTransport {
                         (traffic == Traffic::Repeatable).then_some(PING_INTERVAL),
                     )
                     .http2_keep_alive_timeout(PING_TIMEOUT);
-                builder.build(ClientTlsConnector { tls: tls.clone(), dns: dns.clone(), traffic })
+                let connector = ClientTlsConnector { tls: tls.clone(), dns: dns.clone(), traffic };
+                ConnectionPools::new(builder.clone(), connector)
             };
             HttpsPools {
                 calls: pool(Traffic::Calls),
@@ -203,6 +204,7 @@ impl ClientHttpTransport {
             Traffic::Repeatable => &pools.repeatable,
             Traffic::Bulk => &pools.bulk,
         };
+        let pool = pool.lease();
         let answer = pool.request(call).await.map_err(|error| match error.is_connect() {
             true => HttpSendFailure::NotSent(error.into()),
             false => HttpSendFailure::Unanswered(error.into()),

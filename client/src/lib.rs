@@ -95,6 +95,7 @@ mod builder;
 mod cluster_clock;
 mod config_reveal_and_watch;
 mod config_values;
+mod connection_pools;
 mod connection_target;
 mod dns_resolver;
 mod error;
