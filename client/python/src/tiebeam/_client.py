@@ -197,7 +197,7 @@ class Client(_BaseClient):
 
     def close(self) -> None:
         """Closes the connections."""
-        for pool in self._pools.of_this_process():
+        for pool in self._pools.close():
             pool.close()
 
     def __enter__(self) -> Client:
@@ -244,9 +244,10 @@ class Client(_BaseClient):
     def _attempt(self, step: LookUp | Post) -> object:
         if isinstance(step, LookUp):
             return look_up(step.host)
-        pool = self._pools.for_request(step.send)
+        request = _request_arguments(step, self._socket)
+        pool = self._pools.borrow(step.send, request["url"])
         try:
-            with pool.stream(**_request_arguments(step, self._socket)) as answer:
+            with pool.stream(**request) as answer:
                 download = step.send.transfer
                 if not isinstance(download, Download) or answer.status_code != 200:
                     return _reply(answer, answer.read())
@@ -255,6 +256,9 @@ class Client(_BaseClient):
                     download.write(piece)
         except httpx.TransportError as error:
             return _send_failure(error)
+        finally:
+            for expired in self._pools.give_back(pool):
+                expired.close()
         return _reply(answer)
 
 
@@ -279,7 +283,7 @@ class AsyncClient(_BaseClient):
 
     async def aclose(self) -> None:
         """Closes the connections."""
-        for pool in self._pools.of_this_process():
+        for pool in self._pools.close():
             await pool.aclose()
 
     async def __aenter__(self) -> AsyncClient:
@@ -330,8 +334,9 @@ class AsyncClient(_BaseClient):
         request = _request_arguments(step, self._socket)
         if isinstance(transfer, Upload):
             request["content"] = _in_thread(request["content"])
+        pool = self._pools.borrow(step.send, request["url"])
         try:
-            async with self._pools.for_request(step.send).stream(**request) as answer:
+            async with pool.stream(**request) as answer:
                 if not isinstance(transfer, Download) or answer.status_code != 200:
                     return _reply(answer, await answer.aread())
                 transfer.begin(answer.headers)
@@ -340,6 +345,9 @@ class AsyncClient(_BaseClient):
         except (httpx.TransportError, ssl.SSLError) as error:
             # With TLS 1.3 a member refuses a client's certificate after the handshake.
             return _send_failure(error)
+        finally:
+            for expired in self._pools.give_back(pool):
+                await expired.aclose()
         return _reply(answer)
 
 
@@ -351,7 +359,8 @@ async def _in_thread(pieces: Iterator[bytes]) -> AsyncIterator[bytes]:
 def _request_arguments(post: Post, socket: str | None) -> dict[str, Any]:
     send = post.send
     timeout = httpx.Timeout(send.answer_s, connect=send.connect_s, pool=send.connect_s)
-    request: dict[str, Any] = {"url": send.url, "headers": send.headers, "timeout": timeout}
+    url = httpx.URL(send.url)
+    request: dict[str, Any] = {"url": url, "headers": send.headers, "timeout": timeout}
     if isinstance(send.transfer, Upload):
         request.update(method="PUT", content=send.transfer.pieces())
     elif send.transfer:
@@ -359,12 +368,11 @@ def _request_arguments(post: Post, socket: str | None) -> dict[str, Any]:
     else:
         request.update(method="POST", content=send.body)
     if post.ip is not None:
-        url = httpx.URL(send.url)
         request["url"] = url.copy_with(host=post.ip)
         request["headers"] = {**send.headers, "host": url.netloc.decode("ascii")}
         request["extensions"] = {"sni_hostname": url.host}
     if socket:
-        request["url"] = _LOCAL + (send.transfer.path if send.transfer else "/")
+        request["url"] = httpx.URL(_LOCAL + (send.transfer.path if send.transfer else "/"))
     return request
 
 
