@@ -274,6 +274,8 @@ pub struct MasterHostAndName {
     pub host: String,
     /// The master's node name.
     pub name: String,
+    /// The master's `HOST:PORT`, as a redirect names it.
+    pub endpoint: String,
 }
 
 /// A subscriber's events, pulled one by one.

@@ -10,7 +10,7 @@ use http::{HeaderMap, StatusCode};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// Serves `/master`, which returns the master's host, or the master's name with `?info_type=name`.
+/// Serves `/master`, which returns the master's host, or what `?info_type=` names.
 pub fn master_address_response(
     service: &dyn DaemonApiService,
     query: Option<&str>,
@@ -24,7 +24,10 @@ pub fn master_address_response(
             http_response::text_without_newline(StatusCode::OK, &master.host)
         }
         Some("name") => http_response::text_without_newline(StatusCode::OK, &master.name),
-        Some(_) => http_response::text(StatusCode::BAD_REQUEST, "info_type is name, or left out"),
+        Some("endpoint") => http_response::text_without_newline(StatusCode::OK, &master.endpoint),
+        Some(_) => {
+            http_response::text(StatusCode::BAD_REQUEST, "info_type is name, endpoint, or left out")
+        }
     }
 }
 

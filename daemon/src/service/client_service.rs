@@ -296,7 +296,8 @@ impl NodeHealthReporter for ClientRpcService {
         let entry = engine.applied.state().config.redacted_value(&State::node_path(node))?;
         let address = entry["address"].as_str()?;
         let (host, _) = crate::local::settings::split_host_port(address)?;
-        Some(MasterHostAndName { host: host.to_owned(), name: entry["name"].as_str()?.to_owned() })
+        let name = entry["name"].as_str()?.to_owned();
+        Some(MasterHostAndName { host: host.to_owned(), name, endpoint: address.to_owned() })
     }
 
     fn confirm_leadership_with_quorum(&self) -> BoxFuture<'static, bool> {

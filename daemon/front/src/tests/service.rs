@@ -203,7 +203,11 @@ impl NodeHealthReporter for ServiceDoubleHandle {
     fn master(&self) -> Option<MasterHostAndName> {
         match self.master_location() {
             MasterLocation::NoMaster => None,
-            _ => Some(MasterHostAndName { host: "127.0.0.11".to_owned(), name: "n11".to_owned() }),
+            _ => Some(MasterHostAndName {
+                host: "127.0.0.11".to_owned(),
+                name: "n11".to_owned(),
+                endpoint: "127.0.0.11:20003".to_owned(),
+            }),
         }
     }
 
