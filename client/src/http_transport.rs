@@ -6,6 +6,7 @@
 use crate::connection_pools::ConnectionPools;
 use crate::dns_resolver::CacheFallbackDnsResolver;
 use crate::error::Source;
+use crate::master_probe::NodeReplaced;
 use crate::node_address::NodeAddress;
 use crate::tcp_keepalive::Traffic;
 use crate::tls_connector::{ClientTlsConnector, Route};
@@ -63,10 +64,13 @@ pub(crate) enum HttpSendFailure {
     Unanswered(Source),
 }
 
-/// Whether a node was left because it answered no ping.
-pub(crate) fn is_ping_timeout(error: &(dyn std::error::Error + 'static)) -> bool {
+/// Whether a node was left before the call's timeout, for a missed ping or for another master.
+pub(crate) fn was_left_early(error: &(dyn std::error::Error + 'static)) -> bool {
     let mut chain = std::iter::successors(Some(error), |it| it.source());
-    chain.any(|it| it.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_timeout))
+    chain.any(|it| {
+        it.is::<NodeReplaced>()
+            || it.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_timeout)
+    })
 }
 
 /// An HTTP request to one node.

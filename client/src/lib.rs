@@ -107,6 +107,7 @@ mod http_transport;
 mod job_description;
 mod job_search;
 mod known_nodes;
+mod master_probe;
 mod node_address;
 mod request_id;
 mod rpc_caller;

@@ -10,9 +10,10 @@ use crate::cluster_clock::ClusterClockOffset;
 use crate::error::Error;
 use crate::http_transport::{
     BufferedHttpResponse, ClientHttpRequest, ClientHttpTransport, GatewayError, HttpSendFailure,
-    is_ping_timeout,
+    was_left_early,
 };
 use crate::known_nodes::KnownClusterNodes;
+use crate::master_probe::MasterProbe;
 use crate::node_address::NodeAddress;
 use crate::secret::Secret;
 use crate::values;
@@ -93,6 +94,11 @@ impl OutgoingRpcCall<'_> {
     fn request_id(&self) -> Option<&str> {
         self.params[1]["request_id"].as_str()
     }
+
+    /// Whether the call only waits for something to happen, so that silence is normal.
+    fn is_poll(&self) -> bool {
+        matches!(self.method, "events" | "job_wait" | values::METHOD) && !self.server_wait.is_zero()
+    }
 }
 
 /// Sends RPC calls with retries. Holds the connections, credentials and node addresses that all
@@ -104,6 +110,7 @@ pub(crate) struct RetryingRpcSender {
     credentials: RwLock<ClientCredentials>,
     pub(crate) timeouts: CallTimeouts,
     pub(crate) clock: ClusterClockOffset,
+    pub(crate) probe: MasterProbe,
 }
 
 /// The next step after a failed attempt.
@@ -130,6 +137,7 @@ impl RetryingRpcSender {
             credentials: RwLock::new(credentials),
             timeouts,
             clock: ClusterClockOffset::new(),
+            probe: MasterProbe::default(),
         }
     }
 
@@ -237,8 +245,13 @@ impl RetryingRpcSender {
     /// call that follows reports an unreachable cluster itself.
     pub(crate) async fn sync_clock(&self) {
         for member in self.roster.configured() {
-            if self.clock.is_synced() || self.http_get(member, "/health/live").await.is_ok() {
+            if self.clock.is_synced() {
                 return;
+            }
+            tokio::select! {
+                biased;
+                answer = self.http_get(member, "/health/live") => if answer.is_ok() { return },
+                _ = self.wait_until_replaced(member) => self.roster.record_failure(member.clone()),
             }
         }
     }
@@ -318,10 +331,10 @@ impl RetryingRpcSender {
         }
     }
 
-    /// A missed ping is a reason to try another node, but not to give up sooner.
+    /// Silence is a reason to try another node, but not to give up sooner.
     fn start_of_retries(&self, call: &OutgoingRpcCall<'_>, first: &Error) -> Instant {
         let now = Instant::now();
-        if is_ping_timeout(first) {
+        if was_left_early(first) {
             let patience = self.timeouts.response_timeout.saturating_add(call.server_wait);
             return now.checked_add(patience).unwrap_or(now);
         }
@@ -362,7 +375,12 @@ impl RetryingRpcSender {
                 // `Client::cancel` repeats its call by itself.
                 may_leave: call.repeatable || call.method == "job_cancel",
             };
-            let sent = self.transport.send(&address, request).await;
+            let may_probe = request.may_leave && !call.is_poll();
+            let sent = tokio::select! {
+                biased;
+                sent = self.transport.send(&address, request) => sent,
+                failure = self.wait_until_replaced(&address), if may_probe => Err(failure),
+            };
             if let Ok(BufferedHttpResponse { date: Some(date), .. }) = &sent {
                 self.clock.sync_from_date_header(date);
             }
@@ -436,15 +454,13 @@ fn body_without_wait(call: &OutgoingRpcCall<'_>) -> Vec<u8> {
 
 /// A repeated poll ends soon, so that the next failover again has the whole time for retries.
 fn body_of_short_poll(call: &OutgoingRpcCall<'_>) -> Option<Vec<u8>> {
-    let is_poll = matches!(call.method, "events" | "job_wait" | values::METHOD)
-        && !call.server_wait.is_zero();
-    is_poll.then(|| request_body(call.method, &json!([call.params[0], 1])))
+    call.is_poll().then(|| request_body(call.method, &json!([call.params[0], 1])))
 }
 
 /// A proxy's error and a timeout can both repeat many times under one master.
 fn has_lost_master(in_doubt: &Error) -> bool {
     let Error::AnswerLost { source, .. } = in_doubt else { return true };
-    !is_ping_timeout(in_doubt)
+    !was_left_early(in_doubt)
         && !source.is::<GatewayError>()
         && !source.is::<tokio::time::error::Elapsed>()
 }
