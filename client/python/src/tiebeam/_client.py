@@ -12,6 +12,7 @@ import os
 import ssl
 import time
 from collections.abc import AsyncIterator, Coroutine, Iterable, Iterator, Mapping
+from concurrent import futures
 from types import TracebackType
 from typing import Any, ClassVar, TypeVar
 
@@ -25,9 +26,10 @@ from ._jobs import Jobs as Jobs
 from ._names import AddressCache, LookUp, Post, look_up
 from ._nearby import find_cluster
 from ._pools import Pools
-from ._protocol import Pause, Protocol, Reply, Send, SendFailure, Steps
+from ._protocol import SILENCE_S, Pause, Protocol, Reply, Send, SendFailure, Steps
 from ._results import JobResult
 from ._target import Authority, Certificate, FileToken, PathText, arguments_from_environment, target
+from ._threads import in_background
 from ._transfer import PIECE_BYTES, Download, Upload
 
 T = TypeVar("T")
@@ -235,6 +237,25 @@ class Client(_BaseClient):
         if isinstance(step, Pause):
             time.sleep(step.seconds)
             return None
+        if step.watch is None:
+            return self._post(step)
+        answer = in_background(lambda: self._post(step))
+        if futures.wait([answer], SILENCE_S).done:
+            return answer.result()
+        steps = step.watch()
+        left = in_background(lambda: self._watch(steps, answer))
+        futures.wait([answer, left], return_when=futures.FIRST_COMPLETED)
+        return (answer if answer.done() else left).result()
+
+    def _watch(self, steps: Steps[SendFailure], answer: futures.Future[object]) -> object:
+        step = advance(steps, None)
+        while not isinstance(step, Done):
+            if answer.done():
+                return None
+            step = advance(steps, self._perform(step))
+        return step.value
+
+    def _post(self, step: Send) -> object:
         steps = self._addresses.post(step)
         attempt = advance(steps, None)
         while not isinstance(attempt, Done):
@@ -321,6 +342,20 @@ class AsyncClient(_BaseClient):
         if isinstance(step, Pause):
             await asyncio.sleep(step.seconds)
             return None
+        if step.watch is None:
+            return await self._post(step)
+        tasks = [asyncio.ensure_future(self._post(step))]
+        try:
+            done, _ = await asyncio.wait(tasks, timeout=SILENCE_S)
+            if not done:
+                tasks.append(asyncio.ensure_future(self._drive(step.watch())))
+                await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            return next(task for task in tasks if task.done()).result()
+        finally:
+            for task in tasks:
+                task.cancel()
+
+    async def _post(self, step: Send) -> object:
         steps = self._addresses.post(step)
         attempt = advance(steps, None)
         while not isinstance(attempt, Done):
@@ -363,7 +398,7 @@ def _request_arguments(post: Post, socket: str | None) -> dict[str, Any]:
     request: dict[str, Any] = {"url": url, "headers": send.headers, "timeout": timeout}
     if isinstance(send.transfer, Upload):
         request.update(method="PUT", content=send.transfer.pieces())
-    elif send.transfer:
+    elif send.transfer or not send.body:
         request.update(method="GET")
     else:
         request.update(method="POST", content=send.body)

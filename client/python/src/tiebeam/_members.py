@@ -7,6 +7,7 @@ decisions are made elsewhere.
 from __future__ import annotations
 
 import ipaddress
+import math
 from collections.abc import Sequence
 from urllib.parse import urlsplit
 
@@ -14,6 +15,8 @@ from ._lock import LOCK
 
 LEARN_EVERY_S = 60.0
 """Interval between node discoveries. Membership changes are manual and rare."""
+PROBE_EVERY_S = 1.0
+"""The least time between two questions for the master, and the timeout of each."""
 LEARNED_MAX = 71
 """Limit on discovered nodes. A cluster has at most 7 voters and 64 learners."""
 
@@ -28,6 +31,10 @@ class Members:
         self._learned: tuple[str, ...] = ()
         self._due_at: float | None = None
         self._left: tuple[str, ...] = ()
+        self._probes = 0
+        self._next_probe_at = -math.inf
+        self.replaced_at: dict[str, float] = {}
+        """When each node was last found silent while another one was the master."""
 
     def __repr__(self) -> str:
         return f"Members({list(self._urls)!r})"
@@ -71,6 +78,16 @@ class Members:
                 return False
             self._due_at = now + LEARN_EVERY_S
             return True
+
+    def claim_probe(self, silent: str, now: float) -> str | None:
+        """Another node to ask for the master, if that is due. The nodes take turns."""
+        others = [url for url in self.in_order() if url != silent]
+        with LOCK:
+            if not others or now < self._next_probe_at:
+                return None
+            self._next_probe_at = now + PROBE_EVERY_S
+            self._probes += 1
+            return others[(self._probes - 1) % len(others)]
 
     def learn(self, urls: Sequence[str]) -> None:
         """Replaces the list of discovered nodes."""

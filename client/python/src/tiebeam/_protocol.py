@@ -17,7 +17,9 @@ its errors are ignored.
 
 from __future__ import annotations
 
+import functools
 import itertools
+import math
 import random
 import time
 from collections.abc import Generator
@@ -29,7 +31,7 @@ import httpx
 
 from . import _errors as errors
 from . import _jsonrpc
-from ._members import Members
+from ._members import PROBE_EVERY_S, Members
 from ._request_id import ClusterClock
 from ._results import Login, login_from_wire
 from ._target import Target, member_url, origin
@@ -50,6 +52,12 @@ FIRST_ATTEMPT_S = 3.0
 """The same until a node has been silent for that long. The kernel of a frozen daemon keeps its
 connections, so only silence shows it. A call that is merely slow has more time when it is repeated.
 """
+SILENCE_S = 1.5
+"""The time without an answer after which a change or read asks another node for the master."""
+GRACE_S = 0.5
+"""How much longer than that other node the silent one may take for the same question."""
+PROBE_POLL_S = 0.1
+"""How often a call looks at what another call has found out about the master."""
 POLL_S = 4
 """Duration of one long poll. A frozen node is noticed only after that."""
 PAUSE_FIRST_S = 0.05
@@ -92,9 +100,14 @@ class Send:
     url: str
     headers: dict[str, str] = field(repr=False)
     body: bytes = field(repr=False)
+    """Empty for a GET."""
     connect_s: float
     answer_s: float
     transfer: Transfer | None = None
+    watch: Callable[[], Steps[SendFailure]] | None = field(default=None, compare=False, repr=False)
+    """Steps to perform beside the request once it has been open for `SILENCE_S`, and until it
+    ends. If they end first, their result is the request's outcome.
+    """
 
 
 @dataclass(frozen=True)
@@ -167,6 +180,11 @@ class Call:
     """Set once the login was renewed for this call."""
     authorization: str | None = field(default=None, init=False, repr=False)
     """The header that was sent last."""
+
+    @property
+    def is_poll(self) -> bool:
+        """Whether the call only waits for something to happen, so that silence is normal."""
+        return self.wait_s > 0 and self.method != "job_exec"
 
 
 @dataclass(frozen=True)
@@ -320,8 +338,15 @@ class Protocol:
             answer_s = min(left_s, ATTEMPT_S)
         answer_s += max(call.wait_s, call.work_s)
         first_s = call.wait_s + FIRST_ATTEMPT_S
-        is_shortened = first_s < answer_s and self._may_leave_early(call, address)
+        member = origin(httpx.URL(address))
+        may_leave = (
+            call.resend is Resend.FREELY
+            and not call.transfer
+            and self.members.has_other_than(member)
+        )
+        is_shortened = may_leave and first_s < answer_s and not call.is_patient
         sent_at = self._monotonic()
+        watch = functools.partial(self._until_replaced, member, sent_at)
         reply = yield Send(
             url=address,
             headers=headers,
@@ -329,6 +354,7 @@ class Protocol:
             connect_s=min(left_s, CONNECT_S),
             answer_s=first_s if is_shortened else answer_s,
             transfer=call.transfer,
+            watch=watch if may_leave and not call.is_poll else None,
         )
         if not isinstance(reply, (Reply, SendFailure)):
             raise TypeError("a Send is answered by a Reply or a SendFailure")
@@ -336,10 +362,31 @@ class Protocol:
             call.is_patient = self._monotonic() - sent_at >= first_s
         return reply
 
-    def _may_leave_early(self, call: Call, address: str) -> bool:
-        if call.resend is not Resend.FREELY or call.transfer or call.is_patient:
+    def _until_replaced(self, silent: str, sent_at: float) -> Steps[SendFailure]:
+        """Ends once another node has named another master, and `silent` does not answer at all."""
+        while self.members.replaced_at.get(silent, -math.inf) < sent_at:
+            other = self.members.claim_probe(silent, self._monotonic())
+            if other is not None and (yield from self._knows_successor(other, silent)):
+                self.members.replaced_at[silent] = self._monotonic()
+                self.members.prefer(other)
+            else:
+                yield Pause(PROBE_POLL_S)
+        return SendFailure("it does not answer, and another node is the master", sent=True)
+
+    def _knows_successor(self, other: str, silent: str) -> Steps[bool]:
+        asked_at = self._monotonic()
+        answer = yield _ask_for_master(other, PROBE_EVERY_S)
+        if not isinstance(answer, Reply) or answer.status != 200:
             return False
-        return self.members.has_other_than(origin(httpx.URL(address)))
+        try:
+            if member_url(answer.body.decode()) == silent:
+                return False
+        except ValueError:
+            return False
+        # The silent address may be another name of that master, or a node or proxy that forwards
+        # to it. Each of those answers this question at once.
+        answer = yield _ask_for_master(silent, GRACE_S + self._monotonic() - asked_at)
+        return not isinstance(answer, Reply)
 
     def _on_send_failure(self, call: Call, member: str, failure: SendFailure) -> _FailedAttempt:
         self.members.avoid(member, is_silent=True)
@@ -424,6 +471,10 @@ class Protocol:
         # Obey `Retry-After` only if all nodes sent it, because another node may have a master.
         retry_after_s = min((attempt.pause_s for attempt in attempts.values()), default=0.0)
         return max(pause_s, retry_after_s)
+
+
+def _ask_for_master(url: str, timeout_s: float) -> Send:
+    return Send(f"{url}/master?info_type=endpoint", {}, b"", timeout_s, timeout_s)
 
 
 def _count_lost_master(call: Call, failure: errors.MemberFailure) -> None:
