@@ -157,15 +157,23 @@ impl RetryingRpcSender {
         // Refresh the list of cluster nodes if that is due, but not after a logout. The logout has
         // revoked the token, so the cluster would count the refresh request as a failed login.
         if call.login && call.method != "user_logout" && self.roster.claim_discovery_if_due() {
-            self.discover_nodes().await;
+            // After `values`, the last known master may be a node that was removed long ago.
+            let has_answered = self.nodes_for(call).into_iter().next();
+            let mut nodes = Vec::from_iter(self.roster.last_known_master());
+            nodes.extend(has_answered);
+            nodes.dedup();
+            for node in nodes {
+                if self.discover_nodes(node).await {
+                    break;
+                }
+            }
         }
         Ok(value)
     }
 
     /// Fetches the node list from the master, so that the client can fail over if all configured
-    /// nodes are lost. The read leaves no record, and a failure is ignored.
-    async fn discover_nodes(&self) {
-        let Some(master) = self.roster.last_known_master() else { return };
+    /// nodes are lost. The read leaves no record. Returns false if another node should be asked.
+    async fn discover_nodes(&self, node: NodeAddress) -> bool {
         let call = OutgoingRpcCall {
             method: "job_exec",
             params: json!(["node_list", {"volatile": true}]),
@@ -175,11 +183,12 @@ impl RetryingRpcSender {
         };
         let body = request_body(call.method, &call.params);
         let response =
-            tokio::time::timeout(DISCOVERY_TIMEOUT, self.send_with_redirects(master, &call, &body))
+            tokio::time::timeout(DISCOVERY_TIMEOUT, self.send_with_redirects(node, &call, &body))
                 .await;
-        if let Ok(Ok(result)) = response {
-            self.roster.set_discovered(&result);
+        if let Ok(Ok(result)) = &response {
+            self.roster.set_discovered(result);
         }
+        matches!(response, Ok(Ok(_) | Err(CallRetryAction::Final(_))))
     }
 
     /// Sends several calls as a batch. The results are in the order of the calls.
