@@ -4,12 +4,13 @@
 //! `RetryingRpcSender` delivers the call to the master.
 
 use crate::builder::ClientBuilder;
+use crate::credentials::ClientCredentials;
 use crate::error::Error;
 use crate::event_stream::{EventFilter, EventStream};
 use crate::history_pages::{HistoryPage, HistoryPages};
 use crate::job_description::JobDescription;
 use crate::request_id;
-use crate::rpc_caller::{ClientCredentials, OutgoingRpcCall, RetryingRpcSender};
+use crate::rpc_caller::{OutgoingRpcCall, RetryingRpcSender};
 use crate::secret::Secret;
 use crate::start_options::StartOptions;
 use base64::Engine;
@@ -452,7 +453,7 @@ impl Client {
     }
 
     pub(crate) fn use_token(&self, token: Secret) {
-        self.caller.set_credentials(ClientCredentials::Token(token));
+        self.caller.set_credentials(ClientCredentials::Token { token, file: None });
     }
 
     /// Revokes a token.

@@ -1,11 +1,12 @@
 //! Builds a client from addresses, a CA certificate, credentials and timeouts.
 
 use crate::async_client::Client;
+use crate::credentials::ClientCredentials;
 use crate::error::Error;
 use crate::http_transport::ClientHttpTransport;
 use crate::known_nodes::KnownClusterNodes;
 use crate::node_address::NodeAddress;
-use crate::rpc_caller::{CallTimeouts, ClientCredentials, RetryingRpcSender};
+use crate::rpc_caller::{CallTimeouts, RetryingRpcSender};
 use crate::secret::Secret;
 use crate::tls_config::{self, ClientCertificatePaths};
 use std::path::PathBuf;
@@ -33,6 +34,12 @@ enum ClientCredentialSource {
 }
 
 impl ClientCredentialSource {
+    /// The path stays valid if the program changes its working directory.
+    fn path(&self) -> Option<PathBuf> {
+        let ClientCredentialSource::File(path) = self else { return None };
+        std::path::absolute(path).ok()
+    }
+
     fn read(self, what: &'static str) -> Result<Secret, Error> {
         match self {
             ClientCredentialSource::Given(secret) => Ok(secret),
@@ -107,7 +114,7 @@ impl ClientBuilder {
         self
     }
 
-    /// A file that holds a token.
+    /// A file that holds a token. It is read again when the cluster refuses that token.
     #[must_use]
     pub fn token_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.token = Some(ClientCredentialSource::File(path.into()));
@@ -183,7 +190,9 @@ impl ClientBuilder {
             }
         };
         let credentials = match (self.token, self.user, self.password) {
-            (Some(token), _, _) => ClientCredentials::Token(token.read("token file")?),
+            (Some(token), _, _) => {
+                ClientCredentials::Token { file: token.path(), token: token.read("token file")? }
+            }
             (None, Some(user), Some(password)) => {
                 ClientCredentials::Password { user, password: password.read("password file")? }
             }

@@ -115,7 +115,13 @@ impl Client {
         loop {
             let mut last = Error::NoAddress;
             for node in self.caller.roster.failover_order() {
-                let result = attempt(node.clone()).await;
+                let login = self.caller.authorization_header()?;
+                let mut result = attempt(node.clone()).await;
+                if matches!(result, Err(Error::Login { .. }))
+                    && self.caller.has_new_login(login.as_ref())
+                {
+                    result = attempt(node.clone()).await;
+                }
                 if let Err(Error::Unreachable { .. }) = result {
                     self.caller.roster.record_failure(node);
                 }

@@ -97,6 +97,7 @@ mod config_reveal_and_watch;
 mod config_values;
 mod connection_pools;
 mod connection_target;
+mod credentials;
 mod dns_resolver;
 mod error;
 mod event_stream;

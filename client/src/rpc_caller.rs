@@ -7,6 +7,7 @@
 //! `request_id`. The module `http_transport` sends the individual requests.
 
 use crate::cluster_clock::ClusterClockOffset;
+use crate::credentials::ClientCredentials;
 use crate::error::Error;
 use crate::http_transport::{
     BufferedHttpResponse, ClientHttpRequest, ClientHttpTransport, GatewayError, HttpSendFailure,
@@ -15,9 +16,7 @@ use crate::http_transport::{
 use crate::known_nodes::KnownClusterNodes;
 use crate::master_probe::MasterProbe;
 use crate::node_address::NodeAddress;
-use crate::secret::Secret;
 use crate::values;
-use base64::Engine;
 use http::header::HeaderValue;
 use parking_lot::RwLock;
 use serde_json::{Value, json};
@@ -43,17 +42,6 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The method name that error messages show for a batch.
 const BATCH: &str = "batch";
-
-/// The credentials that the client sends. A client certificate belongs to the TLS settings instead.
-#[derive(Clone, Debug)]
-pub(crate) enum ClientCredentials {
-    /// No `Authorization` header: the client uses a certificate or a unix socket, or is anonymous.
-    None,
-    /// HTTP Basic.
-    Password { user: String, password: Secret },
-    /// HTTP Bearer.
-    Token(Secret),
-}
 
 /// Callback that reports why a call is still waiting.
 pub(crate) type StillWaitingCallback = fn(&Error);
@@ -373,13 +361,12 @@ impl RetryingRpcSender {
     ) -> Result<Value, CallRetryAction> {
         let mut address = first;
         for _ in 0..HOPS_MAX {
+            let login = if call.login { self.authorization_header() } else { Ok(None) };
+            let login = login.map_err(CallRetryAction::Final)?;
             let request = ClientHttpRequest {
                 path: "/",
                 body: Some(body.to_vec()),
-                authorization: match call.login {
-                    true => self.authorization_header().map_err(CallRetryAction::Final)?,
-                    false => None,
-                },
+                authorization: login.clone(),
                 timeout: self.timeouts.response_timeout.saturating_add(call.server_wait),
                 // `Client::cancel` repeats its call by itself.
                 may_leave: call.repeatable || call.method == "job_cancel",
@@ -408,6 +395,8 @@ impl RetryingRpcSender {
                     return Ok(value);
                 }
                 Err(CallRetryAction::Redirect(target)) => address = target,
+                Err(CallRetryAction::Final(Error::Login { .. }))
+                    if call.login && self.has_new_login(login.as_ref()) => {}
                 Err(verdict @ CallRetryAction::Final(Error::Rpc(_))) => {
                     self.roster.set_master(Some(address));
                     return Err(verdict);
@@ -427,21 +416,13 @@ impl RetryingRpcSender {
     }
 
     pub(crate) fn authorization_header(&self) -> Result<Option<HeaderValue>, Error> {
-        let text = match &*self.credentials.read() {
-            ClientCredentials::None => return Ok(None),
-            ClientCredentials::Token(token) => {
-                zeroize::Zeroizing::new(format!("Bearer {}", token.expose()))
-            }
-            ClientCredentials::Password { user, password } => {
-                let pair = zeroize::Zeroizing::new(format!("{user}:{}", password.expose()));
-                let engine = base64::engine::general_purpose::STANDARD;
-                zeroize::Zeroizing::new(format!("Basic {}", engine.encode(pair.as_bytes())))
-            }
-        };
-        let mut value = HeaderValue::from_str(&text)
-            .map_err(|_| Error::Login { address: "a header, as it has line ends in it".into() })?;
-        value.set_sensitive(true);
-        Ok(Some(value))
+        self.credentials.read().header()
+    }
+
+    /// Whether the token's file, or another task, has a login other than the refused one.
+    pub(crate) fn has_new_login(&self, refused: Option<&HeaderValue>) -> bool {
+        self.credentials.write().reload();
+        self.authorization_header().is_ok_and(|login| login.as_ref() != refused)
     }
 }
 
