@@ -5,6 +5,7 @@
 //! and whether a retry may succeed.
 
 use std::path::PathBuf;
+use tiebeam_proto::outcome::UNFINISHED;
 use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
 
 /// The cause of an error.
@@ -150,8 +151,9 @@ pub enum Error {
         /// The daemon's error message.
         message: String,
     },
-    /// The job's outcome is not `OK`. Only `run` returns this error.
-    #[error("job {} ended {}: {}", .0.result_jobid, .0.result_name, .0.result_desc)]
+    /// The job's outcome is not `OK`. Only `run` returns this error. With the `result_code` 5, the
+    /// wait has failed and the job still runs.
+    #[error("{}", describe_job(.0))]
     Job(Box<ResultObject>),
     /// A node refused an upload or a download.
     #[error("{text}")]
@@ -171,6 +173,15 @@ pub enum Error {
         /// The oldest cursor that is still available, or `now` if the stream had no cursor.
         from: String,
     },
+}
+
+fn describe_job(result: &ResultObject) -> String {
+    let job = &result.result_jobid;
+    if result.result_code != UNFINISHED {
+        return format!("job {job} ended {}: {}", result.result_name, result.result_desc);
+    }
+    let why = result.result_warnings.last().map(|it| format!(" ({it})")).unwrap_or_default();
+    format!("job {job} still runs, or has ended unseen{why}")
 }
 
 impl Error {
@@ -229,6 +240,9 @@ impl Error {
                  /var/lib/tiebeam/tiebeam.sock",
             ),
             Error::Settings { hint, .. } => hint.as_deref(),
+            Error::Job(result) if result.result_code == UNFINISHED => {
+                Some("wait for this job by its id, and do not start it again")
+            }
             Error::NoUser => Some("give --user, or set TIEBEAM_USER"),
             Error::Login { .. } => Some("check user and password, or run `tiebeam login` again"),
             Error::AnswerLost { request_id: Some(_), .. } => {
