@@ -416,7 +416,19 @@ impl Client {
         HistoryPages::new(self.clone(), filter)
     }
 
-    /// Subscribes to events.
+    /// The cursor after the newest event. As `since` of a filter, it gives all later events.
+    ///
+    /// # Errors
+    /// As [`call`](Self::call).
+    pub async fn event_cursor(&self) -> Result<String, Error> {
+        let reply = self.call_idempotent("events", json!([{"jobs": "mine"}, 0])).await?;
+        let cursor = reply.as_array().and_then(|events| events.last()?["cursor"].as_str());
+        cursor.map(str::to_owned).ok_or_else(|| malformed_reply("events", "no cursor"))
+    }
+
+    /// The cluster's events. Without `since`, they begin at the first call of
+    /// [`next`](EventStream::next). To follow a job from its start, take
+    /// [`event_cursor`](Self::event_cursor) before you start it.
     pub fn events(&self, filter: EventFilter) -> EventStream {
         EventStream::new(self.clone(), filter)
     }

@@ -329,6 +329,11 @@ impl Client {
         Pages { pages: self.inner.history_pages(filter), runtime: self.runtime.clone() }
     }
 
+    /// See [`crate::Client::event_cursor`].
+    pub fn event_cursor(&self) -> Result<String, Error> {
+        self.block_on(self.inner.event_cursor())
+    }
+
     /// See [`crate::Client::events`].
     pub fn events(&self, filter: EventFilter) -> Events {
         Events { stream: self.inner.events(filter), runtime: self.runtime.clone() }

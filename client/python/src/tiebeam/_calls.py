@@ -210,6 +210,11 @@ class Calls(HistoryCalls):
         """
         return str((yield from self._read("job_cancel", job_id)))
 
+    def event_cursor(self) -> Steps[str]:
+        """The cursor after the newest event. As `since` of `events`, it gives all later ones."""
+        events = yield from self._read("events", {"jobs": "mine"}, 0)
+        return str(events[-1]["cursor"])
+
     def events(
         self,
         *,
@@ -227,7 +232,8 @@ class Calls(HistoryCalls):
             jobs: `mine`, `all`, or a list of job ids.
             kinds: Of `stage`, `command`, `progress`, `config`, `node`, `cluster`, `master`; none
                 means the first four: events that are about no job come only if their kind is named.
-            since: A cursor. The stream starts with the events after it.
+            since: A cursor. The stream starts with the events after it. Without one, it starts at
+                the loop's first turn. To see all of a job, take `event_cursor` before its start.
             idle_timeout: Ends the iteration when nothing came for this many seconds.
         """
         stream = EventStream(

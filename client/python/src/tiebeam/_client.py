@@ -156,6 +156,7 @@ class _BaseClient:
     history_counts = operation(Calls.history_counts)
     upload = operation(Calls.upload)
     download = operation(Calls.download)
+    event_cursor = operation(Calls.event_cursor)
     events = stream(Calls.events)
     login = operation(Calls.login)
     logout = operation(Calls.logout)
