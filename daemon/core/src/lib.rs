@@ -25,6 +25,7 @@ pub mod file_digest;
 pub mod fixture;
 pub mod initial_state;
 pub mod job;
+pub mod kept_secrets;
 pub mod membership;
 pub mod node_anomaly_notices;
 pub mod node_audit_events;

@@ -275,6 +275,8 @@ pub struct State {
     /// The changes that wait for a confirmation, by the sequence numbers of their jobs.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub unconfirmed: OrdMap<u64, crate::unconfirmed_changes::UnconfirmedChange>,
+    #[serde(default, skip_serializing_if = "crate::kept_secrets::KeptSecrets::is_empty")]
+    pub kept_secrets: crate::kept_secrets::KeptSecrets,
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub schedule_cursors: crate::schedules::CronScheduleCursors,
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]

@@ -199,6 +199,9 @@ impl State {
     /// encryption key is missing.
     fn drop_plans_and_unsafe_reverts(&mut self, new: &ClusterRecoveryParams) {
         self.plans.clear();
+        if new.drop_secrets {
+            self.kept_secrets = Default::default();
+        }
         let is_restored = new.cause == ClusterRecoveryKind::Restored;
         let can_revert = |(_, change): &(u64, UnconfirmedChange)| {
             let resumes_schedule =

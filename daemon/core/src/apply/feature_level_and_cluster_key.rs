@@ -79,6 +79,7 @@ impl State {
             ClusterKeyRotationStep::Used { number } => {
                 if *number == key.number && !key.used {
                     key.used = true;
+                    self.kept_secrets = Default::default();
                     if self.feature_level >= crate::feature_level::ROTATION {
                         self.drop_one_time_secrets();
                         self.drop_unused_join_tokens();

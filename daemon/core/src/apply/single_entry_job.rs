@@ -186,7 +186,9 @@ impl State {
         }
         let revision = pending.as_ref().and_then(|tried| {
             let is_by_token = self.is_by_token(&job.record, tried.resolved.as_deref());
+            let before = self.config.clone();
             let revision = self.commit_writes(tried)?;
+            self.keep_replaced_secrets(&before, &tried.changes);
             self.mark_changed_schedules(&job.record, is_by_token);
             Some(revision)
         });

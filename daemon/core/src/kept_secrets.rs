@@ -1,0 +1,146 @@
+//! The secrets below `app` that recent revisions have replaced or deleted, for `config_undo`.
+//!
+//! The history has only a hash of each secret. So State keeps their ciphertexts for a short time,
+//! outside the configuration, where no read reaches them.
+
+use crate::access::credential_expiry::Now;
+use crate::config::path::ConfigPath;
+use crate::config::tree::{ConfigTree, sealed_secret_digest};
+use crate::replicated_state::State;
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tiebeam_proto::record::{Change, is_hidden_secret};
+use tiebeam_proto::time::Time;
+
+const KEPT_US: u64 = 86_400 * 1_000_000;
+/// All secrets of a full configuration fit.
+const BYTES_MAX: usize = tiebeam_proto::limits::CONFIG_LIMITS.1;
+
+/// Encrypted secrets, by the hash that diffs and records show for each.
+pub type SealedByDigest = BTreeMap<String, Value>;
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct KeptSecrets {
+    by_revision: OrdMap<u64, Arc<Kept>>,
+    bytes: usize,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Kept {
+    expires_us: u64,
+    until: Option<Time>,
+    bytes: usize,
+    secrets: SealedByDigest,
+}
+
+impl KeptSecrets {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_revision.is_empty()
+    }
+
+    /// The secrets that this revision has taken away.
+    pub fn of_revision(&self, revision: u64, now: Now) -> Option<&SealedByDigest> {
+        let kept = self.by_revision.get(&revision)?;
+        now.is_before_expiry(kept.expires_us, kept.until).then_some(&kept.secrets)
+    }
+
+    fn evict(&mut self, clock_us: u64) {
+        while let Some((revision, oldest)) = self.by_revision.get_min().cloned() {
+            if self.bytes <= BYTES_MAX && clock_us < oldest.expires_us {
+                return;
+            }
+            self.bytes -= oldest.bytes;
+            self.by_revision.remove(&revision);
+        }
+    }
+}
+
+/// Each secret of a redacted value, with its path and its hash.
+pub fn hidden_secrets(at: ConfigPath, value: &Value) -> Vec<(ConfigPath, &str)> {
+    match value.as_object() {
+        Some(_) if is_hidden_secret(value) => {
+            Vec::from_iter(value["secret"].as_str().map(|digest| (at, digest)))
+        }
+        Some(map) => map.iter().flat_map(|(key, it)| hidden_secrets(at.child(key), it)).collect(),
+        None => Vec::new(),
+    }
+}
+
+/// The ciphertexts that `config` has for the secrets of a redacted value at `at`.
+pub fn sealed_secrets(config: &ConfigTree, at: ConfigPath, value: &Value) -> SealedByDigest {
+    let sealed = |(at, digest): (ConfigPath, &str)| {
+        let stored = config.get(&at)?.to_sealed_value();
+        (sealed_secret_digest(&stored) == Some(digest)).then(|| (digest.to_owned(), stored))
+    };
+    hidden_secrets(at, value).into_iter().filter_map(sealed).collect()
+}
+
+impl State {
+    /// Call this when `changes` have made the newest revision of the configuration `before`.
+    pub(crate) fn keep_replaced_secrets(&mut self, before: &ConfigTree, changes: &[Change]) {
+        if self.feature_level < crate::feature_level::KEPT_SECRETS {
+            return;
+        }
+        let mut secrets = SealedByDigest::new();
+        for change in changes {
+            let at = ConfigPath::from_unchecked(&change.path);
+            if let Some(old) = change.old.as_ref().filter(|_| at.section() == "app") {
+                secrets.extend(sealed_secrets(before, at, old));
+            }
+        }
+        let bytes = secrets.values().map(|sealed| sealed.to_string().len()).sum();
+        if (1..=BYTES_MAX).contains(&bytes) {
+            let expires_us = self.clock_us.saturating_add(KEPT_US);
+            let kept = Kept { expires_us, until: self.wall_clock_expiry(KEPT_US), bytes, secrets };
+            self.kept_secrets.by_revision.insert(self.revision, Arc::new(kept));
+            self.kept_secrets.bytes += bytes;
+        }
+        self.kept_secrets.evict(self.clock_us);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::diff::diff_trees;
+    use crate::config::path::path;
+    use crate::config::tree::encode_sealed_secret;
+    use crate::fixture::single_node_state;
+
+    fn replace(state: &mut State, name: &str, bytes: usize) {
+        let before = state.config.clone();
+        state.revision += 1;
+        let digest = format!("sha256:{:064x}", state.revision);
+        let sealed = encode_sealed_secret(&"x".repeat(bytes), &digest);
+        state.config = before.set(&path(&["app", name]), &sealed, state.revision).unwrap();
+        let changes = diff_trees(&before, &state.config, &ConfigPath::root());
+        state.keep_replaced_secrets(&before, &changes);
+    }
+
+    fn has(state: &State, revision: u64) -> bool {
+        let now = Now { clock_us: state.clock_us, wall: state.wall };
+        state.kept_secrets.of_revision(revision, now).is_some()
+    }
+
+    #[test]
+    fn secrets_are_kept_for_a_day_and_the_oldest_go_first() {
+        let mut state = single_node_state();
+        state.feature_level = crate::feature_level::KEPT_SECRETS - 1;
+        (0..2).for_each(|_| replace(&mut state, "a", 60_000));
+        assert!(state.kept_secrets.is_empty(), "an older node would not keep it");
+
+        state.feature_level += 1;
+        let first = state.revision + 1;
+        (0..100).for_each(|_| replace(&mut state, "a", 60_000));
+        assert!(state.kept_secrets.bytes <= BYTES_MAX);
+        assert!(!has(&state, first) && has(&state, first + 40) && has(&state, state.revision));
+
+        state.clock_us += KEPT_US;
+        assert!(!has(&state, state.revision));
+        replace(&mut state, "new", 1);
+        assert_eq!(state.kept_secrets, KeptSecrets::default());
+    }
+}
