@@ -25,8 +25,8 @@ pub(crate) static JOB: Job = Job {
         description: "Deletes the value at `path` and everything below it. `app` itself remains \
             as an empty map. If the path does not exist, the job changes nothing and gives a \
             warning. With `expect_revision`, the job ends in `conflict` unless the last \
-            change at or below the path was in that revision. `config_rollback` restores \
-            what was deleted, except secrets. Returns the diff.",
+            change at or below the path was in that revision. `config_undo` restores \
+            what was deleted. Returns the diff.",
         params: Args::PARAMS,
         examples: &[r#"{"path": "app/web/port"}"#],
         locks: path_param_write_lock,

@@ -2,8 +2,8 @@
 //!
 //! Users, rights and secrets are not restored exactly as they were. See `rollback_rules`.
 
-use super::config_undo;
 use super::rollback_writes::{self, missing_rights_reason};
+use super::{config_undo, restored_secrets};
 use crate::configuration::rollback_rules;
 use crate::framework::error::invalid_param;
 use crate::framework::params::params;
@@ -173,7 +173,9 @@ async fn config_rollback(run: Run) -> Result<Value, JobError> {
             continue;
         }
         let value = old.redacted_value(&at);
-        rollback_writes::restore_config_path(&run, &at, value.as_ref(), &mut skipped)?;
+        let sealed = restored_secrets::present(&run, std::slice::from_ref(&at));
+        let filled = value.as_ref().map(|old| restored_secrets::fill_in(&at, old, &sealed));
+        rollback_writes::restore_config_path(&run, &at, filled.as_ref(), &mut skipped)?;
         if run.state().has_number_types_at(revision)
             && let Some(value) = &value
         {

@@ -1,6 +1,7 @@
 //! `config_undo`: reverts one revision, and keeps the later ones.
 
 use super::config_get::redacted_config_at_revision;
+use super::restored_secrets;
 use super::rollback_writes::{self, missing_rights_reason};
 use crate::configuration::rollback_rules;
 use crate::framework::params::params;
@@ -14,7 +15,9 @@ use std::collections::BTreeSet;
 use tiebeam_core::config::path::{path, without_descendants};
 use tiebeam_core::job::declaration::Declaration;
 use tiebeam_core::job::path_lock::PathLock;
+use tiebeam_core::kept_secrets::SealedByDigest;
 use tiebeam_core::{ConfigPath, config, feature_level, templates};
+use tiebeam_proto::RpcError;
 use tiebeam_proto::record::{Change, is_hidden_secret};
 use tiebeam_proto::whole_floats::are_equivalent;
 
@@ -23,6 +26,9 @@ params! { struct Args {
     revision: u64 = mandatory(Int).with_minimum(1);
     /// fail and change nothing if an item cannot be restored (default: false)
     strict: bool = optional(Bool);
+    /// also bring back the secrets below `app` that it replaced or deleted; they are kept for a
+    /// day (default: false)
+    secrets: bool = optional(Bool);
 }}
 
 pub(crate) static JOB: Job = Job {
@@ -43,6 +49,12 @@ pub(crate) static JOB: Job = Job {
                 .collect()
         },
         since_level: feature_level::PER_NODE,
+        state_check: |state, _, params| {
+            if Args::read(params).secrets && state.feature_level < feature_level::KEPT_SECRETS {
+                return Err(RpcError::not_in_this_version("secrets"));
+            }
+            Ok(())
+        },
         scope: Some(|state, caller, params| covering_permits("config_undo", state, caller, params)),
         ..Declaration::MODIFY
     },
@@ -82,12 +94,24 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
         let text = format!("revision {revision} changed paths that your permit does not cover");
         return Err(JobError::Declined(text));
     }
-    let mut left_out = Vec::new();
+    let state = run.state();
+    let kept = state.kept_secrets.of_revision(revision, run.caller_and_time().now);
+    let mut sealed = restored_secrets::present(&run, &paths);
+    let has_kept = kept.is_some_and(|kept| kept.keys().any(|it| !sealed.contains_key(it)));
+    if args.secrets {
+        sealed.extend(kept.cloned().unwrap_or_default());
+    } else if has_kept {
+        run.warn(format!(
+            "revision {revision} has replaced or deleted a secret. To bring that back too, run: \
+             tiebeam config undo {revision} --secrets"
+        ));
+    }
+    let mut undo = Undo { run: &run, sealed, has_secrets: args.secrets, left_out: Vec::new() };
     for at in paths {
         let Some(jobs) = jobs_needed_to_undo(&run, at.section()) else {
             let section = config::sections::SECTIONS.iter().find(|it| it.name == at.section());
             let remedy = section.and_then(|it| it.changed_by).map(|jobs| format!("; use {jobs}"));
-            left_out.push(format!("{at}: is not taken back{}", remedy.unwrap_or_default()));
+            undo.left_out.push(format!("{at}: is not taken back{}", remedy.unwrap_or_default()));
             continue;
         };
         if let Some(why) = missing_rights_reason(&run, jobs).filter(|_| permitted.is_none()) {
@@ -95,8 +119,12 @@ async fn config_undo(run: Run) -> Result<Value, JobError> {
         }
         let [old, new, now] =
             [&before, &after, &run.state().config].map(|it| it.redacted_value(&at));
-        revert(&run, &at, [old.as_ref(), new.as_ref(), now.as_ref()], &mut left_out)?;
+        if let Some(old) = old.as_ref().filter(|_| args.secrets && at.section() == "app") {
+            restored_secrets::check_complete(&run, &at, old, &undo.sealed)?;
+        }
+        undo.revert(&at, [old.as_ref(), new.as_ref(), now.as_ref()])?;
     }
+    let left_out = undo.left_out;
     if args.strict && !left_out.is_empty() {
         return Err(JobError::Failed(format!("nothing was changed: {}", left_out.join("; "))));
     }
@@ -115,37 +143,51 @@ fn members<'a>(at: &ConfigPath, value: Option<&'a Value>) -> Option<&'a Map<Stri
     value.filter(|it| at.section() == "app" && !is_hidden_secret(it))?.as_object()
 }
 
-/// Puts `old` in place of `new`. A map that was added or removed may have other keys by `now`, so
-/// it is then reverted key by key.
-fn revert(
-    run: &Run,
-    at: &ConfigPath,
-    sides: [Option<&Value>; 3],
-    left_out: &mut Vec<String>,
-) -> Result<(), JobError> {
-    let [old, new, now] = sides;
-    // A deleted secret cannot come back, so a new one in its place is no obstacle.
-    let is_set_anew = new.is_none() && [old, now].iter().all(|it| it.is_some_and(is_hidden_secret));
-    if is_set_anew || are_equivalent(now, new) {
-        rollback_writes::restore_config_path(run, at, old, left_out)?;
-        if let Some(old) = old
-            && at.section() == "app"
-        {
-            run.set_number_types(at, old)?;
+struct Undo<'a> {
+    run: &'a Run,
+    /// The secrets that can be put back.
+    sealed: SealedByDigest,
+    /// Whether the caller has asked for the replaced secrets too.
+    has_secrets: bool,
+    left_out: Vec<String>,
+}
+
+impl Undo<'_> {
+    /// Puts `old` in place of `new`. A map that was added or removed may have other keys by `now`,
+    /// so it is then reverted key by key.
+    fn revert(&mut self, at: &ConfigPath, sides: [Option<&Value>; 3]) -> Result<(), JobError> {
+        let ([old, new, now], run) = (sides, self.run);
+        // An undo with secrets often follows a plain one, which has restored the other values.
+        if self.has_secrets && are_equivalent(now, old) && !are_equivalent(now, new) {
+            run.depend_on(at);
+            return Ok(());
         }
-        return Ok(());
-    }
-    match members(at, old.xor(new)) {
-        Some(changed) if members(at, now).is_some() || now.is_none() && !changed.is_empty() => {
-            changed.keys().try_for_each(|name| {
-                revert(run, &at.child(name), sides.map(|it| it?.get(name)), left_out)
-            })
+        let filled = old.map(|old| restored_secrets::fill_in(at, old, &self.sealed));
+        // If a deleted secret does not come back, a new one in its place is no obstacle.
+        let is_set_anew = new.is_none()
+            && [filled.as_ref(), now].iter().all(|it| it.is_some_and(is_hidden_secret));
+        if is_set_anew || are_equivalent(now, new) {
+            rollback_writes::restore_config_path(run, at, filled.as_ref(), &mut self.left_out)?;
+            if let Some(old) = old
+                && at.section() == "app"
+            {
+                run.set_number_types(at, old)?;
+            }
+            return Ok(());
         }
-        _ => {
-            let later =
-                run.last_change_revision(at).map(|later| format!(", last in revision {later}"));
-            let text = format!("{at} was changed again since{}", later.unwrap_or_default());
-            Err(JobError::Conflict(text))
+        match members(at, old.xor(new)) {
+            Some(changed) if members(at, now).is_some() || now.is_none() && !changed.is_empty() => {
+                let mut names = changed.keys();
+                names.try_for_each(|name| {
+                    self.revert(&at.child(name), sides.map(|it| it?.get(name)))
+                })
+            }
+            _ => {
+                let later =
+                    run.last_change_revision(at).map(|later| format!(", last in revision {later}"));
+                let text = format!("{at} was changed again since{}", later.unwrap_or_default());
+                Err(JobError::Conflict(text))
+            }
         }
     }
 }

@@ -17,6 +17,7 @@ pub mod confirm_and_revert;
 pub mod general_settings;
 pub mod locks;
 mod old_secrets;
+mod restored_secrets;
 mod rollback_rules;
 mod rollback_writes;
 mod secret_marks;

@@ -3,7 +3,8 @@
 //!
 //! These pure functions compute the restored value from the old value (`then`) and the current one
 //! (`now`). Everything that is not restored is reported in `left_out`, for the job's warnings.
-//! `then` holds only a hash of each secret, while `now` holds the encrypted secrets.
+//! `then` holds only a hash of each secret that `restored_secrets` has not filled in, while
+//! `now` holds the encrypted secrets.
 
 use crate::shared::app_config_writes::secret_commitment_digest;
 use serde_json::{Map, Value, json};
@@ -22,6 +23,9 @@ pub(crate) fn value_after_rollback(
     left_out: &mut Vec<String>,
 ) -> Option<Value> {
     let then = then?;
+    if sealed_secret_digest(then).is_some() {
+        return Some(then.clone());
+    }
     let sealed = now.filter(|now| sealed_secret_digest(now).is_some());
     match (secret_commitment_digest(then), sealed) {
         (Some(digest), Some(sealed)) => {

@@ -45,6 +45,7 @@ pub(crate) fn finish_rollback(
             list_some(&left_out, 20)
         )));
     }
+    super::restored_secrets::warn_of_old_keys(run);
     left_out.into_iter().for_each(|line| run.warn(format!("left out: {line}")));
     Ok(json!(run.config_changes()))
 }

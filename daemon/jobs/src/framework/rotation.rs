@@ -21,6 +21,7 @@ pub struct KeyReport {
 pub trait Rotation: Send + Sync {
     /// The number of the cluster key in use, and the paths that an older one encrypts.
     fn old_secrets(&self) -> (u32, Vec<ConfigPath>);
+    fn has_old_key(&self, ciphertext: &str) -> bool;
     /// The caller must check in State whether the step was applied.
     async fn propose(&self, step: Body) -> Result<(), JobError>;
     /// Makes a new CA the candidate, and gives its key to this node. Returns its fingerprint.

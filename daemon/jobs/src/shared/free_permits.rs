@@ -43,6 +43,8 @@ pub fn covering(
     let scope = crate::rights_with_permit_scope(state, caller, job, params).scope?;
     // The paths of an undo are not among its parameters.
     let undone = match job.name {
+        // Nobody who has agreed to a permit for an undo has agreed to old secrets.
+        "config_undo" if params.get("secrets") == Some(&Value::Bool(true)) => return None,
         "config_undo" => Some(history.record_of_revision(params.get("revision")?.as_u64()?).ok()??),
         _ => None,
     };

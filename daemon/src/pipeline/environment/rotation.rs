@@ -21,10 +21,15 @@ impl Rotation for DaemonJobEnvironment {
     fn old_secrets(&self) -> (u32, Vec<ConfigPath>) {
         let keys = &self.engine.keys.cluster;
         let number = keys.newest_key_number();
-        let paths = self.engine.applied.state().config.leaves_where(&|value| {
-            sealed_ciphertext(value).is_some_and(|it| !keys.is_sealed_with_newest_key(it))
-        });
+        let paths =
+            self.engine.applied.state().config.leaves_where(&|value| {
+                sealed_ciphertext(value).is_some_and(|it| self.has_old_key(it))
+            });
         (number, paths)
+    }
+
+    fn has_old_key(&self, ciphertext: &str) -> bool {
+        !self.engine.keys.cluster.is_sealed_with_newest_key(ciphertext)
     }
 
     async fn propose(&self, step: Body) -> Result<(), JobError> {

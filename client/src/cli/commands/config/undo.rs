@@ -10,8 +10,8 @@ use serde_json::json;
 /// Undo one change, by default the last, and keep later changes
 ///
 /// Shows the diff and asks for confirmation. If one of its paths has changed since, nothing is
-/// done. Passwords, keys, tokens and enabled logins are never restored; warnings say what was left
-/// out.
+/// done. Users' passwords, keys, tokens and enabled logins are never restored; warnings say what
+/// was left out.
 #[derive(clap::Args, Clone, Debug)]
 #[command(verbatim_doc_comment)]
 pub struct ConfigUndoCommand {
@@ -27,6 +27,9 @@ pub struct ConfigUndoCommand {
     /// Fail and change nothing if a part of the change cannot be undone
     #[arg(long)]
     strict: bool,
+    /// Also bring back the secrets below `app` that the change replaced or deleted within a day
+    #[arg(long)]
+    secrets: bool,
 }
 
 impl ConfigUndoCommand {
@@ -39,6 +42,7 @@ impl ConfigUndoCommand {
         let params = params_without_nulls([
             ("revision", json!(revision)),
             ("strict", json!(self.strict.then_some(true))),
+            ("secrets", json!(self.secrets.then_some(true))),
         ]);
         confirm_and_run_without_revision(session, "config_undo", params, question, &self.options)
     }
