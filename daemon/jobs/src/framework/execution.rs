@@ -33,7 +33,6 @@ pub async fn run_job_and_build_commit_plan(
         let result = result.and_then(|output| review_changes(job, &run).map(|()| output));
         let mut rollout = None;
         if dry_run && result.is_ok() && job.declaration.kind == Kind::Modify {
-            secret_warnings::warn_of_destroyed_secrets(&run);
             rollout = Box::pin(preview_rollouts(&run, job.declaration.name)).await;
         }
         // An unchanged file would confirm the guess of a secret.
@@ -95,6 +94,9 @@ pub(crate) fn review_changes(job: &Job, run: &Run) -> Result<(), JobError> {
     if has_changed("app") {
         config_path_permits::check_size_limits(run, job.declaration.name)?;
         secret_warnings::warn_of_unmarked_secrets(run);
+        if !is_revert() {
+            secret_warnings::warn_of_destroyed_secrets(run, job.declaration.name);
+        }
     }
     if has_changed("schemas") {
         secret_warnings::warn_of_lost_marks(run);

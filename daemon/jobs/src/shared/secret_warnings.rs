@@ -5,10 +5,11 @@ use super::app_config_writes::{paths_marked_by, secret_paths};
 use crate::Run;
 use crate::framework::error::list_some;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::config::path::path;
 use tiebeam_core::config::validation::{PathSchema, overlapping_schemas};
-use tiebeam_core::feature_level::QUEUES;
+use tiebeam_core::feature_level::{KEPT_SECRETS, QUEUES};
+use tiebeam_core::kept_secrets::hidden_secrets;
 use tiebeam_core::saved_plans::is_redacted_secret;
 use tiebeam_core::{ConfigPath, config};
 pub(crate) use tiebeam_proto::likely_secrets::has_private_key;
@@ -104,30 +105,43 @@ pub(crate) fn warn_of_keys_in_authorities(run: &Run, section: &str) {
     }
 }
 
-/// The history has only a hash of each secret, so no undo can restore one.
-pub(crate) fn warn_of_destroyed_secrets(run: &Run) {
-    fn collect(at: ConfigPath, value: &Value, secrets: &mut Vec<ConfigPath>) {
-        if is_redacted_secret(value) {
-            secrets.push(at);
-        } else if let Some(members) = value.as_object() {
-            members.iter().for_each(|(key, it)| collect(at.child(key), it, secrets));
-        }
+/// Names the secrets that a change deletes, and those that it replaces as a part of a map.
+pub(crate) fn warn_of_destroyed_secrets(run: &Run, job: &str) {
+    let changes = config::diff::diff_trees(&run.state().config, &run.config(), &path(&["app"]));
+    let [old, new] = [false, true].map(|is_new| {
+        let sides = changes.iter().filter_map(|it| {
+            let side = if is_new { &it.value } else { &it.old };
+            Some(hidden_secrets(ConfigPath::from_unchecked(&it.path), side.as_ref()?))
+        });
+        BTreeMap::from_iter(sides.flatten())
+    });
+    let staying = BTreeSet::from_iter(new.values());
+    let params = run.params();
+    let is_named = |at: &ConfigPath| {
+        let set = params.get("set").and_then(Value::as_object).into_iter().flatten();
+        let named = set.map(|(path, _)| path.as_str());
+        let mut named = named.chain(params.get("path").and_then(Value::as_str));
+        named.any(|it| ConfigPath::parse(it).is_ok_and(|it| it == *at))
+    };
+    // A preview without a record shows each secret that it is given as changed.
+    let names_replaced =
+        ["config_set", "config_merge", "config_change"].contains(&job) && !run.is_unrecorded;
+    let lost = old.iter().filter(|(at, digest)| {
+        !staying.contains(digest) && (!new.contains_key(*at) || names_replaced && !is_named(at))
+    });
+    let lost = Vec::from_iter(lost.map(|(at, _)| at));
+    if lost.is_empty() {
+        return;
     }
-    let mut secrets = Vec::new();
-    for change in config::diff::diff_trees(&run.state().config, &run.config(), &path(&["app"])) {
-        if let Some(old) = &change.old
-            && !change.value.as_ref().is_some_and(is_redacted_secret)
-        {
-            collect(ConfigPath::from_unchecked(&change.path), old, &mut secrets);
-        }
-    }
-    if !secrets.is_empty() {
-        run.warn(format!(
-            "this deletes a secret that no undo or rollback can bring back: {}. With \
-             --confirm-within (`confirm_within_s`), a revert can, until you confirm",
-            list_some(&secrets, LOST_NAMED_MAX)
-        ));
-    }
+    let way_back = if run.state().feature_level >= KEPT_SECRETS {
+        "For a day, `tiebeam config undo --secrets` can bring it back"
+    } else {
+        "No undo or rollback can bring it back. With --confirm-within (`confirm_within_s`), a \
+         revert can, until you confirm"
+    };
+    let verb =
+        if lost.iter().any(|at| new.contains_key(*at)) { "replaces or deletes" } else { "deletes" };
+    run.warn(format!("this {verb} a secret: {}. {way_back}", list_some(&lost, LOST_NAMED_MAX)));
 }
 
 pub(crate) fn warn_of_lost_marks(run: &Run) {
