@@ -2,6 +2,9 @@
 
 use super::{FileSpec, RenderInput};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use serde_json::Value;
+use tiebeam_proto::path::escape;
+use tiebeam_proto::record::is_hidden_secret;
 
 const FILE_BYTES_MAX: usize = 4 << 20;
 const MEMORY_BYTES_MAX: u64 = 256 << 20;
@@ -24,7 +27,22 @@ fn render_file(request: &RenderInput, file: &FileSpec) -> Result<RenderedFile, S
     if has_secret && file.mode.is_some_and(|mode| mode & READABLE_BY_OTHERS != 0) {
         return Err("it has a secret, so its `mode` must not let others read it".to_owned());
     }
+    let of_hash = find_hash(&request.values, &content).map(|path| {
+        format!("it has the hash of a secret in place of {path}: set the secret itself there")
+    });
+    let warning = [warning, of_hash].into_iter().flatten().reduce(|one, other| one + "; " + &other);
     Ok(RenderedFile { content, has_secret, warning })
+}
+
+/// The path of a secret's hash that has reached the file. A real secret is revealed by then.
+fn find_hash(values: &Value, content: &str) -> Option<String> {
+    values.as_object()?.iter().find_map(|(key, value)| {
+        if is_hidden_secret(value) {
+            let digest = value["secret"].as_str().filter(|it| it.starts_with("sha256:"))?;
+            return content.contains(digest).then(|| escape(key).to_string());
+        }
+        find_hash(value, content).map(|below| format!("{}/{below}", escape(key)))
+    })
 }
 
 /// The size of this process's data segment (`VmData`) in bytes, which `RLIMIT_DATA` limits. Most of

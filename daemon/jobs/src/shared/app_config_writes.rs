@@ -176,6 +176,14 @@ pub(crate) fn write_value_sealing_secrets(
             (Some(_), None) if marked.binary_search(&at).is_ok() => {
                 return Err(secret_commitment_mismatch_error(&at));
             }
+            // Released versions accept this map, so it cannot be refused.
+            (Some(_), None) if config.redacted_value(&at).as_ref() != Some(&given) => {
+                run.warn(format!(
+                    "{at} gets only the hash of a secret, so no secret was copied. Rename one with \
+                     `tiebeam config move`. To copy one, read it with --reveal, and set it with \
+                     --secret"
+                ));
+            }
             (Some(_), None) => {}
             (None, _) => {
                 config::validation::check_secret_against_schemas(&run.schemas(&at), &at, &given)?;
