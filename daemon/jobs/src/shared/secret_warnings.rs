@@ -62,11 +62,20 @@ fn marking_advice(run: &Run, secrets: &[ConfigPath]) -> String {
     if run.state().feature_level < QUEUES {
         return "mark its path by config_schema_set with `secret: true`".to_owned();
     }
-    let secrets = Vec::from_iter(secrets.iter().take(LOST_NAMED_MAX).map(ConfigPath::as_str));
-    let mut above = secrets[0].rmatch_indices('/').map(|(at, _)| &secrets[0][..at]);
+    let paths = secrets.iter().take(LOST_NAMED_MAX).map(ConfigPath::as_str);
+    // The command line would put a file's content in place of `{< FILE}`.
+    let (unprintable, secrets): (Vec<_>, Vec<_>) = paths.partition(|it| it.contains("{<"));
+    let rename = "rename each key with `{<`, because no printed command can name it";
+    let Some(first) = secrets.first() else { return rename.to_owned() };
+    let mut above = first.rmatch_indices('/').map(|(at, _)| &first[..at]);
     let common = above.find(|above| secrets.iter().all(|it| covers(above, it))).unwrap_or("app");
     let params = json!({"path": common, "secrets": secrets}).to_string().replace('\'', r"'\''");
-    format!("mark it with: tiebeam config_schema_set -A '{params}'")
+    let lead = if unprintable.is_empty() {
+        "mark it".to_owned()
+    } else {
+        format!("{rename}, and mark the others")
+    };
+    format!("{lead} with: tiebeam config_schema_set -A '{params}'")
 }
 
 pub(crate) fn warn_of_unmarked_secrets(run: &Run) {
