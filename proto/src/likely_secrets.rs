@@ -21,6 +21,22 @@ const ENDINGS: [&str; 14] = [
     "passphrase",
 ];
 
+/// Words at the end of a key that name a stage, and say nothing about its value.
+const STAGES: [&str; 12] = [
+    "dev",
+    "development",
+    "live",
+    "local",
+    "preprod",
+    "prod",
+    "production",
+    "qa",
+    "stage",
+    "staging",
+    "test",
+    "uat",
+];
+
 /// The key in lower case, with `_` before each word and after the last.
 fn words(key: &str) -> String {
     let mut words = String::from("_");
@@ -87,6 +103,74 @@ pub fn looks_secret(key: &str, value: &Value) -> bool {
     }
 }
 
+/// The key without a final number or stage, as in `db.password.0` or `API_TOKEN_PROD`.
+fn stem(key: &str) -> String {
+    let words = words(key);
+    let mut rest = words.as_str();
+    loop {
+        rest = rest.trim_end_matches(|it: char| it == '_' || it.is_ascii_digit());
+        match rest.rsplit_once('_') {
+            Some((before, last)) if STAGES.contains(&last) => rest = before,
+            _ => return rest.to_owned(),
+        }
+    }
+}
+
+/// A number is mostly a limit or a time, so it counts only as a password.
+fn is_secret_setting(key: &str, text: &str) -> bool {
+    let (key, text) = (stem(key), text.trim());
+    if text.parse::<f64>().is_ok() {
+        return key.ends_with("password") || key.ends_with("passwd");
+    }
+    let is_word = ["true", "false", "yes", "no", "on", "off", "null", "none", "~"]
+        .iter()
+        .any(|word| text.eq_ignore_ascii_case(word));
+    // These begin a reference, a placeholder, a file's path, or a block of YAML.
+    let is_elsewhere = text.starts_with(['$', '{', '[', '<', '/', '|', '>', '#']);
+    !text.is_empty() && !is_word && !is_elsewhere && is_name_of_secret(&key)
+}
+
+/// Whether a text, such as a whole file, has a secret as `NAME: VALUE` or `NAME=VALUE`.
+fn has_secret_setting(text: &str) -> bool {
+    let is_quote = |it: char| it == '"' || it == '\'';
+    let is_secret = |field: &str| {
+        let field = field.trim_start_matches([' ', '\t', '-', '{', '[']);
+        let field = field.strip_prefix("export ").unwrap_or(field);
+        let Some((name, value)) = field.split_once([':', '=']) else { return false };
+        // A URL or an ARN has no space after its colon.
+        let is_setting = field[name.len()..].starts_with('=')
+            || value.starts_with([' ', '\t'])
+            || name.ends_with(is_quote);
+        let name = name.trim().trim_matches(is_quote);
+        let is_name = name.chars().all(|it| it.is_alphanumeric() || "._-[]".contains(it));
+        let value = value.trim().trim_end_matches('}').trim_matches(is_quote);
+        is_setting && is_name && is_secret_setting(name, value)
+    };
+    text.lines().filter(|line| !line.trim_start().starts_with('#')).any(|line| {
+        let mut fields = line.split([',', ';', '&', '?']);
+        is_url_with_password(line)
+            || fields.any(|field| {
+                is_secret(field) || field.split('{').skip(1).any(is_secret) && !field.contains("${")
+            })
+    })
+}
+
+/// A wider guess than [`looks_secret`], which errs more often. It also looks into a value that is a
+/// whole file, and ignores a number or stage at the end of a key.
+pub fn may_be_secret(key: &str, value: &Value) -> bool {
+    match value {
+        Value::String(text) => {
+            looks_secret(key, value) || is_secret_setting(key, text) || has_secret_setting(text)
+        }
+        Value::Number(number) => is_secret_setting(key, &number.to_string()),
+        Value::Array(items) => items.iter().any(|item| may_be_secret(key, item)),
+        Value::Object(members) if !is_hidden_secret(value) => {
+            members.iter().any(|(key, member)| may_be_secret(key, member))
+        }
+        _ => false,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -102,6 +186,33 @@ mod tests {
             ("https://example.org:8443/@ann", false),
         ] {
             assert_eq!(looks_secret("DATABASE_URL", &url.into()), expected, "{url}");
+        }
+    }
+
+    #[test]
+    fn the_wider_guess_looks_into_texts_and_past_suffixes() {
+        for (key, value, expected) in [
+            ("data", json!("db:\n  user: shop\n  password: first\n"), true),
+            ("data", json!("smtp.host=mx\nsmtp.password = second"), true),
+            ("data", json!("export API_TOKEN='abc'"), true),
+            ("data", json!(r#"{"db":{"password":"x"}}"#), true),
+            ("data", json!("a: https://a.test/\nb: amqp://shop:word@mq/"), true),
+            ("data", json!("password: 12345678"), true),
+            ("db.password.0", json!("x"), true),
+            ("DB_PASSWORD_PROD", json!("x"), true),
+            ("apiTokenStaging2", json!("x"), true),
+            ("password", json!(12_345_678), true),
+            ("data", json!("password: ${WEB_PASSWORD}\ntoken: '{{ token }}'"), false),
+            ("data", json!("# password: example\npassword:\nsecret: true"), false),
+            ("data", json!("password_file: /etc/word\ntoken: 3600"), false),
+            ("data", json!("secret://vault/shop"), false),
+            ("motd", json!("Forgot your password: call us"), false),
+            ("token", json!(3600), false),
+            ("password_min_length", json!(8), false),
+            ("stage", json!("prod"), false),
+        ] {
+            assert_eq!(may_be_secret(key, &value), expected, "{key}: {value}");
+            assert!(!looks_secret(key, &value), "the released guess ends a dry run: {key}");
         }
     }
 

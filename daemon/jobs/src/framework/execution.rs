@@ -40,11 +40,11 @@ pub async fn run_job_and_build_commit_plan(
             rollout = None;
         }
         let widens_permit = dry_run && !free_permits::widenings(&run).is_empty();
-        let exposes_secret =
-            dry_run && run.is_unrecorded && !secret_warnings::unmarked_secrets(&run).is_empty();
+        let exposure =
+            if dry_run && run.is_unrecorded { secret_warnings::exposure(&run) } else { None };
         let mut plan = run.into_plan(result, dry_run);
-        if exposes_secret && let Some(preview) = &mut plan.dry_run {
-            preview["likely_secret"] = true.into();
+        if let Some((key, preview)) = exposure.zip(plan.dry_run.as_mut()) {
+            preview[key] = true.into();
         }
         if let Some(preview) = plan.dry_run.as_mut().filter(|_| widens_permit) {
             preview["widens_permit"] = true.into();

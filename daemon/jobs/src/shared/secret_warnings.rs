@@ -13,21 +13,26 @@ use tiebeam_core::kept_secrets::hidden_secrets;
 use tiebeam_core::saved_plans::is_redacted_secret;
 use tiebeam_core::{ConfigPath, config};
 pub(crate) use tiebeam_proto::likely_secrets::has_private_key;
-use tiebeam_proto::likely_secrets::looks_secret;
+use tiebeam_proto::likely_secrets::{looks_secret, may_be_secret};
 use tiebeam_proto::path::covers;
 
 const UNMARKED_NAMED_MAX: usize = 5;
 const LOST_NAMED_MAX: usize = 100;
 
+/// Says by its key and value whether a value is a secret.
+type Guess = fn(&str, &Value) -> bool;
+
 /// A list is one value of the configuration, so a secret inside it gives the list's path.
-fn collect_suspects(at: ConfigPath, value: &Value, suspects: &mut Vec<ConfigPath>) {
+fn collect_suspects(at: ConfigPath, value: &Value, guess: Guess, suspects: &mut Vec<ConfigPath>) {
     match value.as_object() {
         // The diff of a definition shows `missing` for a secret that nobody gave.
         Some(_) if is_redacted_secret(value) || *value == json!({"secret": "missing"}) => {}
         Some(members) => {
-            members.iter().for_each(|(key, it)| collect_suspects(at.child(key), it, suspects));
+            members
+                .iter()
+                .for_each(|(key, it)| collect_suspects(at.child(key), it, guess, suspects));
         }
-        None if looks_secret(&at.segments().last().unwrap_or_default(), value) => suspects.push(at),
+        None if guess(&at.segments().last().unwrap_or_default(), value) => suspects.push(at),
         None => {}
     }
 }
@@ -41,7 +46,16 @@ fn is_declared_open((covered, schema): &PathSchema, at: &ConfigPath) -> bool {
     covered.covers(at) && parts.any(|part| part["secret"] == false)
 }
 
-pub(crate) fn unmarked_secrets(run: &Run) -> Vec<ConfigPath> {
+/// The key that a preview sets if its change would record a secret. Only `likely_secret` makes the
+/// command line fail, because a wider guess would break pipelines that pass.
+pub(crate) fn exposure(run: &Run) -> Option<&'static str> {
+    let guesses: [(_, Guess); 2] =
+        [("likely_secret", looks_secret), ("possible_secret", may_be_secret)];
+    let found = guesses.into_iter().find(|(_, guess)| !unmarked_secrets(run, *guess).is_empty());
+    found.map(|(key, _)| key)
+}
+
+fn unmarked_secrets(run: &Run, guess: Guess) -> Vec<ConfigPath> {
     let config = run.config();
     let app = path(&["app"]);
     let mut suspects = Vec::new();
@@ -50,7 +64,7 @@ pub(crate) fn unmarked_secrets(run: &Run) -> Vec<ConfigPath> {
         let at = ConfigPath::from_unchecked(&change.path);
         match change.old.as_ref().is_some_and(is_redacted_secret) && value.is_string() {
             true => suspects.push(at),
-            false => collect_suspects(at, value, &mut suspects),
+            false => collect_suspects(at, value, guess, &mut suspects),
         }
     }
     suspects.retain(|at| !run.schemas(at).iter().any(|schema| is_declared_open(schema, at)));
@@ -79,7 +93,7 @@ fn marking_advice(run: &Run, secrets: &[ConfigPath]) -> String {
 }
 
 pub(crate) fn warn_of_unmarked_secrets(run: &Run) {
-    let suspects = unmarked_secrets(run);
+    let suspects = unmarked_secrets(run, may_be_secret);
     if !suspects.is_empty() && run.is_unrecorded {
         run.warn(format!(
             "this looks like a secret, and the history would keep it in clear: {}. `secret: false` \
@@ -102,7 +116,12 @@ pub(crate) fn warn_of_keys_in_authorities(run: &Run, section: &str) {
     let mut suspects = Vec::new();
     for change in config::diff::diff_trees(&run.state().config, &run.config(), &path(&[section])) {
         let Some(value) = &change.value else { continue };
-        collect_suspects(ConfigPath::from_unchecked(&change.path), value, &mut suspects);
+        collect_suspects(
+            ConfigPath::from_unchecked(&change.path),
+            value,
+            looks_secret,
+            &mut suspects,
+        );
     }
     suspects.retain(|at| at.as_str().ends_with("/authority"));
     if !suspects.is_empty() {

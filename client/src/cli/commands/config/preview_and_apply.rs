@@ -51,8 +51,15 @@ impl PreviewedConfigChange<'_> {
             session.print_note_to_stderr("nothing to change");
             return Ok(CliExitStatus::Ok);
         }
-        if !self.yes && shown.result_plan.as_ref().is_some_and(|plan| plan["likely_secret"] == true)
-        {
+        let has = |key: &str| shown.result_plan.as_ref().is_some_and(|plan| plan[key] == true);
+        if !self.yes && has("possible_secret") {
+            session.print_note_to_stderr(
+                "no plan is saved, because the history would keep what may be a secret. If it is \
+                 none, add --yes",
+            );
+            return Ok(CliExitStatus::Ok);
+        }
+        if !self.yes && has("likely_secret") {
             return Err(CliError::usage_with_hint(
                 "no plan is saved, because the history would keep a likely secret in clear",
                 "mark it as the warning says; if it is not a secret, add --yes",
