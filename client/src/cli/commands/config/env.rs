@@ -29,6 +29,9 @@ pub struct Command {
     /// Put this before each name, e.g. SHOP_
     #[arg(long, value_name = "TEXT", value_parser = parse_prefix)]
     prefix: Option<String>,
+    /// Use each key as it is, and not in capitals, as for a program that had a .env file
+    #[arg(long)]
+    keep_case: bool,
     /// Keep the values in this file, with secrets in clear, and use them while the cluster is off
     #[arg(long, value_name = "FILE")]
     cache: Option<PathBuf>,
@@ -59,42 +62,51 @@ fn refusal(message: String, hint: &str) -> CliError {
     CliError::Failed { message, hint: Some(hint.to_owned()) }
 }
 
-fn collect(path: String, before: &str, value: &Value, all: &mut Variables) -> Result<(), CliError> {
-    let key = unescape(path.rsplit('/').next().unwrap_or_default()).to_ascii_uppercase();
-    let name = format!("{before}{}", key.replace(|it: char| !it.is_ascii_alphanumeric(), "_"));
-    let text = match value {
-        Value::Null => return Ok(()),
-        _ if is_hidden_secret(value) => {
-            let message = format!("the secret at {path} cannot be revealed");
-            return Err(refusal(message, "only secrets below `app` can"));
-        }
-        Value::Object(_) => return collect_members(&path, &format!("{name}_"), value, all),
-        Value::String(text) => text.clone(),
-        other => other.to_string(),
-    };
-    if name == "PATH" || name.starts_with("LD_") || name.starts_with("TIEBEAM_") {
-        let message = format!("{path} would set {name}, which is reserved");
-        return Err(refusal(message, "rename the key, or give a --prefix"));
-    }
-    if text.contains('\0') {
-        return Err(refusal(format!("{path} contains a NUL byte"), "store it as base64"));
-    }
-    match all.insert(name.clone(), (path.clone(), text)) {
-        Some((other, _)) => {
-            Err(refusal(format!("{other} and {path} both set {name}"), "rename one"))
-        }
-        None => Ok(()),
-    }
+/// The variable's name for a key, without `--keep-case`.
+pub(super) fn in_capitals(key: &str) -> String {
+    key.to_ascii_uppercase().replace(|it: char| !it.is_ascii_alphanumeric(), "_")
 }
 
-fn collect_members(
-    path: &str,
-    before: &str,
-    map: &Value,
-    all: &mut Variables,
-) -> Result<(), CliError> {
-    let mut members = map.as_object().into_iter().flatten();
-    members.try_for_each(|(key, it)| collect(format!("{path}/{}", escape(key)), before, it, all))
+/// The variables of one path.
+struct Collector {
+    keep_case: bool,
+    all: Variables,
+}
+
+impl Collector {
+    fn collect(&mut self, path: String, before: &str, value: &Value) -> Result<(), CliError> {
+        let key = unescape(path.rsplit('/').next().unwrap_or_default());
+        let key = if self.keep_case { key.replace(['=', '\0'], "_") } else { in_capitals(&key) };
+        let name = format!("{before}{key}");
+        let text = match value {
+            Value::Null => return Ok(()),
+            _ if is_hidden_secret(value) => {
+                let message = format!("the secret at {path} cannot be revealed");
+                return Err(refusal(message, "only secrets below `app` can"));
+            }
+            Value::Object(_) => return self.collect_members(&path, &format!("{name}_"), value),
+            Value::String(text) => text.clone(),
+            other => other.to_string(),
+        };
+        if name == "PATH" || name.starts_with("LD_") || name.starts_with("TIEBEAM_") {
+            let message = format!("{path} would set {name}, which is reserved");
+            return Err(refusal(message, "rename the key, or give a --prefix"));
+        }
+        if text.contains('\0') {
+            return Err(refusal(format!("{path} contains a NUL byte"), "store it as base64"));
+        }
+        let hint = if self.keep_case { "rename one" } else { "rename one, or give --keep-case" };
+        match self.all.insert(name.clone(), (path.clone(), text)) {
+            Some((other, _)) => Err(refusal(format!("{other} and {path} both set {name}"), hint)),
+            None => Ok(()),
+        }
+    }
+
+    fn collect_members(&mut self, path: &str, before: &str, map: &Value) -> Result<(), CliError> {
+        let mut members = map.as_object().into_iter().flatten();
+        members
+            .try_for_each(|(key, it)| self.collect(format!("{path}/{}", escape(key)), before, it))
+    }
 }
 
 fn check_present(values: &Masked) -> Result<(), CliError> {
@@ -121,12 +133,12 @@ impl Command {
         for (path, value) in
             self.paths.iter().filter_map(|it| Some((it, values.get(it)?.as_ref()?)))
         {
-            let mut own = Variables::new();
+            let mut own = Collector { keep_case: self.keep_case, all: Variables::new() };
             match value.is_object() && !is_hidden_secret(value) {
-                true => collect_members(path, prefix, value, &mut own)?,
-                false => collect(path.clone(), prefix, value, &mut own)?,
+                true => own.collect_members(path, prefix, value)?,
+                false => own.collect(path.clone(), prefix, value)?,
             }
-            all.extend(own);
+            all.extend(own.all);
         }
         Ok(all)
     }

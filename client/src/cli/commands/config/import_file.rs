@@ -30,6 +30,30 @@ pub(super) struct Content {
     pub warnings: Vec<String>,
 }
 
+/// Where `config env` would give a program other variables than its `.env` file did.
+fn variable_warnings(values: &Map<String, Value>) -> Vec<String> {
+    let has_reference = |value: &Value| {
+        value.as_str().and_then(|it| it.split_once("${")).is_some_and(|it| it.1.contains('}'))
+    };
+    let referring = values.iter().filter(|(_, value)| has_reference(value)).map(|(key, _)| &**key);
+    let renamed =
+        values.keys().map(String::as_str).filter(|key| super::env::in_capitals(key) != *key);
+    [
+        (Vec::from_iter(referring), "`${…}` is not expanded, so write the whole value of"),
+        (Vec::from_iter(renamed), "`tiebeam config env` needs --keep-case for"),
+    ]
+    .into_iter()
+    .filter(|(keys, _)| !keys.is_empty())
+    .map(|(keys, text)| format!("{text} {}", keys.join(", ")))
+    .collect()
+}
+
+/// YAML reads the line `A='b: c'` as a map with the key `A='b`.
+fn splits_a_quoted_variable(value: &Value) -> bool {
+    let mut keys = value.as_object().into_iter().flat_map(Map::keys);
+    keys.any(|key| key.contains("='") || key.contains("=\""))
+}
+
 impl Source {
     /// A file that works as YAML is read as YAML, because scripts rely on that.
     pub fn parse(&self, bytes: &[u8]) -> Result<Content, CliError> {
@@ -40,6 +64,13 @@ impl Source {
         let extension = self.file.extension().unwrap_or_default();
         let is_named_yaml = ["yaml", "yml", "json"].iter().any(|it| extension == *it);
         match self.parse_yaml(bytes) {
+            Ok(content)
+                if !is_named_yaml
+                    && splits_a_quoted_variable(&content.value)
+                    && import::read(Format::Env, bytes).is_ok() =>
+            {
+                self.parse_as(Format::Env, bytes)
+            }
             Ok(mut content) => {
                 content.warnings.extend(suggested.map(|format| {
                     let name = self.file.display();
@@ -61,9 +92,12 @@ impl Source {
 
     fn parse_as(&self, format: Format, bytes: &[u8]) -> Result<Content, CliError> {
         let name = self.file.display();
-        let settings = import::read(format, bytes).map_err(|cause| {
+        let mut settings = import::read(format, bytes).map_err(|cause| {
             CliError::usage(format!("{name}, read as {}: {cause}", format.name()))
         })?;
+        if format == Format::Env {
+            settings.warnings.extend(variable_warnings(&settings.values));
+        }
         let mut content = self.select(settings.values, settings.warnings)?;
         content.notes.insert(0, format!("{name} is read as {}", format.name()));
         Ok(content)
