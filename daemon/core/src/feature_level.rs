@@ -91,6 +91,8 @@ pub const SERVER_RETRY: u32 = 23;
 pub const LATE_SUSPENSION: u32 = 23;
 /// From this feature level on, State keeps replaced secrets for a day, so that an undo has them.
 pub const KEPT_SECRETS: u32 = 23;
+/// From this feature level on, every master can run `config_move`.
+pub const MOVES: u32 = 23;
 
 /// A simulated future feature level, one above the newest real level.
 pub const NEXT: u32 = crate::replicated_state::FEATURE_LEVEL + 1;

@@ -126,7 +126,7 @@ const JOBS_ON_A_PLAN: [&str; 3] = ["approval_grant", "approval_reject", "approva
 /// These jobs are refused for API tokens. A real run would end the logins that the matrix uses.
 const ROTATIONS: [&str; 2] = ["cert_rotate", "cluster_key_rotate"];
 
-const JOBS: [(&str, JobAccess); 182] = [
+const JOBS: [(&str, JobAccess); 183] = [
     ("approval_grant", JobAccess::Everybody),
     ("approval_list", JobAccess::Everybody),
     ("approval_reject", JobAccess::Everybody),
@@ -154,6 +154,7 @@ const JOBS: [(&str, JobAccess); 182] = [
     ("config_get", JobAccess::Administrators),
     ("config_log", JobAccess::Administrators),
     ("config_merge", JobAccess::Administrators),
+    ("config_move", JobAccess::Administrators),
     ("config_revert", JobAccess::Everybody),
     ("config_rollback", JobAccess::Administrators),
     ("config_schema_set", JobAccess::Administrators),

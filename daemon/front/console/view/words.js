@@ -39,6 +39,7 @@ const TITLES = new Map(
     config_delete: "Delete",
     config_change: "Change",
     config_merge: "Change",
+    config_move: "Move",
     config_rollback: "Roll back",
     config_set: "Set",
     config_undo: "Undo",

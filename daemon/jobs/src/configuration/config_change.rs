@@ -40,7 +40,9 @@ pub(crate) static JOB: Job = Job {
         },
         suspect_params,
         precheck: check_params,
-        scope: Some(change_permits),
+        scope: Some(|state, caller, params| {
+            change_permits(change_paths::JOB, state, caller, params)
+        }),
         has_volatile_preview: true,
         since_level: feature_level::SEVERAL_PATHS,
         ..Declaration::MODIFY

@@ -8,6 +8,7 @@ pub mod config_diff;
 pub mod config_get;
 pub mod config_log;
 pub mod config_merge;
+pub mod config_move;
 pub mod config_rollback;
 pub mod config_schema_set;
 pub mod config_set;

@@ -74,9 +74,10 @@ impl AffectedResources {
 
 /// The parameters of `config_change` may be hidden as a secret, so its locks name its paths.
 fn first_changed_lock(record: &JobRecord) -> Option<String> {
-    let mut locks =
-        record.scheduling.locks.iter().filter(|_| &*record.name == super::change_paths::JOB);
-    locks.find_map(|lock| lock.strip_prefix("write ")).map(str::to_owned)
+    if ![super::change_paths::JOB, super::change_paths::MOVE].contains(&&*record.name) {
+        return None;
+    }
+    record.scheduling.locks.iter().find_map(|lock| lock.strip_prefix("write ")).map(str::to_owned)
 }
 
 fn device_selectors(record: &JobRecord) -> Option<String> {

@@ -246,7 +246,7 @@ fn check_secrets_can_fit(count: usize) -> Result<(), TreeError> {
 
 /// Refuses a value that would create an overlong config path. A diff repeats the full path for
 /// every value, so a very long key with many values below it could produce a diff of gigabytes.
-fn check_path_lengths(bytes: usize, value: &Value) -> Result<(), JobError> {
+pub(crate) fn check_path_lengths(bytes: usize, value: &Value) -> Result<(), JobError> {
     if bytes > VALUE_PATH_BYTES_MAX {
         return Err(JobError::failed(format!(
             "a path in `value` has more than {VALUE_PATH_BYTES_MAX} bytes; use shorter keys"

@@ -54,9 +54,10 @@ pub fn is_free(config: &ConfigTree, job: &Declaration, user: &str, params: &Para
         "config_set" | "config_merge" | "config_delete" => {
             is_free_path(&ConfigPath::from_unchecked(text("path").unwrap_or_default()))
         }
-        change_paths::JOB => {
-            let written = change_paths::Args::read(params).written();
-            !written.is_empty() && written.iter().all(is_free_path)
+        change_paths::JOB | change_paths::MOVE => {
+            let mut written = change_paths::rights(job.name, params);
+            written.retain(|(right, _)| *right != "config_get");
+            !written.is_empty() && written.iter().all(|(_, path)| is_free_path(path))
         }
         name => is_free_job(config, name) && !free_permits::issues_one(name, params),
     }

@@ -1,4 +1,4 @@
-//! The parameters of `config_change`, as the rules for permits and approvals read them.
+//! The parameters of the jobs with several paths, as the rules for permits and approvals read them.
 
 use crate::framework::params::{Strings, params};
 use serde_json::Value;
@@ -6,6 +6,7 @@ use tiebeam_core::ConfigPath;
 use tiebeam_core::job::declaration::Params;
 
 pub(crate) const JOB: &str = "config_change";
+pub(crate) const MOVE: &str = "config_move";
 
 params! { struct Args<'a> {
     /// the new value of each path
@@ -16,6 +17,22 @@ params! { struct Args<'a> {
     /// must not exist
     expect: Option<&'a Params> = optional(Dict);
 }}
+
+params! { struct MoveArgs {
+    /// the path to rename, below `app`
+    from: ConfigPath = mandatory(Path);
+    /// its new path, which must not exist yet
+    to: ConfigPath = mandatory(Path);
+}}
+
+/// Each path of a call of [`JOB`] or [`MOVE`], with the job that a permit must allow on it.
+pub(crate) fn rights(job: &str, params: &Params) -> Vec<(&'static str, ConfigPath)> {
+    if job != MOVE {
+        return Args::read(params).rights();
+    }
+    let MoveArgs { from, to } = MoveArgs::read(params);
+    vec![("config_get", from.clone()), ("config_delete", from), ("config_set", to)]
+}
 
 /// A text that is no path gives the root, which no permit or free path covers.
 fn parse(text: &str) -> ConfigPath {

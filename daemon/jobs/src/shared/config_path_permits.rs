@@ -63,13 +63,14 @@ pub(crate) fn covering_permits(
     PermitsCoveringJob { permits, ..PermitsCoveringJob::default() }
 }
 
-/// The caller's permits of which each one covers a whole `config_change`.
+/// The caller's permits of which each one covers a whole `config_change` or `config_move`.
 pub(crate) fn change_permits(
+    job: &str,
     state: &State,
     caller: Caller<'_>,
     params: &Params,
 ) -> PermitsCoveringJob {
-    let rights = change_paths::Args::read(params).rights();
+    let rights = change_paths::rights(job, params);
     let covers = |permit: &Permit| {
         let own = BTreeSet::from_iter(paths_of_permit(permit));
         let allows = |job: &str| permit.may.iter().any(|may| may == job);
@@ -83,9 +84,17 @@ pub(crate) fn change_permits(
 
 /// Tells a caller who was denied a job on values what their permits allow instead.
 pub fn denial_hint(job: &str, state: &State, caller: Caller<'_>) -> Option<String> {
-    if job == change_paths::JOB {
-        let rule = "one permit must allow config_set for all paths of `set`, config_delete for \
-                    `delete`, and config_get for `expect`";
+    let rule = match job {
+        change_paths::JOB => Some(
+            "one permit must allow config_set for all paths of `set`, config_delete for `delete`, \
+             and config_get for `expect`",
+        ),
+        change_paths::MOVE => Some(
+            "one permit must allow config_get and config_delete for `from`, and config_set for `to`",
+        ),
+        _ => None,
+    };
+    if let Some(rule) = rule {
         return denial_hint("config_set", state, caller).map(|own| format!("{rule}; {own}"));
     }
     let mut own = state.valid_user_permits(caller.user, caller.now);
@@ -175,7 +184,9 @@ pub(crate) fn check_size_limits(run: &Run, job: &str) -> Result<(), JobError> {
         return Ok(());
     }
     let caller = run.caller_and_time();
-    let whole = (job == change_paths::JOB).then(|| change_permits(&state, caller, run.params()));
+    let whole = [change_paths::JOB, change_paths::MOVE]
+        .contains(&job)
+        .then(|| change_permits(job, &state, caller, run.params()));
     let permits =
         caller_permits_for_job(if whole.is_some() { "config_set" } else { job }, &state, caller)
             .filter(|(id, _)| run.may_use_permit(**id))

@@ -72,7 +72,7 @@ fn unmarked_secrets(run: &Run, guess: Guess) -> Vec<ConfigPath> {
 }
 
 /// Says how to mark these paths, of which there is at least one.
-fn marking_advice(run: &Run, secrets: &[ConfigPath]) -> String {
+pub(crate) fn marking_advice(run: &Run, secrets: &[ConfigPath]) -> String {
     if run.state().feature_level < QUEUES {
         return "mark its path by config_schema_set with `secret: true`".to_owned();
     }
@@ -143,7 +143,13 @@ pub(crate) fn warn_of_destroyed_secrets(run: &Run, job: &str) {
         });
         BTreeMap::from_iter(sides.flatten())
     });
-    let staying = BTreeSet::from_iter(new.values());
+    // A copy of a secret's hash looks like that secret in a diff.
+    let config = run.config();
+    let is_sealed = |at: &ConfigPath| {
+        let stored = config.get(at).map(|node| node.to_sealed_value());
+        stored.is_some_and(|it| config::tree::sealed_ciphertext(&it).is_some())
+    };
+    let staying = BTreeSet::from_iter(new.iter().filter(|(at, _)| is_sealed(at)).map(|it| it.1));
     let params = run.params();
     let is_named = |at: &ConfigPath| {
         let set = params.get("set").and_then(Value::as_object).into_iter().flatten();

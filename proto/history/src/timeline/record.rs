@@ -109,7 +109,7 @@ impl Record {
     /// The paths that the call has named.
     pub fn named_paths(&self) -> Vec<&str> {
         let mut paths = Vec::from_iter(self.param("path"));
-        if self.name == "config_change" {
+        if self.name == "config_change" || self.name == "config_move" {
             // Its parameters may be hidden as a secret.
             paths.extend(self.scheduling.locks.iter().filter_map(|it| it.strip_prefix("write ")));
         }

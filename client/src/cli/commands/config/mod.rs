@@ -11,6 +11,7 @@ pub mod import;
 mod import_file;
 pub mod keys;
 pub mod log;
+mod move_path;
 mod preview;
 mod preview_and_apply;
 mod revision;
@@ -49,6 +50,8 @@ enum ConfigSubcommand {
     Set(set::ConfigSetCommand),
     Edit(edit::ConfigEditCommand),
     Delete(delete::ConfigDeleteCommand),
+    #[command(aliases = ["mv", "rename"])]
+    Move(move_path::Command),
     Diff(diff::ConfigDiffCommand),
     #[command(alias = "history")]
     Log(log::ConfigLogCommand),
@@ -109,6 +112,7 @@ impl RunnableSubcommand for ConfigCommand {
             ConfigSubcommand::Set(command) => command.run(session),
             ConfigSubcommand::Edit(command) => command.run(session),
             ConfigSubcommand::Delete(command) => command.run(session),
+            ConfigSubcommand::Move(command) => command.run(session),
             ConfigSubcommand::Diff(command) => command.run(session),
             ConfigSubcommand::Log(command) => command.run(session),
             ConfigSubcommand::Blame(command) => command.run(session),
