@@ -1,6 +1,7 @@
 //! Reads other tools' files of settings, for `tiebeam config import`. It does no I/O.
 
 mod dotenv;
+pub mod export;
 mod exports;
 mod properties;
 mod toml_file;

@@ -6,6 +6,7 @@ pub mod delete;
 pub mod diff;
 pub mod edit;
 mod env;
+mod export;
 pub mod get;
 pub mod import;
 mod import_file;
@@ -60,6 +61,7 @@ enum ConfigSubcommand {
     Rollback(rollback::ConfigRollbackCommand),
     Undo(undo::ConfigUndoCommand),
     Import(import::ConfigImportCommand),
+    Export(export::Command),
     #[command(aliases = ["exec", "run"])]
     Env(env::Command),
 }
@@ -120,6 +122,7 @@ impl RunnableSubcommand for ConfigCommand {
             ConfigSubcommand::Rollback(command) => command.run(session),
             ConfigSubcommand::Undo(command) => command.run(session),
             ConfigSubcommand::Import(command) => command.run(session),
+            ConfigSubcommand::Export(command) => command.run(session),
             ConfigSubcommand::Env(command) => command.run(session),
         }
     }

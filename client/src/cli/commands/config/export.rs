@@ -1,0 +1,97 @@
+//! `tiebeam config export`: prints a map in a form that `config import` reads.
+
+use super::run_job;
+use crate::StartOptions;
+use crate::cli::import::export::{self, ExportFormat};
+use crate::cli::output::cli_error::CliError;
+use crate::cli::output::exit_status::CliExitStatus;
+use crate::cli::session::CliSession;
+use serde_json::{Map, Value, json};
+use tiebeam_proto::path::escape;
+use tiebeam_proto::record::is_hidden_secret;
+
+/// Print a map as a file that `config import --path PATH` reads
+///
+/// Secrets are left out and named on standard error, unless you give --reveal.
+///
+///   tiebeam config export app/shop --format env > shop.env
+#[derive(clap::Args, Clone, Debug)]
+#[command(verbatim_doc_comment)]
+pub struct Command {
+    /// The path of the map, e.g. app/shop
+    #[arg(value_name = "PATH")]
+    path: String,
+    /// The file's format (default: YAML, or JSON with -j)
+    #[arg(long, value_name = "FORMAT")]
+    format: Option<ExportFormat>,
+    /// Also print the secrets, in clear
+    #[arg(long)]
+    reveal: bool,
+}
+
+/// Takes the hashes of secrets out of a map, and returns their paths.
+fn remove_secrets(path: &str, map: &mut Map<String, Value>) -> Vec<String> {
+    let mut paths = Vec::new();
+    map.retain(|key, value| {
+        let below = format!("{path}/{}", escape(key));
+        if is_hidden_secret(value) {
+            paths.push(below);
+            return false;
+        }
+        if let Value::Object(members) = value {
+            paths.extend(remove_secrets(&below, members));
+        }
+        true
+    });
+    paths
+}
+
+impl Command {
+    fn read(&self, session: &mut CliSession) -> Result<Map<String, Value>, CliError> {
+        let value = if self.reveal {
+            session.client()?.config_reveal(&self.path)?
+        } else {
+            let params = json!({"path": self.path});
+            let found = run_job(session, "config_get", params, &StartOptions::default())?;
+            found.result_output.unwrap_or_default()
+        };
+        let is_secret = is_hidden_secret(&value);
+        match value {
+            Value::Object(map) if !is_secret => Ok(map),
+            _ => Err(CliError::Failed {
+                message: format!("{} is a single value, and no map", self.path),
+                hint: Some("export the path above it, or use `tiebeam config get`".to_owned()),
+            }),
+        }
+    }
+
+    pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
+        let mut values = self.read(session)?;
+        let secrets = remove_secrets(&self.path, &mut values);
+        let by_default = if session.screen.json { ExportFormat::Json } else { ExportFormat::Yaml };
+        let text = export::write(self.format.unwrap_or(by_default), &values).map_err(|keys| {
+            let paths = Vec::from_iter(keys.iter().map(|key| format!("{}/{key}", self.path)));
+            CliError::Failed {
+                message: format!("this format cannot hold {}", paths.join(", ")),
+                hint: Some(
+                    "a .env file has only strings and plain names; --format json holds everything"
+                        .to_owned(),
+                ),
+            }
+        })?;
+        let mut warnings = Vec::new();
+        if !secrets.is_empty() {
+            warnings.push(format!("these secrets are left out: {}", secrets.join(", ")));
+        }
+        if self.reveal {
+            warnings.push(
+                "secrets are printed in clear. Mark their paths before you import this file, or \
+                 the history will keep them"
+                    .to_owned(),
+            );
+        }
+        session.print_warnings(warnings);
+        session.print(&session.screen.escape_text(&text))?;
+        Ok(CliExitStatus::Ok)
+    }
+}
