@@ -93,6 +93,8 @@ pub const LATE_SUSPENSION: u32 = 23;
 pub const KEPT_SECRETS: u32 = 23;
 /// From this feature level on, every master can run `config_move`.
 pub const MOVES: u32 = 23;
+/// From this feature level on, a permit for paths can allow to mark secrets and to list servers.
+pub const TEAM_PERMITS: u32 = 23;
 
 /// A simulated future feature level, one above the newest real level.
 pub const NEXT: u32 = crate::replicated_state::FEATURE_LEVEL + 1;

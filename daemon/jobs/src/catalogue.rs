@@ -309,7 +309,7 @@ pub fn rights_with_permit_scope(
     // `scope` lists what the job touches, and the caller's permits (grants for specific devices or
     // config paths) that cover it. Omit it from a configuration job if there is no such permit.
     // That is the common case, and the omission keeps the job's raft log entry small.
-    let is_for_paths = ["configuration", "cluster"].contains(&declaration.group);
+    let is_for_paths = ["configuration", "cluster", "templates"].contains(&declaration.group);
     let scope = scope.filter(|it| !it.permits.is_empty() || !is_for_paths);
     RequiredJobRights { scope, ..declared_rights(declaration, params) }
 }

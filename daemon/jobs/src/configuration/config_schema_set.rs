@@ -3,6 +3,7 @@
 use crate::framework::error::invalid_param;
 use crate::framework::params::{Strings, params};
 use crate::shared::app_config_writes::{check_app_path, child_path};
+use crate::shared::config_path_permits::{check_size_of_marks, marking_permits};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::config::path::path;
@@ -49,6 +50,10 @@ pub(crate) static JOB: Job = Job {
             vec![PathLock::read(covered.as_str()), PathLock::write("schemas")]
         },
         precheck: check_params,
+        scope: Some(|state, caller, params| {
+            let secrets = secret_paths(params).ok().filter(|_| !params.contains_key("schema"));
+            marking_permits(state, caller, &secrets.unwrap_or_default())
+        }),
         // An older master would find no `schema`, and remove the present one.
         state_check: |state, _, params| {
             if params.contains_key("secrets") && state.feature_level < QUEUES {
@@ -90,6 +95,9 @@ async fn config_schema_set(run: Run) -> Result<Value, JobError> {
         let secrets = secret_paths(run.params())?;
         for (covered, schema) in super::secret_marks::schemas_with(&run, &args.path, &secrets)? {
             store(&run, covered, schema)?;
+        }
+        if run.needs_permit(&run.state()) {
+            check_size_of_marks(&run, &secrets)?;
         }
     }
     Ok(json!(run.config_changes()))

@@ -1,5 +1,6 @@
 //! Adds `secret: true` to the schemas of some paths, and keeps all their other rules.
 
+use crate::shared::config_path_permits::{MARK_SECRETS, permitted_paths};
 use crate::{JobError, Run};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -8,17 +9,30 @@ use tiebeam_core::config::validation::is_secret;
 
 /// Returns the schemas to store. Every schema above a secret gets its mark, because one without it
 /// would check the secret's hash. A secret that has no schema gets one at `fallback`.
+///
+/// A permit's holder changes no schema outside their paths, because their job's diff would show it.
 pub(super) fn schemas_with(
     run: &Run,
     fallback: &ConfigPath,
     secrets: &[ConfigPath],
 ) -> Result<BTreeMap<ConfigPath, Value>, JobError> {
+    let permitted = permitted_paths(run, MARK_SECRETS);
+    let is_own = |at: &ConfigPath| permitted.as_ref().is_none_or(|own| at.is_within(own));
     let mut changed = BTreeMap::new();
     for secret in secrets {
         let mut above = run.schemas(secret);
         above.retain(|(at, _)| at.covers(secret));
+        for (at, schema) in above.extract_if(.., |(at, _)| !is_own(at)) {
+            if has_other_rule(&schema, secret.segments().skip(at.depth())) {
+                return Err(JobError::Declined(format!(
+                    "a schema above your paths has a rule for {secret}: ask an administrator to \
+                     mark it"
+                )));
+            }
+        }
         if above.is_empty() {
-            above.push((fallback.clone(), json!({}).into()));
+            let at = if is_own(fallback) { fallback } else { secret };
+            above.push((at.clone(), json!({}).into()));
         }
         for (at, present) in above {
             let schema = changed.entry(at.clone()).or_insert_with(|| Value::clone(&present));
@@ -30,6 +44,16 @@ pub(super) fn schemas_with(
         }
     }
     Ok(changed)
+}
+
+/// Whether a schema checks the value at these names, and does not mark it.
+fn has_other_rule(schema: &Value, mut names: impl Iterator<Item = impl AsRef<str>>) -> bool {
+    if is_secret(schema) {
+        return false;
+    }
+    let Some(name) = names.next() else { return *schema != true && *schema != json!({}) };
+    let below = schema["properties"].get(name.as_ref()).or(schema.get("additionalProperties"));
+    below.is_some_and(|below| has_other_rule(below, names))
 }
 
 fn mark(schema: &mut Value, mut names: impl Iterator<Item = impl AsRef<str>>) -> Option<()> {

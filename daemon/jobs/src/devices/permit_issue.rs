@@ -4,7 +4,7 @@ use super::action::action_params::{MAINTENANCE_GRANT, NETWORK_GRANT, ParsedDevic
 use super::permit_list::permit_to_json;
 use super::shared_params::{self, DEVICES};
 use crate::framework::params::{Strings, params};
-use crate::shared::config_path_permits::{self, DEFINITION_JOBS};
+use crate::shared::config_path_permits::{self, DEFINITION_JOBS, TEAM_JOBS};
 use crate::{Job, JobError, Run};
 use serde_json::Value;
 use tiebeam_core::access::permits::Permit;
@@ -71,8 +71,8 @@ const ACTIONS_HELP: &str = "device_status, device_reboot[/maintenance or /networ
 
 const MAY_HELP: &str = "for devices: device_status, device_reboot[/maintenance or /network], \
     device_power[/TO], device_run[/PROGRAM], firmware_update; for paths: config_get, config_set, \
-    config_merge, config_delete, config_log, config_diff, config_blame, config_undo; for the path \
-    app: cluster_export, cluster_diff";
+    config_merge, config_delete, config_log, config_diff, config_blame, config_undo, \
+    config_schema_set/secrets, template_servers; for the path app: cluster_export, cluster_diff";
 
 /// Validates the parameters of a permit that covers config paths instead of devices, and adds
 /// `paths` and `reveal` to `permit`.
@@ -87,7 +87,11 @@ fn parse_path_permit(state: &State, params: &Params, permit: Permit) -> Result<P
     if permit.bytes_max.is_some() && state.feature_level < feature_level::SITE_SAFETY {
         return Err(RpcError::not_in_this_version("bytes_max"));
     }
-    let jobs = [&config_path_permits::JOBS[..], &DEFINITION_JOBS].concat();
+    let has_team_job = permit.may.iter().any(|may| TEAM_JOBS.contains(&may.as_str()));
+    if has_team_job && state.feature_level < feature_level::TEAM_PERMITS {
+        return Err(RpcError::not_in_this_version("may"));
+    }
+    let jobs = [&config_path_permits::JOBS[..], &TEAM_JOBS, &DEFINITION_JOBS].concat();
     if permit.may.is_empty() || !permit.may.iter().all(|may| jobs.contains(&may.as_str())) {
         return Err(RpcError::invalid("may", format!("give some of {}", jobs.join(", "))));
     }

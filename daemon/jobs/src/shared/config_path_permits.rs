@@ -24,6 +24,11 @@ pub(crate) const JOBS: [&str; 8] = [
     "config_blame",
     "config_undo",
 ];
+/// The entry of `may` that allows `config_schema_set` with `secrets`, and never with `schema`.
+pub(crate) const MARK_SECRETS: &str = "config_schema_set/secrets";
+pub(crate) const SERVERS: &str = "template_servers";
+/// The entries of `may` that need `TEAM_PERMITS`.
+pub(crate) const TEAM_JOBS: [&str; 2] = [MARK_SECRETS, SERVERS];
 /// These jobs show the whole definition, so their permit must have all of `app`.
 pub(crate) const DEFINITION_JOBS: [&str; 2] = ["cluster_export", "cluster_diff"];
 /// The config jobs for which a permit (delegated right) cannot be checked at submission, because
@@ -55,7 +60,7 @@ pub(crate) fn covering_permits(
     let covers = |permit: &Permit| {
         let has_path =
             paths_of_permit(permit).any(|own| own.covers(&ConfigPath::from_unchecked(path)));
-        (has_path || JOBS_WITHOUT_PATH.contains(&job))
+        (has_path || JOBS_WITHOUT_PATH.contains(&job) || job == SERVERS && path.is_empty())
             && (permit.reveal || params.get("reveal") != Some(&Value::Bool(true)))
     };
     let covering = caller_permits_for_job(job, state, caller).filter(|(_, permit)| covers(permit));
@@ -82,6 +87,38 @@ pub(crate) fn change_permits(
     PermitsCoveringJob { permits, ..PermitsCoveringJob::default() }
 }
 
+/// The caller's permits of which each one allows to mark all of these paths as secrets.
+pub(crate) fn marking_permits(
+    state: &State,
+    caller: Caller<'_>,
+    secrets: &[ConfigPath],
+) -> PermitsCoveringJob {
+    let covering = caller_permits_for_job(MARK_SECRETS, state, caller).filter(|(_, permit)| {
+        let own = BTreeSet::from_iter(paths_of_permit(permit));
+        !secrets.is_empty() && secrets.iter().all(|path| path.is_within(&own))
+    });
+    let permits = covering.map(|(id, _)| *id).collect();
+    PermitsCoveringJob { permits, ..PermitsCoveringJob::default() }
+}
+
+/// Declines marks that grow the schemas within a permit's paths beyond its `bytes_max`.
+pub(crate) fn check_size_of_marks(run: &Run, secrets: &[ConfigPath]) -> Result<(), JobError> {
+    let (state, config) = (run.state(), run.config());
+    let has_room = |permit: &Permit| {
+        let own = BTreeSet::from_iter(paths_of_permit(permit));
+        let schemas = config.children(&["schemas"]);
+        let schemas = schemas.filter(|(at, _)| ConfigPath::from_unchecked(at).is_within(&own));
+        let bytes: usize = schemas.map(|(at, schema)| at.len() + schema.size_bytes()).sum();
+        permit.bytes_max.is_none_or(|limit| bytes as u64 <= limit)
+    };
+    let mut ids = marking_permits(&state, run.caller_and_time(), secrets).permits.into_iter();
+    if ids.any(|id| run.may_use_permit(id) && has_room(&state.permits.issued[&id])) {
+        return Ok(());
+    }
+    let why = "the schemas of your paths would exceed the permit's `bytes_max`; ask for more";
+    Err(JobError::Declined(why.to_owned()))
+}
+
 /// Tells a caller who was denied a job on values what their permits allow instead.
 pub fn denial_hint(job: &str, state: &State, caller: Caller<'_>) -> Option<String> {
     let rule = match job {
@@ -90,15 +127,18 @@ pub fn denial_hint(job: &str, state: &State, caller: Caller<'_>) -> Option<Strin
              and config_get for `expect`",
         ),
         change_paths::MOVE => Some(
-            "one permit must allow config_get and config_delete for `from`, and config_set for `to`",
+            "one permit must allow config_get and config_delete for `from`, and config_set for \
+             `to`",
         ),
         _ => None,
     };
     if let Some(rule) = rule {
         return denial_hint("config_set", state, caller).map(|own| format!("{rule}; {own}"));
     }
+    let job = if job == "config_schema_set" { MARK_SECRETS } else { job };
     let mut own = state.valid_user_permits(caller.user, caller.now);
-    if !JOBS.contains(&job) || own.all(|(_, permit)| permit.paths.is_empty()) {
+    let is_for_paths = JOBS.contains(&job) || TEAM_JOBS.contains(&job);
+    if !is_for_paths || own.all(|(_, permit)| permit.paths.is_empty()) {
         return None;
     }
     let permits = Vec::from_iter(caller_permits_for_job(job, state, caller).map(|(_, it)| it));
@@ -109,7 +149,11 @@ pub fn denial_hint(job: &str, state: &State, caller: Caller<'_>) -> Option<Strin
         return Some(format!("your permit lacks {job} in `may`"));
     }
     let hides_secrets = job == "config_get" && !permits.iter().any(|it| it.reveal);
-    let limit = if hides_secrets { ", without `reveal`" } else { "" };
+    let limit = match job {
+        MARK_SECRETS => ", and only the parameter `secrets`",
+        _ if hides_secrets => ", without `reveal`",
+        _ => "",
+    };
     Some(format!("your permit covers only {}{limit}", list_some(&paths, 10)))
 }
 

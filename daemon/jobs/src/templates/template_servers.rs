@@ -2,6 +2,7 @@
 
 use crate::framework::params::params;
 use crate::framework::servers::Server;
+use crate::shared::config_path_permits::{SERVERS, covering_permits, permitted_paths};
 use crate::{Job, JobError, Run};
 use serde_json::{Value, json};
 use tiebeam_core::ConfigPath;
@@ -36,6 +37,7 @@ pub(crate) static LIST: Job = Job {
             in memory, so servers may be missing for 45 s after a node is lost or has started.",
         params: Args::PARAMS,
         examples: &["{}", r#"{"path": "app/shop"}"#],
+        scope: Some(|state, caller, params| covering_permits(SERVERS, state, caller, params)),
         since_level: QUEUES,
         ..super::READ
     },
@@ -69,9 +71,11 @@ async fn template_servers(run: Run) -> Result<Value, JobError> {
         run.warn(format!("node {node} does not answer, so its watchers may be missing"));
     }
     let now = run.clock().now();
+    let permitted = permitted_paths(&run, SERVERS);
     let is_wanted = |server: &&Server| {
         args.name.is_none_or(|name| name == server.watcher.report.template)
             && server.reads(&args.path)
+            && permitted.as_ref().is_none_or(|own| own.iter().any(|path| server.reads(path)))
     };
     let row = |server: &Server| {
         let Server { watcher, age_ms, state } = server;
