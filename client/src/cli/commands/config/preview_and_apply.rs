@@ -182,7 +182,7 @@ fn apply_change(
 }
 
 /// A permit to write need not allow a read, and a denied call would be reported.
-fn may_run(session: &mut CliSession, job: &str, path: &str) -> Result<bool, CliError> {
+pub(super) fn may_run(session: &mut CliSession, job: &str, path: &str) -> Result<bool, CliError> {
     let question = json!({"job": job, "params": {"path": path}});
     let right = session.client()?.exec("right_check", question, &StartOptions::volatile())?;
     Ok(right.result_output.is_none_or(|it| it["allowed"] != false))

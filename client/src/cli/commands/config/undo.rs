@@ -1,11 +1,13 @@
 //! `tiebeam config undo`: reverts the change of one revision.
 
 use super::params_without_nulls;
-use super::preview_and_apply::confirm_and_run_without_revision;
+use super::preview_and_apply::{confirm_and_run_without_revision, may_run};
+use super::revision::revision_of;
+use crate::StartOptions;
 use crate::cli::output::cli_error::CliError;
 use crate::cli::output::exit_status::CliExitStatus;
 use crate::cli::session::CliSession;
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// Undo one change, by default the last, and keep later changes
 ///
@@ -48,10 +50,36 @@ impl ConfigUndoCommand {
     }
 }
 
+fn last_change(session: &mut CliSession, path: Option<&Value>) -> Result<Value, CliError> {
+    let filter = [("path", json!(path)), ("limit", json!(1)), ("bookkeeping", json!(false))];
+    let params = params_without_nulls(filter);
+    let log = super::run_job(session, "config_log", params, &StartOptions::volatile())?;
+    Ok(log.result_output.unwrap_or_default()[0].clone())
+}
+
+/// The paths whose log a permit's holder may read. An administrator, who may read even `users`,
+/// needs none.
+fn permitted_paths(session: &mut CliSession) -> Result<Vec<Value>, CliError> {
+    if may_run(session, "config_log", "users")? {
+        return Ok(Vec::new());
+    }
+    let list = session.client()?.run("permit_list", json!({}), &StartOptions::volatile())?;
+    let permits = list.result_output.iter().filter_map(Value::as_array).flatten();
+    let has_log = |permit: &&Value| {
+        permit["may"].as_array().is_some_and(|may| may.contains(&json!("config_log")))
+    };
+    Ok(permits.filter(has_log).filter_map(|it| it["paths"].as_array()).flatten().cloned().collect())
+}
+
 fn fetch_last_revision(session: &mut CliSession) -> Result<u64, CliError> {
-    let params = json!({"limit": 1, "bookkeeping": false});
-    let log = super::run_job(session, "config_log", params, &crate::StartOptions::volatile())?;
-    let last = &log.result_output.unwrap_or_default()[0];
+    let mut changes = Vec::new();
+    for path in permitted_paths(session)? {
+        changes.push(last_change(session, Some(&path))?);
+    }
+    let last = match changes.into_iter().max_by_key(revision_of) {
+        Some(last) => last,
+        None => last_change(session, None)?,
+    };
     let revision = last["revision"].as_u64().filter(|revision| *revision > 1);
     let revision = revision.ok_or_else(|| CliError::usage("nothing has changed yet"))?;
     let user = last["user"].as_str().unwrap_or_default();
