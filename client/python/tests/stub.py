@@ -2,7 +2,8 @@
 
 `Cluster` is what all nodes share: jobs, configuration, users, idempotency keys. `Node` is one
 listening member. A node plays its `script`, one entry for each request, and answers from the
-cluster when the script is empty.
+cluster when the script is empty. Every GET is a question for its `master`. While it is not `awake`,
+it takes requests and answers none.
 """
 
 from __future__ import annotations
@@ -53,7 +54,15 @@ class Refuse:
     details: Mapping[str, Any] = field(default_factory=dict)
 
 
-Entry = Union[Http, Drop, Refuse]
+@dataclass(frozen=True)
+class Hold:
+    """Carry the request out only once `until` is set."""
+
+    until: threading.Event
+
+
+Entry = Union[Http, Drop, Refuse, Hold]
+HOLD_S = 600
 
 
 @dataclass(frozen=True)
@@ -374,6 +383,10 @@ class Node:
         self.always: Entry | None = None
         self.seen: list[Seen] = []
         self.date: str | None = None
+        self.master: Node = self
+        self.questions: list[str] = []
+        self.awake = threading.Event()
+        self.awake.set()
         self._listener = _Listener(self, tls)
         self.port: int = self._listener.server_address[1]
         self.url = f"https://127.0.0.1:{self.port}"
@@ -390,6 +403,7 @@ class Node:
 
     def close(self) -> None:
         """Stops listening."""
+        self.awake.set()
         self._listener.shutdown()
         self._listener.server_close()
         self._thread.join()
@@ -440,6 +454,12 @@ class _Handler(BaseHTTPRequestHandler):
     wbufsize = -1  # one write for an answer: two would wait for each other's acknowledgement
     server: _Listener
 
+    def do_GET(self) -> None:
+        node = self.server.node
+        node.questions.append(self.path)
+        node.awake.wait(HOLD_S)
+        self._send(Http(200, body=f"127.0.0.1:{node.master.port}".encode()))
+
     def do_POST(self) -> None:
         node = self.server.node
         body = json.loads(self.rfile.read(int(self.headers["content-length"])))
@@ -447,6 +467,9 @@ class _Handler(BaseHTTPRequestHandler):
         port = self.client_address[1]
         node.seen.append(Seen(self.path, headers, body["method"], body["params"], port))
         entry = node.script.popleft() if node.script else node.always
+        node.awake.wait(HOLD_S)
+        if isinstance(entry, Hold):
+            entry.until.wait(HOLD_S)
         if isinstance(entry, Drop):
             if entry.after:
                 node.cluster.answer(body["method"], body["params"])

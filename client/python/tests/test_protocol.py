@@ -75,6 +75,12 @@ class Bench:
             self._steps.send(outcome)
         return end.value.value
 
+    def watch(self, request: Send) -> Send:
+        """Turns to the steps beside this silent request, and returns their first question."""
+        assert request.watch is not None
+        self._steps = request.watch()
+        return self._to_request(None)
+
     def _to_request(self, outcome: object) -> Send:
         assert self._steps is not None
         step = self._steps.send(outcome)
@@ -481,3 +487,79 @@ def test_a_watcher_leaves_a_node_after_a_stale_answer() -> None:
     bench = Bench()
     bench.finish(ok(bench.begin(values()), {"revision": 1, "stale": True}))
     assert bench.begin(values()).url == f"{B}/"
+
+
+C = "https://c.test:20003"
+QUESTION = "/master?info_type=endpoint"
+SILENT = SendFailure("timed out", sent=True)
+
+
+def names(master: str) -> Reply:
+    return Reply(200, {}, master.removeprefix("https://").encode())
+
+
+def test_a_silent_master_is_left_once_another_node_names_its_successor() -> None:
+    bench = Bench(A, B, C)
+    first, second = bench.begin(start()), bench.begin(read())
+    question = bench.watch(first)
+    assert (question.url, question.headers, question.body) == (B + QUESTION, {}, b"")
+    assert bench.answer(names(C)).url == A + QUESTION
+    failure = bench.finish(SILENT)
+    assert (failure.sent, failure.broken) == (True, False), "it may have run, and killed nobody"
+    assert second.watch is not None
+    assert list(second.watch()) == [], "another call need not ask again"
+
+    bench.time += 1
+    bench.protocol.members.prefer(A)
+    assert bench.watch(bench.begin(read())).url == C + QUESTION, "the node may be the master again"
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [names(A), NO_MASTER, REFUSED, SILENT, Reply(400, {}, b"name"), Reply(200, {}, b"\xff")],
+    ids=["the same", "no master", "down", "silent", "older daemon", "no text"],
+)
+def test_other_answers_keep_the_call_and_the_nodes_take_turns_each_second(answer: object) -> None:
+    bench = Bench(A, B, C)
+    question = bench.watch(bench.begin(start()))
+    for node in (B, C) * 5:
+        assert question.url == node + QUESTION
+        asked_at, question = bench.time, bench.answer(answer)
+        assert 1 <= bench.time - asked_at < 1.2
+
+
+@pytest.mark.parametrize("answer", [names(C), NO_MASTER], ids=["alias or follower", "proxy"])
+def test_an_address_that_answers_the_question_itself_is_not_left(answer: Reply) -> None:
+    bench = Bench(A, B)
+    bench.watch(bench.begin(start()))
+    for _ in range(10):
+        assert bench.answer(names(C)).url == A + QUESTION
+        assert bench.answer(answer).url == B + QUESTION
+
+
+def test_the_silent_calls_of_a_client_share_one_question_a_second() -> None:
+    bench = Bench(A, B, C)
+    requests = [bench.begin(start()) for _ in range(50)]
+    watches = [request.watch() for request in requests if request.watch]
+    steps, asked_at = [next(watch) for watch in watches], []
+    for _ in range(40):
+        asked_at += [bench.time for step in steps if isinstance(step, Send)]
+        bench.time += 0.125
+        outcomes = [names(A) if isinstance(step, Send) else None for step in steps]
+        steps = [watch.send(outcome) for watch, outcome in zip(watches, outcomes)]
+    assert asked_at == [100, 101, 102, 103, 104]
+
+
+@pytest.mark.parametrize(
+    ("call", "asks"),
+    [
+        (Call("job_exec", ["x", {}], Resend.FREELY, wait_s=4, request_id="k"), True),
+        (values(), True),
+        (Call("values", [{}, 4], Resend.FREELY, wait_s=4), False),
+        (Call("events", [{}, 4], Resend.FREELY, wait_s=4), False),
+        (Call("job_wait", ["11.1", 4], Resend.FREELY, wait_s=4), False),
+        (once(), False),
+    ],
+)
+def test_no_wait_asks_for_the_master_nor_a_call_that_is_sent_once(call: Call, asks: bool) -> None:
+    assert (Bench().begin(call).watch is not None) == asks
