@@ -138,7 +138,7 @@ def test_an_import_of_the_same_secret_has_nothing_to_change(cluster, admin, shel
 def test_a_deleted_secret_is_named_before_and_after(cluster, shell):
     before = make_vault(cluster, "app/lost").revision
     said = shell("config delete app/lost", typed="y\n").partition("[y/N]")[0]
-    assert re.search(r"warning: .*app/lost/pw.*--confirm-within", said), said
+    assert re.search(r"warning: .*app/lost/pw.*config undo --secrets", said), said
     for line in (f"undo {before + 1}", f"rollback {before}"):
         said = shell(f"config {line} --yes", status=1)
         assert "`pw` is missing" in said and "app/lost/pw" in said

@@ -66,7 +66,7 @@ fn undo_does_not_restore_an_old_secret() {
     let second = set(&mut cluster, "app/db/pw", json!("second"));
     let current = cluster.value("app/db/pw");
     let ended = undo(&mut cluster, "admin", second).assert_ok();
-    assert!(ended.warnings[0].contains("app/db/pw"), "{:?}", ended.warnings);
+    assert!(ended.warnings.iter().any(|it| it.contains("app/db/pw")), "{:?}", ended.warnings);
     assert_eq!((cluster.value("app/db/pw"), ended.revision), (current, None));
     undo(&mut cluster, "admin", first).assert_outcome(Conflict, "app/db/pw was changed again");
     undo(&mut cluster, "admin", second).assert_ok();
