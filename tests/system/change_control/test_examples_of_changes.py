@@ -71,6 +71,13 @@ def test_several_values(examples, cluster):
     cluster.client.config_change(delete=["app/db", "app/web"])
 
 
+@covers("config_move")
+def test_a_move(examples, cluster):
+    cluster.client.config_set("app/web/port", 80)
+    examples.change("config_move")
+    cluster.client.config_delete("app/shop")
+
+
 @covers("config_confirm", "config_revert")
 def test_confirmations(examples, cluster):
     examples.observe = lambda: str(cluster.output("cluster_info")).count("app/risky")
