@@ -1,0 +1,182 @@
+"""Warnings of a password in clear, of a hash in a secret's place, and of a changed `.env` file."""
+
+import base64
+import json
+
+import pytest
+
+from lab.folders import files_with
+from lab.records import wait_for_record
+from lab.render import Server
+from lab.templates import Template, open_cluster
+from lab.watchers import Service
+from values.application import Application
+from values.vault import Vault, new_password, new_path, printed_command, revealed, shell_of
+
+NOT_COPIED = "no secret was copied"
+RENDERED = "the hash of a secret"
+# WORD stands for a password.
+HIDDEN = {
+    "yaml": "db:\n  user: shop\n  password: WORD\n",
+    "json": '{"db": {"user": "shop", "password": "WORD"}}',
+    "properties": "mail.host=mx\nmail.password = WORD\n",
+    "env": "export PORT=80\nexport API_TOKEN='WORD'\n",
+    "db.password.0": "WORD",
+    "DB_PASSWORD_PROD": "WORD",
+    "API_TOKEN_STAGING": "WORD",
+}
+HARMLESS = {
+    "yaml": "db:\n  password: ${DB_PASSWORD}\n  password_file: /etc/word\n# token: example\n",
+    "motd": "Forgot your password: call us",
+    "password_min_length": 8,
+    "token": 3600,
+    "STAGE_PROD": "on",
+}
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with open_cluster(1) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def shell(cluster):
+    return shell_of(cluster)
+
+
+@pytest.fixture
+def path():
+    return new_path()
+
+
+@pytest.fixture
+def load(shell, path, tmp_path):
+    """Imports a file's text, or a map as JSON, and returns what the command has printed."""
+
+    def run(content, flags="--yes", name="values.json", to=path, **options):
+        (tmp_path / name).write_text(content if isinstance(content, str) else json.dumps(content))
+        return shell(f"config import {tmp_path / name} --path {to} {flags}", **options)
+
+    return run
+
+
+def warnings(said):
+    return "\n".join(line for line in said.splitlines() if line.startswith("warning:"))
+
+
+def assert_in_no_file(cluster, word):
+    wait_for_record(cluster, cluster.client.config_set(new_path(), 1).job_id)
+    assert not files_with(cluster.nodes[0], word)
+
+
+@pytest.mark.parametrize("key", HIDDEN)
+def test_a_hidden_password_is_named_and_its_dry_run_leaves_nothing(cluster, shell, load, path, key):
+    password = new_password()
+    values = {key: HIDDEN[key].replace("WORD", password)}
+    said = load(values, "--dry-run")
+    assert f"{path}/{key}" in warnings(said) and password not in warnings(said)
+    assert "no plan is saved" in said
+    shell(printed_command(said))
+    assert not warnings(load(values))
+    assert revealed(cluster, path) == values
+    assert_in_no_file(cluster, password)
+
+
+def test_an_export_of_consul_with_whole_files(cluster, load, path):
+    password = new_password()
+    files = {f"{key}/data": HIDDEN[key].replace("WORD", password) for key in ("yaml", "json")}
+    rows = [
+        {"key": key, "flags": 0, "value": base64.b64encode(text.encode()).decode()}
+        for key, text in files.items()
+    ]
+    said = warnings(load(json.dumps(rows), "--format consul --dry-run"))
+    assert all(f"{path}/{key}" in said for key in files)
+    assert_in_no_file(cluster, password)
+
+
+def test_a_number_counts_as_a_password_and_a_real_change_warns(shell, path):
+    for key in ("password", "db_passwd"):
+        assert f"{path}/{key}" in warnings(shell(f"config set {path}/{key} 12345678"))
+
+
+def test_the_status_of_a_dry_run_stays_as_released(load):
+    assert "tiebeam apply" in (said := load(HARMLESS, "--dry-run")) and not warnings(said)
+    assert "tiebeam apply" in load({"DB_PASSWORD_PROD": "none-at-all"}, "--dry-run --yes")
+    load({"DB_PASSWORD": "word", "DB_PASSWORD_PROD": "word"}, "--dry-run", status=2)
+
+
+def test_a_copied_hash_gets_a_warning_once(cluster, shell, load, path):
+    vault = Vault(cluster)
+    shown = shell(f"config get {vault.path}")
+    said = warnings(load(shown, name="copy.yaml"))
+    assert f"{path}/pw" in said and NOT_COPIED in said and "config move" in said
+    assert not cluster.client.config_update(path, lambda old: old | {"host": "db2"}).warnings
+    assert not warnings(load(shown, name="copy.yaml", to=vault.path))
+
+
+@pytest.mark.parametrize("way", ["change", "edit"])
+def test_a_rename_by_hand_warns_and_can_be_undone(cluster, shell, way):
+    vault = Vault(cluster)
+    if way == "edit":
+        said = shell(f"config edit {vault.path}", typed="y\n", EDITOR="/bin/sed -i s/^pw:/word:/")
+    else:
+        renamed = json.dumps({f"{vault.path}/word": cluster.client.config_get(vault.secret)})
+        said = shell(f"config_change --set '{renamed}' --delete '[{vault.secret}]'")
+    assert f"{vault.path}/word" in warnings(said) and NOT_COPIED in said
+    shell("config undo last --secrets --yes")
+    assert revealed(cluster, vault.path) == vault.first
+    assert f"deletes a secret: {vault.secret}" in said
+
+
+def test_a_server_warns_if_a_hash_reaches_its_file(cluster, tmp_path):
+    service = Service(cluster, reveal=True)
+    vault, server = Vault(cluster, service.path), Server(service, tmp_path)
+    cluster.client.config_set(f"{vault.path}/copy", cluster.client.config_get(vault.secret))
+    server.write_template("{{ VALUE.pw }}")
+    assert RENDERED not in server.render() and server.text() == vault.first["pw"]
+    server.write_template("{{ VALUE.copy }}")
+    assert f"{RENDERED} in place of {vault.path}/copy" in warnings(server.render())
+
+
+def test_a_rollout_warns_if_a_hash_reaches_a_nodes_file(cluster):
+    site = Template(cluster, "copied")
+    site.install()
+    change = site.change({"pw": cluster.client.config_get(Vault(cluster).secret)})
+    assert f"{RENDERED} in place of app/copied/pw" in str(site.wait(change).check().warnings)
+
+
+def test_keep_case_gives_a_program_the_names_of_its_file(cluster, load, tmp_path):
+    service = Service(cluster)
+    app = Application(service, tmp_path)
+    variables = {"http_proxy": "a", "HTTP_PROXY": "b", "db.Url": "c", "PORT": "80"}
+    text = "".join(f"{name}={value}\n" for name, value in variables.items())
+    said = warnings(load(text, name="shop.env", to=service.path))
+    assert "--keep-case for db.Url, http_proxy" in said and "PORT" not in said
+    assert "--keep-case" in app.refusal()
+    assert app.start("--keep-case") == variables
+    assert app.start("--keep-case", "--prefix", "X_") == {f"X_{k}": v for k, v in variables.items()}
+    service.set({"LD_PRELOAD": "a"})
+    assert "reserved" in app.refusal("--keep-case")
+
+
+def test_a_reference_in_a_dotenv_file_is_named(cluster, load, path):
+    said = warnings(load("HOST=db1\nURL=pg://${HOST}/shop\nPRICE=$5\n", name="shop.env"))
+    assert "not expanded" in said and "URL" in said and "PRICE" not in said
+    assert cluster.client.config_get(f"{path}/URL") == "pg://${HOST}/shop"
+    assert not warnings(load({"url": "pg://${HOST}/shop"}))
+
+
+def test_the_printed_command_reads_no_file_that_a_key_names(cluster, shell, load, path, tmp_path):
+    content, note = new_password(), tmp_path / "note"
+    note.write_text(content)
+    key = "{< note}_password"
+    said = load({key: "word"}, "--dry-run", status=2)
+    assert "rename" in warnings(said) and "config_schema_set" not in said
+    said = load({key: "word", "db_password": "word"}, "--dry-run", status=2)
+    assert "rename" in warnings(said)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.chdir(tmp_path)
+        shell(printed_command(said))
+    assert not warnings(load({"db_password": "word"}))
+    assert_in_no_file(cluster, content)
