@@ -9,7 +9,7 @@ use tiebeam_core::access::credential_expiry::Now;
 use tiebeam_core::config::diff::config_before_changes;
 use tiebeam_core::fixture::{apply_next_entry, archived_records};
 use tiebeam_core::job::declaration::Caller;
-use tiebeam_core::raft_proposal::{Body, MarkJobsCommittedProposal};
+use tiebeam_core::raft_proposal::{Body, MarkJobsCommittedProposal, Proposal, RaftProposalHeader};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::time::Time;
 
@@ -49,10 +49,14 @@ impl ArchivingCluster {
         entry.submission.needs =
             Arc::new(rights_with_permit_scope(state, caller, &job.declaration, params));
         entry.submission.parameters = Arc::new(params.clone());
-        let mut effects = apply_next_entry(state, Body::RunOnce(Box::new(entry))).1;
+        // Kept secrets expire by the wall clock, so the entry has the time of the job's clock.
+        let wall = Time(1_800_000_000_000_000);
+        let header = RaftProposalHeader { wall, elapsed_us: 1, proposer: 11 };
+        let proposal = Proposal { header, body: Body::RunOnce(Box::new(entry)) };
+        let mut effects = state.apply(state.applied + 1, 1, Some(&proposal)).1;
         let committed = MarkJobsCommittedProposal {
             jobs: state.uncommitted.iter().copied().collect(),
-            time: Time(1_800_000_000_000_000),
+            time: wall,
             applied: vec![11],
             pending: Vec::new(),
         };

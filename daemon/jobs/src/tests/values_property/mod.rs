@@ -1,21 +1,21 @@
 //! The property *values*: an undo gives back exactly what the change replaced, and keeps every
 //! later change of other leaves. Otherwise it changes nothing, and names what prevents it.
 //!
-//! The manual has two exceptions. An old secret never comes back, and a map that is set or merged
-//! keeps the stored type of an equal number.
+//! The manual has two exceptions. A replaced or deleted secret comes back only with `secrets`, and
+//! a map that is set or merged keeps the stored type of an equal number.
 //!
-//! `TIEBEAM_VALUES_FACTOR` multiplies the 24 cases.
+//! `TIEBEAM_VALUES_FACTOR` multiplies the 48 cases.
 
 mod model;
 
 use super::archive::ArchivingCluster;
-use model::{HOLDER, PERMITTED, SECRET, SHOP, Values, covers, predict, schema};
+use model::{HOLDER, MALL, PERMITTED, SECRETS, SHOP, Values, covers, predict, schema};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use tiebeam_proto::Outcome;
 use tiebeam_testkit::{SplitMixRng, seed};
 
-const CASES: u64 = 24;
+const CASES: u64 = 48;
 const STEPS: u64 = 30;
 
 /// Each case has a random subset of the options, so that one fault does not hide the others.
@@ -45,9 +45,9 @@ impl Generator {
     /// `a-b` sorts between `a` and the members of `a`.
     fn name_below(&mut self, path: &str) -> &'static str {
         match path {
-            "app" if self.has_shop => self.pick(&["shop", "shop", "team"]),
+            "app" if self.has_shop => self.pick(&["shop", "shop", "shop", "mall", "team", "team"]),
             "app" => self.pick(&["team", "team", "flags"]),
-            SHOP => self.pick(&["pw", "pw", "a", "b"]),
+            SHOP | MALL => self.pick(&["pw", "pw", "a", "b"]),
             _ => self.pick(&["a", "a", "a-b", "b"]),
         }
     }
@@ -56,7 +56,7 @@ impl Generator {
         if !self.one_in(3) {
             let mut path = "app".to_owned();
             for _ in 0..self.pick(&[1, 2, 2, 2, 3, 3]) {
-                if path != SECRET {
+                if !SECRETS.contains(&path.as_str()) {
                     path = format!("{path}/{}", self.name_below(&path));
                 }
             }
@@ -75,11 +75,11 @@ impl Generator {
     }
 
     fn value(&mut self, path: &str) -> Value {
-        if path == SECRET {
+        if SECRETS.contains(&path) {
             return Value::String(self.dice.text(12));
         }
         let depth = path.matches('/').count() as u64;
-        if path == SHOP || self.dice.below(depth * depth + 2) < 2 {
+        if [SHOP, MALL].contains(&path) || self.dice.below(depth * depth + 2) < 2 {
             return self.map(path);
         }
         let leaves = match self.dice.below(if self.has_floats { 4 } else { 1 }) {
@@ -115,6 +115,17 @@ impl Generator {
         json!({"set": set, "delete": delete, "expect": expect})
     }
 
+    /// The paths of a move. Only a shop moves to a shop, because the model expects a map there.
+    fn two_paths(&mut self, from: String) -> Option<[String; 2]> {
+        if self.has_shop && self.one_in(2) {
+            let [shop, mall] = self.pick(&[[SHOP, MALL], SECRETS]).map(str::to_owned);
+            return Some(if self.one_in(3) { [mall, shop] } else { [shop, mall] });
+        }
+        let mut tries = (0..8).map(|_| self.path());
+        let to = tries.find(|it| !covers(it, &from) && !covers(&from, it))?;
+        if [SHOP, MALL].contains(&to.as_str()) { None } else { Some([from, to]) }
+    }
+
     /// Returns a user, a job and its parameters.
     fn call(&mut self, first: u64, newest: u64) -> (&'static str, &'static str, Value) {
         let path = self.path();
@@ -122,13 +133,22 @@ impl Generator {
         let user = if covers(PERMITTED, &path) { anyone } else { "root" };
         let reach = self.pick(&[2, 4, STEPS]).min(newest - first);
         let revision = newest - self.dice.below(reach);
+        if self.one_in(7)
+            && let Some([from, to]) = self.two_paths(path.clone())
+        {
+            let is_own = covers(PERMITTED, &from) && covers(PERMITTED, &to);
+            let user = if is_own { anyone } else { "root" };
+            return (user, "config_move", json!({"from": from, "to": to}));
+        }
         match self.dice.below(22) {
-            0..=5 if newest > first => (anyone, "config_undo", json!({"revision": revision})),
+            0..=5 if newest > first => {
+                (anyone, "config_undo", json!({"revision": revision, "secrets": self.one_in(2)}))
+            }
             6 => ("root", "config_rollback", json!({"revision": revision, "path": path})),
             7 => ("root", "config_rollback", json!({"revision": revision})),
             8 | 9 => (user, "config_delete", json!({"path": path})),
             10 => ("root", "config_merge", json!({"path": "app", "value": self.map("app")})),
-            11 | 12 if path != SECRET => {
+            11 | 12 if !SECRETS.contains(&path.as_str()) => {
                 (user, "config_merge", json!({"path": path, "value": self.map(&path)}))
             }
             13 if self.has_shop => {
@@ -167,7 +187,7 @@ fn compare(
     }
     let record = real.run(user, job, &params, false);
     let text = record.result.result_desc.clone().unwrap_or_default();
-    let names = |word: &String| text.split([' ', ':', ',', '`']).any(|it| it == word.as_str());
+    let names = |word: &String| text.split([' ', ':', ',', '.', '`']).any(|it| it == word.as_str());
     let expected = match (predicted, record.outcome == Some(Outcome::Ok)) {
         (Ok(values), true) => values,
         (Ok(_), false) => return Err(format!("{job} is refused without need: {text}")),
@@ -190,18 +210,30 @@ fn compare(
     Ok(has_changed)
 }
 
-/// Returns the number of undos that have changed something, or a fault with the steps to it.
-fn run_case(seed: u64) -> Result<u64, (String, String)> {
+/// How many jobs have changed something, which shows that the cases are not idle.
+#[derive(Debug, Default)]
+struct Counts {
+    undos: u64,
+    moves: u64,
+    undos_of_secrets: u64,
+    moves_of_secrets: u64,
+}
+
+/// A fault comes with the steps to it.
+fn run_case(seed: u64, counts: &mut Counts) -> Result<(), (String, String)> {
     let mut generator = Generator::new(seed);
     let mut real = ArchivingCluster::new();
     let may = ["config_get", "config_set", "config_merge", "config_delete", "config_undo"];
     real.run_ok("user_create", json!({"username": HOLDER, "userid": 1001, "group": "exausers"}));
     real.run_ok("permit_issue", json!({"to": HOLDER, "may": may, "paths": [PERMITTED]}));
     real.run_ok("config_schema_set", json!({"path": SHOP, "schema": schema(generator.one_in(3))}));
+    real.run_ok("config_schema_set", json!({"path": MALL, "schema": schema(false)}));
+    if generator.has_shop && !generator.one_in(4) {
+        real.run_ok("config_set", json!({"path": SHOP, "value": {"pw": "first"}}));
+    }
     let first = real.cluster.state.revision;
     let mut revisions = BTreeMap::from([(first, stored_values(&real))]);
     let mut steps = Vec::new();
-    let mut undos = 0;
     for _ in 0..STEPS {
         let newest = real.cluster.state.revision;
         let (user, job, params) = generator.call(first, newest);
@@ -211,9 +243,17 @@ fn run_case(seed: u64) -> Result<u64, (String, String)> {
         steps.push(format!("at revision {newest}, {user} {verb} {job} {params}"));
         let has_changed = compare(&mut real, &mut revisions, (user, job, params), is_planned)
             .map_err(|fault| (fault, steps.join("\n")))?;
-        undos += u64::from(has_changed && job == "config_undo");
+        let has_gained =
+            revisions[&real.cluster.state.revision].has_gained_secret(&revisions[&newest]);
+        let (all, of_secrets) = match job {
+            "config_undo" => (&mut counts.undos, &mut counts.undos_of_secrets),
+            "config_move" => (&mut counts.moves, &mut counts.moves_of_secrets),
+            _ => continue,
+        };
+        *all += u64::from(has_changed);
+        *of_secrets += u64::from(has_gained);
     }
-    Ok(undos)
+    Ok(())
 }
 
 mod seeded {
@@ -224,21 +264,21 @@ mod seeded {
         let factor = std::env::var("TIEBEAM_VALUES_FACTOR");
         let cases = CASES * factor.map_or(1, |text| text.parse::<u64>().unwrap());
         let mut seeds = SplitMixRng::new(seed(1));
-        let mut undos = 0;
+        let mut counts = Counts::default();
         let mut failures = Vec::new();
         for case in 0..cases {
-            match run_case(seeds.next_u64()) {
-                Ok(count) => undos += count,
-                Err((fault, steps)) => {
-                    println!("case {case}: {fault}");
-                    failures.push(format!("{steps}\n{fault}"));
-                }
+            if let Err((fault, steps)) = run_case(seeds.next_u64(), &mut counts) {
+                println!("case {case}: {fault}");
+                failures.push(format!("{steps}\n{fault}"));
             }
         }
         if let Some(shortest) = failures.iter().min_by_key(|it| it.len()) {
             panic!("{} of {cases} cases fail. The shortest:\n{shortest}", failures.len());
         }
-        println!("{cases} cases of {STEPS} steps, with {undos} undos that changed values");
-        assert!(undos >= cases, "the cases hardly undo anything");
+        println!("{cases} cases of {STEPS} steps, with {counts:?}");
+        assert!(counts.undos >= cases, "the cases hardly undo anything");
+        assert!(counts.moves > counts.moves_of_secrets, "no case moves a value in clear");
+        assert!(counts.undos_of_secrets > 0, "no case brings a secret back");
+        assert!(counts.moves_of_secrets > 0, "no case moves a secret");
     }
 }

@@ -9,7 +9,10 @@ use tiebeam_proto::record::is_hidden_secret;
 pub const HOLDER: &str = "alice";
 pub const PERMITTED: &str = "app/team/a";
 pub const SHOP: &str = "app/shop";
-pub const SECRET: &str = "app/shop/pw";
+/// It has the marks of `SHOP`, so that a secret can move.
+pub const MALL: &str = "app/mall";
+pub const SECRETS: [&str; 2] = [SECRET, "app/mall/pw"];
+const SECRET: &str = "app/shop/pw";
 const NUMBER: &str = "app/shop/a";
 const SCHEMA: &str = "schemas/app~1shop";
 
@@ -71,6 +74,23 @@ impl Values {
         self.0.keys().any(|it| it != path && covers(path, it))
     }
 
+    fn is_alike_at(&self, other: &Values, path: &str) -> bool {
+        let differences = self.differences(other);
+        let mut below = differences.iter().filter(|it| covers(path, it));
+        below.all(|it| are_alike(self.0.get(it), other.0.get(it)))
+    }
+
+    /// Whether this secret is at one of the paths that `is_reached` accepts.
+    fn has_secret(&self, secret: &Value, is_reached: impl Fn(&str) -> bool) -> bool {
+        SECRETS.into_iter().any(|at| is_reached(at) && self.0.get(at) == Some(secret))
+    }
+
+    /// Whether a secret is at a path where `before` has another or none.
+    pub fn has_gained_secret(&self, before: &Values) -> bool {
+        let is_gained = |at: &str| self.0.get(at).is_some_and(|it| before.0.get(at) != Some(it));
+        SECRETS.into_iter().any(is_gained)
+    }
+
     fn leaves_above(&self, path: &str) -> Obstacles {
         let mut found = parents(path);
         found.retain(|parent| self.0.get(parent).is_some_and(|it| !is_map(it)));
@@ -94,7 +114,7 @@ impl Values {
         given.add(path, value);
         self.delete(path);
         for (at, mut value) in given.0 {
-            if at == SECRET {
+            if SECRETS.contains(&at.as_str()) {
                 let digest = sha256_hex(&format!("{at} {value}"));
                 value = json!({"secret": format!("sha256:{digest}")});
             } else if keeps_types && are_alike(old.0.get(&at), Some(&value)) {
@@ -131,11 +151,33 @@ impl Values {
         set.iter().try_for_each(|(path, value)| self.set(path, value, value.is_object()))
     }
 
+    fn rename(&mut self, from: &str, to: &str) -> Result<(), Obstacles> {
+        let mut obstacles = self.leaves_above(to);
+        if !self.0.contains_key(from) {
+            obstacles.push(from.to_owned());
+        }
+        if self.0.contains_key(to) {
+            obstacles.push(to.to_owned());
+        }
+        let mut moved = Vec::new();
+        for (at, value) in self.0.iter().filter(|(at, _)| covers(from, at)) {
+            let target = at.replacen(from, to, 1);
+            if is_hidden_secret(value) != SECRETS.contains(&target.as_str()) {
+                obstacles.push(target.clone());
+            }
+            moved.push((target, value.clone()));
+        }
+        refuse_for(obstacles)?;
+        self.delete(from);
+        moved.into_iter().try_for_each(|(at, value)| self.put(&at, value))
+    }
+
     fn roll_back(&mut self, path: &str, then: &Values) -> Result<(), Obstacles> {
         let now = self.clone();
         self.delete(path);
-        for at in then.0.keys().filter(|it| covers(path, it)) {
-            let source = if at == SECRET { &now } else { then };
+        for (at, old) in then.0.iter().filter(|(at, _)| covers(path, at)) {
+            let is_lost = is_hidden_secret(old) && !now.has_secret(old, |it| covers(path, it));
+            let source = if is_lost { &now } else { then };
             if let Some(value) = source.0.get(at) {
                 self.put(at, value.clone())?;
             }
@@ -143,37 +185,47 @@ impl Values {
         Ok(())
     }
 
-    fn check_undo(&self, user: &str, before: &Values, after: &Values) -> Result<(), Obstacles> {
-        let changed = before.differences(after);
-        let mut later = after.differences(self);
-        later.retain(|it| !are_alike(after.0.get(it), self.0.get(it)));
-        let mut obstacles = Vec::new();
-        for at in &changed {
-            let is_frame = before.0.get(at).xor(after.0.get(at)).is_some_and(is_map);
-            let is_parent = is_frame && (before.has_members(at) || after.has_members(at));
-            if user == HOLDER && !is_parent && !covers(PERMITTED, at) {
+    fn undo(
+        &mut self,
+        [before, after]: [&Values; 2],
+        user: &str,
+        has_secrets: bool,
+    ) -> Result<(), Obstacles> {
+        let mut changed = before.differences(after);
+        let is_frame = |at: &str| before.0.get(at).xor(after.0.get(at)).is_some_and(is_map);
+        for at in changed.iter().filter(|it| user == HOLDER && !covers(PERMITTED, it)) {
+            let is_parent = is_frame(at) && (before.has_members(at) || after.has_members(at));
+            if !is_parent {
                 return Err(vec!["permit".to_owned()]);
             }
-            let is_shared = is_frame && self.0.get(at).is_some_and(is_map);
-            let is_lost = at == SECRET && !after.0.contains_key(at);
-            if !is_shared && !is_lost && later.iter().any(|it| covers(at, it)) {
+        }
+        // A plain undo has only the secrets that are still at one of the changed paths.
+        let is_reached = |at: &str| changed.iter().any(|it| covers(it, at));
+        let mut lost = changed.clone();
+        lost.retain(|at| {
+            let secret = before.0.get(at).filter(|it| !has_secrets && is_hidden_secret(it));
+            secret.is_some_and(|it| !self.has_secret(it, is_reached))
+        });
+        // An undo with secrets completes a plain one, so it skips what is back already.
+        if has_secrets {
+            changed.retain(|at| self.is_alike_at(after, at) || !self.is_alike_at(before, at));
+        }
+        let mut obstacles = Vec::new();
+        for at in &changed {
+            let is_shared = is_frame(at) && self.0.get(at).is_some_and(is_map);
+            let is_vacant = lost.contains(at) && !after.0.contains_key(at);
+            if !is_shared && !is_vacant && !self.is_alike_at(after, at) {
                 obstacles.push(at.clone());
             }
             obstacles.extend(self.leaves_above(at).into_iter().filter(|it| !changed.contains(it)));
         }
-        refuse_for(obstacles)
-    }
-
-    fn undo(&mut self, before: &Values, after: &Values) -> Result<(), Obstacles> {
-        let changed = before.differences(after);
-        for at in changed.iter().rev() {
-            if !before.0.contains_key(at) && !self.has_members(at) {
-                self.delete(at);
-            }
-        }
-        for (at, value) in &before.0 {
-            if changed.contains(at) && at != SECRET {
-                self.put(at, value.clone())?;
+        refuse_for(obstacles)?;
+        let now = self.clone();
+        for at in &changed {
+            match before.0.get(at) {
+                Some(value) if !lost.contains(at) => self.put(at, value.clone())?,
+                None if now.is_alike_at(after, at) => self.delete(at),
+                _ => {}
             }
         }
         Ok(())
@@ -210,10 +262,13 @@ pub fn predict(
         "config_delete" => values.delete(path),
         "config_schema_set" => values.put(SCHEMA, Value::String(params["schema"].to_string()))?,
         "config_rollback" => values.roll_back(path, &revisions[&revision])?,
+        "config_move" => {
+            let [from, to] = ["from", "to"].map(|name| params[name].as_str().unwrap());
+            values.rename(from, to)?;
+        }
         _ => {
-            let (before, after) = (&revisions[&(revision - 1)], &revisions[&revision]);
-            values.check_undo(user, before, after)?;
-            values.undo(before, after)?;
+            let sides = [&revisions[&(revision - 1)], &revisions[&revision]];
+            values.undo(sides, user, params["secrets"] == true)?;
         }
     }
     values.check_schema()?;
