@@ -21,6 +21,7 @@ use tiebeam_databases::wal_archive_state::{SEGMENT_BYTES, WalSegment};
 use tiebeam_proto::canonical::hex;
 
 pub(crate) const REWIND: &str = "pg_rewind";
+pub(crate) const BASE_BACKUP: &str = "pg_basebackup";
 const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 const CHECK_PAUSE: Duration = Duration::from_millis(200);
 
@@ -239,7 +240,7 @@ impl StandbyResync<'_> {
         remove_tree(&copy)?;
         // Ignore errors. The link may not fit on a full disk, which the copy then reports.
         let _ = std::os::unix::fs::symlink(&own_tablespaces, &unfinished);
-        let mut command = self.programs.command("pg_basebackup");
+        let mut command = self.programs.command(BASE_BACKUP);
         command.arg("--pgdata").arg(&copy).arg("--no-clean").args(options);
         command.args(tablespaces::mapping_options(self.tablespaces, &own_tablespaces));
         command.args([
@@ -249,7 +250,7 @@ impl StandbyResync<'_> {
             "--no-password",
         ]);
         command.args(["--dbname", &prepare_primary_conninfo(self.directory, self.input)?]);
-        let checked = self.run(command, "pg_basebackup", pipes, |_| true).and_then(|()| {
+        let checked = self.run(command, BASE_BACKUP, pipes, |_| true).and_then(|()| {
             let label = fs::read_to_string(copy.join("backup_label")).unwrap_or_default();
             let expected = format!("START TIMELINE: {}", self.input.spec.failover.epoch);
             match label.lines().any(|line| line == expected) {

@@ -100,7 +100,7 @@ pub(crate) fn remote_node_conninfo(
     node: u32,
 ) -> Option<String> {
     let host = quote_connection_value(input.hosts.get(&node)?.trim_matches(['[', ']']));
-    let passfile = quote_connection_value(&directory.root.join("pgpass").to_string_lossy());
+    let passfile = quote_connection_value(&directory.root.join(PASSWORD_FILE).to_string_lossy());
     Some(format!(
         "host={host} port={} user={SUPERUSER_ROLE} dbname=postgres passfile={passfile} \
          sslmode=require channel_binding=require connect_timeout=2 keepalives_idle=5 \
@@ -193,13 +193,18 @@ pub(crate) fn write_config(
     replace_if_different(&config_file(directory), &text)
 }
 
+pub(crate) const PASSWORD_FILE: &str = "pgpass";
+
+pub(crate) fn password_file_text(input: &DesiredState) -> String {
+    let password = input.superuser_password.replace('\\', "\\\\").replace(':', "\\:");
+    format!("*:*:*:{SUPERUSER_ROLE}:{password}\n")
+}
+
 pub(crate) fn write_password_file(
     directory: &PostgresInstanceDirectory,
     input: &DesiredState,
 ) -> Result<(), String> {
-    let password = input.superuser_password.replace('\\', "\\\\").replace(':', "\\:");
-    let line = format!("*:*:*:{SUPERUSER_ROLE}:{password}\n");
-    replace_if_different(&directory.root.join("pgpass"), &line).map(drop)
+    replace_if_different(&directory.root.join(PASSWORD_FILE), &password_file_text(input)).map(drop)
 }
 
 /// Reads the replication settings that an earlier agent stored in `postgresql.conf`.

@@ -148,6 +148,12 @@ pub(super) fn warn_about_offline_nodes(run: &Run, health: &Health) {
         health.instances.keys().filter(|n| health.role(**n) == PostgresInstanceRole::Offline);
     for node in offline {
         let name = run.state().node_name(*node);
-        run.warn(format!("{name} is offline: its instance follows when the node is back"));
+        run.warn(match run.state().members.contains_key(node) {
+            true => format!("{name} is offline: its instance follows when the node is back"),
+            false => format!(
+                "{name} was removed from the cluster: take it out of {} with db_suspend_nodes",
+                health.database.name
+            ),
+        });
     }
 }

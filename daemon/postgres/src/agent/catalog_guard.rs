@@ -66,23 +66,13 @@ pub(super) struct CatalogGuard {
     instance_checked: Option<Instant>,
     /// The last verifier and password that matched. A comparison takes milliseconds.
     matched: Option<(String, String)>,
+    matched_revision: u64,
+    /// Follows `matched_revision` once the connections with an older password are ended.
     pub password_revision: u64,
     pub findings: CatalogFindings,
     /// The last error of the check that is under way.
     error: Option<String>,
     failed_checks: u32,
-}
-
-impl CatalogGuard {
-    fn check_password(&mut self, verifier: String, input: &DesiredState) -> bool {
-        let pair = (verifier, input.superuser_password.clone());
-        let is_right = self.matched.as_ref() == Some(&pair)
-            || superuser_role::is_verifier_of(&pair.0, &pair.1);
-        if is_right {
-            (self.matched, self.password_revision) = (Some(pair), input.spec.revision);
-        }
-        is_right
-    }
 }
 
 fn catalog_query() -> String {
@@ -119,16 +109,20 @@ impl PostgresAgent {
             self.repair_catalogs(input);
             self.set_monitoring_roles(input);
         }
-        if poll.is_streaming && self.catalogs.password_revision != input.spec.revision {
+        if poll.is_streaming && self.catalogs.matched_revision != input.spec.revision {
             let row = superuser_role::is_own_row();
             let verifier =
                 self.execute_sql(&format!("SELECT rolpassword FROM pg_authid WHERE {row}"));
-            self.catalogs.check_password(verifier.unwrap_or_default(), input);
+            self.check_password(verifier.unwrap_or_default(), input);
         }
         self.guard_program();
         // A query must not hold up a standby that an election waits for.
         if !poll.in_recovery || poll.is_streaming {
             self.read_instance_findings();
+            match self.end_old_logins(input) {
+                Ok(()) => self.catalogs.password_revision = self.catalogs.matched_revision,
+                Err(why) => self.catalogs.error = Some(why),
+            }
         }
         let guard = &mut self.catalogs;
         guard.failed_checks = guard.error.as_ref().map_or(0, |_| guard.failed_checks + 1);
@@ -208,10 +202,21 @@ impl PostgresAgent {
         let _ = self.execute_in_check(&statement);
     }
 
+    fn check_password(&mut self, verifier: String, input: &DesiredState) -> bool {
+        let pair = (verifier, input.superuser_password.clone());
+        if self.catalogs.matched.as_ref() != Some(&pair) {
+            if !superuser_role::is_verifier_of(&pair.0, &pair.1) {
+                return false;
+            }
+            self.note_password(input);
+            self.catalogs.matched = Some(pair);
+        }
+        self.catalogs.matched_revision = input.spec.revision;
+        true
+    }
+
     fn repair_password(&mut self, verifier: String, input: &DesiredState) {
-        if self.catalogs.check_password(verifier, input)
-            || !self.rules.metadata.has_superuser_password
-        {
+        if self.check_password(verifier, input) || !self.rules.metadata.has_superuser_password {
             return;
         }
         let password = &input.superuser_password;

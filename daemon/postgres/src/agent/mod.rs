@@ -13,6 +13,7 @@ mod connection_probe;
 mod disk_guard;
 mod fence;
 mod file_guard;
+mod old_logins;
 mod polling;
 mod program_guard;
 mod repairs;
@@ -76,6 +77,7 @@ struct PostgresAgent {
     probe: connection_probe::ConnectionProbe,
     files: file_guard::FileGuard,
     catalogs: catalog_guard::CatalogGuard,
+    old_logins: old_logins::OldLogins,
     program: program_guard::ProgramGuard,
     certificate: certificate::LastCheck,
     repairs: repairs::Repairs,
@@ -192,6 +194,10 @@ impl PostgresAgent {
             catalogs: catalog_guard::CatalogGuard::default(),
             program: program_guard::ProgramGuard::default(),
             certificate: certificate::LastCheck::default(),
+            old_logins: old_logins::OldLogins::open(
+                &directory.root,
+                &server_config::password_file_text(input),
+            ),
             repairs: repairs::Repairs::open(&directory),
             wal_fetch: wal_fetch::WalFetch::default(),
             settings: server_config::read_replication_settings(&directory).unwrap_or_default(),
