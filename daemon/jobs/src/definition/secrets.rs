@@ -50,7 +50,7 @@ pub(super) fn are_alike(one: &Value, other: &Value) -> bool {
 }
 
 pub(super) fn is_stored(run: &Run, sealed: &Value, plain: &Value) -> bool {
-    sealed_ciphertext(sealed).is_some_and(|it| run.secrets().is_current_ciphertext_of(it, plain))
+    sealed_ciphertext(sealed).is_some_and(|it| run.secrets().is_ciphertext_of(it, plain))
 }
 
 /// Says why a given secret looks like the mistake of a pipeline.

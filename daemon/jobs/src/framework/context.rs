@@ -297,9 +297,8 @@ impl Run {
     pub fn set_secret(&self, path: &ConfigPath, value: &Value) -> Result<(), JobError> {
         let stored = self.state().config.get(path).map(|node| node.to_sealed_value());
         let is_same = |stored: &Value| {
-            config::tree::sealed_ciphertext(stored).is_some_and(|text| {
-                self.environment().secrets().is_current_ciphertext_of(text, value)
-            })
+            config::tree::sealed_ciphertext(stored)
+                .is_some_and(|text| self.environment().secrets().is_ciphertext_of(text, value))
         };
         // Without a record, "unchanged" would let a caller test guesses unseen.
         if !self.is_unrecorded

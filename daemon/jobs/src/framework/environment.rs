@@ -418,8 +418,8 @@ pub trait Secrets: Send + Sync {
     fn check_precomputed_hash(&self, hash: &str) -> Result<(), JobError>;
     /// Encrypts a secret value that will be stored at the given config path.
     fn seal(&self, place: &ConfigPath, value: &Value) -> Result<SealedSecret, JobError>;
-    /// Whether the ciphertext `sealed` contains `value` and was encrypted with the newest key.
-    fn is_current_ciphertext_of(&self, sealed: &str, value: &Value) -> bool;
+    /// Whether the ciphertext `sealed` contains `value`, under any key of the cluster.
+    fn is_ciphertext_of(&self, sealed: &str, value: &Value) -> bool;
     /// Derives a secret from the cluster key, the job's nonce, `purpose` and `subject` (such as a
     /// user name), and returns its hash and the nonce. The user who submitted the job receives the
     /// secret itself, which is never stored.

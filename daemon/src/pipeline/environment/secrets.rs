@@ -57,14 +57,10 @@ impl Secrets for DaemonJobEnvironment {
         Ok(secret.map_err(|error| log_internal_error("derive a secret", &error))?.expose().clone())
     }
 
-    fn is_current_ciphertext_of(&self, sealed: &str, value: &Value) -> bool {
+    fn is_ciphertext_of(&self, sealed: &str, value: &Value) -> bool {
         let keys = &self.engine.keys.cluster;
         let plain = zeroize::Zeroizing::new(canonical::to_vec(value));
-        // A ciphertext counts as current only if it uses the newest cluster key. Nodes that were
-        // removed from the cluster still have the older keys, so a secret under an older key must
-        // be encrypted again even if its value is unchanged.
-        keys.is_sealed_with_newest_key(sealed)
-            && keys.open(sealed).is_ok_and(|old| *old.expose() == *plain)
+        keys.open(sealed).is_ok_and(|old| *old.expose() == *plain)
     }
 
     fn check_certificate(&self, offer: &CertificateCheck) -> Result<ValidChain, JobError> {
