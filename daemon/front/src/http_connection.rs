@@ -7,6 +7,7 @@ use super::graceful_shutdown::IDLE_WHILE_DRAINING;
 use super::listener::idle_timeout::{IdleTracker, TrackedStream};
 use super::request::router;
 use super::service_trait::{ClientCertificate, LoginSourceAddress};
+use http::header::{CONNECTION, HeaderValue};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -18,6 +19,7 @@ use tiebeam_proto::limits::{HEAD_READ, IDLE};
 use tiebeam_proto::record::TlsFacts;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::OwnedSemaphorePermit;
+use tokio_util::sync::CancellationToken;
 
 /// The maximum number of concurrent requests on one HTTP/2 connection, which equals the limit of a
 /// JSON-RPC batch.
@@ -126,6 +128,9 @@ pub struct AcceptedHttpConnection {
     /// The permit that counts this connection against the limit. A WebSocket keeps it after hyper's
     /// loop has ended.
     pub permit: OwnedSemaphorePermit,
+    /// Cancelled when another CA signs this node's certificate. The connection then ends, so that a
+    /// client which lacks that CA fails while the rotation can still be reverted.
+    pub issuer_change: CancellationToken,
 }
 
 /// Serves requests until either side closes the connection.
@@ -152,12 +157,17 @@ pub async fn serve_connection<S>(
         }
         _ => Box::pin(std::future::pending()),
     };
+    let issuer_change = connection.issuer_change.clone();
     let requests = Arc::clone(&activity);
     let service = service_fn(move |request| {
         let open = requests.begin_request();
         let connection = Arc::clone(&connection);
         async move {
-            let answer = router::handle_request(&connection, request).await;
+            let mut answer = router::handle_request(&connection, request).await;
+            // Closing an idle HTTP/1 connection would lose a request that is on its way.
+            if version == HttpVersion::Http1 && connection.issuer_change.is_cancelled() {
+                answer.headers_mut().entry(CONNECTION).or_insert(HeaderValue::from_static("close"));
+            }
             drop(open);
             Ok::<_, Infallible>(answer)
         }
@@ -169,6 +179,7 @@ pub async fn serve_connection<S>(
         ended = serving.as_mut() => return log_connection_end(ended),
         () = stop.cancelled() => {}
         () = outdated => {}
+        () = issuer_change.cancelled(), if version == HttpVersion::Http2 => {}
         () = activity.wait_for_timeout() => {}
     }
     // Let open requests finish, however long they take. Close the connection only once it is idle.

@@ -121,7 +121,7 @@ enum IncomingWebSocketFrame {
 }
 
 enum WebSocketCloseReason {
-    /// The daemon shuts down. Calls that were already read are answered.
+    /// The daemon shuts down, or has another CA. Calls that were already read are answered.
     Drained,
     /// The login was revoked, or a message was too large. The session closes once the running calls
     /// have responded.
@@ -204,6 +204,9 @@ impl WebSocketSession {
                 () = self.subscriber.out.closed() => return WebSocketCloseReason::Disconnected,
                 _one = calls.join_next(), if !calls.is_empty() => continue,
                 heard = inbox.recv(), if calls.len() < CALLS_MAX => heard,
+                () = self.connection.issuer_change.cancelled(), if calls.is_empty() => {
+                    return WebSocketCloseReason::Drained;
+                }
                 () = tokio::time::sleep_until(last_frame_at + IDLE), if calls.is_empty() => {
                     return WebSocketCloseReason::Disconnected;
                 }

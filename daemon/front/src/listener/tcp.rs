@@ -122,6 +122,7 @@ fn admit_tcp_connection(
                     peer,
                     role: HttpConnectionEndpointScope::Metrics,
                     permit,
+                    issuer_change: CancellationToken::new(),
                 };
                 serve_connection(stream, HttpVersion::Http1, Arc::new(connection)).await;
             }
@@ -155,6 +156,7 @@ async fn serve_tls(
 ) {
     let has_permit = matches!(slot, ConnectionSlot::Client(_));
     let port = (tls, scope);
+    let issuer_change = tls.issuer_change();
     let outcome = tokio::select! {
         () = shared.drain.stop_token().cancelled() => return,
         arrival = accept_tls_connection(stream, address, port, &shared, has_permit) => arrival,
@@ -162,7 +164,7 @@ async fn serve_tls(
     match (outcome, slot) {
         (Ok(HandshakeOutcome::Client(secured)), ConnectionSlot::Client(permit)) => {
             let TlsConnection { stream, version, role, peer } = *secured;
-            let connection = AcceptedHttpConnection { shared, peer, role, permit };
+            let connection = AcceptedHttpConnection { shared, peer, role, permit, issuer_change };
             serve_connection(stream, version, Arc::new(connection)).await;
         }
         (Ok(_) | Err(HandshakeError::Disconnected | HandshakeError::Plain), _) => {}

@@ -2,9 +2,9 @@
 //! replaced at run time.
 //!
 //! [`TlsConfig`] holds one complete rustls configuration behind an atomic pointer.
-//! Each handshake uses the current one. A replacement therefore never affects open connections, and
-//! it invalidates the session tickets of the old configuration. This module reads neither files nor
-//! State. The daemon passes in certificates, keys and the mode.
+//! Each handshake uses the current one. A replacement invalidates the session tickets of the old
+//! configuration. This module reads neither files nor State. The daemon passes in certificates,
+//! keys and the mode.
 
 use crate::service_trait::ClientCertificate;
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -13,6 +13,7 @@ use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{RootCertStore, ServerConfig};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use tokio_util::sync::CancellationToken;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 /// ALPN of node-to-node traffic.
@@ -63,6 +64,13 @@ pub struct TlsConfig {
     joining: ArcSwapOption<ServerConfig>,
     /// Whether `config` asks every client for a certificate.
     required: AtomicBool,
+    /// The issuer of the served certificate, and a token that is cancelled when it changes.
+    issuer: parking_lot::Mutex<(Vec<u8>, CancellationToken)>,
+}
+
+fn issuer_of(chain: &[CertificateDer<'_>]) -> Vec<u8> {
+    let leaf = chain.first().and_then(|leaf| X509Certificate::from_der(leaf).ok());
+    leaf.map(|(_, leaf)| leaf.issuer().as_raw().to_vec()).unwrap_or_default()
 }
 
 impl TlsConfig {
@@ -77,15 +85,17 @@ impl TlsConfig {
         client_ca: &[CertificateDer<'static>],
         mode: ClientCertMode,
     ) -> Result<TlsConfig, TlsConfigError> {
+        let issuer = parking_lot::Mutex::new((issuer_of(&chain), CancellationToken::new()));
         let config = build_server_config(chain, key, client_ca, mode)?;
         Ok(TlsConfig {
+            issuer,
             config: ArcSwap::from_pointee(config),
             joining: ArcSwapOption::empty(),
             required: AtomicBool::new(mode == ClientCertMode::Required),
         })
     }
 
-    /// Replaces the client configuration for future handshakes. Open connections are unaffected.
+    /// Replaces the client configuration for future handshakes.
     ///
     /// # Errors
     ///
@@ -98,10 +108,20 @@ impl TlsConfig {
         client_ca: &[CertificateDer<'static>],
         mode: ClientCertMode,
     ) -> Result<(), TlsConfigError> {
+        let issuer = issuer_of(&chain);
         let config = build_server_config(chain, key, client_ca, mode)?;
         self.required.store(mode == ClientCertMode::Required, Ordering::Relaxed);
         self.config.store(Arc::new(config));
+        let mut served = self.issuer.lock();
+        if served.0 != issuer {
+            std::mem::replace(&mut *served, (issuer, CancellationToken::new())).1.cancel();
+        }
         Ok(())
+    }
+
+    /// A token that is cancelled once a certificate of another issuer is served.
+    pub(crate) fn issuer_change(&self) -> CancellationToken {
+        self.issuer.lock().1.clone()
     }
 
     /// Sets the chain that is served to joining nodes. It ends in the cluster's CA certificate.

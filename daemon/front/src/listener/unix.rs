@@ -121,6 +121,7 @@ fn admit_unix_connection(stream: UnixStream, shared: &Arc<ApiServerSharedState>)
         peer,
         role: HttpConnectionEndpointScope::Rpc,
         permit,
+        issuer_change: CancellationToken::new(),
     };
     shared.drain.spawn_connection(serve_connection(
         stream,
