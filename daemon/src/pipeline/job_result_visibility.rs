@@ -1,8 +1,8 @@
 //! Decides what a caller may see of a job. Hides the jobs that the caller has no right to see, and
 //! adds one-time secrets, such as join tokens, to the results of the caller's own jobs.
 
-use crate::engine::Engine;
 use crate::engine::record_lookup::HistoryUnreadableError;
+use crate::engine::{Engine, login_validity};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tiebeam_core::access::user_name_reuse::Visibility;
@@ -10,7 +10,7 @@ use tiebeam_core::raft_proposal::JobOutputSecretRef;
 use tiebeam_core::{State, job};
 use tiebeam_proto::record::JobRecord;
 use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
-use tiebeamd_front::service_trait::RpcCallContext;
+use tiebeamd_front::service_trait::{AuthenticatedCaller, RpcCallContext, WebSocketLoginValidity};
 
 /// The record of a job and whether it ended.
 type ScannedHistoryRecord = Option<(Arc<JobRecord>, bool)>;
@@ -56,16 +56,16 @@ pub fn job_result_for_user(
 ) -> ResultObject {
     let mut result = job::live::result_object(record);
     if let Some(caller) = call.caller.as_ref().filter(|caller| !caller.has_api_token()) {
-        add_one_time_secrets(engine, &caller.user, record, &mut result);
+        add_one_time_secrets(engine, caller, record, &mut result);
     }
     result
 }
 
-/// Adds the job's one-time secrets to the result, if `user` owns the job. The secrets are not
+/// Adds the job's one-time secrets to the result, if the caller owns the job. The secrets are not
 /// stored anywhere, so they are derived again from the cluster key.
 fn add_one_time_secrets(
     engine: &Engine,
-    user: &str,
+    caller: &AuthenticatedCaller,
     record: &JobRecord,
     result: &mut ResultObject,
 ) {
@@ -73,8 +73,17 @@ fn add_one_time_secrets(
     let Some(Value::Object(output)) = &mut result.result_output else { return };
     let secrets = unexpired_secrets(&state, &record.job, engine.applied.cluster_time_us());
     if secrets.is_empty()
-        || !engine.job_visibility_for_user(user).owns_job(&record.user, &record.job)
+        || !engine.job_visibility_for_user(&caller.user).owns_job(&record.user, &record.job)
     {
+        return;
+    }
+    // A wait for a job outlasts a rotation that revokes its login.
+    if login_validity::login_status(engine, caller) == WebSocketLoginValidity::Revoked {
+        result.result_warnings.push(format!(
+            "this login was revoked, so it gets no one-time secret: log in again, and fetch the \
+             result of job {}",
+            record.job
+        ));
         return;
     }
     let until =
