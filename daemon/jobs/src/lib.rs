@@ -41,6 +41,7 @@ pub use devices::failed_selector;
 pub use feeds::feed_config as feed;
 pub use files::file_put::FILE_UPLOAD;
 pub use files::precondition::FilePrecondition;
+pub(crate) use firmware::firmware_update::permits_for_whole_update;
 pub use firmware::live_rows as live_firmware_rows;
 pub use framework::context::Run;
 pub use framework::definition::{Job, JobFn};

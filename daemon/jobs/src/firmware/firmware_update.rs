@@ -9,6 +9,7 @@ use crate::devices::action::action_context::{
     DeviceActionContext, DeviceRequestDeliveryStatus, RESTORE_POLICY,
 };
 use crate::devices::shared_params::{self, DEVICES_OR_ALL};
+use crate::framework::environment::History;
 use crate::framework::params::{Strings, params};
 use crate::shared::node_batches;
 use crate::shared::saved_plan_records::applies_firmware_plan;
@@ -143,6 +144,31 @@ fn permit_scope_for_call(state: &State, caller: Caller<'_>, params: &Params) -> 
         Vec::new()
     };
     PermitsCoveringJob { permits, ..PermitsCoveringJob::default() }
+}
+
+/// The caller's permits that cover every machine which this call would update.
+pub(crate) fn permits_for_whole_update(
+    state: &State,
+    history: &dyn History,
+    caller: Caller<'_>,
+    params: &Params,
+) -> Option<Vec<u64>> {
+    let registry = DeviceRegistry::from_config(&state.config);
+    let rights = CallerDevicePermits::for_caller(state, caller, &registry);
+    let names: Vec<String> = match Args::read(params).plan {
+        Some(id) => {
+            let output = json!(history.job_record(id)?.result.result_output);
+            let plan: FirmwareUpdateReport = serde_json::from_value(output).ok()?;
+            let mut rows = plan.rows_by_device();
+            rows.retain(|_, rows| rows.iter().any(plan_rows::FirmwarePlanRow::is_ready));
+            rows.into_keys().collect()
+        }
+        None => {
+            let devices = shared_params::selected_devices(&rights.filter_visible(registry), params);
+            devices.ok()?.into_iter().map(|device| device.target.name).collect()
+        }
+    };
+    Some(rights.covering_permits((JOB.declaration.name, ""), &Vec::from_iter(&names)))
 }
 
 async fn firmware_update(run: Run) -> Result<Value, JobError> {

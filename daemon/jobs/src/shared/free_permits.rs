@@ -1,6 +1,7 @@
 //! Permits with `free: true`. Two people have agreed on what such a permit covers, so those calls
 //! need no further approval, and one person must not make it cover more.
 
+use super::saved_plan_records::FIRMWARE_UPDATE;
 use super::template_changes::with_config;
 use crate::framework::environment::History;
 use crate::framework::error::list_some;
@@ -54,8 +55,15 @@ pub fn covering(
             && scope.permits.contains(id)
             && changes.all(|change| permit.paths.iter().any(|path| covers(path, &change.path)))
     });
-    own.min_by_key(|(_, permit)| (permit.uses.is_some(), permit.bytes_max.map(Reverse)))
-        .map(|(id, _)| *id)
+    // The scope of an update is known only from its plan, and the job may use no other permit.
+    let whole = (job.name == FIRMWARE_UPDATE)
+        .then(|| crate::permits_for_whole_update(state, history, caller, params))
+        .flatten();
+    let limits = |(id, permit): &(&u64, &Permit)| {
+        let lacks_devices = whole.as_ref().is_some_and(|whole| !whole.contains(id));
+        (lacks_devices, permit.uses.is_some(), permit.bytes_max.map(Reverse))
+    };
+    own.min_by_key(limits).map(|(id, _)| *id)
 }
 
 impl Run {
