@@ -4,6 +4,7 @@
 //! prints the chain of sources itself. The methods return an error's code, name, field and hint,
 //! and whether a retry may succeed.
 
+use crate::tls_connector::ClientCertificateRefused;
 use std::path::PathBuf;
 use tiebeam_proto::outcome::UNFINISHED;
 use tiebeam_proto::{ErrorCode, ResultObject, RpcError};
@@ -249,6 +250,9 @@ impl Error {
                 Some("send it again with this request_id (exec --request-id): it never runs twice")
             }
             Error::AnswerLost { .. } => Some("job_history shows whether it took effect"),
+            Error::Unreachable { source, .. } if source.is::<ClientCertificateRefused>() => {
+                Some("give a valid client certificate of a CA that the cluster accepts now")
+            }
             Error::Unreachable { .. } => {
                 Some("is the address right, the daemon running, and the CA file that cluster's?")
             }
@@ -269,13 +273,14 @@ impl Error {
         }
     }
 
-    /// Whether the node's certificate was rejected: it does not chain to the CA file, is for
-    /// another address, or has expired.
-    pub(crate) fn is_server_cert_rejected(&self) -> bool {
+    /// Whether one side has rejected the other's certificate, which a retry cannot fix.
+    pub(crate) fn is_certificate_rejected(&self) -> bool {
         let Error::Unreachable { source, .. } = self else { return false };
         let mut next: Option<&(dyn std::error::Error + 'static)> = Some(source.as_ref());
         while let Some(error) = next {
-            if let Some(rustls::Error::InvalidCertificate(_)) = error.downcast_ref() {
+            if error.is::<ClientCertificateRefused>()
+                || matches!(error.downcast_ref(), Some(rustls::Error::InvalidCertificate(_)))
+            {
                 return true;
             }
             // `io::Error::source` skips the wrapped error and returns that error's source, so use

@@ -134,7 +134,7 @@ impl Client {
                     Ok(value) => return Ok(value),
                 }
             }
-            if Instant::now() + RETRY_DELAY > until || last.is_server_cert_rejected() {
+            if Instant::now() + RETRY_DELAY > until || last.is_certificate_rejected() {
                 return Err(last);
             }
             tokio::time::sleep(RETRY_DELAY).await;

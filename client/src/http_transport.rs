@@ -15,7 +15,7 @@ use http::{HeaderMap, StatusCode};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::{Bytes, Incoming};
-use hyper_util::client::legacy::connect::{CaptureConnection, capture_connection};
+use hyper_util::client::legacy::connect::{CaptureConnection, Connected, capture_connection};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use std::path::Path;
 use std::sync::Arc;
@@ -145,7 +145,8 @@ impl ClientHttpTransport {
         loop {
             let mut call = request.to_http()?;
             let connection = capture_connection(&mut call);
-            let sent = async { read_response(self.open(address, call, traffic).await?).await };
+            let opened = self.open(address, call, traffic, &connection);
+            let sent = async { read_response(opened.await?).await };
             let answer = tokio::time::timeout(request.timeout, sent).await;
             let answer =
                 answer.unwrap_or_else(|late| Err(HttpSendFailure::Unanswered(late.into())));
@@ -166,7 +167,7 @@ impl ClientHttpTransport {
         mut call: http::Request<RequestBody>,
     ) -> Result<http::Response<Incoming>, HttpSendFailure> {
         let connection = capture_connection(&mut call);
-        let answer = self.open(address, call, Traffic::Bulk).await;
+        let answer = self.open(address, call, Traffic::Bulk, &connection).await;
         if !answer.as_ref().is_ok_and(|answer| answer.status() != 503) {
             self.leave_address(&connection);
         }
@@ -177,9 +178,7 @@ impl ClientHttpTransport {
     /// has several. Returns their number.
     fn leave_address(&self, connection: &CaptureConnection) -> usize {
         let Some(connected) = &*connection.connection_metadata() else { return 0 };
-        let mut extras = http::Extensions::new();
-        connected.get_extras(&mut extras);
-        let Some(route) = extras.get::<Route>() else { return 0 };
+        let Some(route) = route_of(connected) else { return 0 };
         if route.address_count > 1 {
             self.dns.record_failure(route.address);
             connected.poison();
@@ -193,6 +192,7 @@ impl ClientHttpTransport {
         address: &NodeAddress,
         mut call: http::Request<RequestBody>,
         traffic: Traffic,
+        connection: &CaptureConnection,
     ) -> Result<http::Response<Incoming>, HttpSendFailure> {
         let member = match address {
             NodeAddress::Https(member) => member,
@@ -209,9 +209,15 @@ impl ClientHttpTransport {
             Traffic::Bulk => &pools.bulk,
         };
         let pool = pool.lease();
-        let answer = pool.request(call).await.map_err(|error| match error.is_connect() {
-            true => HttpSendFailure::NotSent(error.into()),
-            false => HttpSendFailure::Unanswered(error.into()),
+        let answer = pool.request(call).await.map_err(|error| {
+            let route = connection.connection_metadata().as_ref().and_then(route_of);
+            match route.as_ref().and_then(|route| route.refusal.get()) {
+                Some(refusal) => HttpSendFailure::NotSent(Box::new(*refusal)),
+                None if error.is_connect() || route.is_none() => {
+                    HttpSendFailure::NotSent(error.into())
+                }
+                None => HttpSendFailure::Unanswered(error.into()),
+            }
         })?;
         match answer.status() {
             // Nodes never answer a call or a transfer so. The request may have reached a node
@@ -222,6 +228,12 @@ impl ClientHttpTransport {
             _ => Ok(answer),
         }
     }
+}
+
+fn route_of(connected: &Connected) -> Option<Route> {
+    let mut extras = http::Extensions::new();
+    connected.get_extras(&mut extras);
+    extras.remove()
 }
 
 impl ClientHttpRequest<'_> {

@@ -271,7 +271,6 @@ impl RetryingRpcSender {
         loop {
             let mut retry_after = None;
             let mut last = Error::NoAddress;
-            // Stays true if every node's certificate is rejected. A retry cannot fix that.
             let mut all_untrusted = true;
             for member in self.nodes_for(call) {
                 match self.send_to(member, call, &body).await {
@@ -280,7 +279,7 @@ impl RetryingRpcSender {
                         failing_since.get_or_insert_with(|| self.start_of_retries(call, &error));
                         body = body_of_short_poll(call).unwrap_or(body);
                         retry_after = retry_after.max(pause);
-                        all_untrusted &= error.is_server_cert_rejected();
+                        all_untrusted &= error.is_certificate_rejected();
                         if call.request_id().is_some()
                             && error.code() == Some(ErrorCode::OutcomeUnknown)
                         {

@@ -11,12 +11,13 @@ use hyper::Uri;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::rt::TokioIo;
+use rustls::AlertDescription;
 use rustls::pki_types::ServerName;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -40,11 +41,37 @@ pub(crate) struct ClientTlsConnector {
 }
 
 /// Where a connection leads.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Route {
     pub(crate) address: SocketAddr,
     /// The number of addresses that the host's name had.
     pub(crate) address_count: usize,
+    /// In TLS 1.3 the refusal comes after the handshake, and HTTP/2 keeps only its text.
+    pub(crate) refusal: Arc<OnceLock<ClientCertificateRefused>>,
+}
+
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("the node refuses the client certificate ({0:?}), so nothing ran")]
+pub(crate) struct ClientCertificateRefused(AlertDescription);
+
+impl ClientCertificateRefused {
+    fn find(error: &io::Error) -> Option<ClientCertificateRefused> {
+        let rustls::Error::AlertReceived(alert) = error.get_ref()?.downcast_ref()? else {
+            return None;
+        };
+        let is_about_certificate = matches!(
+            alert,
+            AlertDescription::BadCertificate
+                | AlertDescription::CertificateExpired
+                | AlertDescription::CertificateRequired
+                | AlertDescription::CertificateRevoked
+                | AlertDescription::CertificateUnknown
+                | AlertDescription::DecryptError
+                | AlertDescription::UnknownCA
+                | AlertDescription::UnsupportedCertificate
+        );
+        is_about_certificate.then_some(ClientCertificateRefused(*alert))
+    }
 }
 
 impl tower_service::Service<Uri> for ClientTlsConnector {
@@ -80,7 +107,8 @@ impl ClientTlsConnector {
         let secured = handshake.await.map_err(late).flatten();
         let secured = secured.inspect_err(|_| self.dns.record_failure(address))?;
         self.dns.cache_working_address(host, address);
-        Ok(ClientTlsStream(TokioIo::new(secured), Route { address, address_count }))
+        let refusal = Arc::default();
+        Ok(ClientTlsStream(TokioIo::new(secured), Route { address, address_count, refusal }))
     }
 }
 
@@ -113,7 +141,7 @@ pub(crate) struct ClientTlsStream(TokioIo<TlsStream<TcpStream>>, Route);
 impl Connection for ClientTlsStream {
     fn connected(&self) -> Connected {
         let (_, session) = self.0.inner().get_ref();
-        let connected = Connected::new().extra(self.1);
+        let connected = Connected::new().extra(self.1.clone());
         match session.alpn_protocol() {
             Some(b"h2") => connected.negotiated_h2(),
             _ => connected,
@@ -127,7 +155,13 @@ impl Read for ClientTlsStream {
         context: &mut Context<'_>,
         into: ReadBufCursor<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(context, into)
+        let read = Pin::new(&mut self.0).poll_read(context, into);
+        if let Poll::Ready(Err(error)) = &read
+            && let Some(refusal) = ClientCertificateRefused::find(error)
+        {
+            self.1.refusal.get_or_init(|| refusal);
+        }
+        read
     }
 }
 

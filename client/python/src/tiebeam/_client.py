@@ -35,6 +35,16 @@ from ._transfer import PIECE_BYTES, Download, Upload
 T = TypeVar("T")
 AnyClient = TypeVar("AnyClient", bound="_BaseClient")
 
+_CERTIFICATE_ALERTS = {
+    "BAD_CERTIFICATE",
+    "CERTIFICATE_EXPIRED",
+    "CERTIFICATE_REQUIRED",
+    "CERTIFICATE_REVOKED",
+    "CERTIFICATE_UNKNOWN",
+    "DECRYPT_ERROR",
+    "UNKNOWN_CA",
+    "UNSUPPORTED_CERTIFICATE",
+}
 _UNSENT_ERRORS = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
 """Failures that come before the first byte of a request."""
 _LOCAL = "http://localhost"
@@ -426,6 +436,11 @@ def _send_failure(error: httpx.TransportError | ssl.SSLError) -> SendFailure:
     while cause is not None:
         if isinstance(cause, ssl.SSLCertVerificationError):
             return SendFailure(f"certificate: {cause.verify_message}", sent=False, certificate=True)
+        # In TLS 1.3, a node refuses a client certificate only after the request was written.
+        alert = getattr(cause, "reason", None) if isinstance(cause, ssl.SSLError) else None
+        if alert and alert.partition("_ALERT_")[2] in _CERTIFICATE_ALERTS:
+            refusal = f"the node refuses the client certificate ({alert}), so nothing ran"
+            return SendFailure(refusal, sent=False, certificate=True)
         cause = cause.__cause__ or cause.__context__
     reason = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
     sent = not isinstance(error, _UNSENT_ERRORS)

@@ -60,7 +60,7 @@ class Unreachable(TiebeamError):
 
 
 class CertificateRejected(Unreachable):
-    """No member showed a certificate that chains to the cluster's CA and names its address."""
+    """Each member showed a certificate that cannot be verified, or refused the client's."""
 
 
 class AnswerLost(Unreachable):

@@ -142,7 +142,7 @@ class SendFailure:
     sent: bool
     """Whether any byte of the request may have reached the member."""
     certificate: bool = False
-    """Whether the member's certificate was the reason."""
+    """Whether the member's or the client's certificate was the reason."""
     broken: bool = False
     """Whether the connection broke after the request was sent, as when a daemon dies."""
 
@@ -551,9 +551,7 @@ def _final_error(call: Call, attempts: list[_FailedAttempt]) -> errors.TiebeamEr
             call.request_id,
         )
     if all(attempt.certificate for attempt in attempts):
-        return errors.CertificateRejected(
-            f"no member's certificate can be verified ({summary})", failures
-        )
+        return errors.CertificateRejected(f"a certificate is refused ({summary})", failures)
     if any(attempt.masterless for attempt in attempts):
         error = errors.NoMaster(f"the cluster has no master ({summary})", retryable=True)
         error.failures = tuple(failures)

@@ -15,7 +15,7 @@ use rustls::server::Acceptor;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tiebeam_proto::limits::HANDSHAKE;
+use tiebeam_proto::limits::{BODY_BYTES_MAX, HANDSHAKE};
 use tiebeam_proto::record::TlsFacts;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -24,8 +24,10 @@ use tokio_rustls::{LazyConfigAcceptor, StartHandshake};
 
 /// A TLS record of type "handshake": the first byte of every TLS connection.
 const HANDSHAKE_RECORD: u8 = 0x16;
-/// A plain-HTTP client may keep sending for this long after it was told to use TLS.
-const PLAIN_LINGER: Duration = Duration::from_secs(1);
+/// A refused client may keep sending for this long.
+const LINGER: Duration = Duration::from_secs(1);
+/// The largest call, with room for its head.
+const LINGER_BYTES_MAX: u64 = 2 * BODY_BYTES_MAX as u64;
 /// The time that a connection accepted over the connection limit has to identify as a cluster peer
 /// in its ClientHello.
 const PEER_HELLO_TIMEOUT: Duration = Duration::from_secs(2);
@@ -132,10 +134,20 @@ pub async fn accept_tls_connection(
             _ if !has_permit => return Err(HandshakeError::Full),
             _ => {}
         }
-        let _permit = shared.admission.acquire_handshake_permit(address.ip()).await;
-        complete_handshake(hello, address, tls, scope)
-            .await
-            .map(|secured| HandshakeOutcome::Client(Box::new(secured)))
+        let joins = scope == HttpConnectionEndpointScope::Rpc && offers_alpn(&hello, ALPN_JOIN);
+        let permit = shared.admission.acquire_handshake_permit(address.ip()).await;
+        let secured = hello.into_stream(tls.current_config(joins)).into_fallible().await;
+        drop(permit);
+        match secured {
+            Ok(stream) => {
+                Ok(HandshakeOutcome::Client(Box::new(describe(stream, address, tls, scope))))
+            }
+            // In TLS 1.3, a client with a bad certificate has sent its request by now.
+            Err((error, stream)) => {
+                linger(stream).await;
+                Err(HandshakeError::Tls(error))
+            }
+        }
     };
     let limit = if has_permit { HANDSHAKE } else { PEER_HELLO_TIMEOUT };
     tokio::time::timeout(limit, negotiation).await.map_err(|_late| HandshakeError::TimedOut)?
@@ -145,14 +157,12 @@ fn offers_alpn(hello: &StartHandshake<TcpStream>, protocol: &[u8]) -> bool {
     hello.client_hello().alpn().is_some_and(|mut offered| offered.any(|one| one == protocol))
 }
 
-async fn complete_handshake(
-    hello: StartHandshake<TcpStream>,
+fn describe(
+    stream: TlsStream<TcpStream>,
     address: SocketAddr,
     tls: &TlsConfig,
     scope: HttpConnectionEndpointScope,
-) -> Result<TlsConnection, HandshakeError> {
-    let joins = scope == HttpConnectionEndpointScope::Rpc && offers_alpn(&hello, ALPN_JOIN);
-    let stream = hello.into_stream(tls.current_config(joins)).await.map_err(HandshakeError::Tls)?;
+) -> TlsConnection {
     let (_tcp, session) = stream.get_ref();
     let version = match session.alpn_protocol() {
         Some(protocol) if protocol == ALPN_H2 => HttpVersion::Http2,
@@ -178,7 +188,7 @@ async fn complete_handshake(
         client_certificate: certificate.as_ref().map(|read| read.subject.clone()),
     };
     let peer = HttpClientTransportIdentity::Tcp { address, tls: Some(facts), certificate };
-    Ok(TlsConnection { stream, version, role, peer })
+    TlsConnection { stream, version, role, peer }
 }
 
 fn tls_version_name(version: Option<ProtocolVersion>) -> String {
@@ -194,24 +204,20 @@ fn iana_suite_name(suite: &str) -> String {
     suite.strip_prefix("TLS13_").map_or_else(|| suite.to_owned(), |rest| format!("TLS_{rest}"))
 }
 
-/// Sends a plain-HTTP client a 400 response, then briefly discards its input. Closing with unread
-/// bytes would reset the connection and lose the response.
+/// Briefly discards a refused client's input. Closing with unread bytes would reset the connection,
+/// and the client would not learn the reason.
+async fn linger(mut stream: TcpStream) {
+    let discard = async {
+        stream.shutdown().await?;
+        let mut input = (&mut stream).take(LINGER_BYTES_MAX);
+        tokio::io::copy(&mut input, &mut tokio::io::sink()).await
+    };
+    let _ended = tokio::time::timeout(LINGER, discard).await;
+}
+
 async fn reject_plain_http<T>(mut stream: TcpStream) -> Result<T, HandshakeError> {
     stream.write_all(PLAIN_HTTP_RESPONSE).await.map_err(HandshakeError::Stream)?;
-    stream.shutdown().await.map_err(HandshakeError::Stream)?;
-    let linger = async {
-        let mut scrap = [0; 4096];
-        let mut discarded = 0;
-        while let Ok(read @ 1..) = stream.read(&mut scrap).await {
-            discarded += read;
-            if discarded > 64 << 10 {
-                break;
-            }
-        }
-    };
-    // The response is already sent, so it does not matter whether the client closes or the wait
-    // times out.
-    let _ended = tokio::time::timeout(PLAIN_LINGER, linger).await;
+    linger(stream).await;
     Err(HandshakeError::Plain)
 }
 
