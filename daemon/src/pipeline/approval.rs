@@ -5,7 +5,9 @@ use super::submit::{JobCallOrigin, calling_user_and_time};
 use crate::engine::Engine;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use tiebeam_core::State;
 use tiebeam_core::job::declaration::{Declaration, Params};
+use tiebeam_core::saved_plans::{DryRunPlanFingerprint, LIFETIME_US, SavedDryRunPlan};
 use tiebeam_executor::job_call_admission::AdmittedJobCall;
 use tiebeam_history::cause::Exemption;
 use tiebeam_jobs::shared::saved_plan_records::FIRMWARE_UPDATE;
@@ -13,6 +15,9 @@ use tiebeam_jobs::shared::{approvals, free_permits, plan_state};
 use tiebeam_proto::RpcError;
 use tiebeam_proto::record::JobRecord;
 use tiebeamd_front::service_trait::{AuthMethod, RpcCallContext};
+
+/// A plan is saved a moment apart from the end of its dry run.
+const USUAL_LIFETIME_MAX_US: u64 = LIFETIME_US + 60_000_000;
 
 fn free_permit(engine: &Arc<Engine>, user: &str, call: (&Declaration, &Params)) -> Option<u64> {
     let history = DaemonJobEnvironment::new(engine.clone(), JobExecutionIdentity::default());
@@ -81,6 +86,32 @@ pub(super) fn check(
     Ok(())
 }
 
+/// The same user's other requests for the same change, oldest first. A stale one is left out.
+fn equal_plans(
+    engine: &Engine,
+    state: &State,
+    plan: &SavedDryRunPlan,
+    record: &JobRecord,
+) -> Vec<Value> {
+    let same_calls = state.plans.values().filter(|other| {
+        other.user == plan.user
+            && other.call_digest == plan.call_digest
+            && state.is_plan_open(other)
+    });
+    let row = |other: &SavedDryRunPlan| {
+        let id = other.id.as_deref().filter(|id| **id != *record.job)?;
+        let (made, _) = engine.job_record(id).ok()??;
+        let fingerprint = DryRunPlanFingerprint::from_dry_run_record;
+        let fits = fingerprint(&made) == fingerprint(record)
+            && plan_state::stale_path(state, &made).is_none();
+        let usual_end = made.stages.finished?.0.saturating_add_unsigned(USUAL_LIFETIME_MAX_US);
+        let is_lengthened = other.until.is_some_and(|end| end.0 > usual_end);
+        let by = &other.approved_by;
+        fits.then(|| json!({"plan": id, "approved_by": by, "lengthened": is_lengthened}))
+    };
+    same_calls.filter_map(row).collect()
+}
+
 /// Adds `plan_state` and `open_plan` to the `job_info` of a plan.
 pub fn add_plan_fields(engine: &Arc<Engine>, info: &mut Value, record: &JobRecord) {
     let state = engine.applied.state();
@@ -103,5 +134,6 @@ pub fn add_plan_fields(engine: &Arc<Engine>, info: &mut Value, record: &JobRecor
     info["open_plan"] = json!({
         "approvers": approvers, "approved_by": plan.approved_by, "free": is_free,
         "expires": plan.until, "stale": plan_state::stale_path(&state, record),
+        "equal": equal_plans(engine, &state, plan, record),
     });
 }

@@ -7,6 +7,7 @@ use crate::cli::session::CliSession;
 use crate::{ErrorCode, ResultObject, StartOptions};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
+use tiebeam_proto::record::is_hidden_secret;
 
 const POLL: Duration = Duration::from_secs(1);
 
@@ -22,7 +23,7 @@ fn lacks_approval(info: &Value) -> bool {
     plan["approvers"].is_string() && plan["approved_by"].is_null() && plan["free"] != true
 }
 
-pub(super) fn is_refused_by_rule(error: &CliError) -> bool {
+fn is_refused_by_rule(error: &CliError) -> bool {
     let CliError::Call(error) = error else { return false };
     error.code() == Some(ErrorCode::Forbidden) && error.field() == Some("plan")
 }
@@ -65,47 +66,93 @@ pub(super) fn print(
     let id = &result.result_jobid;
     let is_plan = result.result_plan.as_ref().is_some_and(|plan| plan["plan"] == **id);
     if is_plan && (note_approval(session, id, intent) || is_wanted) {
-        session.print_note_to_stderr(&format!("apply with: tiebeam apply {id}"));
+        let info = session.client().ok().and_then(|it| it.info(id).ok()).unwrap_or_default();
+        let secrets = String::from_iter(secret_params(&info).map(|it| format!(" {it}: VALUE")));
+        session.print_note_to_stderr(&format!("apply with: tiebeam apply {id}{secrets}"));
+        if !secrets.is_empty() {
+            session.print_note_to_stderr("a plan keeps no secret, so give the same VALUE again");
+        }
     }
     is_plan
 }
 
-/// The approved plans of this job that the caller can see, newest first.
-pub(super) fn approved_plans(session: &mut CliSession, job: &str) -> Vec<String> {
-    let list = session
-        .client()
-        .ok()
-        .and_then(|it| it.run("approval_list", json!({}), &StartOptions::volatile()).ok());
-    let rows = list.and_then(|it| it.result_output).unwrap_or_default();
-    let rows = rows.as_array().into_iter().flatten().rev();
-    let approved = rows.filter(|row| row["name"] == job && row["state"] == "approved");
-    approved.filter_map(|row| row["plan"].as_str().map(str::to_owned)).collect()
+/// The parameters that a plan's record does not keep.
+fn secret_params(info: &Value) -> impl Iterator<Item = &String> {
+    let params = info["parameters"].as_object().into_iter().flatten();
+    params.filter(|(_, value)| is_hidden_secret(value)).map(|(name, _)| name)
 }
 
-/// Turns a change that its user has confirmed, and that the rule has refused, into a request. The
-/// command still fails, because nothing has changed.
-pub(super) fn request_if_refused(
+/// The caller's earlier requests for the same change as this plan, approved ones first.
+fn equal_requests(info: &Value) -> Vec<&Value> {
+    let mut rows = Vec::from_iter(info["open_plan"]["equal"].as_array().into_iter().flatten());
+    rows.sort_by_key(|row| row["approved_by"].is_null());
+    rows
+}
+
+fn plan_id(row: &Value) -> Option<String> {
+    row["plan"].as_str().map(str::to_owned)
+}
+
+/// The request that an earlier run of a pipeline has made for this plan's change, or else this
+/// plan. A request that was lengthened may be meant for a later day.
+pub(super) fn reuse_request(session: &mut CliSession, id: &str) -> Result<String, CliError> {
+    let info = session.client()?.info(id)?;
+    let usual = equal_requests(&info).into_iter().find(|row| row["lengthened"] != true);
+    Ok(usual.filter(|_| lacks_approval(&info)).and_then(plan_id).unwrap_or_else(|| id.to_owned()))
+}
+
+/// The approved plans that may equal this one. A daemon before 0.1.6 does not compare plans, but it
+/// refuses one of another user or with other parameters, and leaves it unused.
+fn approved_plans(session: &mut CliSession, info: &Value) -> Result<Vec<String>, CliError> {
+    if info["open_plan"]["equal"].is_array() {
+        let approved = equal_requests(info).into_iter().filter(|it| it["approved_by"].is_string());
+        return Ok(approved.filter_map(plan_id).collect());
+    }
+    let list = session.client()?.run("approval_list", json!({}), &StartOptions::volatile());
+    let rows = list.ok().and_then(|it| it.result_output).unwrap_or_default();
+    let rows = rows.as_array().into_iter().flatten().rev();
+    let approved = rows.filter(|row| row["name"] == info["name"] && row["state"] == "approved");
+    Ok(approved.filter_map(plan_id).collect())
+}
+
+/// Runs a change that its user has confirmed. If the two-person rule refuses it, this applies the
+/// caller's equal approved plan. Without one the command fails, and names an equal request or makes
+/// one. The plan of `options`, if there is one, is the only one that is asked for.
+pub(super) fn run_or_ask(
     session: &mut CliSession,
-    error: CliError,
-    (job, params): (&str, Value),
     options: &StartOptions,
-) -> CliError {
-    if !is_refused_by_rule(&error) {
-        return error;
-    }
-    let options = StartOptions { dry_run: true, ..options.clone() };
-    match (session.client().and_then(|it| Ok(it.run(job, params, &options)?)), error) {
-        (Ok(planned), CliError::Call(crate::Error::Rpc(refusal))) => {
-            let id = &planned.result_jobid;
-            note_approval(session, id, Intent::Request);
-            crate::Error::Rpc(
-                refusal
-                    .hint(format!("once it is approved, repeat this or run `tiebeam apply {id}`")),
-            )
-            .into()
+    run: impl Fn(&mut CliSession, &StartOptions) -> Result<ResultObject, CliError>,
+) -> Result<ResultObject, CliError> {
+    let refusal = match run(session, options) {
+        Err(error) if is_refused_by_rule(&error) => error,
+        ended => return ended,
+    };
+    if let Some(id) = &options.plan {
+        if note_approval(session, id, Intent::Request) {
+            session.print_note_to_stderr(&format!("then repeat this command with --plan {id}"));
         }
-        (Ok(_), error) | (Err(error), _) => error,
+        return Err(refusal);
     }
+    let planned = run(session, &StartOptions { dry_run: true, ..options.clone() })?;
+    if planned.result_plan.as_ref().is_some_and(|plan| plan["diff"] == json!([])) {
+        return Ok(planned);
+    }
+    let info = session.client()?.info(&planned.result_jobid)?;
+    for plan in approved_plans(session, &info)? {
+        match run(session, &StartOptions { plan: Some(plan), ..options.clone() }) {
+            Err(CliError::Call(error)) if error.field() == Some("plan") => {}
+            ended => return ended,
+        }
+    }
+    let waiting = equal_requests(&info).into_iter().find(|row| row["approved_by"].is_null());
+    let id = waiting.and_then(plan_id).unwrap_or(planned.result_jobid);
+    note_approval(session, &id, Intent::Request);
+    let CliError::Call(crate::Error::Rpc(error)) = refusal else { return Err(refusal) };
+    let hint = match secret_params(&info).next() {
+        Some(_) => "once it is approved, repeat this command".to_owned(),
+        None => format!("once it is approved, repeat this or run `tiebeam apply {id}`"),
+    };
+    Err(crate::Error::Rpc(error.hint(hint)).into())
 }
 
 /// Asks for an approval, and waits for the decision. `Ok` means that the plan can be applied.

@@ -234,7 +234,8 @@ fn apply(
             return Ok(CliExitStatus::JobFailed);
         }
     }
-    apply_plan(session, call, options, &planned, yes, patience)
+    let result_jobid = next_step::reuse_request(session, &planned.result_jobid)?;
+    apply_plan(session, call, options, &ResultObject { result_jobid, ..planned }, yes, patience)
 }
 
 fn apply_plan(
@@ -252,12 +253,8 @@ fn apply_plan(
     }
     let plan = Some(id.clone());
     let start = StartOptions { plan, ..options.start_options(false) };
-    let mut result = call.run(session, "cluster_apply", &start).inspect_err(|error| {
-        if next_step::is_refused_by_rule(error)
-            && next_step::note_approval(session, id, Intent::Request)
-        {
-            session.print_note_to_stderr(&format!("then repeat this command with --plan {id}"));
-        }
+    let mut result = next_step::run_or_ask(session, &start, |session, start| {
+        call.run(session, "cluster_apply", start)
     })?;
     result.result_warnings.retain(|warning| !planned.result_warnings.contains(warning));
     let notes = super::result_printer::render_warnings_and_error;

@@ -156,26 +156,10 @@ fn apply_change(
     params: Value,
     options: &ConfigWriteCliArgs,
 ) -> Result<CliExitStatus, CliError> {
-    let start = options.start_options(false);
-    let mut ended = run_job(session, job, params.clone(), &start);
-    // A plan keeps no secret, so only the same command can apply an import that has one. The
-    // cluster refuses a plan of another user or with other parameters, and leaves it unused.
-    if ended.as_ref().is_err_and(next_step::is_refused_by_rule) {
-        let tries = next_step::approved_plans(session, job).into_iter().map(|plan| {
-            run_job(
-                session,
-                job,
-                params.clone(),
-                &StartOptions { plan: Some(plan), ..start.clone() },
-            )
-        });
-        let mut fitting = tries.filter(
-            |it| !matches!(it, Err(CliError::Call(error)) if error.field() == Some("plan")),
-        );
-        ended = fitting.next().unwrap_or(ended);
-    }
-    let result = ended
-        .map_err(|error| next_step::request_if_refused(session, error, (job, params), &start))?;
+    let result =
+        next_step::run_or_ask(session, &options.start_options(false), |session, start| {
+            run_job(session, job, params.clone(), start)
+        })?;
     session.print_result(&set::render_change_diff(&result, &session.screen))?;
     print_new_revision(session, &result);
     options.wait_for_rollouts(session, &result)

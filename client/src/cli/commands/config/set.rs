@@ -48,7 +48,10 @@ impl ConfigSetCommand {
         let params = json!({"path": parent, "secrets": [self.path]});
         // A revert of the mark would let the next value be stored in clear.
         let options = StartOptions { confirm_within: None, ..self.options.start_options(false) };
-        run_job(session, "config_schema_set", params, &options).map(drop)
+        next_step::run_or_ask(session, &options, |session, start| {
+            run_job(session, "config_schema_set", params.clone(), start)
+        })?;
+        Ok(())
     }
 
     pub(super) fn run(self, session: &mut CliSession) -> Result<CliExitStatus, CliError> {
@@ -72,7 +75,14 @@ impl ConfigSetCommand {
         }
         let options = self.options.start_options(self.dry_run);
         let value = params["value"].clone();
-        let result = run_job(session, "config_set", params, &options);
+        let set = |session: &mut CliSession, start: &StartOptions| {
+            run_job(session, "config_set", params.clone(), start)
+        };
+        // A request is a record, and only the mark keeps the value out of it.
+        let result = match self.secret {
+            true => next_step::run_or_ask(session, &options, set),
+            false => set(session, &options),
+        };
         // Only the diff shows that the word is no secret.
         let word = self.value.join(" ");
         if !warnings.is_empty() && value.is_number() && result.as_ref().is_ok_and(is_in_clear) {
