@@ -1,9 +1,11 @@
 """What a long queue costs other jobs, and what a plain change and a sleeping plug-in cost.
 
 TIEBEAM_QUEUE_LENGTHS lists the numbers of waiting jobs, "1000 10000" by default.
+TIEBEAM_CANCEL_LENGTHS does that for the cancel of a whole queue, "500 4000" by default.
 """
 
 import contextlib
+import json
 import os
 import time
 from pathlib import Path
@@ -17,6 +19,7 @@ from limits.load import BATCH, Rpc, make_changes
 
 pytestmark = pytest.mark.bench
 LENGTHS = [int(n) for n in os.environ.get("TIEBEAM_QUEUE_LENGTHS", "1000 10000").split()]
+CANCEL_LENGTHS = [int(n) for n in os.environ.get("TIEBEAM_CANCEL_LENGTHS", "500 4000").split()]
 COMMAND = {"argv": ["/bin/true"], "nodes": [11], "user": "nobody"}
 
 
@@ -70,6 +73,17 @@ def test_jobs_behind_one_lock(cluster, path):
         print(f"\n{length} jobs on {path}: {drained:.2f} ms of CPU for each drained job")
         for what, alone, beside in zip(["change", "command"], empty, full, strict=True):
             print(f"  {what}: {beside:.1f} ms, {alone:.1f} without a queue: {beside / alone:.2f}")
+
+
+def test_the_cancel_of_a_whole_queue(cluster, gate):
+    hold(cluster, gate, "shop_renumber")
+    for length in CANCEL_LENGTHS:
+        enqueue(cluster, length, "app/shop/one")
+        before = cpu_ms(cluster.nodes[0])
+        answers = cluster.cli("cancel", "--json", "--waiting-of", "admin", limit=800).stdout
+        used = (cpu_ms(cluster.nodes[0]) - before) / length
+        assert list(json.loads(answers).values()) == ["cancelled"] * length
+        print(f"\n{length} waiting jobs: {used:.2f} ms of the master's CPU for each cancel")
 
 
 def test_a_plain_change_beside_the_last_release(tmp_path_factory):
