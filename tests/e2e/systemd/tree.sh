@@ -19,7 +19,13 @@ new=$folder/new
 make() {
     rm -rf "$new"
     debootstrap --variant=minbase --include=systemd-sysv,dbus "$VERSION_CODENAME" "$new" "$mirror" \
-        > "$folder/debootstrap.log" 2>&1
+        > "$folder/debootstrap.log" 2>&1 || return
+    # Postfix is only downloaded. Installed, it would run in every container, and its dependencies
+    # would hide those that our own packages forget.
+    mkdir -p "$new/opt/postfix/partial"
+    apt-get -o Dir="$(realpath "$new")" -o Dir::Cache::archives="$(realpath "$new")/opt/postfix" \
+        install --yes --download-only --no-install-recommends postfix \
+        >> "$folder/debootstrap.log" 2>&1
 }
 # A mirror may be out of reach for a moment.
 for pause in 5 15 30 end; do
@@ -29,5 +35,6 @@ for pause in 5 15 30 end; do
 done
 # It would be this machine's name.
 rm -f "$new/etc/hostname"
+rm -f "$new"/var/cache/apt/*.bin
 rm -rf "$new/var/cache/apt/archives" "$new/var/lib/apt/lists"
 mv "$new" "$folder/tree"
