@@ -8,7 +8,7 @@ import time
 import pytest
 
 from lab.cluster import wait_for
-from lab.templates import HELD_TIMEOUT_S, open_cluster, shell
+from lab.templates import HELD_TIMEOUT_S, holding, open_cluster, shell
 
 # The command that is held while node 13 dies, the node on which it runs, and the rollout's outcome.
 STEPS = {
@@ -53,8 +53,7 @@ def held_rollout(site, command, node, value):
     """Changes the value, and yields the id of its rollout while that waits at the step."""
     with contextlib.ExitStack() as stack:
         if command:
-            site.path(node, command).touch()
-            stack.callback(site.path(node, command).unlink)
+            stack.enter_context(holding(site.path(node, command)))
             is_held = site.path(node, "held").exists
         else:
             record = os.open(site.cluster.node(node).data / "templates" / site.name, os.O_RDONLY)

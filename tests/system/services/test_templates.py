@@ -14,7 +14,7 @@ from lab.folders import CHECKOUT
 from lab.neighbour import printed_by
 from lab.network import private_network
 from lab.nginx import allow_templates, last_rollout, results, rollout_after
-from lab.templates import HELD_TIMEOUT_S
+from lab.templates import HELD_TIMEOUT_S, holding
 
 LONG_POINTS = ["recorded", "staged", "checked", "reloaded"]
 POINTS = ["renamed", "finished", *(pytest.param(it, marks=pytest.mark.long) for it in LONG_POINTS)]
@@ -68,28 +68,27 @@ def test_a_kill_leaves_whole_files_and_the_reload_follows(cluster, point):
     assert not list((node.folder / "etc").glob(".*"))
 
 
-def start_held_rollout(cluster, name):
-    """Starts a rollout that has changed n11, and waits in `check` on n12 for the returned file."""
+@contextlib.contextmanager
+def held_rollout(cluster, name):
+    """Yields the id of a rollout that has changed n11, and waits in `check` on n12."""
     gate, mark = cluster.folder / f"{name}.gate", cluster.folder / f"{name}.mark"
-    script = f"[ {{node}} != n12 ] || until [ -e {gate} ]; do touch {mark}; sleep 0.05; done"
-    gate.touch()
+    script = f"[ {{node}} != n12 ] || while [ -e {gate} ]; do touch {mark}; sleep 0.05; done"
     set_pair(cluster, name, check=["/bin/sh", "-c", script], timeout_s=HELD_TIMEOUT_S)
     apply(cluster, name, "old").check()
-    gate.unlink()
     cluster.client.config_set("app/value", "new")
-    job = cluster.start("template_apply", name=name)
-    wait_for("n12 is in its check", mark.exists)
-    return job, gate
+    with holding(gate):
+        job = cluster.start("template_apply", name=name)
+        wait_for("n12 is in its check", mark.exists)
+        yield job
 
 
 def test_a_power_cut_between_rename_and_reload_is_followed_by_the_reload(cluster):
     node = cluster.nodes[1]
     cluster.output("master_change", nids=node.id)
-    job, gate = start_held_rollout(cluster, "power")
-    node.kill9()
-    node.kill_commands()
-    assert (content(node, "power.a"), content(node, "power.loaded")) == ("new", "oldold")
-    gate.touch()
+    with held_rollout(cluster, "power") as job:
+        node.kill9()
+        node.kill_commands()
+        assert (content(node, "power.a"), content(node, "power.loaded")) == ("new", "oldold")
     node.start()
     assert results(cluster.result(job).check()) == ["changed"] * 3
     assert [content(each, "power.loaded") for each in cluster.nodes] == ["newnew"] * 3
@@ -97,9 +96,9 @@ def test_a_power_cut_between_rename_and_reload_is_followed_by_the_reload(cluster
 
 
 def test_a_cancel_restores_every_node(cluster):
-    job, _ = start_held_rollout(cluster, "cancel")
-    cluster.client.cancel(job)
-    ended = cluster.result(job)
+    with held_rollout(cluster, "cancel") as job:
+        cluster.client.cancel(job)
+        ended = cluster.result(job)
     assert (ended.name, results(ended)) == ("CANCELLED", ["restored", "failed", "not_run"])
     for node in cluster.nodes:
         assert (content(node, "cancel.a"), content(node, "cancel.loaded")) == ("old", "oldold")
