@@ -184,13 +184,22 @@ pub(crate) async fn query_slurm(
     );
     let mut reports = BTreeMap::new();
     for (devices, answer) in groups.values().zip(answers) {
-        for Device { entry, target } in devices {
-            let mut names = [&target.name].into_iter().chain(&entry.also);
-            let found = answer.as_ref().map(|nodes| names.find_map(|name| nodes.get(name)));
-            let found =
-                found.map(|found| found.unwrap_or(&unknown).clone()).map_err(Failure::clone);
-            reports.insert(target.name.clone(), found);
+        for device in devices {
+            let report = |nodes| slurm_node(device, nodes).map_or(&unknown, |it| it.1).clone();
+            let found = answer.as_ref().map(report).map_err(Failure::clone);
+            reports.insert(device.target.name.clone(), found);
         }
     }
     reports
+}
+
+/// The node that Slurm knows by the device's name or by one of its aliases.
+pub(crate) fn slurm_node<'a>(
+    device: &Device,
+    nodes: &'a BTreeMap<String, DeviceCheckReport>,
+) -> Option<(&'a String, &'a DeviceCheckReport)> {
+    [&device.target.name]
+        .into_iter()
+        .chain(&device.entry.also)
+        .find_map(|it| nodes.get_key_value(it))
 }

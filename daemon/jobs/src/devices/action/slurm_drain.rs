@@ -69,7 +69,6 @@ pub(crate) async fn query_slurm_status(
     max_age_s: u64,
 ) -> Result<DeviceSlurmStatus, Failure> {
     let entry = &machine.device.entry;
-    let target = &machine.device.target;
     entry
         .scheduler
         .ok_or_else(|| FailureKind::Skipped.into_failure("the device has no scheduler"))?;
@@ -86,7 +85,7 @@ pub(crate) async fn query_slurm_status(
     machine.wait_briefly_until(|| online().is_ok_and(|nodes| !nodes.is_empty())).await;
     let (member, nodes) =
         probe_requests::send_probe_and_return_node_id(machine.run, &via, survey).await?;
-    let found = [&target.name].into_iter().chain(&entry.also).find_map(|n| nodes.get_key_value(n));
+    let found = probe_requests::slurm_node(machine.device, &nodes);
     let (node, found) =
         found.ok_or_else(|| FailureKind::Failed.into_failure("Slurm has no such node"))?;
     let state = found.value_of_check(&CheckKind::Slurm).as_str().unwrap_or_default().to_owned();

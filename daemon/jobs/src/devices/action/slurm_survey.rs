@@ -3,14 +3,12 @@
 
 use super::slurm_drain::POLL_TIMEOUT_S;
 use crate::Run;
-use crate::devices::probe_requests::{
-    group_by_proxy_nodes, send_probe_and_return_node_id, slurm_query_node_selectors,
-};
+use crate::devices::probe_requests::query_slurm;
 use std::collections::BTreeSet;
 use tiebeam_devices::check::kind::CheckKind;
 use tiebeam_devices::config::Device;
 use tiebeam_devices::hostlist::compress_names;
-use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest, DeviceProbeOperation};
+use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest};
 use tiebeam_devices::slurm_node_state::indicates_running_jobs;
 
 /// The names of the devices whose report `matches`.
@@ -20,23 +18,9 @@ async fn find(
     flags: DevicePollRequest,
     matches: fn(&DeviceCheckReport) -> bool,
 ) -> BTreeSet<String> {
-    let survey = DevicePollRequest {
-        question: DeviceProbeOperation::Slurm,
-        timeout_s: POLL_TIMEOUT_S,
-        ..flags
-    };
-    let groups = group_by_proxy_nodes(devices.iter().filter(|it| it.entry.scheduler.is_some()));
-    let mut found = BTreeSet::new();
-    for (via, group) in groups {
-        let via = slurm_query_node_selectors(&via);
-        let (_, nodes) =
-            send_probe_and_return_node_id(run, &via, survey.clone()).await.unwrap_or_default();
-        for Device { entry, target } in group {
-            let report = [&target.name].into_iter().chain(&entry.also).find_map(|it| nodes.get(it));
-            found.extend(report.is_some_and(matches).then(|| target.name.clone()));
-        }
-    }
-    found
+    let flags = DevicePollRequest { timeout_s: POLL_TIMEOUT_S, ..flags };
+    let reports = query_slurm(run, devices, &flags).await.into_iter();
+    reports.filter(|(_, report)| report.as_ref().is_ok_and(matches)).map(|(name, _)| name).collect()
 }
 
 /// Otherwise the idle machines of a small batch would wait for a long job on the first one.
