@@ -95,6 +95,11 @@ pub const KEPT_SECRETS: u32 = 23;
 pub const MOVES: u32 = 23;
 /// From this feature level on, a permit for paths can allow to mark secrets and to list servers.
 pub const TEAM_PERMITS: u32 = 23;
+/// From this feature level on, a rollout watches the machines that it has resumed, a reboot waits
+/// for a slow shutdown, and actions take `group:sinfo`.
+pub const SLURM_WATCH: u32 = 23;
+/// From this feature level on, every node can read an image with `fits.types`.
+pub const IMAGE_TYPES: u32 = 23;
 
 /// A simulated future feature level, one above the newest real level.
 pub const NEXT: u32 = crate::replicated_state::FEATURE_LEVEL + 1;

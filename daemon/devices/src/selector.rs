@@ -129,7 +129,12 @@ impl<'a> Resolver<'a> {
             return Ok(self.devices.keys().cloned().collect());
         }
         if item == SINFO {
-            let only = || RpcError::invalid(self.field, "only device_status knows group:sinfo");
+            let only = || {
+                RpcError::invalid(
+                    self.field,
+                    "only a status, an action or an update knows group:sinfo",
+                )
+            };
             return Ok(self.sinfo.as_ref().ok_or_else(only)?.iter().map(|n| (*n).into()).collect());
         }
         if let Some(group) = item.strip_prefix("group:") {

@@ -10,12 +10,10 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use tiebeam_core::job::declaration::{Caller, Declaration, Params};
 use tiebeam_core::{State, feature_level};
-use tiebeam_devices::check::Failure;
 use tiebeam_devices::check::kind::CheckKind;
 use tiebeam_devices::config::Device;
-use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest};
+use tiebeam_devices::probe_protocol::DevicePollRequest;
 use tiebeam_devices::registry::DeviceRegistry;
-use tiebeam_devices::selector::{self, Resolver, SINFO};
 use tiebeam_devices::status_report::StatusQuery;
 use tiebeam_proto::RpcError;
 use tiebeam_proto::limits::{PROBE_MAX_AGE_S_MAX, PROBE_TIMEOUT_S_MAX};
@@ -64,35 +62,10 @@ fn parse_status_query(registry: &DeviceRegistry, params: &Params) -> Result<Stat
     StatusQuery::parse(registry, &args.checks.to_vec(), filter)
 }
 
-fn select_device_names(
-    registry: &DeviceRegistry,
-    params: &Params,
-    sinfo: Vec<&str>,
-) -> Result<Vec<String>, RpcError> {
-    let mut selector = Resolver::new(&registry.devices);
-    selector.sinfo = Some(sinfo);
-    selector.select_device_names(&shared_params::device_selectors(params)).map(Vec::from_iter)
-}
-
 fn check_params(state: &State, caller: Caller<'_>, params: &Params) -> Result<(), RpcError> {
     let registry = access_rights::visible_registry(state, caller);
     parse_status_query(&registry, params)?;
-    select_device_names(&registry, params, Vec::new()).map(drop)
-}
-
-/// The devices that have a drain reason in Slurm. An unreachable Slurm controller gives an error
-/// rather than an empty table.
-fn drained_devices(
-    reports: &BTreeMap<String, Result<DeviceCheckReport, Failure>>,
-) -> Result<Vec<&str>, JobError> {
-    let mut names = Vec::new();
-    for (name, finding) in reports {
-        let finding = finding.as_ref().map_err(|failure| JobError::failed(&failure.why))?;
-        names.extend(
-            finding.value_of_check(&CheckKind::Reason).is_string().then_some(name.as_str()),
-        );
-    }
-    Ok(names)
+    shared_params::select_with_sinfo(&registry, params, Vec::new()).map(drop)
 }
 
 async fn device_status(run: Run) -> Result<Value, JobError> {
@@ -109,13 +82,12 @@ async fn device_status(run: Run) -> Result<Value, JobError> {
         ..DevicePollRequest::default()
     };
     let mut reports = BTreeMap::new();
-    if selector::split_selectors(&shared_params::device_selectors(params))
-        .any(|item| item.ends_with(SINFO))
-    {
+    if shared_params::names_sinfo(params) {
         let all = shared_params::selected_devices(&registry, &Params::new())?;
         reports = probe_requests::query_slurm(&run, &all, &limits(QUICK_TIMEOUT_S)).await;
     }
-    let names = select_device_names(&registry, params, drained_devices(&reports)?)?;
+    let drained = shared_params::sinfo_group(&reports).map_err(|it| JobError::failed(&it.why))?;
+    let names = shared_params::select_with_sinfo(&registry, params, drained)?;
     let devices: Vec<Device> =
         names.iter().map(|n| registry.resolve_device(n)).collect::<Result<_, _>>()?;
     let columns = query.checks_to_run(&devices);

@@ -4,12 +4,16 @@
 use super::access_rights;
 use crate::framework::params::{Strings, params};
 use serde_json::Value;
-use tiebeam_core::State;
+use std::collections::{BTreeMap, BTreeSet};
 use tiebeam_core::job::declaration::{Caller, Param, ParamType, Params};
 use tiebeam_core::saved_plan_targets::JobTargets;
+use tiebeam_core::{State, feature_level};
+use tiebeam_devices::check::Failure;
+use tiebeam_devices::check::kind::CheckKind;
 use tiebeam_devices::config::Device;
+use tiebeam_devices::probe_protocol::DeviceCheckReport;
 use tiebeam_devices::registry::DeviceRegistry;
-use tiebeam_devices::selector::Resolver;
+use tiebeam_devices::selector::{Resolver, SINFO, split_selectors};
 use tiebeam_proto::RpcError;
 
 /// The parameter that chooses devices.
@@ -47,6 +51,65 @@ pub(crate) fn selected_devices(
     names.iter().map(|name| registry.resolve_device(name)).collect()
 }
 
+pub(crate) fn names_sinfo(params: &Params) -> bool {
+    split_selectors(&device_selectors(params)).any(|item| item.trim_start_matches('!') == SINFO)
+}
+
+/// A master of an older version could not resolve `group:sinfo` for an action.
+pub(crate) fn check_sinfo_is_known(state: &State, params: &Params) -> Result<(), RpcError> {
+    match names_sinfo(params) && state.feature_level < feature_level::SLURM_WATCH {
+        true => Err(RpcError::invalid("devices", "`group:sinfo` needs 0.1.6 on all nodes")),
+        false => Ok(()),
+    }
+}
+
+/// The devices that have a reason in Slurm. An unreachable controller must not look like none.
+pub(crate) fn sinfo_group(
+    reports: &BTreeMap<String, Result<DeviceCheckReport, Failure>>,
+) -> Result<Vec<&str>, &Failure> {
+    let mut names = Vec::new();
+    for (name, report) in reports {
+        let has_reason = report.as_ref()?.value_of_check(&CheckKind::Reason).is_string();
+        names.extend(has_reason.then_some(name.as_str()));
+    }
+    Ok(names)
+}
+
+pub(crate) fn select_with_sinfo(
+    registry: &DeviceRegistry,
+    params: &Params,
+    sinfo: Vec<&str>,
+) -> Result<BTreeSet<String>, RpcError> {
+    let mut resolver = Resolver::new(&registry.devices);
+    resolver.sinfo = Some(sinfo);
+    resolver.select_device_names(&device_selectors(params))
+}
+
+/// The devices that the parameter `devices` may select, whatever Slurm says for `group:sinfo`.
+/// Rights and approvals must cover all of them.
+fn possible_names(
+    registry: &DeviceRegistry,
+    params: &Params,
+) -> Result<BTreeSet<String>, RpcError> {
+    let mut names = select_with_sinfo(registry, params, Vec::new())?;
+    if names_sinfo(params) {
+        let is_in_slurm = |name: &&str| {
+            registry.resolve_device(name).is_ok_and(|it| it.entry.scheduler.is_some())
+        };
+        let all = registry.devices.keys().map(String::as_str).filter(is_in_slurm);
+        names.extend(select_with_sinfo(registry, params, all.collect())?);
+    }
+    Ok(names)
+}
+
+/// See [`possible_names`].
+pub(crate) fn possible_devices(
+    registry: &DeviceRegistry,
+    params: &Params,
+) -> Result<Vec<Device>, RpcError> {
+    possible_names(registry, params)?.iter().map(|name| registry.resolve_device(name)).collect()
+}
+
 /// Job parameters whose value names a config entry, such as a program or an image, each with the
 /// config section of that entry. A dry run records the revisions of these entries among the job's
 /// targets.
@@ -69,7 +132,8 @@ pub(crate) fn resolve_job_targets(
     let args = SharedArgs::read(params);
     let mut targets = JobTargets::default();
     if args.devices.is_some() {
-        targets = resolve_targets_default_all(state, caller, params)?;
+        let registry = access_rights::visible_registry(state, caller);
+        targets.devices.extend(possible_names(&registry, params)?);
     }
     targets.devices.extend(args.device.map(str::to_owned));
     for (param, section) in USED_ENTRIES {

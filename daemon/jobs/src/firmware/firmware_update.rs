@@ -109,7 +109,8 @@ fn check_params_against_state(
 ) -> Result<(), RpcError> {
     let args = Args::read(params);
     let registry = access_rights::visible_registry(state, caller);
-    if args.plan.is_none() && shared_params::selected_devices(&registry, params)?.is_empty() {
+    shared_params::check_sinfo_is_known(state, params)?;
+    if args.plan.is_none() && shared_params::possible_devices(&registry, params)?.is_empty() {
         return Err(RpcError::invalid("devices", "no device is left; device_list shows them"));
     }
     if shared_job_params::InheritedArgs::read(params).any_device
@@ -137,7 +138,7 @@ fn permit_scope_for_call(state: &State, caller: Caller<'_>, params: &Params) -> 
     let registry = DeviceRegistry::from_config(&state.config);
     let rights = CallerDevicePermits::for_caller(state, caller, &registry);
     let is_covered = has_no_admin_params(params)
-        && shared_params::selected_devices(&rights.filter_visible(registry), params).is_ok();
+        && shared_params::possible_devices(&rights.filter_visible(registry), params).is_ok();
     let permits = if is_covered {
         rights.covering_permits((JOB.declaration.name, ""), &[])
     } else {
@@ -164,7 +165,7 @@ pub(crate) fn permits_for_whole_update(
             rows.into_keys().collect()
         }
         None => {
-            let devices = shared_params::selected_devices(&rights.filter_visible(registry), params);
+            let devices = shared_params::possible_devices(&rights.filter_visible(registry), params);
             devices.ok()?.into_iter().map(|device| device.target.name).collect()
         }
     };

@@ -9,7 +9,7 @@ use crate::devices::access_rights::CallerDevicePermits;
 use crate::devices::action::action_context::DeviceActionContext;
 use crate::devices::action::child_jobs::{Mark, Rollout, Window};
 use crate::devices::action::multi_device::{CONCURRENCY_MAX, split_off_cluster_node_devices};
-use crate::devices::action::slurm_drain;
+use crate::devices::action::{slurm_drain, slurm_survey};
 use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::framework::environment::{ChildJobOptions, ChildJobRequest, TaskKind};
 use crate::shared::node_batches::BatchLimits;
@@ -162,7 +162,9 @@ pub async fn run_rollout(
         let ready = rows.iter().filter(|(_, rows)| rows.iter().any(FirmwarePlanRow::is_ready));
         let ready = ready.filter_map(|(name, _)| devices.get(name).cloned()).collect();
         let names = |some: Vec<Device>| Vec::from_iter(some.into_iter().map(|one| one.target.name));
-        Ok(<[_; 2]>::from(split_off_cluster_node_devices(run, &ACT_PARAMS, ready)).map(names))
+        let (mut others, members) = split_off_cluster_node_devices(run, &ACT_PARAMS, ready);
+        Box::pin(slurm_survey::sort_for_drain(run, &mut others)).await;
+        Ok([others, members].map(names))
     };
     let [others, members] = run.memoize_across_reruns("order", order).await?;
     let params = plan.params.clone().unwrap_or_default();

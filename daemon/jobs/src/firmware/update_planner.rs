@@ -8,7 +8,7 @@ use super::plan_rows::{
 use super::shared_job_params::{self, WEEK_S};
 use super::{device_filter, firmware_update, image_and_plan_lookup, image_replicas, preconditions};
 use crate::devices::action::slurm_survey;
-use crate::devices::{access_rights, probe_requests, required_checks, shared_params};
+use crate::devices::{access_rights, probe_requests, required_checks};
 use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::{JobError, Run};
 use serde_json::Value;
@@ -44,7 +44,7 @@ pub async fn build_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
         .snapshot
         .map(|_| snapshot_versions(run))
         .transpose()?;
-    let mut devices = shared_params::selected_devices(&registry, params)?;
+    let mut devices = Box::pin(slurm_survey::select_devices(run, &registry)).await?;
     if let Some(known) = &snapshot
         && firmware_update::Args::read(run.params()).devices.is_none()
     {
@@ -97,6 +97,7 @@ pub async fn build_plan(run: &Run) -> Result<FirmwareUpdateReport, JobError> {
     let is_ready = |one: &&Device| all[&one.target.name].iter().any(FirmwarePlanRow::is_ready);
     let ready = Vec::from_iter(devices.iter().filter(is_ready).cloned());
     Box::pin(slurm_survey::warn_of_power_saving(run, &ready)).await;
+    Box::pin(slurm_survey::warn_if_out_of_service(run, &ready)).await;
     plan_rows::check_output_size(build_plan_report(run, &all))
 }
 

@@ -309,7 +309,7 @@ pub(crate) fn action_permit_scope(
             && !rights.granting_permits(&[NETWORK_GRANT], &[]).is_empty();
     }
     let Some((call, devices)) =
-        call.zip(shared_params::selected_devices(&rights.filter_visible(registry), params).ok())
+        call.zip(shared_params::possible_devices(&rights.filter_visible(registry), params).ok())
     else {
         return PermitsCoveringJob::default();
     };
@@ -333,7 +333,8 @@ fn check_devices_support_action(
     let registry =
         CallerDevicePermits::for_caller(state, caller, &registry).filter_visible(registry);
     let call = DeviceActionParams::parse(params)?;
-    let devices = shared_params::selected_devices(&registry, params)?;
+    shared_params::check_sinfo_is_known(state, params)?;
+    let devices = shared_params::possible_devices(&registry, params)?;
     if devices.is_empty() {
         return Err(RpcError::invalid("devices", "no device is left; device_list shows them"));
     }

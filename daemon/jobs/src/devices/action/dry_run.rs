@@ -3,7 +3,7 @@
 
 use super::action_context::DeviceActionContext;
 use super::action_params::{DeviceActionParams, ParsedDeviceAction};
-use super::{action_params, gentle_step, multi_device, preconditions, quorum_guard};
+use super::{action_params, gentle_step, multi_device, preconditions, quorum_guard, slurm_survey};
 use crate::{JobError, Run};
 use futures_util::future::{join_all, try_join};
 use serde_json::{Map, Value};
@@ -19,6 +19,7 @@ pub(super) async fn preview_action(
     devices: Vec<Device>,
 ) -> Result<Value, JobError> {
     let registry = DeviceRegistry::from_config(&run.state().config);
+    let mut out = Box::pin(slurm_survey::out_of_service(run, &devices)).await;
     let (others, last) = multi_device::split_off_cluster_node_devices(run, call, devices);
     let machines =
         others.iter().chain(&last).map(|one| DeviceActionContext::new(run, &registry, call, one));
@@ -38,7 +39,8 @@ pub(super) async fn preview_action(
             let stays_away = steps.is_ok() && matches!(call.verb, ParsedDeviceAction::SetPower(_));
             gone.extend(quorum_guard::affected_cluster_node(machine).filter(|_| stays_away));
             let line = steps.unwrap_or_else(|error| format!("{}: {error}", error.outcome().name()));
-            lines.insert(machine.name().to_owned(), line.into());
+            let slurm = out.remove(machine.name()).map(|it| format!("; {it}")).unwrap_or_default();
+            lines.insert(machine.name().to_owned(), format!("{line}{slurm}").into());
         }
     }
     Ok(lines.into())

@@ -49,14 +49,12 @@ use tiebeam_proto::Outcome;
 pub(crate) async fn run_device_action(run: Run) -> Result<Value, JobError> {
     let state = run.state();
     let call = DeviceActionParams::parse(run.params())?;
-    let chosen = || {
-        device_params::selected_devices(
-            &access_rights::visible_registry(&state, run.caller_and_time()),
-            run.params(),
-        )
-    };
+    let chosen = Box::pin(async {
+        let registry = access_rights::visible_registry(&state, run.caller_and_time());
+        slurm_survey::select_devices(&run, &registry).await
+    });
     if run.is_action_dry_run() {
-        return dry_run::preview_action(&run, &call, chosen()?).await;
+        return dry_run::preview_action(&run, &call, chosen.await?).await;
     }
     if !action_params::selects_single_device(run.params()) {
         return multi_device::run_on_many_devices(&run, &call, chosen).await;

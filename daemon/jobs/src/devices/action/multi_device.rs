@@ -15,7 +15,7 @@ use tiebeam_core::membership::MemberLiveness;
 use tiebeam_devices::config::Device;
 use tiebeam_devices::{check, duplicates};
 use tiebeam_proto::record::JobRecord;
-use tiebeam_proto::{Outcome, RpcError, natural};
+use tiebeam_proto::{Outcome, natural};
 
 /// Default number of concurrent child jobs, if `batch` is not given.
 const DEFAULT_CONCURRENCY: usize = 50;
@@ -99,7 +99,7 @@ struct MultiDeviceActionRunner<'a> {
 pub(crate) async fn run_on_many_devices(
     run: &Run,
     call: &DeviceActionParams,
-    select_devices: impl FnOnce() -> Result<Vec<Device>, RpcError>,
+    select_devices: impl Future<Output = Result<Vec<Device>, JobError>>,
 ) -> Result<Value, JobError> {
     let args = action_params::SharedArgs::read(run.params());
     let reason = run.environment().own_job().and_then(|job| job.record.reason.clone());
@@ -107,9 +107,10 @@ pub(crate) async fn run_on_many_devices(
     let names =
         |devices: Vec<Device>| Vec::from_iter(devices.into_iter().map(|one| one.target.name));
     let order = async {
-        let (mut others, members) = split_off_cluster_node_devices(run, call, select_devices()?);
+        let (mut others, members) =
+            split_off_cluster_node_devices(run, call, select_devices.await?);
         if args.drain && gentle_step::is_known(run) {
-            Box::pin(slurm_survey::sort_idle_first(run, &mut others)).await;
+            Box::pin(slurm_survey::sort_for_drain(run, &mut others)).await;
         }
         // Two names of one machine would decline each other if they ran at once.
         let state = run.state();

@@ -1,49 +1,136 @@
-//! Asks Slurm about many machines at once, before a rollout. Without an answer, the rollout goes
-//! on as if nothing were found.
+//! Asks Slurm about many machines at once, before and during a rollout. Without an answer, the
+//! rollout goes on as if nothing were found, unless it selects by `group:sinfo`.
 
 use super::slurm_drain::POLL_TIMEOUT_S;
-use crate::Run;
 use crate::devices::probe_requests::query_slurm;
-use std::collections::BTreeSet;
+use crate::devices::shared_params;
+use crate::{JobError, Run};
+use std::collections::BTreeMap;
+use tiebeam_core::job::declaration::Params;
 use tiebeam_devices::check::kind::CheckKind;
 use tiebeam_devices::config::Device;
 use tiebeam_devices::hostlist::compress_names;
 use tiebeam_devices::probe_protocol::{DeviceCheckReport, DevicePollRequest};
-use tiebeam_devices::slurm_node_state::indicates_running_jobs;
+use tiebeam_devices::registry::DeviceRegistry;
+use tiebeam_devices::slurm_node_state::{
+    indicates_running_jobs, is_in_service, is_not_responding, is_out_of_service,
+    is_restart_drain_reason, parse_drain_job_id,
+};
 
-/// The names of the devices whose report `matches`.
-async fn find(
+/// The most reasons that a plan's warning lists.
+const REASONS_MAX: usize = 5;
+
+/// What `read` finds in the reports, by device.
+async fn find<T>(
     run: &Run,
     devices: &[Device],
     flags: DevicePollRequest,
-    matches: fn(&DeviceCheckReport) -> bool,
-) -> BTreeSet<String> {
+    read: fn(&DeviceCheckReport) -> Option<T>,
+) -> BTreeMap<String, T> {
     let flags = DevicePollRequest { timeout_s: POLL_TIMEOUT_S, ..flags };
     let reports = query_slurm(run, devices, &flags).await.into_iter();
-    reports.filter(|(_, report)| report.as_ref().is_ok_and(matches)).map(|(name, _)| name).collect()
+    reports.filter_map(|(name, report)| Some((name, read(&report.ok()?)?))).collect()
 }
 
-/// Otherwise the idle machines of a small batch would wait for a long job on the first one.
-pub(super) async fn sort_idle_first(run: &Run, devices: &mut [Device]) {
+fn state(report: &DeviceCheckReport) -> &str {
+    report.value_of_check(&CheckKind::Slurm).as_str().unwrap_or_default()
+}
+
+/// Slurm may still show an old reason for a node that is in service.
+fn reason(report: &DeviceCheckReport) -> Option<&str> {
+    report.value_of_check(&CheckKind::Reason).as_str().filter(|_| !is_in_service(state(report)))
+}
+
+/// The order of a rollout's machines.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Turn {
+    /// It has failed in an earlier job. If it fails again, the others are spared.
+    StillDrained,
+    /// Otherwise the idle machines of a small batch would wait for a long job on the first one.
+    Idle,
+    Busy,
+    /// A dead machine would use up the failures before a healthy one has begun.
+    OutOfService,
+}
+
+fn turn(report: &DeviceCheckReport) -> Turn {
+    let state = state(report);
+    let has_jobs =
+        report.value_of_check(&CheckKind::Jobs).as_u64() > Some(0) || indicates_running_jobs(state);
+    let is_ours = reason(report).and_then(parse_drain_job_id).is_some();
+    match () {
+        () if !is_ours && (is_out_of_service(state) || is_not_responding(state)) => {
+            Turn::OutOfService
+        }
+        () if has_jobs => Turn::Busy,
+        () if is_ours => Turn::StillDrained,
+        () => Turn::Idle,
+    }
+}
+
+pub(crate) async fn sort_for_drain(run: &Run, devices: &mut [Device]) {
     let flags = DevicePollRequest { counts_jobs: true, ..DevicePollRequest::default() };
-    let has_jobs = |report: &DeviceCheckReport| {
-        report.value_of_check(&CheckKind::Jobs).as_u64() > Some(0)
-            || report.value_of_check(&CheckKind::Slurm).as_str().is_some_and(indicates_running_jobs)
+    let turns = find(run, devices, flags, |report| Some(turn(report))).await;
+    devices.sort_by_key(|device| turns.get(&device.target.name).copied().unwrap_or(Turn::Idle));
+}
+
+/// Describes each machine that Slurm has out of service, unless a job has drained it.
+pub(super) async fn out_of_service(run: &Run, devices: &[Device]) -> BTreeMap<String, String> {
+    let describe = |report: &DeviceCheckReport| {
+        let reason = reason(report).map(|it| format!(" ({it})")).unwrap_or_default();
+        let is_out = turn(report) == Turn::OutOfService;
+        is_out.then(|| format!("Slurm has it as {}{reason}", state(report)))
     };
-    let busy = find(run, devices, flags, has_jobs).await;
-    devices.sort_by_key(|device| busy.contains(&device.target.name));
+    find(run, devices, DevicePollRequest::default(), describe).await
+}
+
+/// The reason of each machine that a person or a health check keeps out of service.
+pub(super) async fn lasting_reasons(run: &Run, devices: &[Device]) -> BTreeMap<String, String> {
+    let lasting = |report: &DeviceCheckReport| {
+        reason(report).filter(|it| !is_restart_drain_reason(it)).map(str::to_owned)
+    };
+    find(run, devices, DevicePollRequest::default(), lasting).await
+}
+
+pub(crate) async fn warn_if_out_of_service(run: &Run, devices: &[Device]) {
+    let found = out_of_service(run, devices).await;
+    let mut names = BTreeMap::<&str, Vec<&str>>::new();
+    found.iter().for_each(|(name, text)| names.entry(text).or_default().push(name));
+    for (text, names) in names.into_iter().take(REASONS_MAX) {
+        run.warn(format!("{:.300}: {text}; `!group:sinfo` leaves it out", compress_names(names)));
+    }
 }
 
 pub(crate) async fn warn_of_power_saving(run: &Run, devices: &[Device]) {
     let flags = DevicePollRequest { reads_power_saving: true, ..DevicePollRequest::default() };
-    let exposed =
-        find(run, devices, flags, |report| report.details.contains_key("suspend_s")).await;
+    let exposed = find(run, devices, flags, |it| it.details.get("suspend_s").map(drop)).await;
     if !exposed.is_empty() {
         run.warn(format!(
             "{:.300}: Slurm's power saving switches a drained node off after SuspendTime, even \
              during the write. Set SuspendExcStates=DRAIN (from Slurm 23.02 on), or list the \
              nodes in SuspendExcNodes",
-            compress_names(exposed.iter().map(String::as_str))
+            compress_names(exposed.keys().map(String::as_str))
         ));
     }
+}
+
+/// The devices of the job's `devices`. Slurm is asked only for `group:sinfo`.
+pub(crate) async fn select_devices(
+    run: &Run,
+    registry: &DeviceRegistry,
+) -> Result<Vec<Device>, JobError> {
+    if !shared_params::names_sinfo(run.params()) {
+        return Ok(shared_params::selected_devices(registry, run.params())?);
+    }
+    let all = shared_params::selected_devices(registry, &Params::new())?;
+    let flags = DevicePollRequest { timeout_s: POLL_TIMEOUT_S, ..DevicePollRequest::default() };
+    let reports = query_slurm(run, &all, &flags).await;
+    let drained = shared_params::sinfo_group(&reports).map_err(|failure| {
+        JobError::Declined(format!("`group:sinfo` needs an answer from Slurm: {}", failure.why))
+    })?;
+    let names = shared_params::select_with_sinfo(registry, run.params(), drained)?;
+    if names.is_empty() {
+        run.warn("no device is selected");
+    }
+    Ok(names.iter().map(|name| registry.resolve_device(name)).collect::<Result<_, _>>()?)
 }
