@@ -25,6 +25,11 @@ pub fn is_not_responding(state: &str) -> bool {
     state.contains('*')
 }
 
+/// Whether Slurm has the node as powered down, or on its way down or up. These flags hide `*`.
+pub fn is_saving_power(state: &str) -> bool {
+    state.ends_with(['~', '#', '%'])
+}
+
 /// Whether the Slurm node is definitely not drained. Slurm may still show a reason text for such a
 /// node.
 pub fn is_in_service(state: &str) -> bool {

@@ -201,7 +201,7 @@ async fn undo_evacuation_step(
             // The rollout decides whether somebody else's reason is a failure.
             slurm_resume::resume(
                 machine,
-                if is_awaited { Demand::UnlessDrained } else { Demand::Nothing },
+                if is_awaited { Demand::UnlessNewlyDrained } else { Demand::Nothing },
             )
             .await
         }

@@ -9,7 +9,7 @@ use crate::devices::access_rights::CallerDevicePermits;
 use crate::devices::action::action_context::DeviceActionContext;
 use crate::devices::action::child_jobs::{Mark, Rollout, Window};
 use crate::devices::action::multi_device::{CONCURRENCY_MAX, split_off_cluster_node_devices};
-use crate::devices::action::{slurm_drain, slurm_survey};
+use crate::devices::action::{slurm_drain, slurm_resume, slurm_survey};
 use crate::firmware::target_result::FirmwareTargetOutcome;
 use crate::framework::environment::{ChildJobOptions, ChildJobRequest, TaskKind};
 use crate::shared::node_batches::BatchLimits;
@@ -49,6 +49,14 @@ impl MachineFirmwareUpdateResult {
     fn has_failed(&self) -> bool {
         self.held.is_some() || self.outcome.is_some_and(is_failure)
     }
+}
+
+fn kept_drained(reason: &str) -> String {
+    format!("Slurm keeps it drained: {reason}")
+}
+
+fn drained_key(device: &str) -> String {
+    format!("drained {device}")
 }
 
 fn is_failure(outcome: Outcome) -> bool {
@@ -224,6 +232,16 @@ impl Rollout for FirmwareRollout<'_> {
         end.has_failed()
     }
 
+    fn is_resumed(&self, name: &str, end: &Self::End) -> bool {
+        end.outcome == Some(Outcome::Ok)
+            && end.held.is_none()
+            && self.run.environment().recorded_value(&drained_key(name)) == Some(false.into())
+    }
+
+    fn reject(end: &mut Self::End, reason: &str) {
+        end.held = Some(kept_drained(reason));
+    }
+
     fn report_progress(&self, _: usize, done: usize, failures: usize) -> Result<(), JobError> {
         let environment = self.run.environment();
         let state = self.run.environment().latest_state();
@@ -301,17 +319,23 @@ impl FirmwareRollout<'_> {
 
     /// Queries Slurm for the machine's node status. Returns `None` if the status is unavailable.
     async fn query_slurm_node(&self, name: &str) -> Option<slurm_drain::DeviceSlurmStatus> {
-        let machine =
-            DeviceActionContext::new(self.run, self.registry, &ACT_PARAMS, self.devices.get(name)?);
-        slurm_drain::query_slurm_status(&machine, 0).await.ok()
+        slurm_drain::query_slurm_status(&self.machine(name)?, 0).await.ok()
+    }
+
+    fn machine(&self, name: &str) -> Option<DeviceActionContext<'_>> {
+        Some(DeviceActionContext::new(
+            self.run,
+            self.registry,
+            &ACT_PARAMS,
+            self.devices.get(name)?,
+        ))
     }
 
     /// Slurm's reason for draining a machine, unless a job of this cluster drained it.
     async fn external_drain_reason(&self, name: &str) -> Option<String> {
-        Some(format!(
-            "Slurm keeps it drained: {}",
-            self.query_slurm_node(name).await?.foreign_reason?
-        ))
+        let status = self.query_slurm_node(name).await?;
+        slurm_resume::warn_if_unseen(&self.machine(name)?, &status);
+        status.foreign_reason.as_deref().map(kept_drained)
     }
 
     /// Whether someone other than this cluster's jobs may have drained the machine in Slurm before
@@ -326,7 +350,7 @@ impl FirmwareRollout<'_> {
                 .await
                 .is_none_or(|slurm_node| slurm_node.foreign_reason.is_some()))
         };
-        self.run.memoize_across_reruns(&format!("drained {name}"), query).await
+        self.run.memoize_across_reruns(&drained_key(name), query).await
     }
 
     async fn wait_until_back_in_service(

@@ -32,6 +32,9 @@ pub(super) struct DeviceActionOutput {
     pub output: Option<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub may_still_run: bool,
+    /// Whether the job has seen Slurm take the machine back into service.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub resumed: bool,
     /// The new ssh host key with which a reinstalled machine has taken a login.
     #[serde(skip)]
     pub host_key: Option<String>,

@@ -2,6 +2,7 @@
 //! failover. The parent records each child's start and result, because the history may prune the
 //! child's record.
 
+use super::slurm_survey;
 use crate::{JobError, Run};
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
@@ -10,6 +11,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use tiebeam_core::feature_level::SLURM_WATCH;
+use tiebeam_devices::config::Device;
+use tiebeam_devices::registry::DeviceRegistry;
 
 /// What the parent records of a device.
 #[derive(Clone, Copy)]
@@ -18,6 +22,8 @@ pub enum Mark {
     /// The device counts as a failure already, although its result is still to come.
     Failed,
     End,
+    /// The reason for which Slurm has drained the device again, after its resume.
+    Rejected,
 }
 
 impl Mark {
@@ -26,6 +32,7 @@ impl Mark {
             Mark::Begun => format!("begun {device}"),
             Mark::Failed => format!("failed {device}"),
             Mark::End => format!("end {device}"),
+            Mark::Rejected => format!("rejected {device}"),
         }
     }
 }
@@ -41,6 +48,12 @@ pub trait Rollout: Sync {
     fn run_child(&self, device: &str) -> impl Future<Output = Result<Self::End, JobError>> + Send;
 
     fn has_failed(end: &Self::End) -> bool;
+
+    /// Whether the child has left the device in service in Slurm.
+    fn is_resumed(&self, device: &str, end: &Self::End) -> bool;
+
+    /// Turns the result of a resumed device into a failure with Slurm's reason.
+    fn reject(end: &mut Self::End, reason: &str);
 
     fn report_progress(&self, at_work: usize, done: usize, failed: usize) -> Result<(), JobError>;
 
@@ -62,11 +75,14 @@ pub struct Window<'a, R: Rollout> {
     pub ends: Ends<R>,
     /// The devices in the order in which they ended.
     pub order: Vec<String>,
+    /// A drain hides a failed health check, so Slurm shows it only some time after the resume.
+    resumed: Vec<Device>,
 }
 
 impl<'a, R: Rollout> Window<'a, R> {
     pub fn new(run: &'a Run, rollout: &'a R, failures_max: usize) -> Self {
-        Window { run, rollout, failures_max, ends: BTreeMap::new(), order: Vec::new() }
+        let (ends, order, resumed) = Default::default();
+        Window { run, rollout, failures_max, ends, order, resumed }
     }
 
     pub async fn run(&mut self, devices: &[String], at_once: usize) -> Result<(), JobError> {
@@ -84,6 +100,12 @@ impl<'a, R: Rollout> Window<'a, R> {
             if has(Mark::End, name) { self.add_end(child.await?) } else { live.push(child) }
         }
         loop {
+            let may_start = live.len() < at_once
+                && self.ends.values().filter(|end| R::has_failed(end)).count() < self.failures_max
+                && new.iter().any(|name| self.may_start(name, devices));
+            if may_start || live.is_empty() && !devices.is_empty() {
+                Box::pin(self.check_resumed(&mut live)).await?;
+            }
             begun.retain(|name| !self.ends.contains_key(*name));
             let failures = self.ends.values().filter(|end| R::has_failed(end)).count()
                 + begun.iter().filter(|name| has(Mark::Failed, name)).count();
@@ -118,10 +140,59 @@ impl<'a, R: Rollout> Window<'a, R> {
         predecessor.is_none_or(|other| self.ends.contains_key(other) || !group.contains(other))
     }
 
-    fn add_end(&mut self, (device, end): (String, R::End)) {
+    /// Asks Slurm once about the resumed devices. The running children go on meanwhile.
+    async fn check_resumed(
+        &mut self,
+        live: &mut FuturesUnordered<impl Future<Output = Result<(String, R::End), JobError>>>,
+    ) -> Result<(), JobError> {
+        let run = self.run;
+        if self.resumed.is_empty() || run.stop_reason().is_some() {
+            return Ok(());
+        }
+        let mut asked = std::mem::take(&mut self.resumed);
+        let mut survey = Box::pin(record_rejections(run, &asked));
+        let rejected = loop {
+            match select(survey.as_mut(), live.next()).await {
+                Either::Left((rejected, _)) => break rejected?,
+                Either::Right((Some(end), _)) => self.add_end(end?),
+                Either::Right((None, rest)) => break rest.await?,
+            }
+        };
+        drop(survey);
+        for (name, reason) in &rejected {
+            self.ends.get_mut(name).into_iter().for_each(|end| R::reject(end, reason));
+        }
+        asked.retain(|device| !rejected.contains_key(&device.target.name));
+        self.resumed.append(&mut asked);
+        Ok(())
+    }
+
+    fn add_end(&mut self, (device, mut end): (String, R::End)) {
+        let environment = self.run.environment();
+        let is_watched = environment.own_job().is_some_and(|job| job.level >= Some(SLURM_WATCH));
+        if let Some(Value::String(reason)) =
+            environment.recorded_value(&Mark::Rejected.key(&device))
+        {
+            R::reject(&mut end, &reason);
+        } else if is_watched && self.rollout.is_resumed(&device, &end) {
+            let registry =
+                DeviceRegistry::from_config_for_device(&self.run.state().config, &device);
+            self.resumed.extend(registry.resolve_device(&device));
+        }
         self.order.push(device.clone());
         self.ends.insert(device, end);
     }
+}
+
+async fn record_rejections(
+    run: &Run,
+    devices: &[Device],
+) -> Result<BTreeMap<String, String>, JobError> {
+    let reasons = slurm_survey::lasting_reasons(run, devices).await;
+    for (name, reason) in &reasons {
+        run.environment().record_value(&Mark::Rejected.key(name), reason.as_str().into()).await?;
+    }
+    Ok(reasons)
 }
 
 async fn run_once<R: Rollout>(

@@ -132,7 +132,7 @@ async fn run_single_device_action(
     if machine.resumes_in_slurm() {
         let demand =
             if standing == Standing::NotOurs { Demand::UnlessDrained } else { Demand::InService };
-        Box::pin(slurm_resume::resume(machine, demand)).await?;
+        job_output.resumed = Box::pin(slurm_resume::resume(machine, demand)).await?;
     }
     Ok(())
 }

@@ -40,6 +40,8 @@ struct DeviceChildJobResult {
     outcome: Outcome,
     output: Value,
     warnings: Vec<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_resumed: bool,
 }
 
 impl DeviceChildJobResult {
@@ -60,7 +62,12 @@ impl DeviceChildJobResult {
             output["error"] =
                 json!(check::sanitize_line(why.strip_prefix(&format!("{name}: ")).unwrap_or(why)));
         }
-        DeviceChildJobResult { outcome, output, warnings: record.result.result_warnings.clone() }
+        DeviceChildJobResult {
+            outcome,
+            output,
+            warnings: record.result.result_warnings.clone(),
+            is_resumed: own["resumed"] == true,
+        }
     }
 }
 
@@ -199,13 +206,29 @@ impl Rollout for MultiDeviceActionRunner<'_> {
             Err(error) if self.run.raft_term() != self.term => Err(error),
             Err(error) => {
                 let output = json!({"result": error.outcome().name(), "error": error.to_string()});
-                Ok(DeviceChildJobResult { outcome: error.outcome(), output, warnings: Vec::new() })
+                Ok(DeviceChildJobResult {
+                    outcome: error.outcome(),
+                    output,
+                    warnings: Vec::new(),
+                    is_resumed: false,
+                })
             }
         }
     }
 
     fn has_failed(end: &Self::End) -> bool {
         matches!(end.outcome, Outcome::Failed | Outcome::Indeterminate)
+    }
+
+    fn is_resumed(&self, _: &str, end: &Self::End) -> bool {
+        end.is_resumed
+    }
+
+    fn reject(end: &mut Self::End, reason: &str) {
+        end.outcome = Outcome::Failed;
+        end.output["result"] = Outcome::Failed.name().into();
+        let why = format!("it was resumed, but Slurm has drained it since ({reason})");
+        end.output["error"] = json!(check::sanitize_line(&why));
     }
 
     fn report_progress(&self, at_work: usize, done: usize, failed: usize) -> Result<(), JobError> {

@@ -7,7 +7,7 @@ use super::slurm_drain::{
 use crate::JobError;
 use serde::{Deserialize, Serialize};
 use tiebeam_devices::probe_action_request::{REASON_KEPT, SlurmDrainRequest};
-use tiebeam_devices::slurm_node_state::{has_returned, is_restart_drain_reason};
+use tiebeam_devices::slurm_node_state::{has_returned, is_restart_drain_reason, is_saving_power};
 
 /// How Slurm had a machine before its restart.
 #[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
@@ -27,6 +27,8 @@ pub(crate) enum Demand {
     Nothing,
     /// Somebody else's reason only gives a warning.
     UnlessDrained,
+    /// The same after an update, whose hold must end. That reason is new, so it may yet go away.
+    UnlessNewlyDrained,
     InService,
 }
 
@@ -65,10 +67,16 @@ fn describe(status: &DeviceSlurmStatus) -> String {
     format!("Slurm has it as {}{}", status.state, String::from_iter(reason))
 }
 
+pub(crate) fn warn_if_unseen(machine: &DeviceActionContext<'_>, status: &DeviceSlurmStatus) {
+    if is_saving_power(&status.state) {
+        machine.warn(format!("{}, so its slurmd was not seen", describe(status)));
+    }
+}
+
 async fn observe(machine: &DeviceActionContext<'_>, demand: Demand) -> Result<Verdict, JobError> {
-    // The flags of power saving hide `*`. The hold of an update must end all the same.
+    // The hold of an update must end even if power saving hides whether slurmd answers.
     let is_back = |state: &str| {
-        has_returned(state) && (demand != Demand::InService || !state.ends_with(['~', '#', '%']))
+        has_returned(state) && (demand != Demand::InService || !is_saving_power(state))
     };
     let began_s = machine.now_s();
     loop {
@@ -77,8 +85,13 @@ async fn observe(machine: &DeviceActionContext<'_>, demand: Demand) -> Result<Ve
         // A cached answer must not predate the resume, or decide a failure.
         let max_age_s = if is_late || waited_s <= CACHE_AGE_S { 0 } else { CACHE_AGE_S };
         let why = match query_slurm_status(machine, max_age_s).await {
-            Ok(status) if is_back(&status.state) => return Ok(Verdict::InService),
+            Ok(status) if is_back(&status.state) => {
+                warn_if_unseen(machine, &status);
+                return Ok(Verdict::InService);
+            }
             Ok(status) => match lasting_reason(&status).cloned() {
+                // A health check lifts its own drain once the machine is ready.
+                Some(_) if demand != Demand::UnlessDrained && !is_late => describe(&status),
                 Some(reason) => return Ok(Verdict::Drained { state: status.state, reason }),
                 None if status.foreign_reason.is_some() || status.state == "down" => {
                     return Ok(Verdict::Surprised(describe(&status)));
