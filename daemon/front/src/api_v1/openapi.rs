@@ -89,6 +89,7 @@ fn param_schema(name: &str) -> Value {
         "max_age_s" => json!({"type": "integer", "minimum": 0, "maximum": PROBE_MAX_AGE_S_MAX}),
         "timeout_s" => json!({"type": "integer", "minimum": 1, "maximum": PROBE_TIMEOUT_S_MAX}),
         "stale" | "raw" => json!({"type": "string", "enum": ["", "true", "false"]}),
+        "drain" | "resume" => json!({"type": "string", "enum": ["true", "false"]}),
         "id" => text(JOB_ID_PATTERN),
         "tc_worker_id" => text("^[A-Za-z0-9._-]+$"),
         "request_id" => text("^[!-~]*[!-+.-~-][!-~]*$"),

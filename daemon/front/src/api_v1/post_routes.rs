@@ -45,7 +45,16 @@ pub(super) async fn start_job_from_post(
     let reason =
         query.last_value("reason").map(str::to_owned).or(rule.map(|r| format!("advice {r}")));
     let request_id = query.last_value("request_id");
-    let start = |call: Value| {
+    let mut flags = Vec::new();
+    for name in ["drain", "resume"] {
+        match query.last_value(name) {
+            None | Some("false") => {}
+            Some("true") => flags.push(name),
+            Some(_) => return Err(RpcError::invalid(name, "give true or false").into()),
+        }
+    }
+    let start = |mut call: Value| {
+        flags.iter().for_each(|name| call["params"][name] = json!(true));
         let kwargs = json!({"params": call["params"], "reason": reason, "request_id": request_id});
         context
             .dispatch_rpc_call("job_start", Params::Positional(vec![call["job"].clone(), kwargs]))

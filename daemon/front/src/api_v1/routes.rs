@@ -89,8 +89,13 @@ const TASKS: &str = "ping, status, reboot, reimage, ipmi_on, _off, _cycle, _rese
     return, or a program";
 
 /// The query parameters of every POST.
-const POST_PARAMETERS: [(&str, &str); 3] =
-    [PARAMETERS[0], ("reason", "for the record"), ("request_id", "makes a retry safe")];
+const POST_PARAMETERS: [(&str, &str); 5] = [
+    PARAMETERS[0],
+    ("reason", "for the record"),
+    ("request_id", "makes a retry safe"),
+    ("drain", "true drains a machine before its reboot"),
+    ("resume", "true returns it to service afterwards"),
+];
 
 /// The optional query parameters. The order matters, because `ApiV1Route::optional_params` gives
 /// each route a prefix of this list.
@@ -147,6 +152,7 @@ impl ApiV1Route {
             ApiRouteAction::Status { .. } => &PARAMETERS[..5],
             ApiRouteAction::Groups => &PARAMETERS[..2],
             ApiRouteAction::Job => &PARAMETERS[..1],
+            ApiRouteAction::Start(_) if self.path == "/advice" => &POST_PARAMETERS[..3],
             ApiRouteAction::Start(_) => &POST_PARAMETERS,
             ApiRouteAction::Value => &super::value_route::FLAGS,
             ApiRouteAction::OpenApi => &[],

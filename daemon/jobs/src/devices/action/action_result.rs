@@ -35,6 +35,9 @@ pub(super) struct DeviceActionOutput {
     /// Whether the job has seen Slurm take the machine back into service.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub resumed: bool,
+    /// The machine's name in Slurm, if it has restarted and the job has not returned it to service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unresumed_node: Option<String>,
     /// The new ssh host key with which a reinstalled machine has taken a login.
     #[serde(skip)]
     pub host_key: Option<String>,

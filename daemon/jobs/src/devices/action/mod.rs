@@ -69,6 +69,7 @@ pub(crate) async fn run_device_action(run: Run) -> Result<Value, JobError> {
     let machine = DeviceActionContext::new(&run, &registry, &call, &device);
     let mut job_output = DeviceActionOutput::default();
     let ended = run_single_device_action(&machine, &mut job_output).await;
+    Box::pin(slurm_resume::note_if_left_out(&machine, &mut job_output, ended.is_ok())).await?;
     match &job_output.host_key {
         Some(key) if ended.is_ok() => host_key::pin(&machine, key)?,
         Some(key) => Box::pin(host_key::pin_despite_failure(&machine, key)).await?,

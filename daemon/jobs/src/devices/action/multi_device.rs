@@ -3,7 +3,7 @@
 
 use super::action_params::{DURATION_MAX_S, DeviceActionParams};
 use super::child_jobs::{Rollout, Window};
-use super::{action_params, gentle_step, slurm_survey};
+use super::{action_params, gentle_step, slurm_resume, slurm_survey};
 use crate::devices::failed_selector::Failures;
 use crate::framework::environment::{ChildJobOptions, ChildJobRequest};
 use crate::shared::node_batches::BatchLimits;
@@ -42,6 +42,8 @@ struct DeviceChildJobResult {
     warnings: Vec<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_resumed: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    unresumed_node: Option<String>,
 }
 
 impl DeviceChildJobResult {
@@ -67,6 +69,7 @@ impl DeviceChildJobResult {
             output,
             warnings: record.result.result_warnings.clone(),
             is_resumed: own["resumed"] == true,
+            unresumed_node: own["unresumed_node"].as_str().map(str::to_owned),
         }
     }
 }
@@ -156,6 +159,8 @@ impl<'a> MultiDeviceActionRunner<'a> {
         if let more @ 1.. = warnings.count() {
             self.run.warn(format!("the child jobs have {more} more warnings"));
         }
+        let left_out = results.iter().filter_map(|(_, end)| end.unresumed_node.as_deref());
+        slurm_resume::warn_of_left_out(self.run, left_out.collect());
         let bad = Vec::from_iter(results.iter().filter(|(_, end)| end.outcome != Outcome::Ok));
         let count_of = |outcome| bad.iter().filter(|(_, end)| end.outcome == outcome).count();
         let not_run = self.count - results.len();
@@ -211,6 +216,7 @@ impl Rollout for MultiDeviceActionRunner<'_> {
                     output,
                     warnings: Vec::new(),
                     is_resumed: false,
+                    unresumed_node: None,
                 })
             }
         }

@@ -35,7 +35,7 @@ pub(crate) struct DeviceSlurmStatus {
     /// The id of the cluster node that ran Slurm's commands.
     member: u32,
     /// The device's node name in Slurm.
-    node: String,
+    pub node: String,
     /// Slurm's node state.
     pub state: String,
     /// Whether Slurm has a drain reason for the device. Slurm starts no new jobs on the device

@@ -1,11 +1,14 @@
 //! Returns a machine to Slurm after a reboot or a firmware update, and observes that Slurm has it.
 
 use super::action_context::{DeviceActionContext, DeviceRequestDeliveryStatus};
+use super::action_params::SharedArgs;
+use super::action_result::DeviceActionOutput;
 use super::slurm_drain::{
     CACHE_AGE_S, DeviceSlurmStatus, FIRST_STATUS_KEY, query_slurm_status, send_drain_request,
 };
-use crate::JobError;
+use crate::{JobError, Run};
 use serde::{Deserialize, Serialize};
+use tiebeam_devices::hostlist::compress_names;
 use tiebeam_devices::probe_action_request::{REASON_KEPT, SlurmDrainRequest};
 use tiebeam_devices::slurm_node_state::{has_returned, is_restart_drain_reason, is_saving_power};
 
@@ -153,4 +156,47 @@ pub(crate) async fn resume(
         Verdict::Absent(why) => format!("after up_s {why}; check its slurmd"),
     };
     Err(JobError::Failed(format!("it is up, but {why}")))
+}
+
+/// Call this when a job ends. A rollout warns once for all its machines.
+pub(super) async fn note_if_left_out(
+    machine: &DeviceActionContext<'_>,
+    job_output: &mut DeviceActionOutput,
+    has_ended_well: bool,
+) -> Result<(), JobError> {
+    let job = machine.current_job()?;
+    if !machine.call.is_restart()
+        || machine.device.entry.scheduler.is_none()
+        || !job.has_logged_device_request()
+        || has_ended_well && machine.resumes_in_slurm()
+    {
+        return Ok(());
+    }
+    let first = machine.run.environment().recorded_value(FIRST_STATUS_KEY);
+    let mut status = first.and_then(|it| DeviceSlurmStatus::deserialize(it).ok());
+    if status.is_none() && !machine.device.entry.also.is_empty() {
+        status = query_slurm_status(machine, CACHE_AGE_S).await.ok();
+    }
+    let node = status.map_or_else(|| machine.name().to_owned(), |it| it.node);
+    let state = machine.run.environment().latest_state();
+    let parent = job.record.part_of().and_then(|(id, _)| state.live_job(id));
+    if parent.is_none_or(|parent| parent.record.name != job.record.name) {
+        warn_of_left_out(machine.run, vec![&node]);
+    }
+    job_output.unresumed_node = Some(node);
+    Ok(())
+}
+
+pub(super) fn warn_of_left_out(run: &Run, nodes: Vec<&str>) {
+    if nodes.is_empty() {
+        return;
+    }
+    let nodes = compress_names(nodes);
+    let fate = match SharedArgs::read(run.params()).drain {
+        true => "stays drained in Slurm",
+        false => "may stay out of Slurm, as unexpectedly rebooted",
+    };
+    run.warn(format!(
+        "{nodes} {fate}. Once it is well, run: scontrol update nodename='{nodes}' state=resume"
+    ));
 }
