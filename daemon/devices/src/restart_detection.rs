@@ -100,6 +100,11 @@ impl<'a> DeviceRestartTracker<'a> {
         }
     }
 
+    /// Whether a system that ran before the request no longer answers, as during its shutdown.
+    pub fn has_stopped(&self, status: &MachinePowerAndBootStatus) -> bool {
+        self.is_machine_alive(self.before) && !self.is_machine_alive(status)
+    }
+
     /// Whether the machine is alive, by the strongest signal that the device supports.
     fn is_machine_alive(&self, status: &MachinePowerAndBootStatus) -> bool {
         match (self.device.target.has_liveness_check(), self.before.is_responsive()) {

@@ -10,6 +10,7 @@ use tiebeam_devices::check::kind::CheckKind;
 use tiebeam_devices::polled_machine_status::MachinePowerAndBootStatus;
 use tiebeam_devices::probe_action_request::{BmcPowerAction, DeviceActionRequest};
 use tiebeam_devices::probe_protocol::DeviceProbeOperation;
+use tiebeam_devices::restart_detection::DeviceRestartTracker;
 
 const SSH_PORT: u16 = 22;
 /// A stopped job is abandoned if it sends nothing for 11 s.
@@ -52,6 +53,36 @@ pub(crate) async fn is_due(
 /// Whether the call or the device lists the steps. Such a ladder is followed as it is.
 pub(super) fn has_own_ladder(machine: &DeviceActionContext<'_>) -> bool {
     machine.call.verb != ParsedDeviceAction::Restart(None) || machine.device.entry.ladder.is_some()
+}
+
+/// Call this if the power is still on after `down_s`. A system whose services have stopped has
+/// obeyed, and a reset would interrupt it. So it gets `up_s` to switch off.
+pub(super) async fn goes_off_late(
+    machine: &DeviceActionContext<'_>,
+    key: &str,
+    before: &MachinePowerAndBootStatus,
+) -> Result<bool, JobError> {
+    if machine.current_job()?.level < Some(feature_level::SLURM_WATCH) {
+        return Ok(false);
+    }
+    let since_s = machine.memoize_cluster_time(&format!("{key}-stopping")).await?;
+    let watch = async {
+        loop {
+            let status = machine.probe_status().await?;
+            if status.has_power_state("off") {
+                return Ok(true);
+            }
+            if !DeviceRestartTracker::new(machine.device, before).has_stopped(&status)
+                || machine.now_s() >= since_s + machine.device.entry.boot_timeout_s()
+            {
+                return Ok(false);
+            }
+            let text = format!("{}: it still shuts down", machine.name());
+            machine.run.environment().report_progress(0, &text);
+            machine.backoff(since_s).await?;
+        }
+    };
+    machine.memoize(&format!("{key}-went-off"), watch).await
 }
 
 /// Ends a job whose shutdown the system may still obey. A stopped job cannot poll, so it switches

@@ -328,7 +328,20 @@ impl RebootEscalationRunner<'_> {
         let feeds = match &attempt.step {
             // The request itself has waited for `down_s`.
             _ if attempt.is_unheeded_shutdown() => {
-                return Ok((DeviceRestartOutcome::NotDown, self.status.clone(), machine.now_s()));
+                if !Box::pin(gentle_step::goes_off_late(machine, key, &attempt.before)).await? {
+                    return Ok((
+                        DeviceRestartOutcome::NotDown,
+                        self.status.clone(),
+                        machine.now_s(),
+                    ));
+                }
+                machine.memoize_cluster_time(&attempt.first_seen_down_key()).await?;
+                self.is_left_off = true;
+                set_power::power_back_on(machine, key).await?;
+                self.may_go_off = false;
+                let watched = Box::pin(attempt.poll_until_outcome(machine, 2)).await;
+                self.is_left_off = watched.as_ref().is_ok_and(|it| it.1.has_power_state("off"));
+                return watched;
             }
             DeviceActionRequest::Cycle { feeds, .. } => {
                 self.is_left_off = attempt.sent != DeviceRequestDeliveryStatus::Complete;
