@@ -36,9 +36,6 @@ impl<'a> Block<'a> {
             }
             Some(error) => lines = vec![error],
             None if !shows_good_output => lines.clear(),
-            None if lines.len() > OUTPUT_LINES => {
-                drop(lines.splice(..lines.len() - OUTPUT_LINES, ["…"]))
-            }
             None => {}
         }
         Block { result: text("result"), by: text("by"), lines }
@@ -57,7 +54,14 @@ pub fn render(output: &Value, screen: &OutputSettings) -> Option<String> {
         for (name, row) in rows {
             groups.entry(Block::of(row, shows_good_output)).or_default().push(name);
         }
-        Vec::from_iter(groups)
+        // Outputs that differ only in the lines that are cut must not look equal.
+        let mut groups = Vec::from_iter(groups);
+        for (Block { lines, .. }, _) in &mut groups {
+            if lines.len() > OUTPUT_LINES {
+                lines.splice(..lines.len() - OUTPUT_LINES, ["…"]);
+            }
+        }
+        groups
     };
     let mut groups = fold(true);
     let good = groups.iter().filter(|(block, _)| block.result == "ok");

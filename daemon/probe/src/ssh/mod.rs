@@ -17,8 +17,8 @@ use tokio::process::Command;
 pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(8);
 /// The exit status of ssh for a failure of its own.
 const SSH_FAILED: i32 = 255;
-/// Every script prints this line first. It proves that the login succeeded, whatever the script
-/// does afterwards.
+/// Every script prints this line first, on both streams. It proves that the login succeeded, and it
+/// parts the script's output from the banner and from what the login shell prints.
 const GREETING: &str = "tiebeam-logged-in\n";
 /// The host alias in a temporary known-hosts file that contains one pinned host key.
 const ALIAS: &str = "device";
@@ -185,13 +185,16 @@ pub async fn run_script(
     }
     ssh.args(user.map(|user| format!("-l{user}")));
     // Run the script with `sh` explicitly, because the login shell may be csh or fish.
-    let line =
-        format!("exec sh -c {}", shell_quote(&format!("echo {}; {script}", GREETING.trim())));
+    let greet = format!("echo {}", GREETING.trim());
+    let line = format!("exec sh -c {}", shell_quote(&format!("{greet} >&2; {greet}; {script}")));
     let ended = invoke_ssh(ssh, target, &line, limit).await?;
-    match ended.output.split_once(GREETING) {
-        Some((_, output)) => Ok(SubprocessOutput { output: output.to_owned(), ..ended.clone() }),
-        None => Err(classify_login_failure(&ended)),
-    }
+    let Some((_, output)) = ended.output.split_once(GREETING) else {
+        return Err(classify_login_failure(&ended));
+    };
+    // A site that merges the streams on the device gets both greetings on standard output.
+    let output = output.strip_prefix(GREETING).unwrap_or(output).to_owned();
+    let errors = ended.errors.split_once(GREETING).map_or(&*ended.errors, |it| it.1).to_owned();
+    Ok(SubprocessOutput { output, errors, ..ended })
 }
 
 /// Fetches the host key without logging in. A key that differs from the pinned key is an error.
