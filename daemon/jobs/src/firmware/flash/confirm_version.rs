@@ -3,10 +3,11 @@
 use super::super::inventory::BmcFirmwarePollResult;
 use super::flash_state::FirmwareFlashState;
 use super::restart;
+use super::write_image::LOST_TASK_KEY;
 use crate::JobError;
 use crate::devices::action::poll_timer::PollTimer;
 use crate::devices::action::{boot_wait, quorum_guard};
-use tiebeam_devices::firmware::bmc_task::BmcTaskPhase;
+use tiebeam_devices::firmware::bmc_task::{BmcTask, BmcTaskPhase};
 use tiebeam_devices::firmware::flash_outcome::{
     AGREEING_POLLS, ObservedFirmwareVersion, STALE_VERSION_POLLS,
 };
@@ -37,8 +38,8 @@ pub async fn confirm_version(operation: &FirmwareFlashState<'_>) -> Result<Strin
     match found {
         Some((ObservedFirmwareVersion::New(version), _)) => Ok(version),
         Some((ObservedFirmwareVersion::Old, message)) => {
-            let detail =
-                message.map(|detail| format!("; the BMC says: {detail}")).unwrap_or_default();
+            let said = message.map(|detail| format!("; the BMC says: {detail}"));
+            let detail = said.or_else(|| describe_lost_task(operation)).unwrap_or_default();
             Err(JobError::Failed(format!(
                 "the version is still {}{detail}",
                 operation.before.item.version
@@ -47,6 +48,13 @@ pub async fn confirm_version(operation: &FirmwareFlashState<'_>) -> Result<Strin
         Some((ObservedFirmwareVersion::Other(what), _)) => Err(JobError::Indeterminate(what)),
         None => Err(JobError::Indeterminate("its power stays off".to_owned())),
     }
+}
+
+fn describe_lost_task(operation: &FirmwareFlashState<'_>) -> Option<String> {
+    let lost = operation.machine.run.environment().recorded_value(LOST_TASK_KEY)?;
+    let BmcTask { percent, said, .. } = serde_json::from_value(lost).ok()?;
+    let at = percent.map(|it| format!(" at {it} %")).unwrap_or_default();
+    Some(format!("; the BMC's task vanished{at}, before it had ended. It last said: {said}"))
 }
 
 /// Waits for a restarted machine's signs of life and own checks, and says what stays away.

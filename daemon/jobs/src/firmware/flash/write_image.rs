@@ -35,6 +35,9 @@ const RETRY_AFTER_MAX_S: u64 = 600;
 /// HTTP statuses after which the BMC may accept the same request later.
 const BUSY_STATUSES: [u16; 3] = [409, 429, 503];
 
+/// The key of the last state of a task that has vanished before its end.
+pub const LOST_TASK_KEY: &str = "lost-task";
+
 /// The outcome of a write attempt, with the BMC's tasks at that time. This value is persisted.
 #[derive(Serialize, Deserialize)]
 struct FirmwareWriteAttemptResult(FirmwareWriteOutcome, Vec<BmcTask>);
@@ -124,6 +127,29 @@ fn fail_if_needs_ac_cycle(
         ))),
         None => Ok(()),
     }
+}
+
+/// A BMC may also delete a task that has succeeded, so only the version can tell later.
+async fn note_if_lost(
+    operation: &FirmwareFlashState<'_>,
+    running: Option<BmcTask>,
+    tasks: &[BmcTask],
+    written: &FirmwareWriteOutcome,
+) -> Result<(), JobError> {
+    let lost = running.filter(|it| tasks.iter().all(|now| now.path != it.path));
+    if let Some(lost) = lost.filter(|_| *written == FirmwareWriteOutcome::Yes) {
+        operation.machine.memoize(LOST_TASK_KEY, async { Ok(lost) }).await?;
+    }
+    Ok(())
+}
+
+/// The status of the BMC's update service may show a failure without saying whether it belongs to
+/// this attempt or to an earlier one. That puts in doubt a success that no task confirms.
+fn check_service_state(tasks: &[BmcTask], is_unconfirmed_success: bool) -> Result<(), JobError> {
+    let failure = tasks.iter().find(|it| it.is_service_state && it.phase == BmcTaskPhase::Failed);
+    failure
+        .filter(|_| is_unconfirmed_success)
+        .map_or(Ok(()), |it| Err(indeterminate_task_error(it)))
 }
 
 /// The error for a task whose outcome cannot be determined.
@@ -334,6 +360,7 @@ impl InFlightFirmwareWrite {
         let wait = operation.start_poll_timer();
         let mut quiet = operation.start_poll_timer();
         let mut known = self.earlier_tasks.clone();
+        let mut running: Option<BmcTask> = None;
         loop {
             let polled = operation.poll_bmc().await?;
             let tasks = &polled.firmware.tasks;
@@ -345,6 +372,7 @@ impl InFlightFirmwareWrite {
                 // as old. Remove this task's entry, because the task may end in the same state that
                 // it had before the attempt.
                 known.retain(|old| old.path != task.path);
+                running = Some(task.clone());
                 let percent = task.percent.unwrap_or(0).min(100);
                 let state = format!("its BMC writes, {percent} % ({:.120})", task.said);
                 operation.sleep_until_next_poll(wait, 10 + percent / 2, &state).await?;
@@ -374,22 +402,15 @@ impl InFlightFirmwareWrite {
                 let served =
                     if is_open { self.query_download_progress(operation).await } else { None };
                 let written = self.decide_outcome(own_task, served, quiet);
-                // The status of the BMC's update service may show a failure without saying whether
-                // it belongs to this attempt or to an earlier one. If the write looks successful
-                // and this attempt has no BMC task that could settle the question, report the
-                // outcome as indeterminate.
-                let failure =
-                    tasks.iter().find(|t| t.is_service_state && t.phase == BmcTaskPhase::Failed);
-                if own_task.is_none()
-                    && matches!(written, Some(FirmwareWriteOutcome::Yes))
-                    && let Some(failure) = failure
-                {
-                    return Err(indeterminate_task_error(failure));
-                }
+                check_service_state(
+                    tasks,
+                    own_task.is_none() && written == Some(FirmwareWriteOutcome::Yes),
+                )?;
                 written
             };
             if let Some(written) = written {
                 operation.machine.ensure_not_stopped()?;
+                note_if_lost(operation, running, tasks, &written).await?;
                 return Ok(FirmwareWriteAttemptResult(written, tasks.clone()));
             }
             operation.sleep_until_next_poll(wait, 10, "its BMC shows no task at work").await?;
