@@ -258,7 +258,8 @@ impl Error {
             }
             Error::NoMaster { .. } => Some(
                 "too few nodes are up, the others cannot reach this one's port, or it was removed \
-                    or found damage: its /health/ready reports which",
+                    or found damage: its /health/ready reports which. If half or more of the \
+                    voters are gone, see \"The quorum is lost for good\" in troubleshooting.md",
             ),
             _ => None,
         }

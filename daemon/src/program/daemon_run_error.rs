@@ -23,7 +23,9 @@ pub enum DaemonRunError {
     /// The data directory has no readable node identity.
     #[error(
         "{} is no node's data folder. Is its disk mounted? A member that lost its data: \
-         node_remove it on another one, then tiebeamd join. Only for a new cluster: tiebeamd init",
+         node_remove it on another one, then tiebeamd join. If that has no master, see \"The \
+         quorum is lost for good\" in troubleshooting.md, and tiebeamd recover. Only for a new \
+         cluster: tiebeamd init",
         .0.display()
     )]
     Identity(PathBuf, #[source] NodeIdentityFileError),
